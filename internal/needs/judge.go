@@ -1,0 +1,224 @@
+package needs
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+// These are the kinds of findings in the verdict.
+const (
+	KindUnmet    = "clients_unmet"    // the other cluster would refuse them
+	KindUnproven = "clients_unproven" // a trial of logins would tell
+	KindUnserved = "clients_unserved" // the front refuses them
+	KindRefused  = "clients_refused"  // the cluster that they have moved to refuses them
+)
+
+// These are the gates of a switch that show the findings.
+const (
+	GateUsers    = "users"
+	GateVersions = "versions"
+	GateMembers  = "members"
+	GateSettings = "settings"
+	GateRights   = "rights"
+	GateTopics   = "other topics"
+	GateSafety   = "safety"
+)
+
+// IsGate reports whether a gate is one of those.
+func IsGate(name string) bool {
+	return slices.Contains([]string{GateUsers, GateVersions, GateMembers, GateSettings, GateRights, GateTopics, GateSafety}, name)
+}
+
+// atWork is how long a client counts as running after it was last seen.
+const atWork = 10 * time.Minute
+
+// Finding is a need that is not met, or a difference between the clusters. One that blocks forbids a planned switch.
+type Finding struct {
+	problem.Problem
+	Gate string
+	// Last is when a client last relied on it. It is zero if only a check shows the finding.
+	Last time.Time
+}
+
+// Troubles returns the findings that the verdict shows. It has no --force, so only a client that is at work makes it say no. The
+// differences that no client depends on stay out, because they would keep an alert firing for good.
+func Troubles(found []Finding, now time.Time) (troubles []problem.Problem) {
+	for _, f := range found {
+		if !f.Last.IsZero() {
+			f.Blocks = f.Blocks && now.Sub(f.Last) <= atWork
+			troubles = append(troubles, f.Problem)
+		}
+	}
+	return troubles
+}
+
+// Case is all that a judgement rests on.
+type Case struct {
+	Now    time.Time
+	Mirror string     // or a wave
+	To     epoch.Side // the side that is the destination
+	Seen   Seen       // of that mirror
+	Offers
+	Copied func(topic string) bool // whether a mirror will bring a topic
+}
+
+type judge struct {
+	Case
+	next  successors
+	needs map[Kind][]Row // what the source has accepted
+	there answers        // of the destination
+	found []Finding
+}
+
+func newJudge(c Case) *judge {
+	c.Seen.Rows = c.named(where(c.Seen.Rows, func(r Row) bool { return c.Now.Sub(r.Last) <= waves.Memory }))
+	j := &judge{Case: c, next: successorsIn(c.Seen.Rows), needs: map[Kind][]Row{}, there: answersOf(c.Seen.Rows, c.To)}
+	for _, r := range c.Seen.Rows {
+		if r.Refusal == "" && !r.Tried && (r.Side != c.To || r.Kind.lasting()) && (j.recent(r) || !j.next.replaced(r)) {
+			j.needs[r.Kind] = append(j.needs[r.Kind], r)
+		}
+	}
+	for _, n := range c.Source.Groups {
+		j.needs[Members] = append(j.needs[Members], Row{Key: Key{Need: n}, Open: true, Last: c.Now})
+	}
+	return j
+}
+
+// Judge says what stands between the source's clients and the destination. The findings that block come first.
+func Judge(c Case) []Finding {
+	j := newJudge(c)
+	j.logins()
+	j.unserved()
+	j.gaps()
+	if len(c.Source.APIs) > 0 && len(c.Destination.APIs) > 0 {
+		j.versions()
+		j.protocols()
+		j.settings()
+		j.topics()
+		j.rights()
+		j.safety()
+	}
+	rank := map[bool]int{false: 1}
+	slices.SortStableFunc(j.found, func(a, b Finding) int { return rank[a.Blocks] - rank[b.Blocks] })
+	return j.found
+}
+
+func (j *judge) recent(r Row) bool { return j.Now.Sub(r.Last) <= waves.Recent }
+
+// current reports whether a need forbids a switch. That of a nightly job does.
+func (j *judge) current(r Row) bool { return j.recent(r) && !j.next.replaced(r) }
+
+// unmet adds that the destination would refuse the clients of some rows, if there are any. why ends a sentence.
+func (j *judge) unmet(gate, what string, rows []Row, why, remedy string, command problem.Command) {
+	if len(rows) == 0 {
+		return
+	}
+	f := Finding{Gate: gate, Problem: problem.Problem{Kind: KindUnmet, Title: "the destination would refuse " + what, Remedy: remedy, Command: command}}
+	if now := where(rows, j.current); len(now) > 0 {
+		rows, f.Blocks, f.Last = now, true, lastOf(now)
+	}
+	f.Cause = "the destination would refuse " + who(rows) + ", because " + why
+	if last := lastOf(rows); !f.Blocks || j.Now.Sub(last) > atWork {
+		f.Cause += " (last seen so at " + last.UTC().Format(time.RFC3339) + ")"
+	}
+	j.found = append(j.found, f)
+}
+
+// warn adds what only a check shows.
+func (j *judge) warn(gate, cause, remedy string, command problem.Command) {
+	j.found = append(j.found, Finding{Gate: gate, Problem: problem.Problem{Cause: cause, Remedy: remedy, Command: command}})
+}
+
+// gaps says what the fronts have not told.
+func (j *judge) gaps() {
+	if len(j.Seen.Silent) > 0 {
+		j.warn(GateSettings, "it is not known what the clients of "+some("instance", j.Seen.Silent)+" rely on", "Run the newest release on all instances.", nil)
+	}
+	if j.Now.Sub(j.Seen.Missed) <= waves.Recent {
+		j.warn(GateSettings, "the clients use more topics, groups or logins than an instance notes, so only some were compared", "Look at `lockstep status` right after the switch.", nil)
+	}
+}
+
+func lastOf(rows []Row) (last time.Time) {
+	for _, r := range rows {
+		last = later(last, r.Last)
+	}
+	return last
+}
+
+// who names the first few clients of some rows. A row without any stands for the members of a group.
+func who(rows []Row) string {
+	var clients, groups []string
+	more := false
+	for _, r := range rows {
+		if more = more || r.More; len(r.Clients) == 0 {
+			groups = append(groups, quoted(r.Name))
+		}
+		for _, c := range r.Clients {
+			name := quoted(c.ID) + " at " + c.Host
+			if c.Library != "" && (r.Kind == Speaks || r.Kind == Unserved || r.Kind == LogsIn && r.Value == WrongNonce) {
+				name += " with " + quoted(c.Library)
+			}
+			clients = append(clients, name)
+		}
+	}
+	clients = sorted(clients)
+	switch n := len(clients); {
+	case len(groups) > 0:
+		return "the members of " + some("group", groups)
+	case more || n > examples:
+		return "clients such as " + listed(clients[:min(n, 2)])
+	case n > 1:
+		return "clients " + listed(clients)
+	}
+	return "client " + clients[0]
+}
+
+func sorted(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
+
+func listed(names []string) string {
+	if n := len(names) - 1; n > 0 {
+		return strings.Join(names[:n], ", ") + " and " + names[n]
+	}
+	return names[0]
+}
+
+// some names the first few of a list, as in `topic a` or `2 topics (a, b)`.
+func some(noun string, names []string) string {
+	if names = sorted(names); len(names) == 1 {
+		return noun + " " + names[0]
+	}
+	return fmt.Sprintf("%s (%s)", plural.Of(len(names), noun), problem.Some(names, 10))
+}
+
+func quoted(name string) string { return problem.Name(name, 100) }
+
+func namesOf(rows []Row) (names []string) {
+	for _, r := range rows {
+		names = append(names, quoted(r.Name))
+	}
+	return names
+}
+
+// each calls do for the rows of each key, in order. It leaves out those with the zero key.
+func each[K cmp.Ordered](rows []Row, key func(Row) K, do func(K, []Row)) {
+	by := map[K][]Row{}
+	var zero K
+	for _, r := range rows {
+		if k := key(r); k != zero {
+			by[k] = append(by[k], r)
+		}
+	}
+	for _, k := range slices.Sorted(maps.Keys(by)) {
+		do(k, by[k])
+	}
+}

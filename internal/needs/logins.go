@@ -1,0 +1,149 @@
+package needs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+)
+
+// Entrance returns the part of a login that needs no secret.
+func (l Login) Entrance() Need {
+	return Need{Kind: Connects, Login: Login{Mechanism: l.Mechanism, Subject: l.Subject}}
+}
+
+func (l Login) named() string {
+	switch {
+	case l.User != "":
+		return quoted(l.User) + " with " + l.Mechanism
+	case l.Mechanism != "":
+		return "of " + l.Mechanism
+	case l.Subject != "":
+		return quoted(l.Subject)
+	}
+	return "ANONYMOUS"
+}
+
+func usersOf(rows []Row) string {
+	var names []string
+	for _, r := range rows {
+		names = append(names, r.named())
+	}
+	return some("user", names)
+}
+
+// standing is what is known of a login at the destination. The gravest comes first.
+type standing int
+
+const (
+	proven standing = iota
+	delegated
+	absent
+	strictNonce
+	rejected
+	untried
+	untriable
+)
+
+// barred says why the destination's listener would not take a login from anybody, or returns "".
+func (j *judge) barred(r Row) string {
+	switch known := len(j.Destination.APIs) > 0; {
+	case known && r.Mechanism == "" && j.Destination.SASL:
+		return "its listener demands a SASL login, and they have none"
+	case known && r.Mechanism != "" && !j.Destination.SASL:
+		return "they log in with SASL, and its listener has none"
+	}
+	if no := j.there.refusal(r.Entrance()); no != "" {
+		return "it has answered a trial of their login with " + no
+	}
+	return ""
+}
+
+func (j *judge) standing(r Row) standing {
+	knows := func(o Offer) bool { return slices.Contains(o.Users[r.User], r.Mechanism) }
+	_, accepted := j.there.accepted[r.Gist()]
+	no := j.there.refusal(r.Need)
+	// A managed cluster keeps its users elsewhere, and may list none. Then a trial decides.
+	lacks, listsAny := r.SCRAM() && j.Destination.Users != nil && !knows(j.Destination), len(j.Destination.Users) > 0
+	switch {
+	case j.barred(r) != "":
+		return proven // it is named for that already
+	case r.Value == Delegated:
+		return delegated
+	case lacks && listsAny && knows(j.Source), lacks && !accepted && (knows(j.Source) || listsAny && r.Open):
+		return absent
+	case accepted && no == "":
+		return proven
+	case r.Value == WrongNonce && j.Destination.kafka4():
+		return strictNonce
+	case no != "":
+		return rejected
+	case (r.SCRAM() || r.Repeatable()) && !j.there.withheld[r.Gist()]:
+		return untried
+	}
+	return untriable
+}
+
+// Untried reports whether a login that is in use has had no trial since a time, although it can have one.
+func Untried(c Case, since time.Time) bool {
+	tried := map[Need]bool{}
+	for _, r := range c.Seen.Rows {
+		if r.Tried && r.Side == c.To && !r.Last.Before(since) {
+			tried[r.Need] = true
+		}
+	}
+	return slices.ContainsFunc(newJudge(c).needs[LogsIn], func(r Row) bool {
+		return !r.Last.Before(since) && (r.SCRAM() || r.Repeatable()) && r.Value != Delegated && !tried[r.Gist()]
+	})
+}
+
+// Logins returns those of the source's clients that forbid a switch if the destination lacks them, without their subjects.
+func Logins(c Case) map[Login]bool {
+	j, all := newJudge(c), map[Login]bool{}
+	for _, r := range where(j.needs[LogsIn], j.current) {
+		all[Login{Mechanism: r.Mechanism, User: r.User}] = true
+	}
+	return all
+}
+
+func (j *judge) logins() {
+	const what = "logins"
+	try := problem.Run("switch --mirror", j.Mirror, "--check", "--try-logins")
+	each(j.needs[Connects], j.barred, func(why string, rows []Row) {
+		j.unmet(GateUsers, what, rows, why, "Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
+	})
+	certified := where(j.needs[Connects], func(r Row) bool { return r.Mechanism == "" && r.Subject != "" && j.Destination.TLS })
+	each(slices.Concat(j.needs[LogsIn], certified), j.standing, func(s standing, rows []Row) {
+		switch first := rows[0]; s {
+		case delegated:
+			j.unmet(GateUsers, what, rows, "they log in with delegation tokens, which only the source knows", "Give them a login of their own, or end them for the switch.", nil)
+		case absent:
+			j.unmet(GateUsers, what, rows, "it lacks "+usersOf(rows), "Create each user there with the same password.",
+				j.Destination.tool("kafka-configs.sh", "--alter", "--entity-type", "users", "--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
+		case strictNonce:
+			j.unmet(GateUsers, what, rows, "their SCRAM login has a wrong nonce, which Kafka 4 no longer accepts", "Upgrade their library. librdkafka has mended this in 2.6.1.", nil)
+		case rejected:
+			j.unmet(GateUsers, what, rows, "it has refused the login of "+usersOf(rows), "Give each user the same credentials there, and try again.", try)
+		default:
+			j.unproven(where(rows, j.current), s == untried, try)
+		}
+	})
+}
+
+func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
+	if len(rows) == 0 {
+		return
+	}
+	f := Finding{Gate: GateUsers, Problem: problem.Problem{
+		Kind: KindUnproven, Title: "logins not proven on the destination", Remedy: "Try each login on the destination yourself.",
+		Cause: "it is not known whether the destination accepts the login of " + usersOf(rows) + ", as used by " + who(rows),
+	}}
+	if slices.ContainsFunc(rows, func(r Row) bool { return j.there.withheld[r.Gist()] }) {
+		f.Remedy = "Try each login yourself. Lockstep sends a login that came with TLS only to brokers whose certificate it verifies."
+	}
+	if triable {
+		f.Remedy, f.Command = "Try them while they are connected, which closes one connection of each.", try
+		f.Last = lastOf(where(rows, func(r Row) bool { return r.Open }))
+	}
+	j.found = append(j.found, f)
+}

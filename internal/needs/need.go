@@ -1,0 +1,290 @@
+// Package needs answers one question: will the clients that the fronts have seen work on the other cluster? It does no I/O
+// and reads no clock.
+//
+//   - need.go has what a client can rely on, and table.go collects it within bounds.
+//   - offer.go has what a cluster gives its clients.
+//   - judge.go holds the one against the other, with the rules in logins.go, versions.go, settings.go, rights.go and safety.go.
+//   - refused.go finds the clients that a cluster has turned away since they moved there.
+//
+// `lockstep check`, the gates of a switch, the verdict and the drill all show these findings.
+package needs
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+// Kind says what a client relies on. The ledger stores these words.
+type Kind string
+
+// These are the kinds, each with the fields of [Need] that it uses.
+const (
+	Connects Kind = "connects" // Mechanism and Subject: the part of a login that needs no secret
+	LogsIn   Kind = "logs_in"  // Login and Library; Value may be WrongNonce or Delegated
+
+	Speaks   Kind = "speaks"   // API at version Value, on a connection that has asked for the versions
+	Assumes  Kind = "assumes"  // the same on a connection that has not
+	Unserved Kind = "unserved" // API at a version Value that the front does not offer
+	Protocol Kind = "protocol" // API is the heartbeat of its group's protocol
+
+	TransactionTimeout Kind = "transaction_timeout" // Value in milliseconds
+	SessionTimeout     Kind = "session_timeout"     // Value in milliseconds
+	Assignor           Kind = "assignor"            // Name of the one that the coordinator is to use
+	Members            Kind = "members"             // Value members are in the group Name, whose heartbeat is API
+	RequestBytes       Kind = "request_bytes"       // Value, rounded down
+	CommitBytes        Kind = "commit_bytes"        // Value of an offset's metadata, rounded down
+	Replicas           Kind = "replicas"            // Value for a topic that it creates
+	Deletes            Kind = "deletes"             // any topic
+	Creates            Kind = "creates"             // the absent topic Name, by asking for its metadata
+
+	Writes    Kind = "writes"    // Login, to the topic Name
+	Reads     Kind = "reads"     // Login, from the topic Name
+	Joins     Kind = "joins"     // Login, the group Name
+	Transacts Kind = "transacts" // Login, with the transactional id Name
+	Finds     Kind = "finds"     // Login, the leader or the coordinator of Name; only refusals are noted
+)
+
+// These are the values of LogsIn.
+const (
+	WrongNonce = 1 + iota // its last SCRAM message does not repeat the broker's nonce
+	Delegated             // it logs in with a delegation token
+)
+
+// ByID begins the name of a topic of which a front knows only the id. The id follows in hexadecimal digits.
+const ByID = "id:"
+
+func (k Kind) login() bool { return k == Connects || k == LogsIn }
+
+// use reports whether the brokers authorise a need by its name.
+func (k Kind) use() bool {
+	return k == Writes || k == Reads || k == Joins || k == Transacts || k == Finds
+}
+
+// lasting reports whether a client says a need once, and then relies on it over all its connections, on either cluster.
+func (k Kind) lasting() bool { return k == TransactionTimeout || k == SessionTimeout || k == Assignor }
+
+// single reports whether a client has one need of a kind at a time.
+func (k Kind) single() bool {
+	return k.login() || k.lasting() || k == Speaks || k == Assumes || k == Protocol
+}
+
+// held reports whether a need lasts as long as its connection. The others are events. Transactional ids count as such, because
+// some clients take a new one for each transaction.
+func (k Kind) held() bool { return k.single() || k == Writes || k == Reads || k == Joins }
+
+// Login says who a client is to the brokers. It never holds a secret.
+type Login struct {
+	Mechanism string `json:"mechanism,omitempty"` // of SASL
+	User      string `json:"user,omitempty"`      // empty if the mechanism hides it
+	Subject   string `json:"subject,omitempty"`   // of a certificate that the front passes on
+}
+
+// SCRAM reports whether only the client itself can prove a login, because the broker challenges it.
+func (l Login) SCRAM() bool { return strings.HasPrefix(l.Mechanism, "SCRAM-") }
+
+// Repeatable reports whether a login is one token that any cluster can be shown.
+func (l Login) Repeatable() bool { return l.Mechanism == "PLAIN" || l.Mechanism == "OAUTHBEARER" }
+
+// Need is one thing that a client relies on.
+type Need struct {
+	Kind Kind `json:"kind"`
+	Login
+	Library string `json:"library,omitempty"`
+	API     int16  `json:"api,omitempty"`
+	Name    string `json:"name,omitempty"`
+	Value   int64  `json:"value,omitempty"`
+}
+
+// Gist is what an acceptance must share with a refusal to be about the same thing.
+func (n Need) Gist() Need {
+	switch {
+	case n.Kind == LogsIn && n.Repeatable():
+		n.Library = ""
+	case n.Kind == LogsIn:
+		n.Value = 0 // a refusal may come before the nonce
+	}
+	return n
+}
+
+// These refusals are no error codes.
+const (
+	Closed   = "a closed connection" // the broker has ended it in place of an answer
+	Withheld = "withheld"            // the front has made no trial, because the secret would have been less protected
+)
+
+// Key says what one cluster has answered to a need.
+type Key struct {
+	Front string     `json:"front"` // the client's wave, or else its mirror
+	Side  epoch.Side `json:"side"`
+	Need
+	Refusal string `json:"refusal,omitempty"` // empty if the brokers have accepted it
+	Tried   bool   `json:"tried,omitempty"`   // a front has asked in the client's place
+}
+
+func (k Key) compare(o Key) int {
+	return cmp.Or(cmp.Compare(k.Kind, o.Kind), cmp.Compare(k.User, o.User), cmp.Compare(k.Name, o.Name), cmp.Compare(k.API, o.API),
+		cmp.Compare(k.Value, o.Value), cmp.Compare(k.Mechanism, o.Mechanism), cmp.Compare(k.Subject, o.Subject), cmp.Compare(k.Library, o.Library),
+		cmp.Compare(k.Front, o.Front), cmp.Compare(k.Side, o.Side), cmp.Compare(k.Refusal, o.Refusal))
+}
+
+// Sighting is a client that has shown a need.
+type Sighting struct {
+	waves.Client
+	Library string    `json:"library,omitempty"` // as it tells the brokers (KIP-511)
+	At      time.Time `json:"at"`
+}
+
+// Row is a need with examples of its clients. A table has a row for each need and not for each client, so a fleet that takes new
+// client ids at each start does not fill it.
+type Row struct {
+	Key
+	Open    bool       `json:"open,omitempty"`  // a connection that has shown it is still there
+	Last    time.Time  `json:"last"`            // when a client last relied on it
+	Times   int        `json:"times,omitempty"` // of a refusal
+	Clients []Sighting `json:"clients"`         // the newest first
+	More    bool       `json:"more,omitempty"`  // there were others
+}
+
+const examples = 3
+
+// shown returns when a request last showed the need.
+func (r *Row) shown() time.Time {
+	if len(r.Clients) == 0 {
+		return r.Last
+	}
+	return r.Clients[0].At
+}
+
+// join adds another row of the same key. It makes a new list of clients, so copies of a row may share theirs.
+func (r *Row) join(o Row) {
+	r.Open, r.More, r.Times, r.Last = r.Open || o.Open, r.More || o.More, max(r.Times, o.Times), later(r.Last, o.Last)
+	all := slices.Concat(o.Clients, r.Clients)
+	slices.SortStableFunc(all, func(a, b Sighting) int { return b.At.Compare(a.At) })
+	r.Clients = all[:0]
+	for _, c := range all {
+		switch {
+		case slices.ContainsFunc(r.Clients, func(has Sighting) bool { return has.Client == c.Client }):
+		case len(r.Clients) == examples, len(r.Clients) == 1 && r.Kind.use(): // uses are many
+			r.More = true
+		default:
+			r.Clients = append(r.Clients, c)
+		}
+	}
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+// Seen is what one instance, or all together, know of their clients.
+type Seen struct {
+	Rows   []Row     `json:"rows"`
+	Missed time.Time `json:"missed,omitzero"` // when a need last found no room
+	Silent []string  `json:"-"`               // the instances with a front that have told nothing
+}
+
+// Merge returns each key once, in a fixed order.
+func Merge(parts ...Seen) (all Seen) {
+	places := map[Key]int{}
+	for _, s := range parts {
+		all.Missed, all.Silent = later(all.Missed, s.Missed), append(all.Silent, s.Silent...)
+		for _, r := range s.Rows {
+			if i, known := places[r.Key]; known {
+				all.Rows[i].join(r)
+			} else {
+				places[r.Key], all.Rows = len(all.Rows), append(all.Rows, r)
+			}
+		}
+	}
+	slices.SortStableFunc(all.Rows, func(a, b Row) int { return a.compare(b.Key) })
+	return all
+}
+
+// Of returns the rows of a mirror or a wave. sel may be nil. A client that was seen before its wave was declared counts for that wave.
+func (s Seen) Of(mirror string, sel *waves.Selection) Seen {
+	s.Rows = where(s.Rows, func(r Row) bool {
+		if sel == nil || len(r.Clients) == 0 || r.Clients[0].Front != sel.Mirror() {
+			return r.Front == mirror
+		}
+		// A login that works for one wave works for all.
+		return r.Tried || r.More && r.Front == mirror || slices.ContainsFunc(r.Clients, func(c Sighting) bool { return sel.OfClient(c.Client) == mirror })
+	})
+	return s
+}
+
+// Storable leaves out the refused logins of users whom no cluster has accepted, because such a name may be a mistyped password.
+func (s Seen) Storable(all Seen) Seen {
+	users := map[string]bool{"": true}
+	for _, r := range all.Rows {
+		users[r.User] = users[r.User] || r.Refusal == ""
+	}
+	s.Rows = where(s.Rows, func(r Row) bool { return r.Refusal == "" || users[r.User] })
+	return s
+}
+
+// Thinned leaves out a quarter of the rows: first the uses, which are many, and of each kind the oldest.
+func (s Seen) Thinned() Seen {
+	rank := map[bool]int{true: 1}
+	rows := slices.SortedStableFunc(slices.Values(s.Rows), func(a, b Row) int { return cmp.Or(rank[a.Kind.use()]-rank[b.Kind.use()], b.Last.Compare(a.Last)) })
+	keep := len(rows) * 3 / 4
+	s.Rows, s.Missed = rows[:keep], later(s.Missed, lastOf(rows[keep:]))
+	return s
+}
+
+func where(rows []Row, keep func(Row) bool) (kept []Row) {
+	for _, r := range rows {
+		if keep(r) {
+			kept = append(kept, r)
+		}
+	}
+	return kept
+}
+
+// successors knows, for the kinds of which a client has one need at a time, the need that each client id has shown last.
+type successors map[slot]successor
+
+type slot struct {
+	kind Kind
+	api  int16
+	id   string
+}
+
+type successor struct {
+	Need
+	at time.Time
+}
+
+func slotOf(n Need, c Sighting) slot {
+	if n.Kind == Speaks || n.Kind == Assumes {
+		return slot{Speaks, n.API, c.ID}
+	}
+	return slot{n.Kind, 0, c.ID}
+}
+
+func successorsIn(rows []Row) successors {
+	s := successors{}
+	for _, r := range rows {
+		for _, c := range r.Clients {
+			if k := slotOf(r.Need, c); r.Kind.single() && r.Refusal == "" && !r.Tried && c.At.After(s[k].at) {
+				s[k] = successor{r.Need, c.At}
+			}
+		}
+	}
+	return s
+}
+
+// replaced reports whether the clients of a row have left, and have come back with another need in its place.
+func (s successors) replaced(r Row) bool {
+	return !r.Open && r.Kind.single() && !slices.ContainsFunc(r.Clients, func(c Sighting) bool {
+		next := s[slotOf(r.Need, c)]
+		return next.Need == r.Need || !next.at.After(c.At)
+	})
+}

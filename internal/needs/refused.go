@@ -1,0 +1,118 @@
+package needs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+const (
+	// refusalLife is how long a refusal is shown. Many applications end at the first one, so it must outlast their silence.
+	refusalLife = time.Hour
+	// closesThatCount tells a broker that refuses from one that restarts.
+	closesThatCount = 3
+)
+
+// answers are those of one cluster, by the gist of each need.
+type answers struct {
+	accepted map[Need]time.Time
+	refused  map[Need]Row // the newest error
+	withheld map[Need]bool
+}
+
+func answersOf(rows []Row, side epoch.Side) answers {
+	a := answers{map[Need]time.Time{}, map[Need]Row{}, map[Need]bool{}}
+	accept := func(n Need, at time.Time) { a.accepted[n] = later(a.accepted[n], at) }
+	for _, r := range rows {
+		switch n := r.Gist(); {
+		case r.Side != side, r.Refusal == Closed:
+		case r.Refusal == Withheld:
+			a.withheld[n] = true
+		case r.Refusal != "":
+			if r.Last.After(a.refused[n].Last) {
+				a.refused[n] = r
+			}
+		case r.Kind.use():
+			accept(n, r.shown())
+			n.Kind = Finds
+			accept(n, r.shown())
+		case r.Kind.lasting():
+			accept(n, r.shown())
+		default: // while a user is logged in, somebody who guesses its password proves nothing
+			accept(n, r.Last)
+		}
+	}
+	return a
+}
+
+// refusal returns the cluster's last word on a need, if that is an error.
+func (a answers) refusal(n Need) string {
+	if r := a.refused[n.Gist()]; r.Last.After(a.accepted[n.Gist()]) {
+		return r.Refusal
+	}
+	return ""
+}
+
+// Arrived judges clients that have moved to the destination at a time. It names those that are refused what the source had
+// accepted. So a stranger with a wrong password, or a client that failed on the source too, raises no alarm.
+func Arrived(c Case, moved time.Time) []Finding {
+	j := newJudge(c)
+	before := answersOf(j.Seen.Rows, c.To.Other())
+	const uncreated = "no topic, because auto.create.topics.enable is false there"
+	each(j.Seen.Rows, func(r Row) string {
+		n := r.Gist()
+		_, worked := before.accepted[n]
+		switch {
+		case r.Side != c.To, r.Tried, r.Last.Before(moved), c.Now.Sub(r.Last) > refusalLife, c.Now.Sub(moved) > waves.Memory:
+		case r.Kind == Creates && j.neverCreated(r):
+			return uncreated
+		case !worked, r.Refusal == Closed && r.Times < closesThatCount, before.refused[n].Refusal == r.Refusal && !r.Kind.login():
+		case r.Last.After(j.there.accepted[n]) && !j.next.replaced(r):
+			return r.Refusal
+		}
+		return ""
+	}, func(refusal string, rows []Row) {
+		cause := "since the switch, the destination answers " + who(rows) + " with " + refusal
+		if users := where(rows, func(r Row) bool { return r.User != "" }); len(users) > 0 {
+			cause += ", for " + usersOf(users)
+		}
+		if named := where(rows, func(r Row) bool { return r.Name != "" }); len(named) > 0 {
+			cause += " (asked for " + problem.Some(sorted(namesOf(named)), examples) + ")"
+		}
+		j.found = append(j.found, Finding{Last: c.Now, Problem: problem.Problem{
+			Kind: KindRefused, Blocks: true, Title: "the destination refuses clients", Cause: cause,
+			Remedy: "Mend that there and restart the clients that have ended, or move them all back.", Command: problem.Run("switch --mirror", c.Mirror, "--back"),
+		}})
+	})
+	j.unserved()
+	return j.found
+}
+
+// neverCreated reports whether a client waits in vain for a topic that the source would have created.
+func (j *judge) neverCreated(r Row) bool {
+	_, exists := j.Destination.Topics[r.Name]
+	used := func(o Row) bool { return o.Side == j.To && o.Kind.use() && o.Name == r.Name && o.Refusal == "" }
+	return !exists && j.Source.is(autoCreate, "true") && j.Destination.is(autoCreate, "false") && !slices.ContainsFunc(j.Seen.Rows, used)
+}
+
+// Awaited counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since.
+func Awaited(c Case, moved time.Time) int {
+	awaited := map[Need]bool{}
+	for _, r := range c.Seen.Rows {
+		if r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) {
+			if _, known := awaited[r.Gist()]; r.Side == c.To || !known && r.Refusal == "" {
+				awaited[r.Gist()] = r.Side != c.To
+			}
+		}
+	}
+	n := 0
+	for _, is := range awaited {
+		if is {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,105 @@
+package needs
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+)
+
+// allowEveryone is a key of the authorizer. Brokers list it if it is set, but hide its value.
+const allowEveryone = "allow.everyone.if.no.acl.found"
+
+// right is what a use needs, in Kafka's terms and in those of kafka-acls.sh.
+type right struct {
+	resource   kmsg.ACLResourceType
+	operation  kmsg.ACLOperation
+	flag, verb string
+}
+
+func rightFor(k Kind) right {
+	switch k {
+	case Writes:
+		return right{kmsg.ACLResourceTypeTopic, kmsg.ACLOperationWrite, "topic", "Write"}
+	case Reads:
+		return right{kmsg.ACLResourceTypeTopic, kmsg.ACLOperationRead, "topic", "Read"}
+	case Joins:
+		return right{kmsg.ACLResourceTypeGroup, kmsg.ACLOperationRead, "group", "Read"}
+	}
+	return right{kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, "transactional-id", "Write"}
+}
+
+// principal returns the name that brokers give a login by default, or "" if a front can't know it.
+func (l Login) principal() string {
+	if l.Mechanism != "" && l.User == "" {
+		return ""
+	}
+	return "User:" + cmp.Or(l.User, l.Subject, "ANONYMOUS")
+}
+
+type aclsByPrincipal map[string][]kadm.DescribedACL
+
+func (r *Rights) index() aclsByPrincipal {
+	by := aclsByPrincipal{}
+	for _, a := range r.ACLs {
+		by[a.Principal] = append(by[a.Principal], a)
+	}
+	return by
+}
+
+// allow gives a rule for one host the benefit of the doubt, because it is not known which address of Lockstep the brokers see.
+func (by aclsByPrincipal) allow(r Row) (allowed bool) {
+	need := rightFor(r.Kind)
+	for _, principal := range []string{r.principal(), "User:*"} {
+		for _, a := range by[principal] {
+			covers := a.Name == r.Name || a.Pattern == kadm.ACLPatternLiteral && a.Name == "*" || a.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(r.Name, a.Name)
+			switch {
+			case !covers || a.Type != need.resource || a.Operation != need.operation && a.Operation != kadm.OpAll:
+			case a.Permission == kmsg.ACLPermissionTypeAllow:
+				allowed = true
+			case a.Host == "*":
+				return false
+			}
+		}
+	}
+	return allowed
+}
+
+// rights says no where the source's ACLs allow a use and the destination's don't. A client that the source allows without an ACL
+// is a super user, or has another principal than it seems. If only the destination has an authorizer, a no needs a plain user name,
+// and brokers that show their configs and don't allow everyone.
+func (j *judge) rights() {
+	from, to := j.Source.Rights, j.Destination.Rights
+	if from == nil || to == nil || !to.Checked {
+		return
+	}
+	here, there := from.index(), to.index()
+	rows := where(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool {
+		return r.principal() != "" && !strings.HasPrefix(r.Name, ByID) && (!from.Checked || here.allow(r)) && !there.allow(r)
+	})
+	if len(rows) == 0 {
+		return
+	}
+	var lacking []string
+	for _, r := range rows {
+		need := rightFor(r.Kind)
+		lacking = append(lacking, quoted(r.principal())+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
+	}
+	why := "its ACLs don't give " + problem.Some(sorted(lacking), examples)
+	first, need := rows[0], rightFor(rows[0].Kind)
+	grant := j.Destination.tool("kafka-acls.sh", "--add", "--allow-principal", first.principal(), "--operation", need.verb, "--"+need.flag, first.Name)
+	settings := j.Destination.Settings
+	plain := !slices.ContainsFunc(rows, func(r Row) bool { return !r.SCRAM() && r.Mechanism != "PLAIN" })
+	switch {
+	case from.Checked:
+		j.unmet(GateRights, "clients for its ACLs", rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
+	case plain && settings["principal.builder.class"].Values != nil && settings[allowEveryone].Values == nil:
+		j.unmet(GateRights, "clients for its ACLs", rows, why, "Grant each right, also to a super user, whom Lockstep can't recognise.", grant)
+	default:
+		j.warn(GateRights, "the destination may refuse "+who(rows)+", because "+why, "Grant each right, unless its brokers allow that in another way.", grant)
+	}
+}

@@ -1,0 +1,173 @@
+package needs
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+// MostRows bounds each kind in a table, and all refusals together. So many topics can't crowd out a login.
+const MostRows = 2000
+
+// Table collects what one instance's fronts see. Its zero value is ready, and it is safe for concurrent use. No method holds its
+// lock for longer than a copy of the rows takes, so an event loop may call them.
+type Table struct {
+	mu      sync.Mutex
+	rows    map[Key]*entry
+	counts  map[Kind]int // by shelf
+	missed  time.Time
+	refused time.Time // of the newest refusal
+	version Version
+}
+
+// Version counts a table's changes. A client that repeats itself makes none.
+type Version struct {
+	Any    int64
+	Urgent int64 // those that other instances should hear of at once
+}
+
+type entry struct {
+	Row
+	open int // the connections that hold it
+}
+
+// Held is the needs of one connection.
+type Held map[*entry]struct{}
+
+func (k Key) shelf() Kind {
+	if k.Refusal != "" && !k.Tried { // anybody can cause these
+		return ""
+	}
+	return k.Kind
+}
+
+// entry returns nil if a new key finds no room.
+func (t *Table) entry(k Key, at time.Time) *entry {
+	if e := t.rows[k]; e != nil {
+		return e
+	}
+	if t.counts[k.shelf()] >= MostRows {
+		if k.shelf() != "" && k.Kind != Unserved {
+			t.missed = later(t.missed, at)
+		}
+		return nil
+	}
+	if t.rows == nil {
+		t.rows, t.counts = map[Key]*entry{}, map[Kind]int{}
+	}
+	t.rows[k] = &entry{Row: Row{Key: k}}
+	t.counts[k.shelf()]++
+	t.changed(!k.Kind.use() || k.Refusal != "")
+	return t.rows[k]
+}
+
+func (t *Table) changed(urgent bool) {
+	if t.version.Any++; urgent {
+		t.version.Urgent++
+	}
+}
+
+// Note takes what a cluster has answered to a client. held belongs to that connection, and may be nil.
+func (t *Table) Note(k Key, c Sighting, held Held) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.entry(k, c.At)
+	if e == nil {
+		return
+	}
+	stale, mended := c.At.Sub(e.Last) > time.Minute && e.open == 0, !t.refused.Before(e.shown())
+	if stale || mended || k.Tried || k.Refusal != "" {
+		t.changed(k.Tried || stale && k.Kind.login())
+	}
+	if k.Refusal != "" {
+		if stale {
+			e.Times = 0
+		}
+		e.Times, t.refused = e.Times+1, c.At
+	} else if _, has := held[e]; !has && held != nil && k.Kind.held() {
+		if held[e], e.open = struct{}{}, e.open+1; e.open == 1 {
+			t.changed(false)
+		}
+	}
+	e.join(Row{Last: c.At, Clients: []Sighting{c}})
+}
+
+// Release ends the needs of a connection.
+func (t *Table) Release(held Held, at time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for e := range held {
+		if e.open, e.Last = e.open-1, at; e.open == 0 {
+			t.changed(false)
+		}
+	}
+	clear(held)
+}
+
+// Inherit takes over what an instance has seen that has ended.
+func (t *Table) Inherit(s Seen) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.missed = later(t.missed, s.Missed)
+	for _, r := range s.Rows {
+		if e := t.entry(r.Key, r.Last); e != nil {
+			e.join(r)
+		}
+	}
+}
+
+// Version tells whether a table has changed.
+func (t *Table) Version() Version {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.version
+}
+
+// Seen returns the rows in no order.
+func (t *Table) Seen(now time.Time) Seen {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := Seen{Rows: make([]Row, 0, len(t.rows)), Missed: t.missed}
+	for _, e := range t.rows {
+		if e.Open = e.open > 0; e.Open {
+			e.Last = now
+		}
+		s.Rows = append(s.Rows, e.Row)
+	}
+	return s
+}
+
+// Tend forgets what is too old, and the oldest rows of a crowded kind. It renews the lasting needs of clients that are connected.
+func (t *Table) Tend(now time.Time, connected func(waves.Client) bool) {
+	rows := t.Seen(now).Rows
+	slices.SortFunc(rows, func(a, b Row) int { return b.Last.Compare(a.Last) })
+	next, counts := successorsIn(rows), map[Kind]int{}
+	var renewed, forgotten []Row
+	for _, r := range rows {
+		counts[r.shelf()]++
+		switch {
+		case r.Kind.lasting() && r.Refusal == "" && !next.replaced(r) && slices.ContainsFunc(r.Clients, func(c Sighting) bool { return connected(c.Client) }):
+			renewed = append(renewed, r)
+		case now.Sub(r.Last) > waves.Memory, counts[r.shelf()] > MostRows*3/4:
+			forgotten = append(forgotten, r)
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, r := range renewed {
+		if e := t.rows[r.Key]; e != nil {
+			e.Last = now
+		}
+	}
+	for _, r := range forgotten {
+		if e := t.rows[r.Key]; e != nil && e.open == 0 && e.Last.Equal(r.Last) {
+			delete(t.rows, r.Key)
+			t.counts[r.shelf()]--
+			if r.Refusal == "" && r.Kind.held() {
+				t.missed = later(t.missed, r.Last)
+			}
+		}
+	}
+}
