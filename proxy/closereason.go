@@ -41,6 +41,7 @@ const (
 	ReasonMaxAge                                 // it was open for limits.max_connection_age
 	ReasonInternal                               // a fault of Lockstep
 	ReasonSwitched                               // its front leads elsewhere now
+	ReasonLoginTrial                             // an operator has its login tried at the other cluster
 	numReasons
 )
 
@@ -48,7 +49,7 @@ var reasonWords = [numReasons]string{
 	"client_eof", "broker_eof", "frame_too_large", "bad_frame", "looks_like_tls", "looks_like_http", "unknown_api",
 	"slow_consumer", "idle", "stalled_frame", "handshake_timeout", "connect_failed", "draining", "acks0_refused",
 	"protocol_error", "view_stale", "max_connections", "max_connections_per_ip", "looks_like_plaintext", "tls_handshake",
-	"unknown_sni", "bad_proxy_header", "memory", "max_age", "internal", "switched",
+	"unknown_sni", "bad_proxy_header", "memory", "max_age", "internal", "switched", "login_trial",
 }
 
 func (r CloseReason) String() string {
@@ -61,7 +62,7 @@ func (r CloseReason) String() string {
 // expected reasons are part of normal life and logged at debug level.
 func (r CloseReason) expected() bool {
 	switch r {
-	case ReasonClientEOF, ReasonBrokerEOF, ReasonIdle, ReasonDraining, ReasonMaxAge, ReasonSwitched:
+	case ReasonClientEOF, ReasonBrokerEOF, ReasonIdle, ReasonDraining, ReasonMaxAge, ReasonSwitched, ReasonLoginTrial:
 		return true
 	}
 	return false

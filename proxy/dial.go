@@ -137,6 +137,7 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 		return
 	}
 	s.upstream = up
+	s.beginHearing()
 	if f := s.front; f != nil {
 		f.tally.routed.Add(1)
 	}

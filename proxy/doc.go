@@ -14,6 +14,7 @@
 //     other mirrors of its source, and front_watch.go notes what its clients write and read. front_waves.go gives each wave
 //     a front behind the same listeners, and front_refused.go keeps who was on the wrong cluster.
 //     front_throttle.go keeps the requests of a client that is over its quota. touched.go tells a switch which topics were written.
+//     front_needs.go notes what its clients rely on, and front_trials.go tries their logins at the other cluster.
 //   - members.go translates the members of groups that have moved, and notes who is a member.
 //   - held.go keeps answers back until the other cluster has what they tell of. internal/held reads them, and
 //     held_request.go has what that needs of their requests.
@@ -29,6 +30,7 @@
 //   - internal/guard keeps clients from changing Lockstep's own topics, group and transactional ids.
 //   - internal/moved helps clients that come over from the source.
 //   - internal/switched has the rules for clients that a front moves.
+//   - internal/overhear reads what a client relies on, and internal/trylogin makes the trials of logins.
 //   - internal/eventloop has the loops, timers, sockets and TLS.
 //   - internal/proxytest simulates a destination for the tests.
 //

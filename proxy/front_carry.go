@@ -42,6 +42,7 @@ func (s *session) carryOver() {
 		s.client.Write(s.endOfWait(h))
 	}
 	s.abandonRequests()
+	s.endHearing()
 	s.upstream.Finish(s.p.limits().linger())
 	s.front.tally.routed.Add(-1)
 	s.log.Debug("the connection stays open, and gets a broker of the other cluster")

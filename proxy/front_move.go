@@ -26,6 +26,7 @@ type visit struct {
 	settling    settling
 	watch       watch
 	acks0       acks0
+	hearing     *hearing // nil until it has a broker, and without Options.Needs
 	throttle    throttle
 	gathering   bool // the timer of gathers runs
 	sessionless bool // its last Fetch has asked for no fetch session

@@ -105,6 +105,7 @@ func (s *session) join(f *Front) {
 		}
 	}
 	s.front, s.visit.settling = f, settling{}
+	s.beginHearing()
 }
 
 // identify gives a session its front, by the header of its first request. It returns false if more of that must come first.

@@ -90,7 +90,9 @@ func (s *session) watchBuffered(x *exchange) error {
 	p.Begin(x.hdr.Version, &s.route.topology.own, minRequest)
 	head, err := x.produceHead()
 	if err == nil && head.acks == 0 {
-		p.Heard = s.hearsAcks0()
+		if p.Heard = s.hearsAcks0(); s.visit.hearing != nil {
+			s.visit.hearing.Unanswered()
+		}
 	}
 	if h := s.homes(); h != nil && s.route.side == epoch.SideDestination {
 		p.Homes, p.Written = h, &s.visit.watch.written

@@ -20,8 +20,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/trylogin"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -55,6 +57,9 @@ type Options struct {
 	// FetchUpstreamMaxBytes is the most that is asked of a broker for one client
 	// Fetch that touches mirror topics; 0: 8 MiB.
 	FetchUpstreamMaxBytes int32
+
+	// Needs gets what the fronts' clients rely on. If it is set, the fronts also try their logins at the other cluster.
+	Needs *needs.Table
 
 	Logger     *slog.Logger          // nil: slog.Default()
 	Registerer prometheus.Registerer // nil: no metrics
@@ -133,6 +138,8 @@ type Proxy struct {
 	open     atomic.Int64   // client connections
 	visitors visitors
 	uses     waves.Table
+	needs    *needs.Table
+	trials   *trylogin.Trials
 	strays   waves.Refusals
 	admission
 	sleep    func(time.Duration)
@@ -151,6 +158,7 @@ func New(opts Options) (_ *Proxy, err error) {
 		log: opts.Logger, refresh: opts.Refresh, fronts: map[string]*Front{},
 		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep,
 	}
+	p.needs, p.trials = opts.Needs, trylogin.New(opts.Needs, p.background)
 	if p.log == nil {
 		p.log = slog.Default()
 	}

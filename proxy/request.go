@@ -30,6 +30,14 @@ type requestParser struct {
 
 func (r *requestParser) midFrame() bool { return r.left > 0 || r.size > 0 || len(r.carry) > 0 }
 
+// dropCarry empties carry. It may have held a login, and thousands of idle clients must not each keep a large one.
+func (r *requestParser) dropCarry() {
+	clear(r.carry)
+	if r.carry = r.carry[:0]; cap(r.carry) > 2*enoughToTell {
+		r.carry = nil
+	}
+}
+
 func (r *requestParser) release(l *loop) {
 	l.Hold(-len(r.carry))
 	l.holdFrame(-len(r.frame), r.size)
@@ -47,6 +55,7 @@ type requestHead struct {
 	verdict      verdict
 	taken        bool // the route's handler wants to see it
 	looked       bool // so does the front's watch
+	sampled      bool // its first bytes go to the session's ear
 }
 
 type verdict uint8
@@ -57,6 +66,7 @@ const (
 	reqLocal          // ApiVersions of a version we don't know: answered here
 	reqSASL           // SaslHandshake v0: looked into, passed on
 	reqToken          // a bare SASL token
+	reqDivert         // a SASL message for the other cluster
 )
 
 // consume takes client bytes until the end of b or until blocked at the start
@@ -96,7 +106,7 @@ func (s *session) consume(b []byte) int {
 		if len(r.carry) > 0 {
 			start = r.carry
 		}
-		need, head, err := s.inspect(start)
+		need, head, err := s.inspectAndSample(start)
 		if err != nil {
 			s.passOn(b[run:i])
 			s.rejectRequest(err)
@@ -132,6 +142,9 @@ func (s *session) consume(b []byte) int {
 		s.beginTouching(head)
 		s.wakeIfStuck(head)
 		s.introduce(head, start)
+		if h := s.visit.hearing; h != nil {
+			h.hearRequest(&head, start)
+		}
 		total := protocol.FrameSizeLen + head.size
 		if head.verdict == reqStream || head.verdict == reqToken {
 			if head.verdict == reqToken {
@@ -154,7 +167,7 @@ func (s *session) consume(b []byte) int {
 				}
 				s.passOn(r.carry)
 				s.l.Hold(-n)
-				r.carry = r.carry[:0]
+				r.dropCarry()
 				run = i
 			}
 			continue
@@ -165,7 +178,7 @@ func (s *session) consume(b []byte) int {
 		} else {
 			r.frame = s.l.appendFrame(nil, r.carry[protocol.FrameSizeLen:], head.size)
 			s.l.Hold(-len(r.carry))
-			r.carry = r.carry[:0]
+			r.dropCarry()
 		}
 		run = i
 		r.size, r.head = head.size, head
@@ -298,10 +311,14 @@ func (s *session) rejectRequest(err error) {
 // frameComplete gets a whole request that was buffered.
 func (s *session) frameComplete(h requestHead, frame []byte) {
 	hdr, err := protocol.ParseRequestHeader(frame)
-	if err != nil && h.verdict != reqLocal {
+	if h.verdict == reqDivert {
+		err = s.visit.hearing.diverted.take(h, frame)
+	}
+	if err != nil && h.verdict != reqLocal || h.verdict == reqDivert {
 		s.l.holdFrame(-len(frame), len(frame))
-		s.l.putFrame(frame)
-		s.badFrame(err)
+		if s.l.putFrame(frame); err != nil {
+			s.badFrame(err)
+		}
 		return
 	}
 	if h.verdict == reqSASL {

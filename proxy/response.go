@@ -172,6 +172,9 @@ func (s *session) consumeAnswers(b []byte) {
 		if kind == respTail && head[8] != 0 {
 			kind = respRewrite // header tags, which no broker sends yet: take the slow way
 		}
+		if (kind <= respTail || kind == respToken) && s.hearStreaming(a, int(size), head) {
+			kind = respRewrite
+		}
 		if kind != respStream && kind != respTail && kind != respToken && int(size) > s.p.limits().MaxFrameBytes {
 			s.deliver(b[run:i])
 			s.close(ReasonFrameTooLarge, fmt.Errorf("answer to key %d has %d bytes, limit %d (limits.max_frame_bytes)", a.key, size, s.p.limits().MaxFrameBytes))
@@ -306,6 +309,7 @@ func checkAnswer(a *awaited, size int32, head []byte) error {
 
 // answerComplete gets a whole answer that was buffered.
 func (s *session) answerComplete(a awaited, frame []byte) {
+	s.hearAnswer(&a, frame)
 	_, n, err := protocol.ParseResponseHeader(a.key, a.version, frame)
 	if a.key == protocol.KeyProduce && err == nil {
 		s.produceAnswered(a.version, frame[n:])
@@ -346,7 +350,7 @@ func (s *session) rewrite(key, version int16, body []byte) ([]byte, error) {
 	if key == protocol.KeyApiVersions {
 		return s.rewriteApiVersions(version, body)
 	}
-	if key == protocol.KeySaslHandshake {
+	if key == protocol.KeySaslHandshake && version == 0 {
 		return body, s.handshakeAnswered(body)
 	}
 	body, err := protocol.RewriteAddresses(key, version, body, s.listener.advertise)

@@ -192,7 +192,7 @@ func (s *session) settle() {
 	if quiet && s.fifo.len()+len(s.held.list) == 0 && !s.req.midFrame() {
 		switch {
 		case s.aged && (s.draining || len(s.pending) == 0):
-			s.close(ReasonMaxAge, nil)
+			s.close(s.idleReason(), nil)
 			return
 		case s.draining:
 			s.close(ReasonDraining, nil)
@@ -339,6 +339,7 @@ func (s *session) watch() {
 	s.unwatch = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.nextAge(lim), waves.Renewal), func() {
 		if s.look(); !s.closed {
 			s.renewFacts()
+			s.visit.hearing.tryEntrance()
 			s.watch()
 		}
 	})
@@ -395,6 +396,7 @@ func (s *session) close(reason CloseReason, err error) {
 		s.inviteRetry()
 	}
 	delete(s.l.sessions, s)
+	s.hearClose(reason)
 	s.leaveFront()
 	s.p.visitors.gone(s.visitor)
 	s.p.sessionClosed(reason)

@@ -77,7 +77,11 @@ func (s *session) touchTrimmed(x *exchange) {
 
 // Writes implements [guard.Writer].
 func (s *session) Writes(topic []byte) {
-	s.touch(ledger.Touched{Topics: []ledger.TopicHash{ledger.HashTopic(topic)}})
+	hash := ledger.HashTopic(topic)
+	s.touch(ledger.Touched{Topics: []ledger.TopicHash{hash}})
+	if h := s.visit.hearing; h != nil {
+		h.Writes(topic, hash)
+	}
 }
 
 func (s *session) touch(t ledger.Touched) {

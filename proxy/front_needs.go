@@ -1,0 +1,163 @@
+package proxy
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/overhear"
+)
+
+// hearing notes in Options.Needs what a session's client relies on. Requests and answers go their usual way meanwhile.
+type hearing struct {
+	overhear.Ear
+	s    *session
+	side epoch.Side
+	held needs.Held
+
+	closing  bool      // so that its client logs in again for a trial
+	diverted *diverted // not nil: its login goes to the other cluster
+}
+
+// beginHearing is called whenever a session has got a broker or another front.
+func (s *session) beginHearing() {
+	if s.front == nil || s.p.needs == nil || s.route == nil {
+		return
+	}
+	h := s.visit.hearing
+	if h == nil {
+		h = &hearing{s: s, held: needs.Held{}}
+		h.To, s.visit.hearing = h, h
+	}
+	s.endHearing()
+	h.side, h.Login.Subject = s.route.side, clientnote.Name(s.subject())
+}
+
+// endHearing is called when a session parts from its broker.
+func (s *session) endHearing() {
+	if h := s.visit.hearing; h != nil {
+		s.p.needs.Release(h.held, time.Now())
+		h.Forget()
+		h.Restart()
+	}
+}
+
+// subject returns that of the certificate which the brokers see for the client, or "".
+func (s *session) subject() string {
+	settings := s.route.tlsFor(s.listener)
+	switch {
+	case s.cert != nil && s.listener.Identity != nil:
+		return s.visit.client.Subject
+	case settings == nil:
+		return ""
+	}
+	if shown := settings(s.route.bootstrap[0]).Certificates; len(shown) == 1 && shown[0].Leaf != nil {
+		return shown[0].Leaf.Subject.String()
+	}
+	return ""
+}
+
+func (h *hearing) sighting() needs.Sighting {
+	return needs.Sighting{Client: *h.s.visit.client, Library: h.Library, At: time.Now()}
+}
+
+// Heard implements [overhear.Listener].
+func (h *hearing) Heard(n needs.Need, refusal string) {
+	h.s.p.needs.Note(needs.Key{Front: h.s.front.mirror, Side: h.side, Need: n, Refusal: refusal}, h.sighting(), h.held)
+}
+
+// TopicName implements [overhear.Listener]. Requests have the id that clients are shown, and answers the broker's.
+func (h *hearing) TopicName(id [16]byte) string {
+	for _, side := range []epoch.Side{epoch.SideDestination, epoch.SideSource} {
+		view := h.s.p.view
+		if twin := h.s.front.twin; side == epoch.SideSource && twin != nil {
+			view = twin.view
+		}
+		if view == nil {
+			break
+		}
+		if name, ok := view.TopicByAlias(id); ok {
+			return name
+		}
+		if name, ok := view.TopicByID(id); ok {
+			return name
+		}
+	}
+	return ""
+}
+
+// inspectAndSample is inspect, but also waits for the bytes of a request that the ear wants.
+func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err error) {
+	need, head, err = s.inspect(b)
+	h := s.visit.hearing
+	if h == nil || need > 0 {
+		return need, head, err
+	}
+	if err != nil {
+		if api, ok := protocol.LookupAPI(head.key); head.size > 0 && ok && api.Advertised() && (head.version < api.Min || head.version > api.Max) {
+			h.Heard(needs.Need{Kind: needs.Unserved, API: head.key, Value: int64(min(max(head.version, 0), api.Max+1))}, "")
+		}
+		return 0, head, err
+	}
+	head.sampled = head.verdict == reqToken || h.diverted != nil || head.verdict != reqLocal && h.Wants(head.key, head.size, s.active)
+	if whole := protocol.FrameSizeLen + min(head.size, overhear.MostBytes); head.sampled && len(b) < whole {
+		return whole, head, nil
+	}
+	return 0, head, nil
+}
+
+// hearRequest takes the start of each request, with its size. It may change the verdict to reqDivert.
+func (h *hearing) hearRequest(head *requestHead, start []byte) {
+	var frame []byte
+	if head.sampled {
+		frame = start[protocol.FrameSizeLen:][:min(head.size, overhear.MostBytes)]
+	}
+	if head.verdict == reqToken {
+		h.Token(frame)
+	} else {
+		h.Begin(overhear.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noAnswer}, frame)
+	}
+	if head.sampled && head.size > 0 && head.size <= overhear.MostBytes && (head.verdict == reqToken || head.key == protocol.KeySaslAuthenticate) && h.diverts(head.verdict == reqToken) {
+		head.verdict = reqDivert
+	}
+}
+
+// hearStreaming takes the start of an answer that is about to stream, and reports whether it must be buffered instead. Records
+// never are. If they are not all in b, they count as granted.
+func (s *session) hearStreaming(a *awaited, size int, b []byte) (buffer bool) {
+	h := s.visit.hearing
+	switch {
+	case h == nil:
+	case a.kind == respToken:
+		h.TokenAnswered(size)
+	case !h.Awaits(a.key, a.corr):
+	case len(b) >= protocol.FrameSizeLen+size:
+		s.hearAnswer(a, b[protocol.FrameSizeLen:][:size])
+	case size <= overhear.MostBytes && !bringsRecords(a.key):
+		return true
+	default:
+		h.Answer(a.key, a.version, a.corr, nil)
+	}
+	return false
+}
+
+// hearAnswer takes a whole answer as the broker has sent it, so what Lockstep itself refuses does not count.
+func (s *session) hearAnswer(a *awaited, frame []byte) {
+	if h := s.visit.hearing; h != nil && h.Awaits(a.key, a.corr) {
+		var body []byte
+		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= overhear.MostBytes {
+			body = frame[n:]
+		}
+		h.Answer(a.key, a.version, a.corr, body)
+	}
+}
+
+// hearClose is called when a session ends.
+func (s *session) hearClose(reason CloseReason) {
+	if h := s.visit.hearing; h != nil && reason == ReasonBrokerEOF && s.fifo.len() > 0 {
+		h.Closed(s.fifo.head().key, s.fifo.head().corr)
+	}
+	s.endHearing()
+}

@@ -1,0 +1,182 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/trylogin"
+)
+
+// A front tries its clients' logins at the cluster that it does not show. Package trylogin has the rules, and this file
+// the part that needs a session.
+
+// trial describes one for a need of the session's client.
+func (h *hearing) trial(n needs.Need) trylogin.Trial {
+	s, other := h.s, h.side.Other()
+	to, l, cert := s.front.clusterOn(other), s.listener, s.cert
+	return trylogin.Trial{
+		Key: h.trialKey(n), Client: h.sighting(), Dial: s.p.dial, Bootstrap: to.bootstrap,
+		TLS: func() (func(string) *tls.Config, error) { return l.brokerTLS(to, cert) },
+	}
+}
+
+func (h *hearing) trialKey(n needs.Need) needs.Key {
+	return needs.Key{Front: h.s.front.root().mirror, Side: h.side.Other(), Need: n.Gist(), Tried: true}
+}
+
+// tries reports whether the other cluster is kept ready for the clients. A source without a ledger is left behind for good.
+func (h *hearing) tries() bool { return h.side == epoch.SideSource || h.s.front.twin != nil }
+
+// protected reports whether the client's secret would be as safe on its way to the other cluster as it is now.
+func (h *hearing) protected() bool {
+	on := func(side epoch.Side) trylogin.Protection {
+		c := h.s.front.clusterOn(side)
+		return trylogin.ProtectionOf(c.tlsFor(h.s.listener), c.bootstrap[0])
+	}
+	there := on(h.side.Other())
+	return there >= on(h.side) && (h.s.listener.TLS == nil || there == trylogin.Verified)
+}
+
+// Repeats implements [overhear.Listener].
+func (h *hearing) Repeats() bool {
+	return h.tries() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.protected()
+}
+
+// LetIn implements [overhear.Listener].
+func (h *hearing) LetIn(token []byte) {
+	h.tryEntrance()
+	switch trials := h.s.p.trials; {
+	case token != nil:
+		trials.Repeat(h.trial(h.LogsIn()), token)
+	case !h.tries() || !h.Login.SCRAM() && !h.Login.Repeatable():
+	case !h.protected():
+		trials.Withhold(h.trial(h.LogsIn()))
+	default:
+		trials.Confirm(h.trialKey(h.LogsIn()), h.sighting())
+	}
+}
+
+// tryEntrance tries the client's mechanism and certificate, if that is due. h may be nil.
+func (h *hearing) tryEntrance() {
+	if h != nil && h.Admitted() && h.tries() && (h.Login.Mechanism != "" || h.s.front.clusterOn(h.side.Other()).tlsFor(h.s.listener) != nil) {
+		h.s.p.trials.Repeat(h.trial(h.Login.Entrance()), nil)
+	}
+}
+
+// TryLogins has one client of each user and library log in again, and tries that login at the other cluster. mirror names a
+// front, or is empty for all. It needs Options.Needs, and returns when ctx ends.
+func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
+	p.trials.Open()
+	defer p.trials.Close()
+	// A client need not replace a connection that it has no use for, so each round closes another.
+	const round = 4 * time.Second
+	for ; ctx.Err() == nil; backoff.Sleep(ctx, round) {
+		for _, fits := range []func(*session) bool{
+			func(s *session) bool { return !s.visit.beats && (s.fifo.len() > 0 || time.Since(s.active) < round/2) },
+			func(s *session) bool { return time.Since(s.active) < round },
+			func(*session) bool { return true },
+		} {
+			_, _ = p.onLoops(func(l *loop) int { // a proxy that has ended has no clients
+				for s := range l.sessions {
+					// A record with acks=0 that is under way would be lost with its connection.
+					if h := s.visit.hearing; h != nil && h.Admitted() && cmp.Or(mirror, s.front.mirror) == s.front.mirror && !s.staleness.never && fits(s) {
+						h.closeForTrial(round)
+					}
+				}
+				return 0
+			})
+		}
+	}
+}
+
+func (h *hearing) closeForTrial(pause time.Duration) {
+	s := h.s
+	if !h.tries() || !h.Login.SCRAM() && !h.Login.Repeatable() || h.LogsIn().Value == needs.Delegated || !s.p.trials.Want(h.trialKey(h.LogsIn()), pause) {
+		return
+	}
+	if h.tryEntrance(); !h.protected() {
+		s.p.trials.Withhold(h.trial(h.LogsIn()))
+		return
+	}
+	s.enter()
+	defer s.leave()
+	h.closing, s.aged = true, true
+}
+
+// idleReason says why a session closes that was to end as soon as it is idle.
+func (s *session) idleReason() CloseReason {
+	if h := s.visit.hearing; h != nil && h.closing {
+		return ReasonLoginTrial
+	}
+	return ReasonMaxAge
+}
+
+// diverted is a SCRAM login that the other cluster challenges.
+type diverted struct {
+	bare   bool // its tokens have no headers
+	first  requestHead
+	tokens chan []byte
+}
+
+// diverts reports whether the SASL message that the client has just begun goes to the other cluster.
+func (h *hearing) diverts(bare bool) bool {
+	s := h.s
+	if h.diverted != nil || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn())) || !h.protected() {
+		return h.diverted != nil
+	}
+	d := &diverted{bare: bare, tokens: make(chan []byte, 2)}
+	onLoop := func(do func()) {
+		s.l.Post(func() {
+			s.enter()
+			defer s.leave()
+			if !s.closed {
+				do()
+			}
+		})
+	}
+	challenge := func(token []byte) { onLoop(func() { s.deliver(d.answer(token)) }) }
+	// The client never hears the outcome: a refusal would be fatal, and after a success it would be logged in at the wrong cluster.
+	end := func() { onLoop(func() { eventloop.Reset(s.client); s.close(ReasonLoginTrial, nil) }) }
+	if s.p.trials.Divert(h.trial(h.LogsIn()), d.tokens, challenge, end) {
+		h.diverted = d
+	}
+	return h.diverted != nil
+}
+
+func (d *diverted) answer(token []byte) []byte {
+	if d.bare {
+		return append(protocol.AppendFrameSize(nil, len(token)), token...)
+	}
+	return framed(d.first, (&kmsg.SASLAuthenticateResponse{Version: d.first.version, SASLAuthBytes: token}).AppendTo(nil))
+}
+
+// take passes a whole frame of the client on.
+func (d *diverted) take(head requestHead, frame []byte) error {
+	q := kmsg.SASLAuthenticateRequest{SASLAuthBytes: frame}
+	if !d.bare {
+		hdr, err := protocol.ParseRequestHeader(frame)
+		if err == nil {
+			err = protocol.DecodeBody(hdr.Version, frame[hdr.HeaderLen:], &q)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	d.first = cmp.Or(d.first, head)
+	select {
+	case d.tokens <- append([]byte{}, q.SASLAuthBytes...):
+		return nil
+	default:
+		return errors.New("a SCRAM login has more than two messages")
+	}
+}
