@@ -17,11 +17,11 @@ func (n *Note) Scope() Scope {
 		return AfterTopic
 	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "groups-skipping", "rate-limit", "rate-use", "return-ends", "source-loss", "switch-along", "switch-drained", "switch-ends", "switch-report", "switch-stayed", "txn-latest", "watch", "wave", "zero-loss", "zero-loss-lasting", "zero-loss-lift":
 		return PerMirror
-	case "clients", "status-details", "status-refused", "status-report", "uses", "zero-loss-bound", "zero-loss-overdue":
+	case "clients", "needs", "status-details", "status-refused", "status-report", "uses", "zero-loss-bound", "zero-loss-overdue":
 		return PerInstance
 	case "client-deleted", "drill", "drill-end", "seats-doubt", "seats-vacant", "stop-order", "stop-progress", "stop-topics":
 		return PerTask
-	case "status-events":
+	case "status-events", "try-logins":
 		return PerCluster
 	case "move", "served", "survey":
 		return PerLedger

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -18,6 +19,8 @@ const (
 	// PathCheck answers a GET with a [Check]. Its parameters are mirror, to, max_pause_ms, and back, source_lost or
 	// discard_local set to true.
 	PathCheck = "/v1/switch/check"
+	// PathLogins takes a [Request] by POST. It has the clients' logins tried, and then answers with the [Check].
+	PathLogins = "/v1/switch/logins"
 	// PathCancel takes a [Cancel] by POST, and answers with the [Report].
 	PathCancel = "/v1/switch/cancel"
 	// PathClusters answers a GET with the [Sites]. Only an installation at two sites has it.
@@ -117,6 +120,10 @@ type Report struct {
 	Silent      []string `json:"silent,omitempty"`  // the instances whose fronts a switch from a lost source has not reached
 	// ZeroLoss is what Data says about protected topics. Only the instance that drove a switch from a lost source has it.
 	ZeroLoss *zeroloss.Report `json:"zero_loss,omitempty"`
+	// Refused names the clients that the new side refuses, and Awaited counts the logins that have yet to come there. Both are as of
+	// the question, and are never stored.
+	Refused []problem.Problem `json:"refused_clients,omitempty"`
+	Awaited int               `json:"awaited_logins,omitempty"`
 
 	ZeroLossText string `json:"-"` // its part of Data
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -37,6 +38,10 @@ type Mirror struct {
 	Judge         Judge            // nil if no topic can be protected
 	// Gates examines whether clients can move from the source to the destination.
 	Gates func(context.Context, Clusters) []Gate
+	// TryLogins has the fronts try their clients' logins at the destination.
+	TryLogins func(context.Context) error
+	// Arrival returns the [Report]'s Refused and Awaited for clients that have moved to the destination. It may be nil.
+	Arrival func(since time.Time) (refused []problem.Problem, awaited int)
 }
 
 // Clusters gives access to a mirror's two clusters, with Lockstep's own logins.

@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/attempt"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
@@ -60,6 +61,7 @@ type app struct {
 	tls      []tlsconf.Reloader
 	own      tlsconf.Own // filled only if a listener has a client_identity
 	closes   []func()
+	needs    needs.Table
 	adopted  waves.Adoptions
 	ending   atomic.Bool
 	refused  atomic.Pointer[error] // why the newest reload changed nothing

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/clients"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
@@ -45,6 +46,7 @@ type half struct {
 	registrar *ledger.Registrar
 	control   *control.Service
 	waves     *wave.Service
+	clients   *clients.Service
 	monitor   *monitor.Monitor
 	keeper    *protect.Keeper // nil unless there are two halves
 	self      *selfCheck

@@ -50,7 +50,7 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	return proxy.New(proxy.Options{
 		Listeners: listeners, Net: a.process.net, Listen: a.process.listen, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: h.opts,
 		Sources: sources, View: h.view, Writer: h.writer, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
-		Limits: proxyLimits(&c.Limits),
+		Limits: proxyLimits(&c.Limits), Needs: &a.needs,
 		Logger: a.log, Registerer: a.reg,
 	})
 }

@@ -2,8 +2,10 @@ package app
 
 import (
 	"context"
+	"slices"
 	"strings"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/clients"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
@@ -14,6 +16,11 @@ import (
 // newMonitor makes what keeps the verdict current.
 func (h *half) newMonitor(c *config.Config) {
 	h.self = &selfCheck{h: h, started: c}
+	h.clients = clients.New(clients.Options{
+		ID: h.id, Side: h.cluster().Side(), View: h.view, Writer: h.writer, Table: &h.needs, Census: h.proxy.Census, TryLogins: h.proxy.TryLogins, Logger: h.log,
+		Fronts:  slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
+		Mirrors: func() map[string]*switchover.Mirror { return h.waves.Mirrors() },
+	})
 	m := monitor.New(monitor.Options{
 		ID: h.id, Destination: strings.Join(c.Destination.Bootstrap, ","), View: h.view, Writer: h.writer, Control: h.control, Logger: h.log,
 		Mirrors: func() monitor.Mirrors {
@@ -23,7 +30,7 @@ func (h *half) newMonitor(c *config.Config) {
 			return nil
 		},
 		Checks: func() []switchover.Check { return h.attempts.Checks(h.cluster()) }, Own: h.ownFindings,
-		Refusals: h.proxy.Refusals, First: h.cluster() == sites.First,
+		Refusals: h.proxy.Refusals, Clients: h.clients.Troubles, First: h.cluster() == sites.First,
 	})
 	h.reg.MustRegister(m.Collector())
 	h.monitor = m
@@ -33,6 +40,7 @@ func (h *half) newMonitor(c *config.Config) {
 func (h *half) startMonitor(in *stage) {
 	h.self.start(in)
 	in.run(h.monitor.Run)
+	in.run(h.clients.Run)
 	if set := h.process.setGCPercent; set != nil {
 		in.run(func(ctx context.Context) error { fitHeap(ctx, h.view, set); return nil })
 	}

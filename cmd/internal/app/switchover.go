@@ -5,9 +5,11 @@ import (
 	"context"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/attempt"
@@ -79,6 +81,8 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 			return h.switchGates(ctx, c, both)
 		},
 	}
+	out.TryLogins = func(ctx context.Context) error { return h.clients.TryLogins(ctx, m.Name) }
+	out.Arrival = func(since time.Time) ([]problem.Problem, int) { return h.clients.Arrival(m.Name, since) }
 	if h.keeper != nil {
 		out.Judge = h.keeper.Report
 	}

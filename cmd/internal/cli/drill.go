@@ -11,12 +11,15 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/drill"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/verify"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -83,7 +86,7 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	o.By, o.Command = whoAmI(), drillVerbs(api)
+	o.By, o.Command, o.Troubles = whoAmI(), drillVerbs(api), troublesOf(api, o.Mirror)
 	o.Progress = func(s ledger.DrillStep) {
 		if !d.json {
 			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed], control.Verb(s.Name).Name(), s.Seconds)
@@ -161,5 +164,16 @@ func drillVerbs(api *admin.Client) func(context.Context, control.Request) (*cont
 		var quiet cobra.Command
 		quiet.SetContext(ctx)
 		return v.until(&quiet, api, true)
+	}
+}
+
+// troublesOf asks for the troubles of a mirror and its waves.
+func troublesOf(api *admin.Client, mirror string) func(context.Context) ([]problem.Problem, error) {
+	return func(ctx context.Context) ([]problem.Problem, error) {
+		var res verdict.Result
+		err := api.Get(ctx, monitor.PathOverview, nil, &monitor.Overview{Verdict: &res})
+		return slices.DeleteFunc(res.Troubles, func(t problem.Problem) bool {
+			return t.Mirror != mirror && !slices.ContainsFunc(res.Mirrors, func(m verdict.Mirror) bool { return m.Name == t.Mirror && m.WaveOf == mirror })
+		}), err
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -24,6 +26,8 @@ const (
 	switchSilence = 15 * time.Second
 	// switchPatience bounds the wait for states that pass by themselves.
 	switchPatience = 2 * time.Minute
+	// switchArrival is how long a report waits to see how the clients fare.
+	switchArrival = 3 * time.Second
 )
 
 type switchVerb struct {
@@ -31,6 +35,7 @@ type switchVerb struct {
 	req               switchover.Request
 	maxPause, timeout time.Duration
 	check, json, lost bool
+	tryLogins         bool
 }
 
 func switchCommand() *cobra.Command {
@@ -63,6 +68,7 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 	f.BoolVar(&v.lost, "lost", false, "the other cluster is gone: go on without it, and without the records that were not mirrored")
 	f.StringVarP(&v.req.Mirror, "mirror", "m", "", "move only the clients of this wave or mirror")
 	f.BoolVar(&v.check, "check", false, "only say whether the switch would work now")
+	f.BoolVar(&v.tryLogins, "try-logins", false, "with --check: close one connection of each user and library, and try its next login at the other cluster")
 	f.BoolVar(&v.req.Back, "back", false, "the same as --to source")
 	f.BoolVar(&v.req.SourceLost, "source-lost", false, "the same as --to destination --lost")
 	f.BoolVar(&v.req.DestinationLost, "destination-lost", false, "the same as --to source --lost; without clusters, it opens the front of one instance that has started while the destination is down")
@@ -104,6 +110,8 @@ func (v *switchVerb) validate() error {
 		return errors.New("clients can't go back to a lost source: give either --back or --source-lost")
 	case v.req.DestinationLost && v.check:
 		return errors.New("nothing can be checked without the destination: leave out --check")
+	case v.tryLogins && !v.check:
+		return errors.New("--try-logins needs --check")
 	case v.req.DiscardLocal && !v.req.Back:
 		return errors.New("--discard-local needs --back")
 	case v.maxPause < time.Millisecond:
@@ -137,7 +145,9 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 		return err
 	}
 	sittingOf(cmd.Context()).way = a.report.Way
-	err = a.follow(ctx)
+	if err = a.follow(ctx); err == nil {
+		a.lookAtClients(ctx)
+	}
 	switch {
 	case v.json:
 		err = errors.Join(err, printJSON(cmd.OutOrStdout(), a.report))
@@ -161,7 +171,13 @@ func (v *switchVerb) runCheck(cmd *cobra.Command, c *admin.Client) error {
 		}
 	}
 	var check switchover.Check
-	err := c.Get(cmd.Context(), switchover.PathCheck, query, &check)
+	var err error
+	if v.req.MaxPauseMillis = v.maxPause.Milliseconds(); v.tryLogins {
+		fmt.Fprintln(cmd.ErrOrStderr(), "Waiting for the clients to log in again, for up to 20 s")
+		err = c.Post(cmd.Context(), switchover.PathLogins, v.req, &check)
+	} else {
+		err = c.Get(cmd.Context(), switchover.PathCheck, query, &check)
+	}
 	switch {
 	case err != nil:
 	case v.json:
@@ -233,6 +249,21 @@ func (a *switchAttempt) follow(ctx context.Context) error {
 		fmt.Fprintln(a.cmd.ErrOrStderr(), "The interrupt came too late: the switch had been decided.")
 	}
 	return nil
+}
+
+// lookAtClients renews the report while logins have yet to come to the new side, or a no about the clients was overruled.
+func (a *switchAttempt) lookAtClients(ctx context.Context) {
+	doubted := a.report.Check != nil && slices.ContainsFunc(a.report.Check.Gates, func(g switchover.Gate) bool { return g.Level == switchover.No && needs.IsGate(g.Name) })
+	ctx, cancel := context.WithTimeout(ctx, switchArrival)
+	defer cancel()
+	for r := &a.report; r.Outcome == switchover.Switched && (r.Awaited > 0 || doubted) && backoff.Sleep(a.cmd.Context(), 4*switchPoll); {
+		a.show("Looking whether the clients work")
+		next, err := a.ask(ctx)
+		if err != nil || next.Attempt != r.Attempt {
+			return
+		}
+		r.Refused, r.Awaited = next.Refused, next.Awaited
+	}
 }
 
 // ask returns the newest report. After Ctrl-C it first asks to give the attempt up.

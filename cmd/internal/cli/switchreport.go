@@ -52,6 +52,12 @@ func printSwitchCheck(cmd *cobra.Command, c *switchover.Check) error {
 // printSwitchReport prints the report of an attempt that has ended. lost says that it was given --lost.
 func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) error {
 	a := newAnswer(cmd, "%s", switchOutcome(r))
+	for _, p := range r.Refused {
+		a.list(markBad, []string{p.Cause + ": " + p.ToDo()})
+	}
+	if r.Awaited > 0 {
+		a.list(markWarning, []string{"the destination has yet to see " + plural.Of(r.Awaited, "login") + " of the clients; `lockstep status` names any that it refuses"})
+	}
 	if lost && r.Outcome == switchover.Switched {
 		addFailover(a, r)
 	} else {

@@ -48,6 +48,9 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 		}
 	}
 	r.State, r.Way = st.State(), s.Way()
+	if m := s.Mirrors()[mirror]; r.Outcome == switchover.Switched && !r.Back && m != nil && m.Arrival != nil {
+		r.Refused, r.Awaited = m.Arrival(r.At)
+	}
 	return &r, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -19,6 +20,7 @@ func (s *Service) Routes() admin.Routes {
 	routes := admin.Routes{
 		"POST " + switchover.PathSwitch: admin.Action(s.Begin),
 		"POST " + switchover.PathCancel: admin.Action(s.Cancel),
+		"POST " + switchover.PathLogins: admin.Action(s.tryLogins),
 		"POST " + switchover.PathWatch:  admin.Action(second.Watch),
 		"GET " + switchover.PathCheck:   admin.Query(s.checkRoute),
 		"GET " + switchover.PathSwitch: admin.Query(func(_ context.Context, q url.Values) (*switchover.Report, error) {
@@ -74,6 +76,23 @@ func (s *Service) checkRoute(ctx context.Context, q url.Values) (*switchover.Che
 	})
 	if err != nil {
 		return nil, err
+	}
+	return l.check(ctx, r)
+}
+
+func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*switchover.Check, error) {
+	l, r, err := s.leaderOf(asked)
+	if err != nil {
+		return nil, err
+	}
+	m, err := l.requested(r)
+	if err != nil {
+		return nil, err
+	}
+	if st := l.State(r.Mirror); st.Settled() && st.Side == epoch.SideSource && !r.Back { // otherwise the check says where the clients are
+		if err := m.TryLogins(ctx); err != nil {
+			return nil, switchover.Unavailable(err)
+		}
 	}
 	return l.check(ctx, r)
 }

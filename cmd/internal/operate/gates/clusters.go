@@ -3,19 +3,17 @@ package gates
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
@@ -28,9 +26,10 @@ type cluster struct {
 	adm  *kadm.Client
 
 	// The first round sets these.
-	meta kadm.Metadata
-	apis []*kmsg.ApiVersionsResponse // of each broker that answers
+	meta  kadm.Metadata
+	offer *needs.Offer // each of its further parts is set by one gate
 
+	configs  turn.Once[map[string]needs.Setting]
 	occupied turn.Once[[]regroup.Group]
 	stable   turn.Once[ask.Listed]
 }
@@ -75,6 +74,7 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
 	}
 	f.well = fmt.Sprintf("cluster %s answers with %s", c.meta.Cluster, plural.Of(len(c.meta.Brokers), "broker"))
 	var silent, leaderless []string
+	var apis []*kmsg.ApiVersionsResponse
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, b := range c.meta.Brokers {
@@ -85,12 +85,12 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
 			if err != nil {
 				silent = append(silent, fmt.Sprintf("%d at %s:%d", b.NodeID, b.Host, b.Port))
 			} else {
-				c.apis = append(c.apis, resp.(*kmsg.ApiVersionsResponse))
+				apis = append(apis, resp.(*kmsg.ApiVersionsResponse))
 			}
 		})
 	}
 	wg.Wait()
-	if len(c.apis) == 0 {
+	if *c.offer = s.parity().Offer(c.name, c.meta, apis); len(apis) == 0 {
 		return fmt.Errorf("the %s does not answer at the addresses that it advertises", c.name)
 	}
 	f.RoundTripMicros = c.roundTrip(ctx).Microseconds()
@@ -116,71 +116,6 @@ func (c *cluster) roundTrip(ctx context.Context) time.Duration {
 		return 0
 	}
 	return time.Since(p.Asked)
-}
-
-// offers reports whether every broker has an API.
-func (c *cluster) offers(key kmsg.Key) bool {
-	oldest, newest := c.versions(key)
-	return oldest <= newest
-}
-
-// versions returns the range of an API's versions that every broker has. It may be empty.
-func (c *cluster) versions(key kmsg.Key) (oldest, newest int16) {
-	newest = key.Request().MaxVersion()
-	for _, r := range c.apis {
-		apis := r.ApiKeys
-		i := slices.IndexFunc(apis, func(a kmsg.ApiVersionsResponseApiKey) bool { return a.ApiKey == int16(key) })
-		if i < 0 {
-			return 0, -1
-		}
-		oldest, newest = max(oldest, apis[i].MinVersion), min(newest, apis[i].MaxVersion)
-	}
-	return oldest, newest
-}
-
-// versions only warns, because most clients ask for the versions on each new connection.
-func (s *survey) versions(_ context.Context, f *findings) {
-	f.well = "the destination has the source's versions of Produce, Fetch and Metadata"
-	var lacking []string
-	for _, key := range []kmsg.Key{kmsg.Produce, kmsg.Fetch, kmsg.Metadata} {
-		from, to := s.src.versions(key)
-		oldest, newest := s.dst.versions(key)
-		if oldest > from {
-			lacking = append(lacking, fmt.Sprintf("%s before v%d", key.Name(), oldest))
-		}
-		if newest < to {
-			lacking = append(lacking, fmt.Sprintf("%s after v%d", key.Name(), newest))
-		}
-	}
-	if len(lacking) > 0 {
-		f.warn("only the source has "+strings.Join(lacking, ", "), "try very old clients on the destination, and those that keep one version, such as sarama and kafka-python")
-	}
-}
-
-// setting returns each broker's value of a config, which is "" if the broker does not know the key.
-func (c *cluster) setting(ctx context.Context, key string) ([]string, error) {
-	req := kmsg.NewPtrDescribeConfigsRequest()
-	for _, b := range c.meta.Brokers {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
-			ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: strconv.Itoa(int(b.NodeID)), ConfigNames: []string{key},
-		})
-	}
-	resp, err := req.RequestWith(ctx, c.cl)
-	if err != nil {
-		return nil, err
-	}
-	values := make([]string, len(resp.Resources))
-	for i, r := range resp.Resources {
-		if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
-			return nil, err
-		}
-		for _, c := range r.Configs {
-			if c.Name == key && c.Value != nil {
-				values[i] = *c.Value
-			}
-		}
-	}
-	return values, nil
 }
 
 const grantConfigs = "grant Lockstep's user DescribeConfigs on the destination cluster"

@@ -25,6 +25,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -48,6 +49,7 @@ type Options struct {
 	Login     config.Destination
 	Listeners []config.Listener
 	Ledger    Ledger
+	Clients   Clients
 	// Orphan returns the note of a topic that the source has deleted, or nil. It may be nil itself.
 	Orphan func(topic string) *fate.Fate
 	// Unfenced says that the clients have left the destination without a fence, so its topics may need an operator's failback.
@@ -70,6 +72,8 @@ const askLimit = 5 * time.Second
 type survey struct {
 	Options
 	src, dst *cluster
+	offers   needs.Offers
+	known    needs.Case // before this run
 	progress verdict.Progress
 	parts    []*ledger.Partition // those of the mirror's selected topics
 	orphans  map[string]*fate.Fate
@@ -86,6 +90,7 @@ func Run(ctx context.Context, o Options) []switchover.Gate {
 		src:     &cluster{name: "source", cl: o.Source, adm: kadm.NewClient(o.Source)},
 		dst:     &cluster{name: "destination", cl: o.Destination, adm: kadm.NewClient(o.Destination)},
 	}
+	s.src.offer, s.dst.offer = &s.offers.Source, &s.offers.Destination
 	s.setOrphansAside()
 	for _, p := range o.Ledger.All() {
 		if s.Topic(p.Topic) && (p.Record == nil || p.Record.Mirror == o.Mirror) {
@@ -94,27 +99,32 @@ func Run(ctx context.Context, o Options) []switchover.Gate {
 	}
 	s.index()
 	s.progress = o.Progress()
-	first := together(ctx, []check{{"source", s.source}, {"destination", s.destination}})
+	first := gatesOf(together(ctx, []check{{"source", s.source}, {"destination", s.destination}}))
 	if slices.ContainsFunc(first, func(g switchover.Gate) bool { return g.Firm }) {
 		return first
 	}
-	return append(first, together(ctx, []check{
-		{"versions", s.versions},
+	s.known = o.Clients.Case(o.Mirror)
+	rest := together(ctx, []check{
+		{needs.GateVersions, s.versions},
 		{"partitions", s.partitions},
 		{"lag", s.lag},
-		{"other topics", s.otherTopics},
+		{needs.GateTopics, s.otherTopics},
 		{"topic ids", s.topicIDs},
 		{"ports", s.ports},
 		{"groups", s.groups},
-		{"members", s.members},
+		{needs.GateMembers, s.members},
 		{"rebalance", s.rebalance},
 		{"transactions", s.transactions},
-		{"rights", s.rights},
-		{"users", s.users},
+		{needs.GateRights, s.rights},
+		{needs.GateUsers, s.users},
 		{"group configs", s.groupConfigs},
 		{"quotas", s.quotas},
 		{"tiered topics", s.tiering},
-	})...)
+		{needs.GateSettings, s.settings},
+		{needs.GateSafety, s.safety},
+	})
+	s.judgeClients(rest)
+	return append(first, gatesOf(rest)...)
 }
 
 type check struct {
@@ -122,25 +132,30 @@ type check struct {
 	look func(context.Context, *findings)
 }
 
-func together(ctx context.Context, gates []check) []switchover.Gate {
+func together(ctx context.Context, gates []check) []*findings {
 	ctx, cancel := transit.WithTimeout(ctx, askLimit)
 	defer cancel()
-	out := make([]switchover.Gate, len(gates))
+	out := make([]*findings, len(gates))
 	var wg sync.WaitGroup
 	for i, g := range gates {
-		wg.Go(func() {
-			f := findings{late: func() bool { return ctx.Err() != nil }}
-			g.look(ctx, &f)
-			out[i] = f.gate(g.name)
-		})
+		out[i] = &findings{name: g.name, late: func() bool { return ctx.Err() != nil }}
+		wg.Go(func() { g.look(ctx, out[i]) })
 	}
 	wg.Wait()
 	return out
 }
 
+func gatesOf(all []*findings) (gates []switchover.Gate) {
+	for _, f := range all {
+		gates = append(gates, f.gate(f.name))
+	}
+	return gates
+}
+
 // findings collects what one gate finds.
 type findings struct {
 	switchover.Measures
+	name           string
 	late           func() bool // whether the time for questions is over
 	well           string      // what the gate says if it finds nothing
 	noes, warnings []problem.Problem

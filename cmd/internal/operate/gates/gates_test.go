@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -51,6 +52,12 @@ type rig struct {
 func (r *rig) Fresh() bool                     { return !r.stale }
 func (r *rig) All() []*ledger.Partition        { return r.parts }
 func (r *rig) TopicIDs(string) ledger.TopicIDs { return r.ids }
+
+func (r *rig) Case(mirror string) needs.Case {
+	return needs.Case{Now: time.Now(), Mirror: mirror, To: epoch.SideDestination, Copied: r.Topic}
+}
+
+func (r *rig) Keep(string, needs.Offers) {}
 
 func (r *rig) Note(subject, id string) *ledger.Note {
 	if subject == beginnote.Here.Name() && r.begun != nil {
@@ -150,7 +157,7 @@ func (f *fake) user(name string) {
 func newRig(t testing.TB, partitions int32) *rig {
 	r := &rig{t: t, src: newFake(t, "old", partitions), dst: newFake(t, "new", partitions)}
 	mirror := config.DefaultMirror()
-	mirror.Name = "dc1"
+	mirror.Name, mirror.Source.Bootstrap = "dc1", []string{"old:9092"}
 	r.Options = Options{
 		Clusters: switchover.Clusters{
 			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
@@ -161,7 +168,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 			},
 			Progress: func() verdict.Progress { return r.progress },
 		},
-		Config: &mirror, Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r,
+		Config: &mirror, Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r, Clients: r,
 		Listeners: []config.Listener{{}, {Cutover: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
 		ACLs:      func(context.Context, string) (*control.ACLs, error) { return &r.acls, nil },
 		Groups:    func(func(_, _, _ string) bool) []control.Group { return r.synced },
@@ -185,7 +192,7 @@ func TestReadyMirror(t *testing.T) {
 		r.src.commit(7)
 		r.dst.commit(5)
 		gates := Run(t.Context(), r.Options)
-		require.Len(t, gates, 17)
+		require.Len(t, gates, 19)
 		for _, g := range gates {
 			require.Equal(t, switchover.OK, g.Level, g)
 			require.NotEmpty(t, g.Text, g)
@@ -195,6 +202,7 @@ func TestReadyMirror(t *testing.T) {
 
 func TestGates(t *testing.T) {
 	const firm, no, warning, ok = "firm", switchover.No, switchover.Warning, switchover.OK
+	const protocolsKey = "group.coordinator.rebalance.protocols"
 	g, denied := kgo.ConsumerGroup("g"), kerr.ClusterAuthorizationFailed.Code
 	write := (&ledger.ACL{Resource: "TOPIC", Name: "orders", Pattern: "LITERAL", Principal: "User:app", Host: "*", Operation: "WRITE", Permission: "ALLOW"}).String()
 	lagging := func(cp *ledger.Checkpoint) func(*rig) {
@@ -226,7 +234,7 @@ func TestGates(t *testing.T) {
 		{"destination", firm, "has not read the ledger", func(r *rig) { r.stale = true }},
 		{"partitions", no, "partition orders-1 is PAUSED", func(r *rig) { r.parts[1].Record.State = epoch.StatePaused }},
 		{"versions", warning, "Fetch after v12", func(r *rig) { r.dst.beOld() }},
-		{"members", no, `lacks the protocol of group "g"`, func(r *rig) { r.dst.beOld(); r.src.join(g, kgo.ServerSideBalancer()) }},
+		{"members", no, `the members of group "g", because it lacks the consumer protocol`, func(r *rig) { r.dst.beOld(); r.src.join(g, kgo.ServerSideBalancer()) }},
 		{"members", ok, "no group", func(r *rig) { r.src.join(g, kgo.ServerSideBalancer()) }},
 		{"members", no, "upgrade --feature group.version=1", func(r *rig) { r.dst.switchOff("group.version"); r.src.join(g, kgo.ServerSideBalancer()) }},
 		{"members", ok, "no group", func(r *rig) { r.dst.switchOff("group.version"); r.src.join(g) }},
@@ -286,7 +294,7 @@ func TestGates(t *testing.T) {
 		{"members", warning, "already has members", func(r *rig) { r.dst.join(g) }},
 		{"members", no, `both clusters have members of group "g"`, func(r *rig) { r.src.join(g); r.dst.join(g) }},
 		{"members", ok, "no group", func(r *rig) { r.src.join(kgo.ShareGroup("g")) }},
-		{"members", no, "lacks the protocol", func(r *rig) { r.src.join(kgo.ShareGroup("g")); r.dst.beOld() }},
+		{"members", no, "lacks the share protocol", func(r *rig) { r.src.join(kgo.ShareGroup("g")); r.dst.beOld() }},
 		{"groups", ok, "1 group", func(r *rig) { r.src.share(5); r.dst.share(5); r.copies = []string{"g"} }},
 		{"groups", warning, "not arrived", func(r *rig) { r.src.share(5) }},
 		{"groups", warning, "not arrived", func(r *rig) { r.src.share(-1) }},
@@ -301,7 +309,6 @@ func TestGates(t *testing.T) {
 			r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
 		}},
 		{"groups", warning, "--bootstrap-server old:9092 --add --allow-principal User:ANONYMOUS --group g --operation DescribeConfigs", func(r *rig) {
-			r.Config.Source.Bootstrap = []string{"old:9092"}
 			r.src.share(-1)
 			r.src.always(&kmsg.DescribeConfigsResponse{Resources: []kmsg.DescribeConfigsResponseResource{{ResourceName: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
 		}},

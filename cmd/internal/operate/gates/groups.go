@@ -208,5 +208,7 @@ func (s *survey) members(ctx context.Context, f *findings) {
 	if only := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && !regroup.Among(there, g.Name) }); len(only) > 0 {
 		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source", "list groups that have moved for good in groups.exclude")
 	}
-	s.protocols(ctx, f, there)
+	if err == nil {
+		s.countMembers(there)
+	}
 }

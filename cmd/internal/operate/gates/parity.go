@@ -5,6 +5,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 )
 
 func (s *survey) parity() parity.Clusters {
@@ -27,11 +28,12 @@ func (f *findings) take(what string, r parity.Result, err error) {
 }
 
 func (s *survey) users(ctx context.Context, f *findings) {
-	r, listed, err := s.parity().Users(ctx)
+	seen := needs.Logins(s.known)
+	r, err := s.parity().Users(ctx, &s.offers, seen)
 	switch f.take("whether the destination has the source's users", r, err); {
-	case listed || err != nil || len(r.Found) > 0:
+	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0:
 	case s.Config.Source.SASL.Mechanism != "":
-		f.warn("it is not known whether the destination accepts the clients' logins, because brokers list only SCRAM users", "try each login on the destination")
+		f.warn("it is not known whether the destination accepts the clients' logins, because no front has seen one", "run the clients through the front before the switch")
 	default:
 		f.well += ", and lets Lockstep in without SASL"
 	}

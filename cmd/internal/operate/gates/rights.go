@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -20,28 +20,24 @@ const (
 )
 
 // rules returns the set of a cluster's ACLs, which is nil if it has no authorizer.
-func (c *cluster) rules(ctx context.Context) (rules map[string]bool, _ error) {
-	described, err := c.adm.DescribeACLs(ctx, kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
+func (c *cluster) rules(ctx context.Context) (rules map[string]bool, err error) {
+	if c.offer.Rights, err = parity.Rights(ctx, c.cl); err != nil || !c.offer.Rights.Checked {
+		return nil, err
+	}
 	rules = map[string]bool{}
-	for _, d := range described {
-		err = cmp.Or(err, d.Err)
-		for _, a := range d.Described {
-			rule := ledger.ACL{
-				Resource: a.Type.String(), Name: a.Name, Pattern: a.Pattern.String(),
-				Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.Permission.String(),
-			}
+	for _, a := range c.offer.Rights.ACLs {
+		rule := ledger.ACL{
+			Resource: a.Type.String(), Name: a.Name, Pattern: a.Pattern.String(),
+			Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.Permission.String(),
+		}
+		rules[rule.String()] = true
+		// The mirror splits such a rule, because it holds the rights to write back.
+		for op := kmsg.ACLOperationRead; a.Operation == kadm.OpAll && op <= kmsg.ACLOperationDescribeTokens; op++ {
+			rule.Operation = op.String()
 			rules[rule.String()] = true
-			// The mirror splits such a rule, because it holds the rights to write back.
-			for op := kmsg.ACLOperationRead; a.Operation == kadm.OpAll && op <= kmsg.ACLOperationDescribeTokens; op++ {
-				rule.Operation = op.String()
-				rules[rule.String()] = true
-			}
 		}
 	}
-	if errors.Is(err, kerr.SecurityDisabled) {
-		return nil, nil
-	}
-	return rules, err
+	return rules, nil
 }
 
 func (s *survey) rights(ctx context.Context, f *findings) {
@@ -54,7 +50,7 @@ func (s *survey) rights(ctx context.Context, f *findings) {
 	case here == nil:
 		f.warn("the destination has no authorizer, so every client may do everything there", "set authorizer.class.name on its brokers")
 	case there == nil:
-		f.warn("only the destination checks rights, so it is not known whether clients have theirs", "make sure that its ACLs cover every client")
+		f.warn("only the destination checks rights, so it is not known whether clients that no front has seen have theirs", "make sure that its ACLs cover every client")
 	default:
 		err = s.missingRules(ctx, f, here)
 	}

@@ -24,14 +24,14 @@ func (s *survey) shareStarts(ctx context.Context, f *findings, names []string, c
 		return nil, nil
 	}
 	var failedHere map[string]error
-	if s.dst.offers(kmsg.AlterShareGroupOffsets) {
+	if s.dst.offer.Has(kmsg.AlterShareGroupOffsets) {
 		here, failedHere = regroup.Starts(ctx, s.Destination, names, s.Topic)
 	}
 	there, failed := regroup.Starts(ctx, s.Source, names, s.Topic)
 	s.unread(f, s.src, failed, "where the source has %s", "Describe")
 	s.unread(f, s.dst, failedHere, "where the destination has %s", "Describe", "Read")
 	maps.DeleteFunc(there, func(name string, _ kadm.Offsets) bool { return failedHere[name] != nil })
-	if len(there) > 0 && !s.dst.offers(kmsg.AlterShareGroupOffsets) {
+	if len(there) > 0 && !s.dst.offer.Has(kmsg.AlterShareGroupOffsets) {
 		names = slices.Collect(maps.Keys(there))
 		for i, name := range names {
 			names[i] = quoted(name)

@@ -24,7 +24,7 @@ const longOpen = 10 * time.Second
 func (s *survey) transactions(ctx context.Context, f *findings) {
 	const what = "which transactions are open on the source"
 	f.well = fmt.Sprintf("no transaction has been open for %v", longOpen)
-	if !s.src.offers(kmsg.ListTransactions) {
+	if !s.src.offer.Has(kmsg.ListTransactions) {
 		f.warn("it is not known "+what+", because brokers before Kafka 3.0 don't tell", "end transactional producers for the switch")
 		return
 	}

@@ -174,6 +174,9 @@ func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Cen
 			Remedy: "Give all instances the same mirrors.", Command: problem.Run("list"),
 		})
 	}
+	for _, t := range m.o.Clients(name) {
+		c.Findings.Add("", "", t)
+	}
 	if d := m.o.View.LastDrill(name); d != nil && !d.Passed {
 		c.Findings.Add("", "", verdict.Trouble{
 			Kind: verdict.KindDrill, Title: "last drill failed", Cause: d.Text,

@@ -38,11 +38,12 @@ type Options struct {
 	View        *ledger.View
 	Writer      *ledger.Writer
 	Control     *control.Service
-	Mirrors     func() Mirrors            // returns nil while none run
-	Checks      func() []switchover.Check // must not block
-	Own         func() verdict.Findings   // the troubles of this instance itself; must not block
-	Refusals    func() []waves.Refusal    // of this instance's fronts; must not block
-	First       bool                      // the ledger is that of the first of two sites
+	Mirrors     func() Mirrors                        // returns nil while none run
+	Checks      func() []switchover.Check             // must not block
+	Own         func() verdict.Findings               // the troubles of this instance itself; must not block
+	Refusals    func() []waves.Refusal                // of this instance's fronts; must not block
+	Clients     func(mirror string) []verdict.Trouble // what stands between its clients and this cluster; must not block
+	First       bool                                  // the ledger is that of the first of two sites
 	Logger      *slog.Logger
 }
 

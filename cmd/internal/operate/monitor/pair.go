@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -207,10 +208,10 @@ func (p *Pair) othersTroubles(s switchover.Sites) (found []verdict.Trouble) {
 	}
 	w := p.Other.pair.Way().Wording()
 	for _, t := range l.Troubles {
-		if !slices.Contains([]string{verdict.KindLedger, verdict.KindLedgerConfig, verdict.KindFailed, verdict.KindLate, verdict.KindDetach, verdict.KindUnwritable}, t.Kind) {
+		if !slices.Contains([]string{verdict.KindLedger, verdict.KindLedgerConfig, verdict.KindFailed, verdict.KindLate, verdict.KindDetach, verdict.KindUnwritable, needs.KindRefused}, t.Kind) {
 			continue
 		}
-		if t = w.Problem(t); t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach {
+		if t = w.Problem(t); t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach && t.Kind != needs.KindRefused {
 			t.Command = t.Command.With("--cluster", p.Way().From)
 		}
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
@@ -92,7 +93,7 @@ func (l *look) progress(mirror string) (p verdict.Progress) {
 		}
 	}
 	for _, t := range l.Troubles {
-		if t.Mirror == mirror {
+		if t.Mirror == mirror && t.Kind != needs.KindUnmet && t.Kind != needs.KindRefused { // those hold no partition up
 			p.Troubles = append(p.Troubles, t)
 		}
 	}

@@ -70,6 +70,8 @@ type checker struct {
 	// These are nil unless the file has two clusters.
 	words        *strings.Replacer
 	sourceLedger *ledger.View
+	// first says that the destination is the first of two clusters, which the fronts call their source.
+	first bool
 }
 
 // Run checks everything it can reach; it stops early only when ctx ends.

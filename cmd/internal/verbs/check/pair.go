@@ -66,7 +66,7 @@ func pairChecker(c *config.Config, i int) *checker {
 		keys = append(keys, "destination."+key, fmt.Sprintf("clusters[%d].%s", i, key))
 	}
 	words := append(keys, "the source", "cluster "+from, "the destination", "cluster "+to, "this side", "cluster "+to, "from here", "from cluster "+to)
-	return &checker{c: c.Into(i), name: to, words: strings.NewReplacer(words...)}
+	return &checker{c: c.Into(i), name: to, first: i == 0, words: strings.NewReplacer(words...)}
 }
 
 // inNames puts the clusters' names in place of their roles. Of the arguments it changes only errors, because the others

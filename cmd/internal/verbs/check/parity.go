@@ -38,27 +38,27 @@ func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, 
 	if v, _ := dst.ledger(ctx); v != nil { // other steps report a ledger that can't be read
 		c.Notes = v
 	}
-	report := func(what string, r parity.Result, err error) {
-		for _, p := range r.Found {
-			k.add(Warn, m.Name, what, "%v", errors.New(p.Cause+": "+p.Remedy))
-		}
-		if err != nil {
-			k.add(Warn, m.Name, what, "they can't be compared: %v", err)
-		} else if len(r.Found) == 0 {
-			k.add(OK, m.Name, what, "%v", errors.New(r.Well))
-		}
-	}
 	r, err := c.GroupConfigs(ctx)
-	report("group configs", r, err)
+	k.report(m.Name, "group configs", r, err)
 	r, err = c.Quotas(ctx)
-	report("quotas", r, err)
-	r, _, err = c.Users(ctx)
-	report("users", r, err)
+	k.report(m.Name, "quotas", r, err)
+	k.clients(ctx, c, src, dst)
 	if len(t.tiered) > 0 {
 		r, local, err := c.Tiering(ctx, t.tiered)
-		if report("tiered topics", r, err); err == nil {
+		if k.report(m.Name, "tiered topics", r, err); err == nil {
 			t.local = append(local, readOnly...)
 		}
 	}
 	return t
+}
+
+func (k *checker) report(mirror, what string, r parity.Result, err error) {
+	for _, p := range r.Found {
+		k.add(Warn, mirror, what, "%v", errors.New(p.Cause+": "+p.Remedy))
+	}
+	if err != nil {
+		k.add(Warn, mirror, what, "they can't be compared: %v", err)
+	} else if len(r.Found) == 0 {
+		k.add(OK, mirror, what, "%v", errors.New(r.Well))
+	}
 }

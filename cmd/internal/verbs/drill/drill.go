@@ -29,10 +29,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 )
 
-// Options configures [Run]. All fields but Topics, Groups and Journal are required.
+// Options configures [Run]. All fields but Topics, Groups, Journal and Troubles are required.
 type Options struct {
 	Mirror string
 	Topics []string // the real topics; without any, the drill has one stand-in of its own design
@@ -46,6 +47,8 @@ type Options struct {
 	Journal       *journal.Journal // of zero_loss; Run runs it
 	// Command runs a verb on the running Lockstep, and waits for it until shortly before the context's deadline.
 	Command func(context.Context, control.Request) (*control.Result, error)
+	// Troubles returns those of the running Lockstep's verdict.
+	Troubles func(context.Context) ([]problem.Problem, error)
 
 	MaxPartitions int           // of all stand-ins together
 	Newest        int64         // how many offsets of each named partition are compared

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -40,6 +41,9 @@ func (d *drill) check(ctx context.Context) (string, error) {
 	if proxy.Cluster == source.Cluster {
 		return "", errors.New("the proxy's address leads to the source: give a listener of the destination with --destination")
 	}
+	if err := d.checkClients(ctx); err != nil {
+		return "", err
+	}
 	if len(d.Topics) == 0 {
 		// Every broker should lead a partition, so that a failover is tried on all of them.
 		n := min(max(3, len(source.Brokers), len(proxy.Brokers)), d.MaxPartitions)
@@ -52,6 +56,20 @@ func (d *drill) check(ctx context.Context) (string, error) {
 	}
 	d.shapes, err = shapesOf(ctx, d.source, d.Topics)
 	return fmt.Sprintf("%s of %s: MIRRORING", plural.Of(len(parts), "partition"), plural.Of(len(d.Topics), "topic")), err
+}
+
+// checkClients fails if the destination would refuse the real clients, for which the drill's own can't stand in.
+func (d *drill) checkClients(ctx context.Context) error {
+	if d.Troubles == nil {
+		return nil
+	}
+	troubles, err := d.Troubles(ctx)
+	for _, t := range troubles {
+		if t.Kind == needs.KindUnmet && t.Blocks {
+			err = errors.Join(err, errors.New(t.Cause+": "+t.ToDo()))
+		}
+	}
+	return err
 }
 
 func mirroring(parts []*ledger.Partition) error {

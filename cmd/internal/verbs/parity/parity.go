@@ -1,5 +1,6 @@
 // Package parity finds what clients rely on at the source besides records and offsets, and would lack at the destination:
-// groups' configs, quotas, users and tiered storage. `lockstep check` and a switch's gates both ask it. It changes nothing.
+// groups' configs, quotas, users and tiered storage. It also reads what each cluster offers to clients, for package needs (offer.go).
+// `lockstep check` and a switch's gates both ask it. It changes nothing.
 package parity
 
 import (
@@ -45,13 +46,17 @@ func login(d config.Destination) config.Source {
 	return config.Source{Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL}
 }
 
+// way returns how Lockstep reaches one of the clusters.
+func (c Clusters) way(role string) config.Source {
+	if role == rights.OnDestination {
+		return login(c.Login)
+	}
+	return c.Config.Source
+}
+
 // Grant is the remedy for missing rights.
 func (c Clusters) Grant(role string, grants []rights.Grant) string {
-	to := c.Config.Source
-	if role == rights.OnDestination {
-		to = login(c.Login)
-	}
-	return "run `" + strings.Join(rights.Commands(role, to, grants), "` and `") + "`"
+	return "run `" + strings.Join(rights.Commands(role, c.way(role), grants), "` and `") + "`"
 }
 
 func (c Clusters) comparison() mirror.Comparison {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -27,23 +28,23 @@ const mostUsers = 1000
 // errNoSCRAM means that a cluster is older than Kafka 2.7, or hides the API.
 var errNoSCRAM = errors.New("no API")
 
-// Users names each SCRAM user that only the source has. Passwords can't be read, so users can't be copied. listed says
-// that the source has any.
-func (c Clusters) Users(ctx context.Context) (r Result, listed bool, _ error) {
+// Users reads the SCRAM users into the offers, and names each that only the source has. Passwords can't be read, so users can't
+// be copied. It leaves the logins that the fronts have seen to package needs, which also names their clients.
+func (c Clusters) Users(ctx context.Context, into *needs.Offers, seen map[needs.Login]bool) (r Result, _ error) {
 	staying, err := mirror.NewACLOptions(nil, nil, c.Config.ACLs.ExcludePrincipals)
 	if err != nil {
-		return r, false, err
+		return r, err
 	}
-	there, err := logins(ctx, c.Source)
-	if err != nil {
-		return r, false, c.unlisted(&r, rights.OnSource, err)
-	}
-	if len(there) == 0 {
-		return Result{Well: "the source has no SCRAM users"}, false, nil
+	there, errThere := logins(ctx, c.Source)
+	if into.Source.Users = there; errThere == nil && len(there)+len(seen) == 0 {
+		return Result{Well: "the source has no SCRAM users"}, nil
 	}
 	here, err := logins(ctx, c.Destination)
-	if err != nil {
-		return r, true, c.unlisted(&r, rights.OnDestination, err)
+	switch into.Destination.Users = here; {
+	case errThere != nil:
+		return r, c.unlisted(&r, rights.OnSource, errThere)
+	case err != nil && len(there) > 0:
+		return r, c.unlisted(&r, rights.OnDestination, err)
 	}
 	var missing []string
 	for _, name := range slices.Sorted(maps.Keys(there)) {
@@ -51,12 +52,15 @@ func (c Clusters) Users(ctx context.Context) (r Result, listed bool, _ error) {
 			continue
 		}
 		for _, m := range there[name] {
-			if !slices.Contains(here[name], m) {
-				missing = append(missing, problem.Name(name, 200)+" with "+m.String())
+			if !slices.Contains(here[name], m) && !seen[needs.Login{Mechanism: m, User: name}] {
+				missing = append(missing, problem.Name(name, 200)+" with "+m)
 			}
 		}
 	}
 	r.Well = "the destination has the source's SCRAM users, whose passwords can't be compared"
+	if len(seen) > 0 {
+		r.Well = "the destination has accepted the " + plural.Of(len(seen), "login") + " that the fronts have seen"
+	}
 	if len(missing) > 0 {
 		what := "user " + missing[0]
 		if len(missing) > 1 {
@@ -67,7 +71,7 @@ func (c Clusters) Users(ctx context.Context) (r Result, listed bool, _ error) {
 			Remedy: "create each with the same password, or list principals that don't move in acls.exclude_principals",
 		}}
 	}
-	return r, true, nil
+	return r, nil
 }
 
 // unlisted turns a lasting error into a warning, and returns any other.
@@ -85,16 +89,19 @@ func (c Clusters) unlisted(r *Result, role string, err error) error {
 }
 
 // logins returns the SCRAM mechanisms of each user.
-func logins(ctx context.Context, cl *kgo.Client) (map[string][]kadm.ScramMechanism, error) {
+func logins(ctx context.Context, cl *kgo.Client) (map[string][]string, error) {
 	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.Offer(kmsg.DescribeUserSCRAMCredentials, 0) {
 		return nil, cmp.Or(err, errNoSCRAM)
 	}
 	described, err := kadm.NewClient(cl).DescribeUserSCRAMs(ctx)
-	users := map[string][]kadm.ScramMechanism{}
+	if err = cmp.Or(err, described.Error()); err != nil {
+		return nil, err
+	}
+	users := map[string][]string{}
 	for name, u := range described {
 		for _, cred := range u.CredInfos {
-			users[name] = append(users[name], cred.Mechanism)
+			users[name] = append(users[name], cred.Mechanism.String())
 		}
 	}
-	return users, cmp.Or(err, described.Error())
+	return users, nil
 }

@@ -131,6 +131,9 @@ func Quotas(m *config.Mirror, role string) []Grant {
 	return []Grant{named(Cluster, "", "DescribeConfigs")}
 }
 
+// Settings returns the part by which the brokers' configs are compared.
+func Settings() []Grant { return []Grant{named(Cluster, "", "DescribeConfigs")} }
+
 // Users returns the part by which SCRAM users are listed.
 func Users() []Grant { return []Grant{named(Cluster, "", "Describe")} }
 

@@ -1,0 +1,127 @@
+// Package clients keeps the answer current to whether the fronts' clients would work on a cluster, and whether they do once they
+// are there. Package needs has the rules.
+//
+// It asks no cluster. The gates of a switch read what both offer every few seconds, and leave that here. share.go exchanges the
+// fronts' tables with the other instances, and trial.go has them try the logins.
+package clients
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/neednote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+)
+
+// Options configures a [Service]. All fields are required.
+type Options struct {
+	ID      string     // of this instance
+	Side    epoch.Side // of the ledger's cluster, for the fronts
+	View    *ledger.View
+	Writer  *ledger.Writer
+	Table   *needs.Table
+	Fronts  bool // this instance has any
+	Mirrors func() map[string]*switchover.Mirror
+	Census  func() clientnote.Census
+	// TryLogins must return when ctx ends.
+	TryLogins func(ctx context.Context, mirror string)
+	Logger    *slog.Logger
+}
+
+// Service judges for the cluster of one ledger. It is safe for concurrent use.
+type Service struct {
+	o Options
+
+	mu       sync.Mutex
+	offers   map[string]needs.Offers // by mirror
+	judged   time.Time               // of the next two
+	all      needs.Seen
+	troubles map[judgement][]problem.Problem
+}
+
+type judgement struct {
+	mirror string
+	here   bool
+}
+
+// New starts no goroutine.
+func New(o Options) *Service { return &Service{o: o, offers: map[string]needs.Offers{}} }
+
+func (s *Service) seen(now time.Time) needs.Seen {
+	return needs.Merge(s.o.Table.Seen(now), neednote.Read(s.o.View, s.o.ID, now))
+}
+
+// Case returns what is known now of a mirror's clients, with the offers that were read last.
+func (s *Service) Case(mirror string) needs.Case {
+	now := time.Now()
+	all := s.seen(now)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.caseOf(mirror, all, now)
+}
+
+// caseOf needs mu.
+func (s *Service) caseOf(mirror string, all needs.Seen, now time.Time) needs.Case {
+	mirrors := s.o.Mirrors()
+	c := needs.Case{Now: now, Mirror: mirror, To: s.o.Side, Offers: s.offers[mirror], Copied: func(topic string) bool {
+		for _, m := range mirrors {
+			if m.Whole(topic) {
+				return true
+			}
+		}
+		return false
+	}}
+	if m := mirrors[mirror]; m != nil {
+		c.Seen = all.Of(mirror, m.Waves)
+	}
+	return c
+}
+
+// Keep takes what the gates have read.
+func (s *Service) Keep(mirror string, o needs.Offers) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.offers[mirror] = o
+	delete(s.troubles, judgement{mirror, false})
+}
+
+// judgeEach is how long a judgement lasts for each row that it has cost.
+const judgeEach = time.Millisecond
+
+// Troubles returns a mirror's findings for the verdict. It does not block.
+func (s *Service) Troubles(mirror string) []problem.Problem {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now, where := time.Now(), s.o.View.Clients(mirror)
+	if now.Sub(s.judged) >= judgeEach*time.Duration(len(s.all.Rows)) {
+		s.judged, s.all, s.troubles = now, s.seen(now), map[judgement][]problem.Problem{}
+	}
+	k := judgement{mirror, where.Here}
+	if _, known := s.troubles[k]; !known {
+		c := s.caseOf(mirror, s.all, now)
+		if c.Source.Keeping = nil; where.Here { // only a check shows what all topics' configs would be compared for
+			s.troubles[k] = needs.Troubles(needs.Arrived(c, where.Since), now)
+		} else {
+			s.troubles[k] = needs.Troubles(needs.Judge(c), now)
+		}
+	}
+	return s.troubles[k]
+}
+
+// Arrival says how the clients fare that have moved to the ledger's cluster since a time.
+func (s *Service) Arrival(mirror string, since time.Time) (refused []problem.Problem, awaited int) {
+	c := s.Case(mirror)
+	for _, f := range needs.Arrived(c, since) {
+		if f.Kind == needs.KindRefused {
+			refused = append(refused, f.Problem)
+		}
+	}
+	return refused, needs.Awaited(c, since)
+}

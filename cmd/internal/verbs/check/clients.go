@@ -1,0 +1,82 @@
+package check
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/neednote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/mirror"
+)
+
+// clients holds what the running fronts have seen against the destination. Before the first start, it only compares the clusters.
+func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *side) {
+	m := both.Config
+	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
+	if err != nil {
+		return // another step reports it
+	}
+	c := needs.Case{Now: time.Now(), Mirror: m.Name, To: epoch.SideDestination, Copied: filter.Match}
+	if k.first {
+		c.To = epoch.SideSource
+	}
+	if dst.view != nil {
+		c.Seen = neednote.Read(dst.view, "", c.Now)
+		c.Seen.Rows = slices.DeleteFunc(c.Seen.Rows, func(r needs.Row) bool { return !m.Has(r.Front) })
+	}
+	c.Source, c.Destination = k.offer(ctx, both, rights.OnSource, src, filter.Match), k.offer(ctx, both, rights.OnDestination, dst, filter.Match)
+	users, err := both.Users(ctx, &c.Offers, needs.Logins(c))
+	settings := parity.Result{Well: c.Compared()}
+	for _, f := range needs.Judge(c) {
+		switch f.Remedy = f.ToDo(); f.Gate {
+		case needs.GateUsers:
+			users.Found = append(users.Found, f.Problem)
+		case needs.GateSettings:
+			settings.Found = append(settings.Found, f.Problem)
+		default:
+			k.add(Warn, m.Name, f.Gate, "%v", errors.New(f.Cause+": "+f.Remedy))
+		}
+	}
+	k.report(m.Name, needs.GateUsers, users, err)
+	if c.Source.Settings != nil && c.Destination.Settings != nil || len(settings.Found) > 0 {
+		k.report(m.Name, needs.GateSettings, settings, nil)
+	}
+}
+
+func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, s *side, selected func(string) bool) needs.Offer {
+	unknown := func(what string, err error) {
+		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
+			err = errors.New("Lockstep's user may not read that: " + both.GrantSettings(role))
+		}
+		if err != nil {
+			k.add(Warn, both.Config.Name, needs.GateSettings, "it is not known "+what+": %v", err)
+		}
+	}
+	all, err := ask.All(ctx, s.cl)
+	if err != nil {
+		unknown("what the "+role+" offers to clients", err)
+		return needs.Offer{}
+	}
+	var apis []*kmsg.ApiVersionsResponse
+	for _, b := range all.Brokers {
+		if r, err := ask.Versions().RequestWith(ctx, s.cl.Broker(int(b.NodeID))); err == nil { // versions has named a broker that fails
+			apis = append(apis, r)
+		}
+	}
+	o := both.Offer(role, all.Metadata, apis)
+	o.Settings, err = parity.Settings(ctx, s.cl, all.Brokers)
+	unknown("which limits the brokers of the "+role+" set for clients", err)
+	o.Keeping, err = parity.Keeping(ctx, s.cl, all.Topics, selected)
+	unknown("how safely the "+role+" keeps its topics", err)
+	o.Rights, _ = parity.Rights(ctx, s.cl) // the users need the same right, and their step asks for it
+	return o
+}

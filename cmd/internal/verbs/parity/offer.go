@@ -1,0 +1,121 @@
+package parity
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
+)
+
+// Offer returns the part of a cluster's offer that needs no further question.
+func (c Clusters) Offer(role string, meta kadm.Metadata, apis []*kmsg.ApiVersionsResponse) needs.Offer {
+	way := c.way(role)
+	o := needs.Offer{
+		Bootstrap: way.Bootstrap, SASL: way.SASL.Mechanism != "", TLS: way.TLS.Enabled,
+		Brokers: len(meta.Brokers), APIs: apis, Topics: make(map[string]needs.Topic, len(meta.Topics)),
+	}
+	racks := map[string]bool{}
+	for _, b := range meta.Brokers {
+		if b.Rack != nil {
+			racks[*b.Rack] = true
+		}
+	}
+	o.Racks = len(racks)
+	for name, t := range meta.Topics {
+		fewest := len(t.Partitions[0].Replicas)
+		for _, p := range t.Partitions {
+			fewest = min(fewest, len(p.Replicas))
+		}
+		o.Topics[name] = needs.Topic{ID: t.ID, Replicas: fewest}
+	}
+	return o
+}
+
+// GrantSettings is the remedy for brokers that refuse [Settings].
+func (c Clusters) GrantSettings(role string) string { return c.Grant(role, rights.Settings()) }
+
+// describe asks only for some keys, because a broker has hundreds.
+func describe(ctx context.Context, cl *kgo.Client, kind kmsg.ConfigResourceType, names, keys []string) ([]kmsg.DescribeConfigsResponseResource, error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	for _, name := range names {
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name, ConfigNames: keys})
+	}
+	resp, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range resp.Resources {
+		if r.ErrorCode != 0 && r.ErrorCode != kerr.UnknownTopicOrPartition.Code {
+			return nil, kerr.ErrorForCode(r.ErrorCode)
+		}
+	}
+	return resp.Resources, nil
+}
+
+// Settings reads the configs of each broker that clients can feel.
+func Settings(ctx context.Context, cl *kgo.Client, brokers kadm.BrokerDetails) (map[string]needs.Setting, error) {
+	var ids []string
+	for _, b := range brokers {
+		ids = append(ids, strconv.Itoa(int(b.NodeID)))
+	}
+	described, err := describe(ctx, cl, kmsg.ConfigResourceTypeBroker, ids, needs.SettingKeys())
+	if err != nil {
+		return nil, err
+	}
+	all := map[string]needs.Setting{}
+	for _, r := range described {
+		for _, c := range r.Configs {
+			values := append(all[c.Name].Values, *cmp.Or(c.Value, new("")))
+			slices.Sort(values)
+			all[c.Name] = needs.Setting{Values: slices.Compact(values), Dynamic: !c.ReadOnly}
+		}
+	}
+	return all, nil
+}
+
+// Keeping reads how safely a cluster keeps those of its topics that are selected.
+func Keeping(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails, selected func(string) bool) (*needs.Keeping, error) {
+	names := slices.DeleteFunc(topics.Names(), func(name string) bool { return !selected(name) })
+	described, err := describe(ctx, cl, kmsg.ConfigResourceTypeTopic, names, needs.KeepingKeys())
+	if err != nil {
+		return nil, err
+	}
+	k := &needs.Keeping{At: time.Now(), Topics: map[string]map[string]string{}}
+	for _, r := range described {
+		values := map[string]string{}
+		for _, c := range r.Configs {
+			values[c.Name] = *cmp.Or(c.Value, new(""))
+		}
+		k.Topics[r.ResourceName] = values
+	}
+	return k, nil
+}
+
+// Rights reads a cluster's ACLs.
+func Rights(ctx context.Context, cl *kgo.Client) (*needs.Rights, error) {
+	described, err := kadm.NewClient(cl).DescribeACLs(ctx, kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
+	r := &needs.Rights{Checked: true}
+	for _, d := range described {
+		err, r.ACLs = cmp.Or(err, d.Err), append(r.ACLs, d.Described...)
+	}
+	switch {
+	case errors.Is(err, kerr.SecurityDisabled):
+		return &needs.Rights{}, nil
+	case err != nil:
+		return nil, err
+	}
+	return r, nil
+}
