@@ -22,6 +22,7 @@ type sasl struct {
 	replies int    // to those
 	done    bool   // the broker has accepted it
 	answers int    // to other requests
+	library string // as known before the login; Java's client names itself only afterwards
 	nonce   string // the client's, for SCRAM
 	oddity  int64  // see needs.LogsIn
 	token   []byte // a secret, which is kept only until the broker has answered it
@@ -39,7 +40,7 @@ var mechanismName = regexp.MustCompile(`^[A-Z0-9_-]{1,20}$`)
 
 func (e *Ear) handshake(mechanism string) {
 	if e.Login.Mechanism == "" && !e.admitted {
-		if e.Login.Mechanism = mechanism; !mechanismName.MatchString(mechanism) {
+		if e.Login.Mechanism, e.sasl.library = mechanism, e.Library; !mechanismName.MatchString(mechanism) {
 			e.Login.Mechanism = "an unknown mechanism"
 		}
 	}
@@ -47,7 +48,7 @@ func (e *Ear) handshake(mechanism string) {
 
 // LogsIn returns the need of the client's login.
 func (e *Ear) LogsIn() needs.Need {
-	return needs.Need{Kind: needs.LogsIn, Login: e.Login, Library: e.Library, Value: e.sasl.oddity}
+	return needs.Need{Kind: needs.LogsIn, Login: e.Login, Library: e.sasl.library, Value: e.sasl.oddity}
 }
 
 // Challengeable reports whether the client has just sent the first message of a SCRAM login.
