@@ -49,12 +49,12 @@ const (
 func (j *judge) barred(r Row) string {
 	switch known := len(j.Destination.APIs) > 0; {
 	case known && r.Mechanism == "" && j.Destination.SASL:
-		return "its listener demands a SASL login, and they have none"
+		return "only the brokers there demand a SASL login"
 	case known && r.Mechanism != "" && !j.Destination.SASL:
-		return "they log in with SASL, and its listener has none"
+		return "the listener there takes no SASL login"
 	}
 	if no := j.there.refusal(r.Entrance()); no != "" {
-		return "it has answered a trial of their login with " + no
+		return "the brokers there have answered a trial with " + no
 	}
 	return ""
 }
@@ -72,7 +72,7 @@ func (j *judge) standing(r Row) standing {
 		return delegated
 	case lacks && listsAny && knows(j.Source), lacks && !accepted && (knows(j.Source) || listsAny && r.Open):
 		return absent
-	case accepted && no == "":
+	case accepted && no == "" && (r.Value != WrongNonce || r.Library != "" || !j.Destination.kafka4()): // libraries without a name share one trial
 		return proven
 	case r.Value == WrongNonce && j.Destination.kafka4():
 		return strictNonce
@@ -116,14 +116,14 @@ func (j *judge) logins() {
 	each(slices.Concat(j.needs[LogsIn], certified), j.standing, func(s standing, rows []Row) {
 		switch first := rows[0]; s {
 		case delegated:
-			j.unmet(GateUsers, what, rows, "they log in with delegation tokens, which only the source knows", "Give them a login of their own, or end them for the switch.", nil)
+			j.unmet(GateUsers, what, rows, "delegation tokens are valid only on the source", "Give those clients a login of their own, or end them for the switch.", nil)
 		case absent:
-			j.unmet(GateUsers, what, rows, "it lacks "+usersOf(rows), "Create each user there with the same password.",
+			j.unmet(GateUsers, what, rows, "the brokers there lack "+usersOf(rows), "Create each user there with the same password.",
 				j.Destination.tool("kafka-configs.sh", "--alter", "--entity-type", "users", "--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
 		case strictNonce:
-			j.unmet(GateUsers, what, rows, "their SCRAM login has a wrong nonce, which Kafka 4 no longer accepts", "Upgrade their library. librdkafka has mended this in 2.6.1.", nil)
+			j.unmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts", "Upgrade the library, in the case of librdkafka to 2.6.1 or later.", nil)
 		case rejected:
-			j.unmet(GateUsers, what, rows, "it has refused the login of "+usersOf(rows), "Give each user the same credentials there, and try again.", try)
+			j.unmet(GateUsers, what, rows, "the brokers there have refused the login of "+usersOf(rows), "Give each user the same credentials there, and try again.", try)
 		default:
 			j.unproven(where(rows, j.current), s == untried, try)
 		}
@@ -139,10 +139,10 @@ func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
 		Cause: "it is not known whether the destination accepts the login of " + usersOf(rows) + ", as used by " + who(rows),
 	}}
 	if slices.ContainsFunc(rows, func(r Row) bool { return j.there.withheld[r.Gist()] }) {
-		f.Remedy = "Try each login yourself. Lockstep sends a login that came with TLS only to brokers whose certificate it verifies."
+		f.Remedy = "Try each login yourself, because Lockstep sends a login that came with TLS only to brokers whose certificate it verifies."
 	}
 	if triable {
-		f.Remedy, f.Command = "Try them while they are connected, which closes one connection of each.", try
+		f.Remedy, f.Command = "Try the logins while the clients run, which closes one connection of each user and library.", try
 		f.Last = lastOf(where(rows, func(r Row) bool { return r.Open }))
 	}
 	j.found = append(j.found, f)

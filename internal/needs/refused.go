@@ -70,7 +70,7 @@ func Arrived(c Case, moved time.Time) []Finding {
 		case r.Kind == Creates && j.neverCreated(r):
 			return uncreated
 		case !worked, r.Refusal == Closed && r.Times < closesThatCount, before.refused[n].Refusal == r.Refusal && !r.Kind.login():
-		case r.Last.After(j.there.accepted[n]) && !j.next.replaced(r):
+		case r.Last.After(j.there.accepted[n]) && (!r.Kind.lasting() || !j.next.replaced(r)): // clients with other logins share default ids
 			return r.Refusal
 		}
 		return ""

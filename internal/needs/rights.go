@@ -89,16 +89,16 @@ func (j *judge) rights() {
 		need := rightFor(r.Kind)
 		lacking = append(lacking, quoted(r.principal())+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
 	}
-	why := "its ACLs don't give " + problem.Some(sorted(lacking), examples)
+	why := "the ACLs there don't give " + problem.Some(sorted(lacking), examples)
 	first, need := rows[0], rightFor(rows[0].Kind)
 	grant := j.Destination.tool("kafka-acls.sh", "--add", "--allow-principal", first.principal(), "--operation", need.verb, "--"+need.flag, first.Name)
 	settings := j.Destination.Settings
 	plain := !slices.ContainsFunc(rows, func(r Row) bool { return !r.SCRAM() && r.Mechanism != "PLAIN" })
 	switch {
 	case from.Checked:
-		j.unmet(GateRights, "clients for its ACLs", rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
+		j.unmet(GateRights, "clients that lack rights", rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
 	case plain && settings["principal.builder.class"].Values != nil && settings[allowEveryone].Values == nil:
-		j.unmet(GateRights, "clients for its ACLs", rows, why, "Grant each right, also to a super user, whom Lockstep can't recognise.", grant)
+		j.unmet(GateRights, "clients that lack rights", rows, why, "Grant each right, also to a super user, whom Lockstep can't recognise.", grant)
 	default:
 		j.warn(GateRights, "the destination may refuse "+who(rows)+", because "+why, "Grant each right, unless its brokers allow that in another way.", grant)
 	}

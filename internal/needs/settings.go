@@ -104,19 +104,19 @@ func (j *judge) settings() {
 		there, shown := to.worst(r)
 		if !shown {
 			if rows, does, _ := j.refusedBy(r, r.usual); len(rows) > 0 {
-				j.warn(GateSettings, "it is not known whether the destination takes "+who(rows)+", because "+does+", and it does not show "+r.key, "Ask whoever runs it.", nil)
+				j.warn(GateSettings, "it is not known whether the destination allows "+does+", as used by "+who(rows)+", because its brokers hide "+r.key, "Ask whoever runs it.", nil)
 			} else if known && to.Settings != nil {
 				hidden = append(hidden, r.key)
 			}
 			continue
 		}
 		if rows, does, wanted := j.refusedBy(r, there); len(rows) > 0 {
-			remedy, command := "Set "+r.key+"="+show(wanted)+" on its brokers and restart them, or change the clients.", problem.Command(nil)
+			remedy, command := "Set "+r.key+"="+show(wanted)+" on those brokers and restart them, or change the clients.", problem.Command(nil)
 			if to.Settings[r.key].Dynamic {
 				remedy = "Change the clients, or the setting."
 				command = to.tool("kafka-configs.sh", "--alter", "--entity-type", "brokers", "--entity-default", "--add-config", r.key+"=["+wanted+"]")
 			}
-			j.unmet(GateSettings, "clients for its "+r.key, rows, does+", and its "+r.key+" is "+show(there), remedy, command)
+			j.unmet(GateSettings, "clients because of "+r.key, rows, "the brokers there have "+r.key+"="+show(there)+", which rules out "+does, remedy, command)
 		} else if known && r.worse(there, here) {
 			differences[r.gate] = append(differences[r.gate], r.key+" is "+show(there)+" in place of "+show(here))
 		}
@@ -136,13 +136,13 @@ func (j *judge) settings() {
 func (j *judge) topics() {
 	to := &j.Destination
 	wide := where(j.needs[Replicas], func(r Row) bool { return int(r.Value) > to.Brokers })
-	j.unmet(GateSettings, "new topics", wide, "they create topics with more replicas than its "+plural.Of(to.Brokers, "broker")+" can hold",
+	j.unmet(GateSettings, "new topics", wide, "new topics are to have more replicas than the "+plural.Of(to.Brokers, "broker")+" there can hold",
 		"Add brokers, or lower the clients' replication factor.", nil)
 	left := where(slices.Concat(j.needs[Writes], j.needs[Reads]), func(r Row) bool {
 		_, here := j.Source.Topics[r.Name]
 		_, there := to.Topics[r.Name]
 		return here && !there && !j.Copied(r.Name)
 	})
-	j.unmet(GateTopics, "clients whose topics it lacks", left, "they use "+some("topic", namesOf(left))+", which it lacks and no mirror selects",
+	j.unmet(GateTopics, "clients whose topics it lacks", left, "the brokers there lack "+some("topic", namesOf(left))+", which no mirror selects",
 		"Select each with topics.include and topics.exclude, or create it there if it may begin empty.", nil)
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // This table has each config of Kafka's brokers that a client can feel. testdata/other_settings.txt has all others, with the
-// reason. TestEveryBrokerConfigIsClassified fails for a key of a real broker that neither names.
+// reason. TestMoveBetweenClustersThatDiffer fails for a key of a real broker that neither names.
 
 // rule says which difference in a config is worth a word, and which clients depend on it.
 type rule struct {
@@ -21,7 +21,7 @@ type rule struct {
 	need  Kind // empty if no request shows who depends on it
 	api   kmsg.Key
 	usual string // Kafka's default, for brokers that hide the key
-	does  string // what those clients do; %s is their value
+	does  string // what those clients need; %s is their value
 }
 
 const autoCreate = "auto.create.topics.enable"
@@ -29,19 +29,19 @@ const autoCreate = "auto.create.topics.enable"
 func rules() []rule {
 	const noLimit = "2147483647"
 	return slices.Concat([]rule{
-		{key: "transaction.max.timeout.ms", worse: lower, need: TransactionTimeout, usual: "900000", does: "they have a transaction.timeout.ms of %s"},
-		{key: "group.max.session.timeout.ms", worse: lower, need: SessionTimeout, usual: "1800000", does: "they have a session.timeout.ms of %s"},
-		{key: "group.min.session.timeout.ms", worse: higher, need: SessionTimeout, usual: "6000", does: "they have a session.timeout.ms of %s"},
-		{key: "group.consumer.assignors", worse: fewer, need: Assignor, usual: "uniform,range", does: "they ask for the assignor %s"},
-		{key: "group.max.size", worse: lower, need: Members, api: kmsg.Heartbeat, usual: noLimit, does: "there are %s of them"},
-		{key: "group.consumer.max.size", worse: lower, need: Members, api: kmsg.ConsumerGroupHeartbeat, usual: noLimit, does: "there are %s of them"},
-		{key: "group.streams.max.size", worse: lower, need: Members, api: kmsg.StreamsGroupHeartbeat, usual: noLimit, does: "there are %s of them"},
-		{key: "group.share.max.size", worse: lower, need: Members, api: kmsg.ShareGroupHeartbeat, usual: "200", does: "there are %s of them"},
-		{key: "socket.request.max.bytes", worse: lower, need: RequestBytes, usual: "104857600", does: "they send requests of %s bytes or more"},
-		{key: "offset.metadata.max.bytes", worse: lower, need: CommitBytes, usual: "4096", does: "they commit %s bytes of metadata or more"},
-		{key: "delete.topic.enable", worse: off, need: Deletes, usual: "true", does: "they delete topics"},
+		{key: "transaction.max.timeout.ms", worse: lower, need: TransactionTimeout, usual: "900000", does: "a transaction.timeout.ms of %s"},
+		{key: "group.max.session.timeout.ms", worse: lower, need: SessionTimeout, usual: "1800000", does: "a session.timeout.ms of %s"},
+		{key: "group.min.session.timeout.ms", worse: higher, need: SessionTimeout, usual: "6000", does: "a session.timeout.ms of %s"},
+		{key: "group.consumer.assignors", worse: fewer, need: Assignor, usual: "uniform,range", does: "the assignor %s"},
+		{key: "group.max.size", worse: lower, need: Members, api: kmsg.Heartbeat, usual: noLimit, does: "%s members"},
+		{key: "group.consumer.max.size", worse: lower, need: Members, api: kmsg.ConsumerGroupHeartbeat, usual: noLimit, does: "%s members"},
+		{key: "group.streams.max.size", worse: lower, need: Members, api: kmsg.StreamsGroupHeartbeat, usual: noLimit, does: "%s members"},
+		{key: "group.share.max.size", worse: lower, need: Members, api: kmsg.ShareGroupHeartbeat, usual: "200", does: "%s members"},
+		{key: "socket.request.max.bytes", worse: lower, need: RequestBytes, usual: "104857600", does: "requests of %s bytes or more"},
+		{key: "offset.metadata.max.bytes", worse: lower, need: CommitBytes, usual: "4096", does: "commits with %s bytes of metadata or more"},
+		{key: "delete.topic.enable", worse: off, need: Deletes, usual: "true", does: "the deletion of topics"},
 		// Managed clusters that hide this key mostly have it off.
-		{key: autoCreate, worse: off, need: Creates, usual: "false", does: "they create topics on demand, such as %s"},
+		{key: autoCreate, worse: off, need: Creates, usual: "false", does: "topics that are created on demand, such as %s"},
 	},
 		// These limits are reached by all clients together, or after a long time.
 		alike("", lower, `connections.max.idle.ms fetch.max.bytes group.share.max.share.sessions max.connection.creation.rate max.connections

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -144,11 +146,20 @@ func (t *Table) Tend(now time.Time, connected func(waves.Client) bool) {
 	rows := t.Seen(now).Rows
 	slices.SortFunc(rows, func(a, b Row) int { return b.Last.Compare(a.Last) })
 	next, counts := successorsIn(rows), map[Kind]int{}
+	// Other applications on a host may have the same default client id, so somebody must still transact or be in a group.
+	goesOn := map[Kind]bool{}
+	for _, r := range where(rows, func(r Row) bool { return now.Sub(r.Last) <= waves.Recent }) {
+		if r.API == kmsg.EndTxn.Int16() {
+			goesOn[TransactionTimeout] = true
+		} else if r.Kind == Protocol {
+			goesOn[SessionTimeout], goesOn[Assignor] = true, true
+		}
+	}
 	var renewed, forgotten []Row
 	for _, r := range rows {
 		counts[r.shelf()]++
 		switch {
-		case r.Kind.lasting() && r.Refusal == "" && !next.replaced(r) && slices.ContainsFunc(r.Clients, func(c Sighting) bool { return connected(c.Client) }):
+		case goesOn[r.Kind] && r.Refusal == "" && !next.replaced(r) && slices.ContainsFunc(r.Clients, func(c Sighting) bool { return connected(c.Client) }):
 			renewed = append(renewed, r)
 		case now.Sub(r.Last) > waves.Memory, counts[r.shelf()] > MostRows*3/4:
 			forgotten = append(forgotten, r)

@@ -30,14 +30,14 @@ func (j *judge) protocols() {
 	const what, key = "members of groups", "group.coordinator.rebalance.protocols"
 	for _, p := range groupProtocols() {
 		rows := where(slices.Concat(j.needs[Protocol], j.needs[Members]), func(r Row) bool { return r.API == p.heartbeat.Int16() })
-		off, to := "it has switched off the "+p.name+" protocol", &j.Destination
+		off, to := "the brokers there have switched off the "+p.name+" protocol", &j.Destination
 		switch {
 		case !to.Has(p.heartbeat):
-			j.unmet(GateMembers, what, rows, "it lacks the "+p.name+" protocol", "Upgrade it, or give those consumers group.protocol=classic, which share groups lack.", nil)
+			j.unmet(GateMembers, what, rows, "the brokers there lack the "+p.name+" protocol", "Upgrade them, or give those consumers group.protocol=classic, which share groups lack.", nil)
 		case to.LacksFeature(p.feature):
 			j.unmet(GateMembers, what, rows, off, "Switch it on.", to.tool("kafka-features.sh", "upgrade", "--feature", p.feature+"=1"))
 		case p.name != "share" && slices.ContainsFunc(to.Settings[key].Values, func(v string) bool { return v != "" && !lists(v, p.name) }):
-			j.unmet(GateMembers, what, rows, off, "Add "+p.name+" to "+key+" on its brokers, which needs their restart.", nil)
+			j.unmet(GateMembers, what, rows, off, "Add "+p.name+" to "+key+" on them, which needs their restart.", nil)
 		}
 	}
 }
@@ -76,10 +76,10 @@ func (j *judge) versions() {
 			young = append(young, r)
 		}
 	}
-	j.unmet(GateVersions, what, old, "it no longer has "+versionsOf(old), "Upgrade their library, or raise the version of Kafka that they are configured for.", nil)
-	j.unmet(GateVersions, what, young, "they send "+versionsOf(young)+" without asking, and it has only older versions", "Configure them for the destination's version of Kafka, or upgrade it.", nil)
+	j.unmet(GateVersions, what, old, "the brokers there no longer have "+versionsOf(old), "Upgrade the library, or raise the version of Kafka that it is configured for.", nil)
+	j.unmet(GateVersions, what, young, "the library sends "+versionsOf(young)+" without asking, and the brokers there have only older versions", "Configure the library for the destination's version of Kafka, or upgrade the brokers.", nil)
 	if len(lacking) > 0 { // every cluster that Lockstep runs on has what producers and consumers need, so these are administrators
-		j.warn(GateVersions, "the destination lacks "+versionsOf(lacking)+", as used by "+who(lacking), "Upgrade it if they need that.", nil)
+		j.warn(GateVersions, "the destination lacks "+versionsOf(lacking)+", as used by "+who(lacking), "Upgrade its brokers if that is needed.", nil)
 	}
 	if len(old)+len(young) > 0 {
 		return
@@ -107,8 +107,8 @@ func (j *judge) unserved() {
 	if len(rows) > 0 {
 		j.found = append(j.found, Finding{Gate: GateVersions, Last: lastOf(rows), Problem: problem.Problem{
 			Kind: KindUnserved, Title: "the front can't serve some clients",
-			Cause:  "it closes the connections of " + who(rows) + ", because it does not offer " + versionsOf(rows),
-			Remedy: "Give them a library that asks for the API versions, and reads with Fetch v4 (Kafka 0.11) or later. Until then they work only at the brokers.",
+			Cause:  "the front closes the connections of " + who(rows) + ", because it does not offer " + versionsOf(rows),
+			Remedy: "Use a library that asks for the API versions and reads with Fetch v4 (Kafka 0.11) or later, or connect it to the brokers.",
 		}})
 	}
 }

@@ -11,9 +11,9 @@ import (
 
 var (
 	// note holds what the clients of an instance's fronts rely on, and what each cluster has answered. It has no secret.
-	note = ledger.Declare[stored]("needs", ledger.PerInstance, "b84b038e").Loose()
+	note = ledger.Declare[stored]("needs", ledger.PerInstance, "5932dfae").Loose()
 	// TrialNote holds an operator's last request to try the clients' logins.
-	TrialNote = ledger.Declare[Trial]("try-logins", ledger.PerCluster, "b84b038e").Loose()
+	TrialNote = ledger.Declare[Trial]("try-logins", ledger.PerCluster, "5932dfae").Loose()
 )
 
 // TrialID is the id of the only TrialNote.

@@ -28,9 +28,10 @@ type Plan struct {
 	Names [2]string
 	// Instances has the ids of those next to each cluster.
 	Instances [2][]string
-	// Brokers is their number in each cluster, and Fake adds to their options.
+	// Brokers is their number in each cluster, and Fake adds to their options. FakeOf does so for one cluster.
 	Brokers int
 	Fake    []kfake.Opt
+	FakeOf  [2][]kfake.Opt
 	// Balanced puts the instances behind load balancers. At [TwoSites], all share that of the second site.
 	Balanced bool
 	// Dir gets a folder for each instance. By default it is the test's, which shows the ends of the logs if it fails.
@@ -80,7 +81,7 @@ func (w *World) Install(p Plan) *Installation {
 		ip := func(host int) string { return fmt.Sprintf("127.0.%d.%d", at+1, host) }
 		s := &Site{Name: name, Cluster: w.Cluster(ClusterOptions{
 			ID: name, Site: name, IP: ip(1), Brokers: p.Brokers,
-			Fake: append(slices.Clone(p.Fake), kfake.MaxVersions(kversion.V4_3_0())), // left alone, kfake plays a Kafka that is not released yet
+			Fake: append(slices.Concat(p.Fake, p.FakeOf[at]), kfake.MaxVersions(kversion.V4_3_0())), // left alone, kfake plays a Kafka that is not released yet
 		})}
 		for n, id := range p.Instances[at] {
 			s.Nodes = append(s.Nodes, &Node{ID: id, IP: ip(11 + n), Dir: filepath.Join(in.Dir, id), Site: s, in: in})

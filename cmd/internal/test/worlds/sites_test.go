@@ -37,6 +37,7 @@ type twoSites struct {
 
 	// These add to the brokers' options, the clients', and the file's keys of the listener and of each cluster.
 	brokerOpts                []kfake.Opt
+	optsOf                    [2][]kfake.Opt // for one cluster
 	clientOpts                func(site string) kgo.Opt
 	listenerKeys, clusterKeys string
 	mirrorKeys                string // the same for the mirror
@@ -57,7 +58,7 @@ func runTwoSites(t *testing.T, f func(*twoSites), prepare ...func(*twoSites)) {
 		for _, p := range prepare {
 			p(s)
 		}
-		s.plan = w.Install(world.Plan{Names: [2]string{primary, standby}, Instances: [2][]string{{"at-" + primary}, {"at-" + standby}}, Brokers: 1, Fake: s.brokerOpts})
+		s.plan = w.Install(world.Plan{Names: [2]string{primary, standby}, Instances: [2][]string{{"at-" + primary}, {"at-" + standby}}, Brokers: 1, Fake: s.brokerOpts, FakeOf: s.optsOf})
 		for _, site := range s.plan.Sites {
 			s.clusters[site.Name] = site.Cluster
 		}
