@@ -45,7 +45,7 @@ const (
 	Asker Role = "latest"
 )
 
-// Actor is a steady client. It has its library's defaults, but for its Option and what its role needs.
+// Actor is a steady client. It has its library's defaults, but for its Option, its Login and what its role needs.
 type Actor struct {
 	// Name is also its client id and its transactional id.
 	Name string
@@ -56,6 +56,14 @@ type Actor struct {
 	// Option is "all" for acks=all, "idempotent", or "deadline", with which franz-go gives a record 4 s. A Transactor's is its
 	// gate, "send" or "commit". With "no-rebootstrap", librdkafka has metadata.recovery.strategy=none.
 	Option string
+	Login  Login
+}
+
+// Login is an actor's SASL login, without TLS. The zero value is none. No field may have white space or quotes.
+type Login struct {
+	// Mechanism is "PLAIN" or "SCRAM-SHA-512".
+	Mechanism      string
+	User, Password string
 }
 
 // Event is a line that an actor has printed behind its name. What is one of these:
@@ -87,7 +95,7 @@ const oldFranz = "franz-go-old"
 // Steady runs clients that work slowly for as long as a story lasts, in one process for each library. A process gets its
 // library and the input as arguments, and reads these orders:
 //
-//	start NAME ROLE BOOTSTRAP TOPIC GROUP OPTION
+//	start NAME ROLE BOOTSTRAP TOPIC GROUP OPTION MECHANISM USER PASSWORD
 //	stop NAME
 //	close  actors wait at their gates: a Producer before it sends, and a Transformer before it sends its offsets
 //	open
@@ -198,7 +206,8 @@ func (s *Steady) order(library string, words ...any) error {
 
 // Start lets an actor begin.
 func (s *Steady) Start(a Actor) error {
-	return s.order(a.Library, "start", a.Name, a.Role, a.Bootstrap, cmp.Or(a.Topic, "-"), cmp.Or(a.Group, "-"), cmp.Or(a.Option, "-"))
+	return s.order(a.Library, "start", a.Name, a.Role, a.Bootstrap, cmp.Or(a.Topic, "-"), cmp.Or(a.Group, "-"), cmp.Or(a.Option, "-"),
+		cmp.Or(a.Login.Mechanism, "-"), cmp.Or(a.Login.User, "-"), cmp.Or(a.Login.Password, "-"))
 }
 
 // Stop tells an actor to end after its present step.

@@ -24,7 +24,7 @@ public class Steady extends Thread {
     static TopicPartition input;
     static volatile boolean open = true;
 
-    String name, role, bootstrap, topic, group, option;
+    String name, role, bootstrap, topic, group, option, mechanism, user, password;
     volatile boolean stopped;
     int next;
     KafkaProducer<String, String> producer;
@@ -43,6 +43,9 @@ public class Steady extends Thread {
                 c.topic = w[4];
                 c.group = w[5];
                 c.option = w[6];
+                c.mechanism = w[7];
+                c.user = w[8];
+                c.password = w[9];
                 clients.put(c.name, c);
                 c.start();
             } else if (w[0].equals("stop")) {
@@ -100,6 +103,12 @@ public class Steady extends Thread {
         Properties p = new Properties();
         p.put("bootstrap.servers", bootstrap);
         p.put("client.id", name);
+        if (!mechanism.equals("-")) {
+            String module = mechanism.equals("PLAIN") ? "plain.PlainLoginModule" : "scram.ScramLoginModule";
+            p.put("security.protocol", "SASL_PLAINTEXT");
+            p.put("sasl.mechanism", mechanism);
+            p.put("sasl.jaas.config", "org.apache.kafka.common.security.%s required username=\"%s\" password=\"%s\";".formatted(module, user, password));
+        }
         return p;
     }
 

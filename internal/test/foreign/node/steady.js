@@ -6,10 +6,11 @@ const sleep = seconds => new Promise(resolve => setTimeout(resolve, 1000 * secon
 let open = true
 
 class Client {
-  constructor(name, role, bootstrap, topic, group, option) {
+  constructor(name, role, bootstrap, topic, group, option, mechanism, username, password) {
     Object.assign(this, { name, role, topic, group, option, next: 0 })
+    const sasl = mechanism === '-' ? undefined : { mechanism, username, password }
     // The default of 1 s for a connection is too short for a busy machine.
-    this.kafka = new Kafka({ brokers: bootstrap.split(','), clientId: name, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
+    this.kafka = new Kafka({ brokers: bootstrap.split(','), clientId: name, sasl, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
   }
 
   say(...words) {

@@ -19,9 +19,14 @@ class Client:
     commit_position: Callable[[], object]
     close_consumer: Callable[[], object]
 
-    def __init__(self, name, role, bootstrap, topic, group, option):
+    def __init__(self, name: str, role: str, bootstrap: str, topic: str, group: str, option: str, *login: str) -> None:
         self.name, self.role, self.bootstrap, self.topic, self.group, self.option = name, role, bootstrap, topic, group, option
         self.stopped, self.ready = False, False
+        self.login = login
+
+    def login_settings(self, *keys: str) -> dict[str, str]:
+        """Takes the library's keys for the protocol, the mechanism, the user and the password."""
+        return {} if self.login[0] == "-" else dict(zip(keys, ("SASL_PLAINTEXT", *self.login), strict=True))
 
     def say(self, *words):
         os.write(1, (" ".join(map(str, (self.name, *words))).replace("\n", " ")[:1000] + "\n").encode())
@@ -134,7 +139,8 @@ class Client:
 
 class Librdkafka(Client):
     def settings(self, more):
-        return {"bootstrap.servers": self.bootstrap, "client.id": self.name, **more}
+        login = self.login_settings("security.protocol", "sasl.mechanism", "sasl.username", "sasl.password")
+        return {"bootstrap.servers": self.bootstrap, "client.id": self.name, **login, **more}
 
     def open_producer(self, transactional):
         more = {"all": {"acks": "all"}, "idempotent": {"enable.idempotence": True}, "no-rebootstrap": {"metadata.recovery.strategy": "none"}}.get(self.option, {})
@@ -194,7 +200,8 @@ class Pure(Client):
     """What kafka-python and aiokafka have in common."""
 
     def settings(self):
-        return dict(bootstrap_servers=self.bootstrap.split(","), client_id=self.name)
+        login = self.login_settings("security_protocol", "sasl_mechanism", "sasl_plain_username", "sasl_plain_password")
+        return dict(bootstrap_servers=self.bootstrap.split(","), client_id=self.name, **login)
 
     def producer_settings(self, transactional):
         more = {"all": {"acks": "all"}, "idempotent": {"enable_idempotence": True}}.get(self.option, {})

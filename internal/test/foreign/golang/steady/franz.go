@@ -14,7 +14,7 @@ import (
 type franz struct{ *client }
 
 func (f franz) options(more ...kgo.Opt) []kgo.Opt {
-	return append(more, kgo.SeedBrokers(strings.Split(f.bootstrap, ",")...), kgo.ClientID(f.name), kgo.DefaultProduceTopic(f.topic))
+	return append(more, kgo.SeedBrokers(strings.Split(f.bootstrap, ",")...), kgo.ClientID(f.name), kgo.DefaultProduceTopic(f.topic), kgo.SASL(f.login.franz()...))
 }
 
 func (f franz) produce(ctx context.Context) error {

@@ -39,7 +39,7 @@ func (f franz) plain(ctx context.Context) error {
 }
 
 func (s *saramaClient) plain(ctx context.Context) error {
-	c := sarama.NewConfig()
+	c := s.login.sarama()
 	c.ClientID, c.Consumer.Offsets.AutoCommit.Enable = s.name, s.option == "timer"
 	group, err := sarama.NewConsumerGroup(strings.Split(s.bootstrap, ","), s.group, c)
 	if err != nil {

@@ -15,7 +15,7 @@ type saramaClient struct {
 }
 
 func (s *saramaClient) config() *sarama.Config {
-	c := sarama.NewConfig()
+	c := s.login.sarama()
 	c.ClientID, c.Producer.Return.Successes, c.Consumer.Return.Errors, c.Consumer.Offsets.Initial = s.name, true, true, sarama.OffsetOldest
 	transactional := s.role == "transact" || s.role == "transform"
 	if s.option == "all" {

@@ -1,0 +1,60 @@
+package main
+
+import (
+	"github.com/IBM/sarama"
+	segmentiosasl "github.com/segmentio/kafka-go/sasl"
+	segmentioplain "github.com/segmentio/kafka-go/sasl/plain"
+	segmentioscram "github.com/segmentio/kafka-go/sasl/scram"
+	franzsasl "github.com/twmb/franz-go/pkg/sasl"
+	franzplain "github.com/twmb/franz-go/pkg/sasl/plain"
+	franzscram "github.com/twmb/franz-go/pkg/sasl/scram"
+	"github.com/xdg-go/scram"
+)
+
+// login has the mechanism "-" if a client has none.
+type login struct{ mechanism, user, password string }
+
+func (l login) franz() []franzsasl.Mechanism {
+	switch l.mechanism {
+	case "-":
+		return nil
+	case "PLAIN":
+		return []franzsasl.Mechanism{franzplain.Auth{User: l.user, Pass: l.password}.AsMechanism()}
+	}
+	return []franzsasl.Mechanism{franzscram.Auth{User: l.user, Pass: l.password}.AsSha512Mechanism()}
+}
+
+func (l login) segmentio() segmentiosasl.Mechanism {
+	switch l.mechanism {
+	case "-":
+		return nil
+	case "PLAIN":
+		return segmentioplain.Mechanism{Username: l.user, Password: l.password}
+	}
+	m, err := segmentioscram.Mechanism(segmentioscram.SHA512, l.user, l.password)
+	if err != nil {
+		panic(err) // the test has chosen a character that SCRAM forbids
+	}
+	return m
+}
+
+// sarama returns the library's defaults with the login.
+func (l login) sarama() *sarama.Config {
+	c := sarama.NewConfig()
+	if s := &c.Net.SASL; l.mechanism != "-" {
+		s.Enable, s.Mechanism, s.User, s.Password = true, sarama.SASLMechanism(l.mechanism), l.user, l.password
+		s.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &conversation{} }
+	}
+	return c
+}
+
+// conversation exists because sarama leaves SCRAM to the application.
+type conversation struct{ *scram.ClientConversation }
+
+func (c *conversation) Begin(user, password, authorization string) error {
+	client, err := scram.SHA512.NewClient(user, password, authorization)
+	if err == nil {
+		c.ClientConversation = client.NewConversation()
+	}
+	return err
+}
