@@ -61,8 +61,6 @@ func (h *hearing) LetIn(token []byte) {
 	case !h.tries() || !h.Login.SCRAM() && !h.Login.Repeatable():
 	case !h.protected():
 		trials.Withhold(h.trial(h.LogsIn()))
-	default:
-		trials.Confirm(h.trialKey(h.LogsIn()), h.sighting())
 	}
 }
 
@@ -101,7 +99,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 
 func (h *hearing) closeForTrial(pause time.Duration) {
 	s := h.s
-	if !h.tries() || !h.Login.SCRAM() && !h.Login.Repeatable() || h.LogsIn().Value == needs.Delegated || !s.p.trials.Want(h.trialKey(h.LogsIn()), pause) {
+	if !h.tries() || !h.Login.SCRAM() && !h.Login.Repeatable() || h.LogsIn().Value == needs.Delegated || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
 		return
 	}
 	if h.tryEntrance(); !h.protected() {
@@ -131,7 +129,7 @@ type diverted struct {
 // diverts reports whether the SASL message that the client has just begun goes to the other cluster.
 func (h *hearing) diverts(bare bool) bool {
 	s := h.s
-	if h.diverted != nil || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn())) || !h.protected() {
+	if h.diverted != nil || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.visit.client) || !h.protected() {
 		return h.diverted != nil
 	}
 	d := &diverted{bare: bare, tokens: make(chan []byte, 2)}

@@ -42,9 +42,9 @@ type Trials struct {
 type request struct {
 	wanted time.Time
 	begun  bool
-	// A diverted login was refused. That counts only if its client then logs in at the cluster in use.
-	refusal string
-	client  waves.Client
+	// clients are those that the cluster in use has let in. Any other may have a different password, so neither a yes nor a no
+	// to it would say anything about them.
+	clients map[waves.Client]bool
 }
 
 // New takes the function that starts and owns a goroutine.
@@ -131,22 +131,32 @@ func (ts *Trials) Close() {
 	ts.requests = nil
 }
 
-// Want asks for a trial at the next such login. It returns false if one has begun, or was asked for within a pause.
-func (ts *Trials) Want(k needs.Key, pause time.Duration) bool {
+// Want takes a client that is logged in, and asks for a trial at its next login. It returns false if one has begun, or was asked
+// for within a pause.
+func (ts *Trials) Want(k needs.Key, c waves.Client, pause time.Duration) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if r := ts.requests[k]; ts.requests == nil || time.Now().Before(ts.next[k]) || r != nil && (r.begun || time.Since(r.wanted) < pause) {
+	if ts.requests == nil || time.Now().Before(ts.next[k]) {
 		return false
 	}
-	ts.requests[k] = &request{wanted: time.Now()}
+	r := ts.requests[k]
+	if r == nil {
+		r = &request{clients: map[waves.Client]bool{}}
+		ts.requests[k] = r
+	}
+	if r.clients[c] = true; r.begun || time.Since(r.wanted) < pause {
+		return false
+	}
+	r.wanted = time.Now()
 	return true
 }
 
-// Wanted reports whether a login is to be diverted.
-func (ts *Trials) Wanted(k needs.Key) bool {
+// Wanted reports whether a client's login is to be diverted.
+func (ts *Trials) Wanted(k needs.Key, c waves.Client) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	return ts.requests[k] != nil && !ts.requests[k].begun
+	r := ts.requests[k]
+	return r != nil && !r.begun && r.clients[c]
 }
 
 // Divert relays the two messages of a SCRAM login, and the challenge between them. It calls end unless it returns false.
@@ -155,27 +165,8 @@ func (ts *Trials) Divert(t Trial, tokens <-chan []byte, challenge func([]byte), 
 		defer end()
 		ctx, cancel := context.WithTimeout(ctx, divertLimit)
 		defer cancel()
-		refusal, known := t.relay(ctx, tokens, challenge)
-		if known && refusal == "" {
-			ts.note(t.Key, t.Client, "")
-		}
-		ts.mu.Lock()
-		defer ts.mu.Unlock()
-		if r := ts.requests[t.Key]; r != nil {
-			r.refusal, r.client = refusal, t.Client.Client
+		if refusal, known := t.relay(ctx, tokens, challenge); known {
+			ts.note(t.Key, t.Client, refusal)
 		}
 	})
-}
-
-// Confirm says that a client has logged in at the cluster in use.
-func (ts *Trials) Confirm(k needs.Key, c needs.Sighting) {
-	var refusal string
-	ts.mu.Lock()
-	if r := ts.requests[k]; r != nil && r.client == c.Client {
-		refusal, r.refusal = r.refusal, ""
-	}
-	ts.mu.Unlock()
-	if refusal != "" {
-		ts.note(k, c, refusal)
-	}
 }
