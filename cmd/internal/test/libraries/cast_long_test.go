@@ -46,7 +46,8 @@ type cast struct {
 	steady  *foreign.Steady
 	prefix  string
 	address string
-	feeder  part // writes the input
+	inspect string // where the test reads the topics, which needs no login
+	feeder  part   // writes the input
 	parts   []part
 	hung    []part
 	stored  map[string]map[int]int // how often each topic has each number, once all have stopped
@@ -67,7 +68,7 @@ func startSteady(t *testing.T) *foreign.Steady {
 
 // newCast has each library in each role that it can play. The names of all but the feeder begin with the prefix and a dot.
 func newCast(t *testing.T, steady *foreign.Steady, prefix, address string) *cast {
-	c := &cast{t: t, steady: steady, prefix: prefix, address: address}
+	c := &cast{t: t, steady: steady, prefix: prefix, address: address, inspect: address}
 	c.feeder.Actor = foreign.Actor{Name: prefix + "-feeder", Library: feederLibrary, Role: foreign.Producer, Bootstrap: address, Topic: foreign.SteadyInput}
 	for _, l := range foreign.SteadyClients() {
 		add := func(role foreign.Role, option, title string) {
@@ -284,7 +285,7 @@ func (c *cast) read(ctx context.Context, topic string, partition int32) {
 	}
 	var err error
 	for range 20 {
-		recs, err = oracle.Dump(ctx, c.address, topic, partition, oracle.ReadCommitted)
+		recs, err = oracle.Dump(ctx, c.inspect, topic, partition, oracle.ReadCommitted)
 		if err == nil && (last < 0 || slices.ContainsFunc(recs, func(r oracle.Rec) bool { return string(r.Value) == strconv.Itoa(last) })) {
 			break
 		}
