@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -76,6 +77,12 @@ func (h *hearing) tryEntrance() {
 func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 	p.trials.Open()
 	defer p.trials.Close()
+	// A switch often follows at once, and nobody has asked to disturb the clients on their new side.
+	var sides sync.Map
+	stays := func(h *hearing) bool {
+		first, _ := sides.LoadOrStore(h.s.front.mirror, h.side)
+		return first == h.side
+	}
 	// A client need not replace a connection that it has no use for, so each round closes another.
 	const round = 4 * time.Second
 	for ; ctx.Err() == nil; backoff.Sleep(ctx, round) {
@@ -87,7 +94,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 			_, _ = p.onLoops(func(l *loop) int { // a proxy that has ended has no clients
 				for s := range l.sessions {
 					// A record with acks=0 that is under way would be lost with its connection.
-					if h := s.visit.hearing; h != nil && h.Admitted() && cmp.Or(mirror, s.front.mirror) == s.front.mirror && !s.staleness.never && fits(s) {
+					if h := s.visit.hearing; h != nil && h.Admitted() && cmp.Or(mirror, s.front.mirror) == s.front.mirror && !s.staleness.never && stays(h) && fits(s) {
 						h.closeForTrial(round)
 					}
 				}

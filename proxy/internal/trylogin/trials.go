@@ -36,6 +36,7 @@ type Trials struct {
 	next     map[needs.Key]time.Time // when each is due
 	swept    time.Time
 	requests map[needs.Key]*request // nil unless an operator has asked
+	open     int                    // each cluster's ledger brings requests, so two may overlap
 }
 
 // request is the state of one login between Open and Close.
@@ -121,14 +122,17 @@ func (ts *Trials) Open() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	clear(ts.next)
+	ts.open++
 	ts.requests = map[needs.Key]*request{}
 }
 
-// Close ends what Open has begun.
+// Close ends what Open has begun, unless another Open is still in force.
 func (ts *Trials) Close() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	ts.requests = nil
+	if ts.open--; ts.open == 0 {
+		ts.requests = nil
+	}
 }
 
 // Want takes a client that is logged in, and asks for a trial at its next login. It returns false if one has begun, or was asked

@@ -30,5 +30,7 @@ func TestOnlyAClientThatWasLetInIsDiverted(t *testing.T) {
 	ts.Open()
 	require.True(t, ts.Want(k, first, time.Hour))
 	ts.Close()
+	require.True(t, ts.Wanted(k, first), "the end of the earlier request leaves the later one")
+	ts.Close()
 	require.False(t, ts.Wanted(k, first))
 }
