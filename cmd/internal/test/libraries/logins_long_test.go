@@ -44,7 +44,7 @@ const (
 	theSwitch = "planned switch"
 )
 
-// Each library's producer and consumer has its login tried at a cluster that refuses it, and then at one that accepts it.
+// Each library's clients have their logins tried at a cluster that refuses them, and then at one that accepts them.
 func TestLibrariesOutliveATrialOfTheirLogins(t *testing.T) {
 	for _, way := range []loginWay{
 		// Kafka 4 refuses the SCRAM nonce of librdkafka before 2.6.1.
@@ -99,8 +99,10 @@ func TestLibrariesOutliveATrialOfTheirLogins(t *testing.T) {
 }
 
 // spared reports whether a login must not be diverted. kafkajs takes any break in a SCRAM login for a wrong password, and then
-// its consumer ends for good.
-func spared(p part) bool { return p.Library == "kafkajs" && p.Login.Mechanism == scram }
+// its consumer ends for good. kafka-python forgets the request for which it has connected, and then its transaction hangs.
+func spared(p part) bool {
+	return (p.Library == "kafkajs" || p.Library == "kafka-python") && p.Login.Mechanism == scram
+}
 
 // proves expects a trial to leave no doubt but about the users that it spares. The primary has let in those too, before the switch.
 func (s *loginSites) proves(ctx context.Context, to string) {
@@ -157,22 +159,31 @@ func newLoginSites(ctx context.Context, t *testing.T, way loginWay) *loginSites 
 	return s
 }
 
-// giveLogins leaves each library a producer and a consumer. Each is a user of its own, because a trial takes one client of a user.
-// A second producer uses PLAIN, since only then a password passes through the front.
+// giveLogins makes each actor a user of its own, because a trial takes only one client of a user. Some use PLAIN, since only then
+// a password passes through the front.
 func (c *cast) giveLogins(without string) {
-	withLogin := func(p part) part {
-		p.Login = foreign.Login{Mechanism: scram, User: p.Name, Password: canary + p.Name}
+	withLogin := func(p part, mechanism string) part {
+		p.Name, p.title = p.Name+"."+mechanism, p.title+" with "+mechanism
+		p.Login = foreign.Login{Mechanism: mechanism, User: p.Name, Password: canary + p.Name}
 		return p
 	}
-	c.feeder, c.parts = withLogin(c.feeder), nil
 	c.feeder.library, c.feeder.title = feederLibrary, "producer"
-	for _, l := range foreign.SteadyClients() {
-		if l.Name != without {
-			acks := map[string]string{"kafka-go": "all"}[l.Name] // its default of acks=0 promises nothing
-			plain := withLogin(c.part(l, foreign.Producer, "all", "producer with PLAIN"))
-			plain.Name += ".second"
-			plain.Topic, plain.Login.Mechanism, plain.Login.User = plain.Name, "PLAIN", plain.Name
-			c.parts = append(c.parts, plain, withLogin(c.part(l, foreign.Producer, acks, "producer")), withLogin(c.part(l, foreign.Plain, "timer", "consumer")))
+	c.feeder, c.parts = withLogin(c.feeder, scram), nil
+	for _, l := range slices.DeleteFunc(foreign.SteadyClients(), func(l foreign.Client) bool { return l.Name == without }) {
+		add := func(role foreign.Role, option, title string, mechanisms ...string) {
+			for _, m := range mechanisms {
+				p := withLogin(c.part(l, role, option, title), m)
+				if p.writes() {
+					p.Topic = p.Name
+				}
+				c.parts = append(c.parts, p)
+			}
+		}
+		acks := map[string]string{"kafka-go": "all"}[l.Name] // its default of acks=0 promises nothing
+		add(foreign.Producer, acks, "producer", scram, "PLAIN")
+		add(foreign.Plain, "timer", "consumer", scram)
+		if l.Has(foreign.Txn) {
+			add(foreign.Transactor, "", "transaction", scram, "PLAIN")
 		}
 	}
 }
@@ -258,6 +269,7 @@ func (s *loginSites) apiHasNoPassword(ctx context.Context) {
 // proof from which one could be guessed.
 func (s *loginSites) nothingKeptHasAPassword(ctx context.Context) {
 	kept := map[string]string{"the log": s.survivor.Log()}
+	assert.True(s.t, strings.Contains(kept["the log"], "reason=login_trial"), "the log has no trial")
 	for _, at := range []*site{s.doomed, s.survivor} {
 		var text []byte
 		for partition := range int32(ledger.Partitions) {
@@ -267,10 +279,10 @@ func (s *loginSites) nothingKeptHasAPassword(ctx context.Context) {
 				text = append(append(text, r.Key...), r.Value...)
 			}
 		}
+		assert.True(s.t, strings.Contains(string(text), s.feeder.Login.User), "the ledger of the %s names no user", at.name)
 		kept["the ledger of the "+at.name] = string(text)
 	}
 	for name, text := range kept {
-		assert.True(s.t, strings.Contains(text, s.parts[0].Name), "%s was not read", name)
 		assert.False(s.t, strings.Contains(text, canary) || strings.Contains(text, "c=biws,"), "%s has a password or a proof", name)
 	}
 }
