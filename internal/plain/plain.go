@@ -15,6 +15,8 @@ var (
 	request = regexp.MustCompile(`\b((?:[A-Z][a-z]+)+): ` + deadline)
 	// dialled matches a connection that was not made.
 	dialled = regexp.MustCompile(`(?:unable to dial: )?dial tcp (\S+): (?:connect: )?`)
+	// refusedTwice matches a refused connection that both Lockstep and the system have named.
+	refusedTwice = regexp.MustCompile(`(?:connect to \S+: )?connection refused: nothing listens there: (can't connect to \S+): connection refused(?:: nothing listens there)?`)
 	// sharded matches the failure of a request that was split among brokers.
 	sharded = regexp.MustCompile(`request (\w+) has \d+ separate shard errors, first: `)
 )
@@ -24,6 +26,7 @@ var (
 func Cause(text string) string {
 	if strings.Contains(text, "dial tcp ") {
 		text = dialled.ReplaceAllString(text, "can't connect to $1: ")
+		text = refusedTwice.ReplaceAllString(text, "$1: connection refused: nothing listens there")
 	}
 	if strings.Contains(text, " shard errors") {
 		text = sharded.ReplaceAllString(text, "a $1 request has failed: ")

@@ -18,4 +18,6 @@ func TestCause(t *testing.T) {
 	} {
 		require.Equal(t, want, Cause(text))
 	}
+	require.Equal(t, "can't connect to a:1: connection refused: nothing listens there",
+		Cause("connect to a:1: connection refused: nothing listens there: dial tcp a:1: connect: connection refused"))
 }
