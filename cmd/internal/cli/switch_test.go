@@ -84,7 +84,7 @@ func TestSwitchReport(t *testing.T) {
 	require.Contains(t, r.requests[0], `POST /v1/switch {"mirror":"dc1","back":true,"max_pause_ms":2000,`)
 	require.Equal(t, "Waiting until every copy is complete\n", r.progress)
 	require.Equal(t, `Switched: the clients of dc1 are on the source.
-Clients were held back for 1.2s. 8 of 9 connections moved, and the longest wait was 1.1s.
+Clients were held back for 1.2s. 8 of 9 connections moved, and the longest wait was 1.1s. The rest had not reached a broker yet, so they did not have to move.
 The ends are watched.
 `, r.out)
 	require.Equal(t, r.out+"Steps: fence 200ms, failover 1s.\n", runSwitch(t, "--wide", false, done).out)

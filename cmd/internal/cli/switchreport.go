@@ -150,6 +150,9 @@ func whatClientsSaw(r *switchover.Report) (s string) {
 		return s + "The number of connections that moved is not known, because an instance did not report it."
 	}
 	s += fmt.Sprintf("%d of %s moved, and the longest wait was %s.", c.Moved, plural.Of(c.Connections, "connection"), inMillis(c.LongestWaitMillis))
+	if c.Moved < c.Connections {
+		s += " The rest had not reached a broker yet, so they did not have to move."
+	}
 	if c.Unread > 0 {
 		s += fmt.Sprintf(" Clients did not read %s, so a producer that is not idempotent may write those records twice.", plural.Of(c.Unread, "answer"))
 	}
