@@ -146,8 +146,12 @@ const movingTries = 3 + int(2*time.Second/retryPause)
 // its leaders within milliseconds.
 const firstPause = 20 * time.Millisecond
 
-// triesUnsaid returns the number of consecutive failures at which err is logged.
-func triesUnsaid(err error) int {
+// triesUnsaid returns the number of consecutive failures at which err is logged. loading says that this is the first
+// read, for which busy brokers may still be creating the topic's partitions.
+func triesUnsaid(err error, loading bool) int {
+	if loading && kerr.IsRetriable(err) {
+		return int(30 * time.Second / retryPause)
+	}
 	for _, moving := range []error{kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.UnknownTopicOrPartition, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch} {
 		if errors.Is(err, moving) {
 			return movingTries
@@ -191,7 +195,7 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 		}
 		quota.passed()
 		if err != nil && ctx.Err() == nil {
-			if failed++; !told && failed >= triesUnsaid(err) {
+			if failed++; !told && failed >= triesUnsaid(err, r.loading(broker)) {
 				told = true
 				r.v.log.Warn("ledger: can't read", "broker", broker, "partitions", n, "err", err)
 			}

@@ -18,10 +18,11 @@ import (
 // until it has lasted. Anything else is told at once.
 func TestMovingLeadersAreNoNews(t *testing.T) {
 	require.Greater(t, movingTries, 5)
-	require.Equal(t, movingTries, triesUnsaid(fmt.Errorf("ledger partition 3: %w", kerr.NotLeaderForPartition)))
-	require.Equal(t, movingTries, triesUnsaid(kerr.LeaderNotAvailable))
-	require.Equal(t, 1, triesUnsaid(kerr.TopicAuthorizationFailed))
-	require.Equal(t, 1, triesUnsaid(errors.New("connection refused")))
+	require.Equal(t, movingTries, triesUnsaid(fmt.Errorf("ledger partition 3: %w", kerr.NotLeaderForPartition), false))
+	require.Equal(t, movingTries, triesUnsaid(kerr.LeaderNotAvailable, false))
+	require.Equal(t, 1, triesUnsaid(kerr.TopicAuthorizationFailed, true))
+	require.Greater(t, triesUnsaid(kerr.NotLeaderForPartition, true), movingTries)
+	require.Equal(t, 1, triesUnsaid(errors.New("connection refused"), false))
 }
 
 // A broker whose answers say nothing of the partitions it was asked for is asked
