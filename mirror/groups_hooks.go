@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -26,12 +27,12 @@ func (m *Manager) groupSyncOf(s *source) {
 	o.Fenced, o.Gone, o.SourceNotes, o.MirroredBack = s.behindFence, s.gone, s.sourceNotes, s.mirroredBack
 	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.reachOf(true) }
 	o.Left, o.Seats = s.goneGroups, seatnote.Book{View: m.opts.View}
-	o.Warn = func(texts []string) {
-		list := make([]Warning, len(texts))
-		for i, text := range texts {
-			list[i].Text = text
+	o.Warn = func(found []groups.Warning) {
+		list := make([]problem.Problem, len(found))
+		for i, w := range found {
+			list[i] = problem.Problem{Mirror: s.o.Name, Kind: "groups", Title: w.Title, Cause: w.Text, Command: problem.Run("describe --mirror", s.o.Name, "--groups")}
 		}
-		s.warn("groups", list...)
+		s.setWarnings("groups", list)
 	}
 	o.PassStart = func(k partkey.Key, start int64) {
 		if p := s.engine.Partition(k.Topic, k.Partition); p != nil {

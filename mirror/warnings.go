@@ -37,6 +37,10 @@ func (s *source) warn(kind string, list ...Warning) {
 			p.Where, p.Title, p.Command = []string{w.Topic}, "with a "+p.Title, problem.Run("describe --topic", w.Topic)
 		}
 	}
+	s.setWarnings(kind, found)
+}
+
+func (s *source) setWarnings(kind string, found []problem.Problem) {
 	w := &s.m.warnings
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -103,7 +103,7 @@ func TestR9RebuiltAndFailedPartitions(t *testing.T) {
 		r.process(20)
 		r.reach[output] = Reach{Motion: Resting}
 		r.after(time.Second, 20)
-		require.Contains(t, r.warnings, `do not wait for partitions "out-0"`)
+		require.Contains(t, r.warnings, `partitions "out-0" have failed or are still catching up`)
 
 		r.reach[output] = Reach{} // rebuilt, and still behind
 		r.process(30)

@@ -55,9 +55,19 @@ func (s *Sync) checkRights(ctx context.Context) {
 	}
 }
 
+// Warning has a title of its own, because a status can show several.
+type Warning struct{ Title, Text string }
+
+func textsOf(warnings []Warning) (texts []string) {
+	for _, w := range warnings {
+		texts = append(texts, w.Text)
+	}
+	return texts
+}
+
 // blindSpots returns warnings about what the sync can't vouch for, and whether
 // missing rights are sure to be among the causes.
-func (s *Sync) blindSpots() (warnings []string, denied bool) {
+func (s *Sync) blindSpots() (warnings []Warning, denied bool) {
 	var refused, shares []string
 	for name, g := range s.groups {
 		switch g.reason {
@@ -69,16 +79,16 @@ func (s *Sync) blindSpots() (warnings []string, denied bool) {
 	}
 	if len(refused) > 0 {
 		denied = true
-		warnings = append(warnings, fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. Grant it Describe on them, or list them in groups.exclude", some(refused)))
+		warnings = append(warnings, Warning{"groups that Lockstep may not read", fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. Grant it Describe on them, or list them in groups.exclude", some(refused))})
 	} else if hidden := s.health.hidden; len(hidden) > 0 {
 		denied = len(s.plan.watched) == 0
-		warnings = append(warnings, hidden.Explain(len(s.plan.watched)))
+		warnings = append(warnings, Warning{"groups that Lockstep may not see", hidden.Explain(len(s.plan.watched))})
 	}
 	if len(shares) > 0 {
-		warnings = append(warnings, fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", some(shares)))
+		warnings = append(warnings, Warning{"share groups without offsets", fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", some(shares))})
 	}
 	if keys := s.passedOver(); len(keys) > 0 {
-		warnings = append(warnings, fmt.Sprintf("group offsets do not wait for partitions %s, which have failed or are still catching up: a group that writes to them may stand ahead of its output", someKeys(keys)))
+		warnings = append(warnings, Warning{"group offsets ahead of other partitions", fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. After a failover now, an application may not write again what is missing there", someKeys(keys))})
 	}
 	return warnings, denied
 }
@@ -98,18 +108,18 @@ func (s *Sync) passedOver() []partkey.Key {
 
 // review refreshes the health and the warnings.
 func (s *Sync) review() {
-	var warnings []string
+	var warnings []Warning
 	var denied bool
 	var held time.Duration
 	if s.gate.running {
 		warnings, denied = s.blindSpots()
 	}
 	if denied && !s.health.denied {
-		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0])
+		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0].Text)
 	}
 	if rounds := s.gate.rounds; len(rounds) > 0 && s.feed.wanted.Load() {
 		if held = s.now().Sub(rounds[0].since); held >= heldWarned && len(rounds[0].needs) > 0 {
-			warnings = append(warnings, s.waitsFor(rounds[0].needs, held))
+			warnings = append(warnings, Warning{"group offsets held back", s.waitsFor(rounds[0].needs, held)})
 		}
 	}
 	owed := map[string]bool{}
@@ -124,12 +134,12 @@ func (s *Sync) review() {
 		}
 	}
 	if len(owed) > 0 {
-		warnings = append(warnings, fmt.Sprintf("groups %s have not got their last offsets from the source yet: `lockstep describe --groups` says why", some(slices.Collect(maps.Keys(owed)))))
+		warnings = append(warnings, Warning{"groups without their last offsets", fmt.Sprintf("groups %s have not got their last offsets from the source yet: `lockstep describe --groups` says why", some(slices.Collect(maps.Keys(owed))))})
 	}
 	s.mu.Lock()
 	s.health.denied, s.health.held, s.health.owed = denied, held, len(owed)
 	if denied {
-		s.health.deniedWhy = warnings[0]
+		s.health.deniedWhy = warnings[0].Text
 	}
 	s.mu.Unlock()
 	s.o.Warn(warnings)

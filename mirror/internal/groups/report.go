@@ -49,7 +49,8 @@ func (s *Sync) summarize(parts partSet, scope func(*Part) bool) {
 			}
 		})
 	}
-	warnings, _ := s.blindSpots()
+	spots, _ := s.blindSpots()
+	warnings := textsOf(spots)
 	for topic, p := range first {
 		p.report.Names, p.report.Warnings = names[topic].Names(), warnings
 	}

@@ -155,6 +155,6 @@ func TestFailedPartitionHoldsNoGroupAtTheStop(t *testing.T) {
 		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
 		report := r.switchOver(20)
 		require.Empty(t, report.Behind)
-		require.Contains(t, report.Warnings[0], `do not wait for partitions "out-0"`)
+		require.Contains(t, report.Warnings[0], `partitions "out-0" have failed or are still catching up`)
 	})
 }

@@ -56,7 +56,7 @@ type Options struct {
 	// MirroredBack asks the source which partitions it mirrors from here.
 	MirroredBack func(context.Context) (func(partkey.Key) bool, error)
 	// Warn replaces the warnings that status shows.
-	Warn func([]string)
+	Warn func([]Warning)
 	// Fenced reports whether a switch keeps clients from committing on a live source.
 	Fenced func() bool
 	// Left returns the sorted groups that have left the source with another mirror, or are behind its fence.

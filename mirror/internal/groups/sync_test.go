@@ -88,7 +88,7 @@ func (r *groupRig) restart() {
 		SourceID: func() string { return "" },
 		Mine:     func(partkey.Key, bool) bool { return true },
 		Reach:    func() map[partkey.Key]Reach { return maps.Clone(r.reach) },
-		Warn:     func(w []string) { r.warnings = strings.Join(w, "\n") },
+		Warn:     func(w []Warning) { r.warnings = strings.Join(textsOf(w), "\n") },
 		Look: func() map[partkey.Key]Scope {
 			r.s.mu.Lock() // a leaf: the real one takes locks of partitions and owners
 			defer r.s.mu.Unlock()

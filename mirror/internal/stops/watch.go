@@ -124,7 +124,7 @@ func (w *lateWatch) log(recs []*ledger.Record, moved map[*ledger.Record]latenote
 	for r := range moved {
 		if offsets[r.Topic] > 0 && time.Since(w.logged[r.Topic]) >= lateLogGap {
 			w.logged[r.Topic] = time.Now()
-			w.s.log.Warn("the source was written to after the failover, and those records are not here: move its producers",
+			w.s.log.Warn("the source has records that the destination lacks: the failover left them behind, or somebody still writes there",
 				"topic", r.Topic, "offsets", offsets[r.Topic], "see", problem.Run("late list --topic", r.Topic).String())
 		}
 	}

@@ -328,6 +328,8 @@ func (s *Syncer) report(name string, old, now *Topic) {
 	reason := Reason(now.Err)
 	switch {
 	case now.Err != nil && before != nil && before.Error() == now.Err.Error():
+	case reason == fault.Loop: // at two sites, that is every topic of the other direction
+		s.log.Debug("topic is not mirrored in this direction", "topic", name, "why", now.Err)
 	case Elsewhere(now.Err):
 		s.log.Info("topic is not mirrored", "topic", name, "why", now.Err)
 	case now.Err != nil:

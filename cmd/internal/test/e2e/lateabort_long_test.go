@@ -42,7 +42,7 @@ func TestAnAbortAfterTheStopIsNotLate(t *testing.T) {
 	}
 	require.NoError(t, open[1].EndTransaction(ctx, kgo.TryCommit))
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		require.Regexp(t, `written to after the failover.*topic=ends-in-commit`, l.Log())
+		require.Regexp(t, `has records that the destination lacks.*topic=ends-in-commit`, l.Log())
 	}, 2*time.Minute, 100*time.Millisecond)
 	_, metrics, err := l.Get(ctx, "/metrics")
 	require.NoError(t, err)

@@ -144,7 +144,7 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 	all, _ = s.says("describe", "--topic", topic)
 	require.Contains(t, all, fmt.Sprintf("the source has %d late offsets", n))
 	require.Regexp(t, "`lockstep late list --topic s-writer --config /\\S*lockstep.yaml`", all)
-	require.Regexp(t, `the source was written to after the failover.*topic=s-writer`, s.Log())
+	require.Regexp(t, `the source has records that the destination lacks.*topic=s-writer`, s.Log())
 	all, _ = s.says("late", "--topic", topic)
 	require.Contains(t, all, fmt.Sprintf("The source has %d records that this cluster lacks.", n))
 	require.Regexp(t, "`lockstep late append --topic s-writer --config /.*lockstep.yaml`", all)
