@@ -124,7 +124,7 @@ func (s *leader) tellDecision(ctx context.Context, mirror string, st ledger.Swit
 		if !backoff.Sleep(ctx, switchover.RetryPause) {
 			return
 		}
-		if first && err != nil {
+		if first && err != nil && m != nil { // a mirror that has left the file has nobody to tell
 			s.Logger.Warn("the Lockstep in front of the source has not heard the switch's decision yet", "mirror", mirror, "err", err)
 		}
 	}
