@@ -20,6 +20,16 @@ type Way struct {
 // roles matches a cluster's role after an article, or in a title. The second group is set for a key, such as source.bootstrap.
 var roles = regexp.MustCompile(`\b[Tt]he (source|destination)(?: cluster\b)?([-_.]?\w)?|\b((?i:source|destination))( unreachable| can't| not reached| takes)`)
 
+// keys matches the keys that a file with clusters has in each of those instead.
+var keys = regexp.MustCompile(`\b(source|destination)\.(bootstrap|ledger_replication_factor)\b`)
+
+// ForLog is Wording for only the commands and the keys. A log's sentences stay the same, so that they can be searched for.
+func (w Way) ForLog() problem.Wording { return problem.Wording{Command: w.command, Prose: w.keys} }
+
+func (w Way) keys(text string) string {
+	return keys.ReplaceAllStringFunc(text, strings.NewReplacer("source.", "cluster "+w.From+"'s ", "destination.", "cluster "+w.To+"'s ").Replace)
+}
+
 // Wording puts the half's messages in the clusters' names, and its commands in the form that such an installation takes.
 func (w Way) Wording() problem.Wording {
 	if w == (Way{}) {
@@ -29,7 +39,7 @@ func (w Way) Wording() problem.Wording {
 }
 
 func (w Way) prose(text string) string {
-	return roles.ReplaceAllStringFunc(text, func(found string) string {
+	return roles.ReplaceAllStringFunc(w.keys(text), func(found string) string {
 		m := roles.FindStringSubmatch(found)
 		role, word, name := m[1]+m[3], "cluster ", w.To
 		if m[2] != "" {
@@ -46,7 +56,10 @@ func (w Way) prose(text string) string {
 }
 
 func (w Way) command(c problem.Command) problem.Command {
+	brokers := map[string]string{"SOURCE:9092": w.From, "DESTINATION:9092": w.To}
 	switch {
+	case len(c) > 2 && c[1] == "--bootstrap-server" && brokers[c[2]] != "":
+		return c[:2].With(strings.ToUpper(brokers[c[2]]) + "-BROKER:9092").With(c[3:]...)
 	case !c.Ours() || slices.Contains(c, "--to") || slices.Contains(c, "--cluster"):
 		return c
 	case c[1] == "ledger":

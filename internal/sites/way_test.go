@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 func TestWording(t *testing.T) {
@@ -12,6 +14,7 @@ func TestWording(t *testing.T) {
 		"The source's ends are not on the destination.":          "Cluster fra's ends are not on cluster source-2.",
 		"Source unreachable for 3 s; destination takes no write": "Cluster fra unreachable for 3 s; cluster source-2 takes no write",
 		`topic source, group "the source", the source.tls key`:   `topic source, group "the source", the source.tls key`,
+		"correct source.bootstrap":                               "correct cluster fra's bootstrap",
 		"the sources, and the source-events":                     "the sources, and the source-events",
 		"run `lockstep switch --mirror dc1 --source-lost`":       "run `lockstep switch --to source-2 --lost`",
 		"run `lockstep switch --mirror dc1 --check --back`":      "run `lockstep switch --to fra --check`",
@@ -21,4 +24,5 @@ func TestWording(t *testing.T) {
 		require.Equal(t, want, w.Text(want), "an instance and the command line both word it")
 		require.Equal(t, text, Way{}.Wording().Text(text))
 	}
+	require.Equal(t, "x.sh --bootstrap-server FRA-BROKER:9092 abort", w.Command(problem.Tool("x.sh --bootstrap-server SOURCE:9092 abort")).String())
 }
