@@ -114,7 +114,7 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	for i := range max(len(c.Clusters), 1) {
 		h := &half{app: a, index: i, log: a.log, reg: prometheus.NewRegistry()}
 		if c.Paired() {
-			h.name, h.log = c.Clusters[i].Name, a.log.With("destination", c.Clusters[i].Name)
+			h.name, h.log = c.Clusters[i].Name, halfLog(a.log, c.Clusters[1-i].Name, c.Clusters[i].Name)
 		}
 		if a.halves = append(a.halves, h); err == nil {
 			err = h.connect(h.config(c))
