@@ -212,6 +212,8 @@ type Site struct {
 	Served   time.Time `json:"served,omitzero"` // a front showed it then, and at most a few seconds longer
 	// Claimed is when it was put in use with --lost, unless the other cluster's ledger has heard of that.
 	Claimed time.Time `json:"claimed,omitzero"`
+	// FailedOver says that this claim, or one just before it, is what brought the clients here.
+	FailedOver bool `json:"failed_over,omitempty"`
 	// Silent are the instances whose fronts have not followed since clients were last moved to it with --lost.
 	Silent []string `json:"silent,omitempty"`
 	// Emptied says that its ledger lacks what the other one has heard from it, so the ledger or the whole cluster was replaced.

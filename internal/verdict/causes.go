@@ -77,9 +77,9 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 		t.Cause = r.SourceError
 	case r.Limited:
 		t.Cause, t.Command = "the mirror is at its limit, max_bytes_per_second", problem.Run("set --mirror", s.Mirror, "--max-bytes-per-second", "0")
-		t.Remedy = "Raise the limit, or lift it. A failover catches up without it."
+		t.Remedy = "Raise the limit, or lift it. A switch or a failover that catches up first ignores it."
 		if catchesUp {
-			t.Remedy = "The lag shrinks. Wait, raise the limit, or lift it. A failover catches up without it."
+			t.Remedy = "The lag shrinks. Wait, raise the limit, or lift it. A switch or a failover that catches up first ignores it."
 		}
 	case s.SourceQuota:
 		t.Cause, t.Command = "the source throttles Lockstep, which is over its quota there", quotas("SOURCE:9092")
@@ -95,8 +95,8 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 	case r.Safe.IsZero() && r.Gain == 0 && r.Still < s.Quiet:
 		t.Cause = "the copy has only just begun"
 	case r.Distant && stood == "":
-		t.Cause = "Lockstep writes one batch of a partition in each round trip, and the destination is too far away for these records"
-		t.Remedy = "Run Lockstep beside the destination, or spread the records over more partitions."
+		t.Cause = "Lockstep writes one batch of a partition in each round trip, and the round trips to the destination take too long for these records"
+		t.Remedy = "If this lasts, look at the machines' load and at their distance from the destination, or spread the records over more partitions."
 	case r.Queued:
 		t.Cause, t.Remedy = "fetched records wait for the destination, which takes them too slowly", "Look at the load, the disks and the replicas of the destination's brokers."
 	case stood != "" && r.Held != nil:

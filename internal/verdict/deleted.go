@@ -2,7 +2,6 @@ package verdict
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -32,9 +31,9 @@ func Orphaned(f *fate.Fate, mirror string) Trouble {
 	case f.Cause == fate.Disaster:
 		t = Trouble{
 			Kind: KindSourceLoss, Blocks: true, Title: "lost at once by the source",
-			Cause: "no client is known to have deleted them, so their copies may be the last. Those can be read here, and Lockstep deletes none of them. " +
+			Cause: "no client is known to have deleted them, so their copies may be the last. Those can still be read, and Lockstep deletes none of them. " +
 				"New topics of their names are not mirrored, so a switch leaves their records behind",
-			Remedy: "If that was meant, " + problem.Hint("delete --mirror", mirror, "--regex", ".*") + " drops the copies of all topics that the source lacks. Otherwise bring the clients here.",
+			Remedy: "If that was meant, " + problem.Hint("delete --mirror", mirror, "--regex", ".*") + " drops the copies of all topics that the source lacks. Otherwise bring the clients to the destination.",
 		}
 	case f.Again:
 		t.Title, t.Blocks = "deleted and created again on the source", true
@@ -52,7 +51,7 @@ func Displaced(topic string) Trouble {
 	return Trouble{
 		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored, because a failed-over topic has the name",
 		Cause: "the source's topic is not the one that was failed over, and a failover would lose all its records",
-		Remedy: "To keep the topic that is here, list it in topics.exclude. To mirror the source's instead, delete this one with Kafka's tools, " +
+		Remedy: "To keep the destination's topic, list it in topics.exclude. To mirror the source's instead, delete the destination's with Kafka's tools, " +
 			"or cut its records with the command.",
 		Command: problem.Run("failback --topic", topic, "--discard-local"),
 	}
@@ -61,7 +60,7 @@ func Displaced(topic string) Trouble {
 // Retired describes a topic of the source whose copy was deleted after its failover.
 func Retired(mirror, topic string) Trouble {
 	return Trouble{
-		Kind: KindTopicDeleted, Title: "not mirrored since its deletion here", Cause: "it was deleted here after its failover, but the source still has it",
+		Kind: KindTopicDeleted, Title: "not mirrored since its deletion here", Cause: "it was deleted on the destination after its failover, but the source still has it",
 		Remedy:  "The verdict doesn't cover it. List it in topics.exclude, or mirror it again.",
 		Command: problem.Run("failback --mirror", mirror, "--topic", topic),
 	}
@@ -71,7 +70,7 @@ func Retired(mirror, topic string) Trouble {
 func lostRecords(cause, mirror string) Trouble {
 	return Trouble{
 		Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause,
-		Remedy: "If that was meant, " + problem.Hint("recover --mirror", mirror, "--all", "--discard-local") + " gives the records up. Otherwise bring the clients here.",
+		Remedy: "If that was meant, " + problem.Hint("recover --mirror", mirror, "--all", "--discard-local") + " gives the records up. Otherwise bring the clients to the destination.",
 	}
 }
 
@@ -80,7 +79,7 @@ func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 	kept, accept := "Their offsets are kept here", "ends this, and the offsets expire as those of any idle group do"
 	one := strings.TrimSuffix(string(l.Kind), "s")
 	if l.Kind != lossnote.Groups {
-		kept, accept = "They are kept here, and no other "+one+" is removed meanwhile", "removes them here too"
+		kept, accept = "They are kept here, and no other "+one+" is removed meanwhile", "removes them on the destination too"
 	}
 	what, known := plural.Of(l.Count, one), fmt.Sprintf("it has lacked them since %s, such as %s", l.At.UTC().Format(time.RFC3339), l.Example)
 	if l.Err != nil {
@@ -88,7 +87,7 @@ func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 	}
 	return Trouble{
 		Kind: KindSourceLoss, Blocks: true, Title: what + " lost at once by the source", Cause: known + ". " + kept,
-		Remedy: "If that was meant, " + problem.Hint("recover --mirror", mirror, "--all", "--discard-local") + " " + accept + ". Otherwise restore them on the source, or bring the clients here.",
+		Remedy: "If that was meant, " + problem.Hint("recover --mirror", mirror, "--all", "--discard-local") + " " + accept + ". Otherwise restore them on the source, or bring the clients to the destination.",
 	}
 }
 
@@ -101,24 +100,6 @@ func (c *Census) toCopy() problem.Command {
 		return c.Run("switch", "--force")
 	}
 	return c.Run("switch")
-}
-
-// afterLoss replaces the verdict of a mirror whose source answers, but has lost much. Its copy is then the better one, so
-// "not ready" would lead away from the data.
-func (j *joined) afterLoss(troubles []Trouble) {
-	var lost, others []string
-	for _, t := range troubles {
-		if t.Kind == KindSourceLoss {
-			lost = append(lost, t.Title)
-		} else {
-			others = append(others, t.Title)
-		}
-	}
-	if len(lost) == 0 || !slices.Contains([]State{NotNow, Unknown}, j.State) || j.census.measured == 0 && j.census.stopping > 0 {
-		return
-	}
-	j.State, j.Text = NotNow, "The source has lost data that is kept here: "+listed(lost)+also(others)
-	j.Advice, j.Command = "Unless that was meant, bring the clients to the copy:", j.census.toCopy()
 }
 
 // Lost describes a topic whose copy was deleted on the destination while it was mirrored.

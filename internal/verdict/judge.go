@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
@@ -19,10 +18,12 @@ type Facts struct {
 	// LedgerRead is when the ledger was last read to its end. LedgerFresh says that the instance may serve from it.
 	LedgerRead  time.Time
 	LedgerFresh bool
-	LedgerGone  bool      // its topic was deleted
-	Mirrors     []*Census // sorted by name
-	Reports     []*Report // of all instances
-	Findings    Findings  // about no single mirror; one that blocks does so for all
+	LedgerGone  bool // its topic was deleted
+	// Young says that the instance has started less than [StillAfter] ago, and Opening that it has not had a fresh ledger yet.
+	Young, Opening bool
+	Mirrors        []*Census // sorted by name
+	Reports        []*Report // of all instances
+	Findings       Findings  // about no single mirror; one that blocks does so for all
 	// Clients is nil unless a topic that keeps its offsets is detached.
 	Clients *clientnote.Census
 }
@@ -45,7 +46,7 @@ func Judge(f *Facts) *Result {
 	for _, c := range f.Mirrors {
 		j := join(c, f.Reports, f.Now)
 		troubles := j.findings.troubles(c.Name)
-		j.decide(slices.Concat(j.findings, general))
+		j.decide(slices.Concat(j.findings, general), f.Young)
 		res.Mirrors, res.Troubles = append(res.Mirrors, j.Mirror), append(res.Troubles, troubles...)
 	}
 	sortTroubles(res.Troubles)
@@ -55,7 +56,10 @@ func Judge(f *Facts) *Result {
 }
 
 func (res *Result) sumUp() {
-	if res.Verdict = overall(res.Mirrors); res.State == Ready && len(res.Troubles) > 0 {
+	if res.Verdict = overall(res.Mirrors); res.State == Ready && !res.Serious && len(res.Troubles) > 0 {
+		if res.Next.Text == nothingToDo {
+			res.Next.Text = "Look at what needs attention below."
+		}
 		res.Text += "; see " + plural.Of(len(res.Troubles), "warning") // the first line alone must not say that all is well
 	}
 }
@@ -67,8 +71,13 @@ func byInstance(reports []*Report) []*Report {
 
 // NotKnown returns the verdict for the case that nothing can be measured.
 func NotKnown(why string) Verdict {
-	return Verdict{State: Unknown, Text: "Not known: " + why, AtLeast: true, LossSeconds: -1, LossRecords: -1, LossBytes: -1, GroupsBackSeconds: -1, UnheardSeconds: -1}
+	v := Verdict{State: Unknown, AtLeast: true, LossSeconds: -1, LossRecords: -1, LossBytes: -1, GroupsBackSeconds: -1, UnheardSeconds: -1}
+	v.say(IsUnknown, "Not known", why, Step{})
+	return v
 }
+
+// JustStarted is the cause of the troubles that every start passes through.
+const JustStarted = "this instance has only just started"
 
 // withoutLedger leaves all other troubles out, because the leases and reports in an old view only seem to have expired.
 func withoutLedger(res *Result, f *Facts) *Result {
@@ -86,12 +95,17 @@ func withoutLedger(res *Result, f *Facts) *Result {
 	res.Troubles = []Trouble{{
 		Kind: KindLedger, Blocks: true, Title: title,
 		Cause:  "the ledger can't be read or written: brokers of the destination are down or cut off, a disk is full, or a right is missing",
-		Remedy: "Ask another instance, and test connections and rights on this one.", Command: problem.Run("check"),
+		Remedy: "Bring the destination back if it is down. Otherwise test this instance's connections and rights.", Command: problem.Run("check"),
 	}}
 	if t := &res.Troubles[0]; f.LedgerGone {
 		t.Cause = "the brokers no longer have the ledger's topic, and only the ledger knows the offsets of mirror topics"
 		t.Remedy = "Keep this instance running, and keep the topics. Save the instance's copy of the ledger, and import that."
 		t.Command = problem.Run("ledger export --output ledger.json")
+	}
+	res.general, res.serious, res.Next = true, slices.Clone(res.Troubles), Step{Text: mendFirst}
+	if f.Young && f.Opening && !f.LedgerGone {
+		res.serious, res.Troubles[0] = nil, Trouble{Kind: KindLedger, Blocks: true, Title: "ledger of the destination not read yet", Cause: JustStarted}
+		res.say(IsStarting, "Starting", "this instance is connecting to the destination", Step{Text: waitStart})
 	}
 	for _, c := range f.Mirrors {
 		res.Mirrors = append(res.Mirrors, Mirror{Name: c.Name, WaveOf: c.WaveOf, Verdict: res.Verdict, BytesPerSecond: -1})
@@ -194,6 +208,7 @@ func (j *joined) figures(now time.Time) {
 	// An offset can't stand beyond the records that are here.
 	j.groups.Safe, j.GroupsOff = earliest(j.groups.Safe, j.safe), j.groups.Off
 	j.LossSeconds, j.GroupsBackSeconds, j.UnheardSeconds = Age(j.safe, now), Age(j.groups.Safe, now), Age(j.heard, now)
+	j.unheard = !j.alive && j.UnheardSeconds >= SilentAfter.Seconds()
 	if j.hearing == 0 && j.away != "" && (j.census.measured > 0 || len(j.States) == 0) {
 		j.sourceAway()
 	}
@@ -208,7 +223,7 @@ func (j *joined) figures(now time.Time) {
 		})
 	} else if back := now.Sub(j.groups.Safe); !j.GroupsOff && back > groupsWarned {
 		j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Cause == j.groups.Why })
-		j.findings.Add("", "", Trouble{
+		j.findings.add("", "", j.groups.Why == "", Trouble{
 			Kind: KindGroups, Blocks: back > MaxGroupsBack, Title: "group offsets not in step", Command: describe.With("--groups"),
 			Cause: cmp.Or(j.groups.Why, "not all groups have been read from the source and written here yet"),
 		})
@@ -231,78 +246,15 @@ func (j *joined) sourceAway() {
 	j.findings.Add("", "", t)
 }
 
-func (j *joined) decide(findings Findings) {
-	var titles Findings // the first line doesn't tell causes apart
-	for _, f := range findings {
-		if f.Cause, f.Where = "", nil; f.Blocks {
-			titles.join(f)
-		}
-	}
-	var blockers []string
-	gone := ""
-	for _, t := range titles.troubles("") {
-		if t.Kind == KindSourceGone {
-			gone = t.Title
-		} else {
-			blockers = append(blockers, t.Title)
-		}
-	}
-	c := j.census
-	failover := c.Run("failover", "--all")
-	if c.Front {
-		failover = c.Run("switch")
-	}
-	switch {
-	case j.Partitions == 0 && j.StoppedTopics == 0:
-		j.Verdict = j.withoutPartitions(gone, blockers)
-	case j.Partitions == 0:
-		j.State, j.Text = FailedOver, failedOver(j.StoppedTopics, c)+also(blockers)
-		if c.Front {
-			j.Advice, j.Command = "The fronts still show the source, so their clients have not moved:", failover.With("--check")
-		}
-	case c.measured == 0:
-		j.State, j.Text = NotNow, "Failing over: "+listed(blockers)
-	case gone != "":
-		if c.Front {
-			failover = failover.With("--source-lost")
-		}
-		j.State, j.Text = SourceGone, strings.ToUpper(gone[:1])+gone[1:]+": "+j.costInSilence()+also(blockers)
-		j.Advice, j.Command = "If the source is down for its clients too, fail over now:", failover
-	case len(blockers) > 0:
-		j.State, j.Text = NotNow, "Not ready to fail over: "+listed(blockers)+"; "+j.costAtLeast()
-	default:
-		j.State, j.Text = Ready, j.ready()
-		j.Advice, j.Command = "The source still answers. If you want to fail over, this catches up first:", failover
-	}
-	j.afterLoss(titles.troubles(""))
-}
-
-// withoutPartitions tells a mirror that is starting from one that can't start, and from one that has nothing to do.
-func (j *joined) withoutPartitions(gone string, blockers []string) Verdict {
-	v := NotKnown("no partition is mirrored")
-	if gone != "" {
-		blockers = slices.Insert(blockers, 0, gone)
-	}
-	switch stood := StoodStill(j.census.Bare); {
-	case len(blockers) > 0: // each has its own remedy
-		v.Text += "; " + listed(blockers)
-	case j.empty || len(j.States) > 0:
-		v.Advice, v.Command = "See what topics.include matches:", problem.Run("check")
-	case stood != "":
-		v.Text += "; the mirror is starting, but " + stood
-		v.Advice, v.Command = "Look at Lockstep's log, and test connections and rights:", problem.Run("check")
-	default:
-		v.State, v.Text = NotNow, "Starting: the mirror is looking for the source's topics and setting them up"
-	}
-	return v
-}
-
 // overall is the verdict of the mirror that needs attention most. Mirrors that are ready add up.
 func overall(mirrors []Mirror) Verdict {
 	if len(mirrors) == 0 {
 		return NotKnown("no mirror is configured")
 	}
-	first := slices.MinFunc(mirrors, func(a, b Mirror) int { return slices.Index(States(), a.State) - slices.Index(States(), b.State) })
+	first := slices.MinFunc(mirrors, func(a, b Mirror) int {
+		urgency := func(m Mirror) int { return slices.Index([]bool{m.Situation == IsGone, m.Serious, true}, true) }
+		return cmp.Or(slices.Index(States(), a.State)-slices.Index(States(), b.State), urgency(a)-urgency(b))
+	})
 	v, meant := first.Verdict, []Mirror{first}
 	for _, m := range mirrors {
 		if v.State != Ready || m.State != Ready || m.Name == first.Name {
@@ -313,10 +265,16 @@ func overall(mirrors []Mirror) Verdict {
 		v.LossRecords, v.LossBytes, v.AtLeast = Add(v.LossRecords, m.LossRecords), Add(v.LossBytes, m.LossBytes), v.AtLeast || m.AtLeast
 		v.LossSeconds, v.UnheardSeconds = worst(v.LossSeconds, m.LossSeconds), worst(v.UnheardSeconds, m.UnheardSeconds)
 		v.GroupsBackSeconds, v.GroupsOff = worst(v.GroupsBackSeconds, m.GroupsBackSeconds), v.GroupsOff && m.GroupsOff
-		v.Text, v.Advice, v.Command = v.ready(), "", nil
+		v.Text, v.Advice, v.Command = v.Headline+": "+v.cost(v.Headline), "", nil
+		if v.Next.Command.Ours() && v.Next.Command[1] == "switch" { // it would move only one of them
+			v.Next = Step{Text: "The waves' lines below say which of them can move."}
+		}
 	}
-	if len(meant) < len(mirrors) {
+	if len(meant) < len(mirrors) && !v.general {
 		v.Text += " (" + named(meant) + ")"
+	}
+	for _, m := range mirrors {
+		v.despite(m.serious)
 	}
 	return v
 }

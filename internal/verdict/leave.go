@@ -62,20 +62,23 @@ func (res *Result) leave(f *Facts) {
 	}
 	c := f.Clients
 	res.Clients, res.Advice, res.Command = c.Clients, "", nil
+	say := func(detail, next string) { res.say(IsMoved, "Detached", detail, Step{Text: next}) }
 	switch quiet := f.Now.Sub(c.Left); {
 	case len(c.Clients) > 0:
-		res.Text = "Detached: Lockstep still has " + plural.Of(len(c.Clients), "client")
+		say("Lockstep still has "+plural.Of(len(c.Clients), "client"), "Move the clients below to the brokers.")
 		res.Troubles = append(res.Troubles, Trouble{
 			Kind: KindClients, Title: plural.Of(len(c.Clients), "client") + " still here", Cause: clientList(c.Clients), Count: len(c.Clients),
 			Remedy: "Restart them with the brokers' address. This names what those that store offsets must wait for:", Command: problem.Run("detach --check"),
 		})
 	case len(c.Silent) > 0 || c.Left.IsZero():
-		res.Text = "Detached: it is not known yet who comes through Lockstep"
+		say("it is not known yet who comes through Lockstep", "Look again when all instances are running.")
 	case quiet < clientnote.Quiet:
-		res.Text = fmt.Sprintf("Detached: no client for %s; after %s without one, Lockstep can be switched off",
-			Duration(Age(c.Left, f.Now)), Duration(clientnote.Quiet.Seconds()))
+		say(fmt.Sprintf("no client for %s; after %s without one, Lockstep can be switched off",
+			Duration(Age(c.Left, f.Now)), Duration(clientnote.Quiet.Seconds())), "Wait that long, and look again.")
 	default:
-		res.Text, res.Dispensable = "Detached: Lockstep can be switched off, because it has had no client for "+Duration(quiet.Round(time.Second).Seconds()), true
+		res.Dispensable = true
+		say("Lockstep can be switched off, because it has had no client for "+Duration(quiet.Round(time.Second).Seconds()),
+			"End all instances, unless a client that runs rarely still has their address.")
 	}
 }
 

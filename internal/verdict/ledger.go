@@ -31,6 +31,9 @@ type Census struct {
 	Replaced bool
 	// Bare is for how long the mirror has had no partition.
 	Bare time.Duration
+	// First is counted. Settling says that it has changed within [StillAfter], or that the instance is younger than that.
+	First    FirstCopy
+	Settling bool
 
 	homes                 [ledger.Partitions]int
 	states                map[string]int
@@ -39,6 +42,29 @@ type Census struct {
 	late                  int64
 	filling               filling
 	fillStill             *time.Duration // the least of the partitions that are being filled, which take turns
+}
+
+// FirstCopy sums up the partitions that have not reached the source's end yet. It changes whenever one of them gets on.
+type FirstCopy struct {
+	Partitions int
+	offsets    int64
+}
+
+func (f *FirstCopy) count(e Entry) {
+	if caughtUpBefore(e.Partition) {
+		return
+	}
+	if f.Partitions++; e.Checkpoint != nil {
+		f.offsets += e.Checkpoint.Position
+	}
+	if e.Fill != nil {
+		f.offsets += e.Fill.At
+	}
+}
+
+// aligns reports whether a partition is on its way to being copied, and nothing holds it up.
+func (e Entry) aligns() bool {
+	return e.Record.Error == "" && e.Still < StillAfter && (e.Record.State == epoch.StateLogAlignment || e.Restarts)
 }
 
 // tally counts the different names in a sorted list.
@@ -60,6 +86,7 @@ type Entry struct {
 	Orphaned   bool     // the source has deleted its topic
 	Held       bool     // it is STOPPED, but a switch keeps clients from writing to it
 	Kept       bool     // it is Held, and only an operator starts it, because its clients left without a fence
+	Restarts   bool     // it is Held, and follows the other cluster as soon as it has its turn
 	Late       int64    // offsets that the source has beyond the stop
 	WaitingFor []string // instances
 	Detach     ledger.DetachStep
@@ -101,15 +128,18 @@ func (c *Census) Count(e Entry) {
 	case Measured(e.Partition):
 		c.topics.add(e.Topic)
 		c.measured++
+		c.First.count(e)
 	default:
 		c.topics.add(e.Topic)
-		c.stopping++
+		if c.stopping++; e.Restarts {
+			c.First.Partitions++
+		}
 	}
 	c.states[Label(r.State, e.Detach)]++
 	c.countRoom(e)
 	c.filling.count(e)
 	if t := c.diagnose(e); t.Kind != "" {
-		c.Findings.Add("partition", nameOf(e.Partition), t)
+		c.Findings.add("partition", nameOf(e.Partition), t.Kind == KindFill || t.Kind == KindWaiting && e.aligns(), t)
 	}
 }
 
@@ -136,6 +166,7 @@ func (c *Census) findings() Findings {
 		}
 		if fs[i].Kind == KindFill && c.fillStill != nil {
 			unlessStill(&fs[i].Trouble, *c.fillStill)
+			fs[i].passing = *c.fillStill < StillAfter
 		}
 		if fs[i].Kind == KindPaused && len(c.states) == 1 {
 			fs[i].Command = c.Run("resume", "--all")
@@ -152,22 +183,24 @@ func (c *Census) diagnose(e Entry) Trouble {
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
 	switch {
 	case r.KeepsOwnRecords() && (e.Held || r.State == epoch.StateFailed):
-		t.Kind, t.Title, t.Cause = KindFailed, "with local records", "they were written on this cluster, and nothing says that the source has them"
-		t.Remedy, t.Command = "Unless clients need them here, cut them. They can be exported afterwards.", c.Run("failback", "--topic", e.Topic, "--discard-local")
+		t.Kind, t.Title, t.Cause = KindFailed, "with local records", "they were written on the destination, and nothing says that the source has them"
+		t.Remedy, t.Command = "Unless clients need them there, cut them. They can be exported afterwards.", c.Run("failback", "--topic", e.Topic, "--discard-local")
 	case e.Held && r.Error != "":
 		t.Title, t.Cause = "can't follow the other cluster", r.Error
 	case e.Kept:
-		t.Title, t.Cause = "STOPPED since the clients left", "this cluster was lost then, and may have records that the other one lacks"
+		t.Title, t.Cause = "STOPPED since the clients left", "the destination was lost then, and may have records that the source lacks"
 		t.Remedy, t.Command = "Append its late records at the other Lockstep, because a failback cuts them here. Then fail back.", c.Run("failback", "--all")
 		if c.Paired {
-			t.Remedy = "A failback cuts those records here, and they can be exported afterwards."
+			t.Remedy = "A failback cuts those records, and they can be exported afterwards."
 		}
+	case e.Restarts:
+		t.Title, t.Cause = "about to follow the source", "the clients are there now, and the partitions begin to follow in turns"
 	case e.Held:
 		t.Title, t.Cause, t.Command = "held by a switch", "clients can't write to them until the switch is decided", c.Run("switch --check")
 	case r.State == epoch.StateStopped:
 		t = Trouble{
-			Kind: KindLate, Title: "with late records on the source", Cause: "the failover left them behind, or somebody still writes to the old cluster",
-			Remedy: "Move that producer here, then export or append its records.", Command: c.Run("late list"),
+			Kind: KindLate, Title: "with late records on the source", Cause: "the failover left them behind, or somebody still writes to the source",
+			Remedy: "Move any such producer to the destination. Then export or append the records.", Command: c.Run("late list"),
 		}
 	case r.State == epoch.StateFailed && r.KeepsLostRecords():
 		t = lostRecords(r.Error, c.Name)

@@ -30,8 +30,6 @@ type Reading struct {
 	// while they are unknown. Still is for how long it has lacked records and got none.
 	Pace, Gain float64
 	Still      time.Duration
-	// Trouble is what [Sample.Sum] has found wrong with it, or nil.
-	Trouble *Trouble
 	// The errors are current ones, but may be over in a moment.
 	SourceError, DestinationError string
 	DestinationKind               string // the kind of DestinationError, if that is a problem which names its own remedy
@@ -190,7 +188,6 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		sh.Rate = Add(sh.Rate, r.Rate)
 		t := s.diagnose(r, instance, now)
 		if t.Kind != "" {
-			r.Trouble = new(t)
 			sh.Findings.Add("partition", nameOf(r.Entry), t)
 		}
 		backlog.add(s, r, t, now)

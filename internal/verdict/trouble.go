@@ -7,6 +7,7 @@ import (
 	"unicode"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -39,13 +40,25 @@ const (
 	KindLedgerConfig = ledger.WrongConfigs
 )
 
+// These are the kinds that only an installation at two sites has.
+const (
+	KindDisputed = "disputed"
+	KindSite     = "site"
+	KindFront    = "front"
+)
+
+// OfClusterInUse reports whether a trouble matters in the half whose cluster has the clients. That its mirror stands still does not.
+func OfClusterInUse(t Trouble) bool {
+	return slices.Contains([]string{KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, needs.KindRefused}, t.Kind)
+}
+
 // Trouble is a problem that a verdict names. One that blocks keeps the verdict from being Ready.
 type Trouble = problem.Problem
 
 // rank puts what blocks first, and causes before their effects.
 func rank(t *Trouble) int {
 	order := []string{
-		KindLedger, KindSourceGone, KindSourceLoss, KindDestination, KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
+		KindLedger, KindSourceGone, needs.KindRefused, KindSourceLoss, KindDestination, KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
 		KindPaused, KindWaiting, KindTransaction, KindBehind, KindLate, KindRetention, KindGroups, t.Kind,
 	}
 	if t.Blocks {
@@ -58,6 +71,10 @@ func rank(t *Trouble) int {
 type Finding struct {
 	Trouble
 	Noun string `json:"noun,omitempty"`
+
+	// Reports don't carry these, because earlier releases would refuse them.
+	passing bool     // it is a step of a first copy
+	names   []string // all that it was added for
 }
 
 // Findings joins findings that are alike, so that 5,000 partitions with one fault make one entry.
@@ -71,13 +88,19 @@ const (
 )
 
 // Add counts t for one partition or topic, which noun and name describe. Both are empty if t is about neither.
-func (fs *Findings) Add(noun, name string, t Trouble) {
+func (fs *Findings) Add(noun, name string, t Trouble) { fs.add(noun, name, false, t) }
+
+func (fs *Findings) add(noun, name string, passing bool, t Trouble) {
 	if noun != "" {
 		t.Count, t.Where = 1, []string{name}
 	}
 	t.Cause = bounded(t.Cause)
-	fs.join(Finding{t, noun})
+	to := fs.join(Finding{Trouble: t, Noun: noun, passing: passing})
+	to.names = append(to.names, t.Where...)
 }
+
+// Names returns all partitions or topics that this instance has counted for the finding.
+func (f *Finding) Names() []string { return f.names }
 
 // bounded makes a cause fit for a report.
 func bounded(cause string) string {
@@ -87,7 +110,7 @@ func bounded(cause string) string {
 	return cause
 }
 
-func (fs *Findings) join(f Finding) {
+func (fs *Findings) join(f Finding) *Finding {
 	causes := 0
 	for i := range *fs {
 		to := &(*fs)[i]
@@ -97,18 +120,19 @@ func (fs *Findings) join(f Finding) {
 		if causes++; causes < maxCauses && to.Cause != f.Cause && to.gist() != f.gist() {
 			continue
 		}
-		to.Blocks = to.Blocks || f.Blocks
+		to.Blocks, to.passing = to.Blocks || f.Blocks, to.passing && f.passing
 		if len(f.Where) > 0 && slices.Contains(to.Where, f.Where[0]) { // every instance reports the same topics
 			to.Count = max(to.Count, f.Count)
-			return
+			return to
 		}
 		to.Count += f.Count
 		if room := maxWhere - len(to.Where); room > 0 {
 			to.Where = slices.Concat(to.Where, f.Where[:min(room, len(f.Where))])
 		}
-		return
+		return to
 	}
 	*fs = append(*fs, f)
+	return &(*fs)[len(*fs)-1]
 }
 
 // gist is the cause without offsets, ports and the topic's name.
@@ -122,6 +146,28 @@ func (f *Finding) gist() string {
 
 func (fs *Findings) blocks() bool {
 	return slices.ContainsFunc(*fs, func(f Finding) bool { return f.Blocks })
+}
+
+// blockers returns those that block, joined by their titles, because a headline doesn't tell causes apart.
+func (fs *Findings) blockers() []Trouble {
+	var joined Findings
+	for _, f := range *fs {
+		if f.Cause, f.Where = "", nil; f.Blocks {
+			joined.join(f)
+		}
+	}
+	return joined.troubles("")
+}
+
+func split(troubles []Trouble, kind string) (of, others []Trouble) {
+	for _, t := range troubles {
+		if t.Kind == kind {
+			of = append(of, t)
+		} else {
+			others = append(others, t)
+		}
+	}
+	return of, others
 }
 
 // troubles ends the counting.

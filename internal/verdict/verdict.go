@@ -2,7 +2,8 @@
 //
 // Each instance measures the partitions that it owns, and sums its [Sample] up as a [Share] (share.go, causes.go,
 // progress.go).
-// [Judge] joins the shares of all instances with the ledger (judge.go, ledger.go), and words the result (words.go).
+// [Judge] joins the shares of all instances with the ledger (judge.go, ledger.go), chooses the headline and the next step
+// (situation.go), and words the figures (words.go).
 // The command line, the API, the metrics and the page all show that result as it is.
 package verdict
 
@@ -34,6 +35,8 @@ const (
 	MaxLoss = 30 * time.Second
 	// MaxGroupsBack is the same for groups. It is higher, because they only read records again.
 	MaxGroupsBack = 5 * time.Minute
+	// SilentAfter is how long a cluster may be unheard before the headline says so.
+	SilentAfter = 3 * time.Second
 
 	groupsWarned = 30 * time.Second
 	heldWarned   = 10 * time.Second
@@ -43,7 +46,13 @@ const (
 type Verdict struct {
 	State State  `json:"state"`
 	Text  string `json:"text"`
-	// Advice says what to do next, and Command does it.
+	// Headline is the beginning of Text. Serious says that something is wrong which neither ends by itself nor belongs to the
+	// situation. An earlier release gives none of these four.
+	Situation Situation `json:"situation"`
+	Headline  string    `json:"headline"`
+	Serious   bool      `json:"serious"`
+	Next      Step      `json:"next,omitzero"`
+	// Advice says what the state allows, such as a failover while it is Ready, and Command does it.
 	Advice  string          `json:"advice,omitempty"`
 	Command problem.Command `json:"command,omitempty"`
 
@@ -61,6 +70,10 @@ type Verdict struct {
 	GroupsBackSeconds float64 `json:"groups_back_seconds"`
 	GroupsOff         bool    `json:"groups_off,omitempty"`
 	UnheardSeconds    float64 `json:"source_unheard_seconds"`
+
+	serious []Trouble // those that block and don't pass, by title
+	general bool      // the text is about no single mirror
+	unheard bool      // the source has fallen silent for all partitions
 }
 
 // Mirror is one mirror's verdict with the figures around it.

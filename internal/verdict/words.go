@@ -73,8 +73,25 @@ func (v *Verdict) groupsBack(seconds float64, format string) string {
 	return fmt.Sprintf(format, Duration(seconds))
 }
 
-func (v *Verdict) ready() string {
-	return fmt.Sprintf("Ready to fail over: loses at most %s%s of %s; %s", Duration(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
+// cost words the figures of a ready mirror, to follow a headline.
+func (v *Verdict) cost(headline string) string {
+	s := fmt.Sprintf("loses at most %s%s of %s; %s", Duration(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
+	if headline != headReady {
+		return "a failover now " + s
+	}
+	return s
+}
+
+// copied says how far a first copy has come.
+func (j *joined) copied(blockers []Trouble) string {
+	s := titles(blockers)
+	if j.LossRecords > 0 {
+		s += "; at least " + plural.Of(j.LossRecords, "record") + " to go"
+	}
+	if b := j.Backlog; j.LossRecords > 0 && b.Rate > 0 && !b.Limited && b.Amount() != "" {
+		s += " (" + b.Amount() + ")"
+	}
+	return s
 }
 
 func (v *Verdict) costAtLeast() string {
@@ -109,22 +126,21 @@ func (j *joined) costInSilence() string {
 		j.amount(), lag, j.groupsBack(Age(j.groups.Safe, j.heard), "group offsets were at most %s behind"))
 }
 
-func failedOver(topics int, c *Census) string {
-	s := "Failed over"
-	if c.Deleted {
-		s = "Mirroring has ended"
-	}
-	if s += ": clients can write to " + plural.Of(topics, "topic") + " here"; c.late > 0 {
-		s += "; the source has " + plural.Of(c.late, "late record")
-	}
-	return s
-}
-
 func listed(names []string) string { return problem.Some(names, 3) }
 
-func also(blockers []string) string {
+func capital(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
+
+func titles(troubles []Trouble) string {
+	var all []string
+	for _, t := range troubles {
+		all = append(all, t.Title)
+	}
+	return listed(all)
+}
+
+func also(blockers []Trouble) string {
 	if len(blockers) == 0 {
 		return ""
 	}
-	return "; also " + listed(blockers)
+	return "; also " + titles(blockers)
 }

@@ -56,7 +56,7 @@ func (a *app) newSwitch(c *config.Config) {
 		h.waves = halves[h.cluster()]
 		a.closes = append(a.closes, func() { h.waves.SetMirrors(nil) })
 		if h.waves.SetMirrors(h.mirrors.now.switchable); c.Paired() {
-			h.monitor.Join(monitor.Pair{Way: h.waves.Way, Other: h.other().monitor, Sites: a.fronts.Sites, ZeroLoss: h.keeper.Status})
+			h.monitor.Join(monitor.Pair{Way: h.waves.Way, Other: h.other().monitor, Sites: a.fronts.Sites, ZeroLoss: h.keeper.Status, Migration: c.Mirrors[0].SameOffsets.Enabled})
 		}
 	}
 }

@@ -22,9 +22,9 @@ func statusCommand() *cobra.Command {
 	var every time.Duration
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Say whether you can fail over, and what needs attention",
-		Long: `The first line is the verdict on all instances: whether you can fail over now, and what it would lose. What needs
-attention follows, each with its cause and a command.
+		Short: "Say where you are, what to do next, and what needs attention",
+		Long: `The first line is the verdict on all instances: where you are, and what a failover would lose. The next step follows,
+and then what needs attention, each with its cause and a command.
 
 With --wide, or if the output is no terminal, the checks of a switch and tables follow: the instances, the mirrors, the
 topics that can't be mirrored, and the partitions that need attention.
@@ -131,7 +131,7 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	})
 	if len(got.Partitions) > 0 {
 		addPartitions(a, got.Partitions, true)
-	} else if !elsewhere || partitions == 0 {
+	} else if partitions > 0 && !elsewhere || partitions == 0 && !o.Verdict.UnderWay() {
 		a.say("%s", allWell(len(got.Topics), partitions))
 	}
 	addWarnings(a, got.Warnings)

@@ -60,7 +60,10 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	v := o.Verdict
 	a := newAnswer(cmd, "%s", v.Text)
 	a.wide = wide
-	if v.State != verdict.Ready || wide { // below good news, a command would read as an order
+	a.say("%s", v.Next.Text)
+	a.command(v.Next.Command)
+	// Below good news, a command would read as an order. An earlier release names no next step.
+	if ready := v.State == verdict.Ready; ready && wide && v.Next.Command == nil || !ready && v.Situation == "" {
 		a.say("%s", v.Advice)
 		a.command(v.Command)
 	}
@@ -81,7 +84,7 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 			title += " (" + where + ")"
 		}
 		a.gap()
-		a.say("%s %s", map[bool]string{true: markBad, false: markWarning}[t.Blocks], title)
+		a.say("%s %s", map[bool]string{true: markBad, false: markWarning}[t.Blocks && !v.UnderWay()], title)
 		if t.Cause != "" {
 			a.say("  Cause: %s", t.Cause)
 		}
@@ -93,7 +96,7 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	}
 	if s := o.Clusters; s != nil && !s.Disputed && len(s.Apart) > 0 {
 		a.say("The clients of %s are on %s, and the others on %s.", problem.Some(s.Apart, 5), s.Other(), s.InUse)
-	} else if s != nil && !s.Disputed {
+	} else if s != nil && !s.Disputed && (s.Shut == "" || v.Situation != verdict.IsStarting) { // an unread ledger may know better
 		a.say("The clients are on %s.", s.InUse)
 	}
 	if z := v.ZeroLoss; z != nil {

@@ -110,6 +110,9 @@ func couldMove(w monitor.Wave) string {
 func addChecks(a *answer, o *monitor.Overview) {
 	for _, c := range o.Switches {
 		gates := c.Gates
+		if len(gates) == 0 || o.Verdict.Situation == verdict.IsGone && o.Clusters != nil {
+			continue
+		}
 		if inWaves(o, c.Mirror) {
 			if gates = slices.DeleteFunc(slices.Clone(gates), func(g switchover.Gate) bool { return g.Level == switchover.OK }); len(gates) == 0 {
 				continue

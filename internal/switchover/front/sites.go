@@ -23,6 +23,9 @@ type stayed struct {
 	Moved int64 `json:"moved,omitempty"` // the last one before it that may have moved some
 }
 
+// thereAndBack is the number of states that two planned switches take. Clients can't have left and returned within fewer.
+const thereAndBack = 2 * int64(epoch.SwitchHeld+1)
+
 // Sites asks no cluster.
 func (s *Service) Sites() switchover.Sites {
 	states, at := s.States(s.Whole), s.InUse(s.Whole)
@@ -33,6 +36,7 @@ func (s *Service) Sites() switchover.Sites {
 			x.Claimed = s.Stored(s.Whole, c).At
 		}
 		if moved := s.lastMove(c, states[c].Claim); moved > 0 && states.Says(c) == c && states[c].Settled() && x.Readable {
+			x.FailedOver = !x.Claimed.IsZero() && states[c].Seq-moved < thereAndBack
 			acks := s.Halves[c].View.Members(s.Whole)
 			// This instance has read the claim, even if its front is shut and has acknowledged nothing.
 			x.Silent = slices.DeleteFunc(s.FrontIDs(s.Whole), func(id string) bool { return acks[id].Seq >= moved || id == s.ID })

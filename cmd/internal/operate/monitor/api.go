@@ -61,7 +61,31 @@ func (m *Monitor) Overview() *Overview {
 		m.pair.name(o)
 	}
 	m.addWaves(o)
+	o.setChecksAside()
+	for i, t := range o.Verdict.Troubles { // while waiting is the next step, only a way to speed the copy up may stand beside it
+		if t.Blocks && o.Verdict.UnderWay() && t.Kind != verdict.KindBehind && t.Kind != verdict.KindFill {
+			o.Verdict.Troubles[i].Remedy, o.Verdict.Troubles[i].Command = "", nil
+		}
+	}
 	return o
+}
+
+// setChecksAside keeps the checks of a planned switch from contradicting the headline. At a start they take an unread cluster
+// for a lost one, and in a disaster their "no" would pass for the answer about a failover.
+func (o *Overview) setChecksAside() {
+	for i := range o.Switches {
+		c, situation := &o.Switches[i], o.Verdict.Situation
+		if j := slices.IndexFunc(o.Verdict.Mirrors, func(m verdict.Mirror) bool { return m.Name == c.Mirror }); j >= 0 {
+			situation = o.Verdict.Mirrors[j].Situation
+		}
+		switch {
+		case c.Ready:
+		case situation == verdict.IsStarting:
+			c.Gates, c.Verdict = []switchover.Gate{}, "Ready to switch: not known yet"
+		case situation == verdict.IsGone:
+			c.Verdict = "A planned switch needs both clusters, but a failover does not."
+		}
+	}
 }
 
 func (m *Monitor) historyOf(mirror string) []Point {

@@ -22,6 +22,8 @@ import (
 // facts gathers what the verdict rests on, and adds the reports to l. mu is held.
 func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 	f := &verdict.Facts{Now: l.now, LedgerRead: m.o.View.FreshAt(), LedgerFresh: m.o.View.Fresh(), LedgerGone: m.o.View.Gone()}
+	m.opened.CompareAndSwap(false, f.LedgerFresh)
+	f.Young, f.Opening = m.young(l.now), !m.opened.Load()
 	m.sumUp(l)
 	f.Reports = append(slices.Clone(l.others), l.own)
 	if !l.brief {
@@ -29,6 +31,7 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 		m.count(&m.counted, l, mirrors)
 	}
 	f.Mirrors, f.Clients, f.Findings = m.counted.Mirrors, m.counted.Clients, slices.Clone(m.counted.Findings)
+	l.censuses = f.Mirrors
 	for _, i := range l.instances {
 		if !l.now.Before(i.Lease) && i.ID != m.o.ID {
 			f.Findings.Add("instance", i.ID, verdict.Trouble{
@@ -45,6 +48,11 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 		}
 	}
 	return f
+}
+
+// silent reports whether the ledger's cluster has ceased to answer. Only the headline rests on that.
+func (m *Monitor) silent(now time.Time) bool {
+	return now.Sub(m.o.View.FreshAt()) >= verdict.SilentAfter
 }
 
 func (m *Monitor) sumUp(l *look) {
@@ -105,7 +113,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			by[mirror] = m.newCensus(mirror, declared)
 		}
 		c, e := by[mirror], verdict.Entry{Partition: p, Held: view.Held(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
-		e.Kept = e.Held && view.Role(p).Kept()
+		e.Kept, e.Restarts = e.Held && view.Role(p).Kept(), e.Held && view.Role(p).Restarts()
 		if verdict.Measured(p) && p.Topic != topic {
 			if topic, unselected = p.Topic, mirrors != nil && mirrors.Unselected(r); unselected {
 				c.Findings.Add("topic", topic, verdict.Trouble{
@@ -140,12 +148,14 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			by[name].CountUncommitted(*groups)
 		}
 		m.fills[name].Time(by[name], l.now)
+		by[name].Settling = m.first.see(name, place{first: by[name].First}, l.now) < verdict.StillAfter
 		if f.Mirrors = append(f.Mirrors, by[name]); by[name].Empty() && f.LedgerFresh {
 			by[name].Bare = m.bare.see(name, place{}, l.now)
 		}
 	}
 	m.underWay.sweep(l.now)
 	m.bare.sweep(l.now)
+	m.first.sweep(l.now)
 	m.unopened.sweep(l.now)
 }
 

@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
@@ -52,6 +53,8 @@ type Monitor struct {
 	o      Options
 	pair   *Pair // nil unless it belongs to a half
 	recent recentLook
+	born   time.Time
+	opened atomic.Bool // the ledger has been fresh, or nobody waits for it any more
 
 	mu      sync.Mutex
 	reports inbox
@@ -64,13 +67,20 @@ type Monitor struct {
 	// underWay holds the partitions that are between two states, bare the mirrors without partitions, and unopened the topics
 	// that a switch has left read-only.
 	underWay, bare, unopened standstills
+	first                    standstills                   // the first copies, by mirror
 	fills                    map[string]*verdict.FillWatch // by mirror
 }
 
 // New returns a monitor. It starts no goroutine.
 func New(o Options) *Monitor {
-	return &Monitor{o: o, history: history{}, underWay: standstills{}, bare: standstills{}, unopened: standstills{}, fills: map[string]*verdict.FillWatch{}}
+	return &Monitor{
+		o: o, born: time.Now(), first: standstills{}, history: history{}, underWay: standstills{}, bare: standstills{}, unopened: standstills{},
+		fills: map[string]*verdict.FillWatch{},
+	}
 }
+
+// young reports whether the instance may still be starting. Whatever lasts longer needs a remedy.
+func (m *Monitor) young(now time.Time) bool { return now.Sub(m.born) < verdict.StillAfter }
 
 // look is everything that was known at one moment.
 type look struct {
@@ -80,6 +90,7 @@ type look struct {
 	entries   []*ledger.Partition
 	instances []*ledger.Instance
 	samples   []verdict.Sample
+	censuses  []*verdict.Census
 	own       *verdict.Report
 	others    []*verdict.Report
 	still     map[string]time.Duration // of the partitions that are between two states

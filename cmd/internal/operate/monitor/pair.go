@@ -23,16 +23,11 @@ type Pair struct {
 	Way   func() sites.Way
 	Other *Monitor
 	Sites func() switchover.Sites // must not block
+	// Migration says that the clients are meant to leave Lockstep in the end, on the second cluster.
+	Migration bool
 	// ZeroLoss describes the protection of the other half's clients, or returns nil. It must not block.
 	ZeroLoss func() (*verdict.ZeroLoss, []verdict.Trouble)
 }
-
-// These are the kinds of troubles that only such an installation has.
-const (
-	KindDisputed = "disputed"
-	KindSite     = "site"
-	KindFront    = "front"
-)
 
 // Join must be called before the monitor is used.
 func (m *Monitor) Join(p Pair) { m.pair = &p }
@@ -54,9 +49,8 @@ func (p *Pair) verdict(m *Monitor) *verdict.Result {
 	}
 	res.Join(p.Other.pair.amend(p.Other, s))
 	for i, c := range s.Clusters {
-		if other := s.Clusters[1-i].Name; c.Emptied && c.Name == s.InUse { // whichever wave comes first, this is the cause
-			res.State, res.Text = verdict.NotNow, "Cluster "+c.Name+" has come back without its ledger, so the fronts are shut for its waves"
-			res.Advice, res.Command = "If it has lost its topics too, bring their clients to "+other+":", problem.Run("switch --to", other, "--lost")
+		if c.Emptied && c.Name == s.InUse {
+			res.Emptied(c.Name, s.Clusters[1-i].Name)
 		}
 	}
 	return res
@@ -84,62 +78,30 @@ func (p *Pair) look(m *Monitor, s switchover.Sites) *look {
 
 // amend adds to the half's own verdict.
 func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
+	own, other := p.own(s), p.Other.pair.own(s)
+	m.opened.CompareAndSwap(false, other.Claimed.After(m.born))
 	l := p.look(m, s)
-	res, before := l.Result, l.State
-	if !l.current() && p.follows(s) && p.Other.pair.own(s).Readable {
-		res.State, res.Text = verdict.NotNow, "Not ready to fail over: "+res.Troubles[0].Title+"; the clients are on "+p.Way().From+", and nothing is copied"
-		if len(s.Apart) > 0 {
-			res.Text = "Not ready to fail over: " + res.Troubles[0].Title + "; it has the clients of some waves, and nothing is copied"
-			res.Advice, res.Command = "If it is down for those too, bring them to "+p.Way().From+":", problem.Run("switch --to", p.Way().From, "--lost")
-		}
+	res, all := l.Result, p.follows(s) && len(s.Apart) == 0
+	at := &verdict.Sites{
+		From: other.Name, To: own.Name, Follows: p.follows(s), Apart: len(s.Apart) > 0, Disputed: s.Disputed,
+		Migration: p.Migration, Moved: all && m.o.First, FailedOver: own.Unfenced || all && other.FailedOver, Read: l.current(), Unfenced: own.Unfenced,
+		FromReadable: other.Readable, FromEmptied: other.Emptied, FromSilent: p.Other.silent(l.now),
+		Troubles: p.disagreements(s),
 	}
-	found := slices.Concat(p.disagreements(s), p.absences(m, l, s))
-	if p.follows(s) {
-		found = append(found, p.othersTroubles(s)...)
+	for _, x := range res.Mirrors {
+		at.Lately = at.Lately || l.now.Sub(p.Other.o.View.Switch(x.Name).At) < verdict.StillAfter
+	}
+	if p.absences(m, l, s, at); at.Follows {
 		z, troubles := p.ZeroLoss()
-		res.ZeroLoss, found = z, append(found, troubles...)
+		res.ZeroLoss, at.Troubles = z, slices.Concat(at.Troubles, p.othersTroubles(s), troubles)
 	}
-	res.Troubles = slices.Insert(res.Troubles, 0, found...) // an empty list must not become null
-	slices.SortStableFunc(res.Troubles, func(a, b verdict.Trouble) int {
-		return map[bool]int{true: 0, false: 1}[a.Blocks] - map[bool]int{true: 0, false: 1}[b.Blocks]
-	})
-	v := &res.Verdict
-	switch i := slices.IndexFunc(found, func(t verdict.Trouble) bool { return t.Blocks }); {
-	case s.Disputed:
-		v.State, v.Text, v.Advice, v.Command = verdict.NotNow, "Both clusters take writes, and no client moves until you choose one", "", nil
-	case l.current() && p.own(s).Unfenced && v.State != verdict.SourceGone:
-		v.State, v.Text = verdict.NotNow, "Not ready to fail over: "+p.Way().To+" follows "+p.Way().From+" only after a failback"
-		if i >= 0 && found[i].Kind == KindDisputed {
-			v.Text = "Both clusters have taken writes: " + p.Way().To + " has records that " + p.Way().From + " lacks, and follows it only after a failback"
-		}
-		v.Advice, v.Command = "This cuts what only "+p.Way().To+" has, which can be exported afterwards:", problem.Run("failback --all")
-	case i >= 0 && v.State == verdict.Ready:
-		v.State, v.Text, v.Advice, v.Command = verdict.NotNow, "Not ready to fail over: "+found[i].Title, "", nil
-	case len(found) > 0 && len(found) == len(res.Troubles) && v.State == verdict.Ready:
-		v.Text += "; see " + plural.Of(len(found), "warning")
+	if at.FailedOver && !at.Read && other.Readable && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
+		t := &res.Troubles[0]
+		t.Cause = "it was given up as lost, so " + other.Name + " has the only copy of new records"
+		t.Remedy = "Start its brokers and the instances at its site. If they are running, test the way there."
 	}
-	if planned := v.Command.Ours() && v.Command[1] == "switch" && !slices.Contains(v.Command, "--source-lost"); planned && p.Other.pair.own(s).Emptied {
-		v.Command = v.Command.With("--source-lost") // a planned switch needs both ledgers
-	}
-	w := p.Way().Wording()
-	word := func(v *verdict.Verdict) {
-		if v.Text, v.Advice = w.Text(v.Text), w.Text(v.Advice); v.Command != nil {
-			v.Command = w.Command(v.Command)
-		}
-	}
-	word(v)
-	if res.ZeroLoss != nil {
-		res.ZeroLoss.Text = w.Text(res.ZeroLoss.Text)
-	}
-	for i := range res.Troubles {
-		res.Troubles[i] = w.Problem(res.Troubles[i])
-	}
-	for i := range res.Mirrors {
-		own := &res.Mirrors[i].Verdict
-		if word(own); p.Way().Whole == "" || v.State != before { // what only both halves know holds for every wave
-			own.State, own.Text, own.Advice, own.Command = v.State, v.Text, v.Advice, v.Command
-		}
-	}
+	res.Place(at)
+	res.Word(p.Way().Wording())
 	return res
 }
 
@@ -152,7 +114,7 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 			}
 		}
 		return []verdict.Trouble{{
-			Kind: KindDisputed, Blocks: true, Title: "both clusters take writes",
+			Kind: verdict.KindDisputed, Blocks: true, Title: "both clusters take writes",
 			Cause: strings.TrimSuffix("each was put in use without the other's knowledge: "+strings.Join(claims, ", and "), ": "),
 			Remedy: "Choose the cluster that is to keep the clients: " + problem.Hint("switch --to", s.Clusters[0].Name, "--lost") + " or " +
 				problem.Hint("switch --to", s.Clusters[1].Name, "--lost") + ". What only the other has can be exported afterwards.",
@@ -161,7 +123,7 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 	for _, c := range s.Clusters {
 		if len(c.Silent) > 0 {
 			found = append(found, verdict.Trouble{
-				Kind: KindFront, Title: plural.Of(len(c.Silent), "instance") + " without word of the failover to " + c.Name, Count: len(c.Silent), Where: c.Silent[:min(len(c.Silent), 3)],
+				Kind: verdict.KindFront, Title: plural.Of(len(c.Silent), "instance") + " without word of the failover to " + c.Name, Count: len(c.Silent), Where: c.Silent[:min(len(c.Silent), 3)],
 				Cause:  "an instance that is only cut off still passes its clients' writes to the other cluster, so both may take writes",
 				Remedy: "Take it out of the clients' address until the link is back. It then follows by itself.",
 			})
@@ -170,37 +132,56 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 	return found
 }
 
-func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites) (found []verdict.Trouble) {
+func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sites) {
 	owns := func(i *ledger.Instance) bool {
 		site, _ := i.Site()
 		return (site == "" || site == p.Way().To) && l.now.Before(i.Lease)
 	}
-	if l.current() && !slices.ContainsFunc(l.instances, owns) {
-		found = append(found, verdict.Trouble{
-			Kind: KindSite, Blocks: true, Title: "no instance runs at the site of " + p.Way().To,
+	switch listed := slices.Contains(liveIDs(l.instances, l.now), m.o.ID); {
+	case !l.current() || slices.ContainsFunc(l.instances, owns):
+	case !listed && m.young(l.now): // this may be the one
+		at.Starting = append(at.Starting, verdict.Trouble{Kind: verdict.KindSite, Blocks: true, Title: "instance " + m.o.ID + " is not registered yet", Cause: verdict.JustStarted})
+	default:
+		at.Troubles = append(at.Troubles, verdict.Trouble{
+			Kind: verdict.KindSite, Blocks: true, Title: "no instance runs at the site of " + p.Way().To,
 			Cause:  "only the instances next to a cluster write its copy, so mirroring stands still",
 			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.Way().To + ".",
 		})
 	}
 	if p.Other.pair.own(s).Emptied && p.follows(s) {
-		found = append(found, verdict.Trouble{
-			Kind: KindFront, Blocks: true, Title: "cluster " + p.Way().From + " has come back without its ledger",
+		at.Troubles = append(at.Troubles, verdict.Trouble{
+			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.Way().From + " has come back without its ledger",
 			Cause: "it may have lost its topics too, so the fronts show it to no client",
 			Remedy: "If it has its topics, import its ledger with " + problem.Hint("ledger import --input", "ledger."+p.Way().From+".json", "--cluster", p.Way().From) +
 				". If it is empty, move the clients to the copy.",
 			Command: problem.Run("switch --to", p.Way().To, "--lost"),
 		})
 	} else if s.Shut != "" && !s.Disputed && (!p.own(s).Emptied || s.InUse != p.Way().To) { // no advice may send clients to an empty cluster
-		found = append(found, verdict.Trouble{
-			Kind: KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut,
-			Remedy:  "Mend the link to the other site. If you know that the clients belong on " + s.InUse + ", and the other cluster is lost, say so.",
-			Command: problem.Run("switch --to", s.InUse, "--lost"),
-		})
+		t := verdict.Trouble{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
+		if m.young(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
+			t.Title, t.Cause = "the front of instance "+m.o.ID+" is not open yet", verdict.JustStarted+", and reads the ledgers of both clusters first"
+			at.Starting = append(at.Starting, t)
+			return
+		}
+		t.Remedy, t.Command = toOpen(s)
+		at.Troubles = append(at.Troubles, t)
 	}
-	return found
 }
 
-// othersTroubles returns what is wrong with the cluster that has the clients. That its mirror stands still is not.
+// toOpen says what opens a shut front. Declaring the other cluster lost helps only if the one with the clients answers.
+func toOpen(s switchover.Sites) (string, problem.Command) {
+	used := s.Clusters[slices.IndexFunc(s.Clusters[:], func(c switchover.Site) bool { return c.Name == s.InUse })]
+	switch {
+	case s.Shut == string(sites.Unreadable):
+		return "See which releases the instances run.", problem.Run("instances")
+	case !used.Readable, s.Shut == string(sites.Unlisted):
+		return "It opens when this instance can use the cluster with the clients. Test connections and rights.", problem.Run("check")
+	}
+	return "Mend the link to the other site. If you know that the clients belong on " + s.InUse + ", and the other cluster is lost, say so.",
+		problem.Run("switch --to", s.InUse, "--lost")
+}
+
+// othersTroubles returns what is wrong with the cluster that has the clients.
 func (p *Pair) othersTroubles(s switchover.Sites) (found []verdict.Trouble) {
 	l := p.Other.look()
 	if !l.current() && !p.Other.o.View.Gone() {
@@ -208,14 +189,15 @@ func (p *Pair) othersTroubles(s switchover.Sites) (found []verdict.Trouble) {
 	}
 	w := p.Other.pair.Way().Wording()
 	for _, t := range l.Troubles {
-		if !slices.Contains([]string{verdict.KindLedger, verdict.KindLedgerConfig, verdict.KindFailed, verdict.KindLate, verdict.KindDetach, verdict.KindUnwritable, needs.KindRefused}, t.Kind) {
+		if !verdict.OfClusterInUse(t) {
 			continue
 		}
 		if t = w.Problem(t); t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach && t.Kind != needs.KindRefused {
 			t.Command = t.Command.With("--cluster", p.Way().From)
 		}
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {
-			t.Kind, t.Blocks, t.Command = KindDisputed, true, problem.Run("failback --all")
+			t.Kind, t.Blocks, t.Command = verdict.KindDisputed, true, problem.Run("failback --all")
+			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.Way().To + " wrote them afterwards"
 			t.Remedy = "A failback cuts these records, and lets " + p.Way().To + " follow. `lockstep diverged export --all --output cut.jsonl` then saves them."
 		}
 		found = append(found, t)

@@ -17,6 +17,7 @@ import (
 type place struct {
 	state                   ledger.State
 	command, filled, copied int64
+	first                   verdict.FirstCopy
 }
 
 type sighting struct {

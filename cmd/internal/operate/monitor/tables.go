@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
@@ -26,12 +27,14 @@ type details struct {
 func (m *Monitor) ownDetails(l *look) *details {
 	d := &details{At: l.now, Partitions: map[string]map[int32][4]float64{}, Groups: map[string][]verdict.Group{}}
 	for _, s := range l.samples {
+		marked := marks{}
+		marked.add(l.own.Shares[s.Mirror].Findings)
 		for i := range s.Partitions {
 			r := &s.Partitions[i]
 			if d.Partitions[r.Entry.Topic] == nil {
 				d.Partitions[r.Entry.Topic] = map[int32][4]float64{}
 			}
-			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [4]float64{verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.number(r.Trouble))}
+			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [4]float64{verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.number(marked.of(r.Entry)))}
 		}
 		if mirrors := m.o.Mirrors(); mirrors != nil {
 			d.Groups[s.Mirror] = mirrors.GroupSums(s.Mirror)
@@ -41,11 +44,10 @@ func (m *Monitor) ownDetails(l *look) *details {
 }
 
 // number returns a trouble's number, or 0 for none.
-func (d *details) number(t *verdict.Trouble) int {
-	if t == nil {
+func (d *details) number(row RowTrouble) int {
+	if row.Title == "" {
 		return 0
 	}
-	row := RowTrouble{t.Title, t.Blocks}
 	if !slices.Contains(d.Troubles, row) {
 		d.Troubles = append(d.Troubles, row)
 	}
@@ -56,6 +58,33 @@ func (d *details) number(t *verdict.Trouble) int {
 type RowTrouble struct {
 	Title  string `json:"title"`
 	Blocks bool   `json:"blocks"`
+}
+
+// worse prefers t, unless only the other one is set or blocks.
+func (t RowTrouble) worse(other RowTrouble) RowTrouble {
+	if t.Title == "" || other.Blocks && !t.Blocks {
+		return other
+	}
+	return t
+}
+
+// marks holds the worst finding by noun and name, so that no row is green beside an entry about it.
+type marks map[[2]string]RowTrouble
+
+func (m marks) add(findings verdict.Findings) {
+	for _, f := range findings {
+		for _, name := range f.Names() {
+			key := [2]string{f.Noun, name}
+			m[key] = m[key].worse(RowTrouble{f.Title, f.Blocks})
+		}
+	}
+}
+
+func (m marks) of(p *ledger.Partition) RowTrouble {
+	if len(m) == 0 {
+		return RowTrouble{}
+	}
+	return m[[2]string{"partition", partkey.Of(p.Topic, p.Partition).String()}].worse(m[[2]string{"topic", p.Topic}])
 }
 
 // Tables lists the partitions and groups of all instances. Unknown numbers are -1.
@@ -142,7 +171,10 @@ func (m *Monitor) ownTables() *Tables {
 		owners[l.Mirrors[i].Name] = l.Mirrors[i].Owners
 		t.Groups = append(t.Groups, groupRows(&l.Mirrors[i], all)...)
 	}
-	mirrors := m.o.Mirrors()
+	mirrors, marked := m.o.Mirrors(), marks{}
+	for _, c := range l.censuses {
+		marked.add(c.Findings)
+	}
 	for _, p := range l.entries {
 		if ledger.DrillTopic(p.Topic) {
 			continue
@@ -161,6 +193,8 @@ func (m *Monitor) ownTables() *Tables {
 			row.Trouble = RowTrouble{Title: "deleted on the source"}
 		} else if m.o.View.Held(p) {
 			row.Trouble = RowTrouble{Title: "takes no writes"}
+		} else if row.State == string(epoch.StateMirroring) {
+			row.Trouble = row.Trouble.worse(marked.of(p))
 		}
 		t.Partitions = append(t.Partitions, row)
 	}

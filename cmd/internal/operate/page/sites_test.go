@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -22,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testbrowser"
@@ -45,13 +47,16 @@ func (n siteNet) DialContext(ctx context.Context, kind, addr string) (net.Conn, 
 type instance struct{ front, admin string }
 
 // twoSites starts the clusters primary and standby, with an instance next to each. keys are added to the mirror.
-func twoSites(t *testing.T, keys string) (primary, standby instance, link *relay.Relay) {
+func twoSites(t *testing.T, keys string, prepare ...func(primaryBroker string, link *relay.Relay)) (primary, standby instance, link *relay.Relay) {
 	brokers := [2]string{
 		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("a"), kfake.SeedTopics(3, "orders")).ListenAddrs()[0],
 		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("b")).ListenAddrs()[0],
 	}
 	link = &relay.Relay{}
 	t.Cleanup(link.Close)
+	for _, p := range prepare {
+		p(brokers[0], link)
+	}
 	start := func(site, far string) instance {
 		ports, err := testkafka.ReservePorts(4)
 		require.NoError(t, err)
@@ -69,8 +74,17 @@ limits: {drain_timeout: 100ms}
 		go func() {
 			done <- app.Run(network.With(t.Context(), siteNet{far: far, link: link}), c, app.Options{LogTo: io.Discard, Ready: ready})
 		}()
+		up := ready
+		if len(prepare) > 0 { // it may not get ready yet
+			up = make(chan struct{})
+			await.Poll{Every: 20 * time.Millisecond, Limit: time.Minute}.Until(t.Context(), t, "the page", func() bool {
+				conn, err := network.OS{}.DialContext(t.Context(), "tcp", ports.Addr(1))
+				return err == nil && conn.Close() == nil
+			})
+			close(up)
+		}
 		select {
-		case <-ready:
+		case <-up:
 		case err := <-done:
 			t.Fatal(err)
 		}
@@ -145,6 +159,7 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 	o.Shows(buttons, "^$")
 	o.Shows("#events", "Clients were switched to cluster standby.*Cluster primary became unreachable")
 	o.Shows(".mirror h3", "can't read the ledger of cluster primary")
+	o.Shows(".verdict.warn h1, .advice", "^Failed over to standby: .*\nNext: Bring primary back")
 	o.saysNoRole()
 
 	// The other site's operator takes the standby for lost.
@@ -163,7 +178,7 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 	o.Await(metrics, `lockstep_mirror_late_records{mirror="dc1",partition="0",topic="orders"} 2\n`)
 	o.Shows(buttons, "^Bring primary in step…$")
 	require.Contains(t, o.actByName("[data-action=start]", "Cut 2 offsets on primary", "failback --mirror dc1 --all"), "Done")
-	o.Shows("#verdict h1", "^Ready to fail over")
+	o.Shows(".verdict.good h1", "^Moved to standby: a failover now loses")
 	o.Shows(".flow.back [data-cluster] .role", "^Holds the copy\nHas the clients$")
 
 	// On a busy machine a gate may close for a moment, or the switch is given up. An operator would try again.

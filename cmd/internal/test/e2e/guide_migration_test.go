@@ -39,7 +39,7 @@ func TestMigrationRunbook(t *testing.T) {
 	c.once(line("lockstep check"), "^Ready to serve")
 	c.distribute(site, "lockstep-haproxy.cfg")
 	site.start(line("lockstep serve"), line("haproxy -f lockstep-haproxy.cfg"))
-	l2.say(line("lockstep status"), "^Ready to fail over")
+	l2.say(line("lockstep status"), "^The copy is ready")
 	g.connect(c.address(), kgo.Dialer(c.dial))
 	g.order()
 	l2.say(line("lockstep verify --mirror dc1"), "are equal: 2 records")

@@ -123,9 +123,9 @@ func TestFirstHourWithBothDirections(t *testing.T) {
 	h.checkIsQuiet("lockstep.yaml")
 	h.serve("lockstep serve")
 	for _, to := range []string{"standby", "primary"} {
-		h.say("lockstep status", "^Ready to fail over")
+		h.say("lockstep status", "^(Ready to fail over:|Moved to standby: a failover now) loses")
 		h.switchTo(to)
-		h.say("lockstep status", "^Ready to fail over")
+		h.say("lockstep status", "^(Ready to fail over:|Moved to standby: a failover now) loses")
 		h.checkIsQuiet("lockstep.yaml")
 	}
 	h.once("lockstep check --wide", "cluster primary has the clients")

@@ -124,7 +124,7 @@ func TestVerdictOfTwoInstances(t *testing.T) {
 	s.shows(a, monitor.PathOverview, "Paused by ")
 
 	a.FailOver(s.ctx, e2e.Standby)
-	s.checks(a, 4, "^Not ready to fail over: .*the clients are on standby, and nothing is copied")
+	s.checks(a, 4, "^Failed over to standby: nothing is copied until primary is back")
 }
 
 // troubledSite has two instances. The operator looks at the first.
@@ -294,10 +294,10 @@ func TestTroublesThatEndInAFailover(t *testing.T) {
 	s.page.Click("[data-confirm]")
 	s.page.Shows("dialog", "Done: the clients are on standby")
 	s.page.Click("[data-close]")
-	s.page.Shows("#verdict h1", "^Not ready to fail over: .*(the clients are on standby|only after a failback)")
+	s.page.Shows("#verdict h1", "^Failed over to standby")
 
 	require.NoError(t, src.Continue(1))
 	s.write("t-one", 1, 7)
-	s.named("1 partition with late records", "somebody still writes to the old cluster")
-	s.checks(l, 4, "^Both clusters have taken writes: primary has records that standby lacks")
+	s.named("1 partition with late records", "wrote them afterwards")
+	s.checks(l, 4, "^Failed over to standby.* primary is back with records that standby lacks")
 }

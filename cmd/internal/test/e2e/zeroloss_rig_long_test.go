@@ -57,7 +57,7 @@ func newMortal(t *testing.T, o mortalOptions) *mortal {
 func (m *mortal) follows(andSays string) {
 	m.Helper()
 	m.agree(m.inUse)
-	m.other(m.inUse).machines[0].say("lockstep status", "(?s)^Ready to fail over.*"+andSays)
+	m.other(m.inUse).machines[0].say("lockstep status", "(?s)^(Ready to fail over:|Moved to standby: a failover now) loses.*"+andSays)
 }
 
 // protected also waits until all topics of zero_loss are protected.

@@ -119,7 +119,7 @@ func TestLibrariesThroughASwitchAndALostSite(t *testing.T) {
 	s := newTwoSites(ctx, t, "standby", "")
 	begin(ctx, s.cast)
 	s.planned(ctx, "planned switch", "--to standby")
-	s.lose(ctx, lostSite, "Ready to fail over")
+	s.lose(ctx, lostSite, "Moved to standby: a failover now loses")
 	s.end(ctx)
 	publish(t, "clients-moving.md", "a switch and a lost site", s.judge())
 }

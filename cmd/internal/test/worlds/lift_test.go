@@ -116,7 +116,7 @@ func TestALiftBehindAFailoverIsNoDispute(t *testing.T) {
 		s.link(false)
 		s.awaitServing(20*time.Second, primary, standby)
 		time.Sleep(70 * time.Second)
-		require.Contains(s, s.says(standby, "status"), "Both clusters have taken writes")
+		require.Contains(s, s.says(standby, "status"), "primary is back with records that standby lacks")
 	})
 }
 

@@ -242,7 +242,7 @@ func TestEachVerbWorksAtEitherSite(t *testing.T) {
 			s.awaitCheck(from, to)
 			for _, site := range []string{primary, standby} {
 				said := s.run(site, "status --wide")
-				require.Regexp(s, "^Ready to fail over(?s:.*)lockstep switch --to "+to+"(?s:.*)The clients are on "+from, said)
+				require.Regexp(s, map[string]string{primary: "^Ready to fail over", standby: "^Moved to standby"}[from]+": (?s:.*)lockstep switch --to "+to+"(?s:.*)The clients are on "+from, said)
 				require.NotRegexp(s, "[Tt]he (source|destination)", said)
 				require.Contains(s, s.run(site, "verify"), "Both sides are equal: 2 records")
 				s.run(site, "drill")
@@ -354,7 +354,7 @@ func TestW25ACutLink(t *testing.T) {
 
 		for _, site := range []string{primary, standby} {
 			said := s.run(site, "status")
-			require.Contains(s, said, "Both clusters have taken writes")
+			require.Contains(s, said, "primary is back with records that standby lacks")
 			require.Contains(s, said, "lockstep failback --all")
 		}
 		require.Contains(s, s.run(primary, "late list"), "Cluster primary has 1 record that")

@@ -49,6 +49,7 @@ const shapes = {
   warn: 'M12 3L2 20.5h20zM12 10v4.5M12 17.5v.01',
   bad: 'M8 2.5h8L21.5 8v8L16 21.5H8L2.5 16V8zM8.5 8.5l7 7M15.5 8.5l-7 7',
   done: 'M3 3h18v18H3zM7 12h10M13 8l4 4-4 4',
+  busy: `${circle}M12 7v5l3.5 2`,
   unknown: `${circle}M9.3 9.5a2.7 2.7 0 1 1 4 2.3c-.9.6-1.3 1-1.3 2M12 17v.01`,
 };
 export const icon = (tone) => h(`svg.icon.${tone}`, { viewBox: '0 0 24 24', 'aria-hidden': 'true' }, h('path', { d: shapes[tone] }));

@@ -48,7 +48,7 @@ function expire() {
   const verdict = {
     state: 'unknown',
     text: `Not known: this page has not heard from Lockstep for ${span(age / 1000)}`,
-    advice: 'Everything below is out of date. The page keeps trying, and any other instance can answer too.',
+    next: { text: 'Ask any other instance. Everything below is out of date, and the page keeps trying.' },
     mirrors: [],
   };
   showVerdict(verdict);

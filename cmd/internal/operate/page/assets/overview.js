@@ -4,33 +4,43 @@ import { $, badge, capital, clock, command, count, examples, h, icon, plural, ra
 import { chosenOf, moveCard, onChoice } from './move.js';
 import { wayOf, worded } from './sites.js';
 
-const names = { ready: 'Ready', not_now: 'Not ready', source_gone: 'Source unreachable', failed_over: 'Failed over', unknown: 'Not known' };
-const tones = { ready: 'good', not_now: 'bad', source_gone: 'bad', failed_over: 'done', unknown: 'unknown' };
+const names = { starting: 'Starting', copying: 'Copying', ready: 'Ready', gone: 'Source unreachable', failed_over: 'Failed over', moved: 'Moved', not_ready: 'Not ready' };
 
-function stateName(state, standing) {
+// All that keeps such a verdict from being ready ends by itself.
+export const underWay = (v) => !v.serious && ['starting', 'copying', 'moved'].includes(v.situation);
+
+// Only a ready copy is green. After a failover at two sites the clients work, but there is no copy.
+function toneOf(v) {
+  if (!names[v.situation]) return 'unknown';
+  if (v.serious) return 'bad';
+  if (v.state === 'ready') return v.troubles?.length ? 'warn' : 'good';
+  if (v.state === 'failed_over') return 'done';
+  return underWay(v) ? 'busy' : 'warn';
+}
+
+function nameOf(v, standing) {
   if (standing?.disputed) return 'Both take writes';
-  return standing && state === 'source_gone' ? `Cluster ${standing.in_use} unreachable` : names[state] ?? state;
+  return standing && v.situation === 'gone' ? v.headline.replace(/ for [\d.]+ \w+$/, '') : names[v.situation] ?? 'Not known';
 }
 
 // standing describes the clusters of an installation at two sites.
 export function showVerdict(v, action, standing) {
-  const tone = v.state === 'ready' && v.troubles?.length ? 'warn' : tones[v.state] ?? 'unknown';
-  const head = v.text.split(standing?.disputed ? /[:,]/ : ':')[0];
+  const tone = toneOf(v);
+  const [head] = v.text.split(':');
   // Splitting by a group puts the figures at the odd places.
   const rest = v.text.slice(head.length + 1).split(/(\b\d[\d.]* (?:s|min|h|records?)\b)/);
   document.title = `${head} · Lockstep`;
-  show($('#announce'), stateName(v.state, standing));
-  show($('#verdict'), h(`section.card.verdict.${tone}`, { 'data-state': v.state },
+  show($('#announce'), nameOf(v, standing), v.serious && ', serious');
+  show($('#verdict'), h(`section.card.verdict.${tone}`, { 'data-state': v.state, 'data-situation': v.situation ?? false },
     icon(tone),
     h('div',
-      h('p.role', 'Can I fail over, and what would it cost?'),
+      h('p.role', 'Where you are'),
       h('h1', h('span.head', head, h('span.unseen', ':')), rest.map((part, i) => (i % 2 ? h('b', part) : part))),
-      standing && !standing.disputed && !v.text.includes('the clients are on') && h('p.clients',
+      standing && !standing.disputed && !(standing.shut && v.situation === 'starting') && !v.text.includes('the clients are on') && h('p.clients',
         standing.apart ? [`The clients of ${examples(standing.apart.slice(0, 5), standing.apart.length)} are on `, h('b', wayOf(standing).to), ', and the others on '] : 'The clients are on ',
         h('b', standing.in_use), '.'),
       v.zero_loss && h('p.clients', { 'data-kind': 'zero-loss' }, v.zero_loss.text)),
-    // Below good news, a command would read as an order.
-    v.advice && v.state !== 'ready' && h('div.advice', h('p', v.advice), command(v.command), action)));
+    v.next && h('div.advice', h('p', h('b', 'Next: '), v.next.text), command(v.next.command), action)));
 }
 
 export function showOverview(o, mayAct) {
@@ -38,7 +48,9 @@ export function showOverview(o, mayAct) {
   const gone = mayAct && v.mirrors.find((m) => m.state === 'source_gone');
   const rescue = gone && offers(o, gone).find(({ action }) => action === 'lost' || action === 'stop');
   showVerdict(v, rescue && button(rescue, gone, '.primary'), o.clusters);
-  show($('#troubles'), v.troubles.length > 0 && h('div.card', h('h2.bar', 'Needs attention'), v.troubles.map((t) => trouble(t, v.mirrors.length > 1 || Boolean(o.waves)))));
+  show($('#troubles'), v.troubles.length > 0 && h('div.card',
+    h('h2.bar', underWay(v) && v.troubles.every((t) => t.blocks) ? 'Under way' : 'Needs attention'),
+    v.troubles.map((t) => trouble(t, underWay(v), v.mirrors.length > 1 || Boolean(o.waves)))));
   showMirrors(o, mayAct);
   onChoice(() => showMirrors(o, mayAct));
   show($('#events'), o.events.length ? o.events.map(event) : h('li.note', 'Nothing has happened yet.'));
@@ -80,9 +92,9 @@ function offers(o, m) {
   return [...verbs, lost ? 'lost' : front?.ready && (front.back ? 'back' : 'switch')].filter(Boolean).map((action) => ({ action, way }));
 }
 
-const trouble = (t, several) => h('article.trouble', { 'data-kind': t.kind },
+const trouble = (t, passes, several) => h('article.trouble', { 'data-kind': t.kind },
   h('div',
-    h('h3', badge(t.blocks ? 'bad' : 'warn', t.blocks ? 'Serious' : 'Warning'), capital(t.title), several && t.mirror && ` (${t.mirror})`),
+    h('h3', t.blocks ? badge(passes ? 'busy' : 'bad', passes ? 'Under way' : 'Serious') : badge('warn', 'Warning'), capital(t.title), several && t.mirror && ` (${t.mirror})`),
     h('p.cause', capital(t.cause)),
     t.where && h('p.note', examples(t.where, t.count))),
   h('div', t.remedy && h('p.note', t.remedy), command(t.command)));
@@ -99,6 +111,7 @@ function heading(name, wave) {
 
 function check(o, m) {
   const front = frontOf(o, m);
+  if (front && m.situation === 'gone') return h('p.strip.note', front.verdict);
   return front && h('div.strip', h('h3', front.verdict), h('p.note', `Checked at ${clock(front.at)}.`), gates(front, wayOf(o.clusters, m.name)));
 }
 
@@ -113,13 +126,13 @@ function mirror(o, m, mayAct, wave) {
   return h('article.card.mirror',
     h('div.bar',
       heading(m.name, wave),
-      badge(tones[m.state], stateName(m.state, o.clusters)),
+      badge(toneOf(m), nameOf(m, o.clusters)),
       mayAct && h('div.buttons', offers(o, m).filter((offer) => !wave || !isSwitch(offer)).map((offer) => button(offer, m)))),
     o.verdict.mirrors.length > 1 && h('p.strip', m.text),
     o.clusters ? bothSites(o, m) : flow(o, m, over),
     h('div.charts', chartOf('rate', 'Throughput', m.bytes_per_second, rates), chartOf('loss', 'Lag: what a failover loses at most', m.loss_seconds, times)),
     check(o, m),
-    h('p.strip.drill', drill
+    (drill || m.state === 'ready') && h('p.strip.drill', drill
       ? [badge(drill.passed ? 'good' : 'warn', drill.passed ? 'Drill passed' : 'Drill failed'), ` ${clock(drill.at)}: ${drill.text}`]
       : h('span.note', 'This failover has never been rehearsed. ', h('code', o.clusters && !wave ? 'lockstep drill' : `lockstep drill --mirror ${m.name}`), ' does that while clients go on.')));
 }
@@ -155,16 +168,17 @@ function bothSites(o, m) {
   const sides = clusters.map((c) => {
     const used = c.name === inUse;
     // The mirror notices a silent cluster some seconds before the reading of its ledger expires.
-    const away = !c.readable || (used ? has('source_gone') : copyUnread(o, m));
+    const unread = !c.readable || (used ? has('source_gone') : copyUnread(o, m));
+    const away = unread && m.situation !== 'starting';
     const copying = !disputed && m.partitions > 0;
     const errors = has(used ? 'source_error' : 'destination_error') && 'errors';
     const role = disputed ? 'Takes writes' : used ? 'Has the clients' : copying ? 'Holds the copy' : 'Has no clients';
     const box = node(role, c.name, c.name === o.clusters.in_use ? o.sources[m.name] : o.destination, h('p.marks',
-      away && badge('bad', 'Can’t be read'),
+      unread && (away ? badge('bad', 'Can’t be read') : badge('busy', 'Not read yet')),
       disputed && c.claimed && badge('bad', `In use since ${clock(c.claimed)}`),
       !away && !disputed && c.unfenced && badge('warn', 'Waits for a failback')));
     box.dataset.cluster = c.name;
-    if (used || disputed) box.classList.add('used', away || disputed ? 'bad' : 'good');
+    if (used || disputed) box.classList.add('used', away || disputed || has('clients_refused') ? 'bad' : unread ? 'busy' : 'good');
     return { box, link: away || copying ? arrow(away ? 'no answer' : errors, used ? rate(m.bytes_per_second) : behind(m)) : idle('nothing is copied') };
   });
   const turn = disputed ? '.still' : inUse === clusters[1].name ? '.back' : '';

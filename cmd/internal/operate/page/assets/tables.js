@@ -1,15 +1,18 @@
 // Searches and sorts all rows in memory, and draws one page of them.
 
 import { $, badge, clock, count, h, onClick, rate, show, span } from './dom.js';
+import { underWay } from './overview.js';
 import { worded } from './sites.js';
 
 const pageSize = 12;
 let way; // of the copy, at two sites
 let inWaves = false;
+let unread = false; // the rows come from a ledger that can't be read now
+let passing = false; // what blocks now ends by itself
 let protection = new Map(); // says for each topic of zero_loss whether it is protected
 const tones = { MIRRORING: 'good', synced: 'good', live: 'good', STOPPED: 'done', DETACHED: 'done', stopped: 'done', FAILED: 'bad', UNREADABLE: 'bad', gone: 'bad' };
 // A state is what the ledger says. It is good news only if the partition has no trouble.
-const toneOf = ({ state, trouble }) => (trouble ? (trouble.blocks ? 'bad' : 'warn') : tones[state] ?? 'warn');
+const toneOf = ({ state, trouble }) => (trouble ? (trouble.blocks && !passing ? 'bad' : 'warn') : tones[state] ?? 'warn');
 const urgency = (row) => ['bad', 'warn', 'good', 'done'].indexOf(toneOf(row));
 
 const text = (key, title, format = (s) => s) => ({ key, title, format });
@@ -61,6 +64,7 @@ export function setTables(tables) {
 }
 
 export function setInstances(instances, copying, waves) {
+  if (way && way.to !== copying?.to) setTables(null); // those rows are about the other direction
   [way, inWaves] = [copying, Boolean(waves)];
   rows.Instances = instances.map((i) => ({
     ...i, name: i.id, state: i.live ? 'live' : 'gone', partitions: rows.Partitions?.filter((p) => p.instance === i.id).length ?? -1,
@@ -69,6 +73,8 @@ export function setInstances(instances, copying, waves) {
 }
 
 export function setProtection(verdict) {
+  unread = verdict.mirrors.length > 0 && verdict.mirrors.every((m) => !m.states) && verdict.troubles.some((t) => t.kind === 'ledger');
+  passing = underWay(verdict) && verdict.state !== 'ready';
   protection = new Map(verdict.zero_loss?.topics.map((t) => [t.topic, t.protected]));
   draw();
 }
@@ -88,8 +94,10 @@ function matching(all) {
 }
 
 function draw() {
+  const unknown = (tab) => unread && !rows[tab]?.length;
   show($('#tabs'), Object.keys(columns).map((tab) =>
-    h('button', { 'data-tab': tab, 'aria-pressed': String(tab === view.tab) }, tab, rows[tab] && h('span.note', count(rows[tab].length)))));
+    h('button', { 'data-tab': tab, 'aria-pressed': String(tab === view.tab) }, tab, !unknown(tab) && rows[tab] && h('span.note', count(rows[tab].length)))));
+  if (unknown(view.tab)) return show($('#table'), h('p.strip.note', worded('Not known until the ledger of the destination is read.', way)));
   if (!rows[view.tab]) return show($('#table'), h('p.strip.note', 'Waiting for Lockstep’s answer…'));
   const found = matching(rows[view.tab]);
   view.page = Math.max(0, Math.min(view.page, Math.ceil(found.length / pageSize) - 1));
