@@ -106,7 +106,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 
 func (h *hearing) closeForTrial(pause time.Duration) {
 	s := h.s
-	if !h.tries() || !h.Login.SCRAM() && !h.Login.Repeatable() || h.LogsIn().Value == needs.Delegated || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
+	if !h.tries() || !h.LogsIn().Triable() || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
 		return
 	}
 	if h.tryEntrance(); !h.protected() {

@@ -78,7 +78,7 @@ func (j *judge) standing(r Row) standing {
 		return strictNonce
 	case no != "":
 		return rejected
-	case (r.SCRAM() || r.Repeatable()) && !j.there.withheld[r.Gist()]:
+	case r.Triable() && !j.there.withheld[r.Gist()]:
 		return untried
 	}
 	return untriable
@@ -93,7 +93,7 @@ func Untried(c Case, since time.Time) bool {
 		}
 	}
 	return slices.ContainsFunc(newJudge(c).needs[LogsIn], func(r Row) bool {
-		return !r.Last.Before(since) && (r.SCRAM() || r.Repeatable()) && r.Value != Delegated && !tried[r.Gist()]
+		return !r.Last.Before(since) && r.Triable() && !tried[r.Gist()]
 	})
 }
 
@@ -140,6 +140,9 @@ func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
 	}}
 	if slices.ContainsFunc(rows, func(r Row) bool { return j.there.withheld[r.Gist()] }) {
 		f.Remedy = "Try each login yourself, because Lockstep sends a login that came with TLS only to brokers whose certificate it verifies."
+	}
+	if slices.ContainsFunc(rows, func(r Row) bool { return r.Value == Fragile }) {
+		f.Remedy += " Lockstep tries no SCRAM login of kafkajs or kafka-python, because their clients could stop."
 	}
 	if triable {
 		f.Remedy, f.Command = "Try the logins while the clients run, which closes one connection of each user and library.", try

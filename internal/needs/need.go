@@ -25,7 +25,7 @@ type Kind string
 // These are the kinds, each with the fields of [Need] that it uses.
 const (
 	Connects Kind = "connects" // Mechanism and Subject: the part of a login that needs no secret
-	LogsIn   Kind = "logs_in"  // Login and Library; Value may be WrongNonce or Delegated
+	LogsIn   Kind = "logs_in"  // Login and Library; Value may be WrongNonce, Delegated or Fragile
 
 	Speaks   Kind = "speaks"   // API at version Value, on a connection that has asked for the versions
 	Assumes  Kind = "assumes"  // the same on a connection that has not
@@ -53,6 +53,7 @@ const (
 const (
 	WrongNonce = 1 + iota // its last SCRAM message does not repeat the broker's nonce
 	Delegated             // it logs in with a delegation token
+	Fragile               // its library would not survive a diverted login
 )
 
 // ByID begins the name of a topic of which a front knows only the id. The id follows in hexadecimal digits.
@@ -98,6 +99,11 @@ type Need struct {
 	API     int16  `json:"api,omitempty"`
 	Name    string `json:"name,omitempty"`
 	Value   int64  `json:"value,omitempty"`
+}
+
+// Triable reports whether a front can try a login at the other cluster.
+func (n Need) Triable() bool {
+	return (n.SCRAM() || n.Repeatable()) && n.Value != Delegated && n.Value != Fragile
 }
 
 // Gist is what an acceptance must share with a refusal to be about the same thing.

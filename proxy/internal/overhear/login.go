@@ -56,6 +56,14 @@ func (e *Ear) Challengeable() bool {
 	return e.Login.SCRAM() && e.sasl.tokens == 1 && e.sasl.oddity == 0 && !e.sasl.done
 }
 
+// fragile reports whether the client's library comes to harm if a SCRAM login breaks off. kafkajs takes that for a wrong password,
+// which ends its consumer for good (authenticate in saslAuthenticator/scram.js). kafka-python forgets the request for which it has
+// connected, so its transaction hangs (_maybe_send_pending_request in producer/sender.py).
+func (s *sasl) fragile() bool {
+	const kafkajsNonce = 22 // kafkajs does not name itself
+	return s.library == "" && len(s.nonce) == kafkajsNonce || strings.HasPrefix(s.library, "kafka-python ")
+}
+
 // Token takes a SASL message of the client.
 func (e *Ear) Token(token []byte) {
 	s := &e.sasl
@@ -67,6 +75,8 @@ func (e *Ear) Token(token []byte) {
 		e.Login.User = clientnote.Name(strings.NewReplacer("=2C", ",", "=3D", "=").Replace(attribute(token, "n=")))
 		if s.nonce = attribute(token, "r="); strings.EqualFold(attribute(token, "tokenauth="), "true") {
 			e.Login.User, s.oddity = "", needs.Delegated
+		} else if s.fragile() {
+			s.oddity = needs.Fragile
 		}
 	case s.tokens == 2 && e.Login.SCRAM():
 		// The broker's nonce is the client's followed by random characters (RFC 5802).
