@@ -51,7 +51,8 @@ func (d *debt) owe(n int, rate int64) {
 
 // until returns how long it takes to pay up to a mark.
 func (d *debt) until(mark float64, rate int64) time.Duration {
-	if mark <= d.paid {
+	// Bytes that were booked before the mark may have been given back, and nobody pays for those.
+	if mark = min(mark, d.taken); mark <= d.paid {
 		return 0
 	}
 	return max(time.Duration(min((mark-d.paid)/float64(rate), recheck.Seconds())*float64(time.Second)), time.Millisecond)

@@ -135,3 +135,13 @@ func TestWaitersThatGiveUpLeaveNoDebt(t *testing.T) {
 		require.True(t, backlog.Permit(time.Now(), true, mb).Backlog, "a new topic waits only for one batch of each fill")
 	})
 }
+
+func TestATurnComesAlthoughAnEarlierOneWasNotUsedUp(t *testing.T) {
+	l, now := &Limiter{}, time.Now()
+	l.Set(Rates{Live: 1000, All: 1000}, now)
+	first, second := Reader{Limiter: l}, Reader{Limiter: l}
+	p := first.permit(now, true, 10_000, 10_000)
+	require.False(t, second.permit(now, true, 100, 100).Backlog)
+	first.Done(now, p, 0, 1)
+	require.True(t, second.permit(now.Add(time.Minute), true, 100, 100).Backlog)
+}
