@@ -19,6 +19,9 @@ type SameOffsets struct {
 	// Room is how many holes a partition may get while it is mirrored, if its topic has some already or matches RoomFor.
 	Room    int64
 	RoomFor *TopicFilter // may be nil
+	// Anew lets a small partition without room be copied again when it gets its first holes. Its copy is incomplete
+	// meanwhile, so nobody may read it or rely on it as a standby.
+	Anew bool
 }
 
 // fillOptions returns what the engine of a mirror needs for its fills. The keeper, whose s is nil, only deletes filler.
@@ -26,6 +29,7 @@ func (m *Manager) fillOptions(s *source) *engine.FillOptions {
 	o := &engine.FillOptions{View: m.opts.View, Writer: m.opts.Writer, Dest: m.clients}
 	if s != nil && s.o.SameOffsets != nil {
 		o.Source, o.Room, o.RoomFor = s.client, s.o.SameOffsets.Room, s.o.SameOffsets.RoomFor.rules()
+		o.Anew = s.o.SameOffsets.Anew
 	}
 	return o
 }

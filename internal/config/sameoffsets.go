@@ -1,8 +1,18 @@
 package config
 
+import "slices"
+
 // SameOffsets prepares a mirror's topics for a detach that keeps their offsets.
 type SameOffsets struct {
 	Enabled bool     `yaml:"enabled" doc:"Fill each new partition up to the source's offsets."`
 	Room    int      `yaml:"room" doc:"How many holes a partition may get until the failover, if it is compacted, has holes or matches room_for."`
 	RoomFor []string `yaml:"room_for" doc:"Expressions for topics that get room in any case."`
+}
+
+// CopyIsUnused reports whether a mirror's copy only waits for the switch of a migration: no listener shows it before, and
+// nothing in the file marks it as a standby.
+func (c *Config) CopyIsUnused(m *Mirror) bool {
+	shown := slices.ContainsFunc(c.Listeners, func(l Listener) bool { return l.Cutover != m.Whole() })
+	standby := !m.SameOffsets.Enabled || len(m.ZeroLoss.Covered()) > 0 || slices.ContainsFunc(c.Clusters, func(x Cluster) bool { return x.Name == "standby" })
+	return len(c.Listeners) > 0 && !shown && !standby
 }

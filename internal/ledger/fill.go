@@ -12,25 +12,57 @@ import (
 var FillNote = Declare[Fill]("fill", PerPartition, "fa9c864")
 
 // Fill says that a partition's empty log was advanced before its first mirrored batch, so that the brokers' offsets are
-// not behind the source's. It is stored before the first filler is written. The fill lasts while the log has no span.
+// not behind the source's. It is stored before the first filler is written.
 type Fill struct {
 	TopicID ID    `json:"topicId"`
 	Target  int64 `json:"target"`
 	At      int64 `json:"at"` // how far it had got when the note was written, or FillerIsBack
 	// Room is how many holes the source's log may still get after the fill began. It is 0 for a log that has none.
 	Room int64 `json:"room,omitempty"`
+	// [View.Fill] adds these from the partition's [Holes], because earlier releases refuse a fill with more fields.
+	Anew bool   `json:"-"`
+	Kept string `json:"-"`
+}
+
+// HolesNote holds what has become of a log that has got holes without having room for them.
+var HolesNote = Declare[Holes]("holes", PerOriginal, "b84b038e").Loose()
+
+// Holes says that a partition's owner copies it again with room, or why not. It outlasts the copy, so that the next one
+// gets room from the start.
+type Holes struct {
+	TopicID ID     `json:"topicId"`
+	Kept    string `json:"kept,omitempty"` // why the owner leaves the copy to the operator
+}
+
+// HadHoles reports whether a topic's copy, or an earlier one, has lacked room for holes.
+func (v *View) HadHoles(topic string) (had bool) {
+	if HolesNote.Any(v) {
+		v.EachOf(topic, func(p *Partition) { had = had || HolesNote.Find(v, RecordKey(topic, p.Partition)) != nil })
+	}
+	return had
 }
 
 // FillerIsBack is the [Fill].At of a log in front of which filler waits to be deleted again. A compacted topic gets the
 // policy for that meanwhile.
 const FillerIsBack = -1
 
-// Filling returns the fill of a partition that has no span yet, or nil.
+// Filling returns the fill of a partition while it is under way, or else nil.
 func (v *View) Filling(p *Partition) *Fill {
-	if p.Record == nil || p.Log.Open() != nil {
-		return nil
+	if f := v.Fill(p.Topic, p.Partition); f.UnderWay(p) {
+		return f
 	}
-	return v.Fill(p.Topic, p.Partition)
+	return nil
+}
+
+// UnderWay reports whether a partition's copy has yet to begin behind the filler. f may be nil.
+func (f *Fill) UnderWay(p *Partition) bool {
+	return f != nil && p.Record != nil && (p.Log.Open() == nil || f.Anew && f.AwaitsRoom(p.Log.Open(), 0))
+}
+
+// AwaitsRoom reports whether the owner of a log with the given open span and [Partition.Lead] has yet to give it room, or to
+// say why it doesn't. f may be nil.
+func (f *Fill) AwaitsRoom(open *epoch.Span, lead int64) bool {
+	return f != nil && f.Kept == "" && open.Kind == epoch.Mirrored && (f.Room == 0 && lead < 0 || f.Anew && open.PStart < f.Target)
 }
 
 // Tight reports whether less than a tenth of the room is left at the given [Partition.Lead]. f may be nil.
@@ -71,10 +103,19 @@ func (v *View) Fill(topic string, partition int32) *Fill {
 	if !ok {
 		return nil
 	}
-	found, _ := parts.(*sync.Map).Load(RecordKey(topic, partition))
+	key := RecordKey(topic, partition)
+	found, _ := parts.(*sync.Map).Load(key)
 	f, _ := found.(*Fill)
 	if own := v.TopicIDs(topic).Own; f == nil || !own.IsZero() && !f.TopicID.IsZero() && own != f.TopicID {
 		return nil
+	}
+	h, err := HolesNote.Shared(v, key)
+	if err != nil {
+		h = &Holes{TopicID: f.TopicID, Kept: "the ledger's note about its holes can't be read"}
+	}
+	if h != nil && h.TopicID == f.TopicID {
+		f = new(*f)
+		f.Anew, f.Kept = h.Kept == "", h.Kept
 	}
 	return f
 }

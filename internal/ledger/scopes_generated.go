@@ -11,7 +11,7 @@ func (n *Note) Scope() Scope {
 		return PerPartition
 	case "detached-group":
 		return PerTopicID
-	case "written-back":
+	case "holes", "written-back":
 		return PerOriginal
 	case "fate":
 		return AfterTopic

@@ -19,7 +19,7 @@ type filling struct {
 func (f *filling) count(e Entry) {
 	switch {
 	case e.Fill == nil:
-	case e.Log.Open() != nil:
+	case !e.Fill.UnderWay(e.Partition):
 		f.done += e.Fill.Target
 	default:
 		left := max(e.Fill.Target-e.Fill.At, 0)

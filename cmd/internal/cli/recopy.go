@@ -17,8 +17,8 @@ import (
 )
 
 const recopyLong = `Delete the copies of topics on the destination, so that Lockstep mirrors them again. With same_offsets, this brings
-back the source's offsets at the brokers, and applies a new room. Until a new copy has caught up, a failover would lose
-records of its topic.
+back the source's offsets at the brokers, and gives new room to a topic with holes. Until a new copy has caught up, a
+failover would lose records of its topic.
 
 A topic must be MIRRORING, and its source must answer. The command reads the copy, and leaves it alone if it has
 records or groups' offsets that the source lacks.

@@ -46,6 +46,8 @@ type FillOptions struct {
 	// Room is how many holes a partition may get while it is mirrored, if its topic has some already or matches RoomFor.
 	Room    int64
 	RoomFor *topicrules.TopicFilter // may be nil
+	// Anew allows what room.go does.
+	Anew bool
 }
 
 // filler is what the partitions of one engine share for their fills.
@@ -189,6 +191,9 @@ func (f *filler) allowed(ctx context.Context, p *Partition) (bool, error) {
 // room returns the room that a partition gets.
 func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
 	if p.compacted || f.RoomFor != nil && f.RoomFor.Match(p.topic) {
+		return f.Room, nil
+	}
+	if f.View.HadHoles(p.topic) { // the samples may miss rare transactions
 		return f.Room, nil
 	}
 	switch holes, err := f.look(ctx, p, func() (bool, error) { return fill.Holes(ctx, f.Source, p.topic) }); {

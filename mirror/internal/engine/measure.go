@@ -50,7 +50,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		r.Records = max(high-max(inHand, s.SourceStart), 0)
 	}
 	var pace exposure.Pace
-	if p.rec.State == epoch.StatePaused {
+	if p.rec.State == epoch.StatePaused || p.makesRoom() {
 		meter.Paused()
 	} else if r.Records >= 0 {
 		pace = meter.Pace(exposure.Sighting{At: now, Position: inHand, Lag: r.Records, Bytes: s.Bytes})

@@ -243,7 +243,9 @@ func (p *Partition) Poke() {
 func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.checkpointOf(p.look(), final, clean)
+	s := p.look()
+	p.seekRoom(s)
+	return p.checkpointOf(s, final, clean)
 }
 
 // position returns the checkpoint for one moment of the pipeline, without its times. mu is held.

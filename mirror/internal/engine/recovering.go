@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -37,6 +38,7 @@ type regen struct {
 	ule        bool // live records are cut, which takes ULE_RECOVERY
 	truncated  bool // the source has records at the cut, so a higher virtual log start is lowered to it
 	rebuild    *rebuild
+	room       *roomStep
 }
 
 func (r *regen) merge(o regen) *regen {
@@ -48,6 +50,7 @@ func (r *regen) merge(o regen) *regen {
 	m.ule = m.ule || o.ule
 	m.truncated = m.truncated || o.truncated
 	m.rebuild = m.rebuild.merge(o.rebuild)
+	m.room = cmp.Or(o.room, m.room)
 	if o.hasCut {
 		if m.hasCut {
 			m.cut = min(m.cut, o.cut)
@@ -81,6 +84,14 @@ func (p *recovering) step(ctx context.Context) error {
 			return err
 		}
 	}
+	if r.hasCut || r.hasRestart || r.rebuild != nil {
+		r.room = nil // it is asked for again afterwards
+	}
+	if r.room != nil && r.room.emptied {
+		if done, err := p.fillForRoom(ctx, r, rec); !done {
+			return err
+		}
+	}
 	if !r.hasCut && !r.hasRestart { // a cut must not wait, and drops the end of the log anyway
 		if err := p.dest.AwaitReplicas(ctx, dst); err != nil {
 			return err
@@ -93,6 +104,9 @@ func (p *recovering) step(ctx context.Context) error {
 	var got epoch.Recovered
 	lost := false
 	ph, err := p.dest.ReadEnds(ctx, dst, l, m, cp)
+	if err == nil && r.room != nil {
+		err = p.emptyForRoom(ctx, r, rec, ph.End)
+	}
 	if err != nil {
 		return err
 	}
@@ -172,7 +186,7 @@ func (p *recovering) step(ctx context.Context) error {
 		p.live.Retract()
 		cp = nil
 	}
-	done := pipeline.Done{Inspected: suspect, Recopy: r.rebuild != nil} // the re-read has covered the suspect
+	done := pipeline.Done{Inspected: suspect, Recopy: r.rebuild != nil || r.room != nil} // the re-read has covered the suspect
 	if fresh && (r.hasCut || r.hasRestart) {
 		done.Cut = &t.Position
 	}
@@ -203,6 +217,11 @@ func (p *recovering) step(ctx context.Context) error {
 		return nil
 	}
 	p.resume(dst, fresh, t, cp)
+	if r.room != nil { // the pipeline had to learn that the log is empty
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.doubt(regen{why: "room", room: &roomStep{emptied: true, read: ph.End}})
+	}
 	return nil
 }
 

@@ -14,7 +14,8 @@ import (
 // to the source (running_truncation.go). Any doubt leads to [recovering].
 type running struct {
 	*Partition
-	bump bool // the epoch shown must be raised, because the source's comes near it
+	bump  bool // the epoch shown must be raised, because the source's comes near it
+	short bool // the log lacks room for its holes
 }
 
 // next returns the most urgent job of a running partition, or nil. mu is held.
@@ -42,6 +43,8 @@ func (p *running) next() job {
 		return p.advanceStart
 	case p.releasable():
 		return p.releaseCleaner
+	case p.short:
+		return p.askForRoom
 	}
 	return nil
 }
