@@ -23,7 +23,7 @@ const (
 
 // countRoom looks at what has become of the lead that a fill has left.
 func (c *Census) countRoom(e Entry) {
-	if e.Fill == nil || e.Detach != "" {
+	if e.Fill == nil || e.Detach != "" || e.Fill.UnderWay(e.Partition) {
 		return
 	}
 	c.countShift(e)
@@ -31,10 +31,13 @@ func (c *Census) countRoom(e Entry) {
 	switch lead, known := e.Lead(); {
 	case known && lead < 0:
 		t.Title, t.Cause = "without room for holes", "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
-		t.Remedy = "Before the failover, add the topic to same_offsets.room_for or raise same_offsets.room, and copy it again with " + problem.Hint("recopy --topic", e.Topic) + "."
+		t.Remedy = "Before the failover, " + problem.Hint("recopy --topic", e.Topic) + " makes a new copy with room."
+		if e.Fill.AwaitsRoom(e.Log.Open(), lead) {
+			t.Remedy = "Lockstep is finding out whether it can mend that by itself. " + t.Remedy
+		}
 	case known && e.Fill.Tight(lead) && Measured(e.Partition):
 		t.Title, t.Cause = "with little room for holes left", "there is room for "+plural.Of(lead, "more transaction marker")+"; after that a detach would have to change the offsets"
-		t.Remedy = "Switch soon, or raise same_offsets.room and copy the topic again with " + problem.Hint("recopy --topic", e.Topic) + "."
+		t.Remedy = "Switch soon, or give the topic new room with " + problem.Hint("recopy --topic", e.Topic) + "."
 	default:
 		return
 	}

@@ -177,7 +177,7 @@ func (c *Census) findings() Findings {
 
 func (c *Census) diagnose(e Entry) Trouble {
 	r := e.Record
-	if flows(r.State) || r.State == epoch.StateStopped && !e.Held && e.Late == 0 {
+	if flows(r.State) && !e.Fill.UnderWay(e.Partition) || r.State == epoch.StateStopped && !e.Held && e.Late == 0 {
 		return Trouble{}
 	}
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
@@ -213,7 +213,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 	case r.State == epoch.StateStopping:
 		t.Title, t.Cause = "STOPPING", "the failover by "+e.Command.Requester()+" is under way"
 		unlessStill(&t, e.Still)
-	case e.Fill != nil && e.Log.Open() == nil:
+	case e.Fill.UnderWay(e.Partition):
 		t.Kind, t.Title, t.Remedy = KindFill, "being filled", "Each is mirrored as soon as its own fill is done."
 		if c.fillStill == nil || e.Still < *c.fillStill {
 			c.fillStill = new(e.Still)

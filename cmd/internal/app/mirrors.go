@@ -260,7 +260,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 		o.Groups.Filter, errs[5] = mirror.NewTopicFilter(m.Groups.Include, m.Groups.Exclude)
 	}
 	if m.SameOffsets.Enabled {
-		o.SameOffsets = &mirror.SameOffsets{Room: int64(m.SameOffsets.Room)}
+		o.SameOffsets = &mirror.SameOffsets{Room: int64(m.SameOffsets.Room), Anew: c.CopyIsUnused(m)}
 		o.SameOffsets.RoomFor, errs[6] = mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil)
 	}
 	if m.Topics.BeginAt.Late() {
