@@ -115,10 +115,6 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		troubled[trouble{state: "being set up", passes: true}] = arriving
 	}
 	for _, t := range slices.SortedFunc(maps.Keys(troubled), func(a, b trouble) int { return cmp.Compare(a.state, b.state) }) {
-		verb := " are "
-		if len(troubled[t]) == 1 {
-			verb = " is "
-		}
 		remedy := waitFor(&s.progress, troubled[t])
 		switch {
 		case t.bad && t.verb == "":
@@ -139,7 +135,7 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		if t.passes && s.progress.StoodStill(troubled[t]) == "" {
 			no = f.notYet
 		}
-		no(some("partition", troubled[t])+verb+t.state, remedy)
+		no(someThat("partition", troubled[t], "is", "are")+" "+t.state, remedy)
 	}
 	s.deletedTopics(f)
 	s.grownHere(f)

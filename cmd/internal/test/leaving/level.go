@@ -34,7 +34,7 @@ func SameOffsets(t testing.TB, on Stage) {
 		s.openTransaction(ctx, s.source, txn, n, n+5)(n != 20)
 	}
 	said, _ := s.l.CLI(ctx, "check", "--json")
-	require.Regexp(t, `fills 6 partitions with 2,?300,?\d+ offsets.* MB`, said)
+	require.Regexp(t, `advances 6 partitions .* 2 topics .* by 200000 offsets more.* 1\.96 MB`, said)
 	saysWhichKeep := func(said string) {
 		require.Contains(t, said, "are kept for 1 topic: "+plain+`"`)
 		require.Contains(t, said, "are not kept for 2 of 3 topics ("+compacted+", "+txn+")")
@@ -192,7 +192,7 @@ func AFillIsInterrupted(t testing.TB, on Stage) {
 	})
 	s.trouble(ctx, verdict.KindFill, `\d+% done, [\d,]+ offsets to go`)
 	said, _ := s.l.CLI(ctx, "switch", "--mirror", "dc1", "--check", "--json")
-	require.Contains(t, said, "is still being filled")
+	require.Contains(t, said, "still being filled")
 	s.l.Restart()
 
 	s.l.CLI(ctx, "stop", "--now", "--topic", stopped)
@@ -214,8 +214,10 @@ func AFillIsInterrupted(t testing.TB, on Stage) {
 	s.openTransaction(ctx, s.source, killed, 510, 511)(kgo.TryCommit)
 	s.write(ctx, s.source, killed, 511, 512)
 	s.trouble(ctx, verdict.KindRoom, "more holes than")
-	said, _ = s.l.CLI(ctx, "switch", "--mirror", "dc1", "--check", "--json")
-	require.Contains(t, said, "topic "+killed+" had more holes than there was room for")
+	s.until(ctx, "the owner has left the copy, which a listener shows, to the operator", func() bool {
+		said, _ = s.l.CLI(ctx, "switch", "--mirror", "dc1", "--check", "--json")
+		return strings.Contains(said, "topic "+killed+" had more holes than there was room for")
+	})
 	s.l.Verb(ctx, nil, "stop", "--topic", killed)
 	s.refused(ctx, "partition 0 is 1 offset behind", "--topic", killed)
 	require.False(t, s.detach(ctx, 0, "--translate", "--topic", killed)[0].Keeps)

@@ -25,7 +25,7 @@ func toFill(t testing.TB, room int) (*kfake.Cluster, *config.Config) {
 func TestTheFillerIsCounted(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		_, c := toFill(t, 1e6)
-		find(t, Run(t.Context(), c), Warn, "dc1", "same_offsets", "8.5 MB for each replica, of which up to 8.5 MB lie on the disks")
+		find(t, Run(t.Context(), c), Warn, "dc1", "same_offsets", "8.5 MB of empty records for each replica, of which up to 8.5 MB lie on the disks")
 
 		c.Mirrors[0].MaxBytesPerSecond = 85_000
 		find(t, Run(t.Context(), c), Warn, "dc1", "same_offsets", "after about 1m40s, under max_bytes_per_second")

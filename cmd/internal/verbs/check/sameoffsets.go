@@ -84,10 +84,15 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 			plural.Of(len(denied), "topic"), slices.Min(denied))
 	}
 	pace, basis := fillPace(ctx, m, dst, fills, total)
+	room := ""
+	if len(roomy) > 0 {
+		room = fmt.Sprintf(", and each partition of %s with compaction, transactions or room_for by %s more (same_offsets.room)",
+			plural.Of(len(roomy), "topic"), plural.Of(m.SameOffsets.Room, "offset"))
+	}
 	// A warning, so that it shows without --wide.
-	k.add(Warn, m.Name, what, "it fills %s with %s, and leaves room for holes in %s. That writes about %s for each replica, "+
-		"of which up to %s lie on the disks until the brokers have removed it. The last partition is mirrored after about %v, %s",
-		plural.Of(len(fills), "partition"), plural.Of(total, "offset"), plural.Of(len(roomy), "topic"),
+	k.add(Warn, m.Name, what, "before it copies, it advances %s to the source's offsets%s. That writes about %s of empty records for each replica, "+
+		"of which up to %s lie on the disks until the brokers have removed them. The last partition is mirrored after about %v, %s",
+		plural.Of(len(fills), "partition"), room,
 		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.Peak(fills))), roundUp(pace.Takes(total, slices.Max(fills))), basis)
 }
 
