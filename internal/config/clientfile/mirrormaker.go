@@ -18,6 +18,8 @@ type Flow struct {
 	Mirror config.Mirror
 	// NoACLs says that the user has chosen not to copy ACLs.
 	NoACLs bool
+	// BothWays says that the file also enables the opposite flow.
+	BothWays bool
 	// Notes name what is not carried over, apart from the clusters' own notes.
 	Notes []string
 }
@@ -106,6 +108,9 @@ const maxClusters = 100
 func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) {
 	clusters := s.find("clusters")
 	aliases := slices.Compact(slices.Sorted(slices.Values(list(clusters.value))))
+	if len(aliases) < 2 {
+		return "", "", clusters.bad("it must name at least two clusters, as in clusters = A, B")
+	}
 	if len(aliases) > maxClusters {
 		return "", "", clusters.bad("it names more than %d clusters", maxClusters)
 	}
@@ -132,8 +137,12 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 		return "", "", clusters.bad("no flow between %.40q is enabled: choose one with --source ALIAS --destination ALIAS", aliases)
 	}
 	if len(fitting) != 1 {
-		return "", "", fmt.Errorf("%s enables %s, and a Lockstep file has one destination: choose a flow with --source ALIAS --destination ALIAS",
-			clusters.file, strings.Join(enabled, ", "))
+		from, to, _ := strings.Cut(enabled[0], "->")
+		if len(fitting) > 0 {
+			from, to = fitting[0][0], fitting[0][1]
+		}
+		return "", "", fmt.Errorf("%s enables %s: choose the flow from the cluster that has the clients now, as with --source %q --destination %q",
+			clusters.file, strings.Join(enabled, ", "), from, to)
 	}
 	source, target = fitting[0][0], fitting[0][1]
 	chosen := source + "->" + target
@@ -141,7 +150,8 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 		f.note("The flow %s is carried over, although the file doesn't enable it", chosen)
 	}
 	if others := slices.DeleteFunc(enabled, func(flow string) bool { return flow == chosen }); len(others) > 0 {
-		f.note("Only the flow %s is carried over, not %s. A topic is written on one cluster at a time, and `lockstep peer` sets up the way back", chosen, strings.Join(others, ", "))
+		f.note("Only the flow %s is carried over, not %s. A topic is written on one cluster at a time", chosen, strings.Join(others, ", "))
+		f.BothWays = slices.Contains(others, target+"->"+source)
 	}
 	for key, p := range s {
 		owner, _, _ := strings.Cut(key, ".")
@@ -171,6 +181,9 @@ func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 	if p := r.settings["replication.factor"]; p != nil {
 		if n, err := strconv.ParseInt(p.value, 10, 16); err == nil && n > 0 {
 			m.ReplicationFactor, p.used = int(n), true
+		}
+		if m.ReplicationFactor == 1 { // Kafka's sample file has that
+			f.note("As in MirrorMaker's file, each copy gets only one replica, so the loss of one broker loses records. Remove replication_factor from the mirror unless this is a trial")
 		}
 	}
 	if p := r.settings["sync.group.offsets.enabled"]; p != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode/utf16"
@@ -36,6 +37,9 @@ func (p *property) place() string {
 	return fmt.Sprintf("%s, line %d", p.file, p.line)
 }
 
+// strimziRE matches a resource or a list of them, in YAML or JSON. YAML would pass for Java's properties.
+var strimziRE = regexp.MustCompile(`(?m)(?:^[ \t-]*|")apiVersion"?\s*:\s*["']?kafka\.strimzi\.io/`)
+
 // parse tells a file's kind by its content, and returns its properties in order.
 func parse(b []byte) ([]*property, error) {
 	text := string(textfile.UTF8(b))
@@ -44,6 +48,9 @@ func parse(b []byte) ([]*property, error) {
 	switch {
 	case strings.ContainsRune(text, 0):
 		return nil, errors.New("it is not a text file: give the properties file that names a store, not the store")
+	case strimziRE.MatchString(text):
+		return nil, errors.New("it is a resource of Strimzi, which keeps logins and certificates in Secrets, so it can't be read. Instead of this file, " +
+			"give --source and --destination each cluster's bootstrapServers, or a client's properties if it needs TLS or a login, and give --topics the topicsPattern")
 	case strings.HasPrefix(strings.TrimSpace(text), "{"):
 		return connectorJSON(text)
 	}

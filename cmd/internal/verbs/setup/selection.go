@@ -34,6 +34,11 @@ func (p *plan) selectionNotes() (notes []string) {
 			notes = append(notes, fmt.Sprintf("%q selects nothing, because %q of topics.exclude wins. Narrow that in the file", x, topics.Exclude[excluding]))
 		}
 	}
+	if p.bothWays && p.OneWay { // only the survey may have decided that
+		notes = append(notes, "This file mirrors nothing back. docs/how-to/two-parts.md says how to set up the way back")
+	} else if p.bothWays {
+		notes = append(notes, "The way back needs no flow of its own: after a switch, "+p.called(p.src)+" follows "+p.called(p.dst))
+	}
 	switch {
 	case !p.src.enforced:
 	case !p.dst.enforced:

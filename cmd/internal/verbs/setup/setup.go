@@ -75,6 +75,7 @@ type plan struct {
 	mirror   config.Mirror
 	sites    []Site
 	noACLs   bool
+	bothWays bool // MirrorMaker's file has the opposite flow too
 	files    *files
 	notes    []string
 }
@@ -181,7 +182,7 @@ func newPlan(o Options) (*plan, error) {
 		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker), errors.New(strings.Join(f.Notes, "\n")))
 	}
 	return &plan{
-		Options: o, files: files, mirror: f.Mirror, sites: sites, noACLs: f.NoACLs, notes: f.Notes,
+		Options: o, files: files, mirror: f.Mirror, sites: sites, noACLs: f.NoACLs, bothWays: f.BothWays, notes: f.Notes,
 		src: &side{Cluster: f.Source, role: "source", name: names[0]}, dst: &side{Cluster: f.Destination, role: "destination", name: names[1]},
 	}, nil
 }
