@@ -20,6 +20,7 @@ func checkCommand() *cobra.Command {
 		Long: `Validate a configuration, connect to both clusters, and say what is missing: reachability, credentials, rights,
 versions, limits that would reject records, and whether the destination keeps a batch as Lockstep writes it (one batch in a
 topic of its own). Before a long fill for same_offsets, it fills that topic for a few seconds to measure the brokers.
+Once an instance runs, it also connects to the address that clients are told for each broker.
 --wide adds what has passed, and the disk, CPU and memory that the mirrors will need. Exit code 1 when something must be
 changed first.
 

@@ -86,9 +86,11 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 		k.ownTopics(ctx, dst)
 	}
 	k.settings()
+	sources := map[string]*side{}
 	for i := range c.Mirrors {
-		k.mirror(ctx, &c.Mirrors[i], dst)
+		sources[c.Mirrors[i].Name] = k.mirror(ctx, &c.Mirrors[i], dst)
 	}
+	k.advertised(ctx, dst, sources)
 	k.cost(cost.Measured())
 	return k.findings
 }
@@ -192,11 +194,12 @@ func (k *checker) destination(ctx context.Context) *side {
 	return s
 }
 
-func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
+// mirror returns what it has learnt of the source, whose client is closed by then, or nil.
+func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) *side {
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	if err != nil {
 		k.add(Fail, m.Name, "topics", "%v", err)
-		return
+		return nil
 	}
 	if dst != nil {
 		k.deselected(ctx, m, filter, dst)
@@ -204,11 +207,11 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 	opts, _, err := login.Source(network.Of(ctx), m.Source)
 	if err != nil {
 		k.add(Fail, m.Name, "config", "%v", err)
-		return
+		return nil
 	}
 	src := k.connect(ctx, m.Name, m.Source.Bootstrap, opts)
 	if src == nil {
-		return
+		return nil
 	}
 	defer src.cl.Close()
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
@@ -217,9 +220,10 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 	k.identities(ctx, src, m)
 	if dst != nil && dst.meta.Cluster == src.meta.Cluster {
 		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s): correct source.bootstrap", src.meta.Cluster)
-		return
+		return nil
 	}
 	k.compare(ctx, m, filter, src, dst)
+	return src
 }
 
 // compare holds a source's topics and groups against the destination, which may be nil.

@@ -54,6 +54,7 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 			k.compare(ctx, m, filter, src, dst)
 		}
 	}
+	k.advertised(ctx, dst, map[string]*side{m.Name: src})
 	k.cost(cost.Measured())
 	return slices.Concat(into[inUse].findings, k.findings)
 }

@@ -42,6 +42,7 @@ func TestTwoClusters(t *testing.T) {
 			find(t, found, OK, name, "stamp", "comes back as it was written")
 			find(t, found, OK, name, "ledger", "may be used")
 		}
+		find(t, found, OK, "listeners[0]", "addresses", "not tried")
 		find(t, found, OK, "dc1", "direction", "cluster east has the clients, and cluster west follows")
 	})
 	bubble.Sub(t, "one cluster under two addresses", func(t *bubble.T) {
