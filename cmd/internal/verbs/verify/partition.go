@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 // half is one side of a partition.
@@ -223,7 +224,7 @@ func (p *partition) behind(ctx context.Context) (*Difference, error) {
 	}
 	if p.dst.end <= p.src.end {
 		if n := p.report.SourceEnd - p.report.To; n > 0 {
-			p.note("the source has %d more offsets: not compared", n)
+			p.note("the source has %s: not compared", plural.Of(n, "more offset"))
 		}
 		return nil, nil
 	}

@@ -123,7 +123,7 @@ func TestEqual(t *testing.T) {
 		require.EqualValues(t, 30, r.Records)
 		require.Len(t, r.Partitions, 4)
 		require.Equal(t, Progress{Done: 30, Total: 30, Bytes: r.Bytes}, told)
-		require.Equal(t, []string{"the source has 1 more offsets: not compared"}, r.Partitions[0].Notes)
+		require.Equal(t, []string{"the source has 1 more offset: not compared"}, r.Partitions[0].Notes)
 		require.Equal(t, 1, r.Partitions[0].Epochs)
 		require.Zero(t, r.Partitions[0].ByRecord)
 
