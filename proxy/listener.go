@@ -139,7 +139,7 @@ func (f *listener) advertise(nodeID int32, host string, port int32) (string, int
 	}
 	if int64(f.FirstPort)+int64(nodeID) > int64(f.LastPort) {
 		if _, logged := f.refused.LoadOrStore(nodeID, true); !logged {
-			f.p.log.Error("a broker has no port: clients can't reach it; widen broker_ports",
+			f.p.log.Error("a broker has no port: clients can't reach it; widen broker_ports, also at the load balancer",
 				"listener", f.Address, "broker", nodeID, "first", f.FirstPort, "last", f.LastPort)
 		}
 		return fmt.Sprintf(noPortHost, nodeID), noPort, true

@@ -134,7 +134,7 @@ func (s *survey) ports(_ context.Context, f *findings) {
 				}
 			}
 			if len(without) > 0 {
-				f.no(fmt.Sprintf("the front %s has no port for %s of the %s", l.Address, some("broker", without), c.name), fmt.Sprintf("widen listeners[%d].broker_ports and restart Lockstep", i))
+				f.no(fmt.Sprintf("the front %s has no port for %s of the %s", l.Address, some("broker", without), c.name), fmt.Sprintf("widen listeners[%d].broker_ports and restart Lockstep, and add the ports to its load balancer", i))
 			}
 		}
 	}

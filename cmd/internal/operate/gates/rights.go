@@ -74,13 +74,14 @@ func (s *survey) missingRules(ctx context.Context, f *findings, here map[string]
 	}
 	f.well = "the destination has all of the source's ACLs that the mirror selects"
 	if len(missing) > 0 {
-		remedy := "set acls.enabled and acls.writes_at_once to true" + orExclude
+		no, remedy := f.no, "set acls.enabled and acls.writes_at_once to true"+orExclude
 		if c := s.Config.ACLs; c.DryRun {
 			remedy = "set acls.dry_run to false"
 		} else if c.Enabled && c.WritesAtOnce {
+			no = f.notYet // a new topic often comes with new rules
 			remedy = fmt.Sprintf("wait up to %v for the copy, and then look for the reason in Lockstep's log", s.Config.MetadataRefresh)
 		}
-		f.no("the destination lacks "+some("ACL", missing), remedy)
+		no("the destination lacks "+some("ACL", missing), remedy)
 	}
 	switch {
 	case diff.SourceError != "":
