@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"crypto/tls"
 	"sync/atomic"
 	"time"
@@ -40,8 +41,11 @@ type route struct {
 	seatsUnread atomic.Bool // see readSeats
 }
 
+// nameOf returns a cluster's name for the log. Clusters that have names take turns as the source.
+func (p *Proxy) nameOf(side epoch.Side) string { return cmp.Or(p.names[side], side.String()) }
+
 func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {
-	t, err := newTopology(side, s.Bootstrap, s.ClientOptions, p.refresh, p.log)
+	t, err := newTopology(side, p.names[side], s.Bootstrap, s.ClientOptions, p.refresh, p.log)
 	if err != nil {
 		return nil, err
 	}

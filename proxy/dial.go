@@ -45,7 +45,7 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 				return c, nil
 			}
 		}
-		return nil, fmt.Errorf("no broker of the %s could be reached: %w", to.side, errs)
+		return nil, fmt.Errorf("no broker of %s could be reached: %w", to.topology.name, errs)
 	}
 	addr, err := to.topology.address(ctx, id)
 	if err != nil {

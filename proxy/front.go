@@ -155,7 +155,7 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 			defer f.whole.sortSessions()
 		}
 		to.topology.poke()
-		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", side.String(), "epochs_raised_by", raise)
+		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", f.p.nameOf(side), "epochs_raised_by", raise)
 	} else if was.level == levelOpen {
 		if was.hold != nil {
 			f.set(&routing{route: to, level: levelOpen})
@@ -245,7 +245,7 @@ func (f *Front) coordinators(side epoch.Side) switched.Coordinators {
 	return switched.Coordinators{
 		Client: func() *kgo.Client { return f.clusterOn(side).topology.client },
 		Go:     f.p.background,
-		Log:    f.p.log.With("mirror", f.mirror, "cluster", side.String()),
+		Log:    f.p.log.With("mirror", f.mirror, "cluster", f.p.nameOf(side)),
 	}
 }
 

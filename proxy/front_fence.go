@@ -61,7 +61,7 @@ func (f *Front) Fence(ctx context.Context) error {
 		case busy == 0:
 			return nil
 		case ctx.Err() != nil:
-			return fmt.Errorf("the %s has not answered clients' writes (connections that wait: %d): %w", g.route.side, busy, context.Cause(ctx))
+			return fmt.Errorf("%s has not answered clients' writes (connections that wait: %d): %w", g.route.topology.name, busy, context.Cause(ctx))
 		}
 		backoff.Sleep(ctx, fencePoll)
 	}
@@ -175,6 +175,10 @@ func (s *session) fenced(b []byte) bool {
 		return false
 	}
 	g := f.routing.Load()
+	if g.route != s.route && s.goesOnLoggingIn(b) {
+		s.visit.held = false
+		return false
+	}
 	s.visit.held = g.route != s.route || s.visit.settling.paused || g.level != levelOpen && !g.level.admits(b) && !s.beatOverdue() ||
 		g.hold != nil && s.wouldBegin(g.hold, b) || s.awaitsSeats(b) || s.gathers(b)
 	if !s.visit.held {

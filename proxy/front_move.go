@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"encoding/binary"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -173,11 +174,21 @@ func (s *session) move() {
 	}
 	answers := s.resp.midFrame() || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless || k == switched.Asking }) > 0
 	writes := s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0
-	if answers && late < patience || writes && late < s.p.limits().linger() {
+	if s.loggingIn() && late < carryWait || answers && late < patience || writes && late < s.p.limits().linger() {
 		s.l.AfterFunc(movePoll, s.move)
 		return
 	}
 	s.closeMoved()
+}
+
+// loggingIn reports whether a session must finish its login before it closes. kafkajs takes one that breaks off for a wrong
+// password, which ends its consumer.
+func (s *session) loggingIn() bool { return s.visit.hearing != nil && s.visit.hearing.LoggingIn() }
+
+// goesOnLoggingIn reports whether the frame at the start of b belongs to that login.
+func (s *session) goesOnLoggingIn(b []byte) bool {
+	const at = protocol.FrameSizeLen
+	return s.loggingIn() && len(b) >= at+2 && int16(binary.BigEndian.Uint16(b[at:])) == protocol.KeySaslAuthenticate
 }
 
 // closeMoved ends a session so that its client connects again.

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
@@ -69,7 +70,7 @@ func shutFront(t testing.TB) *frontRig {
 	r.Front = testProxy(t, "", func(o *Options) {
 		o.Listeners[0].Cutover, o.Logger = "m", slog.New(slog.NewTextHandler(&r.log, nil))
 		o.Bootstrap, o.Sources = []string{r.dst.addr}, map[string]Source{"m": {Bootstrap: []string{r.src.addr}, ClientOptions: noOwnClient()}}
-		o.Dial, o.ClientOptions = nil, noOwnClient()
+		o.Dial, o.ClientOptions, o.Needs = nil, noOwnClient(), &needs.Table{}
 	}).Front("m")
 	return r
 }

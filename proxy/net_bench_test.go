@@ -17,6 +17,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
@@ -123,6 +124,7 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 		p, err := New(Options{
 			Sources:   map[string]Source{"m": {Bootstrap: []string{ln.Addr().String()}, ClientOptions: noOwnClient()}},
 			Listeners: []Listener{listener},
+			Needs:     &needs.Table{},
 			Bootstrap: []string{ln.Addr().String()},
 			Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 				return (&net.Dialer{}).DialContext(ctx, network, ln.Addr().String())

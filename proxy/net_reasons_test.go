@@ -17,9 +17,11 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // syncBuffer takes a log of several goroutines.
@@ -163,6 +165,18 @@ func TestCloseReasons(t *testing.T) {
 		ReasonBadProxyHeader: {run: sends(beat), listen: func(l *Listener) { l.ProxyProtocol = ProxyRequired }},
 		ReasonMaxAge:         {run: sends(beat), limits: func(l *Limits) { l.MaxAge = 200 * time.Millisecond }},
 		ReasonInternal:       {run: sends(request(protocol.KeyListOffsets, 1, 1, nil, nil))},
+		ReasonLoginTrial: {listen: func(l *Listener) { l.Cutover = "m" }, run: func(t *testing.T, p *Proxy) {
+			p.Front("m").Open(epoch.SideSource, 0)
+			c := dialRaw(t, p)
+			for _, q := range []kmsg.Request{&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"}, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00app\x00pw")}} {
+				c.send(request(q.Key(), q.GetVersion(), 0, nil, q.AppendTo(nil)))
+				c.answer()
+			}
+			var trial sync.WaitGroup
+			t.Cleanup(trial.Wait)
+			trial.Go(func() { p.TryLogins(t.Context(), "m") })
+			c.ended()
+		}, broker: serveFrames(func(protocol.RequestHeader, []byte) []byte { return make([]byte, 8) })},
 		ReasonMemory: {handler: asksWhole(), limits: func(l *Limits) { l.Memory = 32 << 20 }, run: func(t *testing.T, p *Proxy) {
 			for range 2 { // the second one waits for the first
 				dialRaw(t, p).send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
@@ -186,7 +200,7 @@ func TestCloseReasons(t *testing.T) {
 			}
 			opts := testOptions(scriptedBroker(t, broker))
 			opts.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-			opts.handler = reasonsHandler{}
+			opts.handler, opts.Needs = reasonsHandler{}, &needs.Table{}
 			opts.Sources = map[string]Source{"m": {Bootstrap: opts.Bootstrap}}
 			if row.handler != nil {
 				opts.handler = row.handler

@@ -58,6 +58,8 @@ type Options struct {
 	// Fetch that touches mirror topics; 0: 8 MiB.
 	FetchUpstreamMaxBytes int32
 
+	// Names are those of the source and the destination in the log. They may be empty.
+	Names [2]string
 	// Needs gets what the fronts' clients rely on. If it is set, the fronts also try their logins at the other cluster.
 	Needs *needs.Table
 
@@ -139,6 +141,7 @@ type Proxy struct {
 	visitors visitors
 	uses     waves.Table
 	needs    *needs.Table
+	names    [2]string
 	trials   *trylogin.Trials
 	strays   waves.Refusals
 	admission
@@ -155,7 +158,7 @@ func New(opts Options) (_ *Proxy, err error) {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")
 	}
 	p := &Proxy{
-		log: opts.Logger, refresh: opts.Refresh, fronts: map[string]*Front{},
+		log: opts.Logger, names: opts.Names, refresh: opts.Refresh, fronts: map[string]*Front{},
 		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep,
 	}
 	p.needs, p.trials = opts.Needs, trylogin.New(opts.Needs, p.background)

@@ -26,7 +26,7 @@ import (
 
 // topology knows a cluster's brokers, by Lockstep's own connection.
 type topology struct {
-	side   epoch.Side
+	name   string // in a sentence
 	client *kgo.Client
 	log    *slog.Logger
 	every  time.Duration
@@ -67,16 +67,18 @@ const (
 	topologyGap     = time.Second            // topology.gap
 )
 
-func newTopology(side epoch.Side, bootstrap []string, opts []kgo.Opt, every time.Duration, log *slog.Logger) (*topology, error) {
+func newTopology(side epoch.Side, name string, bootstrap []string, opts []kgo.Opt, every time.Duration, log *slog.Logger) (*topology, error) {
 	opts = append([]kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.ClientID(clientid.Proxy), kgo.RequestRetries(2), kgo.MetadataMinAge(topologyBackoff)}, opts...)
 	client, err := kgo.NewClient(opts...)
 	if err != nil {
 		return nil, fmt.Errorf("client of the %s: %w", side, err)
 	}
-	if side == epoch.SideSource {
+	if name != "" {
+		name, log = "cluster "+name, log.With("cluster", name)
+	} else if name = "the " + side.String(); side == epoch.SideSource {
 		log = log.With("cluster", side.String())
 	}
-	t := &topology{side: side, client: client, log: log, every: every, gap: topologyGap, poked: make(chan struct{}, 1), changed: make(chan struct{})}
+	t := &topology{name: name, client: client, log: log, every: every, gap: topologyGap, poked: make(chan struct{}, 1), changed: make(chan struct{})}
 	t.snap.Store(&topoSnap{})
 	return t, nil
 }
@@ -118,7 +120,7 @@ func (t *topology) look(ctx context.Context) error {
 	defer t.notify()
 	meta, err := ask.Topics(ctx, t.client)
 	if err != nil {
-		return fmt.Errorf("ask the %s for its brokers: %w", t.side, err)
+		return fmt.Errorf("ask %s for its brokers: %w", t.name, err)
 	}
 	old := t.snap.Load()
 	snap := &topoSnap{brokers: make(map[int32]topoBroker, len(meta.Brokers))}
@@ -231,7 +233,7 @@ func (t *topology) address(ctx context.Context, id int32) (string, error) {
 		case <-gap:
 		case <-ctx.Done():
 		}
-		return "", fmt.Errorf("broker %d: the %s %w", id, t.side, errUnknownBroker)
+		return "", fmt.Errorf("broker %d: %s %w", id, t.name, errUnknownBroker)
 	}
 }
 

@@ -166,3 +166,6 @@ func (e *Ear) admit() {
 
 // Admitted reports whether the broker has let the client in.
 func (e *Ear) Admitted() bool { return e.admitted }
+
+// LoggingIn reports whether the client is in the middle of a login whose end the ear can tell.
+func (e *Ear) LoggingIn() bool { return (e.Login.SCRAM() || e.Login.Repeatable()) && !e.sasl.done }
