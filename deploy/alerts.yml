@@ -95,6 +95,14 @@ groups:
           summary: The front of mirror {{ $labels.mirror }} on {{ $labels.instance }} passes no requests on
           description: Its clients wait. A switch shuts the front only for a moment.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/switch.md#the-front-stays-shut
+      - alert: LockstepClientsRefused
+        expr: max by (job, mirror) (lockstep_failover_troubles{job="lockstep", kind="clients_refused"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Clients of mirror {{ $labels.mirror }} are refused since their switch
+          description: The other cluster had accepted them. `lockstep status` names the clients, the error and the command that moves them back.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/clients.md#clients-are-refused-after-a-switch
       - alert: LockstepWritesHeld
         expr: max by (job, mirror) (lockstep_failover_troubles{job="lockstep", kind="held"}) > 0
         for: 30s

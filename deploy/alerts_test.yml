@@ -170,6 +170,16 @@ tests:
         expr: sum without (alertname, alertstate) (ALERTS{alertname="LockstepFrontShut", alertstate="firing"})
         exp_samples: [{labels: '{job="lockstep", mirror="dc1", instance="a", severity="critical"}', value: 1}]
       - {eval_time: 135m, expr: 'ALERTS{alertname="LockstepFrontShut"}'}
+  - name: LockstepClientsRefused
+    interval: 1m
+    input_series:
+      - {series: 'lockstep_failover_troubles{job="lockstep", instance="a", mirror="dc1", kind="clients_refused", severity="blocks"}', values: _x71 1x39 stale}
+    promql_expr_test:
+      - {eval_time: 71m, expr: 'count_over_time(ALERTS{alertname="LockstepClientsRefused", alertstate="firing"}[2h])'}
+      - eval_time: 72m
+        expr: sum without (alertname, alertstate) (ALERTS{alertname="LockstepClientsRefused", alertstate="firing"})
+        exp_samples: [{labels: '{job="lockstep", mirror="dc1", severity="critical"}', value: 1}]
+      - {eval_time: 135m, expr: 'ALERTS{alertname="LockstepClientsRefused"}'}
   - name: LockstepWritesHeld
     interval: 1m
     input_series:
