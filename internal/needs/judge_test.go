@@ -140,8 +140,13 @@ func TestJudge(t *testing.T) {
 		"no trial is safe":          {`^warning: .*only to brokers whose certificate`, func(s *scene) { s.logsIn(login); s.tried(login, Withheld) }},
 		"a changed password":        {`^no: .*refused the login of user "app"`, func(s *scene) { s.logsIn(login); s.tried(login, ""); s.tried(login, failed) }},
 		"a mended password":         {nothing, func(s *scene) { s.logsIn(login); s.tried(login, failed); s.tried(login, "") }},
-		"a wrong nonce":             {`^no: .*wrong nonce`, func(s *scene) { s.upgrade(); s.logsIn(nonce) }},
-		"a lenient vendor":          {`^warning: only the source has Produce`, func(s *scene) { s.upgrade(); s.logsIn(nonce); s.tried(nonce, "") }},
+		"a fragile library":         {`^warning: .*yourself`, func(s *scene) { s.logsIn(Need{Kind: LogsIn, Login: app, Value: Fragile}) }},
+		"another library": {nothing, func(s *scene) {
+			s.logsIn(Need{Kind: LogsIn, Login: app, Library: "x", Value: Fragile})
+			s.tried(login, "")
+		}},
+		"a wrong nonce":    {`^no: .*wrong nonce`, func(s *scene) { s.upgrade(); s.logsIn(nonce) }},
+		"a lenient vendor": {`^warning: only the source has Produce`, func(s *scene) { s.upgrade(); s.logsIn(nonce); s.tried(nonce, "") }},
 		"a missing user": {`^no: .*lack user "app".*kafka-configs.sh --bootstrap-server new:9092`, func(s *scene) {
 			s.Source.Users, s.Destination.Users = map[string][]string{"app": {app.Mechanism}}, map[string][]string{}
 			s.logsIn(login)

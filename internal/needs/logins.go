@@ -78,6 +78,8 @@ func (j *judge) standing(r Row) standing {
 		return strictNonce
 	case no != "":
 		return rejected
+	case r.SCRAM() && j.there.logins[r.Login]: // both libraries log in at the source, so they have the same password
+		return proven
 	case r.Triable() && !j.there.withheld[r.Gist()]:
 		return untried
 	}
@@ -86,14 +88,16 @@ func (j *judge) standing(r Row) standing {
 
 // Untried reports whether a login that is in use has had no trial since a time, although it can have one.
 func Untried(c Case, since time.Time) bool {
-	tried := map[Need]bool{}
+	tried, users := map[Need]bool{}, map[Login]bool{}
 	for _, r := range c.Seen.Rows {
 		if r.Tried && r.Side == c.To && !r.Last.Before(since) {
-			tried[r.Need] = true
+			tried[r.Need], users[r.Login] = true, true
 		}
 	}
-	return slices.ContainsFunc(newJudge(c).needs[LogsIn], func(r Row) bool {
-		return !r.Last.Before(since) && r.Triable() && !tried[r.Gist()]
+	j := newJudge(c)
+	return slices.ContainsFunc(j.needs[LogsIn], func(r Row) bool {
+		// franz-go 1.20 names itself only on its first connections, so no later login is like those.
+		return !r.Last.Before(since) && r.Triable() && !tried[r.Gist()] && (r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != "")
 	})
 }
 

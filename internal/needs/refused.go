@@ -21,10 +21,11 @@ type answers struct {
 	accepted map[Need]time.Time
 	refused  map[Need]Row // the newest error
 	withheld map[Need]bool
+	logins   map[Login]bool // that work with some library
 }
 
 func answersOf(rows []Row, side epoch.Side) answers {
-	a := answers{map[Need]time.Time{}, map[Need]Row{}, map[Need]bool{}}
+	a := answers{map[Need]time.Time{}, map[Need]Row{}, map[Need]bool{}, map[Login]bool{}}
 	accept := func(n Need, at time.Time) { a.accepted[n] = later(a.accepted[n], at) }
 	for _, r := range rows {
 		switch n := r.Gist(); {
@@ -43,6 +44,11 @@ func answersOf(rows []Row, side epoch.Side) answers {
 			accept(n, r.shown())
 		default: // while a user is logged in, somebody who guesses its password proves nothing
 			accept(n, r.Last)
+		}
+	}
+	for n := range a.accepted {
+		if n.Kind == LogsIn && a.refusal(n) == "" {
+			a.logins[n.Login] = true
 		}
 	}
 	return a

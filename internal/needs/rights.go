@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// allowEveryone is a key of the authorizer. Brokers list it if it is set, but hide its value.
-const allowEveryone = "allow.everyone.if.no.acl.found"
+// AllowEveryone is a key of the authorizer. Brokers list it if it is set, but hide its value.
+const AllowEveryone = "allow.everyone.if.no.acl.found"
 
 // right is what a use needs, in Kafka's terms and in those of kafka-acls.sh.
 type right struct {
@@ -97,7 +97,7 @@ func (j *judge) rights() {
 	switch {
 	case from.Checked:
 		j.unmet(GateRights, "clients that lack rights", rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
-	case plain && settings["principal.builder.class"].Values != nil && settings[allowEveryone].Values == nil:
+	case plain && settings["principal.builder.class"].Values != nil && settings[AllowEveryone].Values == nil:
 		j.unmet(GateRights, "clients that lack rights", rows, why, "Grant each right, also to a super user, whom Lockstep can't recognise.", grant)
 	default:
 		j.warn(GateRights, "the destination may refuse "+who(rows)+", because "+why, "Grant each right, unless its brokers allow that in another way.", grant)

@@ -122,7 +122,7 @@ func (j *judge) settings() {
 		}
 	}
 	if d := differences[""]; len(d) > 0 {
-		j.warn(GateSettings, "on the destination's brokers, "+listed(d)+", on which no client was seen to depend", "Give them the source's values if you are not sure.", nil)
+		j.warn(GateSettings, "no client was seen to depend on these settings of the destination: "+listed(d), "Give its brokers the source's values if you are not sure.", nil)
 	}
 	if d := differences[GateSafety]; len(d) > 0 {
 		j.warn(GateSafety, "the destination's brokers keep data less safely, because "+listed(d), "Give them the source's values.", nil)

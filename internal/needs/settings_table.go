@@ -80,7 +80,7 @@ func alike(gate string, worse func(value, than string) bool, keys string) (all [
 func SettingKeys() []string {
 	keys := []string{
 		"log.retention.hours", "log.retention.minutes", "group.coordinator.rebalance.protocols", "group.initial.rebalance.delay.ms",
-		"transaction.partition.verification.enable", allowEveryone,
+		"transaction.partition.verification.enable", AllowEveryone,
 	}
 	for _, r := range rules() {
 		keys = append(keys, r.key)

@@ -139,7 +139,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		c.Count(e)
 		m.countUnwritable(c, e, declared, l.now)
 	}
-	m.dropEmptyWaves(by)
+	m.dropEmptyWaves(f, by)
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		if m.fills[name] == nil {
 			m.fills[name] = &verdict.FillWatch{}
@@ -160,7 +160,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 }
 
 // dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
-func (m *Monitor) dropEmptyWaves(by map[string]*verdict.Census) {
+func (m *Monitor) dropEmptyWaves(f *verdict.Facts, by map[string]*verdict.Census) {
 	declared, filled := m.o.Control.Declared(), map[string]bool{}
 	for _, d := range declared {
 		filled[d.Whole] = filled[d.Whole] || by[d.Name] != nil && !by[d.Name].Empty()
@@ -168,6 +168,9 @@ func (m *Monitor) dropEmptyWaves(by map[string]*verdict.Census) {
 	for _, d := range declared {
 		if c := by[d.Name]; c != nil && c.Empty() && d.Whole != "" && (d.Whole != d.Name || filled[d.Whole]) && !m.pair.hasTopics(d.Name) {
 			delete(by, d.Name)
+			for _, t := range m.o.Clients(d.Name) { // a failover moves their clients too
+				f.Findings.Add("", "", t)
+			}
 		}
 	}
 }

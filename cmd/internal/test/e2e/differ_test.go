@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/lockstep-kafka/lockstep/internal/needs"
@@ -64,9 +65,10 @@ func (k *scramKafka) requireClassified() {
 	others, compared := strings.Fields(regexp.MustCompile(`#.*`).ReplaceAllString(string(text), "")), needs.SettingKeys()
 	described, err := k.adm.DescribeBrokerConfigs(k.h.ctx, 1)
 	require.NoError(k.h, err)
-	keys := []string{"allow.everyone.if.no.acl.found"} // brokers list the authorizer's keys only if they are set
+	keys := []string{needs.AllowEveryone} // brokers list the authorizer's keys only if they are set
 	for _, c := range described[0].Configs {
-		if keys = append(keys, c.Key); !strings.HasPrefix(c.Key, "listener.name.") {
+		// A broker also lists the keys of its file that it does not know, and calls them sensitive.
+		if keys = append(keys, c.Key); !c.Sensitive || c.Source != kmsg.ConfigSourceStaticBrokerConfig {
 			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key), "%s belongs into either settings_table.go or other_settings.txt of internal/needs", c.Key)
 		}
 	}

@@ -42,6 +42,7 @@ type Finding struct {
 	What   string `json:"what"`
 	Detail string `json:"detail"`
 	Brief  string `json:"-"` // Detail with only the first names of each long list
+	urgent bool
 }
 
 // Failed reports whether any finding has the level Fail.
@@ -77,7 +78,7 @@ type checker struct {
 // Run checks everything it can reach; it stops early only when ctx ends.
 func Run(ctx context.Context, c *config.Config) []Finding {
 	if c.Paired() {
-		return runPair(ctx, c)
+		return urgentFirst(runPair(ctx, c))
 	}
 	k := &checker{c: c, name: "destination"}
 	dst := k.destination(ctx)
@@ -92,7 +93,14 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 	}
 	k.advertised(ctx, dst, sources)
 	k.cost(cost.Measured())
-	return k.findings
+	return urgentFirst(k.findings)
+}
+
+// urgentFirst keeps the warnings that forbid a switch among the few that a short answer shows.
+func urgentFirst(all []Finding) []Finding {
+	rank := map[bool]int{false: 1}
+	slices.SortStableFunc(all, func(a, b Finding) int { return rank[a.urgent] - rank[b.urgent] })
+	return all
 }
 
 // ownTopics checks what Lockstep keeps for itself on a destination.

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/neednote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -43,7 +44,7 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 		case needs.GateSettings:
 			settings.Found = append(settings.Found, f.Problem)
 		default:
-			k.add(Warn, m.Name, f.Gate, "%v", errors.New(f.Cause+": "+f.Remedy))
+			k.report(m.Name, f.Gate, parity.Result{Found: []problem.Problem{f.Problem}}, nil)
 		}
 	}
 	k.report(m.Name, needs.GateUsers, users, err)
@@ -55,7 +56,7 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, s *side, selected func(string) bool) needs.Offer {
 	unknown := func(what string, err error) {
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
-			err = errors.New("Lockstep's user may not read that: " + both.GrantSettings(role))
+			err = errors.New("the brokers hide that from Lockstep's user: " + both.GrantSettings(role))
 		}
 		if err != nil {
 			k.add(Warn, both.Config.Name, needs.GateSettings, "it is not known "+what+": %v", err)

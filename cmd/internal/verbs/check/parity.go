@@ -55,6 +55,7 @@ func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, 
 func (k *checker) report(mirror, what string, r parity.Result, err error) {
 	for _, p := range r.Found {
 		k.add(Warn, mirror, what, "%v", errors.New(p.Cause+": "+p.Remedy))
+		k.findings[len(k.findings)-1].urgent = p.Blocks
 	}
 	if err != nil {
 		k.add(Warn, mirror, what, "they can't be compared: %v", err)

@@ -78,6 +78,9 @@ func Settings(ctx context.Context, cl *kgo.Client, brokers kadm.BrokerDetails) (
 	all := map[string]needs.Setting{}
 	for _, r := range described {
 		for _, c := range r.Configs {
+			if c.IsSensitive && c.Name != needs.AllowEveryone { // that is how a broker shows a key of its file that it does not know
+				continue
+			}
 			values := append(all[c.Name].Values, *cmp.Or(c.Value, new("")))
 			slices.Sort(values)
 			all[c.Name] = needs.Setting{Values: slices.Compact(values), Dynamic: !c.ReadOnly}
