@@ -48,7 +48,7 @@ linters:
             - {pkg: github.com/lockstep-kafka/lockstep/proxy, desc: "imports go one way"}
             - {pkg: github.com/lockstep-kafka/lockstep/mirror, desc: "imports go one way"}
         sites:
-          files: ["**/internal/sites/*.go", "**/internal/seats/*.go", "!$test"]
+          files: ["**/internal/sites/*.go", "**/internal/seats/*.go", "**/internal/needs/*.go", "!$test"]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep/internal/ledger, desc: "the switch's rules do no I/O"}
             - {pkg: context, desc: "the switch's rules do no I/O"}

@@ -25,7 +25,7 @@ type Fill struct {
 }
 
 // HolesNote holds what has become of a log that has got holes without having room for them.
-var HolesNote = Declare[Holes]("holes", PerOriginal, "b84b038e").Loose()
+var HolesNote = Declare[Holes]("holes", PerOriginal, "1680217f").Loose()
 
 // Holes says that a partition's owner copies it again with room, or why not. It outlasts the copy, so that the next one
 // gets room from the start.
