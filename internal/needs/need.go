@@ -216,12 +216,19 @@ func Merge(parts ...Seen) (all Seen) {
 
 // Of returns the rows of a mirror or a wave. sel may be nil. A client that was seen before its wave was declared counts for that wave.
 func (s Seen) Of(mirror string, sel *waves.Selection) Seen {
+	waveOf := map[waves.Client]string{} // a client is in many rows
+	belongs := func(c Sighting) bool {
+		if waveOf[c.Client] == "" {
+			waveOf[c.Client] = sel.OfClient(c.Client)
+		}
+		return waveOf[c.Client] == mirror
+	}
 	s.Rows = where(s.Rows, func(r Row) bool {
 		if sel == nil || len(r.Clients) == 0 || r.Clients[0].Front != sel.Mirror() {
 			return r.Front == mirror
 		}
 		// A login that works for one wave works for all.
-		return r.Tried || r.More && r.Front == mirror || slices.ContainsFunc(r.Clients, func(c Sighting) bool { return sel.OfClient(c.Client) == mirror })
+		return r.Tried || r.More && r.Front == mirror || slices.ContainsFunc(r.Clients, belongs)
 	})
 	return s
 }

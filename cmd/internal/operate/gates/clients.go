@@ -83,10 +83,13 @@ func (s *survey) judgeClients(gates []*findings) {
 	c.Offers = s.offers
 	for _, found := range needs.Judge(c) {
 		f := gates[slices.IndexFunc(gates, func(f *findings) bool { return f.name == found.Gate })]
-		if found.Blocks {
-			f.no(found.Cause, found.ToDo())
-		} else {
+		switch {
+		case !found.Blocks:
 			f.warn(found.Cause, found.ToDo())
+		case found.Gate == needs.GateRights && f.passing > 0: // the mirror is about to copy ACLs
+			f.notYet(found.Cause, found.ToDo())
+		default:
+			f.no(found.Cause, found.ToDo())
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -97,12 +98,16 @@ func Keeping(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails, sele
 		return nil, err
 	}
 	k := &needs.Keeping{At: time.Now(), Topics: map[string]map[string]string{}}
+	var last map[string]string
 	for _, r := range described {
 		values := map[string]string{}
 		for _, c := range r.Configs {
 			values[c.Name] = *cmp.Or(c.Value, new(""))
 		}
-		k.Topics[r.ResourceName] = values
+		if !maps.Equal(values, last) { // most topics are alike, and can share their values
+			last = values
+		}
+		k.Topics[r.ResourceName] = last
 	}
 	return k, nil
 }
