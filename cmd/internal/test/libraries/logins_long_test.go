@@ -67,7 +67,7 @@ func TestLibrariesOutliveATrialOfTheirLogins(t *testing.T) {
 				check, gate := s.check(ctx, "--to", e2e.Standby, "--try-logins")
 				assert.False(t, check.Ready)
 				assert.Equal(t, switchover.No, gate.Level)
-				assert.Contains(t, gate.Text, fmt.Sprintf("it has refused the login of %d users", len(diverted)))
+				assert.Contains(t, gate.Text, fmt.Sprintf("have refused the login of %d users", len(diverted)))
 				s.ledgerHasTrials(ctx, diverted, since, kerr.SaslAuthenticationFailed.Message)
 			})
 			s.apiHasNoPassword(ctx)
