@@ -37,7 +37,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	if f, ok := errors.AsType[*fault.Error](meter.Refusal); ok {
 		r.DestinationKind = f.Kind
 	}
-	if position < 0 || is[aligning](p.state) {
+	if p.rec == nil || position < 0 || is[aligning](p.state) {
 		return
 	}
 	inHand := position

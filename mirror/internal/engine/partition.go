@@ -50,7 +50,9 @@ type Partition struct {
 	mu    sync.Mutex // guards all that follows
 	state state      // may still be running after the pipeline has halted, until look is called
 	waits
-	rec   *ledger.Record // the pipeline has the same one; see setRecord
+	// rec is nil until the goroutine has begun, and stays so if the entry can't be used. Others see the partition as soon as
+	// it is added, so every exported method must work without it. The pipeline has the same one; see setRecord.
+	rec   *ledger.Record
 	live  *ledger.Live
 	tries []*ledger.Record // the ledger writes since rec that failed, and may have landed
 	// stepping is the ledger state that a transition began in. rec is ahead of it

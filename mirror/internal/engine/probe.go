@@ -148,6 +148,9 @@ func (p *Partition) Sight(refused string) catchup.Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.look()
+	if p.rec == nil {
+		return catchup.Sight{Mine: true, Position: -1, Trouble: s.Error}
+	}
 	x := catchup.Sight{
 		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.Carrying(),
 		Agreed:  p.fetchesAnswered(s) && !p.shadowing(),
