@@ -20,6 +20,8 @@ type Census struct {
 	WaveOf string
 	// Deleted says that a verb has ended it for good.
 	Deleted bool
+	// Retired says that a switch has brought its clients here, and that the file has no mirror any more.
+	Retired bool
 	// Front says that clients reach the source through Lockstep, so that a switch can move them.
 	Front bool
 	// Paired says that one installation stands at both sites, so there is no other Lockstep.

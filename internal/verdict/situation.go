@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -149,6 +150,9 @@ func (j *joined) stopped(switchover problem.Command) {
 	if c.Deleted {
 		s, headline = IsMoved, "Mirroring has ended"
 		next = Step{"If the clients are to leave Lockstep, see what that needs:", problem.Run("detach --all --check")}
+	} else if c.Retired {
+		s, headline = IsMoved, "Moved to this cluster"
+		next = Step{"If the clients will never go back, end the mirror:", problem.Run("delete --mirror", cmp.Or(c.WaveOf, c.Name))}
 	}
 	if c.late > 0 {
 		detail += "; the source has " + plural.Of(c.late, "late record")

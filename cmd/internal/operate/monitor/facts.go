@@ -177,6 +177,7 @@ func (m *Monitor) dropEmptyWaves(f *verdict.Facts, by map[string]*verdict.Census
 
 func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Census {
 	c := &verdict.Census{Name: name, Paired: m.pair != nil, Deleted: wavenote.Deleted(m.o.View, name), WaveOf: control.WaveOf(m.o.View, declared, name)}
+	c.Retired = len(declared) == 0 && m.o.View.Clients(name).Here
 	for _, member := range m.o.View.Members(name) {
 		c.Front = c.Front || member.Front && !m.o.View.Clients(name).Here
 	}

@@ -67,6 +67,7 @@ func TestMigrationRunbook(t *testing.T) {
 		m.await("lockstep list")
 		g.order()
 	}
+	l1.say("lockstep status", `^Moved to this cluster: .*\n.*\n  \$ lockstep delete --mirror dc1`)
 	l1.once(line("lockstep delete --mirror dc1"), "^Deleted")
 	old.Close()
 	g.order()
