@@ -2,14 +2,12 @@ package needs
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
@@ -192,13 +190,7 @@ func listed(names []string) string {
 	return names[0]
 }
 
-// some names the first few of a list, as in `topic a` or `2 topics (a, b)`.
-func some(noun string, names []string) string {
-	if names = sorted(names); len(names) == 1 {
-		return noun + " " + names[0]
-	}
-	return fmt.Sprintf("%s (%s)", plural.Of(len(names), noun), problem.Some(names, 10))
-}
+func some(noun string, names []string) string { return problem.Counted(noun, names, 10) }
 
 func quoted(name string) string { return problem.Name(name, 100) }
 

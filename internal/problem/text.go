@@ -3,7 +3,10 @@ package problem
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 // Name quotes at most so many characters of a name that somebody else has chosen. No part of it can pass for a command.
@@ -15,6 +18,14 @@ func Some(names []string, most int) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
 	}
 	return strings.Join(names, ", ")
+}
+
+// Counted sorts the names and puts their noun before [Some], as in "topic a" or "5 topics (a, b and 3 more)".
+func Counted(noun string, names []string, most int) string {
+	if names = slices.Compact(slices.Sorted(slices.Values(names))); len(names) == 1 {
+		return noun + " " + names[0]
+	}
+	return fmt.Sprintf("%s (%s)", plural.Of(len(names), noun), Some(names, most))
 }
 
 func inert(s string) string { return strings.ReplaceAll(s, "`", `\x60`) }

@@ -58,6 +58,8 @@ type Clusters struct {
 	Restarts func(*ledger.Partition) bool
 	// Others judges those of the source's topics that the switch doesn't move. Whoever calls [Mirror].Gates sets it.
 	Others func(ctx context.Context, all kadm.TopicDetails) proof.Result
+	// Regular says that nobody has asked for this check, so the gates may reuse what is costly to read.
+	Regular bool
 }
 
 // Judge says what a failover has lost of protected topics, also in words. st is its state behind the fence. Either result may be empty.

@@ -43,6 +43,8 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	if err != nil {
 		return nil, err
 	}
+	m = new(*m)
+	m.Regular = r.regular
 	p := s.planFor(ctx, r, m)
 	doubt(p.check)
 	s.noteSkipping(ctx, p)

@@ -49,6 +49,7 @@ type request struct {
 	switchover.Request
 	unnamed bool  // it names no mirror, so it means all clients
 	along   bool  // the switch of another wave takes this one along
+	regular bool  // see [switchover.Clusters]
 	joint   joint // at two sites
 }
 

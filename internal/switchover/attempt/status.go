@@ -28,7 +28,7 @@ func (s *leader) keepChecked(ctx context.Context, mirror string) {
 		// The first pause leaves the clusters to the clients that are just moving.
 		for pauses := backoff.New(2*time.Second, checkEveryAtMost); st.Settled() && backoff.Sleep(ctx, s.checkPause(mirror, pauses.Next())); {
 			if s.HasFront(mirror) && (!s.Paired() || st.Side == epoch.SideSource) {
-				_, _ = s.check(ctx, request{Request: switchover.Request{Mirror: mirror, Back: st.Side == epoch.SideDestination}}) // it fails only for an unknown mirror
+				_, _ = s.check(ctx, request{regular: true, Request: switchover.Request{Mirror: mirror, Back: st.Side == epoch.SideDestination}}) // it fails only for an unknown mirror
 			}
 		}
 	})

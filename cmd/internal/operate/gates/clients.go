@@ -48,12 +48,13 @@ func (s *survey) settings(ctx context.Context, f *findings) {
 	f.well = s.offers.Compared()
 }
 
-// keepingEach is how long a reading of the topics' configs serves for each topic, so that the regular checks stay cheap.
+// keepingEach is how long a reading of the topics' configs serves for each topic, so that the regular checks stay cheap. An
+// operator may just have changed one, so any other check reads them again.
 const keepingEach = 30 * time.Millisecond
 
 func (s *survey) safety(ctx context.Context, f *findings) {
 	f.well = "the destination keeps the records as safely as the source does"
-	if k := s.known.Destination.Keeping; k != nil && s.known.Source.Keeping != nil && time.Since(k.At) < keepingEach*time.Duration(len(k.Topics)) {
+	if k := s.known.Destination.Keeping; s.Regular && k != nil && s.known.Source.Keeping != nil && time.Since(k.At) < keepingEach*time.Duration(len(k.Topics)) {
 		return
 	}
 	for _, c := range []*cluster{s.src, s.dst} {

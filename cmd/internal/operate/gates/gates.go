@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -28,7 +27,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
-	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -147,7 +145,7 @@ func together(ctx context.Context, gates []check) []*findings {
 
 func gatesOf(all []*findings) (gates []switchover.Gate) {
 	for _, f := range all {
-		gates = append(gates, f.gate(f.name))
+		gates = append(gates, f.gate())
 	}
 	return gates
 }
@@ -198,30 +196,18 @@ func (f *findings) unknown(what string, err error, remedy string) {
 }
 
 // gate tells all findings, the gravest first.
-func (f *findings) gate(name string) switchover.Gate {
+func (f *findings) gate() switchover.Gate {
 	found := slices.Concat(f.noes, f.warnings)
 	if len(found) == 0 {
-		return switchover.Gate{Name: name, Level: switchover.OK, Text: f.well, Measures: f.Measures}
+		return switchover.Gate{Name: f.name, Level: switchover.OK, Text: f.well, Measures: f.Measures}
 	}
 	g := switchover.GateOf(found...)
-	g.Name, g.Text, g.Firm, g.Broken, g.Measures = name, plain.Cause(g.Text), f.firm, f.bad, f.Measures
+	g.Name, g.Text, g.Firm, g.Broken, g.Measures = f.name, plain.Cause(g.Text), f.firm, f.bad, f.Measures
 	g.Passing, g.Replaced = f.passing > 0 && f.passing == len(f.noes), slices.Sorted(slices.Values(f.replaced))
 	return g
 }
 
-// some names the first few of a list, as in `topic a` or `5 topics (a, b, c, …)`.
-func some(noun string, names []string) string {
-	const shown = 3
-	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	if len(names) == 1 {
-		return noun + " " + names[0]
-	}
-	list := strings.Join(names[:min(len(names), shown)], ", ")
-	if len(names) > shown {
-		list += ", …"
-	}
-	return fmt.Sprintf("%s (%s)", plural.Of(len(names), noun), list)
-}
+func some(noun string, names []string) string { return problem.Counted(noun, names, 3) }
 
 // quoted makes a name that a client has chosen safe to show.
 func quoted(name string) string { return problem.Name(name, 200) }

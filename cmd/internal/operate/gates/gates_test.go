@@ -45,7 +45,9 @@ type rig struct {
 	progress verdict.Progress
 	acls     control.ACLs
 	synced   []control.Group
-	begun    []int64  // where the copy of each partition has begun
+	begun    []int64     // where the copy of each partition has begun
+	rows     []needs.Row // what the fronts have seen
+	offers   needs.Offers
 	copies   []string // the groups whose offsets Lockstep has written
 }
 
@@ -54,10 +56,10 @@ func (r *rig) All() []*ledger.Partition        { return r.parts }
 func (r *rig) TopicIDs(string) ledger.TopicIDs { return r.ids }
 
 func (r *rig) Case(mirror string) needs.Case {
-	return needs.Case{Now: time.Now(), Mirror: mirror, To: epoch.SideDestination, Copied: r.Topic}
+	return needs.Case{Now: time.Now(), Mirror: mirror, To: epoch.SideDestination, Copied: r.Topic, Offers: r.offers, Seen: needs.Seen{Rows: r.rows}}
 }
 
-func (r *rig) Keep(string, needs.Offers) {}
+func (r *rig) Keep(_ string, o needs.Offers) { r.offers = o }
 
 func (r *rig) Note(subject, id string) *ledger.Note {
 	if subject == beginnote.Here.Name() && r.begun != nil {

@@ -52,7 +52,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	recopy := func(topics []string) string {
 		return problem.Run("recopy").Each("--topic", slices.Compact(slices.Sorted(slices.Values(topics)))...).Hint()
 	}
-	var f findings
+	f := findings{name: "same offsets"}
 	if len(behind) > 0 {
 		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets", recopy(behind)+" makes a new copy with room"+kept)
 	}
@@ -76,7 +76,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	}
 	f.shifted(view, mirror)
 	f.well = "all topics can be detached without stopping their clients"
-	return f.gate("same offsets")
+	return f.gate()
 }
 
 // someThat is like some, and adds the form of a verb that fits. names must not be empty.
