@@ -10,7 +10,8 @@ type SameOffsets struct {
 }
 
 // CopyIsUnused reports whether a mirror's copy only waits for the switch of a migration: no listener shows it before, and
-// nothing in the file marks it as a standby.
+// nothing in the file marks it as a standby. The headlines take same_offsets alone for a migration. This rule is stricter because it
+// lets Lockstep empty a copy, and the cluster's name is the only trace that `init --standby` leaves in a file.
 func (c *Config) CopyIsUnused(m *Mirror) bool {
 	shown := slices.ContainsFunc(c.Listeners, func(l Listener) bool { return l.Cutover != m.Whole() })
 	standby := !m.SameOffsets.Enabled || len(m.ZeroLoss.Covered()) > 0 || slices.ContainsFunc(c.Clusters, func(x Cluster) bool { return x.Name == "standby" })

@@ -220,3 +220,20 @@ func TestH35TheCopyOfALostSourceIsKept(t *testing.T) {
 		require.Equal(s, []string{"0", "1", "2"}, paidAtBrokers(s))
 	}, "pay")
 }
+
+// The source's log start has moved, and no fetch has told the mirror yet.
+func TestH35ACopyWithRecordsThatTheSourceHasDeletedIsKept(t *testing.T) {
+	onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
+		firstHoles(s)
+		s.Source.ControlKey(int16(kmsg.ListOffsets), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			s.Source.KeepControl()
+			const earliest = -2
+			asked, answer := q.(*kmsg.ListOffsetsRequest).Topics, q.ResponseKind().(*kmsg.ListOffsetsResponse)
+			answer.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "pay", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: 2}}}}
+			return answer, nil, len(asked) == 1 && asked[0].Topic == "pay" && len(asked[0].Partitions) == 1 && asked[0].Partitions[0].Timestamp == earliest
+		})
+		s.ComesTo(checkToNew, 1, recopyAdvice+`(?s:.*)had\s+deleted`)
+		require.NotContains(s, s.Logged(0), copiedAgain)
+		require.Equal(s, []string{"0", "1", "2"}, paidAtBrokers(s))
+	}, "pay")
+}
