@@ -67,8 +67,12 @@ func (h *hearing) LetIn(token []byte) {
 
 // tryEntrance tries the client's mechanism and certificate, if that is due. h may be nil.
 func (h *hearing) tryEntrance() {
-	if h != nil && h.Admitted() && h.tries() && (h.Login.Mechanism != "" || h.s.front.clusterOn(h.side.Other()).tlsFor(h.s.listener) != nil) {
-		h.s.p.trials.Repeat(h.trial(h.Login.Entrance()), nil)
+	if h == nil || !h.Admitted() || !h.tries() {
+		return
+	}
+	s, n := h.s, h.Login.Entrance()
+	if (n.Mechanism != "" || s.front.clusterOn(h.side.Other()).tlsFor(s.listener) != nil) && s.p.trials.Due(h.trialKey(n)) {
+		s.p.trials.Repeat(h.trial(n), nil)
 	}
 }
 
@@ -106,10 +110,11 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 
 func (h *hearing) closeForTrial(pause time.Duration) {
 	s := h.s
+	h.tryEntrance() // it needs no new connection
 	if !h.tries() || !h.LogsIn().Triable() || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
 		return
 	}
-	if h.tryEntrance(); !h.protected() {
+	if !h.protected() {
 		s.p.trials.Withhold(h.trial(h.LogsIn()))
 		return
 	}

@@ -2,10 +2,14 @@ package needs
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
+
+// Alert begins the refusal of a broker that has ended a TLS handshake.
+const Alert = "the alert "
 
 // Entrance returns the part of a login that needs no secret.
 func (l Login) Entrance() Need {
@@ -95,7 +99,8 @@ func Untried(c Case, since time.Time) bool {
 		}
 	}
 	j := newJudge(c)
-	return slices.ContainsFunc(j.needs[LogsIn], func(r Row) bool {
+	stillRefused := func(r Row) bool { return !r.Last.Before(since) && !tried[r.Gist()] && j.there.refusal(r.Need) != "" }
+	return slices.ContainsFunc(j.needs[Connects], stillRefused) || slices.ContainsFunc(j.needs[LogsIn], func(r Row) bool {
 		// franz-go 1.20 names itself only on its first connections, so no later login is like those.
 		return !r.Last.Before(since) && r.Triable() && !tried[r.Gist()] && (r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != "")
 	})
@@ -114,6 +119,10 @@ func (j *judge) logins() {
 	const what = "logins"
 	try := problem.Run("switch --mirror", j.Mirror, "--check", "--try-logins")
 	each(j.needs[Connects], j.barred, func(why string, rows []Row) {
+		if r := rows[0]; r.Subject != "" && strings.Contains(why, Alert) {
+			j.unmet(GateUsers, what, rows, why, "Add the issuer of the certificate "+quoted(r.Subject)+" to the truststore of those brokers, and try again.", try)
+			return
+		}
 		j.unmet(GateUsers, what, rows, why, "Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
 	certified := where(j.needs[Connects], func(r Row) bool { return r.Mechanism == "" && r.Subject != "" && j.Destination.TLS })

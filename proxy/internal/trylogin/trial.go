@@ -70,7 +70,7 @@ func (t Trial) enter(ctx context.Context) (c *kconn.Conn, err error) {
 			break
 		}
 		if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-			return nil, refusedError("the alert " + problem.Name(alert.Err.Error(), 100))
+			return nil, refusedError(needs.Alert + problem.Name(alert.Err.Error(), 100))
 		}
 	}
 	if err != nil || t.Key.Mechanism == "" {

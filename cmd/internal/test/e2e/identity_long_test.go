@@ -10,10 +10,12 @@ import (
 	"fmt"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -138,4 +140,66 @@ limits: {drain_timeout: 1s}
 	ca.Files(t, dir, "primary", "later")
 	until("a new certificate has made it Lockstep's name", later, false)
 	require.NoError(t, ping(as(clientCA, "CN", "reader")))
+}
+
+// The standby trusts another issuer than the one of the clients' certificate, and has no ACL for them.
+func TestARefusedCertificateAndAMissingRightForbidTheSwitch(t *testing.T) {
+	ctx, dirs := withTimeout(t, 3*time.Minute), [2]string{t.TempDir(), t.TempDir()}
+	ca, otherCA := tlstest.NewCA(t), tlstest.NewCA(t)
+	src, srcAddr := secureKafka(t, ca, dirs[0])
+	dst, dstAddr := secureKafka(t, otherCA, dirs[1])
+	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "orders", 1, nil))
+	grant := func(c *testkafka.Cluster) {
+		made, err := adminOf(t, c).CreateACLs(ctx, kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:CN=app").AllowHosts("*").Operations(kadm.OpWrite))
+		require.NoError(t, err)
+		require.NoError(t, made[0].Err)
+	}
+	grant(src)
+	ca.Files(t, dirs[0], "app", "app")
+	ca.Files(t, dirs[0], "own", "lockstep")
+	otherCA.Files(t, dirs[1], "own", "lockstep")
+	l := e2e.Start(t, &binary, e2e.Setup{Config: func(bootstrap string) string {
+		return strings.NewReplacer("OLD", dirs[0], "NEW", dirs[1]).Replace(fmt.Sprintf(`listeners:
+  - address: %s
+    broker_ports: %s
+    broker_certificate: {cert_file: OLD/app.crt, key_file: OLD/app.key}
+clusters:
+  - name: primary
+    bootstrap: [%s]
+    tls: {enabled: true, ca_file: OLD/ca.pem, cert_file: OLD/own.crt, key_file: OLD/own.key}
+  - name: standby
+    bootstrap: [%s]
+    tls: {enabled: true, ca_file: NEW/ca.pem, cert_file: NEW/own.crt, key_file: NEW/own.key}
+mirrors:
+  - name: dc1
+    topics: {include: [orders]}
+    acls: {enabled: false}
+limits: {drain_timeout: 1s}
+`, bootstrap, brokerPortsAfter(bootstrap), srcAddr, dstAddr))
+	}})
+	l.WaitState(ctx, "orders", 1, "MIRRORING")
+	shop := franzAt(t, l.Bootstrap(), kgo.ClientID("shop"), kgo.DefaultProduceTopic("orders"))
+	require.NoError(t, shop.ProduceSync(ctx, kgo.StringRecord("before")).FirstErr())
+	checkSays := func(code int, pattern string) {
+		t.Helper()
+		require.EventuallyWithT(t, func(c *assert.CollectT) {
+			out, got := l.CLI(ctx, "switch", "--to", e2e.Standby, "--check")
+			assert.Regexp(c, pattern, strings.Join(strings.Fields(out), " "))
+			assert.Equal(c, code, got, out)
+		}, 45*time.Second, time.Second)
+	}
+	checkSays(1, `client "shop".*"User:CN=app" Write on topic "orders"`)
+	grant(dst)
+	checkSays(1, `client "shop".*answered a trial with the alert.*issuer of the certificate "CN=app".*--try-logins`)
+
+	tlstest.Write(t, filepath.Join(dirs[1], "ca.pem"), slices.Concat(otherCA.PEM, ca.PEM))
+	require.NoError(t, dst.Stop(1))
+	require.NoError(t, dst.StartBroker(ctx, 1))
+	require.NoError(t, shop.ProduceSync(ctx, kgo.StringRecord("meanwhile")).FirstErr())
+	l.WaitPosition(ctx, "orders", 0, 2)
+	out, _ := l.CLI(ctx, "switch", "--to", e2e.Standby, "--check", "--try-logins")
+	require.NotContains(t, out, "would refuse", "one request is enough")
+	checkSays(0, "Ready to switch: yes")
+	l.Switch(ctx, "--to", e2e.Standby)
+	require.NoError(t, shop.ProduceSync(ctx, kgo.StringRecord("after")).FirstErr())
 }
