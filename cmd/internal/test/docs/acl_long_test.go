@@ -7,6 +7,7 @@ package docs_test
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -86,10 +87,10 @@ func TestRightsAreEnough(t *testing.T) {
 	_, err = content.Produce(ctx, dst.Bootstrap(), "other", 0, content.Batch(1_700_000_000_000, "k", "v"))
 	require.Error(t, err)
 
-	conf := filepath.Join(t.TempDir(), "lockstep.yaml")
-	require.NoError(t, os.WriteFile(conf, fmt.Appendf(nil, "listeners:\n- {address: 127.0.0.1:19092, broker_ports: 19100-19149}\n"+
+	conf, port := filepath.Join(t.TempDir(), "lockstep.yaml"), netip.MustParseAddrPort(l.Bootstrap()).Port()
+	require.NoError(t, os.WriteFile(conf, fmt.Appendf(nil, "listeners:\n- {address: %s, broker_ports: %d-%d}\n"+
 		"destination: {bootstrap: [%q]}\nmirrors:\n- {name: dc1, source: {bootstrap: [%q]}, topics: {include: [rights]}, groups: {include: [rights-group]}}\n",
-		dst.Bootstrap(), src.Bootstrap()), 0o600))
+		l.Bootstrap(), port+2, port+15, dst.Bootstrap(), src.Bootstrap()), 0o600))
 	out, err := exec.CommandContext(ctx, binary.Path(t), "check", "--config", conf).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	require.Equal(t, 1, strings.Count(string(out), "\n! "), "%s", out)
