@@ -124,12 +124,12 @@ func TestRightsLostAndBack(t *testing.T) {
 		_, body, err := l.Get(ctx, "/v1/status")
 		require.NoError(t, err)
 		var st struct {
-			Topics     []struct{ Topic, Text string }
-			Partitions []struct{ Topic, Error string }
+			Topics, Warnings []struct{ Topic, Text string }
+			Partitions       []struct{ Topic, Error string }
 		}
 		require.NoError(t, json.Unmarshal([]byte(body), &st))
 		out := ""
-		for _, x := range st.Topics {
+		for _, x := range append(st.Topics, st.Warnings...) {
 			if x.Topic == "right-a" {
 				out += x.Text + "\n"
 			}
