@@ -71,7 +71,11 @@ public class ConnectJob {
 
         // Workers that stop together, or while they start, can hang.
         for (Connect<?> worker : List.of(second, first)) call("GET", worker.rest().advertisedUrl().resolve("health"), "");
+        String gone = second.rest().advertisedUrl().getAuthority();
         second.stop();
+        // A source task that moves asks the leader to fence its predecessor, and fails for good if the leader is stopping.
+        while ("0".equals(p.get("scheduled.rebalance.max.delay.ms")) && first.herder().connectorStatus("source").tasks().stream()
+                .anyMatch(task -> task.workerId().equals(gone) || task.state().equals("UNASSIGNED"))) Thread.sleep(100);
         first.stop();
         System.exit(0);
     }
