@@ -188,6 +188,7 @@ func (x *exchange) Reply(body [][]byte) {
 		}
 		body = [][]byte{whole}
 	}
+	s.hearReply(x.head(), body...)
 	head := protocol.AppendResponseHeader(s.small[:protocol.FrameSizeLen], x.hdr.Key, x.hdr.Version, x.hdr.CorrelationID)
 	if s.answer(x.head(), x.request(x.since), withSize(head, body)); !x.over {
 		x.end()

@@ -134,7 +134,7 @@ func (s *session) hearStreaming(a *awaited, size int, b []byte) (buffer bool) {
 		h.TokenAnswered(size)
 	case !h.Awaits(a.key, a.corr):
 	case len(b) >= protocol.FrameSizeLen+size:
-		s.hearAnswer(a, b[protocol.FrameSizeLen:][:size])
+		h.Told(a.key, a.version, a.corr, s.hearAnswer(a, b[protocol.FrameSizeLen:][:size]))
 	case size <= overhear.MostBytes && !bringsRecords(a.key):
 		return true
 	default:
@@ -143,14 +143,22 @@ func (s *session) hearStreaming(a *awaited, size int, b []byte) (buffer bool) {
 	return false
 }
 
-// hearAnswer takes a whole answer as the broker has sent it, so what Lockstep itself refuses does not count.
-func (s *session) hearAnswer(a *awaited, frame []byte) {
+// hearAnswer takes a whole answer as the broker has sent it, so what Lockstep itself refuses does not count. It returns
+// what the ear has read.
+func (s *session) hearAnswer(a *awaited, frame []byte) (body []byte) {
 	if h := s.visit.hearing; h != nil && h.Awaits(a.key, a.corr) {
-		var body []byte
 		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= overhear.MostBytes {
 			body = frame[n:]
 		}
 		h.Answer(a.key, a.version, a.corr, body)
+	}
+	return body
+}
+
+// hearReply takes an answer that the front may have changed, on its way to the client.
+func (s *session) hearReply(head requestHead, body ...[]byte) {
+	if h := s.visit.hearing; h != nil {
+		h.Told(head.key, head.version, head.corr, body...)
 	}
 }
 

@@ -341,7 +341,9 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		return
 	}
 	s.iov[0], s.iov[1] = append(protocol.AppendFrameSize(s.small[:0], n+len(body)), frame[:n]...), body
-	s.answer(requestHead{key: a.key, version: a.version, corr: a.corr}, a.request, s.iov[:2])
+	head := requestHead{key: a.key, version: a.version, corr: a.corr}
+	s.hearReply(head, body)
+	s.answer(head, a.request, s.iov[:2])
 	clear(s.iov[:])
 }
 

@@ -2,12 +2,14 @@ package overhear
 
 import (
 	"cmp"
+	"maps"
 	"reflect"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -78,10 +80,10 @@ func (e *Ear) collect(v reflect.Value, name string, into *errorCodes) {
 // Answer takes the broker's answer to a request that the ear awaits. body is nil if it is too large to be a refusal.
 func (e *Ear) Answer(key, version int16, corr int32, body []byte) {
 	i := e.find(key, corr)
-	q := e.questions[i]
-	if e.questions = e.questions[i+1:]; len(e.questions) == 0 { // the front has answered the older ones itself
-		e.questions = nil
+	if e.questions[i].refused { // the front has asked twice for one request
+		return
 	}
+	q := e.take(i)
 	if key == protocol.KeySaslHandshake || key == protocol.KeySaslAuthenticate {
 		e.loginAnswered(key, version, body)
 		return
@@ -89,33 +91,70 @@ func (e *Ear) Answer(key, version int16, corr int32, body []byte) {
 	if key == protocol.KeyApiVersions {
 		return
 	}
-	codes := errorCodes{by: map[string]int16{}}
-	if answer := kmsg.ResponseForKey(key); len(q.needs) > 0 && body != nil && protocol.DecodeBody(version, body, answer) == nil {
-		e.collect(reflect.ValueOf(answer).Elem(), "", &codes)
-	}
 	// A broker that is in the middle of a login answers any request once, with an error for which not every answer has room.
 	if e.sasl.unfinished(e.Login) && !e.admitted {
 		return
 	}
 	e.admit()
 	e.To.Heard(e.speaks(q.Request), "")
+	codes, doubted := e.codesIn(q, version, body), question{Request: q.Request, refused: true}
 	for _, n := range q.needs {
-		e.decide(n, codes)
+		code := codes.of(n)
+		absent := code == kerr.UnknownTopicOrPartition.Code || code == kerr.LeaderNotAvailable.Code || code == kerr.UnknownTopicID.Code
+		switch refused := refuses(code); {
+		case slices.Contains(refused, n.Kind):
+			doubted.needs = append(doubted.needs, n)
+		case refused == nil && n.Kind != needs.Finds && absent == (n.Kind == needs.Creates):
+			e.To.Heard(n, "")
+		}
+	}
+	if len(doubted.needs) > 0 {
+		e.questions = slices.Insert(e.questions, 0, doubted)
 	}
 }
 
-func (e *Ear) decide(n needs.Need, codes errorCodes) {
-	code := codes.refusal
+// Told takes an answer as the client gets it. Only now does a broker's refusal count, because the front may have caused it and
+// kept it from the client. For example, it tests the right to write with an empty Produce.
+func (e *Ear) Told(key, version int16, corr int32, body ...[]byte) {
+	if e.find(key, corr) != 0 || !e.questions[0].refused {
+		return
+	}
+	q := e.take(0)
+	codes, unwritten := e.codesIn(q, version, slices.Concat(body...)), map[string]bool{}
+	for _, n := range q.needs {
+		if code := codes.of(n); slices.Contains(refuses(code), n.Kind) {
+			e.To.Heard(n, kerr.TypedErrorForCode(code).Message)
+		}
+		if n.Kind == needs.Writes {
+			unwritten[n.Name] = true
+		}
+	}
+	// The next write may succeed, and be the last one for hours.
+	maps.DeleteFunc(e.written, func(_ ledger.TopicHash, topic string) bool { return unwritten[topic] })
+}
+
+// take removes a question together with the older ones, which the front has answered itself.
+func (e *Ear) take(i int) question {
+	q := e.questions[i]
+	if e.questions = e.questions[i+1:]; len(e.questions) == 0 {
+		e.questions = nil
+	}
+	return q
+}
+
+func (e *Ear) codesIn(q question, version int16, body []byte) errorCodes {
+	codes := errorCodes{by: map[string]int16{}}
+	if answer := kmsg.ResponseForKey(q.Key); len(q.needs) > 0 && body != nil && protocol.DecodeBody(version, body, answer) == nil {
+		e.collect(reflect.ValueOf(answer).Elem(), "", &codes)
+	}
+	return codes
+}
+
+func (c errorCodes) of(n needs.Need) int16 {
 	if n.Kind == needs.Writes || n.Kind == needs.Reads || n.Kind == needs.Finds || n.Kind == needs.Creates {
-		code = cmp.Or(codes.by[""], codes.by[n.Name])
+		return cmp.Or(c.by[""], c.by[n.Name])
 	}
-	absent := code == kerr.UnknownTopicOrPartition.Code || code == kerr.LeaderNotAvailable.Code || code == kerr.UnknownTopicID.Code
-	switch refused := refuses(code); {
-	case slices.Contains(refused, n.Kind):
-		e.To.Heard(n, kerr.TypedErrorForCode(code).Message)
-	case refused == nil && n.Kind != needs.Finds && absent == (n.Kind == needs.Creates):
-		e.To.Heard(n, "")
-	}
+	return c.refusal
 }
 
 func (e *Ear) speaks(r Request) needs.Need {

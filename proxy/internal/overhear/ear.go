@@ -54,7 +54,7 @@ type Ear struct {
 
 	began     time.Time // of the period
 	sample    []shape
-	written   map[ledger.TopicHash]struct{} // in the period
+	written   map[ledger.TopicHash]string // the topics of the period
 	largest   int
 	current   Request
 	questions []question // oldest first
@@ -76,7 +76,8 @@ type shape struct {
 // question is a request whose answer decides about its needs.
 type question struct {
 	Request
-	needs []needs.Need
+	needs   []needs.Need
+	refused bool // the broker has refused all these needs, and the client has yet to be told
 }
 
 // Restart makes the ear tell everything again, for another cluster or another front.
@@ -131,12 +132,14 @@ func (e *Ear) Writes(topic []byte, hash ledger.TopicHash) {
 		return
 	}
 	if e.written == nil {
-		e.written = map[ledger.TopicHash]struct{}{}
+		e.written = map[ledger.TopicHash]string{}
 	}
-	e.written[hash] = struct{}{}
 	name := string(topic)
 	if e.current.Version >= guard.ByID && len(topic) == 16 {
 		name = e.topic("", [16]byte(topic))
+	}
+	if e.written[hash] = ""; len(name) <= longestName {
+		e.written[hash] = name
 	}
 	e.use(needs.Writes, name)
 }

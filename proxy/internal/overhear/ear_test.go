@@ -53,6 +53,7 @@ func (t *talk) say(q kmsg.Request, answer kmsg.Response) {
 	}
 	if answer.SetVersion(q.GetVersion()); t.Awaits(q.Key(), t.corr) {
 		t.Answer(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
+		t.Told(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
 	}
 }
 
@@ -92,6 +93,28 @@ func TestRequests(t *testing.T) {
 		talk.say(c.request, c.answer)
 		require.Equal(t, c.want, talk.heard[c.need], "case %d", i)
 	}
+}
+
+func TestARefusalCountsOnlyIfTheBrokerSendsItAndTheClientGetsIt(t *testing.T) {
+	talk, orders := newTalk(), needs.Need{Kind: needs.Writes, Name: "orders"}
+	answer := func(code int16) []byte {
+		return (&kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{{Topic: "orders", Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: code}}}}}).AppendTo(nil)
+	}
+	write := func(fromBroker, toClient int16) {
+		talk.send(protocol.KeyProduce, 9, nil)
+		talk.Writes([]byte("orders"), 1)
+		require.True(t, talk.Awaits(protocol.KeyProduce, talk.corr), "each write is looked at until one is accepted")
+		talk.Answer(protocol.KeyProduce, 9, talk.corr, answer(fromBroker))
+		talk.Told(protocol.KeyProduce, 9, talk.corr, answer(toClient))
+		require.Empty(t, talk.questions)
+	}
+	invalid := kerr.InvalidRecord.Code
+	write(invalid, kerr.NotLeaderForPartition.Code)
+	require.NotContains(t, talk.heard, orders)
+	write(invalid, invalid)
+	require.Equal(t, "INVALID_RECORD", talk.heard[orders])
+	write(0, invalid)
+	require.Empty(t, talk.heard[orders])
 }
 
 func TestLogins(t *testing.T) {

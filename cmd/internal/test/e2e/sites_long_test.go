@@ -252,6 +252,7 @@ func (b *business) loseTwice(lost *place) {
 	b.restore(lost)
 	b.boot(lost)
 	b.settled(left)
+	lost.machines[1].await("lockstep status --check") // the ledger says MIRRORING from before the loss, while its broker still recovers
 	lost.machines[1].switchTo(lost.name)
 	b.audit()
 }
