@@ -42,6 +42,7 @@
 //     zombie stays fenced, and its successor fences it.
 //
 // On the way, each command that Lockstep suggests must work at the first try, and so must a switch that it has called ready.
+// The clusters are alike, so no verdict may say that one of them refuses clients.
 // A record that came past the fronts during a planned switch is there afterwards, or the report names it and gives no assurance.
 //
 // Each exception is an excuse with a name. It holds only for the records and the fault that explain it, and with V=1 a run

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 )
 
 // These types have the parts of Lockstep's JSON that an operator reads. They are not Lockstep's own, so that a change
@@ -70,7 +71,13 @@ func (r *run) operate(ctx context.Context, at *instance, line string) output {
 }
 
 func (r *run) verdictAt(ctx context.Context, i *instance) (v verdict, err error) {
-	return v, i.get(ctx, r.terminal, 10*time.Second, "/v1/verdict", &v)
+	err = i.get(ctx, r.terminal, 10*time.Second, "/v1/verdict", &v)
+	for _, t := range v.Troubles {
+		if t.Kind == needs.KindRefused || t.Kind == needs.KindUnmet { // the operator would otherwise wait until it has passed
+			r.journal.fail(plot.Faultf("a false alarm about the clients", "%s says: %s", i.name, t.Cause))
+		}
+	}
+	return v, err
 }
 
 // complaint is a trouble, or a gate that says no, with the site at which its commands are to be run.

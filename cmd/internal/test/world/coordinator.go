@@ -3,6 +3,7 @@ package world
 import (
 	"encoding/binary"
 	"reflect"
+	"slices"
 	"time"
 	"unsafe"
 
@@ -54,6 +55,7 @@ func coordinate(fake *kfake.Cluster) {
 		kfake.Fault{Keys: []kmsg.Key{kmsg.AddOffsetsToTxn, kmsg.EndTxn}, TopLevel: true, When: c.unmapped, Err: kerr.InvalidProducerIDMapping, Count: -1},
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: c.outdated, Err: kerr.InvalidProducerEpoch, Count: -1},
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: c.lowerEpochs, Count: -1},
+		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: withoutRecords, Err: kerr.InvalidRecord, Count: -1},
 	)
 }
 
@@ -319,4 +321,11 @@ func (c *coordinator) nameOf(t kmsg.ProduceRequestTopic) string {
 		return name.String()
 	}
 	return t.Topic
+}
+
+// withoutRecords finds the Produce with which a front tests a right. Kafka calls it invalid, where kfake would call it corrupt.
+func withoutRecords(request kmsg.Request) bool {
+	return !slices.ContainsFunc(request.(*kmsg.ProduceRequest).Topics, func(t kmsg.ProduceRequestTopic) bool {
+		return slices.ContainsFunc(t.Partitions, func(p kmsg.ProduceRequestTopicPartition) bool { return len(p.Records) > 0 })
+	})
 }
