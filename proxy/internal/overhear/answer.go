@@ -169,6 +169,8 @@ func (e *Ear) speaks(r Request) needs.Need {
 // bare SASL token, and a version that it lacks.
 func (e *Ear) Closed(key int16, corr int32) {
 	switch i := e.find(key, corr); {
+	case key == protocol.KeyApiVersions, key == protocol.KeySaslHandshake:
+		// A broker answers these for anybody. So it is down, and a proxy in front of it has taken the connection.
 	case !e.admitted && e.sasl.tokens > 0:
 		e.To.Heard(e.LogsIn(), needs.Closed)
 	case !e.admitted:

@@ -117,6 +117,15 @@ func TestARefusalCountsOnlyIfTheBrokerSendsItAndTheClientGetsIt(t *testing.T) {
 	require.Empty(t, talk.heard[orders])
 }
 
+func TestADeadBrokerBehindAProxyRefusesNobody(t *testing.T) {
+	for key, refuses := range map[int16]bool{protocol.KeyApiVersions: false, protocol.KeySaslHandshake: false, protocol.KeyMetadata: true} {
+		talk := newTalk()
+		talk.send(key, 0, nil)
+		talk.Closed(key, talk.corr)
+		require.Equal(t, refuses, len(talk.heard) > 0, "key %d", key)
+	}
+}
+
 func TestLogins(t *testing.T) {
 	jwt := "e30." + base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"a,b"}`)) + ".secret"
 	const first = "n,,n=a=2Cb,r=clientnonce"
