@@ -1,0 +1,145 @@
+package kconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl"
+)
+
+// Failer is implemented by a sasl.Session that wants to learn of a failed login, and whether the broker refused it.
+type Failer interface {
+	Failed(err error, refused bool)
+}
+
+// Broker is any connection on which one can log in.
+type Broker struct {
+	Addr    string // Kerberos and IAM sign its host
+	Version int16  // of SaslAuthenticate
+	Request func(context.Context, kmsg.Request) (kmsg.Response, error)
+}
+
+// LogIn runs a SASL exchange with the first of the mechanisms that the broker offers. It returns how long the session lasts, or 0 if
+// it has no end (KIP-368).
+func (b Broker) LogIn(ctx context.Context, mechanisms ...sasl.Mechanism) (life time.Duration, _ error) {
+	mech, err := b.agree(ctx, mechanisms)
+	if err != nil {
+		return 0, err
+	}
+	session, msg, err := mech.Authenticate(ctx, b.Addr)
+	if err != nil {
+		return 0, loginError(ctx, mech.Name(), err)
+	}
+	life, err = b.tokens(ctx, mech.Name(), session, msg)
+	if f, ok := session.(Failer); ok && err != nil {
+		f.Failed(err, errors.Is(err, ErrCredentials))
+	}
+	return life, err
+}
+
+func (b Broker) agree(ctx context.Context, mechanisms []sasl.Mechanism) (sasl.Mechanism, error) {
+	for i := 0; ; i++ {
+		r, err := b.Request(ctx, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: mechanisms[i].Name()})
+		if err != nil {
+			return nil, fmt.Errorf("SASL handshake (is the port a SASL listener?): %w", err)
+		}
+		switch resp := r.(*kmsg.SASLHandshakeResponse); {
+		case resp.ErrorCode == 0:
+			return mechanisms[i], nil
+		case resp.ErrorCode != kerr.UnsupportedSaslMechanism.Code:
+			return nil, fmt.Errorf("SASL handshake: %w", kerr.ErrorForCode(resp.ErrorCode))
+		case i == len(mechanisms)-1:
+			return nil, fmt.Errorf("%w: %s; the broker offers %v", ErrMechanism, mechanisms[i].Name(), resp.SupportedMechanisms)
+		}
+	}
+}
+
+// tokens sends the tokens of a session to the broker.
+func (b Broker) tokens(ctx context.Context, mechanism string, session sasl.Session, msg []byte) (life time.Duration, _ error) {
+	for done := false; !done || msg != nil; {
+		r, err := b.Request(ctx, &kmsg.SASLAuthenticateRequest{Version: b.Version, SASLAuthBytes: msg})
+		if err != nil {
+			if errors.Is(err, ErrClosed) {
+				return 0, loginError(ctx, mechanism, fmt.Errorf("closed while authenticating: %w", err))
+			}
+			return 0, err
+		}
+		resp := r.(*kmsg.SASLAuthenticateResponse)
+		if resp.ErrorCode != 0 {
+			text := kerr.ErrorForCode(resp.ErrorCode).Error()
+			if resp.ErrorMessage != nil {
+				text = *resp.ErrorMessage
+			}
+			return 0, fmt.Errorf("%w: %s: %s; check the credentials under sasl", ErrCredentials, mechanism, text)
+		}
+		if ms := resp.SessionLifetimeMillis; ms > 0 {
+			life = time.Duration(min(ms, longestSession.Milliseconds())) * time.Millisecond
+		}
+		if done {
+			break
+		}
+		if done, msg, err = session.Challenge(resp.SASLAuthBytes); err != nil {
+			return 0, fmt.Errorf("%w: %s: %w", ErrCredentials, mechanism, err)
+		}
+	}
+	return life, nil
+}
+
+// Broker lets the caller log in on a connection whose dialer has no SASL.
+func (c *Conn) Broker() Broker {
+	version, _ := c.Version(int16(kmsg.SASLAuthenticate), 0, 2) // a broker without it refuses the handshake
+	return Broker{Addr: c.addr, Version: version, Request: c.request}
+}
+
+func (c *Conn) authenticate(ctx context.Context) error {
+	if len(c.d.SASL) == 0 {
+		return nil
+	}
+	began := time.Now()
+	c.reauthAt, c.sessEnd = time.Time{}, time.Time{}
+	life, err := c.Broker().LogIn(ctx, c.d.SASL...)
+	if life > 0 { // renew the session on this connection well before the broker ends it
+		c.sessEnd, c.reauthAt = began.Add(life), began.Add(max(life*8/10, time.Since(began)+MinReauth))
+	}
+	return err
+}
+
+// loginError names the cause of a login that ended without the broker's answer. The credentials are to blame only if
+// the time has not run out, because that ends the connection too.
+func loginError(ctx context.Context, mechanism string, err error) error {
+	var slow interface{ Timeout() bool }
+	switch {
+	case errors.Is(ctx.Err(), context.Canceled):
+		return fmt.Errorf("%s login: %w", mechanism, ctx.Err())
+	case ctx.Err() != nil, errors.Is(err, ErrTimeout), errors.As(err, &slow) && slow.Timeout():
+		return fmt.Errorf("%w: the %s login did not finish: %w", ErrTimeout, mechanism, err)
+	}
+	return fmt.Errorf("%w: %s: %w", ErrCredentials, mechanism, err)
+}
+
+// longestSession caps a session's lifetime. A token that never expires may end in the year 9999, which overflows a
+// Duration.
+const longestSession = 30 * 24 * time.Hour
+
+// MinReauth is the least time between two authentications. Brokers answer ILLEGAL_SASL_STATE if one follows another
+// within a second.
+const MinReauth = 1100 * time.Millisecond
+
+// reauthenticate renews a SASL session that is about to end.
+func (c *Conn) reauthenticate(ctx context.Context) error {
+	if c.reauthAt.IsZero() || time.Now().Before(c.reauthAt) && time.Now().Before(c.sessEnd) {
+		return nil
+	}
+	if c.Closed() {
+		return fmt.Errorf("%w: %w: the SASL session with %s has ended", ErrNotSent, ErrClosed, c.addr)
+	}
+	if err := c.authenticate(ctx); err != nil {
+		c.Close()
+		return fmt.Errorf("%w: re-authentication to %s: %w", ErrNotSent, c.addr, err)
+	}
+	return nil
+}
