@@ -54,6 +54,9 @@ func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {
 
 // tlsFor returns the TLS settings for the clients of a listener, or nil for plaintext.
 func (c *cluster) tlsFor(l *listener) func(addr string) *tls.Config {
+	if l.At[c.side].Plaintext {
+		return nil
+	}
 	own := c.listenerTLS[l.Address]
 	if c.side == epoch.SideDestination {
 		own = l.BrokerTLS

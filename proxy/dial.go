@@ -25,7 +25,7 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 	}
 	var errs error
 	try := func(addr string, last bool) eventloop.NetConn {
-		c, err := p.dialAddr(ctx, settings, addr, last)
+		c, err := p.dialAddr(ctx, settings, f.At[to.side].address(addr), last)
 		if err != nil {
 			p.m.dialFailures.Inc()
 			errs = errors.Join(errs, err)
@@ -48,6 +48,9 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 		return nil, fmt.Errorf("no broker of %s could be reached: %w", to.topology.name, errs)
 	}
 	addr, err := to.topology.address(ctx, id)
+	if err == nil {
+		err = f.At[to.side].tellsApart(to.topology, id, addr)
+	}
 	if err != nil {
 		return nil, err
 	}

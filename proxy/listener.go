@@ -32,6 +32,8 @@ type Listener struct {
 	// Identity returns the certificate that the brokers of either cluster see for a client whose own certificate TLS has
 	// verified. It is called for each connection to a broker, and may block. An error closes the client's connection.
 	Identity func(client *x509.Certificate) (*tls.Certificate, error)
+	// At has the way into each cluster, by its [epoch.Side].
+	At [2]BrokerListener
 
 	// Cutover names the mirror whose [Front] this listener is. If it is empty, the listener shows the destination.
 	Cutover string

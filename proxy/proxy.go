@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/trylogin"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
@@ -62,6 +63,8 @@ type Options struct {
 	Names [2]string
 	// Needs gets what the fronts' clients rely on. If it is set, the fronts also try their logins at the other cluster.
 	Needs *needs.Table
+	// Users are those whose logins are swapped. See [BrokerListener].
+	Users *users.Files
 
 	Logger     *slog.Logger          // nil: slog.Default()
 	Registerer prometheus.Registerer // nil: no metrics
@@ -141,6 +144,7 @@ type Proxy struct {
 	visitors visitors
 	uses     waves.Table
 	needs    *needs.Table
+	users    *users.Files
 	names    [2]string
 	trials   *trylogin.Trials
 	strays   waves.Refusals
@@ -158,7 +162,7 @@ func New(opts Options) (_ *Proxy, err error) {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")
 	}
 	p := &Proxy{
-		log: opts.Logger, names: opts.Names, refresh: opts.Refresh, fronts: map[string]*Front{},
+		log: opts.Logger, names: opts.Names, users: opts.Users, refresh: opts.Refresh, fronts: map[string]*Front{},
 		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep,
 	}
 	p.needs, p.trials = opts.Needs, trylogin.New(opts.Needs, p.background)

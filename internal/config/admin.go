@@ -17,7 +17,7 @@ func AdminOf(path string) (_ Admin, ok bool) {
 	if err != nil {
 		return Admin{}, false
 	}
-	text, err := plainText(b)
+	text, err := plainText(b, configEntries())
 	blocks := adminBlock.FindAllString(text, -1)
 	if err != nil || len(blocks) != 1 {
 		return Admin{}, false

@@ -9,11 +9,12 @@ import (
 
 // Cluster is one of the two clusters of an installation at two sites.
 type Cluster struct {
-	Name                    string   `yaml:"name" doc:"What commands and messages call it: letters, digits, dot, dash, underscore."`
-	Bootstrap               []string `yaml:"bootstrap" doc:"host:port of some of its brokers."`
-	TLS                     TLS      `yaml:"tls" doc:"TLS of all connections to it."`
-	SASL                    SASL     `yaml:"sasl" doc:"[Lockstep's own login](../how-to/security.md#locksteps-login). Those of clients pass through."`
-	LedgerReplicationFactor int      `yaml:"ledger_replication_factor" doc:"Replicas of the ledger's topics there. 0: three, or as many as there are brokers."`
+	Name                    string       `yaml:"name" doc:"What commands and messages call it: letters, digits, dot, dash, underscore."`
+	Bootstrap               []string     `yaml:"bootstrap" doc:"host:port of some of its brokers."`
+	TLS                     TLS          `yaml:"tls" doc:"TLS of all connections to it."`
+	SASL                    SASL         `yaml:"sasl" doc:"[Lockstep's own login](../how-to/security.md#locksteps-login)."`
+	ClientLogins            ClientLogins `yaml:"client_logins" doc:"pass (default): its brokers verify the clients. swap: [Lockstep verifies each client](../how-to/logins.md), and logs in there as that client's own user."`
+	LedgerReplicationFactor int          `yaml:"ledger_replication_factor" doc:"Replicas of the ledger's topics there. 0: three, or as many as there are brokers."`
 }
 
 func (x *Cluster) destination() Destination {
@@ -68,10 +69,13 @@ func (c *Config) Into(i int) *Config {
 
 // withoutDerived returns c without what follows from its clusters.
 func (c *Config) withoutDerived() *Config {
-	if !c.Paired() {
-		return c
-	}
 	out := *c
+	if c.last.Name != "" {
+		out.Clusters, out.Destination = []Cluster{c.last}, Destination{}
+	}
+	if !c.Paired() {
+		return &out
+	}
 	out.Destination, out.Mirrors, out.Listeners = Destination{}, slices.Clone(c.Mirrors), slices.Clone(c.Listeners)
 	for i := range out.Mirrors {
 		out.Mirrors[i].Source = Source{}
@@ -90,6 +94,9 @@ func (c *Config) checkClusters(bad report) bool {
 		x := c.Clusters[0] // a migration has left it
 		x.check("clusters[0]", bad)
 		c.Clusters, c.Destination = nil, x.destination()
+		if x.ClientLogins == LoginsSwap || slices.ContainsFunc(c.Listeners, func(l Listener) bool { return len(l.At) > 0 }) {
+			c.last = x // the older form has no place for these keys
+		}
 		return true
 	case !c.Paired():
 		bad("clusters", "has %d entries: name two, first the one that has the clients; one alone needs a file without mirrors", len(c.Clusters))

@@ -28,7 +28,7 @@ func OfMirrors(key string) bool {
 func (c *Config) Take(next *Config) *Config {
 	out := *next
 	out.Listeners, out.Destination, out.Admin, out.Instance = c.Listeners, c.Destination, c.Admin, c.Instance
-	out.Log.Format, out.Clusters = c.Log.Format, c.Clusters
+	out.Log.Format, out.Clusters, out.last, out.UsersFile = c.Log.Format, c.Clusters, c.last, c.UsersFile
 	if c.Paired() != next.Paired() || c.Paired() && c.Mirrors[0].Name != next.Mirrors[0].Name {
 		out.Mirrors = c.Mirrors // the fronts belong to them
 	}

@@ -12,10 +12,13 @@ type Config struct {
 	Clusters    []Cluster   `yaml:"clusters" doc:"The two clusters, first the one that has the clients at the beginning. At the end of a migration, one is left and no mirror."`
 	Destination Destination `yaml:"destination" doc:"In place of clusters, the one that mirrors write into."`
 	Mirrors     []Mirror    `yaml:"mirrors" doc:"What is copied from the cluster with the clients (the source) to the other one. With clusters, it has one entry."`
+	UsersFile   string      `yaml:"users_file" doc:"The [file with the users](#the-users-file) whose logins are swapped, or a pattern for several, such as users/*.yaml."`
 	Admin       Admin       `yaml:"admin" doc:"Health, metrics and status over HTTP."`
 	Instance    Instance    `yaml:"instance" doc:"This process."`
 	Limits      Limits      `yaml:"limits" doc:"Bounds on memory, connections and time."`
 	Log         Log         `yaml:"log" doc:"Logging, to standard error."`
+
+	last Cluster // see Sides
 }
 
 // Listener is one bootstrap address and the addresses of the brokers behind it.
@@ -31,6 +34,8 @@ type Listener struct {
 	ClientIdentity    ClientIdentity    `yaml:"client_identity" doc:"An authority with which Lockstep [shows the brokers each client's subject](../how-to/listeners.md#keep-each-clients-identity)."`
 	Cutover           string            `yaml:"switch" also:"cutover" doc:"The mirror whose front this listener is. Default: it always shows the destination."`
 	CloseAtSwitch     bool              `yaml:"close_at_switch" doc:"A switch closes all connections, so that clients agree on API versions anew, and wait longer. Default: only those that can't stay open, as with SASL."`
+
+	At map[string]BrokerListener `yaml:"at" doc:"[Another listener of the brokers](../how-to/logins.md#several-kinds-of-login) for these clients, at the cluster of this name."`
 }
 
 // SNI gives each broker a host name instead of a port.

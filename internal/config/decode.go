@@ -38,7 +38,9 @@ func (e entry) bad(format string, args ...any) error {
 	return fmt.Errorf("line %d: %s: %s", e.line, e.key, fmt.Sprintf(format, args...))
 }
 
-func decode(f *ast.File, c *Config) error {
+var errEmpty = errors.New("the file is empty: it needs at least listeners and clusters (deploy/lockstep.yaml is an example)")
+
+func decode[T Config | UsersFile](f *ast.File, c *T) error {
 	var body ast.Node
 	for _, doc := range f.Docs {
 		switch {
@@ -50,7 +52,7 @@ func decode(f *ast.File, c *Config) error {
 		}
 	}
 	if body == nil {
-		return errors.New("the file is empty: it needs at least listeners and clusters (deploy/lockstep.yaml is an example)")
+		return errEmpty
 	}
 	d := &decoder{anchors: map[string]ast.Node{}, aliases: map[*ast.AliasNode]ast.Node{}}
 	ast.Walk(d, body)
@@ -137,6 +139,8 @@ func (d *decoder) list(e entry, v reflect.Value) error {
 		switch item := v.Index(i).Addr().Interface().(type) {
 		case *Mirror:
 			*item = DefaultMirror()
+		case *User:
+			item.line = nodeLine(n)
 		case *string:
 			if t := n.GetToken(); t.Type == token.NullType && t.Value != "~" {
 				*item = t.Value // a topic may be called null

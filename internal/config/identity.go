@@ -2,7 +2,6 @@ package config
 
 import (
 	"fmt"
-	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
@@ -56,25 +55,25 @@ func (l *Listener) Issuer(own *tlsconf.Own) (*tlsconf.Issuer, error) {
 
 // AddOwnNames adds the names of all of Lockstep's own logins to own.
 func (c *Config) AddOwnNames(own *tlsconf.Own) error {
-	clusters := []Source{{TLS: c.Destination.TLS, SASL: c.Destination.SASL}}
 	for i := range c.Mirrors {
-		clusters = append(clusters, c.Mirrors[i].Source)
-	}
-	for _, s := range clusters {
-		own.AddUser(s.SASL.Username)
-		own.AddUser(s.SASL.OAuth.ClientID)
-		// Brokers know the Kerberos principal name/host@REALM by its first part.
-		if end := strings.IndexAny(s.SASL.Username, "/@"); end > 0 && s.SASL.Mechanism == "GSSAPI" {
-			own.AddUser(s.SASL.Username[:end])
-		}
-		if !s.TLS.Enabled || s.TLS.CertFile == "" {
-			continue
-		}
-		files, err := s.TLS.Client("Lockstep's own login")
-		if err != nil {
+		if err := AddOwnLogin(own, c.Mirrors[i].Source.TLS, c.Mirrors[i].Source.SASL); err != nil {
 			return err
 		}
-		own.AddCertificate(s.TLS.CertFile, files)
 	}
-	return nil
+	return AddOwnLogin(own, c.Destination.TLS, c.Destination.SASL)
+}
+
+// AddOwnLogin adds the names of Lockstep's own login at one cluster to own.
+func AddOwnLogin(own *tlsconf.Own, t TLS, s SASL) error {
+	own.AddUser(s.Username)
+	own.AddUser(s.ShortName())
+	own.AddUser(s.OAuth.ClientID)
+	if !t.Enabled || t.CertFile == "" {
+		return nil
+	}
+	files, err := t.Client("Lockstep's own login")
+	if err == nil {
+		own.AddCertificate(t.CertFile, files)
+	}
+	return err
 }

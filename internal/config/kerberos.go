@@ -12,7 +12,7 @@ type Kerberos struct {
 
 func (s SASL) checkKerberos(key string, bad report) {
 	if s.Username == "" {
-		bad(key+".username", "is missing: write Lockstep's principal, as lockstep@EXAMPLE.COM")
+		bad(key+".username", "is missing: write the principal, such as lockstep@EXAMPLE.COM")
 	}
 	if s.PasswordFile+s.PasswordEnv != "" {
 		bad(key, "a password is not for GSSAPI: use kerberos.keytab_file")
@@ -23,4 +23,12 @@ func (s SASL) checkKerberos(key string, bad report) {
 	if v := s.Kerberos.Service; strings.Contains(v, "@") && !strings.Contains(v, "/") {
 		bad(key+".kerberos.service", "%q has a realm but no host: write kafka, or kafka/HOST@REALM", v)
 	}
+}
+
+// ShortName returns the name by which brokers know the user. That of the Kerberos principal name/host@REALM is its first part.
+func (s SASL) ShortName() string {
+	if end := strings.IndexAny(s.Username, "/@"); end > 0 && s.Mechanism == "GSSAPI" {
+		return s.Username[:end]
+	}
+	return s.Username
 }

@@ -16,6 +16,19 @@ const (
 	maxDepth     = 32     // the deepest key has 5 levels
 )
 
+// entryLimit is the number of entries that one kind of file may have.
+type entryLimit struct {
+	most   int
+	remedy string
+}
+
+func configEntries() entryLimit { return entryLimit{maxEntries, "select topics by expressions"} }
+
+// usersEntries has room for 1,000 users with a login at both clusters.
+func usersEntries() entryLimit {
+	return entryLimit{2 * maxEntries, "split it, and give users_file a pattern such as users/*.yaml"}
+}
+
 var errTooLarge = fmt.Errorf("it is larger than %s, which no configuration needs: is it the right file?", Bytes(maxFileBytes))
 
 // ReadFile returns a configuration file's content, and reads no more than one may have.
@@ -33,7 +46,7 @@ func ReadFile(path string) ([]byte, error) {
 }
 
 // checkShape counts the entries, the open brackets, and the levels that one line can open without indenting.
-func checkShape(tokens token.Tokens) error {
+func checkShape(tokens token.Tokens, limit entryLimit) error {
 	entries, brackets, levels, line := 0, 0, 0, 0
 	for _, t := range tokens {
 		if t.Position.Line != line {
@@ -51,8 +64,8 @@ func checkShape(tokens token.Tokens) error {
 		}
 		switch t.Type {
 		case token.MappingValueType, token.MappingKeyType, token.DocumentHeaderType, token.DocumentEndType, token.SequenceEntryType, token.CollectEntryType:
-			if entries++; entries > maxEntries {
-				return fmt.Errorf("line %d: the file has more than %d keys and list entries: select topics by expressions", line, maxEntries)
+			if entries++; entries > limit.most {
+				return fmt.Errorf("line %d: the file has more than %d keys and list entries: %s", line, limit.most, limit.remedy)
 			}
 		}
 		if brackets > maxDepth || levels > maxDepth {

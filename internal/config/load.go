@@ -52,7 +52,7 @@ func Parse(b []byte) (*Config, error) {
 		return nil, errTooLarge
 	}
 	c := Default()
-	text, err := plainText(b)
+	text, err := plainText(b, configEntries())
 	if err != nil {
 		return nil, err
 	}
@@ -190,6 +190,7 @@ func (c *Config) problems() (ps []problem) {
 		bad("instance.site", "%v", err)
 	}
 	c.checkListeners(bad)
+	c.checkLogins(bad)
 	c.checkWaves(bad)
 	seen := map[string]bool{}
 	for i := range c.Mirrors {

@@ -15,7 +15,7 @@ import (
 // plainText undoes what editors do to a file: its encoding, its line ends and
 // white space at the ends of lines. It refuses characters outside comments that
 // look like something else, because a topic expression with one matches nothing.
-func plainText(b []byte) (string, error) {
+func plainText(b []byte, limit entryLimit) (string, error) {
 	text := strings.ToValidUTF8(string(textfile.UTF8(b)), string(utf8.RuneError))
 	text = strings.TrimSuffix(text, "\x1a") // `copy a+b` on Windows appends Ctrl-Z
 	lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text), "\n")
@@ -24,7 +24,7 @@ func plainText(b []byte) (string, error) {
 	}
 	text = strings.Join(lines, "\n")
 	tokens := lexer.Tokenize(text)
-	if err := checkShape(tokens); err != nil {
+	if err := checkShape(tokens, limit); err != nil {
 		return "", err
 	}
 	for _, t := range tokens {

@@ -58,6 +58,10 @@ func respell(key string, bootstrap *[]string, t *TLS, s *SASL, bad report) {
 		}
 	}
 	*bootstrap = addresses
+	s.respell()
+}
+
+func (s *SASL) respell() {
 	plain := strings.NewReplacer("-", "", "_", "").Replace
 	for _, m := range mechanisms {
 		if strings.EqualFold(plain(s.Mechanism), plain(m)) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"regexp"
+	"slices"
 	"unicode/utf8"
 
 	"github.com/goccy/go-yaml"
@@ -99,6 +100,13 @@ func written(v, def reflect.Value) any {
 		for i := range entries {
 			entries[i] = changed(v.Index(i), def)
 		}
+		return entries
+	case v.Kind() == reflect.Map && v.Type().Elem().Kind() == reflect.Struct:
+		var entries yaml.MapSlice
+		for key, entry := range v.Seq2() {
+			entries = append(entries, yaml.MapItem{Key: key.String(), Value: changed(entry, reflect.Zero(entry.Type()))})
+		}
+		slices.SortFunc(entries, func(a, b yaml.MapItem) int { return cmp.Compare(a.Key.(string), b.Key.(string)) })
 		return entries
 	}
 	return v.Interface()

@@ -26,6 +26,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/attempt"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -59,7 +60,8 @@ type app struct {
 	switched []*proxy.Front
 	admin    *admin.Server // nil: no address
 	tls      []tlsconf.Reloader
-	own      tlsconf.Own // filled only if a listener has a client_identity
+	own      tlsconf.Own  // filled only if a listener has a client_identity
+	users    *users.Files // nil unless logins are swapped
 	closes   []func()
 	needs    needs.Table
 	adopted  waves.Adoptions
@@ -111,6 +113,9 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 			a.discard()
 		}
 	}()
+	if a.users, err = users.Open(c); err != nil {
+		return nil, err
+	}
 	for i := range max(len(c.Clusters), 1) {
 		h := &half{app: a, index: i, log: a.log, reg: prometheus.NewRegistry()}
 		if c.Paired() {

@@ -50,7 +50,7 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	return proxy.New(proxy.Options{
 		Listeners: listeners, Net: a.process.net, Listen: a.process.listen, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: h.opts,
 		Sources: sources, View: h.view, Writer: h.writer, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
-		Limits: proxyLimits(&c.Limits), Needs: &a.needs,
+		Limits: proxyLimits(&c.Limits), Needs: &a.needs, Users: a.users,
 		Logger: a.log, Registerer: a.reg, Names: [2]string{a.halves[0].name, h.name},
 	})
 }
@@ -72,6 +72,9 @@ func newListener(c *config.Config, a *app, l *config.Listener, own login.Securit
 		ProxyProtocol: map[config.ProxyProtocol]proxy.ProxyProtocol{
 			config.ProxyAllowed: proxy.ProxyAllowed, config.ProxyRequired: proxy.ProxyRequired,
 		}[l.ProxyProtocol],
+	}
+	for side, x := range c.Sides() {
+		out.At[side] = proxy.BrokerListener{Port: l.At[x.Name].Port, Plaintext: l.At[x.Name].Plaintext, Swap: l.Swaps(x)}
 	}
 	if l.SNI != (config.SNI{}) {
 		out.SNI = &proxy.SNI{BootstrapHost: l.SNI.BootstrapHost, BrokerHost: l.SNI.BrokerHost, AdvertisedPort: l.SNI.AdvertisedPort}

@@ -222,6 +222,9 @@ func (a *app) startBase(base *stage, c *config.Config) {
 		base.run(func(ctx context.Context) error { h.compareConfigs(ctx); return nil })
 	}
 	base.run(func(ctx context.Context) error { tlsconf.Watch(ctx, lookEvery, a.log, a.tls...); return nil })
+	if a.users != nil {
+		base.run(func(ctx context.Context) error { a.users.Follow(ctx, lookEvery, a.log); return nil })
+	}
 }
 
 // startWatchers starts the goroutines that wait for the app's readiness, or for a reason to end it.

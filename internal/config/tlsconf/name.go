@@ -129,33 +129,52 @@ func ParseName(text string) (Name, error) {
 
 // parseAttribute takes a value that is either quoted or plain (RFC 2253, 4).
 func parseAttribute(keyword, quoted, plain string) (attribute, error) {
-	a := attribute{oid: strings.TrimPrefix(strings.ToUpper(keyword), "OID.")}
-	if oid, ok := keywords[a.oid]; ok {
-		a.oid = oid
-	} else if !oidRE.MatchString(a.oid) {
-		return a, fmt.Errorf("the attribute %s is unknown: write CN, O, OU or another usual one, or its number, such as 2.5.4.17", keyword)
+	oid, err := oidOf(keyword)
+	a := attribute{oid: oid}
+	if err != nil {
+		return a, err
 	}
 	if digits, ok := strings.CutPrefix(strings.TrimSpace(plain), "#"); ok {
 		var v asn1.RawValue
-		der, err := hex.DecodeString(digits)
-		if err == nil {
-			_, err = asn1.Unmarshal(der, &v)
-		}
-		if err != nil {
-			return a, fmt.Errorf("the value of %s begins with # and is no encoded string: write \\# for that sign", keyword)
-		}
+		err = decodeValue(keyword, digits, &v)
 		a.readings = readings(v)
-		return a, nil
+		return a, err
 	}
-	value := fold(escapeRE.ReplaceAllStringFunc(quoted+plain, func(escape string) string {
-		if b, err := hex.DecodeString(escape[1:]); err == nil {
-			return string(b)
-		}
-		return escape[1:]
-	}))
+	value := fold(unescape(quoted + plain))
 	if value == "" || strings.Contains(value, "*") && !strings.Contains(plain, `\*`) {
 		return a, fmt.Errorf("the value of %s is empty or has a *, which is no wildcard here: leave the attribute out to match every value, or write \\* for that sign", keyword)
 	}
 	a.readings = []string{value}
 	return a, nil
+}
+
+func oidOf(keyword string) (string, error) {
+	word := strings.TrimPrefix(strings.ToUpper(keyword), "OID.")
+	if oid, ok := keywords[word]; ok {
+		return oid, nil
+	}
+	if !oidRE.MatchString(word) {
+		return "", fmt.Errorf("the attribute %s is unknown: write CN, O, OU or another usual one, or its number, such as 2.5.4.17", keyword)
+	}
+	return word, nil
+}
+
+func decodeValue(keyword, digits string, into any) error {
+	der, err := hex.DecodeString(digits)
+	if err == nil {
+		_, err = asn1.Unmarshal(der, into)
+	}
+	if err != nil {
+		return fmt.Errorf("the value of %s begins with # and is no encoded string: write \\# for that sign", keyword)
+	}
+	return nil
+}
+
+func unescape(value string) string {
+	return escapeRE.ReplaceAllStringFunc(value, func(escape string) string {
+		if b, err := hex.DecodeString(escape[1:]); err == nil {
+			return string(b)
+		}
+		return escape[1:]
+	})
 }

@@ -20,13 +20,20 @@ func (o *Own) AddUser(user string) {
 	if user == "" {
 		return
 	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.add("user "+user, namesOf(user))
+}
+
+// HasUser reports whether brokers may take a user name or a subject for one of Lockstep's own.
+func (o *Own) HasUser(user string) bool { return slices.ContainsFunc(namesOf(user), o.has) }
+
+func namesOf(user string) []Name {
 	names := []Name{{{commonName, []string{fold(user)}}}}
 	if n, err := ParseName(user); err == nil {
 		names = append(names, n)
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.add("user "+user, names)
+	return names
 }
 
 // AddCertificate adds the subject of a certificate, and those that its file holds after later reloads.

@@ -12,7 +12,7 @@ import (
 
 // awsKeys reads the keys in the file that the configuration names.
 func awsKeys(c config.AWS) (a aws.Auth, err error) {
-	text, err := readSecret("sasl.aws.credentials_file", c.CredentialsFile)
+	text, err := ReadSecret("sasl.aws.credentials_file", c.CredentialsFile)
 	if err != nil {
 		return aws.Auth{}, err
 	}

@@ -1,11 +1,13 @@
 package login
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"regexp"
+	"slices"
 	"time"
 
 	sdk "github.com/aws/aws-sdk-go-v2/aws"
@@ -13,10 +15,13 @@ import (
 	sdkconfig "github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/credentials/endpointcreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/stscreds"
 	"github.com/aws/smithy-go"
 	"github.com/aws/smithy-go/logging"
 	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/aws"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 )
 
 // awsChain logs in with the keys that the AWS SDK finds: in the environment, by a web identity, in the shared files, at
@@ -24,6 +29,7 @@ import (
 // its files only once.
 type awsChain struct {
 	profile string
+	ofUser  bool // the keys must be the profile's own
 	*renewed[aws.Auth]
 }
 
@@ -62,6 +68,9 @@ func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) 
 		sdkconfig.WithSharedConfigProfile(c.profile), sdkconfig.WithDefaultRegion(region),
 		sdkconfig.WithHTTPClient(client), sdkconfig.WithLogger(logging.Nop{}),
 		sdkconfig.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = client }),
+		// The SDK would name each session of a role anew, and a broker takes that for another principal at a renewal.
+		sdkconfig.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main) }),
+		sdkconfig.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main) }),
 		// The mode "auto" would ask the instance metadata service here.
 		sdkconfig.WithDefaultsMode(sdk.DefaultsModeStandard),
 		// renewed repeats and renews, so it must see each failure and the true expiry.
@@ -71,7 +80,17 @@ func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) 
 	if err != nil {
 		return cfg, fmt.Errorf("the AWS settings in the environment or in the shared files can't be used: %w", err)
 	}
+	if c.ofUser && !slices.ContainsFunc(cfg.ConfigSources, hasOwnKeys) {
+		return cfg, fmt.Errorf("the AWS profile %q would give this user Lockstep's own role: give it a role_arn, keys or a credential_process", c.profile)
+	}
 	return cfg, nil
+}
+
+// hasOwnKeys reports whether a source of the SDK's settings is a profile that says who its user is. For any other profile, the SDK
+// goes on to the role of the container or the machine (resolveCredsFromProfile in config/resolve_credentials.go).
+func hasOwnKeys(source any) bool {
+	p, _ := source.(sdkconfig.SharedConfig)
+	return p.RoleARN != "" || p.Source == nil && (p.Credentials.HasKeys() || p.CredentialProcess != "")
 }
 
 func (c *awsChain) retrieve(ctx context.Context, region string) (keys aws.Auth, ends time.Time, _ error) {

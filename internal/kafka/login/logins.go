@@ -26,6 +26,8 @@ const (
 // doesn't tell a mechanism about a refusal, so an unfinished login counts as refused after loginPatience.
 type logins struct {
 	sasl.Mechanism
+	atOnce   int
+	patience time.Duration
 
 	mu      sync.Mutex
 	open    map[*login]time.Time // logins in progress, with their start times
@@ -36,8 +38,8 @@ type logins struct {
 	ended   chan struct{}        // closed when one of open ends
 }
 
-func newLogins(m sasl.Mechanism) *logins {
-	return &logins{Mechanism: m, open: map[*login]time.Time{}, ended: make(chan struct{})}
+func newLogins(m sasl.Mechanism, atOnce int, patience time.Duration) *logins {
+	return &logins{Mechanism: m, atOnce: atOnce, patience: patience, open: map[*login]time.Time{}, ended: make(chan struct{})}
 }
 
 // HeldBackError means that a login was not tried, because the previous one was refused.
@@ -60,12 +62,12 @@ func (e *HeldBackError) Error() string {
 func (e *HeldBackError) Unwrap() error { return e.Why }
 
 // unfinishedError stands for a login of which nobody has told the end. It may have been slow, or refused.
-type unfinishedError struct{}
+type unfinishedError struct{ within time.Duration }
 
 func (unfinishedError) Timeout() bool { return true }
 
-func (unfinishedError) Error() string {
-	return fmt.Sprintf("the last login did not finish within %s (the broker is slow, or the credentials are wrong)", loginPatience)
+func (e unfinishedError) Error() string {
+	return fmt.Sprintf("the last login did not finish within %s (the broker is slow, or the credentials are wrong)", e.within)
 }
 
 // login is one attempt to log in.
@@ -102,7 +104,7 @@ func (l *logins) enter(ctx context.Context) (*login, error) {
 			l.mu.Unlock()
 			return nil, err
 		}
-		if most := 1 + b2i(l.good)*(loginsAtOnce-1); len(l.open) < most {
+		if most := 1 + b2i(l.good)*(l.atOnce-1); len(l.open) < most {
 			in := &login{of: l}
 			l.open[in] = now
 			l.mu.Unlock()
@@ -110,7 +112,7 @@ func (l *logins) enter(ctx context.Context) (*login, error) {
 		}
 		ended := l.ended
 		l.mu.Unlock()
-		wait := time.NewTimer(time.Until(oldest.Add(loginPatience)))
+		wait := time.NewTimer(time.Until(oldest.Add(l.patience)))
 		select {
 		case <-ended:
 		case <-wait.C:
@@ -134,9 +136,9 @@ func (l *logins) sweep(now time.Time) (oldest time.Time) {
 	oldest = now
 	for in, began := range l.open {
 		switch {
-		case now.Sub(began) >= loginPatience:
+		case now.Sub(began) >= l.patience:
 			l.end(in)
-			l.refuse(now, cmp.Or[error](l.why, unfinishedError{})) // a refusal holds until a login is accepted
+			l.refuse(now, cmp.Or[error](l.why, unfinishedError{l.patience})) // a refusal holds until a login is accepted
 		case began.Before(oldest):
 			oldest = began
 		}

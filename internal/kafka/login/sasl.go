@@ -77,8 +77,8 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 // maxSecret limits the size of a file with a secret.
 const maxSecret = 1 << 20
 
-// readSecret returns a file's content without surrounding white space. Its errors never include the content.
-func readSecret(key, path string) (string, error) {
+// ReadSecret returns a file's content without surrounding white space. Its errors never include the content.
+func ReadSecret(key, path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", key, err)
@@ -100,7 +100,7 @@ func readSecret(key, path string) (string, error) {
 // secret reads a secret from a file or from the environment.
 func secret(key, file, env string) (string, error) {
 	if env == "" {
-		return readSecret(key+"_file", file)
+		return ReadSecret(key+"_file", file)
 	}
 	v, ok := os.LookupEnv(env)
 	if !ok || v == "" {
@@ -112,7 +112,7 @@ func secret(key, file, env string) (string, error) {
 var errToken = errors.New("is no token: it has characters that none can have")
 
 func tokenFile(path string) (string, error) {
-	t, err := readSecret("sasl.oauth.token_file", path)
+	t, err := ReadSecret("sasl.oauth.token_file", path)
 	if err == nil && !isToken(t) {
 		err = fmt.Errorf("sasl.oauth.token_file: what %s holds %w", path, errToken)
 	}

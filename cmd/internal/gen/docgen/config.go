@@ -14,6 +14,8 @@ import (
 func configReference() string {
 	t := tables{first: map[reflect.Type]string{}}
 	t.rows("", reflect.ValueOf(config.Default()))
+	users := tables{first: t.first}
+	users.rows("", reflect.ValueOf(config.UsersFile{}))
 	const head = "\n| key | default | what it does |\n|---|---|---|\n"
 	return `# Configuration reference
 
@@ -25,7 +27,11 @@ a bad value or a missing file is an error that names its line. A key without a v
 - A bootstrap list may be written as in bootstrap.servers. SSL:// and SASL_SSL:// switch TLS on.
 - Expressions are RE2, and must match a whole name. Exclude wins over include.
 - Files with secrets and certificates may change without a restart. Certificates and keys are PEM or [Java stores](../how-to/listeners.md#java-stores-and-encrypted-keys).
-` + head + t.today.String() + "\n## Keys of the older forms\n\n[Their page](../how-to/two-parts.md) explains them.\n" + head + t.older.String()
+` + head + t.today.String() + `
+## The users file
+
+It is YAML too, with at most 1 MiB and 40,000 entries. File names in it are relative to its folder. It may change without a restart.
+` + head + users.today.String() + "\n## Keys of the older forms\n\n[Their page](../how-to/two-parts.md) explains them.\n" + head + t.older.String()
 }
 
 // tables collects the rows of the page.
@@ -51,6 +57,8 @@ func (t *tables) rows(prefix string, v reflect.Value) {
 			key, inner = key+"[]", reflect.ValueOf(config.DefaultMirror())
 		case f.Type.Kind() == reflect.Slice && f.Type.Elem().Kind() == reflect.Struct:
 			key, inner = key+"[]", reflect.Zero(f.Type.Elem())
+		case f.Type.Kind() == reflect.Map && f.Type.Elem().Kind() == reflect.Struct:
+			key, inner = key+".NAME", reflect.Zero(f.Type.Elem())
 		case f.Type.Kind() != reflect.Struct:
 			def, inner = show(inner), reflect.Value{}
 		}

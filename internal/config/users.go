@@ -1,0 +1,143 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/parser"
+
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+)
+
+// UsersFile is a file that the key users_file names.
+type UsersFile struct {
+	Users []User `yaml:"users" doc:"One entry for each user."`
+}
+
+// User is one user, with what each cluster knows it by.
+type User struct {
+	Client Client             `yaml:"client" doc:"How its clients log in at Lockstep. An entry without it only lets ACLs and quotas be copied."`
+	At     map[string]Account `yaml:"at" doc:"Who the user is at the cluster of this name. A cluster with swap must be named."`
+
+	line int
+}
+
+// Line returns where the entry begins in its file.
+func (u *User) Line() int { return u.line }
+
+// Client is a login that Lockstep can verify.
+type Client struct {
+	Username     string `yaml:"username" doc:"The name for PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512."`
+	PasswordFile string `yaml:"password_file" doc:"File with its password. A second line may hold another one, while clients change over."`
+	Subject      string `yaml:"subject" doc:"Or the whole subject of its certificate, as in Kafka's ACLs: CN=billing,O=Example."`
+}
+
+// Account is a user at one cluster.
+type Account struct {
+	Principal string `yaml:"principal" doc:"Its name in ACLs and quotas there. Default: User: and the user name or subject that the brokers see. OAUTHBEARER and AWS_MSK_IAM have no default."`
+	SASL      SASL   `yaml:"sasl" doc:"The login that Lockstep uses for it, at a cluster with swap. Default: none."`
+}
+
+// ReadUsers reads one file of users, and checks each entry by itself. File names in it are relative to its folder, so that it can
+// be mounted anywhere together with its secrets.
+func (c *Config) ReadUsers(path string) ([]User, error) {
+	b, err := ReadFile(path)
+	if errors.Is(err, errTooLarge) {
+		return nil, fmt.Errorf("it is larger than %s: %s", Bytes(maxFileBytes), usersEntries().remedy)
+	} else if err != nil {
+		return nil, err
+	}
+	return c.parseUsers(b, filepath.Dir(path))
+}
+
+func (c *Config) parseUsers(b []byte, dir string) ([]User, error) {
+	text, err := plainText(b, usersEntries())
+	if err != nil {
+		return nil, err
+	}
+	var file UsersFile
+	f, err := parser.ParseBytes([]byte(text), 0)
+	if err == nil {
+		err = decode(f, &file)
+	}
+	switch {
+	case errors.Is(err, errEmpty), err == nil && file.Users == nil:
+		return nil, errors.New("line 1: the file lists no users: if that is meant, write users: []")
+	case err != nil:
+		return nil, explain(err)
+	}
+	for i := range file.Users {
+		var errs []error
+		c.checkUser(&file.Users[i], dir, func(key, format string, args ...any) {
+			errs = append(errs, fmt.Errorf("line %d: %s: %s", lineFinder(f)(fmt.Sprintf("users[%d].%s", i, key)), key, fmt.Sprintf(format, args...)))
+		})
+		if len(errs) > 0 { // a generated file has the same mistake a thousand times
+			return nil, slices.MinFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
+		}
+	}
+	return file.Users, nil
+}
+
+func (c *Config) checkUser(u *User, dir string, bad report) {
+	logsIn, sides := u.Client != Client{}, c.Sides()
+	u.Client.check(bad)
+	inFolder(dir, &u.Client.PasswordFile)
+	for name, a := range u.At {
+		key := "at." + name
+		side := c.sideNamed(name, key, bad)
+		if side < 0 {
+			delete(u.At, name)
+			continue
+		}
+		if a.check(key, dir, bad); a.SASL.Mechanism != "" && (!logsIn || sides[side].ClientLogins != LoginsSwap) {
+			bad(key+".sasl", "is used only for an entry with client, at a cluster with client_logins: swap")
+		}
+		u.At[name] = a
+	}
+	for _, x := range sides {
+		switch a, has := u.At[x.Name]; {
+		case logsIn && !has && x.ClientLogins == LoginsSwap:
+			bad("at", "lacks %s, where Lockstep logs in for this user: add its sasl, or write %s: {} if those brokers ask for no login", x.Name, x.Name)
+		case !logsIn && x.Name != "" && a.Principal == "":
+			bad("client", "is missing: give username and password_file, or subject; or else a principal at each cluster")
+		}
+	}
+}
+
+func (c *Client) check(bad report) {
+	switch {
+	case c.Subject != "" && c.Username+c.PasswordFile != "":
+		bad("client", "has a subject and a password: brokers take those for two users, so write two entries")
+	case c.Subject != "":
+		if _, err := tlsconf.ParseSubject(c.Subject); err != nil {
+			bad("client.subject", "%v", err)
+		}
+	case (c.Username == "") != (c.PasswordFile == ""):
+		bad("client", "needs both username and password_file")
+	}
+}
+
+func (a *Account) check(key, dir string, bad report) {
+	s := &a.SASL
+	s.respell()
+	s.check(key+".sasl", bad)
+	inFolder(dir, &s.PasswordFile, &s.OAuth.TokenFile, &s.OAuth.ClientSecretFile, &s.OAuth.CAFile, &s.AWS.CredentialsFile,
+		&s.Kerberos.KeytabFile, &s.Kerberos.TicketCacheFile, &s.Kerberos.ConfigFile)
+	if s.Mechanism == "AWS_MSK_IAM" && s.AWS == (AWS{}) {
+		bad(key+".sasl.aws", "needs profile or credentials_file, because the SDK's chain would give this user Lockstep's own role")
+	}
+	if kind, name, _ := strings.Cut(a.Principal, ":"); a.Principal != "" && (kind == "" || name == "") {
+		bad(key+".principal", "%q is no principal: write it as in an ACL, such as User:billing", a.Principal)
+	}
+}
+
+func inFolder(dir string, paths ...*string) {
+	for _, p := range paths {
+		if *p != "" && !filepath.IsAbs(*p) {
+			*p = filepath.Join(dir, *p)
+		}
+	}
+}
