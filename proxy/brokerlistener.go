@@ -32,3 +32,5 @@ func (b BrokerListener) tellsApart(t *topology, id int32, addr string) error {
 	}
 	return nil
 }
+
+func (f *listener) swapsAnywhere() bool { return f.At[0].Swap || f.At[1].Swap }

@@ -25,7 +25,7 @@ const (
 	ReasonSlowConsumer                           // the client took next to nothing of what waits for it for limits.idle_timeout
 	ReasonIdle                                   // no request for limits.idle_timeout
 	ReasonStalledFrame                           // a request was begun, and too little of it came within limits.stalled_frame_timeout
-	ReasonHandshakeTimeout                       // no first request within limits.handshake_timeout
+	ReasonHandshakeTimeout                       // no first request, or no swapped login, within limits.handshake_timeout
 	ReasonConnectFailed                          // no broker could be reached for this connection
 	ReasonDraining                               // Lockstep shuts down
 	ReasonAcks0Refused                           // a refused produce that has no answer (acks=0)
@@ -42,6 +42,8 @@ const (
 	ReasonInternal                               // a fault of Lockstep
 	ReasonSwitched                               // its front leads elsewhere now
 	ReasonLoginTrial                             // an operator has its login tried at the other cluster
+	ReasonLoginRefused                           // Lockstep verifies its login, which is wrong or missing, or whose user has been removed
+	ReasonBrokerLoginFailed                      // Lockstep could not log in at the broker for its user
 	numReasons
 )
 
@@ -49,7 +51,7 @@ var reasonWords = [numReasons]string{
 	"client_eof", "broker_eof", "frame_too_large", "bad_frame", "looks_like_tls", "looks_like_http", "unknown_api",
 	"slow_consumer", "idle", "stalled_frame", "handshake_timeout", "connect_failed", "draining", "acks0_refused",
 	"protocol_error", "view_stale", "max_connections", "max_connections_per_ip", "looks_like_plaintext", "tls_handshake",
-	"unknown_sni", "bad_proxy_header", "memory", "max_age", "internal", "switched", "login_trial",
+	"unknown_sni", "bad_proxy_header", "memory", "max_age", "internal", "switched", "login_trial", "login_refused", "broker_login_failed",
 }
 
 func (r CloseReason) String() string {
@@ -119,7 +121,7 @@ func reasonOf(f virtual.Fault) CloseReason {
 // order may mean that the client lacks a login, and the client must hear that as it was said.
 func (r CloseReason) invitesRetry(err error) bool {
 	switch r {
-	case ReasonConnectFailed, ReasonSwitched, ReasonDraining, ReasonViewStale:
+	case ReasonConnectFailed, ReasonBrokerLoginFailed, ReasonSwitched, ReasonDraining, ReasonViewStale:
 		return true
 	}
 	return r == ReasonBrokerEOF && err != nil

@@ -109,7 +109,7 @@ func (s *session) dial() {
 		var up eventloop.NetConn
 		var err error
 		if through != nil {
-			up, err = s.p.dialThrough(through, s.listener, s.cert, id)
+			up, err = s.dialThrough(through, id)
 		} else {
 			up, err = s.p.dialBroker(ctx, to, s.listener, s.cert, id)
 		}
@@ -141,6 +141,7 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 	}
 	s.upstream = up
 	s.beginHearing()
+	s.limitLogin()
 	if f := s.front; f != nil {
 		f.tally.routed.Add(1)
 	}

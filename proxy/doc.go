@@ -8,6 +8,7 @@
 //     places them on event loops.
 //   - session.go pairs a client with a broker connection. request.go, response.go
 //     and sasl.go parse the two streams, and fifo.go matches answers to requests.
+//   - swap_client.go verifies a client's login, with internal/saslserver, and swap_broker.go logs in for it.
 //   - handler.go and exchange.go hand a request to internal/virtual.
 //   - guard.go shows it to internal/guard first.
 //   - front.go and the front_*.go files switch a listener between two clusters. front_rules.go closes what has moved with
@@ -20,9 +21,9 @@
 //     held_request.go has what that needs of their requests.
 //   - wake.go closes an idle connection of a librdkafka producer that hangs.
 //   - inner.go serves Lockstep's own clients, which have no port.
-//   - cluster.go, topology.go, versions.go and dial.go know and reach the brokers.
+//   - cluster.go, topology.go, versions.go, brokerlistener.go and dial.go know and reach the brokers.
 //   - admission.go, budget.go, stall.go, stale.go, age.go and drain.go enforce the limits and
-//     end connections.
+//     end connections, and retry.go makes their clients try again.
 //
 // The packages below it have one job each:
 //
@@ -36,5 +37,5 @@
 //
 // A session belongs to one event loop, which needs no lock for it and never blocks. Whatever may block runs on a
 // goroutine that [Proxy.Run] waits for, and posts its result to the loop: a dial, a client's PROXY header and TLS
-// handshake, a look at the brokers, and decompression.
+// handshake, a look at the brokers, a swapped login, and decompression.
 package proxy

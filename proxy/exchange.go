@@ -84,11 +84,7 @@ func (x *exchange) Front() string {
 }
 
 func (x *exchange) UpstreamVersion(key int16) (minVersion, maxVersion int16, ok bool) {
-	v := x.s.known
-	if v == nil {
-		v = x.s.route.topology.versions(x.s.brokerID)
-	}
-	return v.get(key)
+	return x.s.brokerVersions().get(key)
 }
 
 func (x *exchange) Ask(req kmsg.Request, cb func(body []byte, err error)) {
@@ -118,7 +114,7 @@ func (x *exchange) askFrame(key, version int16, bufs [][]byte, asked bool, cb fu
 	head := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 64), key, version, x.hdr.CorrelationID, x.hdr.ClientID)
 	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, asked, bufs)
 	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb, edit: edit})
-	s.upstream.Writev(withSize(head, bufs))
+	s.send(withSize(head, bufs))
 }
 
 func (x *exchange) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byte) moved.Edit {
@@ -231,7 +227,7 @@ func (x *exchange) Forward() {
 	s.awaitAnswer(h, x.request(s.position()), x.outgoing(x.hdr, false, s.iov[:1]).Then(x.amend))
 	size := protocol.AppendFrameSize(s.small[:0], len(x.frame))
 	s.iov = [3][]byte{size, x.frame, nil}
-	s.upstream.Writev(s.iov[:2])
+	s.send(s.iov[:2])
 	clear(s.iov[:])
 	x.end()
 }

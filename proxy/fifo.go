@@ -15,6 +15,7 @@ const (
 	respAsk                     // answers a request of an exchange
 	respToken                   // a bare SASL token: streams, has no correlation id
 	respProof                   // answers the request of a fence, and is dropped
+	respLogin                   // answers the login that the proxy makes for its client
 )
 
 // awaited is a request that was sent to the broker and will be answered.
@@ -55,6 +56,19 @@ func (f *fifo) push(a awaited) {
 	}
 	f.ring[(f.first+f.n)&(len(f.ring)-1)] = a
 	f.n++
+}
+
+// pushAhead enters a request that overtakes the newest n, and any without an answer among them.
+func (f *fifo) pushAhead(a awaited, n int) {
+	unproven := f.unproven
+	f.push(a)
+	f.unproven = unproven
+	at, mask := f.first+f.n-1, len(f.ring)-1
+	for range n {
+		f.ring[at&mask] = f.ring[(at-1)&mask]
+		at--
+	}
+	f.ring[at&mask] = a
 }
 
 // all yields the entries, oldest first.

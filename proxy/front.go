@@ -135,7 +135,7 @@ func (f *Front) reroute(c *cluster) {
 var errEnded = errors.New("the proxy has ended")
 
 // Open lets requests pass to one side. If the clients are there already, the requests that waited go on. Otherwise
-// each connection gets a broker of the other side once its answers are out. One that has a SASL login, or has agreed on
+// each connection gets a broker of the other side once its answers are out. One with a SASL login that only one side would know, or that has agreed on
 // versions that the other side lacks, closes instead, and its client sends those requests again (W9).
 //
 // On the source, raise is added to all current leader epochs, because clients ignore lower ones than they have seen

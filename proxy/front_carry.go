@@ -15,10 +15,10 @@ import (
 // the broker behind it. The new broker's NOT_LEADER and NOT_COORDINATOR then send the client on.
 
 // portable reports whether what the client has agreed on this connection also holds at the cluster that its front
-// shows now. A login never does, because the proxy keeps no credentials to repeat it with (W14).
+// shows now. A login that a broker has verified never does, because the proxy keeps no credentials to repeat it with (W14).
 func (s *session) portable() bool {
 	there := s.front.routing.Load().route.topology.snap.Load().common
-	return !s.listener.CloseAtSwitch && !s.visit.loggedIn && !s.draining && there.covers(s.visit.offered)
+	return !s.listener.CloseAtSwitch && s.keepsLogin() && !s.draining && there.covers(s.visit.offered)
 }
 
 // onlyWaits reports whether the broker owes nothing but answers that the front can give in its place, and no frame is under way.
@@ -42,6 +42,7 @@ func (s *session) carryOver() {
 		s.client.Write(s.endOfWait(h))
 	}
 	s.abandonRequests()
+	s.endSwap()
 	s.endHearing()
 	s.upstream.Finish(s.p.limits().linger())
 	s.front.tally.routed.Add(-1)

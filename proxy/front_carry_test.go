@@ -20,10 +20,14 @@ import (
 // carryingFront is openFront between brokers whose versions are known.
 func carryingFront(t testing.TB) (*frontRig, *rawClient) {
 	r, c := openFront(t)
+	r.knowVersions()
+	return r, c
+}
+
+func (r *frontRig) knowVersions() {
 	for _, side := range []epoch.Side{epoch.SideSource, epoch.SideDestination} {
 		r.clusterOn(side).topology.snap.Store(&topoSnap{common: &versions{}})
 	}
-	return r, c
 }
 
 func (c *rawClient) hearsEndOfFetch(corr int32) {

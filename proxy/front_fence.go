@@ -129,7 +129,7 @@ func (s *session) prove() {
 		if time.Since(s.active) > fenceStall && s.fifo.len() <= s.streaming() && len(s.pending) == 0 && s.upstream.Buffered() == 0 {
 			s.close(ReasonStalledFrame, nil)
 		}
-	case s.fifo.unproven && s.x == nil:
+	case s.fifo.unproven && s.x == nil && !s.awaitsLogin(): // the first answer of a login is as good a proof
 		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32), protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
 		protocol.AppendFrameSize(frame[:0], len(frame)-protocol.FrameSizeLen)
 		s.fifo.push(awaited{key: protocol.KeyApiVersions, kind: respProof})

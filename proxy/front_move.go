@@ -127,7 +127,7 @@ func (s *session) gateChanged() {
 	s.enter()
 	defer s.leave()
 	switch {
-	case (s.visit.held || len(s.pending) > 0 && s.paced() && s.outdated(s.route)) && s.client.HungUp():
+	case (s.visit.held || len(s.pending) > 0 && (s.paced() || s.swaps()) && s.outdated(s.route)) && s.client.HungUp():
 		// The client may have sent these requests elsewhere by now.
 		s.close(ReasonClientEOF, nil)
 	case s.route == nil || !s.outdated(s.route):
@@ -137,7 +137,7 @@ func (s *session) gateChanged() {
 		s.visit.leaving = true
 		spread := min(moveSpread, time.Duration(s.front.tally.open.Load())*movePace)
 		wait := rand.N(spread + 1)
-		if v := s.visit; v.loggedIn && v.beats && !v.works {
+		if v := s.visit; !s.keepsLogin() && v.beats && !v.works {
 			wait += memberLag
 		} else if s.closesLast() {
 			wait += spread + lastLag

@@ -7,7 +7,7 @@ import (
 
 // verified returns the certificate of a client, if the handshake has verified one and the listener will need it.
 func (f *listener) verified(tc *tls.Conn) *x509.Certificate {
-	if f.Identity == nil && f.front == nil {
+	if f.Identity == nil && f.front == nil && !f.swapsAnywhere() {
 		return nil
 	}
 	if chains := tc.ConnectionState().VerifiedChains; len(chains) > 0 {

@@ -3,16 +3,17 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/priority"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
@@ -22,6 +23,7 @@ type inner struct {
 	route *route
 	ids   *sync.Map // broker ids, by the addresses that its clients were told
 	level priority.Level
+	user  *atomic.Pointer[users.User] // see swap.user
 }
 
 func (in *inner) advertise(id int32, host string, port int32) (string, int32, bool) {
@@ -83,11 +85,15 @@ func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Conf
 	}
 }
 
-// dialThrough gives a client of l a second session in place of its broker. Handlers don't nest, so that is how a front
+// dialThrough gives the client a second session in place of its broker. Handlers don't nest, so that is how a front
 // raises the leader epochs of a cluster that has mirror topics.
-func (p *Proxy) dialThrough(r *route, l *listener, client *x509.Certificate, id int32) (eventloop.NetConn, error) {
+func (s *session) dialThrough(r *route, id int32) (eventloop.NetConn, error) {
+	p, l := s.p, s.listener
 	behind := &listener{Listener: l.Listener, p: p, inner: &inner{route: r, ids: &sync.Map{}}}
-	c, err := p.admitInner(arrival{listener: behind, brokerID: id, name: l.Address, cert: client})
+	if s.swap != nil {
+		behind.inner.user = s.swap.user
+	}
+	c, err := p.admitInner(arrival{listener: behind, brokerID: id, name: l.Address, cert: s.cert})
 	if err != nil {
 		return nil, err
 	}

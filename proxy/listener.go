@@ -74,6 +74,9 @@ func (p *Proxy) bind(cfg Listener) (_ *listener, err error) {
 		return nil, fmt.Errorf("listener address %q: %w", cfg.Address, err)
 	}
 	f := &listener{Listener: cfg, p: p}
+	if f.swapsAnywhere() && p.users == nil {
+		return nil, fmt.Errorf("listener %s swaps logins, which needs users", cfg.Address)
+	}
 	if f.SNI != nil {
 		if f.TLS == nil || f.LastPort > 0 {
 			return nil, fmt.Errorf("listener %s: sni needs tls, and no broker ports", cfg.Address)

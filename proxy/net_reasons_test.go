@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -92,6 +93,7 @@ func TestCloseReasons(t *testing.T) {
 	}
 	// One short limit at a time: on a busy machine another one would be over first.
 	idle := func(l *Limits) { l.IdleTimeout = 50 * time.Millisecond }
+	swaps := func(l *Listener) { l.At[epoch.SideDestination].Swap = true }
 	rows := [numReasons]struct {
 		limits  func(*Limits)
 		listen  func(*Listener)
@@ -177,6 +179,13 @@ func TestCloseReasons(t *testing.T) {
 			trial.Go(func() { p.TryLogins(t.Context(), "m") })
 			c.ended()
 		}, broker: serveFrames(func(protocol.RequestHeader, []byte) []byte { return make([]byte, 8) })},
+		ReasonLoginRefused: {listen: swaps, run: sends(beat)},
+		ReasonBrokerLoginFailed: {
+			listen: swaps, run: sends(slices.Concat(saslHandshake(1, 1, "PLAIN"), tokenFrame("\x00ann\x00secret-password"), beat)),
+			broker: serveFrames(func(protocol.RequestHeader, []byte) []byte {
+				return (&kmsg.SASLHandshakeResponse{ErrorCode: 33}).AppendTo(nil)
+			}),
+		},
 		ReasonMemory: {handler: asksWhole(), limits: func(l *Limits) { l.Memory = 32 << 20 }, run: func(t *testing.T, p *Proxy) {
 			for range 2 { // the second one waits for the first
 				dialRaw(t, p).send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
@@ -200,7 +209,7 @@ func TestCloseReasons(t *testing.T) {
 			}
 			opts := testOptions(scriptedBroker(t, broker))
 			opts.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-			opts.handler, opts.Needs = reasonsHandler{}, &needs.Table{}
+			opts.handler, opts.Needs, opts.Users = reasonsHandler{}, &needs.Table{}, usersIn(t, t.TempDir(), "")
 			opts.Sources = map[string]Source{"m": {Bootstrap: opts.Bootstrap}}
 			if row.handler != nil {
 				opts.handler = row.handler

@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/saslserver"
 )
 
 // minRequest is the least length of a request: key, version, correlation id.
@@ -63,7 +64,7 @@ type verdict uint8
 const (
 	reqStream verdict = iota
 	reqBuffer         // a handler or the guard wants to see it
-	reqLocal          // ApiVersions of a version we don't know: answered here
+	reqLocal          // ApiVersions of a version we don't know, or SASL after a swapped login: answered here
 	reqSASL           // SaslHandshake v0: looked into, passed on
 	reqToken          // a bare SASL token
 	reqDivert         // a SASL message for the other cluster
@@ -99,7 +100,7 @@ func (s *session) consume(b []byte) int {
 			continue
 		}
 		// The start of a frame.
-		if len(r.carry) == 0 && (s.blocked() || s.fenced(b[i:])) {
+		if len(r.carry) == 0 && (s.blocked() || s.waits(b[i:])) {
 			break
 		}
 		start := b[i:]
@@ -261,11 +262,13 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	case h.version < api.Min || h.version > api.Max:
 		return 0, h, fmt.Errorf("%w: %s version %d, offered are %d to %d", errUnknownAPI, api.Name, h.version, api.Min, api.Max)
 	}
-	if h.key == protocol.KeySaslHandshake && h.version == 0 {
+	if saslserver.IsSASL(h.key) && s.swaps() || h.key == protocol.KeySaslHandshake && h.version == 0 {
 		if size > maxSmall {
-			return 0, h, fmt.Errorf("%w: SaslHandshake with %d bytes", protocol.ErrFrameTooLarge, size)
+			return 0, h, fmt.Errorf("%w: %s with %d bytes", protocol.ErrFrameTooLarge, api.Name, size)
 		}
-		h.verdict = reqSASL
+		if h.verdict = reqSASL; s.swaps() {
+			h.verdict = reqLocal // the client is proven already, and the broker's login is not its to change
+		}
 		return 0, h, nil
 	}
 	h.looked = s.looksInto(h)
@@ -314,7 +317,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	if h.verdict == reqDivert {
 		err = s.visit.hearing.diverted.take(h, frame)
 	}
-	if err != nil && h.verdict != reqLocal || h.verdict == reqDivert {
+	if err != nil && (h.verdict != reqLocal || saslserver.IsSASL(h.key)) || h.verdict == reqDivert {
 		s.l.holdFrame(-len(frame), len(frame))
 		if s.l.putFrame(frame); err != nil {
 			s.badFrame(err)
@@ -332,7 +335,9 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		return
 	}
 	x := &exchange{s: s, hdr: hdr, frame: frame}
-	if h.verdict == reqLocal {
+	if h.verdict == reqLocal && saslserver.IsSASL(h.key) {
+		x.local = saslserver.OutOfTurn(h.key, h.version).AppendTo(nil)
+	} else if h.verdict == reqLocal {
 		x.local = protocol.UnsupportedApiVersionsBody()
 	}
 	if h.key == protocol.KeyProduce {

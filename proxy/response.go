@@ -326,6 +326,10 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		return
 	}
 	body := frame[min(n, len(frame)):]
+	if a.kind == respLogin && err == nil {
+		s.loginAnswered(body)
+		return
+	}
 	if err == nil {
 		body, err = s.rewrite(a.key, a.version, body)
 	}

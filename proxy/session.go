@@ -76,6 +76,7 @@ type session struct {
 
 	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (sasl.go)
 	emptyToken bool     // the next bytes of the broker may be an empty SASL token
+	swap       *swap    // nil unless the listener swaps logins
 
 	unwatch   func() // cancels the timer of watch
 	unwake    func() // and that of wakeIfStuck
@@ -96,7 +97,7 @@ const prebufferBytes = 64 << 10
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 	s := &session{p: p, l: l, client: client, own: a.own, ip: a.ip, cert: a.cert, listener: a.listener, front: a.listener.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
-	s.active, s.visit.wanted = s.started, a.brokerID
+	s.active, s.visit.wanted, s.swap = s.started, a.brokerID, s.newSwap()
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
 		s.log = s.log.With("broker", a.brokerID)
@@ -141,6 +142,17 @@ func (s *session) leave() {
 	s.depth--
 }
 
+// post runs do on the loop, unless the session has closed by then. Any goroutine may call it.
+func (s *session) post(do func()) {
+	s.l.Post(func() {
+		s.enter()
+		defer s.leave()
+		if !s.closed {
+			do()
+		}
+	})
+}
+
 func (s *session) fault(r any) {
 	s.log.Error("panic while serving a connection: please report it", "panic", r, "stack", string(debug.Stack()))
 	s.close(ReasonInternal, fmt.Errorf("panic: %v", r))
@@ -154,17 +166,9 @@ func (s *session) pump() {
 		case s.waiting != nil && s.x == nil && s.fifo.len() == 0 && !s.overMark(&s.clientFull, s.client) && !s.holdsMuch():
 			s.x, s.waiting = s.waiting, nil
 			s.x.start()
-		case len(s.pending) > 0 && s.upstream != nil && !s.blocked() && (s.req.midFrame() || !s.fenced(s.pending)):
-			n := s.consume(s.pending)
-			if s.closed {
-				return // pending is gone
-			}
-			s.l.Hold(-n)
-			s.pending = s.pending[:copy(s.pending, s.pending[n:])]
-			if len(s.pending) == 0 { // thousands of idle clients must not each keep a buffer
-				s.l.putFrame(s.pending)
-				s.pending = nil
-			}
+		case len(s.pending) > 0 && s.upstream != nil && !s.blocked() && (s.req.midFrame() || !s.waits(s.pending)):
+			s.dropPending(s.consume(s.pending))
+		case len(s.pending) > 0 && s.unproven() && s.takeUnproven():
 		default:
 			s.settle()
 			return
@@ -172,16 +176,29 @@ func (s *session) pump() {
 	}
 }
 
+// dropPending removes the bytes that have been consumed.
+func (s *session) dropPending(n int) {
+	if s.closed {
+		return // pending is gone
+	}
+	s.l.Hold(-n)
+	s.pending = s.pending[:copy(s.pending, s.pending[n:])]
+	if len(s.pending) == 0 { // thousands of idle clients must not each keep a buffer
+		s.l.putFrame(s.pending)
+		s.pending = nil
+	}
+}
+
 // blocked reports whether the client's next frame has to wait.
 func (s *session) blocked() bool {
 	return s.upstream == nil || s.waiting != nil || s.x != nil || s.asked.claim != nil || s.draining || s.fifo.len()+len(s.held.list) >= s.p.limits().MaxInFlight ||
-		s.awaitsSASL() || s.muted() || s.paced()
+		s.awaitsSASL() || s.unproven() || s.muted() || s.paced()
 }
 
 // settle runs when pump has nothing to start. It dials the broker, closes a session that is done, or updates which
 // sides are read.
 func (s *session) settle() {
-	quiet := s.waiting == nil && s.x == nil
+	quiet := s.waiting == nil && s.x == nil && !s.hasQueued()
 	if s.upstream == nil && s.dialing == nil && len(s.pending) > 0 && !s.precheck() {
 		return
 	}
@@ -193,6 +210,9 @@ func (s *session) settle() {
 		switch {
 		case s.aged && (s.draining || len(s.pending) == 0):
 			s.close(s.idleReason(), nil)
+			return
+		case s.swap != nil && s.swap.left != nil:
+			s.close(ReasonLoginRefused, s.swap.left)
 			return
 		case s.draining:
 			s.close(ReasonDraining, nil)
@@ -241,8 +261,8 @@ func (s *session) updateReading() {
 	if s.upstream == nil {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
-		// A fence looks at what comes behind the request that it holds.
-		clientOn = clientOn || s.visit.held && len(s.pending) < prebufferBytes
+		// A fence looks at what comes behind the request that it holds, and a login is taken from pending.
+		clientOn = clientOn || (s.visit.held || s.unproven()) && len(s.pending) < prebufferBytes
 		clientOn = clientOn && !s.overMark(&s.upstreamFull, s.upstream)
 		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil && !s.holdsMuch())
 	}
@@ -362,6 +382,7 @@ func (s *session) look() {
 	case quiet >= lim.linger() && s.clientGone():
 		s.close(ReasonClientEOF, nil)
 	default:
+		s.followUser()
 		s.lookAtAge(lim, now)
 	}
 }
@@ -420,34 +441,8 @@ func (s *session) close(reason CloseReason, err error) {
 		s.closeUpstream(reason)
 	}
 	s.abandonRequests()
+	s.endSwap()
 	s.release()
-}
-
-// inviteRetry is for a connection that ends before its first answer. franz-go takes an orderly close then for missing TLS or a
-// missing login, and fails its records (ErrFirstReadEOF in kgo/broker.go). It retries after a reset, which has no unread
-// answer to destroy, and after an answer to ApiVersions that breaks off.
-func (s *session) inviteRetry() {
-	if s.beginAnswer(); !s.ahead {
-		eventloop.Reset(s.client)
-	}
-}
-
-// beginAnswer sends a balancer's client the first byte of its first answer, which is zero in any size below 16 MiB. HAProxy turns
-// a reset into an orderly close, and closes like that by itself when the instance is no longer ready (W37).
-func (s *session) beginAnswer() {
-	if s.listener.ProxyProtocol != ProxyOff && s.requests == 0 && !s.ahead {
-		s.ahead = true
-		s.client.Write([]byte{0})
-	}
-}
-
-// unsent returns the next bytes for the client without the one that beginAnswer has sent.
-func (s *session) unsent(b []byte) []byte {
-	if !s.ahead || len(b) == 0 {
-		return b
-	}
-	s.ahead = false
-	return b[1:]
 }
 
 // openRequests yields the client's requests that have no answer yet, oldest first.
@@ -458,7 +453,7 @@ func (s *session) openRequests(yield func(requestHead) bool) {
 		}
 	}
 	for a := range s.fifo.all {
-		if a.kind != respAsk && a.kind != respProof && !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {
+		if a.kind != respAsk && a.kind != respProof && a.kind != respLogin && !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {
 			return
 		}
 	}

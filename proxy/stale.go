@@ -48,7 +48,7 @@ func (s *session) stale(key int16) bool {
 // grace returns how much longer the requests that the broker has not answered may be on their way, once the client has gone. It
 // returns false if there are none, or if they must get there however long that takes.
 func (s *session) grace() (left time.Duration, bounded bool) {
-	if s.fifo.len() == 0 || s.staleness.never {
+	if s.fifo.len() == 0 || s.fifo.len() == 1 && s.fifo.head().kind == respLogin || s.staleness.never {
 		return 0, false
 	}
 	for a := range s.fifo.all {

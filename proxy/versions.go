@@ -61,6 +61,14 @@ func (v *versions) covers(o *versions) bool {
 	return true
 }
 
+// brokerVersions returns those of the session's broker, or nil.
+func (s *session) brokerVersions() *versions {
+	if s.known != nil {
+		return s.known
+	}
+	return s.route.topology.versions(s.brokerID)
+}
+
 // rewriteApiVersions limits a broker's answer to the versions that Lockstep supports, and keeps the result for this
 // connection's handlers.
 func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error) {

@@ -28,7 +28,7 @@ const (
 	iterations   = 4096 // Kafka's default, and the least that its clients accept
 )
 
-// These errors are for the operator. A client must not learn which it was. None quotes the client, because an unknown name may be
+// These errors are for the operator. A client must not learn whether its user exists. None quotes the client, because an unknown name may be
 // a password in the wrong field.
 var (
 	errMalformed = errors.New("the SASL message is malformed")
@@ -83,8 +83,11 @@ func (p *Proof) Step(ctx context.Context, message string) (answer string, proven
 	return answer, proven, nil
 }
 
-// Refusal returns what a broker says to the client of any login that fails.
-func (p *Proof) Refusal() string {
+// Refusal returns what a broker says to the client in place of an error of Step.
+func (p *Proof) Refusal(err error) string {
+	if errors.Is(err, errForeign) {
+		return "Authentication failed: Client requested an authorization id that is different from username"
+	}
 	if p.mechanism == "PLAIN" {
 		return "Authentication failed: Invalid username or password"
 	}

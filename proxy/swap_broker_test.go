@@ -1,0 +1,169 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
+)
+
+// withEachWay runs a test on the route to the source, and on one through a second session, as after a way back.
+func withEachWay(t *testing.T, handler requestHandler, test func(*bubble.T, *swapRig)) {
+	for _, through := range []bool{false, true} {
+		t.Run(fmt.Sprint("through=", through), func(t *testing.T) {
+			bubble.Test(t, func(t *bubble.T) {
+				r := swappingFront(t, nil)
+				to := &route{cluster: r.source.Load(), handler: handler}
+				if through {
+					to = &route{cluster: to.cluster, handler: noHandler{}, through: to}
+				}
+				r.routing.Store(&routing{route: to})
+				test(t, r)
+			})
+		})
+	}
+}
+
+func TestSwapRenewsTheBrokersSession(t *testing.T) {
+	withEachWay(t, noHandler{}, func(t *bubble.T, r *swapRig) {
+		c := r.as("ann")
+		for range 100 {
+			c.send(produceFrame(2, 0))
+			time.Sleep(sessionLife / 50)
+		}
+		require.Equal(t, 100, r.old.requests(protocol.KeyProduce))
+		require.Equal(t, 4, r.old.requests(protocol.KeySaslHandshake), "one login in each half of a lifetime")
+
+		time.Sleep(sessionLife)
+		r.fence() // it asks the broker whether those records are written
+		c.send(produceFrame(3, 1))
+		time.Sleep(sessionLife)
+		r.Open(epoch.SideSource, 0)
+		c.hears(3, "ann@old")
+		r.switchTo(epoch.SideDestination, 0)
+		c.is("ann@new")
+	})
+}
+
+func TestExchangeOutlastsTheBrokersSession(t *testing.T) {
+	late := &stubHandler{key: protocol.KeyProduce, do: func(x virtual.Exchange) {
+		x.After(sessionLife, func() {
+			x.AskFrame(keyHeartbeat, 0, nil, func([]byte, error) {})
+			x.AskFrame(keyHeartbeat, 0, nil, func([]byte, error) { x.After(sessionLife, x.Forward) })
+		})
+	}}
+	withEachWay(t, late, func(t *bubble.T, r *swapRig) {
+		c := r.as("ann")
+		c.send(produceFrame(2, 1))
+		c.hears(2, "ann@old")
+		require.Equal(t, 3, r.old.requests(protocol.KeySaslHandshake))
+		c.send(produceFrame(3, 0))
+		c.is("ann@old")
+		require.Equal(t, 2, r.old.requests(protocol.KeyProduce))
+	})
+}
+
+func TestLastWordsWaitForTheLogin(t *testing.T) {
+	withEachWay(t, noHandler{}, func(t *bubble.T, r *swapRig) {
+		c := r.as("ann")
+		c.send(produceFrame(2, 0))
+		require.NoError(t, c.Close())
+		eventually(t, "the record arrives", func() bool { return r.old.requests(protocol.KeyProduce) == 1 })
+	})
+}
+
+func TestBrokersRefusalIsNotPassedOn(t *testing.T) {
+	withEachWay(t, noHandler{}, func(t *bubble.T, r *swapRig) {
+		for range 20 {
+			c := r.as("stale")
+			c.send(produceFrame(2, 1))
+			require.Empty(t, c.ended())
+		}
+		require.Equal(t, 20, closedFor(r.p, ReasonBrokerLoginFailed))
+		require.Equal(t, 1, r.old.requests(protocol.KeySaslAuthenticate), "a wrong key must not lock its account")
+		require.ErrorContains(t, r.p.users.Table().Find(users.ID{Username: "stale"}).Accounts[0].Last().Err, "SASL_AUTHENTICATION_FAILED")
+		r.as("ann").is("ann@old")
+	})
+}
+
+func TestManyLoginsHoldNobodyUp(t *testing.T) {
+	proxytest.LeakCheck(t)
+	var asked atomic.Int64
+	endpoint := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
+		asked.Add(1)
+		_, _ = io.Copy(io.Discard, q.Body) // only then does the server notice the request's end
+		<-q.Context().Done()
+	}))
+	t.Cleanup(endpoint.Close)
+	hanging := strings.Replace(passwordUser("hangs"), "PLAIN, username: hangs@old, password_file: key",
+		fmt.Sprintf("OAUTHBEARER, oauth: {token_url: %q, client_id: hangs, client_secret_file: key}", endpoint.URL), 1)
+	r := swappingFront(t, func(o *Options) { o.Users = usersIn(t, t.TempDir(), hanging) })
+
+	ann, crowd := r.as("ann"), make([]*rawClient, 2000)
+	for i := range crowd {
+		crowd[i] = dialRaw(t, r.p)
+	}
+	m, err := login.ForUser(config.SASL{Mechanism: "SCRAM-SHA-512", Username: "hangs"}, "secret-password")
+	require.NoError(t, err)
+	var logins sync.WaitGroup
+	for _, c := range crowd {
+		logins.Go(func() { assert.NoError(t, c.logIn(m)) })
+	}
+	ann.is("ann@old")
+	logins.Wait()
+	for _, c := range crowd {
+		c.send(produceFrame(2, 1))
+	}
+	eventually(t, "all wait for a token", func() bool { return r.old.requests(protocol.KeySaslHandshake) > len(crowd) && asked.Load() > 0 })
+	ann.is("ann@old")
+	r.as("bob").is("bob@old")
+	require.EqualValues(t, 1, asked.Load())
+
+	// Nor do they hold up a switch, after which they all log in at once.
+	r.switchTo(epoch.SideDestination, 0)
+	for _, c := range crowd {
+		c.hears(2, "hangs@new")
+	}
+}
+
+func TestListenerLeadsToAnotherPort(t *testing.T) {
+	var dialled []string
+	p := testProxy(t, "", func(o *Options) {
+		o.Bootstrap, o.ClientOptions, o.TLS = []string{"seed.test:9093"}, noOwnClient(), fixedTLS(nil)
+		o.Listeners[0].At[epoch.SideDestination] = BrokerListener{Port: 9092, Plaintext: true}
+		o.Dial = func(_ context.Context, _, addr string) (net.Conn, error) {
+			dialled = append(dialled, addr)
+			return nil, errors.New("down")
+		}
+	})
+	to, l := p.destination.cluster, p.listeners[0]
+	require.Nil(t, to.tlsFor(l))
+	_, err := p.dialBroker(t.Context(), to, l, nil, bootstrap)
+	require.Error(t, err)
+	to.topology.snap.Store(&topoSnap{brokers: map[int32]topoBroker{0: {addr: "[::1]:9093"}, 1: {addr: "b.test:9093"}, 2: {addr: "b.test:9193"}}})
+	for id, want := range []string{"down", "brokers 1 and 2 of the destination share a host"} {
+		_, err = p.dialBroker(t.Context(), to, l, nil, int32(id))
+		require.ErrorContains(t, err, want)
+	}
+	require.Equal(t, []string{"seed.test:9092", "[::1]:9092"}, dialled)
+}
