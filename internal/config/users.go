@@ -53,10 +53,15 @@ func (c *Config) ReadUsers(path string) ([]User, error) {
 	return c.parseUsers(b, filepath.Dir(path))
 }
 
+var errNoUsers = errors.New("line 1: the file lists no users: it must begin with the key users, or be users: []")
+
 func (c *Config) parseUsers(b []byte, dir string) ([]User, error) {
 	text, err := plainText(b, usersEntries())
 	if err != nil {
 		return nil, err
+	}
+	if !strings.Contains(text, "users") { // a pattern may have matched a secret, which no error may quote
+		return nil, errNoUsers
 	}
 	var file UsersFile
 	f, err := parser.ParseBytes([]byte(text), 0)
@@ -65,7 +70,7 @@ func (c *Config) parseUsers(b []byte, dir string) ([]User, error) {
 	}
 	switch {
 	case errors.Is(err, errEmpty), err == nil && file.Users == nil:
-		return nil, errors.New("line 1: the file lists no users: if that is meant, write users: []")
+		return nil, errNoUsers
 	case err != nil:
 		return nil, explain(err)
 	}

@@ -85,7 +85,7 @@ func (f *Files) load() (err error) {
 }
 
 // retryLooks is after how many looks broken files are read again anyway. The cause may be a file that has no stamp, such as a keytab.
-const retryLooks = 5
+const retryLooks = 30
 
 // Follow looks at the files until ctx ends. It takes a change only when two looks agree, because a half-written file may be valid
 // and lack users.
@@ -126,6 +126,6 @@ func (s stamps) equal(o stamps) bool {
 		if a == nil || b == nil {
 			return a == b
 		}
-		return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
+		return os.SameFile(a, b) && a.Mode() == b.Mode() && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 	})
 }

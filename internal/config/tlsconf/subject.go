@@ -37,7 +37,7 @@ func Subject(c *x509.Certificate) string {
 // ParseSubject returns what [Subject] does for a certificate whose subject somebody has typed, with or without "User:" in front.
 func ParseSubject(text string) (string, error) {
 	var levels [][]string
-	for rest, goesOn := strings.TrimPrefix(strings.TrimSpace(text), "User:"), false; rest != "" || levels == nil; {
+	for rest, goesOn := strings.TrimPrefix(strings.TrimLeft(text, " "), "User:"), false; rest != "" || levels == nil; {
 		m := attributeRE.FindStringSubmatch(rest)
 		if m == nil {
 			return "", fmt.Errorf("%q is no subject: write it as in CN=billing,O=Example", text)

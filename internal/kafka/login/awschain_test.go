@@ -23,8 +23,9 @@ const mskBroker = "b-1.demo.abc123.c2.kafka.eu-central-1.amazonaws.com:9098" // 
 // awsMock stands for STS and for a container's endpoint. It numbers its keys, and puts the proof that it was shown into
 // the session token.
 type awsMock struct {
-	asked  atomic.Int64
-	refuse atomic.Bool
+	asked   atomic.Int64
+	refuse  atomic.Bool
+	session atomic.Value // the last name of a role's session
 }
 
 // newAWSMock points every endpoint of the SDK at a new mock.
@@ -52,6 +53,7 @@ func (m *awsMock) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case container:
 		fmt.Fprintf(w, `{"AccessKeyId": %q, "SecretAccessKey": %q, "Token": %q, "Expiration": %q}`, key, canary, r.Header.Get("Authorization"), ends)
 	default:
+		m.session.Store(r.FormValue("RoleSessionName"))
 		fmt.Fprintf(w, "<%[1]sResponse><%[1]sResult><Credentials><AccessKeyId>%s</AccessKeyId><SecretAccessKey>%s</SecretAccessKey>"+
 			"<SessionToken>%s %s</SessionToken><Expiration>%s</Expiration></Credentials></%[1]sResult></%[1]sResponse>",
 			action, key, canary, r.FormValue("RoleArn"), r.FormValue("WebIdentityToken"), ends)
@@ -157,4 +159,24 @@ func TestAWSWithoutKeys(t *testing.T) {
 	require.ErrorContains(t, err, "give Lockstep a role, or set sasl.aws.credentials_file")
 	require.ErrorContains(t, err, "AWS_EC2_METADATA_DISABLED")
 	require.Zero(t, mock.asked.Load())
+}
+
+func TestUserNeverGetsLockstepsRoleW14(t *testing.T) {
+	mock := newAWSMock(t)
+	t.Setenv("AWS_ACCESS_KEY_ID", "OWN")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", canary)
+	t.Setenv("AWS_CONFIG_FILE", write(t, "config", "[profile bare]\nregion = eu-central-1\n"+
+		"[profile billing]\nrole_arn = arn:aws:iam::123456789012:role/billing\ncredential_source = Environment\n"))
+	of := func(profile string) config.SASL {
+		return config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{Profile: profile}}
+	}
+	_, err := ForUser(of("bare"), "")
+	require.ErrorContains(t, err, "Lockstep's own role")
+	_, err = ForUser(of("absent"), "")
+	require.Error(t, err)
+
+	m, err := ForUser(of("billing"), "")
+	require.NoError(t, err)
+	require.Equal(t, "KEY1 arn:aws:iam::123456789012:role/billing", signedWith(t, m.(*logins).Mechanism.(*awsChain)))
+	require.Equal(t, "lockstep", mock.session.Load(), "a broker takes another name for another principal")
 }
