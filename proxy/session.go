@@ -331,7 +331,9 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 			s.brokerEOF, s.brokerErr = true, err
 			return
 		}
-		s.close(ReasonBrokerEOF, err)
+		if !s.loginRefused() {
+			s.close(ReasonBrokerEOF, err)
+		}
 		return
 	}
 	// What the client sent before it went is still passed on: an acks=0

@@ -1,9 +1,9 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -28,6 +28,7 @@ type brokerLogin struct {
 
 	running context.CancelFunc // not nil: a goroutine logs in, and nothing else may be written to the broker
 	answers chan []byte        // to that goroutine
+	refused bool               // one of them has an error code
 	queued  []byte             // whole requests that are written when it is done
 	behind  int                // their entries, which are the newest of the fifo
 }
@@ -132,7 +133,15 @@ func (s *session) askForLogin(q kmsg.Request) {
 }
 
 // loginAnswered never blocks, because a login has one request at a time.
-func (s *session) loginAnswered(body []byte) { s.swap.broker.answers <- slices.Clone(body) }
+func (s *session) loginAnswered(body []byte) {
+	b := &s.swap.broker
+	b.refused = !bytes.HasPrefix(body, []byte{0, 0})
+	b.answers <- bytes.Clone(body)
+}
+
+// loginRefused reports whether the login is about to close the session. A broker closes right behind its refusal. If that ended
+// the session first, the refusal would reach neither the log nor the verdict, and would hold no further login back.
+func (s *session) loginRefused() bool { return s.swap != nil && s.swap.broker.refused }
 
 func (s *session) loggedIn(life time.Duration) {
 	b := &s.swap.broker

@@ -58,6 +58,8 @@ func newStrictBroker(t testing.TB) *strictBroker {
 					user, since, shaken = name[1:], time.Now(), false
 				} else {
 					a.ErrorCode, a.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(string(q.SASLAuthBytes))
+					_, _ = c.Write(answerFrame(h.CorrelationID, a.AppendTo(nil))) // the test misses it then
+					c.Close()
 				}
 				return a.AppendTo(nil)
 			case h.Key == protocol.KeyApiVersions && (in || !versions && !shaken && user == ""):
