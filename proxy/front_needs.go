@@ -1,9 +1,11 @@
 package proxy
 
 import (
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -32,8 +34,25 @@ func (s *session) beginHearing() {
 		h.To, s.visit.hearing = h, h
 	}
 	s.endHearing()
-	h.side, h.Login.Subject = s.route.side, clientnote.Name(s.subject())
+	h.side = s.route.side
+	h.name()
 }
+
+// name fills in the part of a login that SASL does not tell. With [needs.Ways], that is the same at both clusters.
+func (h *hearing) name() {
+	s := h.s
+	if !slices.ContainsFunc(s.p.listeners, func(l *listener) bool { return l.At != [2]BrokerListener{} }) {
+		h.Login.Subject = clientnote.Name(s.subject())
+		return
+	}
+	h.Login.Subject, h.Login.Listener = "", max(slices.Index(s.p.listeners, s.listener), 0)
+	if s.cert != nil && (s.listener.Identity != nil || h.swaps() && h.Login.Mechanism == "") {
+		h.Login.Subject, h.SASLOutranks = tlsconf.Subject(s.cert), s.listener.Identity == nil
+	}
+}
+
+// swaps reports whether the client's login is swapped at either cluster. The users file then proves it, and its own tokens stay here.
+func (h *hearing) swaps() bool { return h.s.listener.At[0].Swap || h.s.listener.At[1].Swap }
 
 // endHearing is called when a session parts from its broker.
 func (s *session) endHearing() {

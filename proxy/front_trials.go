@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,8 +26,15 @@ import (
 func (h *hearing) trial(n needs.Need) trylogin.Trial {
 	s, other := h.s, h.side.Other()
 	to, l, cert := s.front.clusterOn(other), s.listener, s.cert
+	at, addrs := l.At[other], slices.Clone(to.bootstrap)
+	if at.Port != 0 { // a balancer at the bootstrap address may lack that port
+		addrs = append(addrs, to.topology.addresses()...)
+	}
+	for i := range addrs {
+		addrs[i] = at.address(addrs[i])
+	}
 	return trylogin.Trial{
-		Key: h.trialKey(n), Client: h.sighting(), Dial: s.p.dial, Bootstrap: to.bootstrap,
+		Key: h.trialKey(n), Client: h.sighting(), Dial: s.p.dial, Bootstrap: addrs, OwnPort: at.Port != 0,
 		TLS: func() (func(string) *tls.Config, error) { return l.brokerTLS(to, cert) },
 	}
 }
@@ -50,7 +58,7 @@ func (h *hearing) protected() bool {
 
 // Repeats implements [overhear.Listener].
 func (h *hearing) Repeats() bool {
-	return h.tries() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.protected()
+	return h.tries() && !h.swaps() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.protected()
 }
 
 // LetIn implements [overhear.Listener].
@@ -59,7 +67,7 @@ func (h *hearing) LetIn(token []byte) {
 	switch trials := h.s.p.trials; {
 	case token != nil:
 		trials.Repeat(h.trial(h.LogsIn()), token)
-	case !h.tries() || !h.Login.SCRAM() && !h.Login.Repeatable():
+	case !h.tries() || h.swaps() || !h.Login.SCRAM() && !h.Login.Repeatable():
 	case !h.protected():
 		trials.Withhold(h.trial(h.LogsIn()))
 	}
@@ -71,7 +79,8 @@ func (h *hearing) tryEntrance() {
 		return
 	}
 	s, n := h.s, h.Login.Entrance()
-	if (n.Mechanism != "" || s.front.clusterOn(h.side.Other()).tlsFor(s.listener) != nil) && s.p.trials.Due(h.trialKey(n)) {
+	at := s.listener.At[h.side.Other()]
+	if !at.Swap && (n.Mechanism != "" || at.Port != 0 || s.front.clusterOn(h.side.Other()).tlsFor(s.listener) != nil) && s.p.trials.Due(h.trialKey(n)) {
 		s.p.trials.Repeat(h.trial(n), nil)
 	}
 }
@@ -111,7 +120,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 func (h *hearing) closeForTrial(pause time.Duration) {
 	s := h.s
 	h.tryEntrance() // it needs no new connection
-	if !h.tries() || !h.LogsIn().Triable() || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
+	if !h.tries() || h.swaps() || !h.LogsIn().Triable() || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
 		return
 	}
 	if !h.protected() {
@@ -141,7 +150,7 @@ type diverted struct {
 // diverts reports whether the SASL message that the client has just begun goes to the other cluster.
 func (h *hearing) diverts(bare bool) bool {
 	s := h.s
-	if h.diverted != nil || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.visit.client) || !h.protected() {
+	if h.diverted != nil || h.swaps() || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.visit.client) || !h.protected() {
 		return h.diverted != nil
 	}
 	d := &diverted{bare: bare, tokens: make(chan []byte, 2)}

@@ -18,6 +18,7 @@ const (
 	KindUnproven = "clients_unproven" // a trial of logins would tell
 	KindUnserved = "clients_unserved" // the front refuses them
 	KindRefused  = "clients_refused"  // the cluster that they have moved to refuses them
+	KindConfig   = "config"           // the users file needs attention
 )
 
 // These are the gates of a switch that show the findings.
@@ -44,7 +45,9 @@ type Finding struct {
 	problem.Problem
 	Gate string
 	// Last is when a client last relied on it. It is zero if only a check shows the finding.
-	Last time.Time
+	Last    time.Time
+	Mild    bool // the verdict only warns, because no client is known to be refused
+	Passing bool // it ends by itself, so a switch waits
 }
 
 // Troubles returns the findings that the verdict shows. It has no --force, so only a client that is at work makes it say no. The
@@ -52,7 +55,7 @@ type Finding struct {
 func Troubles(found []Finding, now time.Time) (troubles []problem.Problem) {
 	for _, f := range found {
 		if !f.Last.IsZero() {
-			f.Blocks = f.Blocks && now.Sub(f.Last) <= atWork
+			f.Blocks = f.Blocks && !f.Mild && now.Sub(f.Last) <= atWork
 			troubles = append(troubles, f.Problem)
 		}
 	}
@@ -66,7 +69,9 @@ type Case struct {
 	To     epoch.Side // the side that is the destination
 	Seen   Seen       // of that mirror
 	Offers
-	Copied func(topic string) bool // whether a mirror will bring a topic
+	Copied  func(topic string) bool // whether a mirror will bring a topic
+	Ways    Ways
+	Entries Entries // nil if Ways is
 }
 
 type judge struct {
@@ -95,6 +100,7 @@ func newJudge(c Case) *judge {
 func Judge(c Case) []Finding {
 	j := newJudge(c)
 	j.logins()
+	j.swapped()
 	j.unserved()
 	j.gaps()
 	if len(c.Source.APIs) > 0 && len(c.Destination.APIs) > 0 {

@@ -1,6 +1,7 @@
 package needs
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -13,7 +14,7 @@ const Alert = "the alert "
 
 // Entrance returns the part of a login that needs no secret.
 func (l Login) Entrance() Need {
-	return Need{Kind: Connects, Login: Login{Mechanism: l.Mechanism, Subject: l.Subject}}
+	return Need{Kind: Connects, Login: Login{Mechanism: l.Mechanism, Subject: l.Subject, Listener: l.Listener}}
 }
 
 func (l Login) named() string {
@@ -51,7 +52,10 @@ const (
 
 // barred says why the destination's listener would not take a login from anybody, or returns "".
 func (j *judge) barred(r Row) string {
-	switch known := len(j.Destination.APIs) > 0; {
+	way := j.way(r.Login, j.To)
+	switch known := len(j.Destination.APIs) > 0 && way.Port == 0; {
+	case way.Swap:
+		return ""
 	case known && r.Mechanism == "" && j.Destination.SASL:
 		return "only the brokers there demand a SASL login"
 	case known && r.Mechanism != "" && !j.Destination.SASL:
@@ -84,7 +88,7 @@ func (j *judge) standing(r Row) standing {
 		return rejected
 	case r.SCRAM() && j.there.logins[r.Login]: // both libraries log in at the source, so they have the same password
 		return proven
-	case r.Triable() && !j.there.withheld[r.Gist()]:
+	case r.Triable() && !swaps(j.Ways.of(r.Login)) && !j.there.withheld[r.Gist()]:
 		return untried
 	}
 	return untriable
@@ -99,10 +103,15 @@ func Untried(c Case, since time.Time) bool {
 		}
 	}
 	j := newJudge(c)
-	stillRefused := func(r Row) bool { return !r.Last.Before(since) && !tried[r.Gist()] && j.there.refusal(r.Need) != "" }
+	if slices.ContainsFunc(c.Seen.Proofs, func(p Proof) bool { return len(p.Ways) > 0 && p.Asked.Before(since) }) {
+		return true
+	}
+	stillRefused := func(r Row) bool {
+		return j.passes(r) && !r.Last.Before(since) && !tried[r.Gist()] && j.there.refusal(r.Need) != ""
+	}
 	return slices.ContainsFunc(j.needs[Connects], stillRefused) || slices.ContainsFunc(j.needs[LogsIn], func(r Row) bool {
 		// franz-go 1.20 names itself only on its first connections, so no later login is like those.
-		return !r.Last.Before(since) && r.Triable() && !tried[r.Gist()] && (r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != "")
+		return !swaps(j.Ways.of(r.Login)) && !r.Last.Before(since) && r.Triable() && !tried[r.Gist()] && (r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != "")
 	})
 }
 
@@ -117,16 +126,23 @@ func Logins(c Case) map[Login]bool {
 
 func (j *judge) logins() {
 	const what = "logins"
-	try := problem.Run("switch --mirror", j.Mirror, "--check", "--try-logins")
+	try := j.try()
 	each(j.needs[Connects], j.barred, func(why string, rows []Row) {
 		if r := rows[0]; r.Subject != "" && strings.Contains(why, Alert) {
 			j.unmet(GateUsers, what, rows, why, "Add the issuer of the certificate "+quoted(r.Subject)+" to the truststore of those brokers, and try again.", try)
 			return
 		}
+		if len(j.Ways) > 0 {
+			j.unmet(GateUsers, what, rows, why, fmt.Sprintf("Put a port of the destination that takes this kind of login into listeners[%d].at.", j.Ways.Index(rows[0].Login)), nil)
+			return
+		}
 		j.unmet(GateUsers, what, rows, why, "Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
-	certified := where(j.needs[Connects], func(r Row) bool { return r.Mechanism == "" && r.Subject != "" && j.Destination.TLS })
-	each(slices.Concat(j.needs[LogsIn], certified), j.standing, func(s standing, rows []Row) {
+	withoutSASL := where(j.needs[Connects], func(r Row) bool {
+		way := j.way(r.Login, j.To)
+		return r.Mechanism == "" && (r.Subject+way.Subject != "" && way.TLS || way.Port != 0)
+	})
+	each(where(slices.Concat(j.needs[LogsIn], withoutSASL), j.passes), j.standing, func(s standing, rows []Row) {
 		switch first := rows[0]; s {
 		case delegated:
 			j.unmet(GateUsers, what, rows, "delegation tokens are valid only on the source", "Give those clients a login of their own, or end them for the switch.", nil)

@@ -4,6 +4,7 @@
 //   - need.go has what a client can rely on, and table.go collects it within bounds.
 //   - offer.go has what a cluster gives its clients.
 //   - judge.go holds the one against the other, with the rules in logins.go, versions.go, settings.go, rights.go and safety.go.
+//   - proof.go has what an instance has tried with its users file, and swapped.go judges that.
 //   - refused.go finds the clients that a cluster has turned away since they moved there.
 //
 // `lockstep check`, the gates of a switch, the verdict and the drill all show these findings.
@@ -82,7 +83,8 @@ func (k Kind) held() bool { return k.single() || k == Writes || k == Reads || k 
 type Login struct {
 	Mechanism string `json:"mechanism,omitempty"` // of SASL
 	User      string `json:"user,omitempty"`      // empty if the mechanism hides it
-	Subject   string `json:"subject,omitempty"`   // of a certificate that the front passes on
+	Subject   string `json:"subject,omitempty"`   // of a certificate that the front passes on; with [Ways], exactly that of the client's own
+	Listener  int    `json:"listener,omitempty"`  // its index in [Ways]
 }
 
 // SCRAM reports whether only the client itself can prove a login, because the broker challenges it.
@@ -135,7 +137,7 @@ type Key struct {
 func (k Key) compare(o Key) int {
 	return cmp.Or(cmp.Compare(k.Kind, o.Kind), cmp.Compare(k.User, o.User), cmp.Compare(k.Name, o.Name), cmp.Compare(k.API, o.API),
 		cmp.Compare(k.Value, o.Value), cmp.Compare(k.Mechanism, o.Mechanism), cmp.Compare(k.Subject, o.Subject), cmp.Compare(k.Library, o.Library),
-		cmp.Compare(k.Front, o.Front), cmp.Compare(k.Side, o.Side), cmp.Compare(k.Refusal, o.Refusal))
+		cmp.Compare(k.Front, o.Front), cmp.Compare(k.Side, o.Side), cmp.Compare(k.Refusal, o.Refusal), cmp.Compare(k.Listener, o.Listener))
 }
 
 // Sighting is a client that has shown a need.
@@ -195,6 +197,7 @@ type Seen struct {
 	Rows   []Row     `json:"rows"`
 	Missed time.Time `json:"missed,omitzero"` // when a need last found no room
 	Silent []string  `json:"-"`               // the instances with a front that have told nothing
+	Proofs []Proof   `json:"-"`               // of each instance with a front that runs
 }
 
 // Merge returns each key once, in a fixed order.
@@ -202,6 +205,7 @@ func Merge(parts ...Seen) (all Seen) {
 	places := map[Key]int{}
 	for _, s := range parts {
 		all.Missed, all.Silent = later(all.Missed, s.Missed), append(all.Silent, s.Silent...)
+		all.Proofs = append(all.Proofs, s.Proofs...)
 		for _, r := range s.Rows {
 			if i, known := places[r.Key]; known {
 				all.Rows[i].join(r)

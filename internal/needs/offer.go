@@ -15,7 +15,7 @@ import (
 // Offer is what a cluster gives its clients. A part that is nil is not known, and whoever has failed to read it says so.
 type Offer struct {
 	Bootstrap []string
-	// Clients use the same listener of the brokers as Lockstep does, so its own login tells what that listener asks for.
+	// Lockstep's own login tells what its listener of the brokers asks for. Clients use the same, unless their [Way] has a port.
 	SASL, TLS bool
 
 	Brokers, Racks int

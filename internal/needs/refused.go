@@ -1,6 +1,7 @@
 package needs
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -68,10 +69,12 @@ func Arrived(c Case, moved time.Time) []Finding {
 	j := newJudge(c)
 	before := answersOf(j.Seen.Rows, c.To.Other())
 	const uncreated = "no topic, because auto.create.topics.enable is false there"
-	each(j.Seen.Rows, func(r Row) string {
+	shut := j.shutOut()
+	refusal := func(r Row) string {
 		n := r.Gist()
 		_, worked := before.accepted[n]
 		switch {
+		case r.Kind.login() && shut[r.Login]:
 		case r.Side != c.To, r.Tried, r.Last.Before(moved), c.Now.Sub(r.Last) > refusalLife, c.Now.Sub(moved) > waves.Memory:
 		case r.Kind == Creates && j.neverCreated(r):
 			return uncreated
@@ -80,7 +83,10 @@ func Arrived(c Case, moved time.Time) []Finding {
 			return r.Refusal
 		}
 		return ""
-	}, func(refusal string, rows []Row) {
+	}
+	byLockstep := func(r Row) bool { return r.Kind.login() && j.way(r.Login, c.To).Swap }
+	j.unverified(where(j.Seen.Rows, func(r Row) bool { return byLockstep(r) && refusal(r) != "" }))
+	each(where(j.Seen.Rows, func(r Row) bool { return !byLockstep(r) }), refusal, func(refusal string, rows []Row) {
 		cause := "since the switch, the destination answers " + who(rows) + " with " + refusal
 		if users := where(rows, func(r Row) bool { return r.User != "" }); len(users) > 0 {
 			cause += ", for " + usersOf(users)
@@ -95,6 +101,21 @@ func Arrived(c Case, moved time.Time) []Finding {
 	})
 	j.unserved()
 	return j.found
+}
+
+// unverified names the clients that Lockstep itself has refused in the destination's place.
+func (j *judge) unverified(rows []Row) {
+	const unlisted = "the users file lacks the entry or the password"
+	each(rows, func(r Row) string { why, _ := r.beyondEntries(); return cmp.Or(why, unlisted) }, func(why string, rows []Row) {
+		_, remedy := rows[0].beyondEntries()
+		if why == unlisted {
+			why, remedy = why+" of "+usersOf(rows), "Correct the users file."
+		}
+		j.found = append(j.found, Finding{Last: j.Now, Problem: problem.Problem{
+			Kind: KindRefused, Blocks: true, Title: "Lockstep refuses clients", Cause: "since the switch, Lockstep refuses " + who(rows) + ", because " + why,
+			Remedy: remedy + " Then restart the clients that have ended, or move them all back.", Command: problem.Run("switch --mirror", j.Mirror, "--back"),
+		}})
+	})
 }
 
 // neverCreated reports whether a client waits in vain for a topic that the source would have created.

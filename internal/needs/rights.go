@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
@@ -33,12 +34,21 @@ func rightFor(k Kind) right {
 	return right{kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, "transactional-id", "Write"}
 }
 
-// principal returns the name that brokers give a login by default, or "" if a front can't know it.
-func (l Login) principal() string {
+// principal returns the name that the users file gives a login at a side, or else the brokers' default. It is "" if neither is known.
+func (c *Case) principal(l Login, side epoch.Side) string {
+	way := c.way(l, side)
+	if !way.Swap && !way.Identity {
+		l.Subject = ""
+	}
+	if swaps(c.Ways.of(l)) {
+		if p := c.Entries.Principal(l, side); p != "" || way.Swap {
+			return p
+		}
+	}
 	if l.Mechanism != "" && l.User == "" {
 		return ""
 	}
-	return "User:" + cmp.Or(l.User, l.Subject, "ANONYMOUS")
+	return "User:" + cmp.Or(l.User, l.Subject, way.Subject, "ANONYMOUS")
 }
 
 type aclsByPrincipal map[string][]kadm.DescribedACL
@@ -52,9 +62,9 @@ func (r *Rights) index() aclsByPrincipal {
 }
 
 // allow gives a rule for one host the benefit of the doubt, because it is not known which address of Lockstep the brokers see.
-func (by aclsByPrincipal) allow(r Row) (allowed bool) {
+func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	need := rightFor(r.Kind)
-	for _, principal := range []string{r.principal(), "User:*"} {
+	for _, principal := range []string{user, "User:*"} {
 		for _, a := range by[principal] {
 			covers := a.Name == r.Name || a.Pattern == kadm.ACLPatternLiteral && a.Name == "*" || a.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(r.Name, a.Name)
 			switch {
@@ -79,7 +89,8 @@ func (j *judge) rights() {
 	}
 	here, there := from.index(), to.index()
 	rows := where(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool {
-		return r.principal() != "" && !strings.HasPrefix(r.Name, ByID) && (!from.Checked || here.allow(r)) && !there.allow(r)
+		was, will := j.principal(r.Login, j.To.Other()), j.principal(r.Login, j.To)
+		return will != "" && !strings.HasPrefix(r.Name, ByID) && (!from.Checked || was == "" || here.allow(r, was)) && !there.allow(r, will)
 	})
 	if len(rows) == 0 {
 		return
@@ -87,13 +98,13 @@ func (j *judge) rights() {
 	var lacking []string
 	for _, r := range rows {
 		need := rightFor(r.Kind)
-		lacking = append(lacking, quoted(r.principal())+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
+		lacking = append(lacking, quoted(j.principal(r.Login, j.To))+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
 	}
 	why := "the ACLs there don't give " + problem.Some(sorted(lacking), examples)
 	first, need := rows[0], rightFor(rows[0].Kind)
-	grant := j.Destination.tool("kafka-acls.sh", "--add", "--allow-principal", first.principal(), "--operation", need.verb, "--"+need.flag, first.Name)
+	grant := j.Destination.tool("kafka-acls.sh", "--add", "--allow-principal", j.principal(first.Login, j.To), "--operation", need.verb, "--"+need.flag, first.Name)
 	settings := j.Destination.Settings
-	plain := !slices.ContainsFunc(rows, func(r Row) bool { return !r.SCRAM() && r.Mechanism != "PLAIN" })
+	plain := !slices.ContainsFunc(rows, func(r Row) bool { return !r.SCRAM() && r.Mechanism != "PLAIN" && !j.way(r.Login, j.To).Swap })
 	switch {
 	case from.Checked:
 		j.unmet(GateRights, "clients that lack rights", rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)

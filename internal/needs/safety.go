@@ -42,7 +42,8 @@ func (o *Offer) inForce(topic, key string) string {
 // safety compares the values in force, so it does not matter whether a broker, an operator or Lockstep's file has set them.
 func (j *judge) safety() {
 	from, to := &j.Source, &j.Destination
-	if from.TLS && !to.TLS {
+	bared := func(both [2]Way) bool { return both[j.To.Other()].TLS && !both[j.To].TLS }
+	if len(j.Ways) == 0 && from.TLS && !to.TLS || slices.ContainsFunc(j.Ways, bared) {
 		j.warn(GateSafety, "the clients' records and logins would reach the destination without TLS", "Give Lockstep a listener of the destination that has TLS.", nil)
 	}
 	if from.Racks > 1 && to.Racks < min(from.Racks, 3) {

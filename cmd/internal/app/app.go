@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/app/sockets"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/page"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
@@ -62,6 +63,7 @@ type app struct {
 	tls      []tlsconf.Reloader
 	own      tlsconf.Own  // filled only if a listener has a client_identity
 	users    *users.Files // nil unless logins are swapped
+	prover   *prove.Prover
 	closes   []func()
 	needs    needs.Table
 	adopted  waves.Adoptions
@@ -129,6 +131,9 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 		return nil, err
 	}
 	if a.proxy, err = newProxy(c, a); err != nil {
+		return nil, err
+	}
+	if err = a.newProver(c); err != nil {
 		return nil, err
 	}
 	for _, h := range a.halves {

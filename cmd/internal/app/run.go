@@ -229,6 +229,9 @@ func (a *app) startBase(base *stage, c *config.Config) {
 
 // startWatchers starts the goroutines that wait for the app's readiness, or for a reason to end it.
 func (a *app) startWatchers(watchers *stage) {
+	if a.prover != nil {
+		watchers.run(a.prover.Run)
+	}
 	for _, h := range a.halves {
 		h.startMonitor(watchers)
 		watchers.run(h.watchDestination)

@@ -53,7 +53,7 @@ func (h *half) protect(set *mirrors) {
 // ownFindings returns the troubles that only this instance can see.
 func (h *half) ownFindings() verdict.Findings {
 	if h.keeper == nil {
-		return h.self.findings()
+		return slices.Concat(h.self.findings(), h.clients.Alone())
 	}
 	return slices.Concat(h.self.findings(), h.keeper.Stalls())
 }

@@ -28,12 +28,13 @@ type Trial struct {
 type stored struct {
 	At time.Time `json:"at"`
 	needs.Seen
+	Proof *needs.Proof `json:"proof,omitempty"`
 }
 
-// Note returns an instance's note. It leaves rows out until the rest fits.
-func Note(instance string, s needs.Seen, now time.Time) *ledger.Note {
+// Note returns an instance's note. It leaves rows out until the rest fits. proof may be nil.
+func Note(instance string, s needs.Seen, proof *needs.Proof, now time.Time) *ledger.Note {
 	for {
-		if n := note.New(instance, stored{now.UTC(), s}); len(n.Value) <= ledger.MaxNoteBytes {
+		if n := note.New(instance, stored{now.UTC(), s, proof}); len(n.Value) <= ledger.MaxNoteBytes || len(s.Rows) == 0 {
 			return n
 		}
 		s = s.Thinned()
@@ -65,10 +66,12 @@ func All(v *ledger.View, now time.Time) (all []Told) {
 	return all
 }
 
-// Seen returns the note's rows. Its connections are open for as long as its process runs.
+// Seen returns the note's rows. Its connections are open, and its proof holds, for as long as its process runs.
 func (t Told) Seen(now time.Time) needs.Seen {
 	s := t.stored.Seen
-	s.Rows = slices.Clone(s.Rows)
+	if s.Rows = slices.Clone(s.Rows); t.Running {
+		s.Proofs = []needs.Proof{t.stored.Proof.Of(t.ID)}
+	}
 	for i := range s.Rows {
 		if r := &s.Rows[i]; r.Open && t.Running {
 			r.Last = now
@@ -77,6 +80,12 @@ func (t Told) Seen(now time.Time) needs.Seen {
 		}
 	}
 	return s
+}
+
+// Logins is [Told.Seen] without the rows of other kinds, which are many.
+func (t Told) Logins(now time.Time) needs.Seen {
+	t.stored = &stored{Seen: t.stored.Logins()}
+	return t.Seen(now)
 }
 
 // firstNote is how long an instance may take for its first note.
@@ -92,7 +101,11 @@ func Read(v *ledger.View, self string, now time.Time) needs.Seen {
 	}
 	for _, i := range v.Instances() {
 		hasFront := func(mirror string) bool { return v.Members(mirror)[i.ID].Front }
-		if !told[i.ID] && now.Before(i.Lease) && now.Sub(i.Started) > firstNote && slices.ContainsFunc(v.Switched(), hasFront) {
+		if told[i.ID] || !now.Before(i.Lease) || !slices.ContainsFunc(v.Switched(), hasFront) {
+			continue
+		}
+		parts[0].Proofs = append(parts[0].Proofs, needs.Proof{Instance: i.ID, Untold: true})
+		if now.Sub(i.Started) > firstNote {
 			parts[0].Silent = append(parts[0].Silent, i.ID)
 		}
 	}

@@ -47,6 +47,8 @@ type Ear struct {
 	To      Listener
 	Login   needs.Login
 	Library string
+	// SASLOutranks says that the subject stops mattering if the client begins SASL, because no broker sees it.
+	SASLOutranks bool
 
 	sasl     sasl
 	asked    bool // the client has asked for the API versions

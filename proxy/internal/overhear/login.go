@@ -40,6 +40,9 @@ var mechanismName = regexp.MustCompile(`^[A-Z0-9_-]{1,20}$`)
 
 func (e *Ear) handshake(mechanism string) {
 	if e.Login.Mechanism == "" && !e.admitted {
+		if e.SASLOutranks {
+			e.Login.Subject = ""
+		}
 		if e.Login.Mechanism, e.sasl.library = mechanism, e.Library; !mechanismName.MatchString(mechanism) {
 			e.Login.Mechanism = "an unknown mechanism"
 		}

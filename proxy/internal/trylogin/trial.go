@@ -43,6 +43,7 @@ type Trial struct {
 	Key       needs.Key
 	Client    needs.Sighting
 	Bootstrap []string
+	OwnPort   bool // Lockstep itself uses another, so it is not known whether this one demands SASL
 	Dial      func(ctx context.Context, network, addr string) (net.Conn, error)
 	TLS       func() (func(addr string) *tls.Config, error) // it may block
 }
@@ -104,12 +105,31 @@ func send(ctx context.Context, c *kconn.Conn, token []byte) (answer []byte, _ er
 	return auth.SASLAuthBytes, nil
 }
 
+// withoutSASL asks for the brokers. One that demands a login closes the connection, and unlike one that has ended, takes the next.
+func (t Trial) withoutSASL(ctx context.Context, c *kconn.Conn) error {
+	version, err := c.Version(kmsg.Metadata.Int16(), 1, 12)
+	if err == nil {
+		_, err = c.Request(ctx, &kmsg.MetadataRequest{Version: version, Topics: []kmsg.MetadataRequestTopic{}})
+	}
+	if !errors.Is(err, kconn.ErrClosed) {
+		return err
+	}
+	t.Bootstrap = []string{c.Broker().Addr}
+	if c, err = t.enter(ctx); err != nil {
+		return err
+	}
+	c.Close()
+	return refusedError(needs.Closed + ", as they do if they demand SASL")
+}
+
 func (t Trial) repeat(ctx context.Context, token []byte) (refusal string, known bool) {
 	c, err := t.enter(ctx)
 	if err == nil {
 		defer c.Close()
 	}
 	switch {
+	case err == nil && t.OwnPort && t.Key.Mechanism == "":
+		return outcome(t.withoutSASL(ctx, c))
 	case token == nil:
 		return outcome(err)
 	case err != nil: // that says nothing about the user

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
@@ -18,15 +19,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
-// Options configures a [Service]. All fields are required.
+// Options configures a [Service]. All fields but Prover are required.
 type Options struct {
 	ID      string     // of this instance
 	Side    epoch.Side // of the ledger's cluster, for the fronts
 	View    *ledger.View
 	Writer  *ledger.Writer
 	Table   *needs.Table
+	Prover  *prove.Prover
 	Fronts  bool // this instance has any
 	Mirrors func() map[string]*switchover.Mirror
 	Census  func() clientnote.Census
@@ -55,7 +58,11 @@ type judgement struct {
 func New(o Options) *Service { return &Service{o: o, offers: map[string]needs.Offers{}} }
 
 func (s *Service) seen(now time.Time) needs.Seen {
-	return needs.Merge(s.o.Table.Seen(now), neednote.Read(s.o.View, s.o.ID, now))
+	own := s.o.Table.Seen(now)
+	if s.o.Fronts {
+		own.Proofs = []needs.Proof{s.o.Prover.Proof().Of(s.o.ID)}
+	}
+	return needs.Merge(own, neednote.Read(s.o.View, s.o.ID, now))
 }
 
 // Case returns what is known now of a mirror's clients, with the offers that were read last.
@@ -81,6 +88,7 @@ func (s *Service) caseOf(mirror string, all needs.Seen, now time.Time) needs.Cas
 	if m := mirrors[mirror]; m != nil {
 		c.Seen = all.Of(mirror, m.Waves)
 	}
+	s.o.Prover.Describe(&c)
 	return c
 }
 
@@ -113,6 +121,16 @@ func (s *Service) Troubles(mirror string) []problem.Problem {
 		}
 	}
 	return s.troubles[k]
+}
+
+// Alone returns the findings of an instance that has no front, but swaps logins or has ports of its own.
+func (s *Service) Alone() (found verdict.Findings) {
+	if now, p := time.Now(), s.o.Prover.Proof(); p != nil && !s.o.Fronts {
+		for _, t := range needs.Troubles(needs.Alone(p.Of(s.o.ID), now), now) {
+			found.Add("", "", t)
+		}
+	}
+	return found
 }
 
 // Arrival says how the clients fare that have moved to the ledger's cluster since a time.

@@ -46,6 +46,7 @@ type sharer struct {
 	*Service
 	tended, noted time.Time
 	version       needs.Version
+	proof         *needs.Proof
 	size          int
 }
 
@@ -58,8 +59,8 @@ func (w *sharer) share(ctx context.Context, now time.Time) error {
 		}
 		w.o.Table.Tend(now, func(c waves.Client) bool { return connected[clientnote.Client{ID: c.ID, Host: c.Host}] })
 	}
-	version, pace := w.o.Table.Version(), steadyPace
-	if version.Urgent != w.version.Urgent || !neednote.Has(w.o.View, w.o.ID) { // another has taken it while this one was cut off
+	version, proof, pace := w.o.Table.Version(), w.o.Prover.Proof(), steadyPace
+	if version.Urgent != w.version.Urgent || proof != w.proof || !neednote.Has(w.o.View, w.o.ID) { // another has taken it while this one was cut off
 		pace = 0
 	} else if version != w.version {
 		pace = changePace
@@ -68,13 +69,13 @@ func (w *sharer) share(ctx context.Context, now time.Time) error {
 		return nil
 	}
 	taken := w.inherit(now)
-	note := neednote.Note(w.o.ID, needs.Merge(w.o.Table.Seen(now)).Storable(w.seen(now)), now)
+	note := neednote.Note(w.o.ID, needs.Merge(w.o.Table.Seen(now)).Storable(w.seen(now)), proof, now)
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	if err := w.o.Writer.PutNotes(ctx, note); err != nil {
 		return err
 	}
-	w.noted, w.version, w.size = now, version, len(note.Value)
+	w.noted, w.version, w.proof, w.size = now, version, proof, len(note.Value)
 	return w.o.Writer.PutNotes(ctx, taken...)
 }
 

@@ -45,6 +45,7 @@ func (s *Service) followTrials(ctx context.Context) {
 		// A request that is read late, as after a cut link or an import, has nobody waiting for it.
 		if t := newest(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {
 			end()
+			s.o.Prover.Again(t.At)
 			last, end = t, s.beginTrial(ctx, t.Mirror)
 		}
 	}

@@ -87,7 +87,7 @@ func (s *survey) judgeClients(gates []*findings) {
 		switch {
 		case !found.Blocks:
 			f.warn(found.Cause, found.ToDo())
-		case found.Gate == needs.GateRights && f.passing > 0: // the mirror is about to copy ACLs
+		case found.Passing, found.Gate == needs.GateRights && f.passing > 0: // or the mirror is about to copy ACLs
 			f.notYet(found.Cause, found.ToDo())
 		default:
 			f.no(found.Cause, found.ToDo())

@@ -29,10 +29,10 @@ func (f *findings) take(what string, r parity.Result, err error) {
 
 func (s *survey) users(ctx context.Context, f *findings) {
 	seen := needs.Logins(s.known)
-	r, err := s.parity().Users(ctx, &s.offers, seen)
+	r, err := s.parity().Users(ctx, &s.offers, s.known)
 	switch f.take("whether the destination has the source's users", r, err); {
-	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0:
-	case s.Config.Source.SASL.Mechanism != "":
+	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0 || !s.known.Ways.Pass():
+	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
 		f.warn("it is not known whether the destination accepts the clients' logins, because no front has seen one", "run the clients through the front before the switch")
 	default:
 		f.well += ", and lets Lockstep in without SASL"

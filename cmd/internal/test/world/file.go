@@ -52,6 +52,7 @@ type File struct {
 	PeerAdmin string
 	// These add to each listener and each cluster, after a comma.
 	ListenerKeys, ClusterKeys string
+	KeysOf                    [2]string // for one cluster
 	// Lines are further keys at the top level.
 	Lines []string
 }
@@ -67,7 +68,7 @@ func (f File) String() string {
 		line("  - {address: %q, broker_ports: %d-%d%s%s}", l.Address, l.BrokerPort, l.BrokerPort+l.Brokers-1, keys, f.ListenerKeys)
 	}
 	cluster := func(n int) string {
-		return `bootstrap: ["` + strings.Join(f.Bootstrap[n], `", "`) + `"]` + f.ClusterKeys
+		return `bootstrap: ["` + strings.Join(f.Bootstrap[n], `", "`) + `"]` + f.ClusterKeys + f.KeysOf[n]
 	}
 	instance, source := "id: "+f.ID, ""
 	if line("listeners:"); f.Shape == TwoSites {

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/cost"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
@@ -65,9 +66,10 @@ type checker struct {
 	c        *config.Config
 	findings []Finding
 	load     load
-	noHold   error    // why the destination would not keep its cleaner off the probe
-	lost     []string // topics that a lost ledger has left behind
-	name     string   // of the destination
+	noHold   error         // why the destination would not keep its cleaner off the probe
+	lost     []string      // topics that a lost ledger has left behind
+	name     string        // of the destination
+	prover   *prove.Prover // see logins
 	// These are nil unless the file has two clusters.
 	words        *strings.Replacer
 	sourceLedger *ledger.View
@@ -87,6 +89,7 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 		k.ownTopics(ctx, dst)
 	}
 	k.settings()
+	k.logins(ctx, c, [2]*side{1: dst})
 	sources := map[string]*side{}
 	for i := range c.Mirrors {
 		sources[c.Mirrors[i].Name] = k.mirror(ctx, &c.Mirrors[i], dst)

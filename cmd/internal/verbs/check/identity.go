@@ -1,17 +1,15 @@
 package check
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/asn1"
 	"fmt"
 	"net"
 	"strconv"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
@@ -29,6 +27,10 @@ func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
 	if m != nil {
 		settings = m.Source.TLS
 	}
+	cluster := k.c.Sides()[1]
+	if k.first {
+		cluster = k.c.Sides()[0]
+	}
 	for i := range k.c.Listeners {
 		l, key := &k.c.Listeners[i], fmt.Sprintf("listeners[%d].client_identity", i)
 		if m != nil && l.Cutover != m.Name {
@@ -38,27 +40,27 @@ func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
 		case err != nil:
 			k.add(Fail, s.where, "identity", "%v", err)
 		case issuer == nil:
-		case !settings.Enabled:
+		case l.Swaps(cluster): // these brokers need not ask for a certificate, and the trials of the logins show one if they do
+		case !settings.Enabled || l.At[cluster.Name].Plaintext:
 			k.add(Warn, s.where, "identity", "%s has no effect at these brokers, because they are reached without TLS", key)
 		default:
-			level, text := tryIdentity(ctx, s, settings, issuer)
+			level, text := tryIdentity(ctx, s, settings, l.At[cluster.Name].Port, issuer)
 			k.add(level, s.where, "identity", "%s: %s", key, text)
 		}
 	}
 }
 
-// tryIdentity shows each broker a certificate for a name that nobody has.
-func tryIdentity(ctx context.Context, s *side, settings config.TLS, issuer *tlsconf.Issuer) (Level, string) {
+// tryIdentity shows each broker a certificate for a name that nobody has. port is 0 for the one that Lockstep uses.
+func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, issuer *tlsconf.Issuer) (Level, string) {
 	files, err := settings.WithCertificate(config.BrokerCertificate{}).Client(s.where)
 	if err != nil {
 		return Fail, err.Error()
 	}
-	nobody := pkix.Name{CommonName: "lockstep-check-" + rand.Text()[:8]}
-	subject, err := asn1.Marshal(nobody.ToRDNSequence())
+	nobody, err := prove.Nobody()
 	if err != nil {
 		return Fail, err.Error()
 	}
-	cert, err := issuer.Issue(&x509.Certificate{Subject: nobody, RawSubject: subject, NotAfter: time.Now().Add(time.Hour)})
+	cert, err := issuer.Issue(nobody)
 	if err != nil {
 		return Fail, err.Error()
 	}
@@ -69,7 +71,7 @@ func tryIdentity(ctx context.Context, s *side, settings config.TLS, issuer *tlsc
 			cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { asked = true; return cert, nil }
 			return cfg
 		}}
-		c, err := dialer.Init().Dial(ctx, net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))))
+		c, err := dialer.Init().Dial(ctx, net.JoinHostPort(b.Host, strconv.Itoa(cmp.Or(port, int(b.Port)))))
 		switch {
 		case err != nil && asked:
 			return Fail, fmt.Sprintf("broker %d does not accept its certificates: add ca_cert_file to the brokers' truststore, and compare the clocks (%v)", b.NodeID, err)

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 )
 
 // Offline checks a loaded configuration without opening a connection. Secrets
@@ -42,6 +43,8 @@ func Offline(c *config.Config) []Finding {
 			k.loaded(c.Mirrors[i].Name, err)
 		}
 	}
+	_, err := users.Open(c)
+	k.loaded("users_file", err)
 	k.settings()
 	return k.findings
 }

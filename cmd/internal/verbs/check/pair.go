@@ -37,6 +37,7 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	k, src, dst := into[inUse.Other()], found[inUse], found[inUse.Other()]
 	m := &k.c.Mirrors[0]
 	k.settings()
+	k.logins(ctx, c, found)
 	switch filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude); {
 	case err != nil:
 		k.add(Fail, m.Name, "topics", "%v", err)

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -29,13 +30,25 @@ const mostUsers = 1000
 var errNoSCRAM = errors.New("no API")
 
 // Users reads the SCRAM users into the offers, and names each that only the source has. Passwords can't be read, so users can't
-// be copied. It leaves the logins that the fronts have seen to package needs, which also names their clients.
-func (c Clusters) Users(ctx context.Context, into *needs.Offers, seen map[needs.Login]bool) (r Result, _ error) {
+// be copied. It leaves the logins that the fronts have seen to package needs, which also names their clients, and so it does
+// with the entries of the users file.
+func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Case) (r Result, _ error) {
 	staying, err := mirror.NewACLOptions(nil, nil, c.Config.ACLs.ExcludePrincipals)
 	if err != nil {
 		return r, err
 	}
+	seen, entered := needs.Logins(known), map[string]bool{}
+	if known.Ways.Swap() {
+		entered = known.Entries.Principals(known.To.Other())
+	}
 	there, errThere := logins(ctx, c.Source)
+	moving := slices.DeleteFunc(slices.Sorted(maps.Keys(there)), func(name string) bool {
+		return name == c.Config.Source.SASL.Username || entered["User:"+name] ||
+			slices.ContainsFunc(staying.Users, func(re *regexp.Regexp) bool { return re.MatchString("User:" + name) })
+	})
+	if !known.Ways.Pass() {
+		return withoutEntry(moving, seen), nil
+	}
 	if into.Source.Users = there; errThere == nil && len(there)+len(seen) == 0 {
 		return Result{Well: "the source has no SCRAM users"}, nil
 	}
@@ -47,10 +60,7 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, seen map[needs.
 		return r, c.unlisted(&r, rights.OnDestination, err)
 	}
 	var missing []string
-	for _, name := range slices.Sorted(maps.Keys(there)) {
-		if name == c.Config.Source.SASL.Username || slices.ContainsFunc(staying.Users, func(re *regexp.Regexp) bool { return re.MatchString("User:" + name) }) {
-			continue
-		}
+	for _, name := range moving {
 		for _, m := range there[name] {
 			if !slices.Contains(here[name], m) && !seen[needs.Login{Mechanism: m, User: name}] {
 				missing = append(missing, problem.Name(name, 200)+" with "+m)
@@ -72,6 +82,22 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, seen map[needs.
 		}}
 	}
 	return r, nil
+}
+
+// withoutEntry is the result if every listener swaps logins. The users file then says who moves, so the source's list is only a hint.
+func withoutEntry(names []string, seen map[needs.Login]bool) Result {
+	r := Result{Well: "each instance that runs has proven the logins of its users file"}
+	var unseen []string
+	for _, name := range names {
+		if !slices.ContainsFunc(users.Mechanisms(), func(m string) bool { return seen[needs.Login{Mechanism: m, User: name}] }) {
+			unseen = append(unseen, problem.Name(name, 200))
+		}
+	}
+	if len(unseen) > 0 {
+		r.warn("the users file has no entry for "+problem.Counted("SCRAM user", unseen, 10)+" of the source, which no front has seen",
+			"add an entry for each, or list principals that don't move in acls.exclude_principals")
+	}
+	return r
 }
 
 // unlisted turns a lasting error into a warning, and returns any other.
@@ -97,11 +123,11 @@ func logins(ctx context.Context, cl *kgo.Client) (map[string][]string, error) {
 	if err = cmp.Or(err, described.Error()); err != nil {
 		return nil, err
 	}
-	users := map[string][]string{}
+	all := map[string][]string{}
 	for name, u := range described {
 		for _, cred := range u.CredInfos {
-			users[name] = append(users[name], cred.Mechanism.String())
+			all[name] = append(all[name], cred.Mechanism.String())
 		}
 	}
-	return users, nil
+	return all, nil
 }

@@ -1,0 +1,161 @@
+package prove
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
+)
+
+const dialLimit = 3 * time.Second
+
+// These say how well TLS protects a secret.
+const (
+	encrypted = 1 + iota
+	verified
+)
+
+// way is how the clients of one listener enter one cluster. Like them, it never shows Lockstep's own certificate.
+type way struct {
+	needs.Way
+	side       epoch.Side
+	listener   int
+	bootstrap  []string
+	dialer     *kconn.Dialer
+	protection int  // 0 for plaintext
+	safe       bool // a client's password is as well protected here as on its way to Lockstep
+
+	brokers  atomic.Pointer[[]string] // as the last look at the port has found them
+	answered atomic.Pointer[string]   // the address that did so last
+}
+
+func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
+	l, c := &p.o.Config.Listeners[listener], p.o.Config.Sides()[side]
+	w := &way{
+		Way:  needs.Way{Swap: l.Swaps(c), Port: l.At[c.Name].Port, TLS: c.TLS.Enabled && !l.At[c.Name].Plaintext},
+		side: side, listener: listener, bootstrap: c.Bootstrap, safe: !l.TLS.Enabled,
+		dialer: (&kconn.Dialer{ClientID: clientid.Proxy, DialFunc: p.o.Dial, DialTimeout: dialLimit, MaxFrame: 1 << 20}).Init(),
+	}
+	if !w.TLS {
+		return w, nil
+	}
+	files, err := c.TLS.WithCertificate(l.BrokerCertificate).Client(c.Name + ", for trials of " + l.Address)
+	if err != nil {
+		return nil, err
+	}
+	p.Files, w.dialer.TLS, w.protection = append(p.Files, files), files.Config, encrypted
+	settings := files.Config(c.Bootstrap[0])
+	if !settings.InsecureSkipVerify || settings.VerifyConnection != nil {
+		w.protection, w.safe = verified, true
+	}
+	if shown := settings.Certificates; len(shown) == 1 && shown[0].Leaf != nil {
+		w.Subject = tlsconf.Subject(shown[0].Leaf)
+	}
+	issuer, err := l.Issuer(&tlsconf.Own{})
+	if issuer == nil {
+		return w, err
+	}
+	nobody, err := Nobody()
+	p.Files, w.Identity = append(p.Files, issuer), true
+	w.dialer.TLS = func(addr string) *tls.Config {
+		cfg := files.Config(addr).Clone()
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return issuer.Issue(nobody) }
+		cfg.ClientSessionCache = nil
+		return cfg
+	}
+	return w, err
+}
+
+// Nobody stands for a client's certificate in a trial of client_identity. No user has its name.
+func Nobody() (*x509.Certificate, error) {
+	name := pkix.Name{CommonName: "lockstep-check-" + rand.Text()[:8]}
+	subject, err := asn1.Marshal(name.ToRDNSequence())
+	return &x509.Certificate{Subject: name, RawSubject: subject, NotAfter: time.Now().AddDate(100, 0, 0)}, err
+}
+
+func (w *way) address(own string) string {
+	if host, _, err := net.SplitHostPort(own); err == nil && w.Port != 0 {
+		return net.JoinHostPort(host, strconv.Itoa(w.Port))
+	}
+	return own
+}
+
+// enter connects to any broker. It begins where it last succeeded, so that one dead address does not slow every trial down.
+func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
+	addrs, first := w.bootstrap, 0
+	if more := w.brokers.Load(); more != nil {
+		addrs = slices.Concat(addrs, *more)
+	}
+	if last := w.answered.Load(); last != nil {
+		first = max(slices.Index(addrs, *last), 0)
+	}
+	for _, addr := range slices.Concat(addrs[first:], addrs[:first]) {
+		if c, err = w.dialer.Dial(ctx, w.address(addr)); err == nil {
+			w.answered.Store(&addr)
+			break
+		}
+	}
+	return c, err
+}
+
+func (w *way) knock(ctx context.Context, addr string) error {
+	c, err := w.dialer.Dial(ctx, addr)
+	if err == nil {
+		_ = c.Close() // it has answered
+	}
+	return err
+}
+
+// tryPort knocks at each broker. One that does not answer Lockstep's own client either is down, which says nothing about the port.
+func (w *way) tryPort(ctx context.Context, own *kgo.Client) result {
+	meta, err := ask.Topics(ctx, own)
+	if err != nil {
+		return pending(err)
+	}
+	var addrs []string
+	for _, b := range meta.Brokers {
+		addr := net.JoinHostPort(b.Host, strconv.Itoa(w.Port))
+		if i := slices.Index(addrs, addr); i >= 0 {
+			return failed(fmt.Errorf("brokers %d and %d share a host", meta.Brokers[i].NodeID, b.NodeID))
+		}
+		addrs = append(addrs, addr)
+	}
+	w.brokers.Store(&addrs)
+	results := make([]result, len(addrs))
+	var wg sync.WaitGroup
+	for i, b := range meta.Brokers {
+		wg.Go(func() {
+			var shut error
+			for range 2 { // a broker may start between the two questions
+				if shut = w.knock(ctx, addrs[i]); shut == nil {
+					results[i].state = needs.Accepted
+					return
+				}
+				if _, err := ask.Versions().RequestWith(ctx, own.Broker(int(b.NodeID))); err != nil {
+					return
+				}
+			}
+			results[i] = failed(shut)
+		})
+	}
+	wg.Wait()
+	return firstOf(results, needs.Failed, needs.Accepted)
+}

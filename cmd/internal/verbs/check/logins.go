@@ -1,0 +1,88 @@
+package check
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/neednote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/users"
+)
+
+// loginTimeout is what each entry of the users file adds to stepTimeout.
+const loginTimeout = 30 * time.Millisecond
+
+// logins tries the users file and the listeners' ports from this machine, at each cluster that could be reached.
+func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) {
+	files, broken := users.Open(c)
+	if broken != nil {
+		k.add(Fail, "file", "users_file", "%s", broken.Error())
+	}
+	var seen []needs.Seen
+	o := prove.Options{Config: c, Users: files, Dial: network.Of(ctx).DialContext, Seen: func(time.Time) []needs.Seen { return seen }}
+	for i, s := range sides {
+		if s == nil {
+			continue
+		}
+		if o.Own[i] = s.cl; s.view != nil && files != nil && c.Paired() {
+			seen = append(seen, neednote.Read(s.view, "", time.Now()).Current(time.Now()))
+		}
+	}
+	var err error
+	if k.prover, err = prove.New(o); err != nil {
+		k.add(Fail, "file", "logins", "%v", err)
+	}
+	if k.prover == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout+loginTimeout*time.Duration(len(files.Table().All())))
+	defer cancel()
+	proof := k.prover.Once(ctx)
+	for i, s := range sides {
+		if s != nil {
+			k.proven(proof, epoch.Side(i), c.Sides()[i].Name)
+		}
+	}
+}
+
+// proven reports one side. A password that no client was seen with only warns, because its mechanism is a guess.
+func (k *checker) proven(proof *needs.Proof, side epoch.Side, name string) {
+	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
+		level, p := Warn, problem.Problem{}
+		if p.Cause, p.Remedy = explain("cluster " + name); fails {
+			level = Fail
+		} else if state == needs.Pending {
+			p.Remedy = "Check again when the brokers answer."
+		}
+		k.add(level, name, "logins", "%v", errors.New("on this machine, "+p.Cause+": "+p.ToDo()))
+	}
+	for _, p := range proof.Ports {
+		switch {
+		case p.Side != side:
+		case p.State == needs.Accepted:
+			k.add(OK, name, "logins", "the brokers answer at port %d, to which listeners[%d] leads", p.Number, p.Listener)
+		default:
+			report(p.State == needs.Failed, p.State, p.Explain)
+		}
+	}
+	accepted := 0
+	for _, o := range proof.Outcomes {
+		switch {
+		case o.Side != side, o.State == needs.Missing && !o.Swap:
+		case o.State == needs.Accepted:
+			accepted += o.Count
+		default:
+			report(o.State == needs.Failed && (o.Swap || o.Seen), o.State, o.Explain)
+		}
+	}
+	if accepted > 0 {
+		k.add(OK, name, "logins", "the brokers accept %s of the users file from this machine", plural.Of(accepted, "login"))
+	}
+}

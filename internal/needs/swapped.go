@@ -1,0 +1,342 @@
+package needs
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+)
+
+// Where a listener swaps logins, the fronts' rows only say who the clients are. Whether they work is in each instance's [Proof].
+
+// rollout is how long the instances' users may differ. Kubernetes takes up to two minutes to bring a changed Secret into a pod.
+const rollout = 5 * time.Minute
+
+// way returns that of a login into a side.
+func (c *Case) way(l Login, side epoch.Side) Way {
+	switch {
+	case len(c.Ways) > 0:
+		return c.Ways.of(l)[side]
+	case side == c.To:
+		return Way{TLS: c.Destination.TLS, Identity: true}
+	}
+	return Way{TLS: c.Source.TLS, Identity: true}
+}
+
+func (c *Case) role(side epoch.Side) string {
+	if side == c.To {
+		return "the destination"
+	}
+	return "the source"
+}
+
+func (c *Case) try() problem.Command {
+	return problem.Run("switch --mirror", c.Mirror, "--check", "--try-logins")
+}
+
+// passes reports whether a front's trial decides about a login, and not the instances' proofs.
+func (j *judge) passes(r Row) bool {
+	return !j.way(r.Login, j.To).Swap && (r.Kind != LogsIn || !r.verifiable() || !swaps(j.Ways.of(r.Login)))
+}
+
+// shared is something that several instances have found.
+type shared[T comparable] struct {
+	what      T
+	instances []string
+	rows      []Row
+}
+
+func share[T comparable](all []shared[T], what T, instance string, rows ...Row) []shared[T] {
+	i := slices.IndexFunc(all, func(s shared[T]) bool { return s.what == what })
+	if i < 0 {
+		i, all = len(all), append(all, shared[T]{what: what})
+	}
+	all[i].instances, all[i].rows = append(all[i].instances, instance), rows
+	return all
+}
+
+func (s shared[T]) on() string { return "on " + some("instance", sorted(s.instances)) + ", " }
+
+// doubt is a result other than [Accepted], in words.
+type doubt struct {
+	Result
+	cause, remedy string
+}
+
+// doubts returns what the instances lack for the logins of some rows at a side.
+func (j *judge) doubts(rows []Row, side epoch.Side) (all []shared[doubt]) {
+	for _, p := range j.Seen.Proofs {
+		var results []Result
+		by := map[Result][]Row{}
+		for _, r := range rows {
+			got := Result{Side: side, Swap: j.way(r.Login, side).Swap}
+			if its := p.Ways.of(r.Login); !swaps(its) || its[side].Swap != got.Swap {
+				continue // alike names that instance
+			}
+			if got.State, got.Why = p.resultOf(markOf(r.Login), side); got.State != Accepted {
+				if by[got] = append(by[got], r); len(by[got]) == 1 {
+					results = append(results, got)
+				}
+			}
+		}
+		for _, r := range results {
+			var names []string
+			for _, row := range by[r] {
+				names = append(names, quoted(cmp.Or(row.User, row.Subject)))
+			}
+			cause, remedy := r.explain(some("user", names), j.role(side))
+			all = share(all, doubt{r, cause, remedy}, p.Instance, by[r]...)
+		}
+	}
+	return all
+}
+
+// unseen returns the same for the entries whose clients no front has seen.
+func (j *judge) unseen() (all []shared[doubt]) {
+	for _, p := range j.Seen.Proofs {
+		for _, o := range p.Outcomes {
+			if !o.Seen && o.State != Accepted {
+				cause, remedy := o.Explain(j.role(o.Side))
+				all = share(all, doubt{o.Result, cause, remedy}, p.Instance)
+			}
+		}
+	}
+	return all
+}
+
+// ports returns the same for the listeners' ports at the destination.
+func (j *judge) ports() (all []shared[doubt]) {
+	for _, p := range j.Seen.Proofs {
+		for _, port := range p.Ports {
+			if port.Side == j.To && port.State != Accepted {
+				cause, remedy := port.Explain(j.role(j.To))
+				all = share(all, doubt{Result{State: port.State}, cause, remedy}, p.Instance)
+			}
+		}
+	}
+	return all
+}
+
+// lacks adds a finding that the verdict shows as a warning, even if it forbids a planned switch.
+func (j *judge) lacks(p problem.Problem, passing bool) {
+	j.found = append(j.found, Finding{Problem: p, Gate: GateUsers, Last: j.Now, Mild: true, Passing: passing})
+}
+
+func (j *judge) awaits(d shared[doubt]) {
+	j.lacks(problem.Problem{Kind: KindUnproven, Blocks: true, Title: "logins not proven yet", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}, true)
+}
+
+// swapped judges the clients that the users file must know, and the entries and ports that no client has needed yet.
+func (j *judge) swapped() {
+	rows := where(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool { return !j.passes(r) && (r.Kind == LogsIn || r.Mechanism == "") })
+	j.unverifiable(where(rows, func(r Row) bool { return j.way(r.Login, j.To).Swap }))
+	rows = where(rows, func(r Row) bool { return r.verifiable() && j.barred(r) == "" })
+	// A password that the source accepts is the one that its clients have, and that Lockstep will ask them for.
+	asked := where(rows, func(r Row) bool { return r.Mechanism != "" && !j.way(r.Login, j.To.Other()).Swap })
+	for _, d := range slices.Concat(j.doubts(rows, j.To), j.doubts(asked, j.To.Other())) {
+		switch w := d.what; {
+		case w.Side != j.To && (w.State == Missing || w.State == Partly):
+		case w.State == Failed:
+			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, andTry(w.remedy), j.try())
+		case w.State == Missing && w.Swap:
+			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, w.remedy, nil)
+		case !slices.ContainsFunc(d.rows, j.current):
+		case w.State == Partly:
+			j.lacks(problem.Problem{Kind: KindUnproven, Title: "logins not proven on the destination", Cause: d.on() + w.cause, Remedy: w.remedy}, false)
+		case w.State == Missing, w.State == Unsafe:
+			j.warn(GateUsers, d.on()+w.cause, w.remedy, nil)
+		default:
+			j.awaits(d)
+		}
+	}
+	for _, d := range j.unseen() {
+		switch w := d.what; {
+		case w.Swap && w.State == Failed:
+			j.failing(d, w.Side == j.To)
+		case w.Swap && w.Side == j.To:
+			j.awaits(d)
+		case w.Side == j.To || !w.Swap && w.State != Partly: // the mechanism is a guess
+			j.warn(GateUsers, d.on()+w.cause, w.remedy, nil)
+		}
+	}
+	for _, d := range j.ports() {
+		if d.what.State != Failed {
+			j.awaits(d)
+			continue
+		}
+		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
+			Kind: KindUnmet, Blocks: true, Title: "clients would not reach the destination", Cause: d.on() + d.what.cause, Remedy: d.what.remedy,
+		}})
+	}
+	j.idle()
+	j.files()
+	j.alike()
+}
+
+// failing names entries that no client needs right now.
+func (j *judge) failing(d shared[doubt], blocks bool) {
+	p := problem.Problem{Kind: KindConfig, Blocks: blocks, Title: "logins of the users file fail", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}
+	if j.Mirror != "" {
+		p.Remedy, p.Command = andTry(p.Remedy), j.try()
+	}
+	j.lacks(p, false)
+}
+
+func andTry(remedy string) string { return strings.TrimSuffix(remedy, ".") + ", and try again." }
+
+// unverifiable names the clients that no entry could help.
+func (j *judge) unverifiable(rows []Row) {
+	const because = "Lockstep verifies the logins for that cluster, and "
+	each(rows, func(r Row) string { why, _ := r.beyondEntries(); return why }, func(why string, rows []Row) {
+		_, remedy := rows[0].beyondEntries()
+		j.unmet(GateUsers, "logins", rows, because+why, remedy, nil)
+	})
+}
+
+// beyondEntries says why Lockstep refuses a login whatever the users file has, or returns "".
+func (n Need) beyondEntries() (why, remedy string) {
+	const other = "Give those clients a password or a certificate that the users file has, or a listener whose key at has client_logins: pass."
+	switch {
+	case n.Value == WrongNonce:
+		return "the library sends a wrong nonce in its SCRAM login", "Upgrade the library, in the case of librdkafka to 2.6.1 or later, or use PLAIN."
+	case n.Value == Delegated:
+		return "it can't verify delegation tokens", "Give those clients a login of their own."
+	case n.Mechanism+n.Subject == "":
+		return "it takes no client without a login", other
+	case n.Mechanism != "" && n.Mechanism != "PLAIN" && !n.SCRAM():
+		return "it can't verify " + n.Mechanism, other
+	}
+	return "", ""
+}
+
+// files names the instances whose users file is broken.
+func (j *judge) files() {
+	var broken []shared[string]
+	for _, p := range j.Seen.Proofs {
+		if p.Broken != "" {
+			broken = share(broken, p.Broken, p.Instance)
+		}
+	}
+	for _, b := range broken {
+		j.lacks(problem.Problem{
+			Kind: KindConfig, Title: "the users file is broken", Cause: b.on() + "the last change of the users is not taken (" + b.what + ")",
+			Remedy: "Mend the file, because Lockstep can't start with it.",
+		}, false)
+	}
+}
+
+// alike names the instances that would treat a client otherwise than the others do.
+func (j *judge) alike() {
+	var digests []shared[string]
+	var changed time.Time
+	var untold, plain, keyed []string
+	for _, p := range j.Seen.Proofs {
+		if p.Untold {
+			untold = append(untold, p.Instance)
+			continue
+		}
+		if p.Digest != "" {
+			digests, changed = share(digests, p.Digest, p.Instance), later(changed, p.Since)
+		}
+		for _, o := range j.Seen.Proofs {
+			if p.Ways.lack(o.Ways) {
+				plain, keyed = append(plain, p.Instance), append(keyed, o.Instance)
+			}
+		}
+	}
+	if len(untold) > 0 && len(j.Ways) > 0 {
+		j.awaits(shared[doubt]{what: doubt{cause: "nothing is proven yet", remedy: awaitTrial}, instances: untold})
+	}
+	if len(plain) > 0 {
+		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
+			Kind: KindUnmet, Blocks: true, Title: "the instances treat logins differently",
+			Cause:  "logins are swapped, or go to another port, on " + some("instance", sorted(keyed)) + " but not on " + some("instance", sorted(plain)),
+			Remedy: "Give all instances the same client_logins and the same listeners in the same order, and restart those that you change.",
+		}})
+	}
+	if len(digests) > 1 && j.Now.Sub(changed) > rollout {
+		var groups []string
+		for _, d := range digests {
+			groups = append(groups, some("instance", sorted(d.instances)))
+		}
+		j.lacks(problem.Problem{
+			Kind: KindConfig, Title: "the instances have different users", Cause: "the users or their principals differ between " + strings.Join(sorted(groups), " and "),
+			Remedy: "Give all instances the same users file.",
+		}, false)
+	}
+}
+
+// lack reports whether a listener swaps or has a port only among the other ways. The ports' numbers may differ between sites.
+func (w Ways) lack(other Ways) bool {
+	for i, both := range other {
+		for side, o := range both {
+			if own := w.of(Login{Listener: i})[side]; (len(w) == 0 || i < len(w)) && (o.Swap && !own.Swap || o.Port != 0 && own.Port == 0) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// shutOut names the clients that can't use the destination, on which they are, by the instances' proofs. That needs no switch. It
+// returns their logins.
+func (j *judge) shutOut() map[Login]bool {
+	named := map[Login]bool{}
+	refuses := func(d shared[doubt], clients string) {
+		j.found = append(j.found, Finding{Last: j.Now, Problem: problem.Problem{
+			Kind: KindRefused, Blocks: true, Title: "clients can't use the destination", Cause: d.on() + d.what.cause + clients, Remedy: d.what.remedy,
+		}})
+	}
+	rows := where(j.Seen.Rows, func(r Row) bool {
+		return r.verifiable() && r.Refusal == "" && !r.Tried && j.way(r.Login, j.To).Swap && j.Now.Sub(r.Last) <= atWork && !j.next.replaced(r)
+	})
+	for _, d := range j.doubts(rows, j.To) {
+		if d.what.State == Failed || d.what.State == Missing {
+			refuses(d, ", which shuts out "+who(d.rows))
+			for _, r := range d.rows {
+				named[r.Login] = true
+			}
+		}
+	}
+	for _, d := range j.unseen() {
+		if d.what.Side == j.To && d.what.Felt {
+			refuses(d, "")
+		}
+	}
+	for _, d := range j.ports() {
+		if d.what.State == Failed {
+			refuses(d, "")
+		}
+	}
+	return named
+}
+
+// idle warns of the source's refusals that [judge.shutOut] leaves out, because their clients are not at work.
+func (j *judge) idle() {
+	from, working := j.To.Other(), map[Login]bool{}
+	rows := where(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool { return r.verifiable() && j.way(r.Login, from).Swap })
+	for _, r := range rows {
+		working[r.Login] = working[r.Login] || j.Now.Sub(r.Last) <= atWork
+	}
+	for _, d := range j.doubts(where(rows, func(r Row) bool { return !working[r.Login] }), from) {
+		if d.what.State == Failed {
+			j.failing(d, false)
+		}
+	}
+}
+
+// Alone judges an instance in front of the one cluster that a migration has left. It has no front, so it knows no clients.
+func Alone(p Proof, now time.Time) []Finding {
+	j := newJudge(Case{Now: now, To: epoch.SideDestination, Ways: p.Ways, Seen: Seen{Proofs: []Proof{p}}})
+	j.shutOut()
+	for _, d := range j.unseen() {
+		if d.what.State == Failed && !d.what.Felt {
+			j.failing(d, false)
+		}
+	}
+	j.files()
+	return j.found
+}
