@@ -100,8 +100,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: Clients of mirror {{ $labels.mirror }} are refused since their switch
-          description: The other cluster had accepted them. `lockstep status` names the clients, the error and the command that moves them back.
+          summary: Clients of mirror {{ $labels.mirror }} are refused at the cluster in use
+          description: They had been accepted before. `lockstep status` names the clients, the error and the remedy.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/clients.md#clients-are-refused-after-a-switch
       - alert: LockstepWritesHeld
         expr: max by (job, mirror) (lockstep_failover_troubles{job="lockstep", kind="held"}) > 0
