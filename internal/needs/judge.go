@@ -101,6 +101,7 @@ func Judge(c Case) []Finding {
 	j := newJudge(c)
 	j.logins()
 	j.swapped()
+	j.prepared()
 	j.unserved()
 	j.gaps()
 	if len(c.Source.APIs) > 0 && len(c.Destination.APIs) > 0 {

@@ -253,7 +253,7 @@ const awaitTrial = "Wait for the next trial, or run `lockstep check` on that mac
 func (p Port) Explain(cluster string) (cause, remedy string) {
 	what := fmt.Sprintf("port %d of %s, to which listeners[%d] leads,", p.Number, cluster, p.Listener)
 	if p.State == Failed {
-		return what + " can't be used" + aside(p.Why), "Correct the listener's key at, or open that port on a host of its own for each broker."
+		return what + " can't be used" + aside(p.Why), fmt.Sprintf("Correct listeners[%d].at, or let each broker listen at that port, on a host of its own.", p.Listener)
 	}
 	return what + " is not proven yet", awaitTrial
 }

@@ -129,7 +129,7 @@ func (j *judge) awaits(d shared[doubt]) {
 	j.lacks(problem.Problem{Kind: KindUnproven, Blocks: true, Title: "logins not proven yet", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}, true)
 }
 
-// swapped judges the clients that the users file must know, and the entries and ports that no client has needed yet.
+// swapped judges the clients that the users file must know.
 func (j *judge) swapped() {
 	rows := where(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool { return !j.passes(r) && (r.Kind == LogsIn || r.Mechanism == "") })
 	j.unverifiable(where(rows, func(r Row) bool { return j.way(r.Login, j.To).Swap }))
@@ -152,8 +152,15 @@ func (j *judge) swapped() {
 			j.awaits(d)
 		}
 	}
+	j.idle(j.To, rows)
+	j.idle(j.To.Other(), where(j.swappedAt(j.To.Other()), j.working)) // see shutOut
+}
+
+// prepared judges the entries, ports and files of each instance, whichever clients were seen.
+func (j *judge) prepared() {
 	for _, d := range j.unseen() {
 		switch w := d.what; {
+		case w.Felt && w.Side != j.To: // see shutOut
 		case w.Swap && w.State == Failed:
 			j.failing(d, w.Side == j.To)
 		case w.Swap && w.Side == j.To:
@@ -171,7 +178,6 @@ func (j *judge) swapped() {
 			Kind: KindUnmet, Blocks: true, Title: "clients would not reach the destination", Cause: d.on() + d.what.cause, Remedy: d.what.remedy,
 		}})
 	}
-	j.idle()
 	j.files()
 	j.alike()
 }
@@ -198,7 +204,7 @@ func (j *judge) unverifiable(rows []Row) {
 
 // beyondEntries says why Lockstep refuses a login whatever the users file has, or returns "".
 func (n Need) beyondEntries() (why, remedy string) {
-	const other = "Give those clients a password or a certificate that the users file has, or a listener whose key at has client_logins: pass."
+	const other = "Give those clients a password or a certificate that the users file has, or a listener with client_logins: pass."
 	switch {
 	case n.Value == WrongNonce:
 		return "the library sends a wrong nonce in its SCRAM login", "Upgrade the library, in the case of librdkafka to 2.6.1 or later, or use PLAIN."
@@ -290,10 +296,7 @@ func (j *judge) shutOut() map[Login]bool {
 			Kind: KindRefused, Blocks: true, Title: "clients can't use the destination", Cause: d.on() + d.what.cause + clients, Remedy: d.what.remedy,
 		}})
 	}
-	rows := where(j.Seen.Rows, func(r Row) bool {
-		return r.verifiable() && r.Refusal == "" && !r.Tried && j.way(r.Login, j.To).Swap && j.Now.Sub(r.Last) <= atWork && !j.next.replaced(r)
-	})
-	for _, d := range j.doubts(rows, j.To) {
+	for _, d := range j.doubts(where(j.swappedAt(j.To), j.working), j.To) {
 		if d.what.State == Failed || d.what.State == Missing {
 			refuses(d, ", which shuts out "+who(d.rows))
 			for _, r := range d.rows {
@@ -314,14 +317,23 @@ func (j *judge) shutOut() map[Login]bool {
 	return named
 }
 
-// idle warns of the source's refusals that [judge.shutOut] leaves out, because their clients are not at work.
-func (j *judge) idle() {
-	from, working := j.To.Other(), map[Login]bool{}
-	rows := where(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool { return r.verifiable() && j.way(r.Login, from).Swap })
-	for _, r := range rows {
-		working[r.Login] = working[r.Login] || j.Now.Sub(r.Last) <= atWork
+// swappedAt returns the logins that Lockstep would verify for a side, wherever they were seen.
+func (j *judge) swappedAt(side epoch.Side) []Row {
+	return where(j.Seen.Rows, func(r Row) bool {
+		return r.verifiable() && r.Refusal == "" && !r.Tried && j.way(r.Login, side).Swap
+	})
+}
+
+// working does not ask whether a login was replaced, because clients with other logins share default ids.
+func (j *judge) working(r Row) bool { return j.Now.Sub(r.Last) <= atWork }
+
+// idle warns of the failing logins at a side that are not among the rows which another rule judges.
+func (j *judge) idle(side epoch.Side, judged []Row) {
+	named := map[Login]bool{}
+	for _, r := range judged {
+		named[r.Login] = true
 	}
-	for _, d := range j.doubts(where(rows, func(r Row) bool { return !working[r.Login] }), from) {
+	for _, d := range j.doubts(where(j.swappedAt(side), func(r Row) bool { return !named[r.Login] }), side) {
 		if d.what.State == Failed {
 			j.failing(d, false)
 		}

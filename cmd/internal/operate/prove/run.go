@@ -130,7 +130,7 @@ func (r *run) work(ctx context.Context, once bool) {
 	}
 }
 
-// try reads only those fields of a task that never change.
+// try reads only those fields of a task that stay as they are while it runs.
 func (p *Prover) try(ctx context.Context, t *task) result {
 	ctx, cancel := context.WithTimeout(ctx, trialLimit)
 	defer cancel()
@@ -142,6 +142,9 @@ func (p *Prover) try(ctx context.Context, t *task) result {
 
 func (r *run) end(e ending, now time.Time) {
 	before := e.result
+	if e.account() != nil && e.got.state == needs.Failed { // a refusal by the first way may have held the others back
+		e.attempts = slices.Concat(e.attempts[1:], e.attempts[:1])
+	}
 	e.running, e.tried = false, e.begun
 	if e.take(e.got, now); e.account() != nil && e.got.state != needs.Pending {
 		r.heard[e.account()] = e.account().Last().At

@@ -7,11 +7,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
@@ -59,6 +61,8 @@ func (w *way) logIn(ctx context.Context, a *users.Account) result {
 	c, err := w.enter(ctx)
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return failed(alert.Err)
+	} else if errors.Is(err, kconn.ErrCertificate) {
+		return failed(err)
 	} else if err != nil {
 		return pending(err)
 	}
@@ -76,12 +80,14 @@ func (w *way) logIn(ctx context.Context, a *users.Account) result {
 		}
 		closed += ", as it does if it demands SASL"
 	}
-	switch {
+	switch held, _ := errors.AsType[*login.HeldBackError](err); {
+	case held != nil && held.In < trialLimit/2 && backoff.Sleep(ctx, held.In+100*time.Millisecond): // In is rounded
+		return w.logIn(ctx, a)
 	case err == nil:
 		return result{state: needs.Accepted}
 	case errors.Is(broke, kconn.ErrClosed) && w.knock(ctx, b.Addr) == nil: // so it has not ended
 		return result{needs.Failed, closed}
-	case broke != nil, errors.As(err, new(*login.HeldBackError)), errors.Is(ctx.Err(), context.Canceled):
+	case broke != nil, held != nil, errors.Is(ctx.Err(), context.Canceled):
 		return pending(err)
 	case errors.Is(err, kerr.IllegalSaslState):
 		return result{unoffered, "the listener there takes no SASL login"}

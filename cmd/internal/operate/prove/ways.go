@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -77,7 +78,13 @@ func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
 	p.Files, w.Identity = append(p.Files, issuer), true
 	w.dialer.TLS = func(addr string) *tls.Config {
 		cfg := files.Config(addr).Clone()
-		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return issuer.Issue(nobody) }
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			cert, err := issuer.Issue(nobody)
+			if err != nil {
+				err = fmt.Errorf("%w: %w", kconn.ErrCertificate, err)
+			}
+			return cert, err
+		}
 		cfg.ClientSessionCache = nil
 		return cfg
 	}
@@ -98,6 +105,17 @@ func (w *way) address(own string) string {
 	return own
 }
 
+// dial keeps the commonest errors short.
+func (w *way) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
+	c, err := w.dialer.Dial(ctx, addr)
+	for _, cause := range []error{kconn.ErrRefused, kconn.ErrUnreachable, kconn.ErrTimeout} {
+		if errors.Is(err, cause) {
+			return nil, fmt.Errorf("%s: %w", addr, cause)
+		}
+	}
+	return c, err
+}
+
 // enter connects to any broker. It begins where it last succeeded, so that one dead address does not slow every trial down.
 func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
 	addrs, first := w.bootstrap, 0
@@ -108,7 +126,7 @@ func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
 		first = max(slices.Index(addrs, *last), 0)
 	}
 	for _, addr := range slices.Concat(addrs[first:], addrs[:first]) {
-		if c, err = w.dialer.Dial(ctx, w.address(addr)); err == nil {
+		if c, err = w.dial(ctx, w.address(addr)); err == nil {
 			w.answered.Store(&addr)
 			break
 		}
@@ -117,7 +135,7 @@ func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
 }
 
 func (w *way) knock(ctx context.Context, addr string) error {
-	c, err := w.dialer.Dial(ctx, addr)
+	c, err := w.dial(ctx, addr)
 	if err == nil {
 		_ = c.Close() // it has answered
 	}

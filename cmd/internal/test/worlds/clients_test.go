@@ -56,6 +56,17 @@ func (s *twoSites) shop(opts ...kgo.Opt) *kgo.Client {
 	return s.client(primary, append(opts, kgo.ClientID("shop"), kgo.ConsumeTopics("t"), kgo.FetchMaxWait(500*time.Millisecond))...)
 }
 
+// overTLS is for a client at the primary's instance.
+func (s *twoSites) overTLS(ca *tlstest.CA, shown ...tls.Certificate) kgo.Opt {
+	return kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+		c, err := s.Net.Host(primary, "client").DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		return tls.Client(c, &tls.Config{RootCAs: ca.Pool, Certificates: shown, ServerName: instanceIP(primary)}), nil
+	})
+}
+
 // tells waits until a command at the standby ends with a code, and says something.
 func (s *twoSites) tells(line string, code int, pattern string) {
 	s.Helper()
@@ -136,13 +147,7 @@ func TestAPasswordThatCameWithTLSIsNotTriedWithout(t *testing.T) {
 		})
 		cert, key := ca.Files(t, s.dir, "front", "front", instanceIP(primary))
 		s.listenerKeys = fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q}", cert, key)
-		s.write(s.shop(appLogin("PLAIN"), kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
-			c, err := s.Net.Host(primary, "client").DialContext(ctx, network, addr)
-			if err != nil {
-				return nil, err
-			}
-			return tls.Client(c, &tls.Config{RootCAs: ca.Pool, ServerName: instanceIP(primary)}), nil
-		})), "first")
+		s.write(s.shop(appLogin("PLAIN"), s.overTLS(ca)), "first")
 		s.tells("switch --to standby --check --try-logins", 0, `user "app" with PLAIN.*only to brokers whose certificate it verifies`)
 		require.False(s, sent.Load())
 	}, withLogins("PLAIN", appPassword))

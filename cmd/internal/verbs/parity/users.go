@@ -47,7 +47,7 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 			slices.ContainsFunc(staying.Users, func(re *regexp.Regexp) bool { return re.MatchString("User:" + name) })
 	})
 	if !known.Ways.Pass() {
-		return withoutEntry(moving, seen), nil
+		return withoutEntry(moving, seen, len(known.Seen.Proofs)), nil
 	}
 	if into.Source.Users = there; errThere == nil && len(there)+len(seen) == 0 {
 		return Result{Well: "the source has no SCRAM users"}, nil
@@ -85,8 +85,11 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 }
 
 // withoutEntry is the result if every listener swaps logins. The users file then says who moves, so the source's list is only a hint.
-func withoutEntry(names []string, seen map[needs.Login]bool) Result {
-	r := Result{Well: "each instance that runs has proven the logins of its users file"}
+func withoutEntry(names []string, seen map[needs.Login]bool, instances int) Result {
+	r := Result{Well: "the logins of the users file are proven on " + plural.Of(instances, "instance")}
+	if instances == 0 {
+		r.Well = "no instance runs, so only this machine has tried the users file"
+	}
 	var unseen []string
 	for _, name := range names {
 		if !slices.ContainsFunc(users.Mechanisms(), func(m string) bool { return seen[needs.Login{Mechanism: m, User: name}] }) {
