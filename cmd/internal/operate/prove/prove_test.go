@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -50,13 +51,15 @@ func key(name string) string {
 func (r *rig) prover(t testing.TB) *prove.Prover {
 	dir := t.TempDir()
 	tlstest.Write(t, filepath.Join(dir, "pw"), []byte("pw"))
-	tlstest.Write(t, filepath.Join(dir, "users"), []byte("users:\n"+strings.Join(r.entries, "\n")))
+	for i, part := range slices.Collect(slices.Chunk(r.entries, 500)) {
+		tlstest.Write(t, filepath.Join(dir, fmt.Sprint("users", i)), []byte("users:\n"+strings.Join(part, "\n")))
+	}
 	var err error
 	r.Config, err = config.Parse(fmt.Appendf(nil, `
 listeners: [{address: "127.0.0.1:9092", broker_ports: 9100-9101%s}]
 clusters: [{name: old, bootstrap: [%q]}, {name: new, bootstrap: [%q], client_logins: swap%s}]
 mirrors: [{name: m, topics: {include: [t]}}]
-users_file: %s/users`, r.listenerKeys, r.addrs[0], r.addrs[1], r.clusterKeys, dir))
+users_file: %s/users*`, r.listenerKeys, r.addrs[0], r.addrs[1], r.clusterKeys, dir))
 	require.NoError(t, err)
 	r.Users, err = users.Open(r.Config)
 	require.NoError(t, err)

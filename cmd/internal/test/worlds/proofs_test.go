@@ -10,9 +10,11 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -43,7 +45,10 @@ func runSwapping(t *testing.T, at string, f func(*swapping)) {
 		s.clusters[at].ControlKey(kmsg.SASLAuthenticate.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			s.clusters[at].KeepControl()
 			token := string(q.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes)
-			_, revoked := s.revoked.Load(strings.Split(token, "\x00")[1])
+			assert.NotContains(s, token, "app", "no client's own login comes here")
+			_, rest, _ := strings.Cut(token, "\x00")
+			name, _, _ := strings.Cut(rest, "\x00")
+			_, revoked := s.revoked.Load(name)
 			return &kmsg.SASLAuthenticateResponse{Version: q.GetVersion(), ErrorCode: kerr.SaslAuthenticationFailed.Code, ErrorMessage: &token}, nil, revoked
 		})
 		s.put("app", appPassword, primary, standby)
@@ -51,6 +56,7 @@ func runSwapping(t *testing.T, at string, f func(*swapping)) {
 		s.enter("KEY1", primary, standby)
 		f(s)
 	}, withLogins("SCRAM-SHA-256", appPassword), func(s *twoSites) {
+		s.optsOf[0] = append(s.optsOf[0], kfake.Superuser("PLAIN", "app", appPassword))
 		s.optsOf[map[string]int{standby: 1}[at]] = []kfake.Opt{kfake.Superuser("PLAIN", "KEY1", keySecret), kfake.Superuser("PLAIN", "KEY2", keySecret)}
 	})
 }
@@ -136,10 +142,27 @@ func TestSwappedLoginsAreProvenBothWays(t *testing.T) {
 					s.write(cl, "on "+to)
 					s.calm()
 				}
-				require.NotContains(s, s.node(primary).Logged(), "login_trial")
 			})
 		})
 	}
+}
+
+type disconnects struct{ atomic.Int64 }
+
+func (d *disconnects) OnBrokerDisconnect(kgo.BrokerMetadata, net.Conn) { d.Add(1) }
+
+func TestATrialOfSwappedLoginsLeavesTheClientsAlone(t *testing.T) {
+	runSwapping(t, standby, func(s *swapping) {
+		s.open().Close()
+		var closed disconnects
+		for _, mechanism := range []string{"PLAIN", "SCRAM-SHA-256"} {
+			s.client(primary, appLogin(mechanism), kgo.WithHooks(&closed), kgo.ConnIdleTimeout(10*time.Minute), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
+		}
+		time.Sleep(time.Second)
+		s.run(standby, checkStandby+" --try-logins")
+		time.Sleep(15 * time.Second)
+		require.Zero(s, closed.Load())
+	})
 }
 
 func TestAStaleUsersFileNamesItsInstance(t *testing.T) {
