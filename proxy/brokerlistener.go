@@ -2,8 +2,8 @@ package proxy
 
 import (
 	"fmt"
-	"net"
-	"strconv"
+
+	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
 // BrokerListener says how the clients of a [Listener] enter one cluster. With the zero value, they log in themselves, at the listener
@@ -16,12 +16,7 @@ type BrokerListener struct {
 }
 
 // address turns one that Lockstep dials for itself into the clients' one.
-func (b BrokerListener) address(own string) string {
-	if host, _, err := net.SplitHostPort(own); err == nil && b.Port != 0 {
-		return net.JoinHostPort(host, strconv.Itoa(b.Port))
-	}
-	return own
-}
+func (b BrokerListener) address(own string) string { return network.WithPort(own, b.Port) }
 
 // tellsApart fails if a broker would have the address of another one. Its clients would never find their leaders.
 func (b BrokerListener) tellsApart(t *topology, id int32, addr string) error {

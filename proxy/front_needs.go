@@ -52,7 +52,7 @@ func (h *hearing) name() {
 }
 
 // swaps reports whether the client's login is swapped at either cluster. The users file then proves it, and its own tokens stay here.
-func (h *hearing) swaps() bool { return h.s.listener.At[0].Swap || h.s.listener.At[1].Swap }
+func (h *hearing) swaps() bool { return h.s.listener.swapsAnywhere() }
 
 // endHearing is called when a session parts from its broker.
 func (s *session) endHearing() {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -48,12 +49,12 @@ func (h *hearing) tries() bool { return h.side == epoch.SideSource || h.s.front.
 
 // protected reports whether the client's secret would be as safe on its way to the other cluster as it is now.
 func (h *hearing) protected() bool {
-	on := func(side epoch.Side) trylogin.Protection {
+	on := func(side epoch.Side) tlsconf.Protection {
 		c := h.s.front.clusterOn(side)
-		return trylogin.ProtectionOf(c.tlsFor(h.s.listener), c.bootstrap[0])
+		return tlsconf.ProtectionOf(c.tlsFor(h.s.listener), c.bootstrap[0])
 	}
 	there := on(h.side.Other())
-	return there >= on(h.side) && (h.s.listener.TLS == nil || there == trylogin.Verified)
+	return there >= on(h.side) && (h.s.listener.TLS == nil || there == tlsconf.Verified)
 }
 
 // Repeats implements [overhear.Listener].
@@ -154,18 +155,9 @@ func (h *hearing) diverts(bare bool) bool {
 		return h.diverted != nil
 	}
 	d := &diverted{bare: bare, tokens: make(chan []byte, 2)}
-	onLoop := func(do func()) {
-		s.l.Post(func() {
-			s.enter()
-			defer s.leave()
-			if !s.closed {
-				do()
-			}
-		})
-	}
-	challenge := func(token []byte) { onLoop(func() { s.deliver(d.answer(token)) }) }
+	challenge := func(token []byte) { s.post(func() { s.deliver(d.answer(token)) }) }
 	// The client never hears the outcome: a refusal would be fatal, and after a success it would be logged in at the wrong cluster.
-	end := func() { onLoop(func() { eventloop.Reset(s.client); s.close(ReasonLoginTrial, nil) }) }
+	end := func() { s.post(func() { eventloop.Reset(s.client); s.close(ReasonLoginTrial, nil) }) }
 	if s.p.trials.Divert(h.trial(h.LogsIn()), d.tokens, challenge, end) {
 		h.diverted = d
 	}

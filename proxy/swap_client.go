@@ -67,7 +67,7 @@ func (s *session) takeUnproven() bool {
 	if w.verifying != nil || s.fifo.len() > 0 || s.x != nil || s.waiting != nil || s.draining {
 		return false
 	}
-	key, least := int16(protocol.KeySaslAuthenticate), 0
+	key, least := protocol.KeySaslAuthenticate, 0
 	if !w.sasl.Bare() {
 		if least = minRequest; len(b) < at+least {
 			return s.awaitRest()

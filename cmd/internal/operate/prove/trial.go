@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
@@ -108,7 +109,7 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 	if a.Swap {
 		return a.logIn(ctx, u.Accounts[a.side])
 	}
-	if !a.safe || a.guessed && a.mechanism == "PLAIN" && a.protection < verified { // clients with SCRAM never send the password itself
+	if !a.safe || a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified { // clients with SCRAM never send the password itself
 		return result{state: needs.Unsafe}
 	}
 	logins, err := u.AsClient(a.mechanism)

@@ -24,15 +24,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
 const dialLimit = 3 * time.Second
-
-// These say how well TLS protects a secret.
-const (
-	encrypted = 1 + iota
-	verified
-)
 
 // way is how the clients of one listener enter one cluster. Like them, it never shows Lockstep's own certificate.
 type way struct {
@@ -41,7 +36,7 @@ type way struct {
 	listener   int
 	bootstrap  []string
 	dialer     *kconn.Dialer
-	protection int  // 0 for plaintext
+	protection tlsconf.Protection
 	safe       bool // a client's password is as well protected here as on its way to Lockstep
 
 	brokers  atomic.Pointer[[]string] // as the last look at the port has found them
@@ -62,12 +57,9 @@ func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.Files, w.dialer.TLS, w.protection = append(p.Files, files), files.Config, encrypted
-	settings := files.Config(c.Bootstrap[0])
-	if !settings.InsecureSkipVerify || settings.VerifyConnection != nil {
-		w.protection, w.safe = verified, true
-	}
-	if shown := settings.Certificates; len(shown) == 1 && shown[0].Leaf != nil {
+	p.Files, w.dialer.TLS, w.protection = append(p.Files, files), files.Config, tlsconf.ProtectionOf(files.Config, c.Bootstrap[0])
+	w.safe = w.safe || w.protection == tlsconf.Verified
+	if shown := files.Config(c.Bootstrap[0]).Certificates; len(shown) == 1 && shown[0].Leaf != nil {
 		w.Subject = tlsconf.Subject(shown[0].Leaf)
 	}
 	issuer, err := l.Issuer(&tlsconf.Own{})
@@ -98,13 +90,6 @@ func Nobody() (*x509.Certificate, error) {
 	return &x509.Certificate{Subject: name, RawSubject: subject, NotAfter: time.Now().AddDate(100, 0, 0)}, err
 }
 
-func (w *way) address(own string) string {
-	if host, _, err := net.SplitHostPort(own); err == nil && w.Port != 0 {
-		return net.JoinHostPort(host, strconv.Itoa(w.Port))
-	}
-	return own
-}
-
 // dial keeps the commonest errors short.
 func (w *way) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
 	c, err := w.dialer.Dial(ctx, addr)
@@ -126,7 +111,7 @@ func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
 		first = max(slices.Index(addrs, *last), 0)
 	}
 	for _, addr := range slices.Concat(addrs[first:], addrs[:first]) {
-		if c, err = w.dial(ctx, w.address(addr)); err == nil {
+		if c, err = w.dial(ctx, network.WithPort(addr, w.Port)); err == nil {
 			w.answered.Store(&addr)
 			break
 		}
