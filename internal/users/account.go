@@ -23,6 +23,7 @@ type Account struct {
 	password  string
 	mechanism sasl.Mechanism // nil: the brokers ask for no login
 	last      atomic.Pointer[Outcome]
+	brokeOff  atomic.Pointer[time.Time]
 }
 
 // Outcome is how a login has ended.
@@ -47,6 +48,12 @@ func (a *Account) Last() Outcome {
 	return Outcome{}
 }
 
+// BrokeOffSince reports whether a connection has ended during a login. A broker may refuse like that, or may have stopped.
+func (a *Account) BrokeOffSince(t time.Time) bool {
+	at := a.brokeOff.Load()
+	return at != nil && at.After(t)
+}
+
 // LogIn logs in on a connection, or renews its session. It returns how long that lasts, or 0 if it has no end.
 func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration, err error) {
 	if a.mechanism == nil {
@@ -64,6 +71,7 @@ func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration
 	}
 	life, err = b.LogIn(ctx, a.mechanism)
 	if broke != nil {
+		a.brokeOff.Store(new(time.Now()))
 		return 0, broke
 	}
 	if !errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, new(*login.HeldBackError)) {

@@ -214,6 +214,9 @@ func (r *run) overhear(now time.Time) {
 		if !t.felt.IsZero() && now.Sub(t.felt) > feltFor {
 			t.felt, r.stale = time.Time{}, true
 		}
+		if t.state == needs.Accepted && now.Sub(t.begun) >= afterFailure && a.BrokeOffSince(t.begun) {
+			t.due = now // only a trial can tell why
+		}
 		last, got := a.Last(), result{state: needs.Accepted}
 		if !last.At.After(r.heard[a]) {
 			continue

@@ -36,7 +36,7 @@ const (
 type swapping struct {
 	*twoSites
 	at      string
-	revoked sync.Map // the keys that the cluster refuses
+	revoked sync.Map // the keys that the cluster refuses, with an error if it does so by closing
 }
 
 func runSwapping(t *testing.T, at string, f func(*swapping)) {
@@ -48,8 +48,9 @@ func runSwapping(t *testing.T, at string, f func(*swapping)) {
 			assert.NotContains(s, token, "app", "no client's own login comes here")
 			_, rest, _ := strings.Cut(token, "\x00")
 			name, _, _ := strings.Cut(rest, "\x00")
-			_, revoked := s.revoked.Load(name)
-			return &kmsg.SASLAuthenticateResponse{Version: q.GetVersion(), ErrorCode: kerr.SaslAuthenticationFailed.Code, ErrorMessage: &token}, nil, revoked
+			how, revoked := s.revoked.Load(name)
+			closing, _ := how.(error)
+			return &kmsg.SASLAuthenticateResponse{Version: q.GetVersion(), ErrorCode: kerr.SaslAuthenticationFailed.Code, ErrorMessage: &token}, closing, revoked
 		})
 		s.put("app", appPassword, primary, standby)
 		s.put("key", keySecret, primary, standby)
@@ -182,6 +183,7 @@ func TestAStaleUsersFileNamesItsInstance(t *testing.T) {
 		s.put("users.yaml", "users:\n  - client: {username: app}\n", primary, standby)
 		s.tells("status --check", 4, `on instance at-primary, the last change.*users.yaml: line 2`)
 		s.tells("check", 1, "users.yaml: line 2")
+		s.tells("check --offline", 0, "would not start.*users.yaml: line 2")
 		s.enter("KEY2", primary, standby)
 		s.tells("status --check", 0, "")
 		s.tells("drill", 0, "")
@@ -231,6 +233,16 @@ func TestARevokedKeyRaisesTheVerdictWithoutASwitch(t *testing.T) {
 		s.revoked.Clear()
 		s.calm()
 		s.write(cl, "mended")
+	})
+}
+
+func TestARefusalByClosingRaisesTheVerdict(t *testing.T) {
+	runSwapping(t, primary, func(s *swapping) {
+		s.open()
+		s.revoked.Store("KEY1", io.EOF)
+		s.app()
+		time.Sleep(time.Minute)
+		s.tells("status --check", 4, `user "app" fails at cluster primary \(the broker closes the connection`)
 	})
 }
 
