@@ -13,6 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 )
 
@@ -28,6 +29,8 @@ type ACLOptions struct {
 	AtOnce bool
 	// Quotas are the other limits on what clients may do. They don't depend on the fields above.
 	Quotas QuotaOptions
+	// Renaming applies to ACLs and quotas.
+	Renaming Renaming
 }
 
 func (o *ACLOptions) rules() *acls.ACLOptions {
@@ -47,6 +50,9 @@ type ACLDiff struct {
 	Create, Remove, Held  []ledger.ACL
 	SourceError           string // why the source can't be asked; its last known rules are used then
 	InStep, NotUnderstood int    // rules that need nothing; rules of kinds this release doesn't know
+	// Unnamed are the source's rules whose principal has no name at the destination. Problems says what follows from that.
+	Unnamed  []ledger.ACL
+	Problems []problem.Problem
 }
 
 // ErrNoMirror means that this instance's configuration has no such mirror.
@@ -67,7 +73,7 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 }
 
 // followACLs syncs the ACLs at every refresh, and soon after a topic was stopped
-// or started. Only the instance that owns the mirror's ACL entries does so.
+// or started or the users have changed. Only the instance that owns the mirror's ACL entries does so.
 func (s *source) followACLs(ctx context.Context) error {
 	tick := time.NewTicker(s.o.Refresh)
 	defer tick.Stop()
@@ -76,12 +82,15 @@ func (s *source) followACLs(ctx context.Context) error {
 	var told string
 	var watch aclWatch
 	var asked *ledger.Note
-	due := true
+	due, names := true, s.o.ACLs.Renaming.now()
 	for ctx.Err() == nil {
 		changed := s.m.opts.View.Changed()
 		now := s.mirrored()
 		if n := s.aclsAsked(); n != asked {
 			asked, due = n, true
+		}
+		if n := s.o.ACLs.Renaming.now(); n != names {
+			names, due = n, true
 		}
 		if due = due || !maps.Equal(was, now); due && s.m.owned.Has(owner) && !s.topics.Deleted() {
 			err := s.syncACLs(ctx, &watch)
@@ -100,6 +109,9 @@ func (s *source) followACLs(ctx context.Context) error {
 		list := watch.warnings()
 		if told != "" && s.m.owned.Has(owner) && !s.topics.Deleted() {
 			list = append(list, Warning{Text: "ACLs are not in step with the source, so clients may be refused after a failover: " + told + ". `lockstep acls` shows the difference"})
+		}
+		if watch.forbids != nil && s.m.owned.Has(owner) && !s.topics.Deleted() {
+			list = append(list, Warning{Text: watch.forbids.Error()})
 		}
 		s.warn("acls", list...)
 		var soon <-chan time.Time
@@ -169,6 +181,7 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 		return nil
 	}
 	watch.see(p)
+	watch.forbids = d.forbids()
 	if err := s.rememberACLs(ctx, p.Memory); err != nil {
 		return err
 	}
@@ -177,10 +190,7 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 			return err
 		}
 	}
-	if err := acls.Create(ctx, s.m.client, p.Create); err != nil {
-		return err
-	}
-	if err := acls.Delete(ctx, s.m.client, p.Remove); err != nil {
+	if err := p.Apply(ctx, s.m.client); err != nil {
 		return err
 	}
 	if len(p.Create)+len(p.Remove) > 0 {
@@ -202,6 +212,12 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	if err != nil {
 		return acls.Plan{}, nil, err
 	}
+	names := s.o.ACLs.Renaming.now()
+	theirs, err := s.oppositeACLs(names) // before the source's rules, because a copy is forgotten once it is gone
+	if err != nil {
+		return acls.Plan{}, nil, err
+	}
+	selects := s.o.ACLs.selects(names, s.filter)
 	have, n, err := acls.List(ctx, s.m.client)
 	if errors.Is(err, kerr.SecurityDisabled) {
 		return acls.Plan{}, nil, fmt.Errorf("the destination has no authorizer, so it keeps no ACLs and lets everybody do everything: set authorizer.class.name on its brokers, or leave acls.enabled off (%w)", err)
@@ -218,11 +234,11 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	switch {
 	case err == nil:
 		for _, r := range all {
-			if acls.Selects(s.o.ACLs.rules(), r, s.filter.rules()) {
+			if selects(r) {
 				want = append(want, r)
 			}
 		}
-		kept = s.keptACLs(want, memory)
+		kept = s.keptACLs(want, memory, selects)
 		want = append(want, kept...)
 	case errors.Is(err, kerr.SecurityDisabled):
 		return acls.Plan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", err)
@@ -231,14 +247,15 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 		// held back.
 		d.SourceError = fmt.Sprintf("list the source's ACLs (needs Describe on the cluster there): %v", err)
 		for _, r := range memory {
-			if r.Wanted {
+			if r.Wanted && (!names.Differ() || selects(r)) {
 				want = append(want, r)
 			}
 		}
 	}
 	mirrored := s.mirrored()
-	p := acls.NewPlan(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
+	p := acls.NewRenamedPlan(names, acls.WithoutStale(names, want, theirs), have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
 	d.InStep, p.Kept = p.InStep(), kept
+	d.Unnamed, d.Problems = p.Unnamed, acls.Problems(names, p.Unnamed)
 	return p, d, nil
 }
 

@@ -15,8 +15,8 @@ import (
 // failover that this calls for. So they stay until an operator decides.
 
 // keptACLs returns the selected rules that the source had, lacks now, and that stay nevertheless.
-func (s *source) keptACLs(want, memory []ledger.ACL) []ledger.ACL {
-	gone, all := acls.Gone(want, memory, func(r ledger.ACL) bool { return acls.Selects(s.o.ACLs.rules(), r, s.filter.rules()) })
+func (s *source) keptACLs(want, memory []ledger.ACL, selects func(ledger.ACL) bool) []ledger.ACL {
+	gone, all := acls.Gone(want, memory, selects)
 	if !lossnote.Holds(s.m.opts.View, s.o.Name, lossnote.ACLs, len(gone), all) {
 		return nil
 	}

@@ -22,6 +22,8 @@ type aclWatch struct {
 	seen   time.Time           // when that was
 	undone time.Time
 	text   string
+
+	forbids error // of the last sync
 }
 
 func (w *aclWatch) see(p acls.Plan) {

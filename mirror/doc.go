@@ -30,6 +30,7 @@
 //   - retention: compares where both logs begin, and deletes what the source has deleted.
 //   - groups, acls: connect internal/groups and internal/acls.
 //   - entities: connects internal/entities, which mirrors groups' configs and quotas.
+//   - renaming: makes ACLs and quotas follow users whose principals differ between the clusters.
 //   - txn: looks up open transactions, ends local ones, and creates the spool topics.
 //   - stop: connects internal/stops, which catches up before STOPPING, stores the
 //     source's producers, and watches the source afterwards.

@@ -46,6 +46,7 @@ type Comparison struct {
 	Source, Destination *kgo.Client
 	Notes               ledger.Notes // of the destination's ledger; nil if there is none
 	MostGroups          int          // 0 compares all
+	Renaming            Renaming
 }
 
 // Compared is the result of a [Comparison].
@@ -61,7 +62,7 @@ func (c Comparison) GroupConfigs(ctx context.Context, selects func(group string)
 
 // Quotas compares the client quotas.
 func (c Comparison) Quotas(ctx context.Context, o QuotaOptions) (Compared, error) {
-	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o)))
+	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o), c.Renaming.now()))
 }
 
 func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, error) {
@@ -82,17 +83,21 @@ func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
 
 // entitySync keeps one kind in step. It implements [stops.Entities].
 type entitySync struct {
-	kind *entities.Kind
+	name lossnote.Kind
+	kind func() *entities.Kind // for one sync
 	s    *source
 	turn turn.Turn
 }
 
 func (s *source) newEntitySyncs() (all []stops.Entities) {
 	if s.o.Groups != nil {
-		all = append(all, &entitySync{kind: groupConfigs(s.o.Groups.Filter.Match, s.o.Configs), s: s})
+		kind := groupConfigs(s.o.Groups.Filter.Match, s.o.Configs)
+		all = append(all, &entitySync{name: kind.Name, s: s, kind: func() *entities.Kind { return kind }})
 	}
 	if s.o.ACLs.Quotas.Copy {
-		all = append(all, &entitySync{kind: entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas)), s: s})
+		all = append(all, &entitySync{name: lossnote.Quotas, s: s, kind: func() *entities.Kind {
+			return entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas), s.o.ACLs.Renaming.now())
+		}})
 	}
 	return all
 }
@@ -119,7 +124,7 @@ func anyMirrored(view *ledger.View, counts func(*ledger.Record) bool) (found boo
 // entityLimit bounds one sync.
 const entityLimit = time.Minute
 
-func (e *entitySync) Kind() string { return string(e.kind.Name) }
+func (e *entitySync) Kind() string { return string(e.name) }
 
 // Follow syncs after the topics were synced, and when a switch is armed, so that nothing is left to do behind its fence.
 // Only the instance that keeps the mirror's ACLs does so.
@@ -158,7 +163,7 @@ func (e *entitySync) Follow(ctx context.Context) {
 }
 
 func (e *entitySync) warningKind() string {
-	if e.kind.Name == lossnote.Quotas {
+	if e.name == lossnote.Quotas {
 		return "quotas"
 	}
 	return "group_configs"
@@ -173,13 +178,13 @@ func (e *entitySync) round(ctx context.Context, leads bool, told string) (text s
 	if leads {
 		gaps, err = e.sync(ctx, true)
 	} else { // what was kept is in use now
-		err = e.s.noteKept(ctx, e.kind.Name, 0, "")
+		err = e.s.noteKept(ctx, e.name, 0, "")
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return told
 	}
 	if err != nil {
-		gaps = []entities.Gap{{Fault: true, Cause: fmt.Sprintf("the %s may not be in step with the source: %v", e.kind.Name, err), Remedy: "Lockstep tries again every metadata_refresh"}}
+		gaps = []entities.Gap{{Fault: true, Cause: fmt.Sprintf("the %s may not be in step with the source: %v", e.name, err), Remedy: "Lockstep tries again every metadata_refresh"}}
 	}
 	var list []Warning
 	for _, g := range gaps {
@@ -203,13 +208,13 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 		return nil, err
 	}
 	defer e.turn.End()
-	s := e.s
+	s, kind := e.s, e.kind()
 	m := entities.Mirror{Name: s.o.Name, Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
 	if theirs, _ := (topicsHost{s}).Followed(); theirs != nil {
 		m.Back.Copied = confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
 		m.Back.Runs = len(m.Back.Copied) > 0 && s.mirrorsBack(theirs)
 	}
-	d, err := e.kind.Compare(ctx, m)
+	d, err := kind.Compare(ctx, m)
 	if err != nil {
 		return nil, err
 	}
@@ -220,11 +225,11 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 	if len(d.Kept) > 0 {
 		example = d.Kept[0]
 	}
-	if err := s.noteKept(ctx, e.kind.Name, len(d.Kept), example); err != nil {
+	if err := s.noteKept(ctx, e.name, len(d.Kept), example); err != nil {
 		return nil, err
 	}
-	if err = e.kind.Apply(ctx, m, d, s.cluster(), s.m.opts.Writer); err == nil && d.Due > 0 {
-		s.log.Info("clients' configs brought in step", "kind", e.kind.Name, "changes", d.Due)
+	if err = kind.Apply(ctx, m, d, s.cluster(), s.m.opts.Writer); err == nil && d.Due > 0 {
+		s.log.Info("clients' configs brought in step", "kind", e.name, "changes", d.Due)
 	}
 	return d.Gaps, err
 }

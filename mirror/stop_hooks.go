@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -151,7 +152,7 @@ func (s *source) carryACLs(ctx context.Context) error {
 		// Rules that are held back count as carried once the ledger has them.
 		memory, err := s.m.opts.View.ACLs(s.o.Name)
 		if err != nil || p.Settled(memory) {
-			return err
+			return cmp.Or(err, d.forbids())
 		}
 		if asked.IsZero() {
 			asked = time.Now()
@@ -160,7 +161,11 @@ func (s *source) carryACLs(ctx context.Context) error {
 			}
 		}
 		if time.Since(asked) > aclWait || !pauses.Sleep(ctx) {
-			return fmt.Errorf("they were not in step within %v; `lockstep acls` lists the differences", aclWait)
+			var hint string
+			if s.o.ACLs.Renaming.Users != nil {
+				hint = ", perhaps because the instances have different users files"
+			}
+			return fmt.Errorf("they were not in step within %v%s; `lockstep acls` lists the differences", aclWait, hint)
 		}
 	}
 }

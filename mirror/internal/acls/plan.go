@@ -79,6 +79,10 @@ type Plan struct {
 	Create, Remove, Held []ledger.ACL
 	Memory               []ledger.ACL // must be stored in the ledger before any change
 	Kept                 []ledger.ACL // those that count as the source's although it has lost them; the caller sets it
+	Unnamed              []ledger.ACL // the source's rules whose principal has no name at the destination
+
+	inStep  int
+	careful bool // see [Plan.Apply]
 }
 
 // NewPlan compares the source's selected rules (want) with all of the
@@ -142,6 +146,7 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 	for _, list := range [][]ledger.ACL{p.Create, p.Remove, p.Held, p.Memory} {
 		slices.SortFunc(list, Compare)
 	}
+	p.inStep = len(p.Memory) - len(p.Create) - len(p.Remove) - len(p.Held)
 	return p
 }
 
@@ -164,7 +169,7 @@ func Gone(want, memory []ledger.ACL, selected func(ledger.ACL) bool) (gone []led
 }
 
 // InStep is how many rules are as they should be.
-func (p *Plan) InStep() int { return len(p.Memory) - len(p.Create) - len(p.Remove) - len(p.Held) }
+func (p *Plan) InStep() int { return p.inStep }
 
 // Standing returns the rules that Lockstep has added, and that the plan found there and keeps.
 func (p *Plan) Standing() map[ledger.ACL]bool {

@@ -27,6 +27,7 @@ type Kind struct {
 	// ACLs. Otherwise the source's value wins, as with topics' configs.
 	modest bool
 	adapt  func(want, here, ours Values) // adds what the wanted values call for; it may be nil
+	rename func(facts, gaps) facts       // nil if both clusters have the same names
 	show   func(entity string) string
 	orElse string // ends a remedy with the way to do without
 }

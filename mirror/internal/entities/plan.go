@@ -39,6 +39,9 @@ type plan struct {
 // plan compares the clusters. It drops only values that Lockstep has set, and that nobody has changed since (I40).
 func (k *Kind) plan(f facts) *plan {
 	p := &plan{changes: map[string]topicrules.Plan{}, memory: confignote.Entities{Set: Values{}, Was: Values{}}, gaps: gaps{}}
+	if k.rename != nil {
+		f = k.rename(f, p.gaps)
+	}
 	ours := k.ours(f)
 	want := k.wanted(f, ours, p)
 	if p.kept = k.gone(f, ours); len(p.kept) > 0 {

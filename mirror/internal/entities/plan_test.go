@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -63,7 +64,7 @@ func (s *side) sync(k *Kind, from *side, mutual bool) *plan {
 func allGroups() *Kind { return Groups(func(string) bool { return true }, topicrules.ConfigFilter{}) }
 
 func sureQuotas() *Kind {
-	return Quotas(QuotaOptions{Copy: true, SourceUser: "reader", User: "mirror", Sure: true})
+	return Quotas(QuotaOptions{Copy: true, SourceUser: "reader", User: "mirror", Sure: true}, principals.Names{})
 }
 
 func TestGroupsGoByTheRuleForTopics(t *testing.T) {
@@ -99,7 +100,7 @@ func TestQuotasLeaveTheDestinationsOwnAlone(t *testing.T) {
 	b.sync(sureQuotas(), a, false)
 	require.Equal(t, "2", b.values["user=c"][rate])
 
-	b.sync(Quotas(QuotaOptions{Copy: true, Exclude: []*regexp.Regexp{regexp.MustCompile("User:.*")}}), a, false)
+	b.sync(Quotas(QuotaOptions{Copy: true, Exclude: []*regexp.Regexp{regexp.MustCompile("User:.*")}}, principals.Names{}), a, false)
 	require.Equal(t, own, b.values)
 }
 
@@ -128,7 +129,7 @@ func TestNoCopyChangesLockstepsLimit(t *testing.T) {
 		o := QuotaOptions{Copy: true, SourceUser: "reader", User: []string{"mirror", anonymous}[rnd.IntN(2)], Sure: rnd.IntN(4) > 0}
 		own := some(3)
 		b := newSide(own)
-		k := Quotas(o)
+		k := Quotas(o, principals.Names{})
 		for range 3 {
 			a := newSide(some(3))
 			b.sync(k, a, false)
@@ -150,7 +151,7 @@ func TestDefaultsFollowIfLockstepsUserIsKnown(t *testing.T) {
 	require.Equal(t, "5", limit(b.values, "mirror", "app"))
 	require.Len(t, b.values, 1+len(clientid.Own()))
 
-	unsure := Quotas(QuotaOptions{Copy: true, SourceUser: "mirror", User: "reader"})
+	unsure := Quotas(QuotaOptions{Copy: true, SourceUser: "mirror", User: "reader"}, principals.Names{})
 	require.Empty(t, a.sync(unsure, b, false).changes, "the way back neither takes the original nor brings the exemptions")
 	b = newSide(nil)
 	require.Contains(t, b.sync(unsure, a, false).gaps.list()[1].Cause, "the default user is not copied, because it could throttle Lockstep")

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -80,17 +81,24 @@ func showQuota(entity string) string {
 }
 
 // Quotas returns the kind for client quotas.
-func Quotas(o QuotaOptions) *Kind {
-	q := quotas{o}
-	return &Kind{
+func Quotas(o QuotaOptions, n principals.Names) *Kind {
+	q := quotas{o, n}
+	k := &Kind{
 		Name: lossnote.Quotas, cluster: q, copies: o.Copy, selects: q.selects, leaves: q.leaves, modest: true, adapt: q.exempt,
 		show: showQuota, orElse: ", or set copy_quotas to never",
 	}
+	if n.Differ() {
+		k.rename = q.rename
+	}
+	return k
 }
 
-type quotas struct{ QuotaOptions }
+type quotas struct {
+	QuotaOptions
+	names principals.Names
+}
 
-// selects leaves out the quotas of excluded principals, and those that are meant for Lockstep.
+// selects leaves out the quotas of excluded principals, and those that are meant for Lockstep. It takes the destination's names.
 func (q quotas) selects(entity string) bool {
 	w := parse(entity)
 	name := w[user]
@@ -99,10 +107,13 @@ func (q quotas) selects(entity string) bool {
 		return false
 	case name == "":
 		return true
+	case q.names.Differ(): // no entry has one of Lockstep's users
+		principal, ok := q.names.AtSource(userPrefix + name)
+		return ok && !q.names.Excluded(q.Exclude, principal)
 	case (name == q.User || name == q.SourceUser) && name != anonymous && w[clientID] == "":
 		return false
 	}
-	return !topicrules.Matches(q.Exclude, "User:"+name)
+	return !topicrules.Matches(q.Exclude, userPrefix+name)
 }
 
 func (q quotas) leaves(entity, _ string) *reason {

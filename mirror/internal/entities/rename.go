@@ -1,0 +1,79 @@
+package entities
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+)
+
+// A plan and its memory know only the destination's names. So the source's values are renamed first, and with them the note of
+// what the opposite mirror has set there.
+
+// userPrefix makes a principal of a quota's user.
+const userPrefix = "User:"
+
+// withUser returns the same entity for another user.
+func withUser(entity, name string) string {
+	w := parse(entity)
+	w[user] = name
+	return w.String()
+}
+
+// renamed returns values of the source under the destination's names, and those of the selected users that have none there.
+func (q quotas) renamed(all Values) (renamed, unnamed Values) {
+	renamed, unnamed = Values{}, Values{}
+	for entity, values := range all {
+		w := parse(entity)
+		principal, _ := q.names.AtDestination(userPrefix + w[user])
+		switch name, ok := strings.CutPrefix(principal, userPrefix); {
+		case w[user] == "":
+			renamed[entity] = values
+		case ok:
+			renamed[withUser(entity, name)] = values
+		case slices.Contains(clientid.Own(), w[clientID]), w[user] == q.SourceUser && w[user] != anonymous:
+		case !q.names.Excluded(q.Exclude, userPrefix+w[user]):
+			unnamed[entity] = values
+		}
+	}
+	return renamed, unnamed
+}
+
+// rename puts the facts into the destination's names, and reports the users whose quotas stay behind.
+func (q quotas) rename(f facts, g gaps) facts {
+	var unnamed, orphans Values
+	f.there, unnamed = q.renamed(f.there)
+	for entity := range unnamed {
+		g.add(reason{cause: "the quotas of %s are not copied, because the users file names no principal for them at the destination", remedy: principals.Remedy}, showQuota(entity))
+	}
+
+	// The way back takes originals for its own, but they must not go with their user's entry (I40). Without the entry, only its
+	// value tells which one a copy was made of.
+	f.Copied, orphans = q.renamed(f.Copied)
+	copies := map[[3]string]bool{}
+	for entity, values := range orphans {
+		for key, v := range values {
+			copies[[3]string{withUser(entity, ""), key, v}] = true
+		}
+	}
+	set := Values{}
+	for entity, values := range f.memory.Set {
+		for key, v := range values {
+			if !copies[[3]string{withUser(entity, ""), key, v}] || q.selects(entity) {
+				set.Put(entity, key, v)
+			}
+		}
+	}
+	f.memory.Set = set
+
+	// Quotas that a changed table gives to other names are no loss of the source.
+	arrived, holds := 0, f.holds
+	for entity := range f.there {
+		if len(f.here[entity]) == 0 && parse(entity)[user] != "" && q.selects(entity) {
+			arrived++
+		}
+	}
+	f.holds = func(gone, all int) bool { return holds(max(gone-arrived, 0), all) }
+	return f
+}

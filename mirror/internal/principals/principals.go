@@ -1,0 +1,59 @@
+// Package principals says whose ACLs and quotas a mirror copies, and under which name, if its clusters know the users by different ones.
+package principals
+
+import (
+	"regexp"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// Anonymous is the principal of all clients without a login.
+const Anonymous = "User:ANONYMOUS"
+
+// Remedy is what to do about principals that have no name at the destination.
+const Remedy = "give each an entry in the users file with its principal at both clusters, or list it in acls.exclude_principals"
+
+// Names is the users' table as one sync of one direction sees it. With the zero value, everybody keeps its name.
+type Names struct {
+	Table *users.Table
+	To    epoch.Side // the destination
+	// Unlisted says that some listener lets clients without an entry into both clusters.
+	Unlisted bool
+}
+
+// Differ reports whether principals are renamed.
+func (n Names) Differ() bool { return n.Table != nil }
+
+// AtDestination renames a principal of the source. If ok is false, nothing of it may be copied.
+func (n Names) AtDestination(principal string) (_ string, ok bool) {
+	return n.Table.Rename(principal, n.To)
+}
+
+// AtSource renames a principal of the destination.
+func (n Names) AtSource(principal string) (_ string, ok bool) {
+	return n.Table.Rename(principal, n.To.Other())
+}
+
+// Excluded reports whether a list matches either name of a principal of the source. Both directions share the list, and a name on it
+// must neither give nor get anything.
+func (n Names) Excluded(list []*regexp.Regexp, principal string) bool {
+	renamed, ok := n.AtDestination(principal)
+	return topicrules.Matches(list, principal) || ok && renamed != principal && topicrules.Matches(list, renamed)
+}
+
+// MayMove reports whether a switch may bring clients of a principal of the source to the destination.
+func (n Names) MayMove(principal string) bool {
+	from := n.To.Other()
+	return n.Unlisted || slices.ContainsFunc(n.Table.All(), func(u *users.User) bool {
+		switch a := u.Accounts[from]; {
+		case u.Principals[from] != "":
+			return u.Principals[from] == principal
+		case a != nil && a.Mechanism() == "":
+			return principal == Anonymous
+		}
+		return true // a token may stand for any name
+	})
+}

@@ -1,0 +1,73 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+)
+
+// Renaming makes ACLs and quotas follow users whom the clusters know by different names. With the zero value, all keep theirs.
+type Renaming struct {
+	Users *users.Files
+	To    epoch.Side // the mirror's destination
+	// Unlisted says that some listener lets clients without an entry into both clusters.
+	Unlisted bool
+}
+
+// now takes the table for one sync, which a reload must not change halfway.
+func (r Renaming) now() principals.Names {
+	return principals.Names{Table: r.Users.Table(), To: r.To, Unlisted: r.Unlisted}
+}
+
+// selects returns the test for the source's rules that a mirror is to copy.
+func (o *ACLOptions) selects(n principals.Names, topics *TopicFilter) func(ledger.ACL) bool {
+	rules, filter, own := o.rules(), topics.rules(), "User:"+o.Quotas.SourceUser
+	return func(r ledger.ACL) bool {
+		// Lockstep's own user can have no entry, so nobody is asked for one.
+		if n.Differ() && (r.Principal == own && own != principals.Anonymous || n.Excluded(o.Users, r.Principal)) {
+			return false
+		}
+		return acls.Selects(rules, r, filter)
+	}
+}
+
+// UnnamedACLs reports the selected rules of the source whose principals have no name at the destination.
+func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *TopicFilter) ([]problem.Problem, error) {
+	all, _, err := acls.List(ctx, c.Source)
+	if err != nil && !errors.Is(err, kerr.SecurityDisabled) {
+		return nil, fmt.Errorf("list the source's ACLs (needs Describe on the cluster there): %w", err)
+	}
+	names := c.Renaming.now()
+	selects := o.selects(names, topics)
+	_, unnamed := acls.Rename(names, slices.DeleteFunc(all, func(r ledger.ACL) bool { return !selects(r) }))
+	return acls.Problems(names, unnamed), nil
+}
+
+// oppositeACLs returns the memory of the mirror in the other direction, if that renames rules at the same time as this one. With AtOnce
+// only one of them works (see aclsRest).
+func (s *source) oppositeACLs(n principals.Names) ([]ledger.ACL, error) {
+	if !n.Differ() || s.o.ACLs.AtOnce || s.o.SourceLedger == nil {
+		return nil, nil
+	}
+	return s.o.SourceLedger.ACLs(s.o.Name)
+}
+
+// forbids returns why the clients must not move although a sync has done all that it can, or nil.
+func (d *ACLDiff) forbids() error {
+	for _, p := range d.Problems {
+		if p.Blocks {
+			return errors.New(p.Cause + ": " + p.Remedy)
+		}
+	}
+	return nil
+}
