@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // ACLs lists the changes that a sync of a mirror's ACLs would make now.
@@ -19,6 +21,9 @@ type ACLs struct {
 	// NotUnderstood is how many rules are of kinds this release doesn't know.
 	NotUnderstood int    `json:"not_understood"`
 	SourceError   string `json:"source_error,omitempty"` // if set, the comparison used the source's last known rules
+	// NotCopied are the source's rules whose principal the users file does not rename. Problems says what follows from that.
+	NotCopied []string          `json:"not_copied,omitempty"`
+	Problems  []problem.Problem `json:"problems,omitempty"`
 }
 
 // ACLs compares a mirror's ACLs on both clusters without changing any.

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
@@ -222,7 +223,7 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		}
 		mo.Source, mo.Waves = ways[m.Whole()], mo.Waves.With(&h.adopted)
 		if c.Paired() {
-			mo.SourceLedger = h.other().view
+			mo.SourceLedger, mo.ACLs.Renaming = h.other().view, h.renaming(c)
 		}
 		o.Mirrors, set.switchable[m.Name] = append(o.Mirrors, mo), h.switchable(c, &m, &mo)
 	}
@@ -231,6 +232,10 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		return nil, err
 	}
 	return set, nil
+}
+
+func (h *half) renaming(c *config.Config) mirror.Renaming {
+	return parity.Renaming(c, h.users, epoch.Side(h.index))
 }
 
 // mirrorOptions translates all of a mirror's configuration but the way to its source.
@@ -248,24 +253,22 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 	if m.Acks == config.AcksLeader {
 		o.Acks = 1
 	}
-	var errs [8]error
+	var errs [7]error
 	o.Waves, errs[0] = m.Selection()
 	o.Filter, errs[1] = mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	o.Configs, errs[2] = mirror.NewConfigFilter(m.Configs.Include, m.Configs.Exclude)
-	o.ACLs, errs[3] = mirror.NewACLOptions(m.ACLs.Include, m.ACLs.Exclude, m.ACLs.ExcludePrincipals)
-	o.ACLs.Enabled, o.ACLs.DryRun, o.ACLs.AtOnce = m.ACLs.Enabled, m.ACLs.DryRun, m.ACLs.WritesAtOnce
-	o.ACLs.Quotas, errs[4] = parity.QuotaOptions(m, c.Destination)
+	o.ACLs, errs[3] = parity.ACLOptions(m, c.Destination)
 	if m.Groups.Enabled {
 		o.Groups = &mirror.GroupOptions{Interval: m.Groups.Interval.Std()}
-		o.Groups.Filter, errs[5] = mirror.NewTopicFilter(m.Groups.Include, m.Groups.Exclude)
+		o.Groups.Filter, errs[4] = mirror.NewTopicFilter(m.Groups.Include, m.Groups.Exclude)
 	}
 	if m.SameOffsets.Enabled {
 		o.SameOffsets = &mirror.SameOffsets{Room: int64(m.SameOffsets.Room), Anew: c.CopyIsUnused(m)}
-		o.SameOffsets.RoomFor, errs[6] = mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil)
+		o.SameOffsets.RoomFor, errs[5] = mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil)
 	}
 	if m.Topics.BeginAt.Late() {
 		o.Begin = &mirror.BeginOptions{At: m.Topics.BeginAt.Time()}
-		o.Begin.Topics, errs[7] = mirror.NewTopicFilter(m.Topics.BeginFor, nil)
+		o.Begin.Topics, errs[6] = mirror.NewTopicFilter(m.Topics.BeginFor, nil)
 	}
 	if err := cmp.Or(errs[:]...); err != nil {
 		return o, err

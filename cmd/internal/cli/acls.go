@@ -42,7 +42,7 @@ would add, remove, or hold back until a failover. It changes nothing, and also w
 			for _, x := range []struct {
 				what  string
 				rules []string
-			}{{"add", got.Add}, {"remove", got.Remove}, {"held back", got.HeldBack}} {
+			}{{"add", got.Add}, {"remove", got.Remove}, {"held back", got.HeldBack}, {"not copied", got.NotCopied}} {
 				for _, r := range x.rules {
 					rows = append(rows, table.Row{x.what, r})
 				}
@@ -58,6 +58,13 @@ would add, remove, or hold back until a failover. It changes nothing, and also w
 				a.say("Lockstep changes no ACLs, because acls.enabled is false.")
 			case got.DryRun:
 				a.say("Lockstep changes no ACLs, because acls.dry_run is true.")
+			}
+			for _, p := range got.Problems {
+				mark := markWarning
+				if p.Blocks {
+					mark = markBad
+				}
+				a.entry(mark, p.Title+": "+p.Cause+": "+p.Remedy)
 			}
 			if got.NotUnderstood > 0 {
 				a.entry(markWarning, "This release doesn't know the kind of "+plural.Of(got.NotUnderstood, "rule")+", and skips that")

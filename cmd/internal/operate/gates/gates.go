@@ -30,6 +30,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 // Ledger is the part of a [ledger.View] that the gates read.
@@ -57,6 +58,8 @@ type Options struct {
 	Seats  seatnote.Book
 	// ACLs compares the mirror's ACLs on both clusters.
 	ACLs func(ctx context.Context, mirror string) (*control.ACLs, error)
+	// Renaming is zero unless the clusters know the users by different names.
+	Renaming mirror.Renaming
 	// Topics are those that this instance knows not to be mirrored.
 	Topics []control.Topic
 	// Groups returns the state of the offsets that this instance syncs.

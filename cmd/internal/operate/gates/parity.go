@@ -9,7 +9,7 @@ import (
 )
 
 func (s *survey) parity() parity.Clusters {
-	return parity.Clusters{Config: s.Config, Login: s.Login, Source: s.Source, Destination: s.Destination, Notes: s.Ledger, MostGroups: groupsCompared}
+	return parity.Clusters{Config: s.Config, Login: s.Login, Source: s.Source, Destination: s.Destination, Notes: s.Ledger, MostGroups: groupsCompared, Renaming: s.Renaming}
 }
 
 // take adds a comparison's result. what ends the sentence "it is not known".

@@ -72,7 +72,7 @@ func (s *survey) missingRules(ctx context.Context, f *findings, here map[string]
 			missing = append(missing, quoted(rule))
 		}
 	}
-	f.well = "the destination has all of the source's ACLs that the mirror selects"
+	f.take("", parity.Result{Well: "the destination has all of the source's ACLs that the mirror selects", Found: diff.Problems}, nil)
 	if len(missing) > 0 {
 		no, remedy := f.no, "set acls.enabled and acls.writes_at_once to true"+orExclude
 		if c := s.Config.ACLs; c.DryRun {

@@ -8,8 +8,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 )
 
 // tiers says where the records of the source's tiered topics go.
@@ -40,8 +42,7 @@ func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, 
 	}
 	r, err := c.GroupConfigs(ctx)
 	k.report(m.Name, "group configs", r, err)
-	r, err = c.Quotas(ctx)
-	k.report(m.Name, "quotas", r, err)
+	k.quotasAndPrincipals(ctx, c)
 	k.clients(ctx, c, src, dst)
 	if len(t.tiered) > 0 {
 		r, local, err := c.Tiering(ctx, t.tiered)
@@ -50,6 +51,26 @@ func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, 
 		}
 	}
 	return t
+}
+
+// quotasAndPrincipals compares what goes by the users' names, which may differ between the clusters.
+func (k *checker) quotasAndPrincipals(ctx context.Context, c parity.Clusters) {
+	files, err := users.Open(k.c)
+	if err != nil {
+		k.report(c.Config.Name, "quotas", parity.Result{}, err)
+		return
+	}
+	to := epoch.SideDestination
+	if k.first {
+		to = epoch.SideSource
+	}
+	c.Renaming = parity.Renaming(k.c, files, to)
+	r, err := c.Quotas(ctx)
+	k.report(c.Config.Name, "quotas", r, err)
+	if files != nil && c.Config.ACLs.Enabled {
+		r, err = c.Principals(ctx)
+		k.report(c.Config.Name, "principals", r, err)
+	}
 }
 
 func (k *checker) report(mirror, what string, r parity.Result, err error) {

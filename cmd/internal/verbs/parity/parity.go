@@ -30,6 +30,7 @@ type Clusters struct {
 	Source, Destination *kgo.Client
 	Notes               ledger.Notes // of the destination's ledger; nil if there is none
 	MostGroups          int          // 0 compares all
+	Renaming            mirror.Renaming
 }
 
 // Result is the answer about one kind of things. An error beside it is one that may pass.
@@ -60,7 +61,7 @@ func (c Clusters) Grant(role string, grants []rights.Grant) string {
 }
 
 func (c Clusters) comparison() mirror.Comparison {
-	return mirror.Comparison{Mirror: c.Config.Name, Source: c.Source, Destination: c.Destination, Notes: c.Notes, MostGroups: c.MostGroups}
+	return mirror.Comparison{Mirror: c.Config.Name, Source: c.Source, Destination: c.Destination, Notes: c.Notes, MostGroups: c.MostGroups, Renaming: c.Renaming}
 }
 
 func (c Clusters) result(noun string, found mirror.Compared, needs func(role string) []rights.Grant) (r Result) {
