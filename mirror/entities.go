@@ -57,16 +57,16 @@ type Compared struct {
 
 // GroupConfigs compares the configs that are set on the selected groups.
 func (c Comparison) GroupConfigs(ctx context.Context, selects func(group string) bool, keys ConfigFilter) (Compared, error) {
-	return c.compare(ctx, groupConfigs(selects, keys))
+	return c.compare(ctx, groupConfigs(selects, keys), "")
 }
 
 // Quotas compares the client quotas.
 func (c Comparison) Quotas(ctx context.Context, o QuotaOptions) (Compared, error) {
-	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o), c.Renaming.now()))
+	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o), c.Renaming.now()), c.Renaming.Whole)
 }
 
-func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, error) {
-	d, err := k.Compare(ctx, entities.Mirror{Name: c.Mirror, Source: c.Source, Destination: c.Destination, Notes: c.Notes, Most: c.MostGroups})
+func (c Comparison) compare(ctx context.Context, k *entities.Kind, shares string) (Compared, error) {
+	d, err := k.Compare(ctx, entities.Mirror{Name: c.Mirror, Shares: shares, Source: c.Source, Destination: c.Destination, Notes: c.Notes, Most: c.MostGroups})
 	if err != nil {
 		return Compared{}, err
 	}
@@ -83,10 +83,11 @@ func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
 
 // entitySync keeps one kind in step. It implements [stops.Entities].
 type entitySync struct {
-	name lossnote.Kind
-	kind func() *entities.Kind // for one sync
-	s    *source
-	turn turn.Turn
+	name   lossnote.Kind
+	kind   func() *entities.Kind // for one sync
+	s      *source
+	shares string // see [entities.Mirror]
+	turn   turn.Turn
 }
 
 func (s *source) newEntitySyncs() (all []stops.Entities) {
@@ -95,7 +96,7 @@ func (s *source) newEntitySyncs() (all []stops.Entities) {
 		all = append(all, &entitySync{name: kind.Name, s: s, kind: func() *entities.Kind { return kind }})
 	}
 	if s.o.ACLs.Quotas.Copy {
-		all = append(all, &entitySync{name: lossnote.Quotas, s: s, kind: func() *entities.Kind {
+		all = append(all, &entitySync{name: lossnote.Quotas, shares: s.o.ACLs.Renaming.Whole, s: s, kind: func() *entities.Kind {
 			return entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas), s.o.ACLs.Renaming.now())
 		}})
 	}
@@ -209,7 +210,7 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 	}
 	defer e.turn.End()
 	s, kind := e.s, e.kind()
-	m := entities.Mirror{Name: s.o.Name, Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
+	m := entities.Mirror{Name: s.o.Name, Shares: e.shares, Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
 	if theirs, _ := (topicsHost{s}).Followed(); theirs != nil {
 		m.Back.Copied = confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
 		m.Back.Runs = len(m.Back.Copied) > 0 && s.mirrorsBack(theirs)

@@ -22,6 +22,9 @@ type Renaming struct {
 	To    epoch.Side // the mirror's destination
 	// Unlisted says that some listener lets clients without an entry into both clusters.
 	Unlisted bool
+	// Whole names the mirror whose waves share one note of the quotas that they have set. A wave that has moved syncs no more, so a quota
+	// that only it knew would stay with its name when that becomes another user's.
+	Whole string
 }
 
 // now takes the table for one sync, which a reload must not change halfway.

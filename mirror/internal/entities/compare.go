@@ -1,6 +1,7 @@
 package entities
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,7 +60,11 @@ type Mirror struct {
 	Notes               ledger.Notes // nil if the destination has no ledger
 	Back                Back
 	Most                int // bounds the entities that are compared; 0 means all
+	// Shares names the mirror in whose note this one remembers what it has set. By default it has its own.
+	Shares string
 }
+
+func (m Mirror) memory() string { return cmp.Or(m.Shares, m.Name) }
 
 // Diff is the result of a comparison.
 type Diff struct {
@@ -80,7 +85,7 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		}
 		return &Diff{Blind: true, Gaps: gaps{k.unread(role, err): {"the source's " + string(k.Name)}}.list()}, nil
 	}
-	before, _ := confignote.ReadEntities(m.Notes, string(k.Name), m.Name) // the error comes again below
+	before, _ := confignote.ReadEntities(m.Notes, string(k.Name), m.memory()) // the error comes again below
 	there, err := k.source(ctx, m.Source, before.Set, m.Most)
 	if err != nil {
 		return blind(source, err)
@@ -95,7 +100,7 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		}
 	}
 	// Another instance may have noted and set a value meanwhile, which must not pass for the destination's own.
-	if f.memory, err = confignote.ReadEntities(m.Notes, string(k.Name), m.Name); err != nil {
+	if f.memory, err = confignote.ReadEntities(m.Notes, string(k.Name), m.memory()); err != nil {
 		r := reason{cause: "%s don't follow, because it is not known which ones Lockstep has set: " + err.Error(), remedy: "run the release that wrote that entry", fault: true}
 		return &Diff{Blind: true, Gaps: gaps{r: {string(k.Name)}}.list()}, nil //nolint:nilerr // it is a gap
 	}
@@ -173,7 +178,7 @@ func refuseAll(changes map[string]topicrules.Plan, why error) refusals {
 // doesn't know. from is the source's id.
 func (k *Kind) Apply(ctx context.Context, m Mirror, d *Diff, from string, w *ledger.Writer) error {
 	d.plan.memory.From = from
-	if err := w.PutNotes(ctx, d.plan.memory.Notes(m.Notes, string(k.Name), m.Name)...); err != nil || d.Due == 0 {
+	if err := w.PutNotes(ctx, d.plan.memory.Notes(m.Notes, string(k.Name), m.memory())...); err != nil || d.Due == 0 {
 		return err
 	}
 	refused, err := k.alter(ctx, m.Destination, d.plan.changes, false)

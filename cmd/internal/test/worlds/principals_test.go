@@ -21,17 +21,17 @@ import (
 // "a:5" is a quota.
 type renamed struct{ configured }
 
-func runRenamed(t *testing.T, aclKeys, rules string, f func(renamed)) {
+func runRenamed(t *testing.T, mirrorKeys, rules string, f func(renamed)) {
 	runTwoSites(t, func(s *twoSites) {
 		r := renamed{configure(s)}
 		r.set(r.brokers[primary], 50000, "a")
+		require.NoError(s, s.clusters[primary].CreateTopic("early", 1, nil))
 		r.add(primary, rules)
 		r.list("a=p b=q", primary, standby)
-		s.mirrorKeys, s.clusterKeys = ", metadata_refresh: 10s, acls: {enabled: true"+aclKeys+"}", ", client_logins: swap"
+		s.mirrorKeys, s.clusterKeys = ", metadata_refresh: 10s, "+mirrorKeys, ", client_logins: swap"
 		for _, site := range []string{primary, standby} {
 			s.startAs(world.TwoSites, site, func(f *world.File) { f.Lines = append(f.Lines, "users_file: "+filepath.Join(s.dir, site)) })
 		}
-		s.awaitCheck(primary, standby)
 		f(r)
 	})
 }
@@ -92,11 +92,12 @@ func (r renamed) comesTo(site, want string) {
 	r.await(time.Minute, func() error { return r.holds(site, want) })
 }
 
-const writesAtOnce = ", writes_at_once: true"
+const writesAtOnce = "acls: {enabled: true, writes_at_once: true, exclude_principals: ['User:admin']}"
 
 func TestRenamedPrincipalsFollowThereAndBack(t *testing.T) {
-	runRenamed(t, writesAtOnce+", exclude_principals: ['User:admin']", "a+x a-s b+y *+s p+z p-s admin+x", func(r renamed) {
+	runRenamed(t, writesAtOnce, "a+x a-s b+y *+s p+z p-s admin+x", func(r renamed) {
 		r.comesTo(standby, "p+x p-s q+y *+s p:50000")
+		r.awaitCheck(primary, standby)
 		r.set(r.brokers[primary], 59000, "p") // this p is not the standby's
 		for _, line := range []string{"acls --mirror dc1", "check --wide", "switch --check --to standby"} {
 			said := r.run(primary, line)
@@ -154,12 +155,26 @@ func TestRenamedPrincipalsNeedNoSource(t *testing.T) {
 
 // Without writes_at_once, both directions copy after a switch. Here each does so by another table.
 func TestRenamedPrincipalsDoNotMixByAStaleFile(t *testing.T) {
-	runRenamed(t, "", "a+x b+y", func(r renamed) {
+	runRenamed(t, "acls: {enabled: true}", "a+x b+y", func(r renamed) {
 		r.switchTo(primary, standby)
 		r.switchTo(standby, primary)
 		r.list("a=q b=p", standby)
 		time.Sleep(40 * time.Second)
 		require.NoError(r, r.holds(primary, "a+x b+y a:50000"))
 		require.NoError(r, r.holds(standby, "q+x p+y q:50000"))
+	})
+}
+
+func TestRenamedPrincipalsChangeAfterAWaveHasMoved(t *testing.T) {
+	runRenamed(t, writesAtOnce+", waves: [{name: early, clients: {ids: [early]}, topics: [early]}]", "a+x b+y", func(r renamed) {
+		r.awaitCheck(primary, "standby --mirror early")
+		r.set(r.brokers[primary], 51000, "b") // the wave's switch copies it
+		r.run(primary, "switch --to standby --mirror early")
+		require.NoError(r, r.holds(standby, "p+x q+y p:50000 q:51000"))
+		time.Sleep(30 * time.Second)
+		r.list("a=q b=p", primary, standby)
+		r.comesTo(standby, "q+x p+y q:50000 p:51000")
+		time.Sleep(30 * time.Second)
+		require.NoError(r, r.holds(primary, "a+x b+y a:50000 b:51000"))
 	})
 }
