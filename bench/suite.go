@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -64,6 +65,9 @@ func measureAll(ctx context.Context, s settings) error {
 			"Brokers":       "heap and collector as Kafka's scripts set them (1 GiB, G1), only the JVM's quick compiler, two network and three I/O threads; the stretched cluster has a fetcher for each partition",
 			"Brokers' logs": where,
 		}
+	}
+	if s.mode == scenario.Logins { // nothing is copied
+		maps.DeleteFunc(u.result.Settings, func(of, _ string) bool { return !strings.HasPrefix(of, "Brokers") })
 	}
 	if u.result.InUse, err = inUse(ctx, report.HighLoad(u.result.LoadStart, u.result.Machine.CPUs)); err != nil {
 		return err

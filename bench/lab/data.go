@@ -35,6 +35,8 @@ type Shape struct {
 	Mixed      bool // with LZ4, every second batch is uncompressed
 	AppendTime bool // the topic has LogAppendTime
 	Keys       int  // > 0: keyed with so many keys, and compacted
+
+	Login *raw.Login // of its producers and readers
 }
 
 // Data is a filled topic of the source.
@@ -107,7 +109,7 @@ func produceShare(ctx context.Context, addr string, s Shape, i, of int, got []in
 	if i >= s.Partitions {
 		return nil
 	}
-	out, err := raw.NewSender(ctx, addr, s.Topic)
+	out, err := raw.NewSender(ctx, addr, s.Topic, s.Login)
 	if err != nil {
 		return err
 	}
@@ -145,7 +147,7 @@ func produceShare(ctx context.Context, addr string, s Shape, i, of int, got []in
 // Add appends one more batch to partition 0 of a filled topic, and says how
 // many records it has.
 func (l *Lab) Add(ctx context.Context, s Shape) (int64, error) {
-	out, err := raw.NewSender(ctx, l.Source.Addr(1), s.Topic)
+	out, err := raw.NewSender(ctx, l.Source.Addr(1), s.Topic, nil)
 	if err != nil {
 		return 0, err
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -16,7 +17,9 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"github.com/lockstep-kafka/lockstep/bench/raw"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -26,12 +29,19 @@ const (
 	Password = "bench-password"
 )
 
+// Clients of a front have the same password. No broker knows SwappedUser, so it only gets in where its login is swapped.
+const (
+	ClientUser  = "client"
+	SwappedUser = "swapped"
+)
+
 const secureListener = "SECURE"
 
 // Certificate is the file with the brokers' certificate, which is its own authority.
 func (l *Lab) Certificate() string { return filepath.Join(l.Dir, "brokers.crt") }
 
-func (l *Lab) keystore() string { return filepath.Join(l.Dir, "brokers.pem") }
+// Keystore is the file with that certificate and its key.
+func (l *Lab) Keystore() string { return filepath.Join(l.Dir, "brokers.pem") }
 
 func (l *Lab) writeCertificate() error {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -53,28 +63,43 @@ func (l *Lab) writeCertificate() error {
 	}
 	public := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})
 	both := append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), public...)
-	return errors.Join(os.WriteFile(l.Certificate(), public, 0o600), os.WriteFile(l.keystore(), both, 0o600))
+	return errors.Join(os.WriteFile(l.Certificate(), public, 0o600), os.WriteFile(l.Keystore(), both, 0o600))
 }
 
 // secure gives a broker a listener with TLS and SCRAM.
 func (l *Lab) secure(o *testkafka.Options, broker int, at Relayed) {
 	o.Listeners = append(o.Listeners, testkafka.Listener{Name: secureListener, Broker: broker, Protocol: "SASL_SSL", Listen: at.Inner, Advertised: at.Outer})
 	maps.Copy(o.Props, map[string]string{
-		"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": l.keystore(),
+		"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": l.Keystore(),
 		"listener.name.secure.sasl.enabled.mechanisms":        "SCRAM-SHA-512",
 		"listener.name.secure.scram-sha-512.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;",
 	})
 }
 
-func addUser(ctx context.Context, c *testkafka.Cluster) error {
+// Login returns that of a client, at the source's secure listener or at a front with the same certificate.
+func (l *Lab) Login(user string) (*raw.Login, error) {
+	authority, err := os.ReadFile(l.Certificate())
+	if err != nil {
+		return nil, err
+	}
+	trust := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
+	trust.RootCAs.AppendCertsFromPEM(authority)
+	return &raw.Login{TLS: trust, SASL: scram.Auth{User: user, Pass: Password}.AsSha512Mechanism()}, nil
+}
+
+// AddUsers creates [User] and [ClientUser].
+func AddUsers(ctx context.Context, c *testkafka.Cluster) error {
 	adm, err := Admin(c)
 	if err != nil {
 		return err
 	}
 	defer adm.Close()
-	done, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: User, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: Password}})
+	done, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+		{User: User, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: Password},
+		{User: ClientUser, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: Password},
+	})
 	if err = errors.Join(err, done.Error()); err != nil {
-		return fmt.Errorf("add the user %s: %w", User, err)
+		return fmt.Errorf("add the users: %w", err)
 	}
 	return nil
 }
@@ -105,7 +130,7 @@ func (l *Lab) Secured(ctx context.Context) (_ *Lab, relays []Relayed, end func()
 		remove(site.Dest)
 		ports.Release()
 	}
-	if err := errors.Join(addUser(ctx, site.Source), addUser(ctx, site.Dest)); err != nil {
+	if err := errors.Join(AddUsers(ctx, site.Source), AddUsers(ctx, site.Dest)); err != nil {
 		end()
 		return nil, nil, nil, err
 	}

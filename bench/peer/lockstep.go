@@ -24,6 +24,7 @@ type Lockstep struct {
 	Addr    string // bootstrap address of its listener
 	Admin   string // host:port
 	Config  string // its file
+	users   string // its users file, if it swaps logins
 	ports   *testkafka.Ports
 	lab     *lab.Lab
 	options LockstepOptions
@@ -42,6 +43,9 @@ type LockstepOptions struct {
 	Near    bool     // it stands at the source's site instead
 	Machine int      // tells the instances of a site apart; one that starts again on a machine has the same id
 	Closes  bool     // its listener has close_at_switch
+
+	ClientsLogIn bool // Source has TLS and SCRAM, and the listener has TLS
+	Swaps        bool // with ClientsLogIn, the source has client_logins: swap
 
 	// OneWay writes the older form with the key destination, whose listener shows the copy. Whoever sets it says why.
 	OneWay bool
@@ -64,18 +68,27 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 		}
 	}()
 	login := ""
-	if l.LogsIn {
+	if l.LogsIn || o.ClientsLogIn {
 		password, err := tempFile(l, "password-*", lab.Password)
 		if err != nil {
 			return nil, err
 		}
 		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}", l.Certificate(), lab.User, password)
+		if o.Swaps {
+			if ls.users, err = usersFile(l, password); err != nil {
+				return nil, err
+			}
+		}
 	}
 	reach := func(at string, c *testkafka.Cluster) string {
 		if at == "" { // one of its brokers may be down
 			at = strings.Join(c.Seeds(), `", "`)
 		}
-		return `bootstrap: ["` + at + `"]` + login
+		keys := `bootstrap: ["` + at + `"]`
+		if l.LogsIn || c == l.Source {
+			keys += login
+		}
+		return keys
 	}
 	if ls.Config, err = tempFile(l, "lockstep-*.yaml", ls.file(reach(o.Source, l.Source), reach(o.Dest, l.Dest))); err != nil {
 		return nil, err
@@ -96,7 +109,14 @@ func (ls *Lockstep) file(source, dest string) string {
 	if o.Closes {
 		listener += ", close_at_switch: true"
 	}
+	if o.ClientsLogIn {
+		listener += fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q}", ls.lab.Certificate(), ls.lab.Keystore())
+	}
 	text := fmt.Sprintf("listeners: [{%s}]\nadmin: {address: %q}\nlog: {level: warn}\n", listener, ls.Admin)
+	if o.Swaps {
+		text += fmt.Sprintf("users_file: %q\n", ls.users)
+		source += ", client_logins: swap"
+	}
 	var include []string
 	for _, t := range o.Topics {
 		include = append(include, strconv.Quote(regexp.QuoteMeta(t)))

@@ -23,8 +23,8 @@ type Reader struct {
 }
 
 // NewReader connects and begins at offset 0 of each partition.
-func NewReader(ctx context.Context, addr, topic string, partitions []int32) (*Reader, error) {
-	c, err := (&kconn.Dialer{ClientID: "bench"}).Init().Dial(ctx, addr)
+func NewReader(ctx context.Context, addr, topic string, partitions []int32, as *Login) (*Reader, error) {
+	c, err := as.dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}

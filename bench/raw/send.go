@@ -36,8 +36,8 @@ const (
 )
 
 // NewSender connects.
-func NewSender(ctx context.Context, addr, topic string) (*Sender, error) {
-	c, err := (&kconn.Dialer{ClientID: "bench"}).Init().Dial(ctx, addr)
+func NewSender(ctx context.Context, addr, topic string, as *Login) (*Sender, error) {
+	c, err := as.dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -19,6 +19,12 @@ type Goal struct {
 // NoWaves is the peer with which a mirror that has waves is compared.
 const NoWaves = "Lockstep without waves"
 
+// These are the peer with which swapped logins are compared, and the case in which records are also consumed.
+const (
+	PassedLogins = "logins passed through"
+	LargeBatches = "large batches"
+)
+
 // ShapeDistances are the round trips to the destination, in milliseconds, with which the shapes of logs are copied.
 func ShapeDistances() []int { return []int{4, 50} }
 
@@ -59,6 +65,8 @@ func Goals() []Goal {
 		{"consume", "", "cpu_s_gb", "HAProxy", 1.5},
 		{"proxy", "", "produce_cpu_s_gb", "HAProxy", 1.25},
 		{"proxy", "", "consume_cpu_s_gb", "HAProxy", 1.25},
+		{"logins", "", "produce_mb_s", PassedLogins, 0.95},
+		{"logins", "", "consume_mb_s", PassedLogins, 0.95},
 		{"switch", "", "fenced_p50_s", "", 0.3},
 		{"switch", "", "producer_p50_s", "", 2},
 		{"switch", "", "producer_max_s", "", 5},

@@ -37,6 +37,8 @@ func figures() []figure {
 		{"idle", "", "rss_mb"},
 		{"consume", "", "mb_s"},
 		{"consume", "", "cpu_s_gb"},
+		{"logins", LargeBatches, "produce_mb_s"},
+		{"logins", LargeBatches, "consume_mb_s"},
 		{"writes", "", "seconds"},
 		{"switch", "", "fenced_p50_s"},
 		{"switch", "", "client_p50_s"},

@@ -128,7 +128,7 @@ func readAll(ctx context.Context, addr string, d lab.Data) (int64, error) {
 }
 
 func readPartitions(ctx context.Context, addr string, d lab.Data, ps []int32) (records int64, err error) {
-	r, err := raw.NewReader(ctx, addr, d.Topic, ps)
+	r, err := raw.NewReader(ctx, addr, d.Topic, ps, d.Login)
 	if err != nil {
 		return 0, err
 	}

@@ -155,29 +155,9 @@ func proxied(ctx context.Context, l *lab.Lab, topic, addr string, pid int, bytes
 		defer cancel()
 		_ = lab.Delete(ctx, l.Dest, topic, topic+"-slow") // the next one has other names
 	}()
-	var ends []int64
-	in, err := through(l, pid, func() (n int64, err error) {
-		ends, err = lab.Produce(ctx, addr, shape)
-		for _, e := range ends {
-			n += e * int64(shape.Record)
-		}
-		return n, err
-	})
+	v, err := inAndOut(ctx, l, addr, pid, shape, 2*bytes)
 	if err != nil {
-		return nil, fmt.Errorf("produce: %w", err)
-	}
-	out, err := through(l, pid, func() (int64, error) { return readTimes(ctx, addr, lab.Data{Shape: shape, Ends: ends}, 2*bytes) })
-	if err != nil {
-		return nil, fmt.Errorf("consume: %w", err)
-	}
-	v := map[string]float64{"produce_mb_s": in["mb_s"], "consume_mb_s": out["mb_s"]}
-	for _, k := range []string{report.MeasuredSeconds, report.MeasuredCPU} {
-		if x, ok := in[k]; ok {
-			v[k] = min(x, out[k])
-		}
-	}
-	if pid != 0 {
-		v["produce_cpu_s_gb"], v["consume_cpu_s_gb"], v["rss_mb"] = in["cpu_s_gb"], out["cpu_s_gb"], out["rss_mb"]
+		return nil, err
 	}
 	if lasts > 0 {
 		if err := lab.Create(ctx, l.Dest, topic+"-slow", 4, nil); err != nil {
@@ -198,6 +178,42 @@ func proxied(ctx context.Context, l *lab.Lab, topic, addr string, pid int, bytes
 		}
 		v["idle_rss_mb"] = float64(with.RSS) / 1e6
 		v["idle_kb_connection"] = float64(with.RSS-before.RSS) / 1000 / float64(connections)
+	}
+	return v, nil
+}
+
+// inAndOut produces a shape through a proxy, and then reads so many bytes of it, if any.
+func inAndOut(ctx context.Context, l *lab.Lab, addr string, pid int, shape lab.Shape, read int64) (map[string]float64, error) {
+	var ends []int64
+	in, err := through(l, pid, func() (n int64, err error) {
+		ends, err = lab.Produce(ctx, addr, shape)
+		for _, e := range ends {
+			n += e * int64(shape.Record)
+		}
+		return n, err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("produce: %w", err)
+	}
+	ways := map[string]map[string]float64{"produce_": in}
+	if read > 0 {
+		ways["consume_"], err = through(l, pid, func() (int64, error) { return readTimes(ctx, addr, lab.Data{Shape: shape, Ends: ends}, read) })
+		if err != nil {
+			return nil, fmt.Errorf("consume: %w", err)
+		}
+	}
+	v := map[string]float64{}
+	for way, took := range ways {
+		v[way+"mb_s"] = took["mb_s"]
+		if pid != 0 {
+			v[way+"cpu_s_gb"], v["rss_mb"] = took["cpu_s_gb"], max(v["rss_mb"], took["rss_mb"])
+		}
+		for _, k := range []string{report.MeasuredSeconds, report.MeasuredCPU} {
+			x, ok := took[k]
+			if least, has := v[k]; ok && (!has || x < least) {
+				v[k] = x
+			}
+		}
 	}
 	return v, nil
 }

@@ -40,7 +40,7 @@ func TestCoreHasFiveRounds(t *testing.T) {
 // Every scenario of every mode says what it shows, with columns that exist.
 func TestScenariosAreComplete(t *testing.T) {
 	all := report.Metrics()
-	for _, mode := range []Mode{Quick, Core, Full, Proxy, Growth, ZeroLoss, Gate} {
+	for _, mode := range []Mode{Quick, Core, Full, Proxy, Growth, ZeroLoss, Logins, Gate} {
 		seen := map[string]bool{}
 		list := All(&lab.Lab{Scale: 1}, Options{Mode: mode})
 		require.NotEmpty(t, list)

@@ -25,12 +25,12 @@ func passBatches(ctx context.Context, args []string) error {
 	for p := range *partitions {
 		ps = append(ps, int32(p))
 	}
-	in, err := raw.NewReader(ctx, *from, *src, ps)
+	in, err := raw.NewReader(ctx, *from, *src, ps, nil)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	out, err := raw.NewSender(ctx, *to, *dst)
+	out, err := raw.NewSender(ctx, *to, *dst, nil)
 	if err != nil {
 		return err
 	}

@@ -53,7 +53,7 @@ func produce(ctx context.Context, args []string) error {
 }
 
 func produceFiles(ctx context.Context, to, topic string, files map[int32][]string) error {
-	out, err := raw.NewSender(ctx, to, topic)
+	out, err := raw.NewSender(ctx, to, topic, nil)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,84 @@
+package scenario
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/lockstep-kafka/lockstep/bench/lab"
+	"github.com/lockstep-kafka/lockstep/bench/peer"
+	"github.com/lockstep-kafka/lockstep/bench/report"
+)
+
+// logins compares a front that swaps its clients' logins with one that passes them through.
+func logins(l *lab.Lab) *Scenario {
+	peers := []struct{ name, user string }{{report.Subject, lab.SwappedUser}, {report.PassedLogins, lab.ClientUser}}
+	var fronts []*peer.Lockstep
+	s := &Scenario{
+		Scenario: report.Scenario{
+			Name: "logins", Title: "Swapped logins",
+			About: "Two fronts lead to the same broker, with TLS and SCRAM-SHA-512 on both sides. One swaps its clients' logins, and the other passes them through. " +
+				"384 MiB of 1 KiB records in batches of about 128 KiB are produced and consumed over two connections. " +
+				"8 MiB are produced in batches of one record, which shows what a request costs. The time includes each connection's one login. The CPU is the front's.",
+			Metrics: []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb"},
+			Ratios:  []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb"},
+		},
+		Rounds: 2 * report.PublishedRounds, // single rounds differ by more than the goal allows
+		Prepare: func(ctx context.Context) error {
+			if err := clear(ctx, l); err != nil {
+				return err
+			}
+			if err := lab.AddUsers(ctx, l.Source); err != nil {
+				return err
+			}
+			for i, p := range peers {
+				front, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{
+					Topics: []string{"none-such"}, Source: l.SecureSource, Near: true, Machine: i, Profile: "logins-" + p.user,
+					ClientsLogIn: true, Swaps: p.user == lab.SwappedUser,
+				})
+				if err != nil {
+					return err
+				}
+				fronts = append(fronts, front)
+			}
+			return nil
+		},
+		Finish: func() {
+			for _, front := range fronts {
+				front.End()
+			}
+		},
+	}
+	for i, p := range peers {
+		s.Runs = append(s.Runs, Run{Peer: p.name, Warms: true, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
+			login, err := l.Login(p.user)
+			if err != nil {
+				return nil, err
+			}
+			shape := lab.Shape{Topic: fmt.Sprint(p.user, round), Partitions: 4, Bytes: l.Count(384<<20, 4<<20), Record: 1024, Min: 100, Max: 150, Login: login}
+			large, err := loggedIn(ctx, l, fronts[i], shape, shape.Bytes)
+			if err != nil {
+				return nil, err
+			}
+			// These are not read, because a Fetch is as large with small batches.
+			shape.Topic, shape.Bytes, shape.Min, shape.Max = shape.Topic+"-single", l.Count(8<<20, 1<<20), 1, 1
+			single, err := loggedIn(ctx, l, fronts[i], shape, 0)
+			if err != nil {
+				return nil, err
+			}
+			return []report.Sample{{Case: report.LargeBatches, Values: large}, {Case: "single records", Values: single}}, nil
+		}})
+	}
+	return s
+}
+
+// loggedIn measures a front with a new topic of the source.
+func loggedIn(ctx context.Context, l *lab.Lab, front *peer.Lockstep, shape lab.Shape, read int64) (map[string]float64, error) {
+	if err := lab.Create(ctx, l.Source, shape.Topic, shape.Partitions, nil); err != nil {
+		return nil, err
+	}
+	v, err := inAndOut(ctx, l, front.Addr, front.Pid(), shape, read)
+	if err != nil {
+		return nil, fmt.Errorf("%w\n%s", err, front.Tail())
+	}
+	return v, lab.Delete(ctx, l.Source, shape.Topic)
+}
