@@ -8,6 +8,8 @@ clusters:
     bootstrap: ["127.0.0.1:9192"]
   - name: standby
     bootstrap: ["127.0.0.1:9092"]
+    # client_logins: swap          # if its logins differ: docs/how-to/logins.md
+# users_file: /etc/lockstep/users/*.yaml
 
 mirrors:
   - name: dc1

@@ -44,8 +44,8 @@ func TestCommands(t *testing.T) {
 	seen := map[string]bool{}
 	all := pages(t)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if name == "docs/migration.md" || name == "docs/standby.md" {
-			continue // TestMigrationRunbook and TestStandbyRunbook in cmd/internal/test/e2e runs these on real Kafka
+		if name == "docs/migration.md" || name == "docs/standby.md" || name == "docs/how-to/logins.md" {
+			continue // TestMigrationRunbook, TestStandbyRunbook and TestLoginsRunbook in cmd/internal/test/e2e run these on real Kafka
 		}
 		_, blocks := split(t, name, all[name])
 		w := shared

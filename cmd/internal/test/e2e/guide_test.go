@@ -21,6 +21,8 @@ type guide struct {
 	ctx context.Context
 	ran map[string]bool // has a key for each command on the page
 
+	files []string // its YAML blocks
+
 	producer, consumer *kgo.Client
 	next               int64 // the offset of the next order
 
@@ -35,6 +37,9 @@ func newGuide(t *testing.T, name string) *guide {
 		for line := range strings.Lines(block[1]) {
 			g.ran[strings.TrimPrefix(strings.TrimSpace(line), "lockstep ")] = false
 		}
+	}
+	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+		g.files = append(g.files, block[1])
 	}
 	return g
 }
