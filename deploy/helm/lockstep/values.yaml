@@ -23,7 +23,8 @@ config:
 # At two sites, the name of the cluster next to this release. Install one release at each site, with the same other values.
 site: ""
 
-# Names of existing Secrets. Each key becomes the file /secrets/NAME/KEY, for password_file, cert_file and the like.
+# Names of existing Secrets. Each key becomes the file /secrets/NAME/KEY, for password_file, cert_file, users_file and the like.
+# Running pods take the changes of a Secret.
 secrets: []
 
 admin:
