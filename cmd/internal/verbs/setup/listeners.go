@@ -179,9 +179,7 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 	if !slices.Contains(p.mirror.Topics.Include, ".*") {
 		notes = append(notes, "Only some topics are mirrored. After a switch, the front's clients no longer see the others")
 	}
-	if from, to := p.src.Login.SASL.Mechanism, p.dst.Login.SASL.Mechanism; from != to {
-		notes = append(notes, "The two logins are of different kinds. Clients keep theirs at a switch, so "+p.called(p.dst)+" must accept those of "+p.called(p.src))
-	}
+	notes = append(notes, p.loginNotes()...)
 	if p.src.Login.TLS.CertFile+p.dst.Login.TLS.CertFile != "" {
 		notes = append(notes, "Clients' certificates end at Lockstep. If the brokers demand one, give the listeners client_identity or broker_certificate (docs/how-to/listeners.md)")
 	}
@@ -192,4 +190,15 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, "No cluster was asked, so the ports fit broker ids up to 49, and ACLs are not copied. `lockstep check` tries the file")
 	}
 	return notes
+}
+
+// loginNotes takes Lockstep's own two logins for a sign of what the clusters give to clients.
+func (p *plan) loginNotes() []string {
+	switch from, to := p.src.Login.SASL, p.dst.Login.SASL; {
+	case from.Mechanism == to.Mechanism && (p.OneWay || from.Username == to.Username):
+		return nil
+	case p.OneWay: // that form can't swap them
+		return []string{"The two logins are of different kinds. Clients keep theirs at a switch, so " + p.called(p.dst) + " must accept those of " + p.called(p.src)}
+	}
+	return []string{"Lockstep's logins differ between the clusters. If those of the clients do too, let Lockstep swap them before you give clients its address (docs/how-to/logins.md)"}
 }

@@ -199,3 +199,22 @@ func FuzzTextStaysText(f *testing.F) {
 		}
 	})
 }
+
+func TestLoginsThatDifferLeadToTheirPage(t *testing.T) {
+	as := func(user string) string {
+		path := filepath.Join(t.TempDir(), "kcat.conf")
+		require.NoError(t, os.WriteFile(path, []byte("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.password=secret\nsasl.username="+user), 0o600))
+		return path
+	}
+	notes := func(oneWay bool, destination ...string) string {
+		o := options(t, "a:1", "b:1")
+		o.Offline, o.OneWay, o.Source, o.Destination = true, oneWay, append(o.Source, as("lockstep")), append(o.Destination, destination...)
+		r, _ := run(t, o)
+		return strings.Join(r.Notes, "\n")
+	}
+	const page = "docs/how-to/logins.md"
+	require.Contains(t, notes(false), page)
+	require.Contains(t, notes(false, as("KEY1")), page)
+	require.NotContains(t, notes(false, as("lockstep")), page)
+	require.Contains(t, notes(true), "must accept those of the source")
+}
