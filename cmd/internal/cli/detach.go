@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/detach"
+	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -36,6 +37,7 @@ type detachFlags struct {
 	partitionFlags
 	options             detach.Options
 	check, undo, asJSON bool
+	swapped             bool // set by session: Lockstep verifies clients of the cluster that gets the topics
 }
 
 func detachCommand() *cobra.Command {
@@ -83,9 +85,11 @@ func detachCommand() *cobra.Command {
 // session calls f with the selected partitions.
 func (d *detachFlags) session(cmd *cobra.Command, f func(context.Context, *cobra.Command, *detach.Session, []*ledger.Partition) error) (err error) {
 	d.role = inUse
-	if _, d.options.Destination, err = d.load(cmd.Context()); err != nil {
+	var c *config.Config
+	if c, d.options.Destination, err = d.load(cmd.Context()); err != nil {
 		return err
 	}
+	d.swapped = swapsAtDestination(c)
 	return detach.With(cmd.Context(), d.options, func(ctx context.Context, s *detach.Session) error {
 		parts, err := d.choose(s.Partitions())
 		if err != nil {
@@ -96,6 +100,15 @@ func (d *detachFlags) session(cmd *cobra.Command, f func(context.Context, *cobra
 		}
 		return f(ctx, cmd, s, parts)
 	})
+}
+
+func swapsAtDestination(c *config.Config) bool {
+	for _, x := range c.Sides() {
+		if slices.Equal(x.Bootstrap, c.Destination.Bootstrap) {
+			return slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(x) })
+		}
+	}
+	return false
 }
 
 func (d *detachFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Session, parts []*ledger.Partition) error {

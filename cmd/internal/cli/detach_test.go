@@ -1,9 +1,13 @@
 package cli
 
 import (
+	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/leaving"
+	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
 // The stories of detach stand here to play in virtual time, because they need the command line.
@@ -27,3 +31,23 @@ func TestH26LagDoesNotCountTheJump(t *testing.T) { leave(t, leaving.LagAfterTheJ
 func TestARewriteRestoresBothPolicies(t *testing.T) { leave(t, leaving.BothPolicies) }
 
 func TestRecopyBringsTheOffsetsBack(t *testing.T) { leave(t, leaving.OffsetsComeBack) }
+
+func TestDetachSaysThatSwappedLoginsEnd(t *testing.T) {
+	parse := func(rest string) *config.Config {
+		c, err := config.Parse([]byte("users_file: users.yaml\nlisteners: [{address: 127.0.0.1:19092, broker_ports: 19100-19149}]\n" +
+			"clusters:\n  - {name: a, bootstrap: ['a:1'], client_logins: swap}\n" + rest))
+		require.NoError(t, err)
+		return c
+	}
+	pair := parse("  - {name: b, bootstrap: ['b:1']}\nmirrors: [{name: dc1, topics: {include: [t]}}]\n")
+	for c, swaps := range map[*config.Config]bool{parse(""): true, pair.Into(0): true, pair.Into(1): false} {
+		for _, d := range []detachFlags{{}, {check: true}, {asJSON: true}, {undo: true}} {
+			var out strings.Builder
+			cmd := detachCommand()
+			cmd.SetOut(&out)
+			d.swapped = swapsAtDestination(c)
+			require.NoError(t, d.print(cmd, nil, true))
+			require.Equal(t, swaps && !d.undo, strings.Contains(out.String(), "logins work only through Lockstep"), out.String())
+		}
+	}
+}

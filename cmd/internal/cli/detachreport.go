@@ -41,9 +41,17 @@ func summariseDetach(reports []*detach.Report) detachSummary {
 	return s
 }
 
+const loginsEndText = "The clients' logins work only through Lockstep, because this cluster has client_logins: swap. " +
+	"Give each client its login at this cluster together with the brokers' address (docs/how-to/logins.md)"
+
 func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready bool) error {
+	loginsEnd := d.swapped && !d.undo
 	if d.asJSON {
-		return printJSON(cmd.OutOrStdout(), map[string]any{"ready": ready, "topics": reports})
+		result := map[string]any{"ready": ready, "topics": reports}
+		if loginsEnd {
+			result["warnings"] = []string{loginsEndText}
+		}
+		return printJSON(cmd.OutOrStdout(), result)
 	}
 	s := summariseDetach(reports)
 	a := newAnswer(cmd, "%s", d.result(s))
@@ -64,6 +72,9 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 	}
 	a.listAlike(markBad, obstacles)
 	a.listAlike(markWarning, warnings)
+	if loginsEnd {
+		a.entry(markWarning, loginsEndText)
+	}
 	d.nextSteps(a, s)
 	if !a.wide {
 		a.hint("each partition and group")
