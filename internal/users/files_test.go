@@ -179,8 +179,8 @@ func TestFollow(t *testing.T) {
 		var following sync.WaitGroup
 		t.Cleanup(following.Wait)
 		following.Go(func() { f.Follow(t.Context(), time.Second, slog.New(slog.NewTextHandler(&log, nil))) })
-		ann := func(looks time.Duration) *User {
-			time.Sleep(looks * time.Second)
+		ann := func(looks int) *User {
+			time.Sleep(time.Duration(looks) * time.Second)
 			synctest.Wait()
 			return f.Table().Find(ID{Username: "ann"})
 		}

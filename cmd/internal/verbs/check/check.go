@@ -23,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -70,6 +71,7 @@ type checker struct {
 	lost     []string      // topics that a lost ledger has left behind
 	name     string        // of the destination
 	prover   *prove.Prover // see logins
+	users    *users.Files  // nil if there are none, or they are broken
 	// These are nil unless the file has two clusters.
 	words        *strings.Replacer
 	sourceLedger *ledger.View

@@ -22,7 +22,7 @@ const loginTimeout = 30 * time.Millisecond
 // logins tries the users file and the listeners' ports from this machine, at each cluster that could be reached.
 func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) {
 	files, broken := users.Open(c)
-	if broken != nil {
+	if k.users = files; broken != nil {
 		k.add(Fail, "file", "users_file", "%s", broken.Error())
 	}
 	var seen []needs.Seen

@@ -11,7 +11,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/users"
 )
 
 // tiers says where the records of the source's tiered topics go.
@@ -55,19 +54,17 @@ func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, 
 
 // quotasAndPrincipals compares what goes by the users' names, which may differ between the clusters.
 func (k *checker) quotasAndPrincipals(ctx context.Context, c parity.Clusters) {
-	files, err := users.Open(k.c)
-	if err != nil {
-		k.report(c.Config.Name, "quotas", parity.Result{}, err)
-		return
+	if k.users == nil && k.c.UsersFile != "" {
+		return // the check has failed for that
 	}
 	to := epoch.SideDestination
 	if k.first {
 		to = epoch.SideSource
 	}
-	c.Renaming = parity.Renaming(k.c, files, to)
+	c.Renaming = parity.Renaming(k.c, k.users, to)
 	r, err := c.Quotas(ctx)
 	k.report(c.Config.Name, "quotas", r, err)
-	if files != nil && c.Config.ACLs.Enabled {
+	if k.users != nil && c.Config.ACLs.Enabled {
 		r, err = c.Principals(ctx)
 		k.report(c.Config.Name, "principals", r, err)
 	}
