@@ -86,7 +86,7 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 
 // withoutEntry is the result if every listener swaps logins. The users file then says who moves, so the source's list is only a hint.
 func withoutEntry(names []string, seen map[needs.Login]bool, instances int) Result {
-	r := Result{Well: "the logins of the users file are proven on " + plural.Of(instances, "instance")}
+	r := Result{Well: "the logins of the users file are proven on " + plural.Of(instances, "instance") + " for the destination"}
 	if instances == 0 {
 		r.Well = "no instance runs, so only this machine has tried the users file"
 	}
