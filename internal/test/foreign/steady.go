@@ -59,11 +59,13 @@ type Actor struct {
 	Login  Login
 }
 
-// Login is an actor's SASL login, without TLS. The zero value is none. No field may have white space or quotes.
+// Login is an actor's SASL login. The zero value is none. No field may have white space or quotes.
 type Login struct {
 	// Mechanism is "PLAIN" or "SCRAM-SHA-512".
 	Mechanism      string
 	User, Password string
+	// Authority is a PEM file with the certificate to trust. Without it, the login has no TLS.
+	Authority string
 }
 
 // Event is a line that an actor has printed behind its name. What is one of these:
@@ -95,7 +97,7 @@ const oldFranz = "franz-go-old"
 // Steady runs clients that work slowly for as long as a story lasts, in one process for each library. A process gets its
 // library and the input as arguments, and reads these orders:
 //
-//	start NAME ROLE BOOTSTRAP TOPIC GROUP OPTION MECHANISM USER PASSWORD
+//	start NAME ROLE BOOTSTRAP TOPIC GROUP OPTION MECHANISM USER PASSWORD AUTHORITY
 //	stop NAME
 //	close  actors wait at their gates: a Producer before it sends, and a Transformer before it sends its offsets
 //	open
@@ -207,7 +209,7 @@ func (s *Steady) order(library string, words ...any) error {
 // Start lets an actor begin.
 func (s *Steady) Start(a Actor) error {
 	return s.order(a.Library, "start", a.Name, a.Role, a.Bootstrap, cmp.Or(a.Topic, "-"), cmp.Or(a.Group, "-"), cmp.Or(a.Option, "-"),
-		cmp.Or(a.Login.Mechanism, "-"), cmp.Or(a.Login.User, "-"), cmp.Or(a.Login.Password, "-"))
+		cmp.Or(a.Login.Mechanism, "-"), cmp.Or(a.Login.User, "-"), cmp.Or(a.Login.Password, "-"), cmp.Or(a.Login.Authority, "-"))
 }
 
 // Stop tells an actor to end after its present step.

@@ -24,7 +24,7 @@ public class Steady extends Thread {
     static TopicPartition input;
     static volatile boolean open = true;
 
-    String name, role, bootstrap, topic, group, option, mechanism, user, password;
+    String name, role, bootstrap, topic, group, option, mechanism, user, password, authority;
     volatile boolean stopped;
     int next;
     KafkaProducer<String, String> producer;
@@ -46,6 +46,7 @@ public class Steady extends Thread {
                 c.mechanism = w[7];
                 c.user = w[8];
                 c.password = w[9];
+                c.authority = w[10];
                 clients.put(c.name, c);
                 c.start();
             } else if (w[0].equals("stop")) {
@@ -109,6 +110,7 @@ public class Steady extends Thread {
             p.put("sasl.mechanism", mechanism);
             p.put("sasl.jaas.config", "org.apache.kafka.common.security.%s required username=\"%s\" password=\"%s\";".formatted(module, user, password));
         }
+        if (!authority.equals("-")) p.putAll(Map.of("security.protocol", "SASL_SSL", "ssl.truststore.type", "PEM", "ssl.truststore.location", authority));
         return p;
     }
 

@@ -6,11 +6,12 @@ const sleep = seconds => new Promise(resolve => setTimeout(resolve, 1000 * secon
 let open = true
 
 class Client {
-  constructor(name, role, bootstrap, topic, group, option, mechanism, username, password) {
+  constructor(name, role, bootstrap, topic, group, option, mechanism, username, password, authority) {
     Object.assign(this, { name, role, topic, group, option, next: 0 })
     const sasl = mechanism === '-' ? undefined : { mechanism, username, password }
+    const ssl = authority === '-' ? undefined : { ca: require('fs').readFileSync(authority) }
     // The default of 1 s for a connection is too short for a busy machine.
-    this.kafka = new Kafka({ brokers: bootstrap.split(','), clientId: name, sasl, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
+    this.kafka = new Kafka({ brokers: bootstrap.split(','), clientId: name, sasl, ssl, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
   }
 
   say(...words) {

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import ssl
 import sys
 import threading
 import time
@@ -22,11 +23,12 @@ class Client:
     def __init__(self, name: str, role: str, bootstrap: str, topic: str, group: str, option: str, *login: str) -> None:
         self.name, self.role, self.bootstrap, self.topic, self.group, self.option = name, role, bootstrap, topic, group, option
         self.stopped, self.ready = False, False
-        self.login = login
+        *self.login, self.authority = login
 
     def login_settings(self, *keys: str) -> dict[str, str]:
         """Takes the library's keys for the protocol, the mechanism, the user and the password."""
-        return {} if self.login[0] == "-" else dict(zip(keys, ("SASL_PLAINTEXT", *self.login), strict=True))
+        protocol = "SASL_PLAINTEXT" if self.authority == "-" else "SASL_SSL"
+        return {} if self.login[0] == "-" else dict(zip(keys, (protocol, *self.login), strict=True))
 
     def say(self, *words):
         os.write(1, (" ".join(map(str, (self.name, *words))).replace("\n", " ")[:1000] + "\n").encode())
@@ -140,7 +142,8 @@ class Client:
 class Librdkafka(Client):
     def settings(self, more):
         login = self.login_settings("security.protocol", "sasl.mechanism", "sasl.username", "sasl.password")
-        return {"bootstrap.servers": self.bootstrap, "client.id": self.name, **login, **more}
+        tls = {} if self.authority == "-" else {"ssl.ca.location": self.authority}
+        return {"bootstrap.servers": self.bootstrap, "client.id": self.name, **login, **tls, **more}
 
     def open_producer(self, transactional):
         more = {"all": {"acks": "all"}, "idempotent": {"enable.idempotence": True}, "no-rebootstrap": {"metadata.recovery.strategy": "none"}}.get(self.option, {})
@@ -201,7 +204,8 @@ class Pure(Client):
 
     def settings(self):
         login = self.login_settings("security_protocol", "sasl_mechanism", "sasl_plain_username", "sasl_plain_password")
-        return dict(bootstrap_servers=self.bootstrap.split(","), client_id=self.name, **login)
+        tls = {} if self.authority == "-" else {"ssl_context": ssl.create_default_context(cafile=self.authority)}
+        return dict(bootstrap_servers=self.bootstrap.split(","), client_id=self.name, **login, **tls)
 
     def producer_settings(self, transactional):
         more = {"all": {"acks": "all"}, "idempotent": {"enable_idempotence": True}}.get(self.option, {})

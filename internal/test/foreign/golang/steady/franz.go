@@ -14,11 +14,16 @@ import (
 type franz struct{ *client }
 
 func (f franz) options(more ...kgo.Opt) []kgo.Opt {
-	return append(more, kgo.SeedBrokers(strings.Split(f.bootstrap, ",")...), kgo.ClientID(f.name), kgo.DefaultProduceTopic(f.topic), kgo.SASL(f.login.franz()...))
+	return append(more, kgo.SeedBrokers(strings.Split(f.bootstrap, ",")...), kgo.ClientID(f.name), kgo.DefaultProduceTopic(f.topic),
+		kgo.SASL(f.login.franz()...), kgo.DialTLSConfig(f.login.tls))
 }
 
 func (f franz) produce(ctx context.Context) error {
-	cl, err := kgo.NewClient(f.options()...)
+	options := f.options()
+	if f.topic == f.input { // a batch that has grown during a pause would get snappy, which kafkajs can't read
+		options = append(options, kgo.ProducerBatchCompression(kgo.NoCompression()))
+	}
+	cl, err := kgo.NewClient(options...)
 	if err != nil {
 		return err
 	}

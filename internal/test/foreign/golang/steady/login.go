@@ -1,6 +1,10 @@
 package main
 
 import (
+	"crypto/tls"
+	"crypto/x509"
+	"os"
+
 	"github.com/IBM/sarama"
 	segmentiosasl "github.com/segmentio/kafka-go/sasl"
 	segmentioplain "github.com/segmentio/kafka-go/sasl/plain"
@@ -12,7 +16,25 @@ import (
 )
 
 // login has the mechanism "-" if a client has none.
-type login struct{ mechanism, user, password string }
+type login struct {
+	mechanism, user, password string
+
+	tls *tls.Config
+}
+
+// trusting returns nil for the authority "-".
+func trusting(authority string) *tls.Config {
+	if authority == "-" {
+		return nil
+	}
+	pem, err := os.ReadFile(authority)
+	if err != nil {
+		panic(err) // the test has not written it
+	}
+	c := &tls.Config{RootCAs: x509.NewCertPool()}
+	c.RootCAs.AppendCertsFromPEM(pem)
+	return c
+}
 
 func (l login) franz() []franzsasl.Mechanism {
 	switch l.mechanism {
@@ -41,6 +63,7 @@ func (l login) segmentio() segmentiosasl.Mechanism {
 // sarama returns the library's defaults with the login.
 func (l login) sarama() *sarama.Config {
 	c := sarama.NewConfig()
+	c.Net.TLS.Enable, c.Net.TLS.Config = l.tls != nil, l.tls
 	if s := &c.Net.SASL; l.mechanism != "-" {
 		s.Enable, s.Mechanism, s.User, s.Password = true, sarama.SASLMechanism(l.mechanism), l.user, l.password
 		s.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &conversation{} }

@@ -38,7 +38,7 @@ func main() {
 		switch w := strings.Fields(orders.Text()); w[0] {
 		case "start":
 			c := &client{name: w[1], role: w[2], bootstrap: w[3], topic: w[4], group: w[5], option: w[6], input: os.Args[2], closed: &closed}
-			c.login = login{mechanism: w[7], user: w[8], password: w[9]}
+			c.login = login{mechanism: w[7], user: w[8], password: w[9], tls: trusting(w[10])}
 			ctx, cancel := context.WithCancel(context.Background())
 			stop[c.name] = cancel
 			go c.run(ctx, os.Args[1])

@@ -12,12 +12,12 @@ type segmentio struct{ *client }
 
 func (s segmentio) dialer() *kafka.Dialer {
 	d := *kafka.DefaultDialer
-	d.ClientID, d.SASLMechanism = s.name, s.login.segmentio()
+	d.ClientID, d.SASLMechanism, d.TLS = s.name, s.login.segmentio(), s.login.tls
 	return &d
 }
 
 func (s segmentio) produce(ctx context.Context) error {
-	w := &kafka.Writer{Addr: kafka.TCP(s.bootstrap), Topic: s.topic, Transport: &kafka.Transport{ClientID: s.name, SASL: s.login.segmentio()}}
+	w := &kafka.Writer{Addr: kafka.TCP(s.bootstrap), Topic: s.topic, Transport: &kafka.Transport{ClientID: s.name, SASL: s.login.segmentio(), TLS: s.login.tls}}
 	if s.option == "all" {
 		w.RequiredAcks = kafka.RequireAll
 	}
