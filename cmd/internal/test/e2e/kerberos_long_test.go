@@ -24,11 +24,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// kerberosJAAS is the login of a broker or of a Java client.
-func kerberosJAAS(principal, keytab string) string {
-	return fmt.Sprintf(`com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="%s" principal="%s@%s";`, keytab, principal, testkafka.Realm)
-}
-
 // The source has the usual principal of its own host, and the destination one with Lockstep's name. Lockstep logs in at
 // both, and so does a client where the name fits.
 func TestKerberos(t *testing.T) {
@@ -46,7 +41,7 @@ func TestKerberos(t *testing.T) {
 			Name: name, JVMArgs: jvm, Listeners: []testkafka.Listener{{Name: "SECURE", Protocol: "SASL_PLAINTEXT", Listen: ports.Addr(0), Advertised: ports.Addr(0)}},
 			Props: map[string]string{
 				"sasl.kerberos.service.name": "kafka", "connections.max.reauth.ms": fmt.Sprint(session.Milliseconds()),
-				"listener.name.secure.sasl.enabled.mechanisms": "GSSAPI", "listener.name.secure.gssapi.sasl.jaas.config": kerberosJAAS(principal, kdc.Add(principal)),
+				"listener.name.secure.sasl.enabled.mechanisms": "GSSAPI", "listener.name.secure.gssapi.sasl.jaas.config": testkafka.KerberosJAAS(principal, kdc.Add(principal)),
 				"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS;User:lockstep;User:mirror",
 			},
 		}), ports.Addr(0)
@@ -100,7 +95,7 @@ limits: {drain_timeout: 1s}
 	before := issued()
 
 	app := filepath.Join(dir, "app.properties")
-	tlstest.Write(t, app, []byte("security.protocol=SASL_PLAINTEXT\nsasl.kerberos.service.name=kafka\nsasl.jaas.config="+kerberosJAAS("app", kdc.Add("app"))))
+	tlstest.Write(t, app, []byte("security.protocol=SASL_PLAINTEXT\nsasl.kerberos.service.name=kafka\nsasl.jaas.config="+testkafka.KerberosJAAS("app", kdc.Add("app"))))
 	made, err := adminOf(t, dst).CreateACLs(ctx, kadm.NewACLs().Topics(topic).Groups("app").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").AllowHosts("*").Operations(kadm.OpRead))
 	require.NoError(t, err)
 	require.NoError(t, made[0].Err)

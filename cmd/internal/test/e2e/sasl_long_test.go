@@ -7,7 +7,6 @@ package e2e_test
 import (
 	"context"
 	"crypto/tls"
-	"encoding/base64"
 	"fmt"
 	"net"
 	"net/http"
@@ -73,7 +72,7 @@ func saslKafka(t *testing.T, ca *tlstest.CA, dir, name string, props map[string]
 	const common = "org.apache.kafka.common.security."
 	o := testkafka.Options{
 		Name: name, Listeners: []testkafka.Listener{{Name: "SECURE", Protocol: "SASL_SSL", Listen: addr, Advertised: addr}},
-		JVMArgs: []string{"-Dorg.slf4j.simpleLogger.log.kafka.network=debug"},
+		JVMArgs: []string{testkafka.LogSessions},
 		Props: map[string]string{
 			"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": store,
 			"listener.name.secure.sasl.enabled.mechanisms":                 "PLAIN,SCRAM-SHA-512,OAUTHBEARER",
@@ -89,13 +88,6 @@ func saslKafka(t *testing.T, ca *tlstest.CA, dir, name string, props map[string]
 		o.Props[k] = v
 	}
 	return testkafka.Start(t, o), addr
-}
-
-// jws is an unsecured token, which Kafka takes in tests (RFC 7515, alg none).
-func jws(sub string, life time.Duration) string {
-	enc := base64.RawURLEncoding.EncodeToString
-	now := time.Now()
-	return enc([]byte(`{"alg":"none"}`)) + "." + enc(fmt.Appendf(nil, `{"sub":%q,"iat":%d,"exp":%d}`, sub, now.Unix(), now.Add(life).Unix())) + "."
 }
 
 func adminOf(t *testing.T, c *testkafka.Cluster) *kadm.Client {
@@ -138,7 +130,7 @@ func startSecured(ctx context.Context, t *testing.T, topics ...string) *secured 
 		}
 		s.tokens.Add(1)
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = fmt.Fprintf(w, `{"access_token": %q, "token_type": "Bearer", "expires_in": 10}`, jws("lockstep", 10*time.Second))
+		_, _ = fmt.Fprintf(w, `{"access_token": %q, "token_type": "Bearer", "expires_in": 10}`, testkafka.Token("lockstep", 10*time.Second))
 	}))
 	t.Cleanup(idp.Close)
 
@@ -219,13 +211,10 @@ func appMechanisms() []sasl.Mechanism {
 	return []sasl.Mechanism{
 		plain.Auth{User: "app", Pass: clientPassword}.AsMechanism(),
 		scram.Auth{User: "app", Pass: clientPassword}.AsSha512Mechanism(),
-		oauth.Oauth(func(context.Context) (oauth.Auth, error) { return oauth.Auth{Token: jws("app", time.Minute)}, nil }),
+		oauth.Oauth(func(context.Context) (oauth.Auth, error) {
+			return oauth.Auth{Token: testkafka.Token("app", time.Minute)}, nil
+		}),
 	}
-}
-
-// sessionsEnded counts the connections that a broker has cut for a session that was not renewed.
-func sessionsEnded(c *testkafka.Cluster) int {
-	return strings.Count(c.Logs(1), "Disconnecting expired channel")
 }
 
 // SASL on both sides over TLS: Lockstep's own connections and clients' (PX-061), each for some sessions without a lost
@@ -276,8 +265,8 @@ func TestSASLOverTLS(t *testing.T) {
 	s.otherClients(ctx)
 	s.authorisation(ctx)
 	s.withoutLogin(ctx)
-	require.Zero(t, sessionsEnded(s.dst), "destination")
-	require.Zero(t, sessionsEnded(s.src), "source")
+	require.Zero(t, s.dst.SessionsEnded(), "destination")
+	require.Zero(t, s.src.SessionsEnded(), "source")
 	require.Greater(t, s.tokens.Load(), int64(1))
 	s.noSecrets(ctx)
 }
@@ -324,7 +313,7 @@ func (s *secured) noSecrets(ctx context.Context) {
 	for where, text := range all {
 		require.NotEmpty(s.t, text, where)
 		require.NotContains(s.t, text, "c4nary", where)
-		require.NotContains(s.t, text, jws("", 0)[:20], where) // what each token begins with
+		require.NotContains(s.t, text, testkafka.Token("", 0)[:20], where) // what each token begins with
 	}
 }
 
@@ -347,11 +336,13 @@ func TestOwnMechanismsRenew(t *testing.T) {
 	}
 	tlstest.Write(t, filepath.Join(dir, "ca.pem"), ca.PEM)
 	tlstest.Write(t, filepath.Join(dir, "password"), []byte(clientPassword))
-	token := func() { tlstest.Write(t, filepath.Join(dir, "token"), []byte(jws("app", 9*time.Second)+"\n")) }
+	token := func() {
+		tlstest.Write(t, filepath.Join(dir, "token"), []byte(testkafka.Token("app", 9*time.Second)+"\n"))
+	}
 	token()
 	idp := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = fmt.Fprintf(w, `{"access_token": %q, "token_type": "Bearer", "expires_in": 9}`, jws("app", 9*time.Second))
+		_, _ = fmt.Fprintf(w, `{"access_token": %q, "token_type": "Bearer", "expires_in": 9}`, testkafka.Token("app", 9*time.Second))
 	}))
 	defer idp.Close()
 
@@ -365,7 +356,7 @@ func TestOwnMechanismsRenew(t *testing.T) {
 			topic := fmt.Sprint("topic-", i)
 			_, err := adminOf(t, src).CreateTopic(ctx, 1, 1, nil, topic)
 			require.NoError(t, err)
-			endedBefore := sessionsEnded(src) + sessionsEnded(dst)
+			endedBefore := src.SessionsEnded() + dst.SessionsEnded()
 			token()
 			l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Config: func(bootstrap string) string {
 				return strings.ReplaceAll(fmt.Sprintf(`listeners: [{address: %q, broker_ports: %s}]
@@ -402,7 +393,7 @@ mirrors:
 				n++
 				waitEndOf(ctx, t, adm, l, topic, n)
 			}
-			require.Zero(t, sessionsEnded(src)+sessionsEnded(dst)-endedBefore)
+			require.Zero(t, src.SessionsEnded()+dst.SessionsEnded()-endedBefore)
 			require.NotContains(t, l.Log(), "cause=credentials")
 			require.NotContains(t, l.Log(), "SASL")
 			l.Stop()
@@ -472,6 +463,6 @@ func TestClientsBySASL(t *testing.T) {
 			})
 		}
 	}
-	require.Zero(t, sessionsEnded(s.dst))
+	require.Zero(t, s.dst.SessionsEnded())
 	s.noSecrets(ctx)
 }
