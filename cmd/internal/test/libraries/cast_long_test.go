@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -51,6 +52,8 @@ type cast struct {
 	parts   []part
 	hung    []part
 	stored  map[string]map[int]int // how often each topic has each number, once all have stopped
+	lostAt  time.Time              // when the clients' cluster was killed
+	closes  bool                   // a switch closes their connections
 }
 
 func startSteady(t *testing.T) *foreign.Steady {
@@ -319,6 +322,9 @@ type story struct {
 
 func (s story) has(t time.Time) bool { return !t.Before(s.from) && t.Before(s.end) }
 
+// saramaReconnects matches what sarama notes in its channel of errors when a connection ends. Its consumer goes on.
+var saramaReconnects = regexp.MustCompile(`^kafka: error while consuming .*: (EOF|connection reset by peer|broken pipe)$`)
+
 // fate counts a record for the story in which it was first sent.
 func (c *cast) fate(p part, s story) (f fate) {
 	back, ok := c.back(p, s.over)
@@ -336,6 +342,8 @@ func (c *cast) fate(p part, s story) (f fate) {
 		case e.What == "FAILED" && p.Role == foreign.Transformer && events[i-1].What == "FAILED": // of the same transaction
 		case e.What == "ACKED":
 			owed[e.Number] = true
+		case e.What == "GOT" && has[e.Number] > 0 && s.end.Before(c.lostAt) && e.At.After(c.lostAt): // a later failover has repeated it
+		case e.What == "ERROR" && c.closes && saramaReconnects.MatchString(e.Text):
 		case e.What == "GOT":
 			owed[e.Number] = true
 			has[e.Number]++

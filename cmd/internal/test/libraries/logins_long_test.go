@@ -271,18 +271,24 @@ func (s *loginSites) nothingKeptHasAPassword(ctx context.Context) {
 	kept := map[string]string{"the log": s.survivor.Log()}
 	assert.True(s.t, strings.Contains(kept["the log"], "reason=login_trial"), "the log has no trial")
 	for _, at := range []*site{s.doomed, s.survivor} {
-		var text []byte
-		for partition := range int32(ledger.Partitions) {
-			recs, err := oracle.Dump(ctx, at.cluster.Addr(1), ledger.Topic, partition, oracle.ReadUncommitted)
-			require.NoError(s.t, err)
-			for _, r := range recs {
-				text = append(append(text, r.Key...), r.Value...)
-			}
-		}
-		assert.True(s.t, strings.Contains(string(text), s.feeder.Login.User), "the ledger of the %s names no user", at.name)
-		kept["the ledger of the "+at.name] = string(text)
+		text := ledgerText(ctx, s.t, at.cluster)
+		assert.True(s.t, strings.Contains(text, s.feeder.Login.User), "the ledger of the %s names no user", at.name)
+		kept["the ledger of the "+at.name] = text
 	}
 	for name, text := range kept {
 		assert.False(s.t, strings.Contains(text, canary) || strings.Contains(text, "c=biws,"), "%s has a password or a proof", name)
 	}
+}
+
+// ledgerText returns the keys and values of all records in a cluster's ledger.
+func ledgerText(ctx context.Context, t *testing.T, at *testkafka.Cluster) string {
+	var text []byte
+	for partition := range int32(ledger.Partitions) {
+		recs, err := oracle.Dump(ctx, at.Addr(1), ledger.Topic, partition, oracle.ReadUncommitted)
+		require.NoError(t, err)
+		for _, r := range recs {
+			text = append(append(text, r.Key...), r.Value...)
+		}
+	}
+	return string(text)
 }

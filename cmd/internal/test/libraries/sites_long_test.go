@@ -98,9 +98,14 @@ func (s *twoSites) lose(ctx context.Context, title, ready string) {
 	says(ctx, s.t, s.survivor.Lockstep, ready, "status")
 	s.play(ctx, title, func() {
 		closeGates(ctx, s.cast)
-		s.doomed.Kill9()
+		s.lostAt = time.Now()
+		if s.doomed.Lockstep != nil {
+			s.doomed.Kill9()
+		}
 		for _, id := range []int{1, 2, testkafka.ControllerID} {
-			require.NoError(s.t, s.doomed.cluster.Kill(id))
+			if id == 1 || s.doomed.cluster.Brokers() > 1 { // a single broker is its own controller
+				require.NoError(s.t, s.doomed.cluster.Kill(id))
+			}
 		}
 		s.openGates()
 		out, _ := s.survivor.CLI(ctx, "switch", "--lost", "--to", s.survivor.name)
