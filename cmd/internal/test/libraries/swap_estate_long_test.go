@@ -271,7 +271,6 @@ func (e *mixedEstate) withEveryMechanism(ctx context.Context, name, forTokens, k
 	require.NoError(e.t, err)
 	classes, err := clients.Compile(ctx, libs, map[string]string{"MockIam.java": string(source)})
 	require.NoError(e.t, err)
-	const unsecured = kafkaModules + `oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";`
 	return testkafka.Options{
 		Name: name, Classes: classes, JVMArgs: []string{"-Djava.security.krb5.conf=" + e.kdc.Config, "-Diam.secret=" + canary},
 		Listeners: []testkafka.Listener{{Name: "TOKENS", Protocol: "SASL_SSL", Listen: forTokens, Advertised: forTokens}},
@@ -281,12 +280,12 @@ func (e *mixedEstate) withEveryMechanism(ctx context.Context, name, forTokens, k
 			"sasl.kerberos.service.name": "kafka",
 
 			secureListener + "sasl.enabled.mechanisms":      "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER,GSSAPI,AWS_MSK_IAM",
-			secureListener + "oauthbearer.sasl.jaas.config": unsecured,
+			secureListener + "oauthbearer.sasl.jaas.config": unsecuredTokens,
 			secureListener + "gssapi.sasl.jaas.config":      testkafka.KerberosJAAS("kafka/127.0.0.1", keytab),
 			secureListener + "aws_msk_iam.sasl.jaas.config": "MockIam required;",
 
 			"listener.name.tokens.sasl.enabled.mechanisms":      "OAUTHBEARER",
-			"listener.name.tokens.oauthbearer.sasl.jaas.config": unsecured,
+			"listener.name.tokens.oauthbearer.sasl.jaas.config": unsecuredTokens,
 		},
 	}
 }

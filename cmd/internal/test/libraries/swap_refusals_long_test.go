@@ -33,8 +33,8 @@ import (
 const guarded = "guarded"
 
 // alone starts an instance with only the cluster that a migration has left.
-func (r *swapRig) alone(at *secureSite, front string, entries ...string) *e2e.Lockstep {
-	return e2e.Start(r.t, &binary, e2e.Setup{Config: func(string) string {
+func (r *swapRig) alone(built *e2e.Binary, at *secureSite, front string, entries ...string) *e2e.Lockstep {
+	return e2e.Start(r.t, built, e2e.Setup{Config: func(string) string {
 		return r.users(entries...) + fmt.Sprintf("listeners: [%s]\nclusters: [%s]\nlimits: {drain_timeout: 1s}\n", front, at.item)
 	}})
 }
@@ -57,7 +57,7 @@ func TestSwapRefusesLikeABroker(t *testing.T) {
 		return true
 	})
 	address, front := r.front(r.frontTLS(), fmt.Sprintf("at: {standby: {port: %d, plaintext: true}}", portOf(watched)))
-	l := r.alone(at, front, entry(r.password(logins[0]), [2]string{}), entry(r.password(loginOf("", "other")), [2]string{}))
+	l := r.alone(&binary, at, front, entry(r.password(logins[0]), [2]string{}), entry(r.password(loginOf("", "other")), [2]string{}))
 
 	records := 0
 	for _, version := range []int16{0, 1} {
@@ -152,7 +152,7 @@ func TestSwapFollowsItsFiles(t *testing.T) {
 	at := r.broker(ctx, testkafka.Options{Name: e2e.Standby}, true, key, leaversKey)
 	address, front := r.front(r.frontTLS())
 	stays := entry(r.password(app), [2]string{1: r.account(key)})
-	l := r.alone(at, front, stays, entry(r.password(leaver), [2]string{1: r.account(leaversKey)}))
+	l := r.alone(&binary, at, front, stays, entry(r.password(leaver), [2]string{1: r.account(leaversKey)}))
 	open := func(address string, l foreign.Login) *wire {
 		w := r.dial(ctx, address)
 		require.True(t, w.logIn(ctx, 1, mechanismOf(l, "")) && w.served(), w.heard)
@@ -193,4 +193,31 @@ func TestSwapFollowsItsFiles(t *testing.T) {
 	assert.False(t, r.serves(ctx, address, leaver))
 	assert.True(t, lasting.served(), "after the removal of another user")
 	r.keepsNoSecret(ctx, l, at)
+}
+
+func TestSwapNamesTheSiteWithAStaleFile(t *testing.T) {
+	ctx, r := t.Context(), newSwapRig(t)
+	app, key := loginOf(scram, "app"), loginOf(scram, "key")
+	at := [2]*secureSite{r.broker(ctx, testkafka.Options{Name: e2e.Primary}, false, app), r.broker(ctx, testkafka.Options{Name: e2e.Standby}, true, key)}
+	require.NoError(t, content.CreateTopic(ctx, at[0].cluster.Bootstrap(), guarded, 1, nil))
+	rigs := [2]swapRig{*r, *r}
+	var l *e2e.Lockstep
+	for side := range rigs {
+		r := &rigs[side]
+		r.dir, r.site = t.TempDir(), at[side].name
+		address, front := r.front(r.frontTLS())
+		l = r.pair(&binary, at, []string{entry(r.password(app), [2]string{1: r.account(key)})}, front)
+		require.True(t, r.serves(ctx, address, app))
+	}
+	l.WaitSwitchable(ctx, "--to", e2e.Standby)
+
+	key.Password += "-2"
+	r.setSCRAM(ctx, at[1], key)
+	rigs[1].password(key)
+	for _, line := range []string{"switch --to standby --check --try-logins", "status"} {
+		says(ctx, t, l, `on instance primary, the login that Lockstep makes for user "app" fails at cluster standby`, line)
+	}
+	rigs[0].password(key)
+	l.WaitSwitchable(ctx, "--to", e2e.Standby)
+	r.keepsNoSecret(ctx, l, at[:]...)
 }

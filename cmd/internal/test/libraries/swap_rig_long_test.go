@@ -28,10 +28,11 @@ import (
 
 const (
 	// session is how long a broker lets a login last, where Lockstep makes it for a client.
-	session        = 6 * time.Second
-	scram256       = "SCRAM-SHA-256"
-	secureListener = "listener.name.secure."
-	kafkaModules   = "org.apache.kafka.common.security."
+	session         = 6 * time.Second
+	scram256        = "SCRAM-SHA-256"
+	secureListener  = "listener.name.secure."
+	kafkaModules    = "org.apache.kafka.common.security."
+	unsecuredTokens = kafkaModules + `oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";`
 )
 
 // swapRig has the files of an installation that swaps logins.
@@ -39,6 +40,7 @@ type swapRig struct {
 	t                   *testing.T
 	ca                  *tlstest.CA
 	dir, authority, own string
+	site                string
 }
 
 func newSwapRig(t *testing.T) *swapRig {
@@ -149,9 +151,9 @@ func (r *swapRig) setSCRAM(ctx context.Context, at *secureSite, logins ...foreig
 
 func soon() await.Poll { return await.Poll{Every: 200 * time.Millisecond, Limit: time.Minute} }
 
-// pair starts one instance before two clusters.
+// pair starts one instance before two clusters, at the rig's site if it has one.
 func (r *swapRig) pair(built *e2e.Binary, at [2]*secureSite, entries []string, fronts ...string) *e2e.Lockstep {
-	return e2e.Start(r.t, built, e2e.Setup{Source: at[0].cluster, Destination: at[1].cluster, Config: func(string) string {
+	return e2e.Start(r.t, built, e2e.Setup{Site: r.site, Source: at[0].cluster, Destination: at[1].cluster, Config: func(string) string {
 		return r.users(entries...) + fmt.Sprintf("listeners: [%s]\nclusters: [%s, %s]\n", strings.Join(fronts, ", "), at[0].item, at[1].item) +
 			"mirrors: [{name: dc1, topics: {include: ['.*']}}]\nlimits: {drain_timeout: 1s}\n"
 	}})
