@@ -41,7 +41,7 @@ func (p *Proxy) accept(ctx context.Context, c net.Conn, f *listener, brokerID in
 		p.wg.Go(func() { p.greet(ctx, c, a) })
 		return
 	}
-	client, reason, err := p.meet(c, &a)
+	client, reason, err := p.meet(ctx, c, &a)
 	if err != nil {
 		p.refuse(ctx, c, a, reason, err)
 		return
@@ -72,7 +72,7 @@ func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 		return
 	}
 	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) }) // fails on a closed one only
-	client, reason, err := p.meet(c, &a)
+	client, reason, err := p.meet(ctx, c, &a)
 	stop()
 	if err == nil {
 		p.place(client, a)
@@ -88,7 +88,7 @@ func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 }
 
 // meet reads the PROXY header, checks the limit per address and does the TLS handshake.
-func (p *Proxy) meet(c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, error) {
+func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, error) {
 	f, peer := a.listener, c.RemoteAddr()
 	var early []byte
 	if f.ProxyProtocol != ProxyOff {
@@ -120,7 +120,7 @@ func (p *Proxy) meet(c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, er
 	}
 	pipe := eventloop.NewTLSPipe(c, early)
 	tc := tls.Server(pipe, settings)
-	if err := tc.Handshake(); err != nil {
+	if err := p.handshakes.Run(ctx, tc, pipe); err != nil {
 		if pipe.Refused != nil {
 			err = pipe.Refused
 		}

@@ -86,7 +86,7 @@ func (p *Proxy) dialAddr(ctx context.Context, settings func(addr string) *tls.Co
 	}
 	pipe := eventloop.NewTLSPipe(c, nil)
 	tc := tls.Client(pipe, settings(addr))
-	if err := tc.HandshakeContext(ctx); err != nil {
+	if err := p.handshakes.Run(ctx, tc, pipe); err != nil {
 		c.Close() // can't be used
 		return nil, fmt.Errorf("TLS to %s: %w", addr, err)
 	}

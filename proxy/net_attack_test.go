@@ -457,7 +457,7 @@ func TestArrivalAfterTheEnd(t *testing.T) {
 	a := arrival{listener: p.listeners[0], brokerID: bootstrap, name: "late"}
 	_, ok := p.admit()
 	require.True(t, ok)
-	got, _, err := p.meet(c, &a)
+	got, _, err := p.meet(t.Context(), c, &a)
 	require.NoError(t, err)
 	p.place(got, a)
 	_, err = client.Read(make([]byte, 1))

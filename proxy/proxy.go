@@ -24,6 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/trylogin"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
@@ -132,6 +133,7 @@ type Proxy struct {
 	view        *ledger.View      // nil if the proxy only passes requests through
 	handlers    *virtual.Handlers // the destination's handler, if there is a view
 	engine      *engine
+	handshakes  eventloop.Handshakes
 	budget      *budget
 	m           *metrics
 	logged      [numReasons]closeLog
@@ -163,7 +165,7 @@ func New(opts Options) (_ *Proxy, err error) {
 	}
 	p := &Proxy{
 		log: opts.Logger, names: opts.Names, users: opts.Users, refresh: opts.Refresh, fronts: map[string]*Front{},
-		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep,
+		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep, handshakes: eventloop.NewHandshakes(),
 	}
 	p.needs, p.trials = opts.Needs, trylogin.New(opts.Needs, p.background)
 	if p.log == nil {

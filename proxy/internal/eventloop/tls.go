@@ -24,15 +24,16 @@ type tlsConn struct {
 
 // TLSPipe is the connection that crypto/tls reads and writes.
 type TLSPipe struct {
-	net.Conn        // while the handshake runs
-	in       []byte // received and not yet taken
-	l        *Loop  // nil: the handshake runs
-	Refused  error  // a handshake callback may note here why it refused the peer
+	net.Conn               // while the handshake runs
+	peer     io.ReadWriter // the way to Conn, which Handshakes may pace
+	in       []byte        // received and not yet taken
+	l        *Loop         // nil: the handshake runs
+	Refused  error         // a handshake callback may note here why it refused the peer
 }
 
 // NewTLSPipe wraps c for tls.Client or tls.Server. Reads first return early, the
 // bytes that the caller has already taken from c.
-func NewTLSPipe(c net.Conn, early []byte) *TLSPipe { return &TLSPipe{Conn: c, in: early} }
+func NewTLSPipe(c net.Conn, early []byte) *TLSPipe { return &TLSPipe{Conn: c, peer: c, in: early} }
 
 func (p *TLSPipe) Read(b []byte) (int, error) {
 	switch {
@@ -41,14 +42,14 @@ func (p *TLSPipe) Read(b []byte) (int, error) {
 		p.in = p.in[n:]
 		return n, nil
 	case p.l == nil:
-		return p.Conn.Read(b)
+		return p.peer.Read(b)
 	}
 	return 0, errNoData
 }
 
 func (p *TLSPipe) Write(b []byte) (int, error) {
 	if p.l == nil {
-		return p.Conn.Write(b)
+		return p.peer.Write(b)
 	}
 	p.l.cipher = append(p.l.cipher, b...)
 	return len(b), nil

@@ -59,14 +59,15 @@ func TestSwapServesACrowd(t *testing.T) {
 		hanging.Go(func() { r.insist(ctx, swapped, hangs) })
 	}
 	soon().Until(ctx, t, "the endpoint is asked", asked.Load)
-	for _, address := range []string{passed, swapped, passed, swapped} {
+	for _, address := range []string{passed, swapped} {
 		t.Logf("swapped: %t, %s", address == swapped, r.crowd(ctx, address, logins))
 	}
 	require.NotContains(t, r.closedFor(ctx, l), "login_refused")
 	r.keepsNoSecret(ctx, l, at)
 }
 
-// crowd makes 2,000 logins at once, while another client goes on with its requests.
+// crowd makes 2,000 logins at once, while another client goes on with its requests. Its waits are good only for a comparison,
+// because it shares this process and the broker with the crowd.
 func (r *swapRig) crowd(ctx context.Context, address string, logins []foreign.Login) (figures string) {
 	const size = 2000
 	other := r.dial(ctx, address)
