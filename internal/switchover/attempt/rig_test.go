@@ -28,6 +28,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
@@ -37,6 +38,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	awstest.Isolate()
 	goleak.VerifyTestMain(m)
 }
 
