@@ -183,7 +183,7 @@ func New(opts Options) (_ *Proxy, err error) {
 	p.pair = opts.Net.Pair
 	p.SetLimits(opts.Limits)
 	p.from = make(map[netip.Addr]int)
-	p.ctx, p.cancel = context.WithCancel(context.Background())
+	p.ctx, p.cancel = context.WithCancel(network.With(context.Background(), opts.Net))
 	defer func() {
 		if err != nil {
 			p.Close()

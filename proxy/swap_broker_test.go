@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,7 +21,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -106,17 +103,16 @@ func TestBrokersRefusalIsNotPassedOn(t *testing.T) {
 	})
 }
 
-func TestManyLoginsHoldNobodyUp(t *testing.T) {
-	proxytest.LeakCheck(t)
+func TestManyLoginsHoldNobodyUp(t *testing.T) { bubble.Test(t, manyLogins) }
+
+func manyLogins(t *bubble.T) {
 	var asked atomic.Int64
-	endpoint := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
+	endpoint := "http://" + scriptedBroker(t, func(c net.Conn) {
 		asked.Add(1)
-		_, _ = io.Copy(io.Discard, q.Body) // only then does the server notice the request's end
-		<-q.Context().Done()
-	}))
-	t.Cleanup(endpoint.Close)
+		_, _ = io.Copy(io.Discard, c) // until Lockstep gives up
+	})
 	hanging := strings.Replace(passwordUser("hangs"), "PLAIN, username: hangs@old, password_file: key",
-		fmt.Sprintf("OAUTHBEARER, oauth: {token_url: %q, client_id: hangs, client_secret_file: key}", endpoint.URL), 1)
+		fmt.Sprintf("OAUTHBEARER, oauth: {token_url: %q, client_id: hangs, client_secret_file: key}", endpoint), 1)
 	r := swappingFront(t, func(o *Options) { o.Users = usersIn(t, t.TempDir(), hanging) })
 
 	ann, crowd := r.as("ann"), make([]*rawClient, 2000)

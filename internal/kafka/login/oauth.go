@@ -14,6 +14,7 @@ import (
 	"golang.org/x/oauth2/clientcredentials"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
 // endpoint gets OAuth tokens with client credentials.
@@ -156,7 +157,12 @@ func (e *endpoint) settings() (*clientcredentials.Config, *http.Client, error) {
 		c.EndpointParams = url.Values{"audience": {e.o.Audience}}
 	}
 	return c, &http.Client{
-		Transport:     &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: tc, DisableKeepAlives: true, ForceAttemptHTTP2: true},
+		Transport: &http.Transport{
+			Proxy: http.ProxyFromEnvironment, TLSClientConfig: tc, DisableKeepAlives: true, ForceAttemptHTTP2: true,
+			DialContext: func(ctx context.Context, kind, addr string) (net.Conn, error) {
+				return network.Of(ctx).DialContext(ctx, kind, addr)
+			},
+		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return errRedirect },
 	}, nil
 }
