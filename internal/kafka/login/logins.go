@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 const (
@@ -28,6 +29,7 @@ type logins struct {
 	sasl.Mechanism
 	atOnce   int
 	patience time.Duration
+	first    turn.Turn // in the queue; each end of a login wakes only its holder, and not thousands
 
 	mu      sync.Mutex
 	open    map[*login]time.Time // logins in progress, with their start times
@@ -95,6 +97,10 @@ func (l *logins) Authenticate(ctx context.Context, host string) (sasl.Session, [
 
 // enter waits for a turn.
 func (l *logins) enter(ctx context.Context) (*login, error) {
+	if err := l.first.Take(ctx); err != nil {
+		return nil, fmt.Errorf("wait for another login to end: %w", err)
+	}
+	defer l.first.End()
 	for {
 		l.mu.Lock()
 		now := time.Now()
