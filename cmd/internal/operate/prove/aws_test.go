@@ -1,5 +1,3 @@
-//go:build stories
-
 package prove_test
 
 import (
