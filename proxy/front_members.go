@@ -72,8 +72,7 @@ func (s *session) makeWay() {
 		}
 		s.deliver(answer)
 		s.requests++
-		s.l.Hold(-size)
-		s.pending = s.pending[:copy(s.pending, s.pending[size:])]
+		s.dropPending(size)
 	}
 }
 

@@ -23,6 +23,9 @@ type inner struct {
 	route *route
 	ids   *sync.Map // broker ids, by the addresses that its clients were told
 	level priority.Level
+
+	// Only a second session has these, from the first.
+	front *Front
 	user  *atomic.Pointer[users.User] // see swap.user
 }
 
@@ -89,7 +92,7 @@ func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Conf
 // raises the leader epochs of a cluster that has mirror topics.
 func (s *session) dialThrough(r *route, id int32) (eventloop.NetConn, error) {
 	p, l := s.p, s.listener
-	behind := &listener{Listener: l.Listener, p: p, inner: &inner{route: r, ids: &sync.Map{}}}
+	behind := &listener{Listener: l.Listener, p: p, inner: &inner{route: r, ids: &sync.Map{}, front: s.front}}
 	if s.swap != nil {
 		behind.inner.user = s.swap.user
 	}

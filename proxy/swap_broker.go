@@ -3,6 +3,7 @@ package proxy
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -17,7 +18,8 @@ import (
 // any request that follows the end of a SASL session, but takes a new login even then (KIP-368). So an idle connection needs no timer.
 //
 // The client's requests wait in pending meanwhile, where they hold no fence up and can still move to the other cluster. Only those
-// of an exchange that has outlasted the session are queued, which to all other code looks like a slow network.
+// of an exchange that has outlasted the session are queued, which to all other code looks like a slow network. So does the wait in a second
+// session (dialThrough). yieldToFence ends both if they last.
 
 // brokerLogin is the state of the login on one connection to a broker.
 type brokerLogin struct {
@@ -28,6 +30,7 @@ type brokerLogin struct {
 
 	running context.CancelFunc // not nil: a goroutine logs in, and nothing else may be written to the broker
 	answers chan []byte        // to that goroutine
+	heard   time.Time          // when the last of them came; zero while the broker owes one
 	refused bool               // one of them has an error code
 	queued  []byte             // whole requests that are written when it is done
 	behind  int                // their entries, which are the newest of the fifo
@@ -123,6 +126,7 @@ func (s *session) logIn() {
 }
 
 func (s *session) askForLogin(q kmsg.Request) {
+	s.swap.broker.heard = time.Time{}
 	if a := (awaited{key: q.Key(), version: q.GetVersion(), kind: respLogin}); s.hasQueued() {
 		s.fifo.pushAhead(a, s.swap.broker.behind)
 	} else {
@@ -135,7 +139,7 @@ func (s *session) askForLogin(q kmsg.Request) {
 // loginAnswered never blocks, because a login has one request at a time.
 func (s *session) loginAnswered(body []byte) {
 	b := &s.swap.broker
-	b.refused = !bytes.HasPrefix(body, []byte{0, 0})
+	b.heard, b.refused = time.Now(), !bytes.HasPrefix(body, []byte{0, 0})
 	b.answers <- bytes.Clone(body)
 }
 
@@ -149,5 +153,21 @@ func (s *session) loggedIn(life time.Duration) {
 	s.passOn(b.queued)
 	if *b = (brokerLogin{done: true}); life > 0 {
 		b.soon, b.late = time.Now().Add(max(life/2, kconn.MinReauth)), time.Now().Add(max(life/4*3, kconn.MinReauth))
+	}
+}
+
+var errNoCredentials = errors.New("a switch can't wait any longer for the issuer of this user's token or ticket")
+
+// yieldToFence closes a session whose requests have passed the front, and whose login waits for something other than the broker. One
+// user's token endpoint would otherwise hold all clients back. The broker has answered the login's handshake, so it has handled all
+// earlier requests, and it will never see the later ones.
+func (s *session) yieldToFence(f *Front) {
+	in := s.listener.inner
+	passed := s.front == f && s.hasQueued() || in != nil && in.front == f
+	if !passed || !s.swaps() {
+		return
+	}
+	if heard := s.swap.broker.heard; !heard.IsZero() && time.Since(heard) > fenceStall {
+		s.close(ReasonBrokerLoginFailed, errNoCredentials)
 	}
 }

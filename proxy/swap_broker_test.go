@@ -30,15 +30,19 @@ func withEachWay(t *testing.T, handler requestHandler, test func(*bubble.T, *swa
 		t.Run(fmt.Sprint("through=", through), func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				r := swappingFront(t, nil)
-				to := &route{cluster: r.source.Load(), handler: handler}
-				if through {
-					to = &route{cluster: to.cluster, handler: noHandler{}, through: to}
-				}
-				r.routing.Store(&routing{route: to})
+				r.lead(handler, through)
 				test(t, r)
 			})
 		})
 	}
+}
+
+func (r *swapRig) lead(handler requestHandler, through bool) {
+	to := &route{cluster: r.source.Load(), handler: handler}
+	if through {
+		to = &route{cluster: to.cluster, handler: noHandler{}, through: to}
+	}
+	r.routing.Store(&routing{route: to})
 }
 
 func TestSwapRenewsTheBrokersSession(t *testing.T) {
@@ -103,18 +107,45 @@ func TestBrokersRefusalIsNotPassedOn(t *testing.T) {
 	})
 }
 
-func TestManyLoginsHoldNobodyUp(t *testing.T) { bubble.Test(t, manyLogins) }
-
-func manyLogins(t *bubble.T) {
-	var asked atomic.Int64
+// hangingFront has the user "hangs", whose token endpoint for the source counts its requests and never answers.
+func hangingFront(t *bubble.T, asked *atomic.Int64) *swapRig {
 	endpoint := "http://" + scriptedBroker(t, func(c net.Conn) {
 		asked.Add(1)
 		_, _ = io.Copy(io.Discard, c) // until Lockstep gives up
 	})
 	hanging := strings.Replace(passwordUser("hangs"), "PLAIN, username: hangs@old, password_file: key",
 		fmt.Sprintf("OAUTHBEARER, oauth: {token_url: %q, client_id: hangs, client_secret_file: key}", endpoint), 1)
-	r := swappingFront(t, func(o *Options) { o.Users = usersIn(t, t.TempDir(), hanging) })
+	return swappingFront(t, func(o *Options) { o.Users = usersIn(t, t.TempDir(), hanging) })
+}
 
+func TestHangingLoginInASecondSessionYieldsToAFence(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := hangingFront(t, new(atomic.Int64))
+		r.lead(noHandler{}, true)
+		ann, waits, unacknowledged, gone := r.as("ann"), r.as("hangs"), r.as("hangs"), r.as("hangs")
+		ann.is("ann@old")
+		waits.send(produceFrame(2, 1))
+		unacknowledged.send(produceFrame(2, 0))
+		gone.send(produceFrame(2, 1))
+		require.NoError(t, gone.Close())
+		eventually(t, "all wait for a token", func() bool { return r.old.requests(protocol.KeySaslHandshake) == 4 })
+
+		written, began := r.old.requests(protocol.KeyProduce), time.Now()
+		r.switchTo(epoch.SideDestination, 0)
+		require.Less(t, time.Since(began), fenceStall+fenceGrace)
+		require.Empty(t, waits.ended())
+		time.Sleep(sessionLife)
+		require.Equal(t, written, r.old.requests(protocol.KeyProduce))
+		ann.is("ann@new")
+		r.as("hangs").is("hangs@new")
+	})
+}
+
+func TestManyLoginsHoldNobodyUp(t *testing.T) { bubble.Test(t, manyLogins) }
+
+func manyLogins(t *bubble.T) {
+	var asked atomic.Int64
+	r := hangingFront(t, &asked)
 	ann, crowd := r.as("ann"), make([]*rawClient, 2000)
 	for i := range crowd {
 		crowd[i] = dialRaw(t, r.p)
