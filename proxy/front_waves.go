@@ -105,6 +105,9 @@ func (s *session) join(f *Front) {
 		}
 	}
 	s.front, s.visit.settling = f, settling{}
+	if s.swap != nil {
+		s.swap.front.Store(f)
+	}
 	s.beginHearing()
 }
 

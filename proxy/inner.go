@@ -7,26 +7,21 @@ import (
 	"net"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/priority"
-	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // inner describes a listener whose clients are in this process. No fence applies to them, and they are told the brokers'
 // own addresses, which Kerberos and IAM sign.
 type inner struct {
-	route *route
-	ids   *sync.Map // broker ids, by the addresses that its clients were told
-	level priority.Level
-
-	// Only a second session has these, from the first.
-	front *Front
-	user  *atomic.Pointer[users.User] // see swap.user
+	route  *route
+	ids    *sync.Map // broker ids, by the addresses that its clients were told
+	level  priority.Level
+	client *swapClient // of a second session whose listener swaps
 }
 
 func (in *inner) advertise(id int32, host string, port int32) (string, int32, bool) {
@@ -92,9 +87,9 @@ func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Conf
 // raises the leader epochs of a cluster that has mirror topics.
 func (s *session) dialThrough(r *route, id int32) (eventloop.NetConn, error) {
 	p, l := s.p, s.listener
-	behind := &listener{Listener: l.Listener, p: p, inner: &inner{route: r, ids: &sync.Map{}, front: s.front}}
+	behind := &listener{Listener: l.Listener, p: p, inner: &inner{route: r, ids: &sync.Map{}}}
 	if s.swap != nil {
-		behind.inner.user = s.swap.user
+		behind.inner.client = s.swap.swapClient
 	}
 	c, err := p.admitInner(arrival{listener: behind, brokerID: id, name: l.Address, cert: s.cert})
 	if err != nil {

@@ -162,9 +162,7 @@ var errNoCredentials = errors.New("a switch can't wait any longer for the issuer
 // user's token endpoint would otherwise hold all clients back. The broker has answered the login's handshake, so it has handled all
 // earlier requests, and it will never see the later ones.
 func (s *session) yieldToFence(f *Front) {
-	in := s.listener.inner
-	passed := s.front == f && s.hasQueued() || in != nil && in.front == f
-	if !passed || !s.swaps() {
+	if !s.swaps() || s.swap.front.Load() != f || s.listener.inner == nil && !s.hasQueued() {
 		return
 	}
 	if heard := s.swap.broker.heard; !heard.IsZero() && time.Since(heard) > fenceStall {

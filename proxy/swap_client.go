@@ -22,8 +22,7 @@ import (
 
 // swap is the state of a session whose listener swaps logins at either cluster.
 type swap struct {
-	// user holds nil until the client has proven who it is. A second session shares it with the first (dialThrough).
-	user  *atomic.Pointer[users.User]
+	*swapClient
 	table *users.Table // in which user was last found
 	left  error        // not nil: its entry is gone, and the session drains
 
@@ -35,14 +34,22 @@ type swap struct {
 	broker brokerLogin
 }
 
+// swapClient is the part that a second session shares with the first, which may run on another loop (dialThrough).
+type swapClient struct {
+	user  atomic.Pointer[users.User] // nil until the client has proven who it is
+	front atomic.Pointer[Front]      // that of the first session
+}
+
 func (s *session) newSwap() *swap {
 	switch l := s.listener; {
 	case !l.swapsAnywhere():
 		return nil
 	case l.inner != nil:
-		return &swap{user: l.inner.user}
+		return &swap{swapClient: l.inner.client}
 	}
-	return &swap{user: new(atomic.Pointer[users.User]), sasl: saslserver.Server{Users: s.p.users, From: s.ip}}
+	w := &swap{swapClient: &swapClient{}, sasl: saslserver.Server{Users: s.p.users, From: s.ip}}
+	w.front.Store(s.front)
+	return w
 }
 
 // swaps reports whether the session has a broker at which it must log in for its client.
