@@ -174,6 +174,9 @@ func (a *attempt) run(ctx context.Context) {
 		a.giveUp(ctx, err)
 	}
 	a.decided = time.Now()
+	var leaving sync.WaitGroup
+	defer leaving.Wait()
+	leaving.Go(func() { a.leaveSeats(ctx) })
 	a.conclude(ctx)
 	a.awaitWaves(ctx)
 	a.finish(ctx)

@@ -40,7 +40,17 @@ func (a *attempt) beginSeating(ctx context.Context) (end func()) {
 	return func() {
 		cancel()
 		keeping.Wait()
-		a.seats.Close()
+	}
+}
+
+// leaveSeats lets the seats wait for their clients, if those have moved.
+func (a *attempt) leaveSeats(ctx context.Context) {
+	if a.seats == nil {
+		return
+	}
+	defer a.seats.Close()
+	if st := a.s.State(a.m.Mirror); st.Attempt == a.seats.Attempt.Number && outcome(st) == switchover.Switched {
+		a.seats.AwaitClients(ctx)
 	}
 }
 

@@ -53,8 +53,9 @@ type Move struct {
 	to *coordinators
 
 	heard   seats.Heard
-	partial bool              // a front has heard more members than it can tell
-	owners  map[string]string // of the partitions, before the first seat was made; see [Move.mayCommitLate]
+	partial bool                 // a front has heard more members than it can tell
+	owners  map[string]string    // of the partitions, before the first seat was made; see [Move.mayCommitLate]
+	beaten  map[string]time.Time // when each seat last had a heartbeat; keep owns it
 
 	mu     sync.Mutex
 	noted  map[string]*seated // the groups that have a note; nil while they have no seats
@@ -66,7 +67,7 @@ type Move struct {
 // New returns a move that has made no seats yet. It must be closed.
 func New(o Options) *Move {
 	return &Move{
-		Options: o, heard: seats.Heard{}, noted: map[string]*seated{}, failed: map[string]error{},
+		Options: o, heard: seats.Heard{}, beaten: map[string]time.Time{}, noted: map[string]*seated{}, failed: map[string]error{},
 		to: &coordinators{client: o.To.Client, dialer: o.Dialer, of: map[string]string{}, idle: map[string][]*kconn.Conn{}},
 	}
 }

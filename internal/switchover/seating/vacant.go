@@ -23,20 +23,36 @@ const (
 	requestsAtOnce = 16
 	// beatsASession leaves a client most of its session to find its new coordinator.
 	beatsASession = 5
+	// arrivalLimit is how long a seat waits for its client at least. Several libraries have sessions of 10 s, and must make two
+	// logins in a row while all other clients log in too. The price is that a member which dies just then is noticed later.
+	arrivalLimit = 30 * time.Second
 )
 
 // Keep sends the seats' heartbeats until ctx ends.
-func (m *Move) Keep(ctx context.Context) {
+func (m *Move) Keep(ctx context.Context) { m.keep(ctx, func(time.Duration) bool { return true }) }
+
+// AwaitClients follows Keep once the clients have moved. It goes on with the seats that would expire within arrivalLimit. A heartbeat does no
+// harm to a seat that its client has taken, and the coordinator refuses it after a rebalance.
+func (m *Move) AwaitClients(ctx context.Context) {
+	end := time.Now().Add(arrivalLimit)
+	ctx, cancel := context.WithDeadline(ctx, end)
+	defer cancel()
+	m.keep(ctx, func(left time.Duration) bool { return left < time.Until(end) })
+}
+
+// keep asks needed with the time that a seat has left.
+func (m *Move) keep(ctx context.Context, needed func(left time.Duration) bool) {
 	var all errgroup.Group
 	all.SetLimit(requestsAtOnce)
-	for last := map[string]time.Time{}; backoff.Sleep(ctx, switchover.RetryPause); {
+	for backoff.Sleep(ctx, switchover.RetryPause) {
 		for name, s := range m.all() {
 			for i := 0; s != nil && i < len(s.ids); i++ {
-				member, beaten := s.plan.Members[i], last[s.ids[i]]
-				if time.Since(beaten) < time.Duration(member.SessionMillis)*time.Millisecond/beatsASession {
+				member, beaten := s.plan.Members[i], m.beaten[s.ids[i]]
+				session := time.Duration(member.SessionMillis) * time.Millisecond
+				if age := time.Since(beaten); age < session/beatsASession || !needed(session-age) {
 					continue
 				}
-				if last[s.ids[i]] = time.Now(); beaten.IsZero() { // it has just joined
+				if m.beaten[s.ids[i]] = time.Now(); beaten.IsZero() { // it has just joined
 					continue
 				}
 				all.Go(func() error {

@@ -3,10 +3,12 @@ package worlds
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -327,5 +329,28 @@ func TestW42AConsumerKeepsOneBrokerWhileItLosesTheOthers(t *testing.T) {
 		first, _ := closed.at.Load(int32(0))
 		last, _ := closed.at.Load(int32(1))
 		require.Greater(a, last.(time.Time).Sub(first.(time.Time)), 200*time.Millisecond)
+	})
+}
+
+func TestASeatWaitsForAClientWithAShortSession(t *testing.T) {
+	withAudience(t, estate.WithWaves(), func(a *audience) {
+		a.ListenerKeys = ", close_at_switch: true"
+		a.Configure()
+		a.restartAll()
+		var connects atomic.Int64 // from this Unix time on
+		host := a.Net.Host("clients", "slow")
+		a.join("g", "a", kgo.SessionTimeout(10*time.Second), kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+			backoff.Sleep(ctx, time.Until(time.Unix(connects.Load(), 0)))
+			return host.DialContext(ctx, network, address)
+		}))
+		a.unnoticed(func() {
+			connects.Store(time.Now().Unix() + 20)
+			a.moveTo("new")
+		})
+
+		connects.Store(time.Now().Unix() + 60)
+		a.moveTo("old")
+		time.Sleep(35 * time.Second)
+		require.Zero(a, a.members(a.Source, "g"), "the seat of a client that never comes must expire")
 	})
 }
