@@ -52,7 +52,7 @@ type cast struct {
 	parts   []part
 	hung    []part
 	stored  map[string]map[int]int // how often each topic has each number, once all have stopped
-	lostAt  time.Time              // when the clients' cluster was killed
+	lostAt  time.Time              // when the clients lost their cluster, or their only instance
 	closes  bool                   // a switch closes their connections
 }
 
@@ -342,7 +342,7 @@ func (c *cast) fate(p part, s story) (f fate) {
 		case e.What == "FAILED" && p.Role == foreign.Transformer && events[i-1].What == "FAILED": // of the same transaction
 		case e.What == "ACKED":
 			owed[e.Number] = true
-		case e.What == "GOT" && has[e.Number] > 0 && s.end.Before(c.lostAt) && e.At.After(c.lostAt): // a later failover has repeated it
+		case e.What == "GOT" && has[e.Number] > 0 && s.end.Before(c.lostAt) && e.At.After(c.lostAt): // a later outage has repeated it
 		case e.What == "ERROR" && c.closes && saramaReconnects.MatchString(e.Text):
 		case e.What == "GOT":
 			owed[e.Number] = true

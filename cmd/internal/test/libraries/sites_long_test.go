@@ -114,6 +114,7 @@ func (s *twoSites) lose(ctx context.Context, title, ready string) {
 }
 
 const (
+	onlyInstance  = "restart of the only instance"
 	lostSite      = "lost site"
 	lostProtected = "lost site with `zero_loss.transactions`"
 )
@@ -191,6 +192,7 @@ func (s *twoSites) judge() string {
 }
 
 func allowed(p part, st story, f fate) bool {
+	outage := st.title == lostProtected || st.title == onlyInstance
 	switch {
 	case f.hangs:
 		return false
@@ -199,8 +201,8 @@ func allowed(p part, st story, f fate) bool {
 	case f.lost > 0:
 		return false
 	case !p.writes():
-		return st.title == lostProtected || p.Role == foreign.Sharer || rejoins(p.Library) || f.doubled+f.errors == 0
-	case st.title == lostProtected:
+		return outage || p.Role == foreign.Sharer || rejoins(p.Library) || f.doubled+f.errors == 0
+	case outage:
 		return f.doubled == 0 || p.Role == foreign.Producer && p.Option != "idempotent" && !idempotentByDefault(p.Library)
 	}
 	// kafkajs commits a transaction's offsets without its group's generation, so any rebalance can make it repeat output.

@@ -99,7 +99,7 @@ func (r *swapRig) frontTLS(keys ...string) string {
 	return fmt.Sprintf("tls: {enabled: true, cert_file: %q, key_file: %q, %s}", cert, key, strings.Join(keys, ", "))
 }
 
-// secureSite is a broker with a listener for SASL_SSL. Its own listener stays open, for the test.
+// secureSite is a cluster with a listener for SASL_SSL. Its own listener stays open, for the test.
 type secureSite struct {
 	site
 	address string
@@ -109,7 +109,8 @@ type secureSite struct {
 // broker adds that listener to the options. The sessions of SCRAM-SHA-256 have no end, and Lockstep uses that for itself. So each
 // one that the broker ends is a client's.
 func (r *swapRig) broker(ctx context.Context, o testkafka.Options, swaps bool, logins ...foreign.Login) *secureSite {
-	s := &secureSite{site: site{name: o.Name}, address: r.ports().Addr(0)}
+	ports := r.ports()
+	s := &secureSite{site: site{name: o.Name}, address: ports.Addr(0)}
 	plain, salted := kafkaModules+"plain.PlainLoginModule required", []foreign.Login{loginOf(scram256, "lockstep")}
 	for _, l := range logins {
 		if l.Mechanism == "PLAIN" {
@@ -130,7 +131,9 @@ func (r *swapRig) broker(ctx context.Context, o testkafka.Options, swaps bool, l
 	}
 	maps.Copy(props, o.Props)
 	o.Props, o.JVMArgs = props, append(o.JVMArgs, testkafka.LogSessions)
-	o.Listeners = append(o.Listeners, testkafka.Listener{Name: "SECURE", Protocol: "SASL_SSL", Listen: s.address, Advertised: s.address})
+	for i := range max(o.Brokers, 1) {
+		o.Listeners = append(o.Listeners, testkafka.Listener{Name: "SECURE", Broker: i + 1, Protocol: "SASL_SSL", Listen: ports.Addr(i), Advertised: ports.Addr(i)})
+	}
 	s.cluster = testkafka.Start(r.t, o)
 	s.item = fmt.Sprintf("{name: %s, bootstrap: [%q], tls: {enabled: true, ca_file: %q}, %s, client_logins: %s}", o.Name, s.address, r.authority, r.own, way)
 	r.setSCRAM(ctx, s, salted...)
