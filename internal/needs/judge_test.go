@@ -225,3 +225,16 @@ func TestArrived(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyALibraryWithAWrongNonceIsAwaitedByItsName(t *testing.T) {
+	app := Login{Mechanism: "SCRAM-SHA-512", User: "app"}
+	for oddity, want := range map[int64]int{0: 0, WrongNonce: 1} {
+		s := newScene()
+		s.used(Need{Kind: LogsIn, Login: app, Library: "named", Value: oddity})
+		moved := s.Now
+		s.there(Need{Kind: LogsIn, Login: app}, "")
+		require.Equal(t, want, Awaited(s.current(), moved))
+		s.there(Need{Kind: LogsIn, Login: app, Library: "named"}, "FAILED")
+		require.Zero(t, Awaited(s.current(), moved))
+	}
+}

@@ -127,19 +127,18 @@ func (j *judge) neverCreated(r Row) bool {
 
 // Awaited counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since.
 func Awaited(c Case, moved time.Time) int {
-	awaited := map[Need]bool{}
-	for _, r := range c.Seen.Rows {
-		if r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) {
-			if _, known := awaited[r.Gist()]; r.Side == c.To || !known && r.Refusal == "" {
-				awaited[r.Gist()] = r.Side != c.To
-			}
+	rows := where(c.Seen.Rows, func(r Row) bool { return r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) })
+	answered, users, awaited := map[Need]bool{}, map[Login]bool{}, map[Login]bool{}
+	for _, r := range rows {
+		if r.Side == c.To {
+			answered[r.Gist()], users[r.Login] = true, true
 		}
 	}
-	n := 0
-	for _, is := range awaited {
-		if is {
-			n++
+	for _, r := range rows {
+		// The library matters only for its nonce. franz-go 1.20 names itself only on its first connections, so it comes back as another.
+		if r.Refusal == "" && (!users[r.Login] || r.Value == WrongNonce && !answered[r.Gist()]) {
+			awaited[r.Login] = true
 		}
 	}
-	return n
+	return len(awaited)
 }

@@ -80,8 +80,8 @@ func (t *Table) Note(k Key, c Sighting, held Held) {
 		return
 	}
 	stale, mended := c.At.Sub(e.Last) > time.Minute && e.open == 0, !t.refused.Before(e.shown())
-	if stale || mended || k.Tried || k.Refusal != "" {
-		t.changed(k.Tried || stale && k.Kind.login())
+	if urgent := k.Tried || k.Kind.login() && (stale || t.cameBack(e)); urgent || stale || mended || k.Refusal != "" {
+		t.changed(urgent)
 	}
 	if k.Refusal != "" {
 		if stale {
@@ -94,6 +94,14 @@ func (t *Table) Note(k Key, c Sighting, held Held) {
 		}
 	}
 	e.join(Row{Last: c.At, Clients: []Sighting{c}})
+}
+
+// cameBack reports whether a need was last shown at the other cluster. The report of a switch waits to hear of such logins.
+func (t *Table) cameBack(e *entry) bool {
+	k := e.Key
+	k.Side = k.Side.Other()
+	other := t.rows[k]
+	return other != nil && other.shown().After(e.shown())
 }
 
 // Release ends the needs of a connection.

@@ -136,7 +136,8 @@ func TestSwappedLoginsAreProvenBothWays(t *testing.T) {
 			runSwapping(t, at, func(s *swapping) {
 				cl := s.open()
 				s.tells("check --wide", 0, "(?s)accept 1 login of the users file.*accept 1 login of the users file")
-				for _, to := range []string{standby, primary} {
+				for _, to := range []string{standby, primary, standby} {
+					time.Sleep(12 * time.Second) // the notes come to rest
 					s.awaitCheck(standby, to)
 					require.Contains(s, s.run(standby, "switch --check --try-logins --wide --to "+to), "the users file are proven on 2 instances")
 					require.NotContains(s, s.run(standby, "switch --to "+to), "login")
