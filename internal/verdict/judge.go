@@ -26,6 +26,7 @@ type Facts struct {
 	Findings       Findings  // about no single mirror; one that blocks does so for all
 	// Clients is nil unless a topic that keeps its offsets is detached.
 	Clients *clientnote.Census
+	Swapped bool // Lockstep verifies the logins of this cluster's clients, so the brokers may not know them
 }
 
 // Judge returns the verdict.

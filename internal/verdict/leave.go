@@ -65,13 +65,17 @@ func (res *Result) leave(f *Facts) {
 	}
 	c := f.Clients
 	res.Clients, res.Advice, res.Command = c.Clients, "", nil
-	say := func(detail, next string) { res.say(IsMoved, "Detached", detail, Step{Text: next}) }
+	var caveat, login string
+	if f.Swapped {
+		caveat, login = " Swapped logins work only through Lockstep, so each client needs its login at this cluster.", " and their login at this cluster"
+	}
+	say := func(detail, next string) { res.say(IsMoved, "Detached", detail, Step{Text: next + caveat}) }
 	switch quiet := f.Now.Sub(c.Left); {
 	case len(c.Clients) > 0:
 		say("Lockstep still has "+plural.Of(len(c.Clients), "client"), "Move the clients below to the brokers.")
 		res.Troubles = append(res.Troubles, Trouble{
 			Kind: KindClients, Title: plural.Of(len(c.Clients), "client") + " still here", Cause: clientList(c.Clients), Count: len(c.Clients),
-			Remedy: "Restart them with the brokers' address. This names what those that store offsets must wait for:", Command: problem.Run("detach --check"),
+			Remedy: "Restart them with the brokers' address" + login + ". This names what those that store offsets must wait for:", Command: problem.Run("detach --check"),
 		})
 	case len(c.Silent) > 0 || c.Left.IsZero():
 		say("it is not known yet who comes through Lockstep", "Look again when all instances are running.")

@@ -25,6 +25,7 @@ func TestWhenLockstepCanBeSwitchedOff(t *testing.T) {
 	detached := Entry{Detach: ledger.Detached}
 	res := judge(clientnote.Census{Left: long}, detached)
 	require.True(t, res.Dispensable)
+	require.NotContains(t, res.Next.Text, "login")
 	require.Equal(t, "Detached: Lockstep can be switched off, because it has had no client for 10 min", res.Text)
 
 	for want, res := range map[string]*Result{

@@ -58,6 +58,7 @@ func (h *half) newMonitor(c *config.Config) {
 		},
 		Checks: func() []switchover.Check { return h.attempts.Checks(h.cluster()) }, Own: h.ownFindings,
 		Refusals: h.proxy.Refusals, Clients: h.clients.Troubles, First: h.cluster() == sites.First,
+		Swapped: slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
 	})
 	h.reg.MustRegister(m.Collector())
 	h.monitor = m

@@ -21,7 +21,7 @@ import (
 
 // facts gathers what the verdict rests on, and adds the reports to l. mu is held.
 func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
-	f := &verdict.Facts{Now: l.now, LedgerRead: m.o.View.FreshAt(), LedgerFresh: m.o.View.Fresh(), LedgerGone: m.o.View.Gone()}
+	f := &verdict.Facts{Now: l.now, LedgerRead: m.o.View.FreshAt(), LedgerFresh: m.o.View.Fresh(), LedgerGone: m.o.View.Gone(), Swapped: m.o.Swapped}
 	m.opened.CompareAndSwap(false, f.LedgerFresh)
 	f.Young, f.Opening = m.young(l.now), !m.opened.Load()
 	m.sumUp(l)

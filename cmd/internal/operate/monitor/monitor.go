@@ -45,6 +45,7 @@ type Options struct {
 	Refusals    func() []waves.Refusal                // of this instance's fronts; must not block
 	Clients     func(mirror string) []verdict.Trouble // what stands between its clients and this cluster; must not block
 	First       bool                                  // the ledger is that of the first of two sites
+	Swapped     bool                                  // a listener swaps logins at its cluster
 	Logger      *slog.Logger
 }
 

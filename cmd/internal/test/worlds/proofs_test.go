@@ -294,11 +294,16 @@ func TestACertificateNeedsAnEntryWithItsSubject(t *testing.T) {
 	})
 }
 
+// keepOnlyStandby writes the file with which a migration ends.
+func (s *swapping) keepOnlyStandby() {
+	const file = "listeners: [{address: '%s:9092', broker_ports: 9100-9100}]\nadmin: {address: '%[1]s:9644'}\nusers_file: %s/users.yaml\n" +
+		"clusters: [{name: standby, bootstrap: [%q], client_logins: swap%s}]"
+	s.put("lockstep.yaml", fmt.Sprintf(file, instanceIP(standby), s.node(standby).Dir, s.clusters[standby].Addr(0), s.clusterKeys), standby)
+}
+
 func TestTheOneClusterThatIsLeftIsProvenToo(t *testing.T) {
 	runSwapping(t, standby, func(s *swapping) {
-		const file = "listeners: [{address: '%s:9092', broker_ports: 9100-9100}]\nadmin: {address: '%[1]s:9644'}\nusers_file: %s/users.yaml\n" +
-			"clusters: [{name: standby, bootstrap: [%q], client_logins: swap%s}]"
-		s.put("lockstep.yaml", fmt.Sprintf(file, instanceIP(standby), s.node(standby).Dir, s.clusters[standby].Addr(0), s.clusterKeys), standby)
+		s.keepOnlyStandby()
 		s.tells("check --wide", 0, "accept 1 login")
 		s.revoked.Store("KEY1", true)
 		_, err := s.node(standby).Serve()
@@ -306,6 +311,29 @@ func TestTheOneClusterThatIsLeftIsProvenToo(t *testing.T) {
 		s.tells("status", 0, `! logins of the users file fail(?s:.*)user "app"`)
 		s.client(standby, appLogin("PLAIN"), kgo.ConsumeTopics("t"))
 		s.tells("status", 0, `✗ clients can't use(?s:.*)user "app"`)
+	})
+}
+
+func TestStatusSaysThatSwappedLoginsEndWithLockstep(t *testing.T) {
+	runSwapping(t, standby, func(s *swapping) {
+		s.mirrorKeys = ", same_offsets: {enabled: true}"
+		s.open().Close()
+		s.switchTo(standby, standby)
+		for _, i := range s.instances {
+			require.NoError(s, i.Stop(time.Minute))
+		}
+		s.keepOnlyStandby()
+		_, err := s.node(standby).Serve()
+		require.NoError(s, err)
+		s.tells("delete --mirror dc1", 0, "Deleted")
+		s.tells("detach --all", 0, "Detached")
+		cl := s.client(standby, appLogin("PLAIN"))
+		s.write(cl, "detached")
+		const end = `.*\n.*logins work only through Lockstep`
+		s.tells("status", 0, "^Detached: Lockstep still has 1 client"+end+"(?s:.*)address and their login at this cluster")
+		cl.Close()
+		time.Sleep(10 * time.Minute)
+		s.tells("status", 0, "^Detached: Lockstep can be switched off"+end)
 	})
 }
 
