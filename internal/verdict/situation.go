@@ -208,7 +208,8 @@ func (s *Sites) explains(t Trouble) bool {
 
 func (v *Verdict) place(s *Sites, all []Trouble) {
 	found := slices.DeleteFunc(slices.Clone(s.Troubles), func(t Trouble) bool { return !t.Blocks })
-	own := v.serious
+	own, ready := v.serious, v.State == Ready
+	refused, _ := split(found, needs.KindRefused)
 	v.serious = slices.DeleteFunc(slices.Concat(found, own), s.explains)
 	v.restate(s, len(found)+len(s.Starting) > 0)
 	notReady, uncopied := headNotReady, !s.Read && s.Follows && s.FromReadable
@@ -239,6 +240,8 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 		v.say(IsGone, capital(titles(own)), "it has the clients of some waves, and nothing is copied", Step{v.Advice, v.Command})
 	case uncopied:
 		v.say(IsNotReady, notReady, titles(v.serious)+"; the clients are on "+s.From+", and nothing is copied", Step{Text: mendFirst})
+	case len(refused) > 0:
+		v.refused(s, ready)
 	case len(own) > 0:
 		v.say(IsNotReady, notReady, v.detail(), Step{Text: mendFirst})
 	case len(found) > 0:
@@ -252,6 +255,17 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 	if v.State == NotNow && s.Read && s.Unfenced && !s.Disputed && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
 		v.Next = Step{v.Advice, v.Command}
 	}
+}
+
+// refused leads with the clients that stand still now. "Not ready" would read as "don't switch", although a switch may help them.
+func (v *Verdict) refused(s *Sites, copyReady bool) {
+	_, others := split(v.serious, needs.KindRefused)
+	next := Step{Text: mendFirst}
+	if copyReady && len(others) == 0 && !s.Apart {
+		next = Step{"Mend the first problem below, or see whether the clients would work on " + s.To + ":", problem.Run("switch --to", s.To, "--check")}
+	}
+	v.say(IsNotReady, "Clients are refused", "some can't use cluster "+s.From+", which is in use"+also(others), next)
+	v.general = len(others) == 0
 }
 
 // comesBeforeFailback reports whether a trouble stops the clients, or would stop a failback. Any other may end with one.

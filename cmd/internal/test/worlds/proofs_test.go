@@ -228,6 +228,7 @@ func TestARevokedKeyRaisesTheVerdictWithoutASwitch(t *testing.T) {
 		s.revoked.Store("KEY1", true)
 		cl := s.app()
 		s.tells("status --check", 4, `on instance at-primary, .* user "app" fails at cluster primary.*shuts out client "shop"`)
+		s.tells("status", 0, `^Clients are refused: some can't use cluster primary, which is in use\n.*\n  \$ lockstep `+checkStandby)
 		s.tells("check", 1, `on this machine, .* user "app" fails at cluster primary`)
 		s.tells(checkStandby, 0, "")
 		s.showsNoSecret()
