@@ -210,11 +210,21 @@ func (t *Tally) Outcomes() []Outcome {
 // resultOf returns what the instance knows of a seen login.
 func (p *Proof) resultOf(mark string, side epoch.Side) (State, string) {
 	for _, o := range p.Outcomes {
-		if _, has := sort.Find(len(o.Marks)/markLen, func(i int) int { return cmp.Compare(mark, o.Marks[i*markLen:][:markLen]) }); has && o.Side == side {
+		if o.Side == side && o.has(mark) {
 			return o.State, o.Why
 		}
 	}
 	return Pending, ""
+}
+
+// felt reports whether a seen login has lately failed for a client of the instance.
+func (p *Proof) felt(l Login, side epoch.Side) bool {
+	return slices.ContainsFunc(p.Outcomes, func(o Outcome) bool { return o.Felt && o.Side == side && o.has(markOf(l)) })
+}
+
+func (o Outcome) has(mark string) bool {
+	_, found := sort.Find(len(o.Marks)/markLen, func(i int) int { return cmp.Compare(mark, o.Marks[i*markLen:][:markLen]) })
+	return found
 }
 
 func (o Outcome) users() string {

@@ -153,7 +153,7 @@ func (j *judge) swapped() {
 		}
 	}
 	j.idle(j.To, rows)
-	j.idle(j.To.Other(), where(j.swappedAt(j.To.Other()), j.working)) // see shutOut
+	j.idle(j.To.Other(), j.working(j.To.Other())) // see shutOut
 }
 
 // prepared judges the entries, ports and files of each instance, whichever clients were seen.
@@ -296,7 +296,7 @@ func (j *judge) shutOut() map[Login]bool {
 			Kind: KindRefused, Blocks: true, Title: "clients can't use the destination", Cause: d.on() + d.what.cause + clients, Remedy: d.what.remedy,
 		}})
 	}
-	for _, d := range j.doubts(where(j.swappedAt(j.To), j.working), j.To) {
+	for _, d := range j.doubts(j.working(j.To), j.To) {
 		if d.what.State == Failed || d.what.State == Missing {
 			refuses(d, ", which shuts out "+who(d.rows))
 			for _, r := range d.rows {
@@ -324,8 +324,13 @@ func (j *judge) swappedAt(side epoch.Side) []Row {
 	})
 }
 
-// working does not ask whether a login was replaced, because clients with other logins share default ids.
-func (j *judge) working(r Row) bool { return j.Now.Sub(r.Last) <= atWork }
+// working returns those whose clients run. One with only a certificate renews no row while the brokers refuse its user, so the
+// proofs count too. It does not ask whether a login was replaced, because clients with other logins share default ids.
+func (j *judge) working(side epoch.Side) []Row {
+	return where(j.swappedAt(side), func(r Row) bool {
+		return j.Now.Sub(r.Last) <= atWork || slices.ContainsFunc(j.Seen.Proofs, func(p Proof) bool { return p.felt(r.Login, side) })
+	})
+}
 
 // idle warns of the failing logins at a side that are not among the rows which another rule judges.
 func (j *judge) idle(side epoch.Side, judged []Row) {

@@ -255,12 +255,11 @@ func (r *run) results() (ports []needs.Port, _ []needs.Outcome) {
 	}
 	for _, t := range r.tasks {
 		w := t.way()
-		got := needs.Result{Side: w.side, Swap: w.Swap, State: t.state, Why: t.why, Seen: len(t.claims) > 0}
+		got := needs.Result{Side: w.side, Swap: w.Swap, State: t.state, Why: t.why, Seen: len(t.claims) > 0, Felt: t.state == needs.Failed && !t.felt.IsZero()}
 		switch {
 		case t.user == nil:
 			ports = append(ports, needs.Port{Side: w.side, Listener: w.listener, Number: w.Port, State: t.state, Why: t.why})
 		case !got.Seen:
-			got.Felt = t.state == needs.Failed && !t.felt.IsZero()
 			tally.Add(needs.Login{User: t.user.Username, Subject: t.user.Subject}, got)
 		}
 		for _, l := range t.claims {

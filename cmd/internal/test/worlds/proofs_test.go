@@ -271,13 +271,36 @@ func TestAnInstanceThatDoesNotSwapIsNamed(t *testing.T) {
 	})
 }
 
+func (s *swapping) askForCertificates(t *testing.T) *tlstest.CA {
+	ca := tlstest.NewCA(t)
+	cert, key := ca.Files(t, s.dir, "front", "front", instanceIP(primary))
+	authority := filepath.Join(s.dir, "authority")
+	tlstest.Write(t, authority, ca.PEM)
+	s.listenerKeys = fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q, client_auth: optional, client_ca_file: %q}", cert, key, authority)
+	return ca
+}
+
+func TestACertificatesUserIsNamedForAsLongAsItIsShutOut(t *testing.T) {
+	runSwapping(t, primary, func(s *swapping) {
+		ca := s.askForCertificates(t)
+		s.put("users.yaml", "users: [{client: {subject: CN=billing}, at: {primary: {sasl: {mechanism: PLAIN, username: KEY1, password_file: key}}}}]", primary, standby)
+		s.startSwapping(primary)
+		s.startSwapping(standby)
+		billing := s.overTLS(ca, ca.Certificate(t, "billing"))
+		cl := s.client(primary, billing)
+		s.write(cl, "first")
+		cl.Close()
+		s.revoked.Store("KEY1", true)
+		time.Sleep(11 * time.Minute)
+		s.client(primary, billing, kgo.ConsumeTopics("t"))
+		s.tells("status --check", 4, `user "CN=billing" fails at cluster primary.*shuts out`)
+	})
+}
+
 func TestACertificateNeedsAnEntryWithItsSubject(t *testing.T) {
 	runTwoSites(t, func(two *twoSites) {
-		s, ca := &swapping{twoSites: two, at: standby}, tlstest.NewCA(t)
-		cert, key := ca.Files(t, s.dir, "front", "front", instanceIP(primary))
-		authority := filepath.Join(s.dir, "authority")
-		tlstest.Write(t, authority, ca.PEM)
-		s.listenerKeys = fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q, client_auth: optional, client_ca_file: %q}", cert, key, authority)
+		s := &swapping{twoSites: two, at: standby}
+		ca := s.askForCertificates(t)
 		s.put("users.yaml", "users: []", primary, standby)
 		s.startSwapping(primary)
 		s.startSwapping(standby)
