@@ -132,6 +132,23 @@ func TestTrialsKeepTheirPausesAndOutlastAnOutage(t *testing.T) {
 	})
 }
 
+func TestAnEarlierSuccessDoesNotAnswerARequest(t *testing.T) {
+	inWorld(t, []string{"app"}, func(w *world.World, r *rig, _ [2]*world.Cluster) {
+		r.enter("app", key("app"))
+		r.seen = []needs.Login{{Mechanism: "PLAIN", User: "app"}}
+		w.Net.SetLink("new", "old", simnet.Link{Delay: time.Second / 2})
+		p := r.prover(w)
+		defer start(w.Context(), p)()
+		for range 2 {
+			time.Sleep(time.Minute)
+			require.Equal(w, states{needs.Accepted: 1}, statesAt(p.Proof(), passing))
+			p.Again(time.Now())
+			time.Sleep(2 * time.Second)
+			require.Equal(w, states{needs.Pending: 1}, statesAt(p.Proof(), passing))
+		}
+	})
+}
+
 func TestADeadClusterHoldsNoneOfManyUsersUp(t *testing.T) {
 	names := make([]string, 10_000)
 	for i := range names {

@@ -141,7 +141,7 @@ func (p *Prover) try(ctx context.Context, t *task) result {
 }
 
 func (r *run) end(e ending, now time.Time) {
-	before := e.result
+	before := r.standing(e.task)
 	if e.account() != nil && e.got.state == needs.Failed { // a refusal by the first way may have held the others back
 		e.attempts = slices.Concat(e.attempts[1:], e.attempts[:1])
 	}
@@ -149,12 +149,20 @@ func (r *run) end(e ending, now time.Time) {
 	if e.take(e.got, now); e.account() != nil && e.got.state != needs.Pending {
 		r.heard[e.account()] = e.account().Last().At
 	}
-	r.stale = r.stale || e.result != before
+	r.stale = r.stale || r.standing(e.task) != before
 }
 
 // owed reports whether a task has had no trial since the start, or since the operator's request.
 func (r *run) owed(t *task) bool {
 	return r.o.Own[t.way().side] != nil && (t.tried.IsZero() || t.tried.Before(r.again))
+}
+
+// standing withholds a success from before the operator's request, because the trials of many users outlast the check that waits.
+func (r *run) standing(t *task) result {
+	if t.state == needs.Accepted && t.tried.Before(r.again) {
+		return result{state: needs.Pending}
+	}
+	return t.result
 }
 
 // due puts those first that are owed, and then those that have waited longest.
@@ -193,7 +201,7 @@ func (r *run) review(now time.Time, seen []needs.Seen) {
 		r.stale = true
 	}
 	if asked := *r.asked.Load(); !asked.Equal(r.request) {
-		r.request, r.again = asked, now
+		r.request, r.again, r.stale = asked, now, true
 	}
 	r.next.Broken = ""
 	if err := r.o.Users.Broken(); err != nil {
@@ -254,11 +262,11 @@ func (r *run) results() (ports []needs.Port, _ []needs.Outcome) {
 		}
 	}
 	for _, t := range r.tasks {
-		w := t.way()
-		got := needs.Result{Side: w.side, Swap: w.Swap, State: t.state, Why: t.why, Seen: len(t.claims) > 0, Felt: t.state == needs.Failed && !t.felt.IsZero()}
+		w, is := t.way(), r.standing(t)
+		got := needs.Result{Side: w.side, Swap: w.Swap, State: is.state, Why: is.why, Seen: len(t.claims) > 0, Felt: t.state == needs.Failed && !t.felt.IsZero()}
 		switch {
 		case t.user == nil:
-			ports = append(ports, needs.Port{Side: w.side, Listener: w.listener, Number: w.Port, State: t.state, Why: t.why})
+			ports = append(ports, needs.Port{Side: w.side, Listener: w.listener, Number: w.Port, State: is.state, Why: is.why})
 		case !got.Seen:
 			tally.Add(needs.Login{User: t.user.Username, Subject: t.user.Subject}, got)
 		}
