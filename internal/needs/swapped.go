@@ -238,7 +238,7 @@ func (j *judge) files() {
 func (j *judge) alike() {
 	var digests []shared[string]
 	var changed time.Time
-	var untold, plain, keyed []string
+	var untold, plain, keyed, behind []string
 	for _, p := range j.Seen.Proofs {
 		if p.Untold {
 			untold = append(untold, p.Instance)
@@ -246,6 +246,9 @@ func (j *judge) alike() {
 		}
 		if p.Digest != "" {
 			digests, changed = share(digests, p.Digest, p.Instance), later(changed, p.Since)
+		}
+		if p.Ways.lack(j.Ways) {
+			behind = append(behind, p.Instance)
 		}
 		for _, o := range j.Seen.Proofs {
 			if p.Ways.lack(o.Ways) {
@@ -262,6 +265,8 @@ func (j *judge) alike() {
 			Cause:  "logins are swapped, or go to another port, on " + some("instance", sorted(keyed)) + " but not on " + some("instance", sorted(plain)),
 			Remedy: "Give all instances the same client_logins and the same listeners in the same order, and restart those that you change.",
 		}})
+	} else if len(behind) > 0 { // only `lockstep check` has a file with which no instance runs
+		j.warn(GateUsers, "logins are swapped, or go to another port, in this file but not on "+some("instance", sorted(behind)), "Restart each instance with this file.", nil)
 	}
 	if len(digests) > 1 && j.Now.Sub(changed) > rollout {
 		var groups []string
