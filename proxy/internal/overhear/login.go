@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -75,7 +74,7 @@ func (e *Ear) Token(token []byte) {
 	}
 	switch s.tokens++; {
 	case s.tokens == 1 && e.Login.SCRAM():
-		e.Login.User = clientnote.Name(strings.NewReplacer("=2C", ",", "=3D", "=").Replace(attribute(token, "n=")))
+		e.Login.User = userName(strings.NewReplacer("=2C", ",", "=3D", "=").Replace(attribute(token, "n=")))
 		if s.nonce = attribute(token, "r="); strings.EqualFold(attribute(token, "tokenauth="), "true") {
 			e.Login.User, s.oddity = "", needs.Delegated
 		} else if s.fragile() {
@@ -88,10 +87,16 @@ func (e *Ear) Token(token []byte) {
 		}
 		s.nonce = ""
 	case s.tokens == 1 && e.Login.Repeatable():
-		if e.Login.User = clientnote.Name(userIn(e.Login.Mechanism, token)); len(token) > 0 && len(token) < MostBytes && e.To.Repeats() {
+		if e.Login.User = userName(userIn(e.Login.Mechanism, token)); len(token) > 0 && len(token) < MostBytes && e.To.Repeats() {
 			s.token = slices.Clone(token)
 		}
 	}
+}
+
+// userName bounds what a stranger may send. It keeps more than of a client id, because a name that is cut finds no entry and no ACL.
+func userName(name string) string {
+	const longest = 1024
+	return strings.Clone(strings.ToValidUTF8(name[:min(len(name), longest)], "?"))
 }
 
 func attribute(message []byte, prefix string) string {

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
@@ -358,6 +359,18 @@ func TestStatusSaysThatSwappedLoginsEndWithLockstep(t *testing.T) {
 		cl.Close()
 		time.Sleep(10 * time.Minute)
 		s.tells("status", 0, "^Detached: Lockstep can be switched off"+end)
+	})
+}
+
+func TestAUserWithALongNameFindsItsEntry(t *testing.T) {
+	runSwapping(t, primary, func(s *swapping) {
+		name := strings.Repeat("tenant/", 30)
+		s.put("users.yaml", "users: [{client: {username: "+name+", password_file: app}, at: {primary: {sasl: {mechanism: PLAIN, username: KEY1, password_file: key}}}}]", primary, standby)
+		s.startSwapping(primary)
+		s.startSwapping(standby)
+		s.write(s.client(primary, kgo.SASL(plain.Auth{User: name, Pass: appPassword}.AsMechanism())), "first")
+		s.tells(checkStandby, 1, `would refuse client.*the password that the users file has for user "tenant/.* fails at cluster standby`)
+		require.NotContains(s, s.run(standby, "status"), "no entry")
 	})
 }
 
