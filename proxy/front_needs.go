@@ -46,13 +46,10 @@ func (h *hearing) name() {
 		return
 	}
 	h.Login.Subject, h.Login.Listener = "", max(slices.Index(s.p.listeners, s.listener), 0)
-	if s.cert != nil && (s.listener.Identity != nil || h.swaps() && h.Login.Mechanism == "") {
+	if s.cert != nil && (s.listener.Identity != nil || s.listener.swapsAnywhere() && h.Login.Mechanism == "") {
 		h.Login.Subject, h.SASLOutranks = tlsconf.Subject(s.cert), s.listener.Identity == nil
 	}
 }
-
-// swaps reports whether the client's login is swapped at either cluster. The users file then proves it, and its own tokens stay here.
-func (h *hearing) swaps() bool { return h.s.listener.swapsAnywhere() }
 
 // endHearing is called when a session parts from its broker.
 func (s *session) endHearing() {

@@ -47,6 +47,9 @@ func (h *hearing) trialKey(n needs.Need) needs.Key {
 // tries reports whether the other cluster is kept ready for the clients. A source without a ledger is left behind for good.
 func (h *hearing) tries() bool { return h.side == epoch.SideSource || h.s.front.twin != nil }
 
+// triesTokens reports whether the client's own tokens go there. If either cluster swaps logins, the users file is tried instead.
+func (h *hearing) triesTokens() bool { return h.tries() && !h.s.listener.swapsAnywhere() }
+
 // protected reports whether the client's secret would be as safe on its way to the other cluster as it is now.
 func (h *hearing) protected() bool {
 	on := func(side epoch.Side) tlsconf.Protection {
@@ -59,7 +62,7 @@ func (h *hearing) protected() bool {
 
 // Repeats implements [overhear.Listener].
 func (h *hearing) Repeats() bool {
-	return h.tries() && !h.swaps() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.protected()
+	return h.triesTokens() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.protected()
 }
 
 // LetIn implements [overhear.Listener].
@@ -68,7 +71,7 @@ func (h *hearing) LetIn(token []byte) {
 	switch trials := h.s.p.trials; {
 	case token != nil:
 		trials.Repeat(h.trial(h.LogsIn()), token)
-	case !h.tries() || h.swaps() || !h.Login.SCRAM() && !h.Login.Repeatable():
+	case !h.triesTokens() || !h.Login.SCRAM() && !h.Login.Repeatable():
 	case !h.protected():
 		trials.Withhold(h.trial(h.LogsIn()))
 	}
@@ -121,7 +124,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 func (h *hearing) closeForTrial(pause time.Duration) {
 	s := h.s
 	h.tryEntrance() // it needs no new connection
-	if !h.tries() || h.swaps() || !h.LogsIn().Triable() || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
+	if !h.triesTokens() || !h.LogsIn().Triable() || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.visit.client, pause) {
 		return
 	}
 	if !h.protected() {
@@ -151,7 +154,7 @@ type diverted struct {
 // diverts reports whether the SASL message that the client has just begun goes to the other cluster.
 func (h *hearing) diverts(bare bool) bool {
 	s := h.s
-	if h.diverted != nil || h.swaps() || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.visit.client) || !h.protected() {
+	if h.diverted != nil || !h.triesTokens() || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.visit.client) || !h.protected() {
 		return h.diverted != nil
 	}
 	d := &diverted{bare: bare, tokens: make(chan []byte, 2)}
