@@ -83,6 +83,12 @@ func (s *swapping) startSwapping(site string) {
 	})
 }
 
+func (s *swapping) stopBoth() {
+	for _, i := range s.instances {
+		require.NoError(s, i.Stop(time.Minute))
+	}
+}
+
 // app returns a client that reads all the time.
 func (s *swapping) app() *kgo.Client {
 	cl := s.client(primary, appLogin("SCRAM-SHA-256"), kgo.ClientID("shop"), kgo.ConsumeTopics("t"), kgo.FetchMaxWait(500*time.Millisecond))
@@ -292,7 +298,12 @@ func TestACertificatesUserIsNamedForAsLongAsItIsShutOut(t *testing.T) {
 		s.write(cl, "first")
 		cl.Close()
 		s.revoked.Store("KEY1", true)
-		time.Sleep(11 * time.Minute)
+		time.Sleep(3 * time.Second) // for the note
+		s.stopBoth()                // so that the minutes pass quickly
+		time.Sleep(12 * time.Minute)
+		s.startSwapping(primary)
+		s.startSwapping(standby)
+		s.tells("status --check", 0, "logins of the users file fail")
 		s.client(primary, billing, kgo.ConsumeTopics("t"))
 		s.tells("status --check", 4, `user "CN=billing" fails at cluster primary.*shuts out`)
 	})
@@ -344,9 +355,7 @@ func TestStatusSaysThatSwappedLoginsEndWithLockstep(t *testing.T) {
 		s.mirrorKeys = ", same_offsets: {enabled: true}"
 		s.open().Close()
 		s.switchTo(standby, standby)
-		for _, i := range s.instances {
-			require.NoError(s, i.Stop(time.Minute))
-		}
+		s.stopBoth()
 		s.keepOnlyStandby()
 		_, err := s.node(standby).Serve()
 		require.NoError(s, err)
