@@ -107,10 +107,11 @@ func (s *source) followACLs(ctx context.Context) error {
 			}
 		}
 		list := watch.warnings()
-		if told != "" && s.m.owned.Has(owner) && !s.topics.Deleted() {
+		keeps := s.m.owned.Has(owner) && !s.topics.Deleted()
+		if told != "" && keeps {
 			list = append(list, Warning{Text: "ACLs are not in step with the source, so clients may be refused after a failover: " + told + ". `lockstep acls` shows the difference"})
 		}
-		if watch.forbids != nil && s.m.owned.Has(owner) && !s.topics.Deleted() {
+		if watch.forbids != nil && keeps {
 			list = append(list, Warning{Text: watch.forbids.Error()})
 		}
 		s.warn("acls", list...)
@@ -155,7 +156,9 @@ func (s *source) aclsRest() bool {
 		return false
 	}
 	theirs, _ := topicsHost{s}.Followed()
-	return s.m.opts.View.Clients(s.o.Name).Here || theirs != nil && !s.leads() && s.mirrorsBack(theirs)
+	// Waves may have all the topics. They count only at two sites, where one direction always rests because the clients are there.
+	leads := s.leads() || s.o.SourceLedger != nil && s.anyLeads()
+	return s.m.opts.View.Clients(s.o.Name).Here || theirs != nil && !leads && s.mirrorsBack(theirs)
 }
 
 // syncACLs records the plan in the ledger, then adds rules, then removes rules. In
@@ -213,7 +216,8 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 		return acls.Plan{}, nil, err
 	}
 	names := s.o.ACLs.Renaming.now()
-	theirs, err := s.oppositeACLs(names) // before the source's rules, because a copy is forgotten once it is gone
+	// The opposite mirror may make or forget a copy while the source answers, so its memory is read before and after that.
+	before, err := s.oppositeACLs()
 	if err != nil {
 		return acls.Plan{}, nil, err
 	}
@@ -226,9 +230,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 		return acls.Plan{}, nil, fmt.Errorf("list the destination's ACLs (needs Describe on the cluster there): %w", err)
 	}
 	d.NotUnderstood = n
-	sctx, cancel := context.WithTimeout(ctx, sourceACLWait)
-	all, n, err := acls.List(sctx, s.forChores())
-	cancel()
+	all, n, err := s.sourceACLs(ctx)
 	d.NotUnderstood += n
 	var want, kept []ledger.ACL
 	switch {
@@ -241,19 +243,24 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 		kept = s.keptACLs(want, memory, selects)
 		want = append(want, kept...)
 	case errors.Is(err, kerr.SecurityDisabled):
-		return acls.Plan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", err)
+		return acls.Plan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", errors.Unwrap(err))
 	default:
 		// The source may be gone at a failover, so the ledger supplies the rules that were
 		// held back.
-		d.SourceError = fmt.Sprintf("list the source's ACLs (needs Describe on the cluster there): %v", err)
+		d.SourceError = err.Error()
 		for _, r := range memory {
 			if r.Wanted && (!names.Differ() || selects(r)) {
 				want = append(want, r)
 			}
 		}
 	}
+	after, err := s.oppositeACLs()
+	if err != nil {
+		return acls.Plan{}, nil, err
+	}
+	want = acls.WithoutStale(names, acls.WithoutStale(names, want, before), after)
 	mirrored := s.mirrored()
-	p := acls.NewRenamedPlan(names, acls.WithoutStale(names, want, theirs), have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
+	p := acls.NewRenamedPlan(names, want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
 	d.InStep, p.Kept = p.InStep(), kept
 	d.Unnamed, d.Problems = p.Unnamed, acls.Problems(names, p.Unnamed)
 	return p, d, nil

@@ -23,7 +23,7 @@ type aclWatch struct {
 	undone time.Time
 	text   string
 
-	forbids error // of the last sync
+	forbids error // why the clients must not move, by the last sync
 }
 
 func (w *aclWatch) see(p acls.Plan) {

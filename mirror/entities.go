@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -14,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/entities"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
@@ -57,16 +59,16 @@ type Compared struct {
 
 // GroupConfigs compares the configs that are set on the selected groups.
 func (c Comparison) GroupConfigs(ctx context.Context, selects func(group string) bool, keys ConfigFilter) (Compared, error) {
-	return c.compare(ctx, groupConfigs(selects, keys), "")
+	return c.compare(ctx, groupConfigs(selects, keys))
 }
 
 // Quotas compares the client quotas.
 func (c Comparison) Quotas(ctx context.Context, o QuotaOptions) (Compared, error) {
-	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o), c.Renaming.now()), c.Renaming.Whole)
+	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o), c.Renaming.now()))
 }
 
-func (c Comparison) compare(ctx context.Context, k *entities.Kind, shares string) (Compared, error) {
-	d, err := k.Compare(ctx, entities.Mirror{Name: c.Mirror, Shares: shares, Source: c.Source, Destination: c.Destination, Notes: c.Notes, Most: c.MostGroups})
+func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, error) {
+	d, err := k.Compare(ctx, entities.Mirror{Name: wavenote.Whole(c.Notes, c.Mirror), Source: c.Source, Destination: c.Destination, Notes: c.Notes, Most: c.MostGroups})
 	if err != nil {
 		return Compared{}, err
 	}
@@ -82,21 +84,23 @@ func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
 }
 
 // entitySync keeps one kind in step. It implements [stops.Entities].
+//
+// A mirror and its waves select the same entities. So each sync is the whole mirror's, as with ACLs, or else each part would take
+// the others' copies for the destination's own.
 type entitySync struct {
-	name   lossnote.Kind
-	kind   func() *entities.Kind // for one sync
-	s      *source
-	shares string // see [entities.Mirror]
-	turn   turn.Turn
+	name lossnote.Kind
+	kind func() *entities.Kind // for one sync
+	s    *source
+	turn *turn.Turn // of the whole mirror
 }
 
 func (s *source) newEntitySyncs() (all []stops.Entities) {
 	if s.o.Groups != nil {
 		kind := groupConfigs(s.o.Groups.Filter.Match, s.o.Configs)
-		all = append(all, &entitySync{name: kind.Name, s: s, kind: func() *entities.Kind { return kind }})
+		all = append(all, &entitySync{name: kind.Name, s: s, turn: &s.groupConfigsTurn, kind: func() *entities.Kind { return kind }})
 	}
 	if s.o.ACLs.Quotas.Copy {
-		all = append(all, &entitySync{name: lossnote.Quotas, shares: s.o.ACLs.Renaming.Whole, s: s, kind: func() *entities.Kind {
+		all = append(all, &entitySync{name: lossnote.Quotas, s: s, turn: &s.quotasTurn, kind: func() *entities.Kind {
 			return entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas), s.o.ACLs.Renaming.now())
 		}})
 	}
@@ -111,6 +115,18 @@ func (s *source) leads() bool {
 	return !view.Clients(s.o.Name).Here && !s.topics.Deleted() && anyMirrored(view, func(r *ledger.Record) bool {
 		return r.Mirror == s.o.Name && cmp.Or(r.SourceCluster, from) == from && s.o.Filter.Match(r.Topic)
 	})
+}
+
+// anyLeads reports whether the mirror or any of its waves leads.
+func (c *common) anyLeads() bool { return slices.ContainsFunc(c.parts, (*source).leads) }
+
+// armed returns a number that grows whenever a planned switch of the mirror or of a wave is armed, and whether one is now.
+func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
+	for _, s := range c.parts {
+		st := view.Switch(s.o.Name)
+		attempts, now = attempts+st.Attempt, now || st.Step == epoch.SwitchArmed && !st.Lost
+	}
+	return attempts, now
 }
 
 // anyMirrored reports whether a ledger has a partition that counts and is not STOPPED.
@@ -128,17 +144,18 @@ const entityLimit = time.Minute
 func (e *entitySync) Kind() string { return string(e.name) }
 
 // Follow syncs after the topics were synced, and when a switch is armed, so that nothing is left to do behind its fence.
-// Only the instance that keeps the mirror's ACLs does so.
+// Only the instance that keeps the whole mirror's ACLs does so. A wave merely ends a loss that an earlier release has noted for it.
 func (e *entitySync) Follow(ctx context.Context) {
 	s, view := e.s, e.s.m.opts.View
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	var looked, synced time.Time // the newest sync of the topics that was seen, and when the newest one here began
-	var attempt int64
+	var served int64
 	var told string
 	for ctx.Err() == nil {
-		changed, st, at := view.SwitchChanged(), view.Switch(s.o.Name), s.topics.State().At
-		armed := st.Step == epoch.SwitchArmed && !st.Lost && st.Attempt != attempt
+		changed, at := view.SwitchChanged(), s.topics.State().At
+		attempts, armed := s.armed(view)
+		armed = armed && attempts != served
 		switch {
 		case !s.m.owned.Has(ledger.ACLsOwner(s.o.Name)):
 			if !looked.IsZero() {
@@ -148,9 +165,9 @@ func (e *entitySync) Follow(ctx context.Context) {
 		case at.IsZero():
 		case armed, !at.Equal(looked) && time.Since(synced) >= s.o.Refresh/2: // topics may be synced far more often
 			if looked = at; armed {
-				attempt = st.Attempt
+				served = attempts
 			}
-			if synced = time.Now(); !s.leads() {
+			if synced = time.Now(); s != s.whole() || !s.anyLeads() {
 				synced = time.Time{}
 			}
 			told = e.round(ctx, !synced.IsZero(), told)
@@ -209,8 +226,11 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 		return nil, err
 	}
 	defer e.turn.End()
-	s, kind := e.s, e.kind()
-	m := entities.Mirror{Name: s.o.Name, Shares: e.shares, Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
+	s, kind := e.s.whole(), e.kind()
+	m := entities.Mirror{Name: s.o.Name, Waves: s.o.Waves.Waves(), Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
+	if e.name == lossnote.GroupConfigs { // a quota has no home, because its user may have clients in several waves
+		m.Moved = s.hasMoved()
+	}
 	if theirs, _ := (topicsHost{s}).Followed(); theirs != nil {
 		m.Back.Copied = confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
 		m.Back.Runs = len(m.Back.Copied) > 0 && s.mirrorsBack(theirs)
@@ -219,7 +239,7 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 	if err != nil {
 		return nil, err
 	}
-	if d.Blind || d.Due == 0 && !keeper || d.Due > 0 && !s.leads() { // a failover may have come meanwhile
+	if d.Blind || d.Due == 0 && !keeper || d.Due > 0 && !s.anyLeads() { // a failover may have come meanwhile
 		return d.Gaps, nil
 	}
 	var example string
@@ -244,7 +264,7 @@ func (s *source) mirrorsBack(theirs *ledger.View) bool {
 }
 
 func (e *entitySync) Carry(ctx context.Context) error {
-	if !e.s.leads() {
+	if !e.s.anyLeads() {
 		return nil
 	}
 	_, err := e.sync(ctx, false)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -22,9 +23,6 @@ type Renaming struct {
 	To    epoch.Side // the mirror's destination
 	// Unlisted says that some listener lets clients without an entry into both clusters.
 	Unlisted bool
-	// Whole names the mirror whose waves share one note of the quotas that they have set. A wave that has moved syncs no more, so a quota
-	// that only it knew would stay with its name when that becomes another user's.
-	Whole string
 }
 
 // now takes the table for one sync, which a reload must not change halfway.
@@ -34,7 +32,7 @@ func (r Renaming) now() principals.Names {
 
 // selects returns the test for the source's rules that a mirror is to copy.
 func (o *ACLOptions) selects(n principals.Names, topics *TopicFilter) func(ledger.ACL) bool {
-	rules, filter, own := o.rules(), topics.rules(), "User:"+o.Quotas.SourceUser
+	rules, filter, own := o.rules(), topics.rules(), principals.User+o.Quotas.SourceUser
 	return func(r ledger.ACL) bool {
 		// Lockstep's own user can have no entry, so nobody is asked for one.
 		if n.Differ() && (r.Principal == own && own != principals.Anonymous || n.Excluded(o.Users, r.Principal)) {
@@ -48,7 +46,7 @@ func (o *ACLOptions) selects(n principals.Names, topics *TopicFilter) func(ledge
 func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *TopicFilter) ([]problem.Problem, error) {
 	all, _, err := acls.List(ctx, c.Source)
 	if err != nil && !errors.Is(err, kerr.SecurityDisabled) {
-		return nil, fmt.Errorf("list the source's ACLs (needs Describe on the cluster there): %w", err)
+		return nil, listFailed(err)
 	}
 	names := c.Renaming.now()
 	selects := o.selects(names, topics)
@@ -56,13 +54,40 @@ func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *Topic
 	return acls.Problems(names, unnamed), nil
 }
 
-// oppositeACLs returns the memory of the mirror in the other direction, if that renames rules at the same time as this one. With AtOnce
-// only one of them works (see aclsRest).
-func (s *source) oppositeACLs(n principals.Names) ([]ledger.ACL, error) {
-	if !n.Differ() || s.o.ACLs.AtOnce || s.o.SourceLedger == nil {
-		return nil, nil
+// opposite returns the ledger of the mirror in the other direction if that renames rules at the same time as this one, or else nil.
+// With AtOnce only one of them works (see aclsRest).
+func (s *source) opposite() *ledger.View {
+	if s.o.ACLs.Renaming.Users == nil || s.o.ACLs.AtOnce {
+		return nil
 	}
-	return s.o.SourceLedger.ACLs(s.o.Name)
+	return s.o.SourceLedger
+}
+
+// oppositeACLs returns that mirror's memory.
+func (s *source) oppositeACLs() ([]ledger.ACL, error) {
+	if theirs := s.opposite(); theirs != nil {
+		return theirs.ACLs(s.o.Name)
+	}
+	return nil, nil
+}
+
+// sourceACLs lists the source's rules. After it, oppositeACLs knows of each copy among them that still exists.
+func (s *source) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, sourceACLWait)
+	defer cancel()
+	if all, notUnderstood, err = acls.List(ctx, s.forChores()); err != nil {
+		return nil, 0, listFailed(err)
+	}
+	if theirs := s.opposite(); theirs != nil {
+		if _, err := theirs.Sync(ctx, time.Now()); err != nil {
+			return nil, 0, fmt.Errorf("read in the source's ledger which of its ACLs are copies: %w", err)
+		}
+	}
+	return all, notUnderstood, nil
+}
+
+func listFailed(err error) error {
+	return fmt.Errorf("list the source's ACLs (needs Describe on the cluster there): %w", err)
 }
 
 // forbids returns why the clients must not move although a sync has done all that it can, or nil.

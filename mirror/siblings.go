@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -22,6 +23,21 @@ func (s *source) siblings() []wavenote.Sibling {
 }
 
 func (s *source) goneGroups() []string { return wavenote.Gone(s.siblings()) }
+
+// hasMoved returns the test for the groups that have come to the destination with any wave or mirror of this source. Those behind a
+// fence have not, because their switch still carries their configs.
+func (s *source) hasMoved() func(group string) bool {
+	view := s.m.opts.View
+	switched := wavenote.Siblings(view, "", s.cluster())
+	return func(group string) bool {
+		for _, o := range switched {
+			if _, along := slices.BinarySearch(o.Groups, group); along && view.Clients(o.Name).Here {
+				return true
+			}
+		}
+		return s.o.Waves != nil && view.Clients(s.o.Waves.OfGroup(group)).Here
+	}
+}
 
 // serveSiblings does the mirrors' part in the switches of their siblings. Its result fires when that is due again, and is nil if
 // only a change of a switch makes it so.

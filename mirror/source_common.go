@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
@@ -31,6 +32,8 @@ type common struct {
 	led     sourceLedger
 	theirs  atomic.Pointer[follower]
 	groupIO *groups.Common // nil if groups are not synced
+
+	groupConfigsTurn, quotasTurn turn.Turn // see [entitySync]
 }
 
 // commonOf returns that of a mirror or a wave. It makes it for the first of them.

@@ -105,6 +105,18 @@ func TestADenyForbidsTheSwitchIfItsUserMayMove(t *testing.T) {
 	}
 }
 
+func TestTheDenyOfAGroupOfUsersForbidsTheSwitch(t *testing.T) {
+	forth, back := principalstest.Names(t, "a=p")
+	rules := reads("interns-s a+s")
+	rules[0].Principal = "Group:interns"
+	for _, names := range []principals.Names{forth, back} {
+		_, unnamed := Rename(names, rules)
+		found := Problems(names, unnamed)[0]
+		require.True(t, found.Blocks)
+		require.Contains(t, found.Cause, "Group:interns")
+	}
+}
+
 func TestADenyComesFirstAndGoesLast(t *testing.T) {
 	var dst site
 	before, _ := principalstest.Names(t, "a=p", "b=q")

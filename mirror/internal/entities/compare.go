@@ -1,7 +1,6 @@
 package entities
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,11 +59,35 @@ type Mirror struct {
 	Notes               ledger.Notes // nil if the destination has no ledger
 	Back                Back
 	Most                int // bounds the entities that are compared; 0 means all
-	// Shares names the mirror in whose note this one remembers what it has set. By default it has its own.
-	Shares string
+	// Waves are the mirror's. Earlier releases kept a note for each, which a sync takes over.
+	Waves []string
+	// Moved selects the entities whose clients are at the destination already. Nothing of them changes, but the note keeps what
+	// Lockstep has set, which the way back needs. It may be nil.
+	Moved func(entity string) bool
 }
 
-func (m Mirror) memory() string { return cmp.Or(m.Shares, m.Name) }
+// memory returns what the mirror and its waves have set. Where their notes differ, the one that has the destination's value counts.
+func (k *Kind) memory(m Mirror, here Values) (confignote.Entities, error) {
+	all := confignote.Entities{Set: Values{}, Was: Values{}}
+	merge := func(into, from Values) {
+		for entity, values := range from {
+			for key, v := range values {
+				if _, known := into[entity][key]; !known || here.Has(entity, key, v) {
+					into.Put(entity, key, v)
+				}
+			}
+		}
+	}
+	for _, name := range append([]string{m.Name}, m.Waves...) {
+		e, err := confignote.ReadEntities(m.Notes, string(k.Name), name)
+		if err != nil {
+			return all, err
+		}
+		merge(all.Set, e.Set)
+		merge(all.Was, e.Was)
+	}
+	return all, nil
+}
 
 // Diff is the result of a comparison.
 type Diff struct {
@@ -85,12 +108,12 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		}
 		return &Diff{Blind: true, Gaps: gaps{k.unread(role, err): {"the source's " + string(k.Name)}}.list()}, nil
 	}
-	before, _ := confignote.ReadEntities(m.Notes, string(k.Name), m.memory()) // the error comes again below
+	before, _ := k.memory(m, nil) // the error comes again below
 	there, err := k.source(ctx, m.Source, before.Set, m.Most)
 	if err != nil {
 		return blind(source, err)
 	}
-	f := facts{there: there.values, Back: m.Back, unknown: map[string]bool{}, holds: func(gone, all int) bool {
+	f := facts{there: there.values, Back: m.Back, unknown: map[string]bool{}, moved: map[string]bool{}, holds: func(gone, all int) bool {
 		return lossnote.Holds(m.Notes, m.Name, k.Name, gone, all)
 	}}
 	var here reading
@@ -100,13 +123,16 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		}
 	}
 	// Another instance may have noted and set a value meanwhile, which must not pass for the destination's own.
-	if f.memory, err = confignote.ReadEntities(m.Notes, string(k.Name), m.memory()); err != nil {
+	if f.memory, err = k.memory(m, here.values); err != nil {
 		r := reason{cause: "%s don't follow, because it is not known which ones Lockstep has set: " + err.Error(), remedy: "run the release that wrote that entry", fault: true}
 		return &Diff{Blind: true, Gaps: gaps{r: {string(k.Name)}}.list()}, nil //nolint:nilerr // it is a gap
 	}
 	f.here = here.values
 	for _, entity := range slices.Concat(there.skipped, slices.Collect(maps.Keys(there.failed)), slices.Collect(maps.Keys(here.failed))) {
 		f.unknown[entity] = true
+	}
+	for _, entity := range entitiesOf(f.there, f.here) {
+		f.moved[entity] = m.Moved != nil && m.Moved(entity)
 	}
 	p := k.plan(f)
 	for role, r := range map[string]reading{source: there, destination: here} {
@@ -178,7 +204,14 @@ func refuseAll(changes map[string]topicrules.Plan, why error) refusals {
 // doesn't know. from is the source's id.
 func (k *Kind) Apply(ctx context.Context, m Mirror, d *Diff, from string, w *ledger.Writer) error {
 	d.plan.memory.From = from
-	if err := w.PutNotes(ctx, d.plan.memory.Notes(m.Notes, string(k.Name), m.memory())...); err != nil || d.Due == 0 {
+	if err := w.PutNotes(ctx, d.plan.memory.Notes(m.Notes, string(k.Name), m.Name)...); err != nil {
+		return err
+	}
+	var taken []*ledger.Note // they go only once the mirror's note is stored
+	for _, wave := range m.Waves {
+		taken = append(taken, confignote.Entities{}.Notes(m.Notes, string(k.Name), wave)...)
+	}
+	if err := w.PutNotes(ctx, taken...); err != nil || d.Due == 0 {
 		return err
 	}
 	refused, err := k.alter(ctx, m.Destination, d.plan.changes, false)

@@ -1,17 +1,22 @@
 package entities
 
 import (
+	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 	"go.uber.org/goleak"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
@@ -70,6 +75,43 @@ func described(c *kfake.Cluster) *atomic.Int64 {
 		return nil, nil, false
 	})
 	return &n
+}
+
+func TestAMirrorTakesOverTheNotesOfItsWaves(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r, k := newRig(t, kversion.V4_3_0(), kversion.V4_3_0()), sureQuotas()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		require.NoError(t, ledger.EnsureTopic(ctx, kadm.NewClient(r.Destination), 0))
+		opts := fakekafka.Options(t, r.dst.ListenAddrs())
+		view, ended := ledger.NewView(ledger.ViewOptions{Client: opts}), make(chan error, 1)
+		go func() { ended <- view.Run(ctx) }()
+		t.Cleanup(func() { <-ended })
+		require.NoError(t, view.WaitReady(ctx))
+		w, err := ledger.NewWriter(ledger.WriterOptions{Client: opts, View: view})
+		require.NoError(t, err)
+		defer w.Close()
+
+		// The wave was the last to set a, the mirror b, and an operator c.
+		rates := func(a, b, c string) Values {
+			return Values{"user=a": {rate: a}, "user=b": {rate: b}, "user=c": {rate: c}}
+		}
+		for name, set := range map[string]Values{"m": rates("1", "2", "1"), "wave": rates("2", "1", "2")} {
+			require.NoError(t, w.PutNotes(ctx, confignote.Entities{From: "src", Set: set}.Notes(view, string(k.Name), name)...))
+		}
+		for cl, all := range map[*kgo.Client]Values{r.Source: rates("3", "3", "3"), r.Destination: rates("2", "2", "9")} {
+			for entity, values := range all {
+				_, err := k.alter(ctx, cl, map[string]topicrules.Plan{entity: {Alter: values}}, false)
+				require.NoError(t, err)
+			}
+		}
+		r.Notes, r.Waves = view, []string{"wave"}
+		require.NoError(t, k.Apply(ctx, r.Mirror, r.compare(k), "src", w))
+		here, err := k.destination(ctx, r.Destination)
+		require.NoError(t, err)
+		require.Equal(t, rates("3", "3", "9"), here.values)
+		require.Equal(t, Values{"user=a": {rate: "3"}, "user=b": {rate: "3"}}, confignote.CopiedFrom(view, string(k.Name), "src"))
+	})
 }
 
 func TestOnlyGroupsWithConfigsCostAnything(t *testing.T) {

@@ -15,6 +15,7 @@ type Values = confignote.Values
 type facts struct {
 	there, here Values          // of the source and the destination
 	unknown     map[string]bool // the entities of which a cluster has not told the values
+	moved       map[string]bool // see [Mirror]
 	memory      confignote.Entities
 	Back
 	// holds reports whether entities keep their copies although the source has lost them.
@@ -44,10 +45,9 @@ func (k *Kind) plan(f facts) *plan {
 	}
 	ours := k.ours(f)
 	want := k.wanted(f, ours, p)
-	if p.kept = k.gone(f, ours); len(p.kept) > 0 {
-		for _, entity := range p.kept {
-			want[entity] = maps.Clone(ours[entity])
-		}
+	p.kept = k.gone(f, ours)
+	for _, entity := range p.kept {
+		want[entity] = maps.Clone(ours[entity])
 	}
 	if k.adapt != nil {
 		k.adapt(want, f.here, ours)
@@ -55,6 +55,9 @@ func (k *Kind) plan(f facts) *plan {
 	for _, entity := range entitiesOf(want, ours) {
 		if !k.modest && !k.selects(entity) { // it belongs to its users now, like a topic that is no longer mirrored
 			continue
+		}
+		if f.moved[entity] {
+			want[entity] = ours[entity]
 		}
 		c := topicrules.PlanChanges(topicrules.Join(f.here[entity], nil), want[entity], ours[entity])
 		if len(c.Alter)+len(c.Drop) > 0 {
@@ -96,7 +99,7 @@ func (k *Kind) ours(f facts) Values {
 func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
 	want := Values{}
 	for entity, values := range f.there {
-		if f.unknown[entity] || !k.selects(entity) {
+		if f.unknown[entity] || f.moved[entity] || !k.selects(entity) {
 			continue
 		}
 		for key, v := range values {
@@ -129,7 +132,7 @@ func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
 func (k *Kind) gone(f facts, ours Values) (gone []string) {
 	all := 0
 	for entity := range ours {
-		if !k.selects(entity) {
+		if f.moved[entity] || !k.selects(entity) {
 			continue
 		}
 		if all++; len(f.there[entity]) == 0 {

@@ -108,12 +108,12 @@ func (q quotas) selects(entity string) bool {
 	case name == "":
 		return true
 	case q.names.Differ(): // no entry has one of Lockstep's users
-		principal, ok := q.names.AtSource(userPrefix + name)
+		principal, ok := q.names.AtSource(principals.User + name)
 		return ok && !q.names.Excluded(q.Exclude, principal)
 	case (name == q.User || name == q.SourceUser) && name != anonymous && w[clientID] == "":
 		return false
 	}
-	return !topicrules.Matches(q.Exclude, userPrefix+name)
+	return !topicrules.Matches(q.Exclude, principals.User+name)
 }
 
 func (q quotas) leaves(entity, _ string) *reason {

@@ -11,9 +11,6 @@ import (
 // A plan and its memory know only the destination's names. So the source's values are renamed first, and with them the note of
 // what the opposite mirror has set there.
 
-// userPrefix makes a principal of a quota's user.
-const userPrefix = "User:"
-
 // withUser returns the same entity for another user.
 func withUser(entity, name string) string {
 	w := parse(entity)
@@ -26,14 +23,14 @@ func (q quotas) renamed(all Values) (renamed, unnamed Values) {
 	renamed, unnamed = Values{}, Values{}
 	for entity, values := range all {
 		w := parse(entity)
-		principal, _ := q.names.AtDestination(userPrefix + w[user])
-		switch name, ok := strings.CutPrefix(principal, userPrefix); {
+		principal, _ := q.names.AtDestination(principals.User + w[user])
+		switch name, ok := strings.CutPrefix(principal, principals.User); {
 		case w[user] == "":
 			renamed[entity] = values
 		case ok:
 			renamed[withUser(entity, name)] = values
 		case slices.Contains(clientid.Own(), w[clientID]), w[user] == q.SourceUser && w[user] != anonymous:
-		case !q.names.Excluded(q.Exclude, userPrefix+w[user]):
+		case !q.names.Excluded(q.Exclude, principals.User+w[user]):
 			unnamed[entity] = values
 		}
 	}
@@ -48,8 +45,8 @@ func (q quotas) rename(f facts, g gaps) facts {
 		g.add(reason{cause: "the quotas of %s are not copied, because the users file names no principal for them at the destination", remedy: principals.Remedy}, showQuota(entity))
 	}
 
-	// The way back takes originals for its own, but they must not go with their user's entry (I40). Without the entry, only its
-	// value tells which one a copy was made of.
+	// The way back counts the originals of copied quotas as Lockstep's. It forgets one whose user has lost its entry, because it would
+	// remove it otherwise (I40). Without the entry, only an equal value links a copy to its original.
 	f.Copied, orphans = q.renamed(f.Copied)
 	copies := map[[3]string]bool{}
 	for entity, values := range orphans {

@@ -4,14 +4,18 @@ package principals
 import (
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
+// User begins the principal of a user.
+const User = "User:"
+
 // Anonymous is the principal of all clients without a login.
-const Anonymous = "User:ANONYMOUS"
+const Anonymous = User + "ANONYMOUS"
 
 // Remedy is what to do about principals that have no name at the destination.
 const Remedy = "give each an entry in the users file with its principal at both clusters, or list it in acls.exclude_principals"
@@ -44,10 +48,11 @@ func (n Names) Excluded(list []*regexp.Regexp, principal string) bool {
 	return topicrules.Matches(list, principal) || ok && renamed != principal && topicrules.Matches(list, renamed)
 }
 
-// MayMove reports whether a switch may bring clients of a principal of the source to the destination.
+// MayMove reports whether a switch may bring clients of a principal of the source to the destination. Some authorizers have
+// other types than User, such as Group, and any user may belong to such a principal.
 func (n Names) MayMove(principal string) bool {
 	from := n.To.Other()
-	return n.Unlisted || slices.ContainsFunc(n.Table.All(), func(u *users.User) bool {
+	return n.Unlisted || !strings.HasPrefix(principal, User) || slices.ContainsFunc(n.Table.All(), func(u *users.User) bool {
 		switch a := u.Accounts[from]; {
 		case u.Principals[from] != "":
 			return u.Principals[from] == principal

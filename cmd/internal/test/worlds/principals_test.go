@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -55,16 +56,18 @@ func (r renamed) list(pairs string, sites ...string) {
 	time.Sleep(5 * time.Second)
 }
 
+func readRule(rule string) *kadm.ACLBuilder {
+	i := strings.IndexAny(rule, "+-")
+	b := kadm.NewACLs().Groups(rule[i+1:]).ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead)
+	if rule[i] == '+' {
+		return b.Allow("User:" + rule[:i]).AllowHosts("*")
+	}
+	return b.Deny("User:" + rule[:i]).DenyHosts("*")
+}
+
 func (r renamed) add(site, rules string) {
 	for rule := range strings.FieldsSeq(rules) {
-		i := strings.IndexAny(rule, "+-")
-		b := kadm.NewACLs().Groups(rule[i+1:]).ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead)
-		if rule[i] == '+' {
-			b.Allow("User:" + rule[:i])
-		} else {
-			b.Deny("User:" + rule[:i])
-		}
-		_, err := kadm.NewClient(r.brokers[site]).CreateACLs(r.Context(), b)
+		_, err := kadm.NewClient(r.brokers[site]).CreateACLs(r.Context(), readRule(rule))
 		require.NoError(r, err)
 	}
 }
@@ -165,8 +168,38 @@ func TestRenamedPrincipalsDoNotMixByAStaleFile(t *testing.T) {
 	})
 }
 
+// The standby copies by another table while the way back waits for the standby's list.
+func TestRenamedPrincipalsDoNotMixDuringASync(t *testing.T) {
+	runRenamed(t, "acls: {enabled: true}", "a+x b+y", func(r renamed) {
+		r.switchTo(primary, standby)
+		r.switchTo(standby, primary)
+		time.Sleep(15 * time.Second)
+
+		// Each direction lists its destination first. So the way back is the one that comes to the standby straight from the primary.
+		var atPrimary atomic.Int64
+		r.clusters[primary].ControlKey(kmsg.DescribeACLs.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+			atPrimary.Store(time.Now().UnixMilli())
+			return nil, nil, false
+		})
+		var waits atomic.Bool
+		r.clusters[standby].ControlKey(kmsg.DescribeACLs.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+			if time.Now().UnixMilli()-atPrimary.Load() < 500 && !waits.Swap(true) {
+				r.clusters[standby].SleepControl(func() { time.Sleep(9 * time.Second) })
+			}
+			return nil, nil, false
+		})
+		r.await(time.Minute, func() error { return await.Unless(waits.Load(), "the way back has not asked") })
+		r.list("a=q b=p", standby)
+		for range 30 {
+			time.Sleep(time.Second)
+			require.NoError(r, r.holds(primary, "a+x b+y a:50000"))
+		}
+		require.NoError(r, r.holds(standby, "q+x p+y q:50000"))
+	})
+}
+
 func TestRenamedPrincipalsChangeAfterAWaveHasMoved(t *testing.T) {
-	runRenamed(t, writesAtOnce+", waves: [{name: early, clients: {ids: [early]}, topics: [early]}]", "a+x b+y", func(r renamed) {
+	runRenamed(t, writesAtOnce+earlyWave+"]", "a+x b+y", func(r renamed) {
 		r.awaitCheck(primary, "standby --mirror early")
 		r.set(r.brokers[primary], 51000, "b") // the wave's switch copies it
 		r.run(primary, "switch --to standby --mirror early")

@@ -18,7 +18,7 @@ func Renaming(c *config.Config, files *users.Files, to epoch.Side) mirror.Renami
 	}
 	sides := c.Sides()
 	passes := func(l config.Listener) bool { return !slices.ContainsFunc(sides[:], l.Swaps) }
-	return mirror.Renaming{Users: files, To: to, Whole: c.Mirrors[0].Name, Unlisted: slices.ContainsFunc(c.Listeners, passes)}
+	return mirror.Renaming{Users: files, To: to, Unlisted: slices.ContainsFunc(c.Listeners, passes)}
 }
 
 // ACLOptions returns what a configuration says about a mirror's ACLs and quotas.
