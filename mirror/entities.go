@@ -232,8 +232,8 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 		m.Moved = s.hasMoved()
 	}
 	if theirs, _ := (topicsHost{s}).Followed(); theirs != nil {
-		m.Back.Copied = confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
-		m.Back.Runs = len(m.Back.Copied) > 0 && s.mirrorsBack(theirs)
+		copied := confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
+		m.Back = entities.Back{Copied: copied.Set, Outdated: copied.Was, Runs: len(copied.Set) > 0 && s.mirrorsBack(theirs)}
 	}
 	d, err := kind.Compare(ctx, m)
 	if err != nil {

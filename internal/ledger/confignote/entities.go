@@ -62,11 +62,12 @@ func ReadEntities(v ledger.Notes, kind, mirror string) (Entities, error) {
 
 // CopiedFrom returns the values that the mirrors of a ledger have copied from a cluster. Those in a note that can't be
 // read are left out, so they count as the users' own.
-func CopiedFrom(v *ledger.View, kind, cluster string) Values {
-	all := Values{}
+func CopiedFrom(v *ledger.View, kind, cluster string) Entities {
+	all := Entities{From: cluster, Set: Values{}, Was: Values{}}
 	for _, n := range entitiesNote.All(v) {
 		if e, _ := entitiesNote.Shared(v, n.ID); e != nil && e.From == cluster && strings.HasPrefix(n.ID, kind+":") {
-			maps.Copy(all, e.Set)
+			maps.Copy(all.Set, e.Set)
+			maps.Copy(all.Was, e.Was)
 		}
 	}
 	return all

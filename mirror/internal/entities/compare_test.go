@@ -110,7 +110,7 @@ func TestAMirrorTakesOverTheNotesOfItsWaves(t *testing.T) {
 		here, err := k.destination(ctx, r.Destination)
 		require.NoError(t, err)
 		require.Equal(t, rates("3", "3", "9"), here.values)
-		require.Equal(t, Values{"user=a": {rate: "3"}, "user=b": {rate: "3"}}, confignote.CopiedFrom(view, string(k.Name), "src"))
+		require.Equal(t, Values{"user=a": {rate: "3"}, "user=b": {rate: "3"}}, confignote.CopiedFrom(view, string(k.Name), "src").Set)
 	})
 }
 

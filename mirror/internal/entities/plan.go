@@ -24,8 +24,9 @@ type facts struct {
 
 // Back is what the source's own Lockstep has copied from this destination.
 type Back struct {
-	Copied Values
-	Runs   bool // it still does, because other topics are mirrored that way
+	Copied   Values
+	Outdated Values // earlier copies, which stand until their change arrives
+	Runs     bool   // it still does, because other topics are mirrored that way
 }
 
 // plan is what a sync is to do.
@@ -114,7 +115,7 @@ func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
 				why = &reason{cause: "the destination keeps its own value in place of %s", remedy: "delete that value there if the source's is to apply"}
 			}
 			switch {
-			case f.Runs && f.Copied.Has(entity, key, v): // a copy must not undo a change of its original
+			case f.Runs && (f.Copied.Has(entity, key, v) || f.Outdated.Has(entity, key, v)): // a copy must not undo a change of its original
 				if isOurs {
 					want.Put(entity, key, mine)
 				}

@@ -43,7 +43,7 @@ func (s *side) drop(entity, key string) {
 
 // note does the first half of a sync.
 func (s *side) note(k *Kind, from *side, mutual bool) *plan {
-	p := k.plan(facts{there: from.values, here: s.values, memory: s.memory, Back: Back{from.memory.Set, mutual}, holds: lossnote.Several})
+	p := k.plan(facts{there: from.values, here: s.values, memory: s.memory, Back: Back{from.memory.Set, from.memory.Was, mutual}, holds: lossnote.Several})
 	s.memory = p.memory
 	return p
 }
@@ -222,4 +222,15 @@ func FuzzEntitiesKeepTheirNames(f *testing.F) {
 		require.Equal(t, w, parse(w.String()))
 		require.False(t, strings.ContainsAny(showQuota(w.String()), "`\n"))
 	})
+}
+
+// Both directions run while a wave is away.
+func TestACopyThatIsAboutToChangeDoesNotComeBack(t *testing.T) {
+	k := allGroups()
+	a, b := newSide(Values{"g": {"x": "1"}}), newSide(nil)
+	b.sync(k, a, true)
+	a.values.Put("g", "x", "2")
+	b.note(k, a, true)
+	a.sync(k, b, true)
+	require.Equal(t, Values{"g": {"x": "2"}}, a.values)
 }

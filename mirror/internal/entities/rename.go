@@ -40,6 +40,7 @@ func (q quotas) renamed(all Values) (renamed, unnamed Values) {
 // rename puts the facts into the destination's names, and reports the users whose quotas stay behind.
 func (q quotas) rename(f facts, g gaps) facts {
 	var unnamed, orphans Values
+	f.Outdated, _ = q.renamed(f.Outdated)
 	f.there, unnamed = q.renamed(f.there)
 	for entity := range unnamed {
 		g.add(reason{cause: "the quotas of %s are not copied, because the users file names no principal for them at the destination", remedy: principals.Remedy}, showQuota(entity))
