@@ -86,7 +86,7 @@ func TestAMirrorTakesOverTheNotesOfItsWaves(t *testing.T) {
 		opts := fakekafka.Options(t, r.dst.ListenAddrs())
 		view, ended := ledger.NewView(ledger.ViewOptions{Client: opts}), make(chan error, 1)
 		go func() { ended <- view.Run(ctx) }()
-		t.Cleanup(func() { <-ended })
+		t.Cleanup(func() { require.NoError(t, <-ended) })
 		require.NoError(t, view.WaitReady(ctx))
 		w, err := ledger.NewWriter(ledger.WriterOptions{Client: opts, View: view})
 		require.NoError(t, err)
