@@ -176,6 +176,10 @@ func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
 		return switchover.Gate{Name: "front", Level: switchover.OK, Text: "the front runs on " + plural.Of(n, "instance")}
 	}
 	g := switchover.Object("front", "no listener is a front of this mirror, so no client would move", "add a listener with `switch: "+r.Mirror+"`, and give clients its address")
+	if s.Front(r.Mirror) != nil {
+		g = switchover.Object("front", "this instance's front is not registered in the ledger yet", "wait a few seconds; if that lasts, look at `lockstep status`")
+		g.Passing = true
+	}
 	if r.SourceLost || st.Side == epoch.SideDestination {
 		g.Level = switchover.Warning
 	}
