@@ -5,7 +5,6 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -17,7 +16,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/lockstep-kafka/lockstep/bench/raw"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
@@ -66,25 +64,20 @@ func (l *Lab) writeCertificate() error {
 	return errors.Join(os.WriteFile(l.Certificate(), public, 0o600), os.WriteFile(l.Keystore(), both, 0o600))
 }
 
-// secure gives a broker a listener with TLS and SCRAM.
+// secure gives a broker a listener with TLS and SCRAM, which also takes unsigned tokens.
 func (l *Lab) secure(o *testkafka.Options, broker int, at Relayed) {
 	o.Listeners = append(o.Listeners, testkafka.Listener{Name: secureListener, Broker: broker, Protocol: "SASL_SSL", Listen: at.Inner, Advertised: at.Outer})
 	maps.Copy(o.Props, map[string]string{
 		"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": l.Keystore(),
-		"listener.name.secure.sasl.enabled.mechanisms":        "SCRAM-SHA-512",
+		"listener.name.secure.sasl.enabled.mechanisms":        "SCRAM-SHA-512,OAUTHBEARER",
+		"listener.name.secure.oauthbearer.sasl.jaas.config":   `org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";`,
 		"listener.name.secure.scram-sha-512.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;",
 	})
 }
 
 // Login returns that of a client, at the source's secure listener or at a front with the same certificate.
 func (l *Lab) Login(user string) (*raw.Login, error) {
-	authority, err := os.ReadFile(l.Certificate())
-	if err != nil {
-		return nil, err
-	}
-	trust := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
-	trust.RootCAs.AppendCertsFromPEM(authority)
-	return &raw.Login{TLS: trust, SASL: scram.Auth{User: user, Pass: Password}.AsSha512Mechanism()}, nil
+	return raw.NewLogin(l.Certificate(), user, Password)
 }
 
 // AddUsers creates [User] and [ClientUser].

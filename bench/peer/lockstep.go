@@ -21,13 +21,14 @@ import (
 // Lockstep is a running instance.
 type Lockstep struct {
 	*Process
-	Addr    string // bootstrap address of its listener
-	Admin   string // host:port
-	Config  string // its file
-	users   string // its users file, if it swaps logins
-	ports   *testkafka.Ports
-	lab     *lab.Lab
-	options LockstepOptions
+	Addr     string // bootstrap address of its listener
+	Admin    string // host:port
+	Config   string // its file
+	users    string // its users file, if it swaps logins
+	password string // the file with every user's password
+	ports    *testkafka.Ports
+	lab      *lab.Lab
+	options  LockstepOptions
 }
 
 // LockstepOptions are what a scenario wants; the rest are defaults.
@@ -69,13 +70,12 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 	}()
 	login := ""
 	if l.LogsIn || o.ClientsLogIn {
-		password, err := tempFile(l, "password-*", lab.Password)
-		if err != nil {
+		if ls.password, err = tempFile(l, "password-*", lab.Password); err != nil {
 			return nil, err
 		}
-		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}", l.Certificate(), lab.User, password)
+		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}", l.Certificate(), lab.User, ls.password)
 		if o.Swaps {
-			if ls.users, err = usersFile(l, password); err != nil {
+			if ls.users, err = tempFile(l, "users-*.yaml", ls.usersText()); err != nil {
 				return nil, err
 			}
 		}

@@ -24,7 +24,7 @@ type Reader struct {
 
 // NewReader connects and begins at offset 0 of each partition.
 func NewReader(ctx context.Context, addr, topic string, partitions []int32, as *Login) (*Reader, error) {
-	c, err := as.dial(ctx, addr)
+	c, err := as.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}

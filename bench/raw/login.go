@@ -3,22 +3,70 @@ package raw
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
+	"os"
+	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/xdg-go/scram"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
 // Login is how a client gets in. A nil Login uses neither TLS nor SASL.
 type Login struct {
-	TLS  *tls.Config
-	SASL sasl.Mechanism
+	tls  *tls.Config
+	sasl sasl.Mechanism
 }
 
-func (l *Login) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
-	d := kconn.Dialer{ClientID: "bench"}
+// NewLogin returns one with TLS and SCRAM-SHA-512, for a server on loopback.
+func NewLogin(caFile, user, password string) (*Login, error) {
+	authority, err := os.ReadFile(caFile)
+	if err != nil {
+		return nil, err
+	}
+	client, err := scram.SHA512.NewClientUnprepped(user, password, "")
+	if err != nil {
+		return nil, err
+	}
+	trust := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
+	trust.RootCAs.AppendCertsFromPEM(authority)
+	return &Login{trust, keptKeys{client}}, nil
+}
+
+// Dial connects and logs in. It has the patience of librdkafka's socket.connection.setup.timeout.ms.
+func (l *Login) Dial(ctx context.Context, addr string) (*kconn.Conn, error) {
+	d := kconn.Dialer{ClientID: "bench", DialTimeout: 30 * time.Second}
 	if l != nil {
-		d.TLS, d.SASL = func(string) *tls.Config { return l.TLS }, []sasl.Mechanism{l.SASL}
+		d.TLS, d.SASL = func(string) *tls.Config { return l.tls }, []sasl.Mechanism{l.sasl}
 	}
 	return d.Init().Dial(ctx, addr)
+}
+
+// AskBroker makes a Metadata request for no topic, which a front passes on.
+func AskBroker(ctx context.Context, c *kconn.Conn) error {
+	_, err := c.Request(ctx, &kmsg.MetadataRequest{Version: 9, Topics: []kmsg.MetadataRequestTopic{}})
+	return err
+}
+
+// keptKeys derives SCRAM's keys only at its first login. So does login.ForUser, but that would let a crowd in by portions.
+type keptKeys struct{ *scram.Client }
+
+func (keptKeys) Name() string { return "SCRAM-SHA-512" }
+
+func (k keptKeys) Authenticate(context.Context, string) (sasl.Session, []byte, error) {
+	c := conversation{k.NewConversation()}
+	_, first, err := c.Challenge(nil)
+	return c, first, err
+}
+
+type conversation struct{ *scram.ClientConversation }
+
+func (c conversation) Challenge(answer []byte) (done bool, token []byte, _ error) {
+	next, err := c.Step(string(answer))
+	if c.Valid() {
+		return true, nil, nil
+	}
+	return false, []byte(next), err
 }

@@ -37,7 +37,7 @@ const (
 
 // NewSender connects.
 func NewSender(ctx context.Context, addr, topic string, as *Login) (*Sender, error) {
-	c, err := as.dial(ctx, addr)
+	c, err := as.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}

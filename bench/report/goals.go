@@ -25,6 +25,12 @@ const (
 	LargeBatches = "large batches"
 )
 
+// These are the cases of a crowd of logins.
+const (
+	CrowdWithSCRAM = "SCRAM"
+	EndpointHangs  = "token endpoint hangs for 5 s"
+)
+
 // ShapeDistances are the round trips to the destination, in milliseconds, with which the shapes of logs are copied.
 func ShapeDistances() []int { return []int{4, 50} }
 

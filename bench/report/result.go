@@ -127,6 +127,11 @@ func Metrics() map[string]Metric {
 		"most_aborts":        {"most aborts in a switch", 0, true},
 		"rejoins":            {"rejoin notices per switch", 1, true},
 		"read_again":         {"read again per switch", 0, true},
+		"broker_p50_ms":      {"another client's median wait for the broker, ms", 1, true},
+		"broker_max_ms":      {"another client's longest wait for the broker, ms", 0, true},
+		"front_max_ms":       {"another client's longest wait for the front, ms", 0, true},
+		"served_s":           {"until all are served, s", 1, true},
+		"tried_again":        {"connections that tried again", 0, true},
 		"stop_s":             {"stop, s", 2, true},
 		"start_s":            {"start, s", 2, true},
 	}

@@ -11,8 +11,6 @@ import (
 
 // logins compares a front that swaps its clients' logins with one that passes them through.
 func logins(l *lab.Lab) *Scenario {
-	peers := []struct{ name, user string }{{report.Subject, lab.SwappedUser}, {report.PassedLogins, lab.ClientUser}}
-	var fronts []*peer.Lockstep
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "logins", Title: "Swapped logins",
@@ -23,49 +21,62 @@ func logins(l *lab.Lab) *Scenario {
 			Ratios:  []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb"},
 		},
 		Rounds: 2 * report.PublishedRounds, // single rounds differ by more than the goal allows
-		Prepare: func(ctx context.Context) error {
-			if err := clear(ctx, l); err != nil {
+	}
+	return atBothFronts(l, s, func(ctx context.Context, front *peer.Lockstep, user string, round int) ([]report.Sample, error) {
+		login, err := l.Login(user)
+		if err != nil {
+			return nil, err
+		}
+		shape := lab.Shape{Topic: fmt.Sprint(user, round), Partitions: 4, Bytes: l.Count(384<<20, 4<<20), Record: 1024, Min: 100, Max: 150, Login: login}
+		large, err := loggedIn(ctx, l, front, shape, shape.Bytes)
+		if err != nil {
+			return nil, err
+		}
+		// These are not read, because a Fetch is as large with small batches.
+		shape.Topic, shape.Bytes, shape.Min, shape.Max = shape.Topic+"-single", l.Count(8<<20, 1<<20), 1, 1
+		single, err := loggedIn(ctx, l, front, shape, 0)
+		if err != nil {
+			return nil, err
+		}
+		return []report.Sample{{Case: report.LargeBatches, Values: large}, {Case: "single records", Values: single}}, nil
+	})
+}
+
+// atBothFronts gives a scenario its two peers, a front that swaps and one that passes. A turn gets the user that can log in there.
+func atBothFronts(l *lab.Lab, s *Scenario, turn func(ctx context.Context, front *peer.Lockstep, user string, round int) ([]report.Sample, error)) *Scenario {
+	peers := []struct{ name, user string }{{report.Subject, lab.SwappedUser}, {report.PassedLogins, lab.ClientUser}}
+	var fronts []*peer.Lockstep
+	s.Prepare = func(ctx context.Context) error {
+		if err := clear(ctx, l); err != nil {
+			return err
+		}
+		if err := lab.AddUsers(ctx, l.Source); err != nil {
+			return err
+		}
+		for i, p := range peers {
+			front, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{
+				Topics: []string{"none-such"}, Source: l.SecureSource, Near: true, Machine: i, Profile: s.Name + "-" + p.user,
+				ClientsLogIn: true, Swaps: p.user == lab.SwappedUser,
+			})
+			if err != nil {
 				return err
 			}
-			if err := lab.AddUsers(ctx, l.Source); err != nil {
-				return err
-			}
-			for i, p := range peers {
-				front, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{
-					Topics: []string{"none-such"}, Source: l.SecureSource, Near: true, Machine: i, Profile: "logins-" + p.user,
-					ClientsLogIn: true, Swaps: p.user == lab.SwappedUser,
-				})
-				if err != nil {
-					return err
-				}
-				fronts = append(fronts, front)
-			}
-			return nil
-		},
-		Finish: func() {
-			for _, front := range fronts {
-				front.End()
-			}
-		},
+			fronts = append(fronts, front)
+		}
+		return nil
+	}
+	s.Finish = func() {
+		for _, front := range fronts {
+			front.End()
+		}
 	}
 	for i, p := range peers {
 		s.Runs = append(s.Runs, Run{Peer: p.name, Warms: true, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
-			login, err := l.Login(p.user)
+			samples, err := turn(ctx, fronts[i], p.user, round)
 			if err != nil {
-				return nil, err
+				err = fmt.Errorf("%w\n%s", err, fronts[i].Tail())
 			}
-			shape := lab.Shape{Topic: fmt.Sprint(p.user, round), Partitions: 4, Bytes: l.Count(384<<20, 4<<20), Record: 1024, Min: 100, Max: 150, Login: login}
-			large, err := loggedIn(ctx, l, fronts[i], shape, shape.Bytes)
-			if err != nil {
-				return nil, err
-			}
-			// These are not read, because a Fetch is as large with small batches.
-			shape.Topic, shape.Bytes, shape.Min, shape.Max = shape.Topic+"-single", l.Count(8<<20, 1<<20), 1, 1
-			single, err := loggedIn(ctx, l, fronts[i], shape, 0)
-			if err != nil {
-				return nil, err
-			}
-			return []report.Sample{{Case: report.LargeBatches, Values: large}, {Case: "single records", Values: single}}, nil
+			return samples, err
 		}})
 	}
 	return s
@@ -78,7 +89,7 @@ func loggedIn(ctx context.Context, l *lab.Lab, front *peer.Lockstep, shape lab.S
 	}
 	v, err := inAndOut(ctx, l, front.Addr, front.Pid(), shape, read)
 	if err != nil {
-		return nil, fmt.Errorf("%w\n%s", err, front.Tail())
+		return nil, err
 	}
 	return v, lab.Delete(ctx, l.Source, shape.Topic)
 }

@@ -35,7 +35,7 @@ const (
 	Shapes Mode = "shapes"
 	// ZeroLoss is what a producer pays for that key, beside a stretched cluster.
 	ZeroLoss Mode = "zero-loss"
-	// Logins is the throughput of clients whose logins are swapped, beside those whose logins pass.
+	// Logins compares swapped logins with those that pass, in throughput and in a crowd.
 	Logins Mode = "logins"
 )
 
@@ -115,7 +115,7 @@ func All(l *lab.Lab, o Options) []*Scenario {
 	case ZeroLoss:
 		out = zeroLoss(l, o)
 	case Logins:
-		out = []*Scenario{logins(l)}
+		out = []*Scenario{logins(l), loginCrowd(l)}
 	case Gate:
 		out = gate(l, o)
 	case Quick:
@@ -130,7 +130,7 @@ func All(l *lab.Lab, o Options) []*Scenario {
 			out = append(out, catchUp(l, o, k))
 		}
 		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), sparseWrites(l, o), wan(l, o), near(l, o), usual(l, o), interruption(l, o), stopMany(l, o))
-		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o), logins(l))
+		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o), logins(l), loginCrowd(l))
 		out = slices.Concat(out, shapes(l, o), switches(l), sizes(l), growth(l, o))
 		out = append(out, zeroLoss(l, o)...) // last, because their cluster runs until the end
 	}

@@ -1,6 +1,6 @@
 // Command worker holds the bench's own peers, each a process of its own so that
 // its CPU time and memory can be told from the bench's: a plain copier, a
-// relay, a producer of stored batches, and what only passes batches on. They run until they are told to end,
+// relay, a producer of stored batches, a crowd of logins, and what only passes batches on. They run until they are told to end,
 // or have no more to do.
 package main
 
@@ -13,9 +13,9 @@ import (
 )
 
 func main() {
-	verbs := map[string]func(context.Context, []string) error{"copy": copyTopic, "relay": relay, "produce": produce, "pass": passBatches, "spin": spin}
+	verbs := map[string]func(context.Context, []string) error{"copy": copyTopic, "relay": relay, "produce": produce, "pass": passBatches, "spin": spin, "crowd": crowd}
 	if len(os.Args) < 2 || verbs[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: worker copy|relay|produce|pass|spin [flags]; the bench starts it")
+		fmt.Fprintln(os.Stderr, "usage: worker copy|relay|produce|pass|spin|crowd [flags]; the bench starts it")
 		os.Exit(2)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
