@@ -80,7 +80,7 @@ networkPolicy:
   clients: [] # peers that may reach the listeners; empty: everybody
   admin: # peers that may reach the admin port, besides Lockstep's own pods
     - namespaceSelector: {}
-  egress: [] # rules for both clusters' brokers; DNS is added. Empty: no restriction
+  egress: [] # rules for both clusters' brokers, and for issuers of tokens and tickets; DNS is added. Empty: no restriction
 
 serviceMonitor:
   enabled: false # needs the Prometheus Operator
