@@ -49,9 +49,9 @@ func (ls *Lockstep) SetTokenUser(ctx context.Context, user, url string) error {
 // Crowd is a process whose connections all log in at once.
 type Crowd struct{ *Process }
 
-// StartCrowd starts one with the lowest priority, because it stands for other machines.
+// StartCrowd starts one under nice, because it stands for other machines. The lowest priority would starve it on busy cores.
 func StartCrowd(l *lab.Lab, addr, user string, size int64) (Crowd, error) {
-	p, err := start(l, "crowd", "nice", "-n", "19", l.Program("worker"), "crowd",
+	p, err := start(l, "crowd", "nice", l.Program("worker"), "crowd",
 		"-to", addr, "-ca", l.Certificate(), "-user", user, "-password", lab.Password, "-size", fmt.Sprint(size))
 	return Crowd{p}, err
 }
