@@ -24,7 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// The token endpoint of one user hangs all the time. A listener whose logins pass is the control.
+// The token endpoint of one user hangs all the time. `make bench-logins` measures how long other clients wait.
 func TestSwapServesACrowd(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
@@ -49,9 +49,8 @@ func TestSwapServesACrowd(t *testing.T) {
 		secureListener + "sasl.enabled.mechanisms":      "SCRAM-SHA-256,OAUTHBEARER",
 		secureListener + "oauthbearer.sasl.jaas.config": unsecuredTokens,
 	}}, true, logins...)
-	swapped, first := r.front(r.frontTLS())
-	passed, second := r.front(r.frontTLS(), "at: {standby: {client_logins: pass}}")
-	l := r.alone(usersBinary(t), at, first+", "+second, entries...)
+	swapped, front := r.front(r.frontTLS())
+	l := r.alone(usersBinary(t), at, front, entries...)
 
 	var hanging sync.WaitGroup
 	defer func() { cancel(); hanging.Wait() }()
@@ -59,39 +58,31 @@ func TestSwapServesACrowd(t *testing.T) {
 		hanging.Go(func() { r.insist(ctx, swapped, hangs) })
 	}
 	soon().Until(ctx, t, "the endpoint is asked", asked.Load)
-	for _, address := range []string{passed, swapped} {
-		t.Logf("swapped: %t, %s", address == swapped, r.crowd(ctx, address, logins))
-	}
+	r.crowd(ctx, swapped, logins)
 	require.NotContains(t, r.closedFor(ctx, l), "login_refused")
 	r.keepsNoSecret(ctx, l, at)
 }
 
-// crowd makes 2,000 logins at once, while another client goes on with its requests. Its waits are good only for a comparison,
-// because it shares this process and the broker with the crowd.
-func (r *swapRig) crowd(ctx context.Context, address string, logins []foreign.Login) (figures string) {
+// crowd makes 2,000 logins at once, while another client goes on with its requests.
+func (r *swapRig) crowd(ctx context.Context, address string, logins []foreign.Login) {
 	const size = 2000
 	other := r.dial(ctx, address)
 	require.True(r.t, other.logIn(ctx, 1, mechanismOf(logins[0], "")) && other.served())
-	var in, tries atomic.Int64
+	var in atomic.Int64
 	var arriving sync.WaitGroup
 	defer arriving.Wait()
-	began, answers, longest := time.Now(), 0, time.Duration(0)
 	for i := range size {
-		arriving.Go(func() { tries.Add(r.insist(ctx, address, logins[i%len(logins)])); in.Add(1) })
+		arriving.Go(func() { r.insist(ctx, address, logins[i%len(logins)]); in.Add(1) })
 	}
 	for ; in.Load() < size; backoff.Sleep(ctx, 10*time.Millisecond) {
-		asked := time.Now()
 		require.True(r.t, other.served())
-		answers, longest = answers+1, max(longest, time.Since(asked))
 	}
 	require.NoError(r.t, ctx.Err(), "not all were served")
-	return fmt.Sprintf("%d tries in %s; the other client had %d answers, and waited at most %s", tries.Load(), time.Since(began), answers, longest)
 }
 
 // insist connects again as a library does, until it is served or ctx ends.
-func (r *swapRig) insist(ctx context.Context, address string, l foreign.Login) (tries int64) {
+func (r *swapRig) insist(ctx context.Context, address string, l foreign.Login) {
 	for ; ctx.Err() == nil; backoff.Sleep(ctx, time.Second) {
-		tries++
 		if conn, err := (&tls.Dialer{Config: r.tls()}).DialContext(ctx, "tcp", address); err == nil {
 			w := &wire{Conn: conn, t: r.t}
 			served := w.logIn(ctx, 1, mechanismOf(l, "")) && w.served()
@@ -100,5 +91,4 @@ func (r *swapRig) insist(ctx context.Context, address string, l foreign.Login) (
 			}
 		}
 	}
-	return tries
 }
