@@ -14,13 +14,13 @@ func logins(l *lab.Lab) *Scenario {
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "logins", Title: "Swapped logins",
-			About: "Two fronts lead to the same broker, with TLS and SCRAM-SHA-512 on both sides. One swaps its clients' logins, and the other passes them through. " +
+			About: "Two fronts lead to the same broker, with TLS and SCRAM-SHA-512 on both sides. One swaps its clients' logins, and the other passes them through. Each runs alone, and starts anew for each round. " +
 				"384 MiB of 1 KiB records in batches of about 128 KiB are produced and consumed over two connections. " +
 				"8 MiB are produced in batches of one record, which shows what a request costs. The time includes each connection's one login. The CPU is the front's.",
 			Metrics: []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb"},
 			Ratios:  []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb"},
 		},
-		Rounds: 2 * report.PublishedRounds, // single rounds differ by more than the goal allows
+		Rounds: 6 * report.PublishedRounds, // single rounds differ by more than the goal allows
 	}
 	return atBothFronts(l, s, func(ctx context.Context, front *peer.Lockstep, user string, round int) ([]report.Sample, error) {
 		login, err := l.Login(user)
@@ -43,38 +43,28 @@ func logins(l *lab.Lab) *Scenario {
 }
 
 // atBothFronts gives a scenario its two peers, a front that swaps and one that passes. A turn gets the user that can log in there.
+// Each turn starts its own instance. Two that ran side by side would have different duties, and keep them through all rounds.
 func atBothFronts(l *lab.Lab, s *Scenario, turn func(ctx context.Context, front *peer.Lockstep, user string, round int) ([]report.Sample, error)) *Scenario {
 	peers := []struct{ name, user string }{{report.Subject, lab.SwappedUser}, {report.PassedLogins, lab.ClientUser}}
-	var fronts []*peer.Lockstep
 	s.Prepare = func(ctx context.Context) error {
 		if err := clear(ctx, l); err != nil {
 			return err
 		}
-		if err := lab.AddUsers(ctx, l.Source); err != nil {
-			return err
-		}
-		for i, p := range peers {
+		return lab.AddUsers(ctx, l.Source)
+	}
+	for _, p := range peers {
+		s.Runs = append(s.Runs, Run{Peer: p.name, Warms: true, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
 			front, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{
-				Topics: []string{"none-such"}, Source: l.SecureSource, Near: true, Machine: i, Profile: s.Name + "-" + p.user,
+				Topics: []string{"none-such"}, Source: l.SecureSource, Near: true, Profile: s.Name + "-" + p.user,
 				ClientsLogIn: true, Swaps: p.user == lab.SwappedUser,
 			})
 			if err != nil {
-				return err
+				return nil, err
 			}
-			fronts = append(fronts, front)
-		}
-		return nil
-	}
-	s.Finish = func() {
-		for _, front := range fronts {
-			front.End()
-		}
-	}
-	for i, p := range peers {
-		s.Runs = append(s.Runs, Run{Peer: p.name, Warms: true, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
-			samples, err := turn(ctx, fronts[i], p.user, round)
+			defer front.End()
+			samples, err := turn(ctx, front, p.user, round)
 			if err != nil {
-				err = fmt.Errorf("%w\n%s", err, fronts[i].Tail())
+				err = fmt.Errorf("%w\n%s", err, front.Tail())
 			}
 			return samples, err
 		}})
