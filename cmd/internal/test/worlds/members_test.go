@@ -332,6 +332,7 @@ func TestW42AConsumerKeepsOneBrokerWhileItLosesTheOthers(t *testing.T) {
 	})
 }
 
+// The coordinator is asked, because franz-go may give a heartbeat up by itself once it has taken a whole session.
 func TestASeatWaitsForAClientWithAShortSession(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		a.ListenerKeys = ", close_at_switch: true"
@@ -343,14 +344,12 @@ func TestASeatWaitsForAClientWithAShortSession(t *testing.T) {
 			backoff.Sleep(ctx, time.Until(time.Unix(connects.Load(), 0)))
 			return host.DialContext(ctx, network, address)
 		}))
-		a.unnoticed(func() {
-			connects.Store(time.Now().Unix() + 20)
-			a.moveTo("new")
-		})
-
+		time.Sleep(20 * time.Second)
 		connects.Store(time.Now().Unix() + 60)
-		a.moveTo("old")
-		time.Sleep(35 * time.Second)
-		require.Zero(a, a.members(a.Source, "g"), "the seat of a client that never comes must expire")
+		a.moveTo("new")
+		time.Sleep(20 * time.Second)
+		require.Equal(a, 1, a.members(a.Destination, "g"), "the seat must outlast two sessions")
+		time.Sleep(15 * time.Second)
+		require.Zero(a, a.members(a.Destination, "g"), "the seat of a client that never comes must expire")
 	})
 }
