@@ -9,8 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
-	"github.com/xdg-go/scram"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
@@ -26,13 +26,13 @@ func NewLogin(caFile, user, password string) (*Login, error) {
 	if err != nil {
 		return nil, err
 	}
-	client, err := scram.SHA512.NewClientUnprepped(user, password, "")
+	mechanism, err := login.SCRAM("SCRAM-SHA-512", user, password)
 	if err != nil {
 		return nil, err
 	}
 	trust := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
 	trust.RootCAs.AppendCertsFromPEM(authority)
-	return &Login{trust, keptKeys{client}}, nil
+	return &Login{trust, mechanism}, nil
 }
 
 // Dial connects and logs in. It has the patience of librdkafka's socket.connection.setup.timeout.ms.
@@ -48,25 +48,4 @@ func (l *Login) Dial(ctx context.Context, addr string) (*kconn.Conn, error) {
 func AskBroker(ctx context.Context, c *kconn.Conn) error {
 	_, err := c.Request(ctx, &kmsg.MetadataRequest{Version: 9, Topics: []kmsg.MetadataRequestTopic{}})
 	return err
-}
-
-// keptKeys derives SCRAM's keys only at its first login. So does login.ForUser, but that would let a crowd in by portions.
-type keptKeys struct{ *scram.Client }
-
-func (keptKeys) Name() string { return "SCRAM-SHA-512" }
-
-func (k keptKeys) Authenticate(context.Context, string) (sasl.Session, []byte, error) {
-	c := conversation{k.NewConversation()}
-	_, first, err := c.Challenge(nil)
-	return c, first, err
-}
-
-type conversation struct{ *scram.ClientConversation }
-
-func (c conversation) Challenge(answer []byte) (done bool, token []byte, _ error) {
-	next, err := c.Step(string(answer))
-	if c.Valid() {
-		return true, nil, nil
-	}
-	return false, []byte(next), err
 }

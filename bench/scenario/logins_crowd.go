@@ -2,7 +2,6 @@ package scenario
 
 import (
 	"context"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"net/http"
@@ -16,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/bench/raw"
 	"github.com/lockstep-kafka/lockstep/bench/report"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -66,10 +66,8 @@ func besideHangingCrowd(ctx context.Context, l *lab.Lab, front *peer.Lockstep, u
 	hanging, answer := context.WithCancel(ctx)
 	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		<-hanging.Done()
-		encode := base64.RawURLEncoding.EncodeToString
-		claims := fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, user, time.Now().Add(time.Hour).Unix())
 		w.Header().Set("Content-Type", "application/json")
-		fmt.Fprintf(w, `{"access_token":"%s.%s.","token_type":"bearer","expires_in":3600}`, encode([]byte(`{"alg":"none"}`)), encode(claims))
+		fmt.Fprintf(w, `{"access_token":%q,"token_type":"bearer","expires_in":3600}`, testkafka.Token(user, time.Hour))
 	}))
 	defer endpoint.Close()
 	defer answer()

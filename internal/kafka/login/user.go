@@ -30,13 +30,11 @@ func Password(s config.SASL) (string, error) {
 // ForUser returns the mechanism with which Lockstep logs in for one of its clients' users, or nil. The caller reads the password,
 // so that it changes together with the user name.
 func ForUser(s config.SASL, password string) (m sasl.Mechanism, err error) {
-	switch hash := SCRAMHash(s.Mechanism); {
+	switch {
 	case s.Mechanism == "PLAIN":
 		m = plain.Auth{User: s.Username, Pass: password}.AsMechanism()
-	case hash != nil:
-		keeper := scramKeeper{name: s.Mechanism}
-		keeper.client, err = hash.NewClientUnprepped(s.Username, password, "") // Kafka applies no SASLprep
-		m = keeper
+	case SCRAMHash(s.Mechanism) != nil:
+		m, err = SCRAM(s.Mechanism, s.Username, password)
 	case s.Mechanism == "AWS_MSK_IAM" && s.AWS.CredentialsFile == "":
 		c := newAWSChain(s.AWS.Profile)
 		c.ofUser = true
@@ -48,6 +46,12 @@ func ForUser(s config.SASL, password string) (m sasl.Mechanism, err error) {
 		return nil, err
 	}
 	return newLogins(m, userLoginsAtOnce, userLoginPatience), nil
+}
+
+// SCRAM returns a mechanism that derives its keys only once. [SCRAMHash] must know its name.
+func SCRAM(mechanism, user, password string) (sasl.Mechanism, error) {
+	client, err := SCRAMHash(mechanism).NewClientUnprepped(user, password, "") // Kafka applies no SASLprep
+	return scramKeeper{mechanism, client}, err
 }
 
 // SCRAMHash returns the hash of a mechanism, or nil if it is not SCRAM.

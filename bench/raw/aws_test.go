@@ -1,0 +1,12 @@
+package raw
+
+import (
+	"testing"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
+)
+
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	m.Run()
+}
