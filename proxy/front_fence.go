@@ -106,13 +106,13 @@ func (f *Front) Drop() {
 // unsettled counts a loop's connections on which a broker may still handle a write.
 func (f *Front) unsettled(l *loop) (n int) {
 	for s := range l.sessions {
-		s.yieldToFence(f)
-	}
-	f.sessionsOn(l, func(s *session) {
+		if s.yieldToFence(f); s.closed || s.front != f {
+			continue
+		}
 		if s.prove(); !s.closed && s.writing() {
 			n++
 		}
-	})
+	}
 	for _, of := range l.orphans {
 		if of == f {
 			n++

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
@@ -109,10 +110,14 @@ func TestBrokersRefusalIsNotPassedOn(t *testing.T) {
 
 // hangingFront has the user "hangs", whose token endpoint for the source counts its requests and never answers.
 func hangingFront(t *bubble.T, asked *atomic.Int64) *swapRig {
-	endpoint := "http://" + scriptedBroker(t, func(c net.Conn) {
+	return tokenFront(t, func(c net.Conn) {
 		asked.Add(1)
 		_, _ = io.Copy(io.Discard, c) // until Lockstep gives up
 	})
+}
+
+func tokenFront(t *bubble.T, issuer func(net.Conn)) *swapRig {
+	endpoint := "http://" + scriptedBroker(t, issuer)
 	hanging := strings.Replace(passwordUser("hangs"), "PLAIN, username: hangs@old, password_file: key",
 		fmt.Sprintf("OAUTHBEARER, oauth: {token_url: %q, client_id: hangs, client_secret_file: key}", endpoint), 1)
 	return swappingFront(t, func(o *Options) { o.Users = usersIn(t, t.TempDir(), hanging) })
@@ -138,6 +143,37 @@ func TestHangingLoginInASecondSessionYieldsToAFence(t *testing.T) {
 		require.Equal(t, written, r.old.requests(protocol.KeyProduce))
 		ann.is("ann@new")
 		r.as("hangs").is("hangs@new")
+	})
+}
+
+func TestARequestBehindAHangingRenewalYieldsToTheFenceOfItsWave(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		var issued atomic.Bool
+		r := tokenFront(t, func(c net.Conn) {
+			if _, err := c.Read(make([]byte, 4096)); err != nil || issued.Swap(true) {
+				_, _ = io.Copy(io.Discard, c) // until Lockstep gives up
+				return
+			}
+			fmt.Fprint(c, "HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n", `{"access_token":"secret-key","expires_in":3}`)
+			c.Close()
+		})
+		c, source := r.as("hangs"), r.source.Load()
+		all, err := waves.Select("m", waves.Wave{Name: "wave", Topics: []string{"t"}, IDs: []string{".*"}})
+		require.NoError(t, err)
+		r.Front = r.SetWaves(all)["wave"]
+		late := &stubHandler{key: protocol.KeyProduce, do: func(x virtual.Exchange) { x.After(sessionLife, x.Forward) }}
+		r.routing.Store(&routing{route: &route{cluster: source, handler: late}})
+		r.whole.sortSessions()
+		eventually(t, "the wave has the client", func() bool { return r.Seen().Connections == 1 })
+		c.send(produceFrame(2, 1))
+		time.Sleep(sessionLife + fenceStall/10)
+		require.Equal(t, 2, r.old.requests(protocol.KeySaslHandshake))
+
+		began := time.Now()
+		r.fence()
+		require.InDelta(t, fenceStall, time.Since(began), float64(fenceStall/2))
+		require.Empty(t, c.ended())
+		require.Zero(t, r.old.requests(protocol.KeyProduce))
 	})
 }
 

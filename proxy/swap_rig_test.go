@@ -56,6 +56,8 @@ func newStrictBroker(t testing.TB) *strictBroker {
 				_ = protocol.DecodeBody(h.Version, frame[h.HeaderLen:], &q) // then it is refused
 				if name, ok := strings.CutSuffix(string(q.SASLAuthBytes), "\x00secret-key"); ok {
 					user, since, shaken = name[1:], time.Now(), false
+				} else if strings.Contains(name, "auth=Bearer secret-key") {
+					user, since, shaken = "bearer", time.Now(), false
 				} else {
 					a.ErrorCode, a.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(string(q.SASLAuthBytes))
 					_, _ = c.Write(answerFrame(h.CorrelationID, a.AppendTo(nil))) // the test misses it then
