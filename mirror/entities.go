@@ -232,8 +232,10 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 		m.Moved = s.hasMoved()
 	}
 	if theirs, _ := (topicsHost{s}).Followed(); theirs != nil {
-		copied := confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
-		m.Back = entities.Back{Copied: copied.Set, Outdated: copied.Was, Runs: len(copied.Set) > 0 && s.mirrorsBack(theirs)}
+		m.Back = func() entities.Back {
+			copied := confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
+			return entities.Back{Copied: copied.Set, Outdated: copied.Was, Runs: len(copied.Set) > 0 && s.mirrorsBack(theirs)}
+		}
 	}
 	d, err := kind.Compare(ctx, m)
 	if err != nil {

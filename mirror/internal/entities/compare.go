@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -57,8 +58,8 @@ type Mirror struct {
 	Name                string
 	Source, Destination *kgo.Client
 	Notes               ledger.Notes // nil if the destination has no ledger
-	Back                Back
-	Most                int // bounds the entities that are compared; 0 means all
+	Back                func() Back  // nil if the source has no Lockstep
+	Most                int          // bounds the entities that are compared; 0 means all
 	// Waves are the mirror's. Earlier releases kept a note for each, which a sync takes over.
 	Waves []string
 	// Moved selects the entities whose clients are at the destination already. Nothing of them changes, but the note keeps what
@@ -109,11 +110,11 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		return &Diff{Blind: true, Gaps: gaps{k.unread(role, err): {"the source's " + string(k.Name)}}.list()}, nil
 	}
 	before, _ := k.memory(m, nil) // the error comes again below
-	there, err := k.source(ctx, m.Source, before.Set, m.Most)
+	there, back, err := k.readSource(ctx, m, before.Set)
 	if err != nil {
 		return blind(source, err)
 	}
-	f := facts{there: there.values, Back: m.Back, unknown: map[string]bool{}, moved: map[string]bool{}, holds: func(gone, all int) bool {
+	f := facts{there: there.values, Back: back, unknown: map[string]bool{}, moved: map[string]bool{}, holds: func(gone, all int) bool {
 		return lossnote.Holds(m.Notes, m.Name, k.Name, gone, all)
 	}}
 	var here reading
@@ -154,6 +155,19 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		d.Kept = append(d.Kept, k.show(entity))
 	}
 	return d, nil
+}
+
+// readSource reads again if the source's Lockstep has changed a copy meanwhile, which would pass for the source's own value.
+func (k *Kind) readSource(ctx context.Context, m Mirror, known Values) (there reading, back Back, err error) {
+	for {
+		if m.Back != nil {
+			back = m.Back()
+		}
+		there, err = k.source(ctx, m.Source, known, m.Most)
+		if err != nil || m.Back == nil || reflect.DeepEqual(back, m.Back()) {
+			return there, back, err
+		}
+	}
 }
 
 // validate takes the changes out of a plan that won't be made. So the ledger never claims such a value, and a switch

@@ -114,6 +114,28 @@ func TestAMirrorTakesOverTheNotesOfItsWaves(t *testing.T) {
 	})
 }
 
+func TestACopyThatArrivesDuringAComparisonIsNotCopiedBack(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r, k := newRig(t, kversion.V4_3_0(), kversion.V4_3_0()), sureQuotas()
+		_, err := k.alter(t.Context(), r.Source, map[string]topicrules.Plan{"user=a": {Alter: map[string]string{rate: "3"}}}, false)
+		require.NoError(t, err)
+		require.Equal(t, 1, r.compare(k).Due)
+
+		var noted atomic.Bool
+		r.src.ControlKey(kmsg.DescribeClientQuotas.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+			noted.Store(true)
+			return nil, nil, false
+		})
+		r.Back = func() Back {
+			if !noted.Load() {
+				return Back{}
+			}
+			return Back{Copied: Values{"user=a": {rate: "3"}}, Runs: true}
+		}
+		require.Zero(t, r.compare(k).Due)
+	})
+}
+
 func TestOnlyGroupsWithConfigsCostAnything(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, kversion.V4_3_0(), kversion.V4_3_0())
