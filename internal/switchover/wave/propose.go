@@ -26,14 +26,15 @@ type sleepers struct {
 
 // wholes returns the mirrors that a request is about.
 func (s *Service) wholes(name string) ([]string, error) {
+	hasFront := func(m string) bool { return s.HasFront(m) || s.Front(m) != nil } // the ledger learns of this instance's a moment later
 	if name == "" {
-		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool { return s.IsWave(m) || !s.HasFront(m) }), nil
+		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool { return s.IsWave(m) || !hasFront(m) }), nil
 	}
 	m, err := s.Mirror(name)
 	if err != nil {
 		return nil, err
 	}
-	if name = m.Waves.Mirror(); !s.HasFront(name) {
+	if name = m.Waves.Mirror(); !hasFront(name) {
 		return nil, &control.Error{Kind: control.Refused, Cause: "no listener is a front of mirror " + name + ", so nothing sees its clients", Remedy: "add a listener with `switch: " + name + "`"}
 	}
 	return []string{name}, nil

@@ -15,8 +15,9 @@ func TestAFrontThatIsStartingIsNotMissing(t *testing.T) {
 		s.start(primary)
 		var all string
 		for began := time.Now(); time.Since(began) < 10*time.Second; time.Sleep(10 * time.Millisecond) {
+			proposed, _ := s.try(primary, "waves")
 			said, _ := s.try(primary, checkStandby)
-			require.NotContains(s, said, "no listener is a front")
+			require.NotContains(s, proposed+said, "no listener is a front")
 			all += said
 		}
 		require.Contains(s, all, "front is not registered in the ledger yet")
