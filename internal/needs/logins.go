@@ -94,6 +94,11 @@ func (j *judge) standing(r Row) standing {
 	return untriable
 }
 
+// ProvenBefore reports whether some instance has yet to end the trials that were asked for at a time.
+func (s Seen) ProvenBefore(asked time.Time) bool {
+	return slices.ContainsFunc(s.Proofs, func(p Proof) bool { return len(p.Ways) > 0 && p.Asked.Before(asked) })
+}
+
 // Untried reports whether a login that is in use has had no trial since a time, although it can have one.
 func Untried(c Case, since time.Time) bool {
 	tried, users := map[Need]bool{}, map[Login]bool{}
@@ -103,7 +108,7 @@ func Untried(c Case, since time.Time) bool {
 		}
 	}
 	j := newJudge(c)
-	if slices.ContainsFunc(c.Seen.Proofs, func(p Proof) bool { return len(p.Ways) > 0 && p.Asked.Before(since) }) {
+	if c.Seen.ProvenBefore(since) {
 		return true
 	}
 	stillRefused := func(r Row) bool {

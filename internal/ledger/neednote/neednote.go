@@ -23,6 +23,8 @@ const TrialID = "last"
 type Trial struct {
 	At     time.Time `json:"at"`
 	Mirror string    `json:"mirror"`
+	// FileOnly asks for the trials of the users file alone, which disturb no client.
+	FileOnly bool `json:"file_only,omitempty"`
 }
 
 type stored struct {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -59,11 +60,17 @@ type attempt struct {
 }
 
 func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, error) {
-	if _, err := s.requested(r); err != nil {
+	m, err := s.requested(r)
+	if err != nil {
 		return nil, err
 	}
 	if r.DestinationLost {
 		return s.fronts.OpenUnread(ctx, r.Request)
+	}
+	if m.RenewProofs != nil && s.awaitsClients(r) && !r.SourceLost && !r.Force {
+		if err := m.RenewProofs(ctx); err != nil {
+			return nil, switchover.Unavailable(err)
+		}
 	}
 	if !r.SourceLost {
 		ask.Connect(ctx, append(s.clientsOf(r.Mirror), s.other.clientsOf(r.Mirror)...)...) // while no application waits yet
@@ -111,6 +118,12 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	s.driven[r.Mirror] = a
 	s.mu.Unlock()
 	return s.report(r.Mirror)
+}
+
+// awaitsClients reports whether a request would bring clients here that are at rest on the source.
+func (s *leader) awaitsClients(r request) bool {
+	st := s.State(r.Mirror)
+	return st.Settled() && st.Side == epoch.SideSource && !r.Back
 }
 
 // clientsOf returns the clients with which a half, which may be nil, switches a mirror.

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -89,7 +88,7 @@ func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*swi
 	if err != nil {
 		return nil, err
 	}
-	if st := l.State(r.Mirror); st.Settled() && st.Side == epoch.SideSource && !r.Back { // otherwise the check says where the clients are
+	if l.awaitsClients(r) { // otherwise the check says where the clients are
 		if err := m.TryLogins(ctx); err != nil {
 			return nil, switchover.Unavailable(err)
 		}

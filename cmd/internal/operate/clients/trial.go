@@ -30,23 +30,53 @@ func (s *Service) TryLogins(ctx context.Context, mirror string) error {
 	return nil
 }
 
+const (
+	// freshFor outlasts the time for which `lockstep switch` repeats a request. The trials of many users would otherwise never end.
+	freshFor = 3 * time.Minute
+	// renewalLimit may be shorter than the trials, because an instance that has begun them withholds its earlier successes.
+	renewalLimit = 10 * time.Second
+)
+
+// RenewProofs has every instance try its users file, unless that was asked for lately. A key may have been revoked since its last trial.
+func (s *Service) RenewProofs(ctx context.Context, mirror string) error {
+	if p := s.o.Prover.Proof(); p == nil || !p.Ways.Swap() {
+		return nil
+	}
+	t := s.lastTrial()
+	if age := time.Since(t.At); age > freshFor || age < -renewalLimit {
+		t = neednote.Trial{At: time.Now().UTC(), Mirror: mirror, FileOnly: true}
+		if err := s.o.Writer.PutNotes(ctx, neednote.TrialNote.New(neednote.TrialID, t)); err != nil {
+			return err
+		}
+	}
+	for time.Since(t.At) < renewalLimit && s.Case(mirror).Seen.ProvenBefore(t.At) {
+		if !backoff.Sleep(ctx, urgentPace/4) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (s *Service) lastTrial() neednote.Trial {
+	t, _ := neednote.TrialNote.Value(s.o.View, neednote.TrialID) // one that can't be read asks for nothing
+	return t
+}
+
 // followTrials acts on each request that is made while this instance runs. A newer one ends the one before.
 func (s *Service) followTrials(ctx context.Context) {
 	if s.o.View.WaitReady(ctx) != nil {
 		return
 	}
-	newest := func() neednote.Trial {
-		t, _ := neednote.TrialNote.Value(s.o.View, neednote.TrialID) // one that can't be read asks for nothing
-		return t
-	}
 	end := func() {}
 	defer func() { end() }()
-	for last := newest(); backoff.Sleep(ctx, urgentPace); {
+	for last := s.lastTrial(); backoff.Sleep(ctx, urgentPace); {
 		// A request that is read late, as after a cut link or an import, has nobody waiting for it.
-		if t := newest(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {
-			end()
+		if t := s.lastTrial(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {
 			s.o.Prover.Again(t.At)
-			last, end = t, s.beginTrial(ctx, t.Mirror)
+			if last = t; !t.FileOnly {
+				end()
+				end = s.beginTrial(ctx, t.Mirror)
+			}
 		}
 	}
 }

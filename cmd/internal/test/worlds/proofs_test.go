@@ -174,6 +174,24 @@ func TestATrialOfSwappedLoginsLeavesTheClientsAlone(t *testing.T) {
 	})
 }
 
+func TestASwitchFindsAKeyThatWasRevokedSinceItsTrial(t *testing.T) {
+	runSwapping(t, standby, func(s *swapping) {
+		cl := s.open()
+		s.enter("KEY2", standby)
+		time.Sleep(time.Minute)
+		s.revoked.Store("KEY1", true)
+		said, code := s.try(standby, "switch --to standby")
+		require.Equal(s, 1, code, said)
+		require.Regexp(s, `(?s)instance\s+at-primary.*"app"\s+fails`, said)
+		require.NotContains(s, s.node(primary).Logged(), "closes one connection")
+
+		s.enter("KEY2", primary)
+		time.Sleep(time.Minute)
+		s.run(standby, "switch --to standby")
+		s.write(cl, "entered")
+	})
+}
+
 func TestAStaleUsersFileNamesItsInstance(t *testing.T) {
 	runSwapping(t, standby, func(s *swapping) {
 		s.open()
