@@ -323,7 +323,8 @@ type story struct {
 func (s story) has(t time.Time) bool { return !t.Before(s.from) && t.Before(s.end) }
 
 // saramaReconnects matches what sarama notes in its channel of errors when a connection ends. Its consumer goes on.
-var saramaReconnects = regexp.MustCompile(`^kafka: error while consuming .*: (EOF|connection reset by peer|broken pipe)$`)
+// Its fetches, commits and heartbeats share a connection, and each closes that after an error. The last two texts come from such a close.
+var saramaReconnects = regexp.MustCompile(`^kafka: error while consuming .*: (EOF|connection reset by peer|broken pipe|broker not connected|use of closed network connection)$`)
 
 // fate counts a record for the story in which it was first sent.
 func (c *cast) fate(p part, s story) (f fate) {
