@@ -90,6 +90,11 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 	case r.Singly != "" && stood == "":
 		t.Cause = "Lockstep takes a round trip to the destination for each small batch of a partition, and can't merge them because " + r.Singly
 		t.Remedy = "Let the producers send larger batches, with a higher linger.ms, or spread them over more partitions."
+	case r.TCPWindow.Bytes > 0 && stood == "":
+		t.Cause, t.Remedy = "the source's TCP window is the limit, although Lockstep uses many connections: "+r.TCPWindow.String(), r.TCPWindow.Remedy()
+		if catchesUp {
+			t.Remedy = "The lag shrinks, so you can wait. " + t.Remedy
+		}
 	case r.Safe.IsZero() && catchesUp:
 		t.Cause, t.Remedy = "the copy has not reached the source's end yet", "The lag shrinks. Wait until it has caught up."
 	case r.Safe.IsZero() && r.Gain == 0 && r.Still < s.Quiet:
@@ -105,7 +110,7 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 		t.Cause, t.Remedy = "the source has more records, and hands none over", "Look at their leaders on the source, and at Lockstep's log."
 	default:
 		t.Cause = "records arrive too slowly: the link to the source, or the source itself, is the limit"
-		t.Remedy = "Look at the link's bandwidth. On a long link, raise fetch_partition_max_bytes."
+		t.Remedy = "Look at the link's bandwidth. On a long link, raise limits.mirror_memory, or spread the records over more partitions."
 	}
 	if stood != "" {
 		t.Cause += "; " + stood

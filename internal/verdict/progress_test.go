@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
 // lagging gives a partition a backlog of 37 MB that is 20 s old.
@@ -34,6 +35,10 @@ func TestBacklog(t *testing.T) {
 		"a long way":  {37, "one batch of a partition in each round trip", func(_ *world, r *Reading) { lagging(r, 1e6); r.Queued, r.Distant = true, true }},
 		"a slow disk": {37, "wait for the destination", func(_ *world, r *Reading) { lagging(r, 1e6); r.Queued = true }},
 		"a slow link": {37, "the link", func(_ *world, r *Reading) { lagging(r, 1e6) }},
+		"a small window": {37, "one connection carries about 1.31 MB/s at a round trip of 100 ms", func(_ *world, r *Reading) {
+			lagging(r, 1e6)
+			r.TCPWindow = tcpwindow.Window{Bytes: 128 << 10, RoundTrip: 100 * time.Millisecond}
+		}},
 		"taking turns": {74, "the link", func(w *world, r *Reading) {
 			lagging(r, 1e6)
 			lagging(&w.a.Partitions[1], 0)

@@ -6,6 +6,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
 // Measured reports whether a partition's owner has to measure it.
@@ -32,11 +33,12 @@ type Reading struct {
 	Still      time.Duration
 	// The errors are current ones, but may be over in a moment.
 	SourceError, DestinationError string
-	DestinationKind               string // the kind of DestinationError, if that is a problem which names its own remedy
-	Queued                        bool   // fetched records wait for the destination
-	Limited                       bool   // the mirror's limit in bytes per second holds it back
-	Distant                       bool   // the way to the destination limits it, and not the brokers
-	Singly                        string // why small batches are not merged, if their round trips hold it back
+	DestinationKind               string           // the kind of DestinationError, if that is a problem which names its own remedy
+	Queued                        bool             // fetched records wait for the destination
+	Limited                       bool             // the mirror's limit in bytes per second holds it back
+	Distant                       bool             // the way to the destination limits it, and not the brokers
+	Singly                        string           // why small batches are not merged, if their round trips hold it back
+	TCPWindow                     tcpwindow.Window // of the source's broker, if that limits it
 	Held                          *ledger.Held
 	// Direct is when records were last found that somebody had written past the proxy. Removed is when the source was
 	// last found to have deleted records that were not mirrored yet.

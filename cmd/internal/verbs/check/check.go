@@ -245,6 +245,7 @@ func (k *checker) compare(ctx context.Context, m *config.Mirror, filter *mirror.
 	defer cancel()
 	selected, configs := k.topics(ctx, m, filter, src, dst)
 	k.groups(ctx, m, src, dst)
+	k.window(ctx, src, dst)
 	tiers := k.parity(ctx, m, src, dst, configs)
 	if selected != nil {
 		omitted := k.omitted(ctx, m, src, dst, selected)
