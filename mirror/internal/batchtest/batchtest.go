@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math"
+	"strings"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -24,6 +25,7 @@ type Batch struct {
 	LogTime  bool
 	MaxTS    int64
 	LastHole int // offsets behind the last record, gone
+	Pad      int // further bytes in each value
 }
 
 // Bytes encodes the batch.
@@ -49,6 +51,7 @@ func (r Batch) Bytes() protocol.Batch {
 		b = binary.AppendVarint(b, 0)
 		b = binary.AppendVarint(b, int64(i*step))
 		key, val := []byte(fmt.Sprintf("k%d", i)), []byte(fmt.Sprintf("v%d", r.Base+int64(i*step)))
+		val = append(val, strings.Repeat("x", r.Pad)...)
 		if r.Control {
 			typ := byte(1)
 			if r.Abort {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -120,9 +122,12 @@ type fakeBroker struct {
 	// is read from a partition; with mu held.
 	breakFetch func(req *kmsg.FetchRequest) bool
 	garble     func(p int32, records []byte) []byte
-	leaveOut   map[int32]bool // partitions that a Fetch answer, given at once, says nothing of
-	hurry      bool           // a Fetch is answered at once, whatever there is
-	answerMax  int            // bytes of records in a Fetch answer; 0: no limit
+	leaveOut   map[int32]bool                                                    // partitions that a Fetch answer, given at once, says nothing of
+	hurry      bool                                                              // a Fetch is answered at once, whatever there is
+	answerMax  int                                                               // bytes of records in a Fetch answer; 0: no limit
+	cuts       bool                                                              // a Fetch answer ends at its limits, also inside a batch
+	mostOpen   int                                                               // connections; 0: no limit
+	dial       func(ctx context.Context, network, addr string) (net.Conn, error) // for a mirror
 	produces   int
 	changed    chan struct{}
 	maxFetch   int16
@@ -136,6 +141,7 @@ func newFakeBroker(t testing.TB) *fakeBroker {
 		t.Fatal(err)
 	}
 	b := &fakeBroker{t: t, ln: ln, id: ledger.ID{1, 2, byte(ln.Addr().(*net.TCPAddr).Port)}, logs: map[partkey.Key]*fakeLog{}, open: map[net.Conn]bool{}, changed: make(chan struct{}), maxFetch: 18}
+	b.dial = fakekafka.Dial(t)
 	b.wg.Go(func() { b.accept(ln) })
 	t.Cleanup(b.close)
 	return b
@@ -167,7 +173,9 @@ func (b *fakeBroker) accept(ln net.Listener) {
 			return
 		}
 		b.mu.Lock()
-		b.open[c] = true
+		if b.open[c] = true; b.mostOpen > 0 && len(b.open) > b.mostOpen {
+			c.Close()
+		}
 		b.mu.Unlock()
 		b.wg.Go(func() {
 			defer func() {
@@ -448,6 +456,12 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 				a.RecordBatches = []byte{}
 				for _, x := range l.batches {
 					if x.NextOffset() > p.FetchOffset && x.BaseOffset() < limit {
+						if room := min(int(p.PartitionMaxBytes), int(r.MaxBytes)-used) - len(a.RecordBatches); b.cuts && len(x) > room && used+len(a.RecordBatches) > 0 {
+							if len(a.RecordBatches) > 0 {
+								a.RecordBatches = append(a.RecordBatches, x[:max(room, 0)]...)
+							}
+							break
+						}
 						if len(a.RecordBatches) > 0 && len(a.RecordBatches)+len(x) > int(p.PartitionMaxBytes) {
 							break
 						}

@@ -32,7 +32,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 			meter.Told(h.offset, h.at, position)
 		}
 	}
-	r.Limited, r.Singly, r.Distant = s.Limited, s.Singly, s.Distant
+	r.Limited, r.Singly, r.Distant, r.TCPWindow = s.Limited, s.Singly, s.Distant, s.TCPWindow
 	r.SourceError, r.DestinationError = p.blame(s, meter.Refusal)
 	if f, ok := errors.AsType[*fault.Error](meter.Refusal); ok {
 		r.DestinationKind = f.Kind

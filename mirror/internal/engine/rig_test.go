@@ -23,7 +23,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
@@ -206,8 +205,8 @@ func (r *rig) start() {
 	memory := NewMemory(r.memory)
 	r.eng = New(Options{
 		Mirror: "m",
-		Source: (&kconn.Dialer{DialFunc: fakekafka.Dial(r.t), RequestTimeout: 5 * time.Second, MaxFrame: r.maxFrame}).Init(),
-		Dest:   (&kconn.Dialer{DialFunc: fakekafka.Dial(r.t), RequestTimeout: 5 * time.Second}).Init(),
+		Source: (&kconn.Dialer{DialFunc: r.src.dial, RequestTimeout: 5 * time.Second, MaxFrame: r.maxFrame}).Init(),
+		Dest:   (&kconn.Dialer{DialFunc: r.dst.dial, RequestTimeout: 5 * time.Second}).Init(),
 		Store:  r.store, Memory: memory, Metrics: r.met, Tuning: r.tuning, farAway: r.farAway,
 		Logger:       slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})),
 		Fenced:       func(topic string, _ int32) { r.fenced <- topic },

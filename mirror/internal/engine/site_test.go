@@ -118,7 +118,7 @@ func (s *site) run() {
 	memory := NewMemory(s.memory)
 	eng := New(Options{
 		Mirror: "m",
-		Source: (&kconn.Dialer{DialFunc: fakekafka.Dial(s.t), RequestTimeout: 2 * time.Second}).Init(),
+		Source: (&kconn.Dialer{DialFunc: src.phys.dial, RequestTimeout: 2 * time.Second}).Init(),
 		Dest:   (&kconn.Dialer{DialFunc: fakekafka.Dial(s.t), RequestTimeout: 2 * time.Second}).Init(),
 		Store:  s.store, Memory: memory, Metrics: NewMetrics(nil), Tuning: s.tuning, spoolAfter: s.spoolAfter,
 		Logger:     slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})).With("site", s.name),

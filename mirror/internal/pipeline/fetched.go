@@ -3,6 +3,7 @@ package pipeline
 import (
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,8 +19,11 @@ import (
 
 // reading is the pipeline's side towards the source.
 type reading struct {
-	src   conns.Leader
-	token uint64 // changes whenever the fetch offset is reset or the leader changes, so that late answers are ignored
+	src    conns.Leader
+	token  uint64 // changes whenever the fetch offset is reset or the leader changes, so that late answers are ignored
+	ranged bool   // a reader fetches the partition in place of its fetcher (ahead.go)
+	// awaited is the fetcher with a backlog that has asked for the partition. It needs no lock.
+	awaited atomic.Pointer[fetcher]
 	// drain says that the source has cast doubt on the end of the log. The next fetch
 	// waits until nothing is queued or in flight.
 	drain      bool

@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -22,16 +23,17 @@ type fetcher struct {
 	brokerLoop
 	requests
 	partnership
+	backlogs
+	link    *link
 	voucher voucher // quiet.go
 	pace    pacer
 	lanes   atomic.Int32 // how many connections read from the broker; 0 means one
 	windows atomic.Bool  // it serves the partitions that have a window
 	dialled atomic.Bool  // it has dialled, whatever came of it
-	behind  atomic.Bool  // it has a backlog; only fetcher_yield.go keeps this up
 }
 
 func newFetcher(ws *Workers, k laneKey, addr string) *fetcher {
-	f := &fetcher{}
+	f := &fetcher{link: ws.linkTo(k)}
 	f.side, f.sleepers = fetcherSeat, map[partkey.Key]sleeper{}
 	f.aside.Off, f.pace.reader.Limiter = true, &ws.Limit
 	f.pace.exempt = k.level == priority.Protected
@@ -40,7 +42,9 @@ func newFetcher(ws *Workers, k laneKey, addr string) *fetcher {
 }
 
 func (f *fetcher) run(ctx context.Context) {
+	defer f.changeLink(func(l *link) { l.closeIdle(time.Now()) }) // it may be the last fetcher
 	defer f.started.Wait()
+	defer f.setBehind(false)
 	ctx, cancel := f.begin(ctx)
 	defer cancel()
 	var conn *kconn.Conn
@@ -57,6 +61,7 @@ func (f *fetcher) run(ctx context.Context) {
 		if conn == nil || conn.Closed() {
 			var err error
 			way = distance{}
+			f.setBehind(false)
 			f.rouseAll() // a broker that was restarted may have lost the end of a log
 			conn, err = f.dial(ctx)
 			if f.dialled.Store(true); err != nil {
@@ -68,16 +73,18 @@ func (f *fetcher) run(ctx context.Context) {
 		if conn.WaitThrottle(ctx) != nil {
 			return
 		}
+		f.sizeFor(conn.RTT())
 		f.takeOffers()
 		f.releaseRoused()
 		quiet := f.session.Kept()
 		asked, kind, wait, again := f.collect(turn, conn, &iso)
 		if len(asked)+quiet == 0 {
+			f.setBehind(false)
 			backoff.SleepOrWake(ctx, again, f.wake)
 			continue
 		}
 		f.pace.quiet = quiet > 0
-		if asked, wait = f.pace.admit(asked, wait, f.maxBytes(), time.Now()); len(asked) == 0 && !f.pace.admitsQuiet() {
+		if asked, wait = f.pace.admit(asked, wait, min(f.maxBytes(), cmp.Or(f.fit, farBytes)), time.Now()); len(asked) == 0 && !f.pace.admitsQuiet() {
 			backoff.SleepOrWake(ctx, wait, f.wake)
 			continue
 		}
@@ -94,7 +101,9 @@ func (f *fetcher) run(ctx context.Context) {
 		asked, wait = levels.pick(asked, wait)
 		sent := time.Now()
 		f.mayKeep = iso.unused() && !f.windows.Load()
+		f.markAwaited(asked, nil, f)
 		asked, last, err := f.fetch(ctx, conn, asked, kind, wait)
+		f.markAwaited(asked, f, nil)
 		f.pace.done(asked, last, time.Now())
 		turn++
 		if kind == fetchAll && last >= 0 && !levels.uncommitted && !f.pace.forBacklog() { // the answer may have been full, so the following partitions go first next time
@@ -113,10 +122,13 @@ func (f *fetcher) run(ctx context.Context) {
 			continue
 		}
 		f.measure(time.Since(sent), conn.RTT())
+		if v, _ := conn.Versions(int16(kmsg.Fetch)); v.Max >= fencesFrom && iso.unused() {
+			f.handOver(ctx, v.Max >= 12)
+		}
 		iso.answered(asked, kind)
 		f.trade(ctx, asked, time.Now())
 		try = 0
-		if way.learn(conn.RTT(), f.ws.Tuning.FarAway, f.level == priority.Protected || f.brought >= trickleBytes) {
+		if way.learn(conn.RTT(), f.ws.Tuning.FarAway, f.level == priority.Protected || f.behind || f.brought >= trickleBytes) {
 			f.ws.SetFar(f.broker, way.far)
 		}
 		paced := last >= 0 && f.level == priority.Ordinary
@@ -155,17 +167,24 @@ func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
 	}
 	if c == nil {
 		var err error
-		if c, err = f.ws.Source.Dial(ctx, f.addr); err != nil {
-			if ctx.Err() == nil {
-				f.ws.Metrics.Dials.WithLabelValues("source", kconn.Name(err)).Inc()
-			}
+		if c, err = f.connect(ctx); err != nil {
+			f.changeLink(func(l *link) { l.makeWay(time.Now()) })
 			return nil, err
 		}
 	}
 	c.Alloc = func(ctx context.Context, n int) (*kconn.Buffer, error) {
+		defer func(began time.Time) { f.stalled = time.Since(began) }(time.Now())
 		return f.ws.Memory[f.level].get(ctx, f.ws.Source.Pool, n)
 	}
 	return c, nil
+}
+
+func (f *fetcher) connect(ctx context.Context) (*kconn.Conn, error) {
+	c, err := f.ws.Source.Dial(ctx, f.addr)
+	if err != nil && ctx.Err() == nil {
+		f.ws.Metrics.Dials.WithLabelValues("source", kconn.Name(err)).Inc()
+	}
+	return c, err
 }
 
 // blame looks for the partition that makes requests fail.
@@ -299,6 +318,9 @@ func (f *fetcher) ready(list []asked, ps []*Pipeline, turn int, truncates bool, 
 		at := (i + turn) % len(ps)
 		p := ps[at]
 		spec, token, st := p.fetchSpec(f.broker, truncates, limit, now)
+		if st == fetchReady && f.awaitedBeside(p) {
+			st = fetchWaits
+		}
 		switch st {
 		case fetchReady:
 			list = append(list, asked{p: p, at: at, token: token, spec: spec})
@@ -315,8 +337,12 @@ func (f *fetcher) ready(list []asked, ps []*Pipeline, turn int, truncates bool, 
 // maxBytes returns the size limit of one answer. The answer must fit into a frame, and a broker's connections share
 // farBytes, because a single unwritten batch keeps its whole answer in memory.
 func (f *fetcher) maxBytes() int32 {
-	most := min(f.ws.Tuning.FetchMaxBytes, farBytes/max(f.lanes.Load(), 1))
-	if limit := f.ws.Source.MaxFrame; limit > 0 {
+	return min(f.ws.mostBytes(), farBytes/max(f.lanes.Load(), 1))
+}
+
+func (ws *Workers) mostBytes() int32 {
+	most := ws.Tuning.FetchMaxBytes
+	if limit := ws.Source.MaxFrame; limit > 0 {
 		most = min(most, limit-limit/8)
 	}
 	return most
@@ -353,13 +379,21 @@ const (
 	fetchNot   fetchState = iota // until something else happens
 	fetchReady                   // now
 	fetchFull                    // when the queue drains
-	fetchWaits                   // when its back-off is over
+	fetchWaits                   // when its back-off is over, or its reader has ended
 )
 
 // fetchSpec says what to ask the source for.
 func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.ranged {
+		return fetchSpec{}, 0, fetchWaits
+	}
+	return p.nextFetch(broker, truncates, limit, now)
+}
+
+// nextFetch is fetchSpec for whoever reads the partition now. It names the position also if the queue is full. mu is held.
+func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.refillAt = 0
 	switch {
 	case !p.flowing || p.src.Broker != broker || p.todo.question != nil || p.todo.err != nil:
@@ -389,7 +423,7 @@ func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		if !spec.windowed {
 			p.refillAt = limit / 2
 		}
-		return fetchSpec{}, 0, fetchFull
+		return spec, p.token, fetchFull
 	}
 	if !truncates && spec.lastEpoch >= 0 && p.asked != p.src.Epoch {
 		if len(p.queue) > 0 || p.inflight != nil {

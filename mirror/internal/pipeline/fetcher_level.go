@@ -54,6 +54,7 @@ const uncommittedPace = 20 * time.Millisecond
 
 // answerEnd is how a partition's part of an answer ends.
 type answerEnd struct {
+	next     int64 // the offset after its last whole batch
 	atHigh   bool  // at the high watermark
 	marker   bool  // with a marker
 	producer int64 // of that marker
@@ -63,7 +64,7 @@ func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e answerEnd) {
 	for b := range window.Batches(a.RecordBatches) {
 		offset, e.marker, e.producer = b.NextOffset(), b.IsControl(), b.ProducerID()
 	}
-	e.atHigh = offset >= a.HighWatermark
+	e.next, e.atHigh = offset, offset >= a.HighWatermark
 	return e
 }
 

@@ -135,3 +135,21 @@ func (c *pacer) done(list []asked, last int, now time.Time) {
 		c.turn = list[last].at + 1
 	}
 }
+
+// prepay counts n bytes for one of several requests that are under way at once, unless the limit holds it back.
+func (c *pacer) prepay(a asked, n int) bool {
+	now := time.Now()
+	if admitted, _ := c.admit([]asked{a}, 0, int32(n), now); len(admitted) == 0 {
+		return false
+	}
+	c.bytes[a.spec.rank] = n
+	c.done(nil, -1, now)
+	return true
+}
+
+// settle counts the bytes by which an answer has exceeded what was prepaid. They may be negative.
+func (c *pacer) settle(r rank, n int) {
+	c.permit, c.bytes = ratelimit.Permit{}, [hurried + 1]int{}
+	c.bytes[r] = n
+	c.done(nil, -1, time.Now())
+}

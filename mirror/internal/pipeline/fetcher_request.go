@@ -23,7 +23,6 @@ type requests struct {
 	confirmed time.Time // when the omitted partitions last heard that nothing has changed
 	trickles  bool      // the last answer was small, and left no records behind
 	brought   int       // its size
-	leftSome  bool      // a partition has more records than it has brought
 
 	sleepers map[partkey.Key]sleeper // those that the session keeps
 	mayKeep  bool                    // the next answer may add to them
@@ -88,10 +87,7 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 		if a.spec.windowed || kind != fetchAll || f.pace.forBacklog() {
 			session = &f.aside
 		}
-		f.want = append(f.want, fetchsession.Partition{
-			Topic: a.p.topic, TopicID: a.spec.id, Partition: a.p.partition,
-			Offset: a.spec.offset, LeaderEpoch: a.spec.current, LastEpoch: a.spec.lastEpoch, MaxBytes: most,
-		})
+		f.want = append(f.want, a.p.wanted(a.spec, most))
 		// A new partition's first batch waits for a ledger write, and holds its answer's memory meanwhile. If one
 		// answer has a little of every partition, these writes share their transactions.
 		if a.spec.first {
@@ -113,13 +109,20 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 	return session, v, nil
 }
 
+func (p *Pipeline) wanted(spec fetchSpec, most int32) fetchsession.Partition {
+	return fetchsession.Partition{
+		Topic: p.topic, TopicID: spec.id, Partition: p.partition,
+		Offset: spec.offset, LeaderEpoch: spec.current, LastEpoch: spec.lastEpoch, MaxBytes: most,
+	}
+}
+
 // handOut gives each partition its part of an answer. It wakes the writers afterwards, so that their next requests
 // carry all of it.
 func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time.Time, resp *kmsg.FetchResponse, buf *kconn.Buffer) (_ []asked, last int, err error) {
 	var due wakeUps
 	defer due.send(f.ws)
 	last, now := -1, time.Now()
-	f.brought, f.leftSome = len(buf.Bytes()), false
+	f.brought = len(buf.Bytes())
 	f.trickles = f.brought < trickleBytes
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
 		list = f.withNews(session, list, sent)
@@ -132,7 +135,7 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 			a.end = endOf(rp, a.spec.offset)
 		}
 		f.trickles = f.trickles && endOf(rp, a.spec.offset).atHigh
-		f.leftSome = f.leftSome || a.fed && f.ws.yields.Load() && !endOf(rp, a.spec.offset).atHigh
+		f.weigh(a, rp)
 		a.p.fetched(a, rp, buf, now, &due)
 	})
 	if list = f.withNews(session, list, sent); err != nil || kconn.Throttled(resp) {

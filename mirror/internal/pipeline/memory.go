@@ -90,6 +90,18 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 	return context.Cause(ctx)
 }
 
+// reserve counts n bytes for a range, if they are free now. Ranges that lie ahead can't be written yet. So they yield to waiting answers,
+// and leave a part of the memory to the urgent ranges, for which they wait.
+func (m *Memory) reserve(n int64, urgent bool) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.used+n > m.Limit || !urgent && (len(m.waiting) > 0 || m.used+n > m.Limit-m.Limit/8) {
+		return false
+	}
+	m.used += n
+	return true
+}
+
 // add counts n more bytes without waiting. A negative n frees bytes.
 func (m *Memory) add(n int64) {
 	m.mu.Lock()

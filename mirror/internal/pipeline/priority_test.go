@@ -104,10 +104,14 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 	after := func(rate func(lanes int) int) int {
 		for range 5 {
 			lanes := ws.mostLanes(bulk)
+			for _, f := range ws.fetchers {
+				f.setBehind(false)
+			}
 			clear(ws.fetchers)
 			for lane := range lanes {
 				f := newFetcher(ws, bulk, "")
-				f.brought, f.leftSome, ws.fetchers[laneKey{broker: 1, lane: lane}] = 4<<20, true, f
+				f.sizeFor(rtt)
+				f.brought, ws.fetchers[laneKey{broker: 1, lane: lane}] = 4<<20, f
 			}
 			for range 2 {
 				for _, f := range ws.fetchers {
@@ -124,6 +128,6 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 	require.Equal(t, fewLanes, ws.mostLanes(bulk), "before anything is known")
 	require.Equal(t, farLanes, ws.mostLanes(laneKey{broker: 1, level: priority.Protected}))
 	require.Equal(t, fewLanes, after(narrowLink))
-	require.Equal(t, farLanes, after(smallBuffers))
+	require.Equal(t, wideLanes, after(smallBuffers))
 	require.Equal(t, fewLanes, after(narrowLink))
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
 )
@@ -20,6 +21,8 @@ type Snapshot struct {
 	Singly   string // why a long queue of small batches is not merged, or ""
 	Asking   bool   // the source has objected to the end of the log
 	Error    string // the last one; empty after a success
+
+	TCPWindow tcpwindow.Window // of the source's broker, if that limits it
 
 	Expected int64        // the physical offset that the next batch should get
 	Tail     destlog.Tail // as the destination has confirmed it; zero before the first Start
@@ -80,6 +83,9 @@ func (p *Pipeline) snapshot() Snapshot {
 		Expected: p.expected, Tail: p.tail, InHand: p.inHand(), Kept: max(p.tail.Position, min(w.SpooledEnd(), p.inHand())), MayShow: p.mayShow,
 		Caught: p.caught, Suspect: p.suspect, Foreign: p.foreign, PassedStart: p.start.passed, AllowedStart: p.allowedStart(),
 		Held: p.heldStatus(), Limited: p.limited(time.Now()), Singly: p.singly(), Distant: p.distant(), Window: WindowState{SpoolErr: p.spoolErr()},
+	}
+	if behind := p.flowing && p.walk.Position < p.stats.SourceEnd; behind && (!s.Busy || p.ranged && p.queued < aheadQueue/2) {
+		s.TCPWindow = p.ws.linkTo(laneKey{broker: p.src.Broker, level: p.Priority()}).limit(time.Now())
 	}
 	if p.shadowing() && p.prepared() {
 		s.Shown = p.shown

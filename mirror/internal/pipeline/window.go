@@ -143,7 +143,7 @@ func (p *Pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 	stop := chunks.Walk(&checked, spec.current, a.RecordBatches, nil, func(chunks.Chunk) {})
 	ok := w.Add(window.Answer{
 		Records: a.RecordBatches, End: checked.Position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
-		Stable: p.stats.SourceEnd, High: a.HighWatermark, Gated: p.decides(),
+		Stable: p.stats.SourceEnd, High: a.HighWatermark, Gated: p.decides(), Asked: spec.asked,
 	}, now)
 	p.tellEnded()
 	if err := p.spoolErr(); ok && err != nil && w.Full() {

@@ -85,16 +85,18 @@ type routes struct {
 	common  *Workers // to which the fetchers and writers belong that no wave has for itself
 	ended   chan struct{}
 	moves   atomic.Uint64
-	yields  atomic.Bool // fetcher_yield.go
+	yields  atomic.Bool // link.go
 	reroute jobs.Wake
 	loops   sync.WaitGroup // fetchers and writers
+
+	linksMu sync.Mutex
+	links   map[laneKey]*link // by broker and level
 
 	mu           sync.Mutex
 	ctx          context.Context // of Run; nil before and after, when no goroutine may be started
 	parts        map[*Pipeline]struct{}
 	source, dest map[int32]string // the brokers' addresses
 	far          map[int32]bool   // source brokers a long way off
-	room         map[int32]int    // how many connections to each of those a backlog gets beside protected topics
 	fetchers     map[laneKey]*fetcher
 	writers      map[laneKey]*writer
 }
@@ -104,7 +106,7 @@ func NewWorkers(c Config) *Workers {
 	ws := &Workers{Config: c, slow: newSlowPool()}
 	ws.routes = &routes{
 		first: ws, common: ws, ended: make(chan struct{}), reroute: make(jobs.Wake, 1),
-		parts: map[*Pipeline]struct{}{}, far: map[int32]bool{}, room: map[int32]int{},
+		parts: map[*Pipeline]struct{}{}, far: map[int32]bool{}, links: map[laneKey]*link{},
 		fetchers: map[laneKey]*fetcher{}, writers: map[laneKey]*writer{},
 	}
 	return ws

@@ -212,10 +212,6 @@ func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
 	}
 }
 
-// farLanes is the largest number of connections to a distant source broker. Each brings one answer in a round trip, and
-// several small answers are written and freed sooner than one large one.
-const farLanes = 16
-
 // share tells each fetcher how many connections read from its broker. led has the broker's partitions. mu is held.
 func (ws *Workers) share(led map[laneKey][]*Pipeline) {
 	for k, f := range ws.fetchers {

@@ -96,11 +96,14 @@ type Window struct {
 // transaction that began below the first has its marker below the second. One
 // answer is not enough, because a broker doesn't read the two at the same moment
 // (Partition.readRecords).
-type check struct{ stable, high int64 }
+type check struct {
+	stable, high int64
+	at           time.Time // when the first had arrived
+}
 
 // New begins a window. whole says that no transaction is open at the start.
 func New(pool *kconn.Pool, budget *Budget, at Start, whole bool) *Window {
-	return &Window{pool: pool, budget: budget, start: at, end: at.Offset, epoch: at.Epoch, stable: -1, check: check{-1, -1}, whole: whole}
+	return &Window{pool: pool, budget: budget, start: at, end: at.Offset, epoch: at.Epoch, stable: -1, check: check{stable: -1, high: -1}, whole: whole}
 }
 
 // Close gives the memory back. It accepts nil.
@@ -130,7 +133,8 @@ type Answer struct {
 	Committed    bool  // the Fetch was READ_COMMITTED, so Aborted is complete
 	Aborted      []kmsg.FetchResponseTopicPartitionAbortedTransaction
 	Stable, High int64
-	Gated        bool // the transactions that end in it wait for [Window.Release]
+	Asked        time.Time // Stable and High were read after this
+	Gated        bool      // the transactions that end in it wait for [Window.Release]
 }
 
 // Add copies an answer's batches into the window. It returns false if a
@@ -174,7 +178,7 @@ func (w *Window) Add(a Answer, now time.Time) bool {
 	if w.stable, w.high = a.Stable, a.High; a.Stable < a.High {
 		w.lastTxn.at = now
 	}
-	return w.settle(a)
+	return w.settle(a, now)
 }
 
 // note takes in the header of the batch at the end.
@@ -185,9 +189,12 @@ func (w *Window) note(b protocol.Batch, committed bool) {
 
 // settle ends the transactions whose markers will never come. A source that is a
 // Lockstep itself has such ones before a failback's cut.
-func (w *Window) settle(a Answer) bool {
+func (w *Window) settle(a Answer, now time.Time) bool {
 	c := &w.check
 	if c.stable >= 0 && c.high < 0 {
+		if a.Asked.Before(c.at) { // ranges are asked for at once
+			return true
+		}
 		c.stable, c.high = min(c.stable, a.Stable), a.High
 	}
 	if c.stable >= 0 && w.end < c.high {
@@ -200,7 +207,7 @@ func (w *Window) settle(a Answer) bool {
 		w.txns.closeBelow(c.stable)
 		w.whole = w.whole || c.stable >= w.start.Offset
 	}
-	*c = check{a.Stable, -1}
+	*c = check{a.Stable, -1, now}
 	return true
 }
 

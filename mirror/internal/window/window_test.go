@@ -184,3 +184,13 @@ func TestWindowHistories(t *testing.T) {
 		require.Zero(t, budget.Used())
 	})
 }
+
+// A broker reads the high watermark first. So an answer can call a transaction stable whose marker lies above its high watermark.
+func TestOnlyALaterRequestShowsThatAMarkerIsMissing(t *testing.T) {
+	arrived := time.Unix(100, 0)
+	for asked, goesOn := range map[time.Duration]bool{-time.Second: true, time.Second: false} {
+		w := New(&kconn.Pool{}, &Budget{}, Start{}, true)
+		require.True(t, w.Add(Answer{Records: event{producer: 1}.batch(0), End: 1, Stable: 1, High: 1}, arrived))
+		require.Equal(t, goesOn, w.Add(Answer{End: 1, Stable: 1, High: 1, Asked: arrived.Add(asked)}, arrived.Add(time.Minute)))
+	}
+}

@@ -79,6 +79,23 @@ func TestProtectedWritesPassABacklog(t *testing.T) {
 	})
 }
 
+// Ranges open many connections, each of which takes its share of the link.
+func TestProtectedWritesPassABacklogInRanges(t *testing.T) {
+	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
+		const records, delay = 1500, 25 * time.Millisecond
+		require.NoError(s, s.clusters[primary].CreateTopic("bulk", 1, nil))
+		s.Net.SetLink(primary, standby, simnet.Link{Delay: delay, Window: 64 << 10, Rate: 6e6, Shared: true})
+		s.Net.SetLink(standby, primary, simnet.Link{Delay: delay})
+		s.reloadWith("limits: {mirror_memory: 30MiB}") // new connections find the longer round trip
+		time.Sleep(10 * time.Second)
+		s.awaitCheck(primary, standby)
+		s.pile(s.direct(primary), "bulk", records)
+		s.flows(clients[primary], 20_000)
+		require.Greater(s, s.stored(standby, "bulk"), int64(records/3), "more than one connection has carried it")
+		require.Less(s, s.stored(standby, "bulk"), int64(records), "the backlog has lasted")
+	})
+}
+
 // After a switch, the mirror reads through the proxy's handlers, which need memory for each answer.
 func TestProtectedWritesPassABacklogThatFillsTheMemory(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {

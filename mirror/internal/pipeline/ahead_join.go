@@ -1,0 +1,33 @@
+package pipeline
+
+import (
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
+)
+
+// join appends the small answers that follow q without a gap or an overlap. Only batches of one answer are merged, and each
+// would otherwise take a round trip to the destination. Transactions need no joining, because they are merged from their window.
+func (r *reader) join(q *rangeRequest) {
+	run, size := []*rangeRequest{q}, q.Size
+	for last := q; len(q.answer.AbortedTransactions) == 0; {
+		next := r.requests[r.plan.After(last.Range)]
+		if next == nil || size+next.Size > chunks.MergeMax || len(next.answer.AbortedTransactions) > 0 || !ranges.Adjoins(last.whole(), next.whole()) {
+			break
+		}
+		run, size, last = append(run, next), size+next.Size, next
+	}
+	if len(run) == 1 {
+		return
+	}
+	buf := r.memory().take(r.f.ws.Source.Pool, size)
+	records := append(buf.Bytes()[:0], q.whole()...)
+	for _, next := range run[1:] {
+		records = append(records, next.whole()...)
+		r.forget(next)
+	}
+	q.buf.Release()
+	q.buf, q.answer.RecordBatches = buf, records
+}
+
+// whole leaves out the batch that the broker has cut off.
+func (q *rangeRequest) whole() []byte { return q.answer.RecordBatches[:q.Size] }

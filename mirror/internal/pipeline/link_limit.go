@@ -1,0 +1,45 @@
+package pipeline
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
+)
+
+// evidence tells a small window from a lack of bandwidth. Only with the first does each connection keep its pace when others join.
+type evidence struct {
+	window tcpwindow.Window // the best pace of one connection during this backlog
+	kept   float64          // the share of the latest answers that have kept that pace beside many others
+	heard  time.Time
+}
+
+// evidenceFor is the pause between two answers after which a backlog is over.
+const evidenceFor = 10 * time.Second
+
+// sawAnswer takes an answer for which the broker had the records at hand. It needs mu.
+func (l *link) sawAnswer(bytes int, took, rtt time.Duration, now time.Time) {
+	const weight, slack = 1.0 / 32, 1.3
+	if now.Sub(l.heard) > evidenceFor {
+		l.evidence = evidence{}
+	}
+	if l.heard = now; perTrip(bytes, took, rtt) > l.window.Bytes {
+		l.window = tcpwindow.Window{Bytes: perTrip(bytes, took, rtt), RoundTrip: rtt}
+	}
+	if l.behind+l.lent < farLanes/2 || bytes < l.window.Bytes*3/2 { // the window has not held such an answer up
+		return
+	}
+	expected := float64(bytes)/float64(l.window.Bytes) + 1
+	if l.kept *= 1 - weight; took.Seconds() < expected*slack*rtt.Seconds() {
+		l.kept += weight
+	}
+}
+
+// limit returns the window if that is what limits a backlog. One below twice laneBytes was never tried with further connections.
+func (l *link) limit(now time.Time) (none tcpwindow.Window) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.kept < 0.8 || now.Sub(l.heard) > evidenceFor || l.window.Bytes < 2*laneBytes || l.window.Bytes > tcpwindow.Small {
+		return none
+	}
+	return l.window
+}
