@@ -2,10 +2,12 @@ package engine
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 )
 
 // A source broker a long way off is read over several connections; partitions
@@ -47,5 +49,39 @@ func TestFarSourcesGetMoreConnections(t *testing.T) {
 			r.reached(p, 160)
 			r.same(p)
 		}
+	})
+}
+
+func TestATrickleTakesOneProduceForAllLanes(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		const parts, rounds = 4, 20
+		r := newRig(t, parts)
+		r.start()
+		next := int64(0)
+		trickle := func() (produces int) {
+			r.dst.with("t", 0, func(*fakeLog) { r.dst.produces = 0 })
+			for range rounds {
+				r.src.with("t", 0, func(*fakeLog) {
+					for p := range int32(parts) {
+						r.src.log("t", p).append(batchtest.Batch{Base: next, N: 1}.Bytes())
+					}
+				})
+				next++
+				time.Sleep(50 * time.Millisecond)
+			}
+			for p := range int32(parts) {
+				r.reached(p, next)
+				r.same(p)
+			}
+			r.dst.with("t", 0, func(*fakeLog) { produces = r.dst.produces })
+			return produces
+		}
+		trickle()
+		require.Equal(t, rounds, trickle())
+
+		// A broker that was restarted has lost the end of a guest's log, which its own writer can't know.
+		r.dst.with("t", 1, func(l *fakeLog) { l.truncate(l.end() - 3) })
+		r.dst.dropConns()
+		trickle()
 	})
 }

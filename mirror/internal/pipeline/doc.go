@@ -75,7 +75,7 @@
 //   - workers.go gives each pipeline to a fetcher and a writer (fetcher*.go, writer.go), and memory.go bounds what they
 //     hold. fetcher_level.go chooses a request's isolation level, fetcher_isolate.go finds a partition that breaks the
 //     connection, and fetcher_limit.go keeps to a limit in bytes per second. fetcher_busy.go takes busy partitions out of
-//     a session with many quiet ones.
+//     a session with many quiet ones, and writer_trickle.go puts few records into few requests.
 //   - link*.go give the backlogs at a distant broker as many connections as the link has room for. fetcher_backlog.go measures
 //     that, and ahead*.go read one partition on several connections.
 //   - workers_common.go lets the waves of a mirror share their fetchers and writers.

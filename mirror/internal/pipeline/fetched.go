@@ -46,8 +46,16 @@ func (p *Pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *k
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	due.source = p.took(q.token, q.spec, a, buf, now) || due.source
+	p.noteWork(due)
+}
+
+// noteWork names the pipeline's writer in due, if that has work. mu is held.
+func (p *Pipeline) noteWork(due *wakeUps) {
 	if len(p.queue) > 0 || p.txns.window != nil {
-		due.writers = including(due.writers, p.ws.writerKey(p, p.dst.Broker))
+		k := p.ws.writerKey(p, p.dst.Broker)
+		if due.writers = including(due.writers, k); due.small {
+			due.fed = append(due.fed, fed{p, k})
+		}
 	}
 }
 

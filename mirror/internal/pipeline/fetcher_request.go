@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/priority"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fetchsession"
 )
 
@@ -124,6 +125,7 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 	last, now := -1, time.Now()
 	f.brought = len(buf.Bytes())
 	f.trickles = f.brought < trickleBytes
+	due.small = f.trickles && f.level == priority.Ordinary && !f.windows.Load()
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
 		list = f.withNews(session, list, sent)
 		a := &list[i]
@@ -138,6 +140,9 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 		f.weigh(a, rp)
 		a.p.fetched(a, rp, buf, now, &due)
 	})
+	if due.small && f.trickles {
+		defer due.combine(f.ws)
+	}
 	if list = f.withNews(session, list, sent); err != nil || kconn.Throttled(resp) {
 		return list, last, err
 	}

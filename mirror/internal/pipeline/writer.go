@@ -29,6 +29,7 @@ import (
 // request only when it has answered the last.
 type writer struct {
 	brokerLoop
+	hosting
 	took     prometheus.Observer // how long the broker takes for a request
 	trips    roundTrips
 	finished atomic.Bool
@@ -79,14 +80,18 @@ func (w *writer) run(ctx context.Context) {
 		if conn != nil && conn.WaitThrottle(ctx) != nil { // first, so that no batch counts as in flight meanwhile
 			return
 		}
-		list = w.collect(list[:0], turn)
+		guests := w.takeGuests()
+		list = w.collect(list[:0], turn, guests)
 		if len(list) == 0 && turn == 0 && conn == nil { // a login may take as long as the first batch needs to get here
 			conn, _ = w.dial(ctx) // the first write reports any error
 			used = time.Now()
 			continue
 		}
 		if len(list) == 0 {
+			w.sendHome(guests)
+			w.idle.Store(conn != nil && !conn.Closed())
 			backoff.SleepOrWake(ctx, time.Second, w.wake) // refused produces are tried again
+			w.idle.Store(false)
 			continue
 		}
 		if conn != nil && time.Since(used) > idleLimit {
@@ -113,7 +118,7 @@ func (w *writer) run(ctx context.Context) {
 			list[i].it.free()
 			list[i] = sent{}
 		}
-		if err != nil && ctx.Err() == nil {
+		if w.sendHome(guests); err != nil && ctx.Err() == nil {
 			backoff.Sleep(ctx, fault.Pause(try-1, fault.PauseMin, fault.PauseMax))
 		}
 	}
@@ -124,12 +129,17 @@ const roomForOne = 1 << 30
 
 // collect takes the next batch of each partition until the request is full. turn rotates the first partition, for
 // fairness.
-func (w *writer) collect(list []sent, turn int) []sent {
+func (w *writer) collect(list []sent, turn int, guests []*Pipeline) []sent {
 	ps := w.awakeParts()
 	room := w.ws.Tuning.ProduceMaxBytes
 	now := time.Now()
-	for i := range ps {
-		p := ps[(i+turn)%len(ps)]
+	for i := range len(ps) + len(guests) {
+		var p *Pipeline
+		if i < len(ps) {
+			p = ps[(i+turn)%len(ps)]
+		} else {
+			p = guests[i-len(ps)]
+		}
 		limit := room
 		if len(list) == 0 {
 			limit = roomForOne
@@ -163,8 +173,8 @@ func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 	return c, nil
 }
 
-// broken handles a connection error. The request's outcome is unknown unless no byte of it was sent. Each of the
-// writer's partitions reads its tail again before the next write, because the broker may have lost the end of the log
+// broken handles a connection error. The request's outcome is unknown unless no byte of it was sent. Each partition
+// that the writer may carry reads its tail again before the next write, because the broker may have lost the end of the log
 // (F4b).
 func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
@@ -175,7 +185,7 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	for i := range list {
 		list[i].p.unsent(list[i].it, sure, err)
 	}
-	for _, p := range w.partitions() {
+	for _, p := range w.mayCarry() {
 		p.disconnected(w.broker)
 	}
 	w.ws.RefreshDest()

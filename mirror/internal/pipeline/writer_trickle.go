@@ -1,0 +1,85 @@
+package pipeline
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"github.com/lockstep-kafka/lockstep/internal/priority"
+)
+
+// Each request leaves garbage in a broker's heap, and so does each reader that it wakes. The collector's pauses are the tail of
+// the latency. So the records of a small answer go to a broker in one request, and not in one for each of its writers.
+
+// hosting lets a writer take a batch of other writers' partitions along.
+type hosting struct {
+	idle   atomic.Bool // it has a connection, and nothing to write
+	guests atomic.Pointer[[]*Pipeline]
+}
+
+// fed is a pipeline that has something to write.
+type fed struct {
+	p *Pipeline
+	k laneKey
+}
+
+func (k laneKey) firstLane() laneKey {
+	k.lane = 0
+	return k
+}
+
+// combine leaves the work of all lanes to the first, where that is idle and has work anyway.
+func (w *wakeUps) combine(ws *Workers) {
+	if len(w.writers) < 2 {
+		return
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, first := range slices.Clone(w.writers) {
+		host := ws.writers[first]
+		if first.lane != 0 || first.level != priority.Ordinary || host == nil || !host.idle.Load() {
+			continue
+		}
+		beside := func(k laneKey) bool { return k != first && k.firstLane() == first }
+		var guests []*Pipeline
+		for _, f := range w.fed {
+			if beside(f.k) {
+				guests = append(guests, f.p)
+			}
+		}
+		// If the host gets busy or is retired just now, the guests' own writers find them at their next look.
+		if len(guests) > 0 && host.guests.CompareAndSwap(nil, &guests) {
+			w.writers = slices.DeleteFunc(w.writers, beside)
+		}
+	}
+}
+
+func (w *writer) takeGuests() []*Pipeline {
+	if guests := w.guests.Swap(nil); guests != nil {
+		return *guests
+	}
+	return nil
+}
+
+// sendHome wakes the own writers of the guests that have more to write.
+func (w *writer) sendHome(guests []*Pipeline) {
+	var due wakeUps
+	for _, p := range guests {
+		p.mu.Lock()
+		p.noteWork(&due)
+		p.mu.Unlock()
+	}
+	due.send(w.ws)
+}
+
+// mayCarry returns the writer's partitions, and all that may be its guests.
+func (w *writer) mayCarry() []*Pipeline {
+	ps := slices.Clone(w.partitions())
+	w.ws.mu.Lock()
+	defer w.ws.mu.Unlock()
+	for k, other := range w.ws.writers {
+		if k.level == priority.Ordinary && other != w && w.ws.writers[k.firstLane()] == w {
+			ps = append(ps, other.partitions()...)
+		}
+	}
+	return ps
+}
