@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/bench/link"
 	"github.com/lockstep-kafka/lockstep/bench/report"
 	"github.com/lockstep-kafka/lockstep/bench/scenario"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
@@ -61,6 +62,9 @@ func run(ctx context.Context, args []string, env func(string) string) error {
 	if onlyDocs {
 		return writeDocs(s)
 	}
+	if s.mode == scenario.Distance && !link.Isolated() {
+		return runIsolated(ctx, args)
+	}
 	if s.base != "" {
 		dir, remove, err := testkafka.Scratch("lockstep-bench-base")
 		if err != nil {
@@ -89,7 +93,7 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 		return otherwise
 	}
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
-	mode := f.String("mode", or("BENCH", "core"), "how much: quick, core, full, growth, proxy, switch, sizes, shapes, zero-loss, logins or gate (BENCH)")
+	mode := f.String("mode", or("BENCH", "core"), "how much: quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate (BENCH)")
 	scale := f.String("scale", or("BENCH_SCALE", "1"), "factor for amounts of data and counts; below 1 only to try the bench itself (BENCH_SCALE)")
 	rounds := f.String("rounds", or("BENCH_ROUNDS", "0"), "rounds of each scenario; 0: its own number (BENCH_ROUNDS)")
 	only := f.String("only", or("BENCH_ONLY", ""), "regular expression: only scenarios whose name has it (BENCH_ONLY)")
@@ -116,10 +120,10 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 		s.budget = orTime(s.budget, 5*time.Minute)
 	case scenario.Core:
 		s.budget = orTime(s.budget, 35*time.Minute)
-	case scenario.Full, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Shapes, scenario.ZeroLoss, scenario.Logins, scenario.Gate:
+	case scenario.Full, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Gate:
 		s.budget = orTime(s.budget, 24*time.Hour)
 	default:
-		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth, proxy, switch, sizes, shapes, zero-loss, logins or gate", *mode)
+		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate", *mode)
 	}
 	if s.scale, err = strconv.ParseFloat(*scale, 64); err != nil || s.scale <= 0 {
 		return s, false, fmt.Errorf("scale %q: want a number above 0", *scale)
@@ -194,7 +198,7 @@ func writeDocs(s settings) error {
 		s.docs = "docs/internals"
 	}
 	var runs []*report.Run
-	for _, mode := range []scenario.Mode{scenario.Full, scenario.Core, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Shapes, scenario.ZeroLoss, scenario.Logins, scenario.Quick} {
+	for _, mode := range []scenario.Mode{scenario.Full, scenario.Core, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Quick} {
 		if mode == scenario.Quick && len(runs) > 0 {
 			continue
 		}

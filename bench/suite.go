@@ -99,7 +99,8 @@ func measureAll(ctx context.Context, s settings) error {
 	defer cancel()
 	u.lab, err = lab.Open(ctx, lab.Options{
 		Acks: s.acks, Scale: s.scale, ProfileDir: profiles, LogRoot: logs, Upstream: s.upstream, Brief: s.mode == scenario.ZeroLoss,
-		Logf: func(format string, args ...any) { fmt.Printf("  "+format+"\n", args...) },
+		Distant: s.mode == scenario.Distance,
+		Logf:    func(format string, args ...any) { fmt.Printf("  "+format+"\n", args...) },
 	})
 	if err != nil {
 		return err

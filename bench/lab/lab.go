@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/bench/link"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
@@ -29,11 +30,13 @@ type Lab struct {
 	// are: clients dial and are told Outer, the relay dials Inner. Near is the
 	// same for a plain relay in front of the destination.
 	FarSource, Near Relayed
-	SecureSource    string  // the source's listener with TLS and SCRAM
-	LogsIn          bool    // peers use TLS and SCRAM on both sides
-	Acks            string  // how Lockstep writes
-	Scale           float64 // of amounts of data and counts
-	ProfileDir      string  // for Lockstep's CPU profiles; empty: none
+	Link            *link.Link // if it is not nil, it takes the place of both relays
+	SecureSource    string     // the source's listener with TLS and SCRAM
+	SecureDest      string     // the same at the destination, which has it only with the link
+	LogsIn          bool       // peers use TLS and SCRAM on both sides
+	Acks            string     // how Lockstep writes
+	Scale           float64    // of amounts of data and counts
+	ProfileDir      string     // for Lockstep's CPU profiles; empty: none
 	Logf            func(format string, args ...any)
 
 	// Build is another build of Lockstep that peers start now; empty: this tree's.
@@ -61,7 +64,9 @@ type Options struct {
 	Upstream string
 	// Brief keeps the brokers to the JVM's quick compiler, for a run that would be over before the optimising one is done.
 	Brief bool
-	Logf  func(format string, args ...any)
+	// Distant lays the link, for which the process must have a new network namespace.
+	Distant bool
+	Logf    func(format string, args ...any)
 }
 
 // Open builds the programs and starts both brokers.
@@ -83,18 +88,27 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 			return nil, fmt.Errorf("go build %s (run the bench from the repository's root): %w\n%s", pkg, err, out)
 		}
 	}
+	if o.Distant {
+		if l.Link, err = link.Open(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if l.ports, err = testkafka.ReservePorts(5); err != nil {
 		return nil, err
 	}
 	l.FarSource = Relayed{Outer: l.ports.Addr(0), Inner: l.ports.Addr(1)}
 	l.Near = Relayed{Outer: l.ports.Addr(2), Inner: l.ports.Addr(3)}
+	secure := Relayed{Outer: l.ports.Addr(4), Inner: l.ports.Addr(4)}
+	if o.Distant {
+		l.FarSource, l.Near, secure = behindLink(l.ports.First), behindLink(l.ports.First+1), behindLink(l.ports.First+4)
+	}
 	far := testkafka.Listener{Name: "FAR", Listen: l.FarSource.Inner, Advertised: l.FarSource.Outer}
 	if err := l.writeCertificate(); err != nil {
 		return nil, fmt.Errorf("make the brokers' certificate: %w", err)
 	}
 	source := l.broker("source", far)
-	l.SecureSource = l.ports.Addr(4)
-	l.secure(&source, 1, Relayed{Outer: l.SecureSource, Inner: l.SecureSource})
+	l.SecureSource = secure.Outer
+	l.secure(&source, 1, secure)
 	if l.Source, err = testkafka.Up(ctx, dir, source); err != nil {
 		return nil, fmt.Errorf("start the source broker: %w", err)
 	}
@@ -102,7 +116,12 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 	if o.Upstream != "" {
 		near = append(near, testkafka.Listener{Name: "OTHER", Listen: o.Upstream, Advertised: o.Upstream})
 	}
-	if l.Dest, err = testkafka.Up(ctx, dir, l.broker("destination", near...)); err != nil {
+	dest := l.broker("destination", near...)
+	if o.Distant {
+		l.SecureDest = l.ports.Addr(3)
+		l.secure(&dest, 1, Relayed{Outer: l.SecureDest, Inner: l.SecureDest})
+	}
+	if l.Dest, err = testkafka.Up(ctx, dir, dest); err != nil {
 		return nil, fmt.Errorf("start the destination broker: %w", err)
 	}
 	return l, nil
@@ -178,6 +197,9 @@ func (l *Lab) Close() {
 	if l.ports != nil {
 		l.ports.Release()
 	}
+	if l.Link != nil {
+		l.Link.Close()
+	}
 	l.remove()
 }
 
@@ -226,6 +248,11 @@ func Clear(ctx context.Context, c *testkafka.Cluster, keep ...string) error {
 // cluster would not make a first start.
 func Forget(ctx context.Context, seeds ...string) error {
 	return wipe(ctx, seeds, func(topic string) bool { return strings.HasPrefix(topic, "__lockstep") })
+}
+
+// ForgetMM2 deletes the topics that MirrorMaker 2 has made on its source.
+func ForgetMM2(ctx context.Context, c *testkafka.Cluster) error {
+	return wipe(ctx, c.Seeds(), func(topic string) bool { return strings.HasPrefix(topic, "mm2-") || topic == "heartbeats" })
 }
 
 func wipe(ctx context.Context, seeds []string, goes func(topic string) bool) error {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -16,6 +17,7 @@ type CopierOptions struct {
 	Topic, Dst   string
 	Partitions   int
 	LZ4, Tuned   bool
+	FarFetch     int               // with Tuned, the bytes of a fetch from a distant source, also for one partition
 	Committed    bool              // it reads only committed records
 	Configs      map[string]string // of the destination's topic
 }
@@ -36,7 +38,7 @@ func StartCopier(ctx context.Context, l *lab.Lab, o CopierOptions) (*Process, er
 		args = append(args, "-compression", "lz4")
 	}
 	if o.Tuned {
-		args = append(args, "-tuned")
+		args = append(args, "-tuned", "-fetch", strconv.Itoa(o.FarFetch))
 	}
 	if o.Committed {
 		args = append(args, "-committed")

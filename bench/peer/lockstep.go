@@ -259,3 +259,8 @@ func (ls *Lockstep) Mirrors(ctx context.Context, topic string) bool {
 	return regexp.MustCompile(`(?m)^lockstep_mirror_batches_total\{.*topic="` + regexp.QuoteMeta(topic) + `".*\} [1-9]`).
 		MatchString(ls.get(ctx, "/metrics"))
 }
+
+// Verify compares the copy with its source, record by record.
+func (ls *Lockstep) Verify(ctx context.Context) error {
+	return testkafka.Run(ctx, ls.lab.Dir, ls.lab.Program("lockstep"), "verify", "--config", ls.Config)
+}

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"fmt"
@@ -19,10 +20,12 @@ var mm2POM string
 
 // MM2Options of MirrorMaker 2.
 type MM2Options struct {
-	Topic      string
-	Tuned, LZ4 bool
-	N          int    // tells runs apart: its internal topics are named after it
-	Extra      string // further properties, which win over the others
+	Topic        string
+	Source, Dest string // where the clusters are reached; empty: directly
+	Tuned, LZ4   bool
+	FarFetch     int    // with Tuned, the bytes of a fetch from a distant source, which gets 16 tasks
+	N            int    // tells runs apart: its internal topics are named after it
+	Extra        string // further properties, which win over the others
 }
 
 // Remote is what MirrorMaker 2 calls the mirrored topic.
@@ -31,8 +34,8 @@ func (o MM2Options) Remote() string { return fmt.Sprintf("s%d.%s", o.N, o.Topic)
 // MM2Settings says how the tuned variant differs from the defaults.
 const MM2Settings = "2 tasks, fetches of 50 MiB (8 MiB for a partition), 8,000 records for each poll, batches of 512 KiB, linger 5 ms"
 
-// mm2Jars are the class path, fetched once per machine through Maven.
-func mm2Jars(ctx context.Context) (string, error) {
+// MM2Jars are the class path, fetched once per machine through Maven.
+func MM2Jars(ctx context.Context) (string, error) {
 	for _, tool := range []string{"java", "mvn"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			return "", fmt.Errorf("MirrorMaker 2: %w: %s is missing", ErrMissing, tool)
@@ -54,11 +57,14 @@ func mm2Jars(ctx context.Context) (string, error) {
 // StartMM2 starts MirrorMaker 2 with one flow, from the source to the
 // destination.
 func StartMM2(ctx context.Context, l *lab.Lab, o MM2Options) (*Process, error) {
-	jars, err := mm2Jars(ctx)
+	jars, err := MM2Jars(ctx)
 	if err != nil {
 		return nil, err
 	}
-	path, err := tempFile(l, "mm2-*.properties", mm2Properties(l.Source.Addr(1), l.Dest.Addr(1), o)+o.Extra)
+	if l.LogsIn {
+		o.Extra = fmt.Sprintf(mm2Login, l.Certificate(), lab.User, lab.Password) + o.Extra
+	}
+	path, err := tempFile(l, "mm2-*.properties", mm2Properties(cmp.Or(o.Source, l.Source.Addr(1)), cmp.Or(o.Dest, l.Dest.Addr(1)), o)+o.Extra)
 	if err != nil {
 		return nil, err
 	}
@@ -70,6 +76,13 @@ func StartMM2(ctx context.Context, l *lab.Lab, o MM2Options) (*Process, error) {
 	return start(l, "mirrormaker2", "java", append(args, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 		"-cp", jars, "org.apache.kafka.connect.mirror.MirrorMaker", path)...)
 }
+
+const mm2Login = `security.protocol = SASL_SSL
+ssl.truststore.type = PEM
+ssl.truststore.location = %s
+sasl.mechanism = SCRAM-SHA-512
+sasl.jaas.config = org.apache.kafka.common.security.scram.ScramLoginModule required username=%q password=%q;
+`
 
 // mm2Properties leaves all at its default but what a destination of one broker
 // forces, and what is tuned.
@@ -99,6 +112,10 @@ func mm2Properties(source, dest string, o MM2Options) string {
 		"producer.send.buffer.bytes = 1048576", "producer.max.request.size = 4194304",
 	} {
 		fmt.Fprintf(&b, "%s.%s\n", d, kv)
+	}
+	if o.FarFetch > 0 { // without heartbeats, it starts no worker for the opposite direction
+		fmt.Fprintf(&b, "tasks.max = 16\nemit.heartbeats.enabled = false\n%s.consumer.receive.buffer.bytes = -1\n", s)
+		fmt.Fprintf(&b, "%s.consumer.fetch.max.bytes = %d\n%[1]s.consumer.max.partition.fetch.bytes = %[2]d\n", s, o.FarFetch)
 	}
 	if o.LZ4 {
 		fmt.Fprintf(&b, "%s.producer.compression.type = lz4\n", d)

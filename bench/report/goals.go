@@ -31,12 +31,6 @@ const (
 	EndpointHangs  = "token endpoint hangs for 5 s"
 )
 
-// ShapeDistances are the round trips to the destination, in milliseconds, with which the shapes of logs are copied.
-func ShapeDistances() []int { return []int{4, 50} }
-
-// ShapeScenario names the scenario of a distance.
-func ShapeScenario(ms int) string { return fmt.Sprint("shapes-", ms) }
-
 // Goals are all of them.
 func Goals() []Goal {
 	const copier, tuned, steady = "kgo copier", "kgo copier, tuned", "1000 records/s"
@@ -55,12 +49,14 @@ func Goals() []Goal {
 		{"usual", "", "mb_s", tuned, 1.05},
 		{"usual", "", "startup_s", "", 2},
 		{"usual", "", "restart_s", copier, 1.5},
-		{ShapeScenario(4), "", "records_s", copier, 0.8},
-		{ShapeScenario(4), "", "records_s", tuned, 0.8},
-		{ShapeScenario(50), "", "records_s", copier, 0.8},
-		{ShapeScenario(50), "", "records_s", tuned, 0.8},
-		{"wan", "1 partition", "mb_s", "", 50},
-		{"latency", steady, "p99_ms", copier, 0.5},
+		{"wan-stock", "1 partition", "mb_s", tuned, 8},
+		{"wan-stock", "1 partition", "mb_s", TunedMirrorMaker, 8},
+		{"wan-stock", "100 partitions", "mb_s", tuned, 10},
+		{"wan-stock", "100 partitions", "mb_s", TunedMirrorMaker, 1},
+		{"wan-stock", "", "twice_pct", "", 10},
+		{"shapes", "", "records_s", tuned, 1},
+		{"shapes", "", "twice_pct", "", 10},
+		{"latency", steady, "p99_ms", copier, 1},
 		{"latency", steady, "cpu_pct", copier, 1},
 		{"idle", "", "cpu_pct", "", 1.5},
 		{"idle", "", "source_cpu_pct", "idle consumer", 1.2},

@@ -104,6 +104,7 @@ func Metrics() map[string]Metric {
 		"dest_requests_s":    {"requests/s to the destination", 0, true},
 		"switches":           {"switches", 0, false},
 		"given_up":           {"given up", 0, true},
+		"twice_pct":          {"further bytes on the link, %", 1, true},
 		"records_s":          {"records/s", 0, false},
 		"client_p50_s":       {"a client's wait, median, s", 2, true},
 		"clients_start_s":    {"clients' first start, s", 1, true},

@@ -22,6 +22,11 @@ type copying struct {
 	whole  bool          // measure from the process's start, not from the first record
 	began  time.Time
 	before int64 // records that don't count
+
+	// Over a slow link, a peer writes each answer in a burst, and then waits for the next. With bursts, a measurement lasts from
+	// the beginning of one to that of another. It leaves out the time settles after the first record, but at most half of the log.
+	bursts  bool
+	settles time.Duration
 }
 
 // reading is a moment of a copy.
@@ -62,25 +67,29 @@ func (c *copying) watch(ctx context.Context) (map[string]float64, error) {
 		pause = 100 * time.Millisecond
 	}
 	var first, last reading
-	for {
+	var seen time.Time // the first record
+	for had := int64(0); ; {
 		have := lab.Records(ctx, adm, c.dst) - c.before
-		enough := have >= c.data.Records || c.most > 0 && first.records > 0 && time.Since(first.at) > c.most
-		if have > 0 && first.records == 0 && !enough {
-			if first, err = c.read(have); err != nil {
-				return nil, err
-			}
+		if have > 0 && seen.IsZero() {
+			seen = time.Now()
 		}
-		if enough {
-			if last, err = c.read(have); err != nil {
+		counted, edge := c.count(had, have)
+		if had = max(had, have); have >= c.data.Records || edge && c.most > 0 && !first.at.IsZero() && time.Since(first.at) > c.most {
+			if last, err = c.read(counted); err != nil {
 				return nil, err
 			}
 			break
+		}
+		if edge && first.at.IsZero() && (time.Since(seen) >= c.settles || have > c.data.Records/2) {
+			if first, err = c.read(counted); err != nil {
+				return nil, err
+			}
 		}
 		if err := c.proc.Ended(); err != nil {
 			return nil, err
 		}
 		limit := c.start
-		if first.records > 0 {
+		if !seen.IsZero() {
 			limit = 10 * time.Minute
 		}
 		if time.Since(c.began) > limit+c.start {
@@ -90,19 +99,38 @@ func (c *copying) watch(ctx context.Context) (map[string]float64, error) {
 			return nil, err
 		}
 	}
-	return c.figures(first, last), nil
+	v := c.figures(first, last)
+	if c.settles > 0 {
+		v["startup_s"] = seen.Sub(c.began).Seconds()
+	}
+	return v, nil
+}
+
+// count takes the records at two looks in a row. It returns those that count now, and whether a measurement may begin or end here.
+func (c *copying) count(had, have int64) (counted int64, edge bool) {
+	if c.bursts && have < c.data.Records {
+		return had, have > had
+	}
+	return have, have > 0
+}
+
+func (c *copying) awaitAll(ctx context.Context) error {
+	whole := *c
+	whole.most = 0
+	_, err := whole.watch(ctx)
+	return err
 }
 
 func (c *copying) figures(first, last reading) map[string]float64 {
 	v := map[string]float64{"rss_mb": float64(last.proc.Peak) / 1e6}
-	if first.records > 0 {
+	if !first.at.IsZero() {
 		v["startup_s"], v["startup_cpu_s"] = first.at.Sub(c.began).Seconds(), first.proc.CPU.Seconds()
 	}
 	if c.whole {
 		v["seconds"], v["cpu_s"] = last.at.Sub(c.began).Seconds(), last.proc.CPU.Seconds()
 		return v
 	}
-	if first.records == 0 { // all came at once: from the start
+	if first.at.IsZero() { // all came at once: from the start
 		first.at = c.began
 		first.source, first.broker = last.source, last.broker
 	}

@@ -31,8 +31,8 @@ const (
 	Switch Mode = "switch"
 	// Sizes switches installations of many partitions and of many waves.
 	Sizes Mode = "sizes"
-	// Shapes copies logs of small batches, holes and leader epochs to a destination that is some way off.
-	Shapes Mode = "shapes"
+	// Distance copies over a link that delays packets. It runs in a network namespace of its own, so Full leaves it out.
+	Distance Mode = "distance"
 	// ZeroLoss is what a producer pays for that key, beside a stretched cluster.
 	ZeroLoss Mode = "zero-loss"
 	// Logins compares swapped logins with those that pass, in throughput and in a crowd.
@@ -110,8 +110,8 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		out = switches(l)
 	case Sizes:
 		out = sizes(l)
-	case Shapes:
-		out = shapes(l, o)
+	case Distance:
+		out = crossings(l, o)
 	case ZeroLoss:
 		out = zeroLoss(l, o)
 	case Logins:
@@ -119,19 +119,19 @@ func All(l *lab.Lab, o Options) []*Scenario {
 	case Gate:
 		out = gate(l, o)
 	case Quick:
-		out = []*Scenario{catchUp(l, o, ordinary()), latency(l, o), consume(l, o), wan(l, o)}
+		out = []*Scenario{catchUp(l, o, ordinary()), latency(l, o), consume(l, o)}
 	case Core:
 		out = []*Scenario{
-			catchUp(l, o, ordinary()), catchUp(l, o, lz4()), latency(l, o), consume(l, o), sparseWrites(l, o), wan(l, o), near(l, o), usual(l, o),
+			catchUp(l, o, ordinary()), catchUp(l, o, lz4()), latency(l, o), consume(l, o), sparseWrites(l, o), near(l, o), usual(l, o),
 			idlePartitions(l, o),
 		}
 	case Full:
 		for _, k := range []kind{ordinary(), lz4(), small(), smallLZ4(), large(), holes(), many(), busy()} {
 			out = append(out, catchUp(l, o, k))
 		}
-		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), sparseWrites(l, o), wan(l, o), near(l, o), usual(l, o), interruption(l, o), stopMany(l, o))
+		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), sparseWrites(l, o), near(l, o), usual(l, o), interruption(l, o), stopMany(l, o))
 		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o), logins(l), loginCrowd(l))
-		out = slices.Concat(out, shapes(l, o), switches(l), sizes(l), growth(l, o))
+		out = slices.Concat(out, switches(l), sizes(l), growth(l, o))
 		out = append(out, zeroLoss(l, o)...) // last, because their cluster runs until the end
 	}
 	for _, s := range out {
@@ -161,7 +161,7 @@ func gate(l *lab.Lab, o Options) []*Scenario {
 // addBuilds lets other builds of Lockstep take part where each turn starts an
 // instance of its own.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
-	if !slices.Contains([]string{"latency", "wan", "near", "usual", "stop", "transactions", "failover"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
+	if !slices.Contains([]string{"latency", "wan-stock", "wan-tls", "wan-tuned", "shapes", "near", "usual", "stop", "transactions", "failover"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
 		return
 	}
 	at := slices.IndexFunc(s.Runs, func(r Run) bool { return r.Peer == report.Subject })

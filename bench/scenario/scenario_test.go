@@ -40,7 +40,7 @@ func TestCoreHasFiveRounds(t *testing.T) {
 // Every scenario of every mode says what it shows, with columns that exist.
 func TestScenariosAreComplete(t *testing.T) {
 	all := report.Metrics()
-	for _, mode := range []Mode{Quick, Core, Full, Proxy, Growth, ZeroLoss, Logins, Gate} {
+	for _, mode := range []Mode{Quick, Core, Full, Proxy, Growth, Distance, ZeroLoss, Logins, Gate} {
 		seen := map[string]bool{}
 		list := All(&lab.Lab{Scale: 1}, Options{Mode: mode})
 		require.NotEmpty(t, list)
@@ -97,7 +97,7 @@ func TestAddedLatency(t *testing.T) {
 // looked at.
 func TestGoalsNameWhatIsMeasured(t *testing.T) {
 	by := map[string]*Scenario{}
-	for _, s := range All(&lab.Lab{Scale: 1}, Options{Mode: Full}) {
+	for _, s := range append(All(&lab.Lab{Scale: 1}, Options{Mode: Full}), All(&lab.Lab{Scale: 1}, Options{Mode: Distance})...) {
 		by[s.Name] = s
 	}
 	for _, g := range report.Goals() {
@@ -109,5 +109,17 @@ func TestGoalsNameWhatIsMeasured(t *testing.T) {
 		}
 		require.Contains(t, s.Ratios, g.Metric)
 		require.True(t, slices.ContainsFunc(s.Runs, func(r Run) bool { return r.Peer == g.Against }), g)
+	}
+}
+
+func TestABurstCountsFromItsBeginning(t *testing.T) {
+	c := &copying{bursts: true, data: lab.Data{Records: 100}}
+	for _, look := range []struct {
+		had, have, counted int64
+		edge               bool
+	}{{0, 0, 0, false}, {0, 10, 0, true}, {40, 40, 40, false}, {40, 55, 40, true}, {80, 100, 100, true}} {
+		counted, edge := c.count(look.had, look.have)
+		require.Equal(t, look.counted, counted, look)
+		require.Equal(t, look.edge, edge, look)
 	}
 }

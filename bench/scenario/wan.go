@@ -2,8 +2,8 @@ package scenario
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
@@ -11,206 +11,183 @@ import (
 	"github.com/lockstep-kafka/lockstep/bench/report"
 )
 
-const (
-	wanRoundTrip  = 100 * time.Millisecond // to a source in another region
-	nearRoundTrip = 4 * time.Millisecond   // to a destination in another zone
-)
-
-// distance is a catch-up over relays that delay every byte.
-type distance struct {
-	name, title, about string
-	shapes             []lab.Shape // one for each case
-	restarts           bool        // each peer is then started once more
-	// lay starts what lies between the peers and the clusters.
-	lay func(ctx context.Context, w *way) error
+// backlog is a log that is copied over the lab's link.
+type backlog struct {
+	title    string
+	data     lab.Data
+	source   string // empty: the way's
+	rebuilds bool   // Lockstep's second copy counts
+	verifies bool   // that copy is compared with the source afterwards
 }
 
-// way is how the peers reach both clusters.
-type way struct {
-	*lab.Lab
-	source, dest string // empty: directly
-	ends         []func()
+// crossing is a scenario in which the link lies before one of the clusters.
+type crossing struct {
+	report.Scenario
+	roundTrip, lasts time.Duration
+	settles          time.Duration // for how long a peer may open connections and start tasks before it counts
+	peers            []string
+	narrow           bool // the source has a small window, to which the tuned peers fit their fetches
+	oneTask          bool // MirrorMaker 2 also copies a single partition, for which it has one connection like the copier
+	// lay starts further clusters, says how they are reached, and fills the source.
+	lay func(ctx context.Context, w *way) ([]backlog, error)
 }
 
-func (w *way) close() {
-	for _, end := range slices.Backward(w.ends) {
-		end()
+func crossings(l *lab.Lab, o Options) (out []*Scenario) {
+	for _, c := range []crossing{stockWAN(), securedWAN(), tunedWAN(), farDestination(), shapes()} {
+		out = append(out, c.scenario(l, o))
 	}
+	return out
 }
 
-func (w *way) relay(ctx context.Context, at lab.Relayed, roundTrip time.Duration) error {
-	p, err := peer.StartRelay(ctx, w.Lab, at.Outer, at.Inner, roundTrip/2)
-	if err == nil {
-		w.ends = append(w.ends, p.End)
-	}
-	return err
-}
-
-// wan mirrors from a source that is far away.
-func wan(l *lab.Lab, o Options) *Scenario {
-	shape := func(partitions int) lab.Shape {
-		return lab.Shape{Partitions: partitions, Bytes: 1 << 30, Record: 1024, Min: 100, Max: 150}
-	}
-	d := distance{
-		name: "wan", title: "A source 100 ms away", shapes: []lab.Shape{shape(1), shape(100)},
-		about: "Between source and peer is a relay that delivers each byte 50 ms later, in both directions, without a limit on bandwidth or window. " +
-			"The records have 1 KiB, in batches of about 128 KiB.",
-		lay: func(ctx context.Context, w *way) error {
-			w.source = l.FarSource.Outer
-			return w.relay(ctx, l.FarSource, wanRoundTrip)
-		},
-	}
-	if o.Mode == Quick {
-		d.shapes = d.shapes[:1]
-	}
-	return d.scenario(l, o)
-}
-
-// smallLZ4Batches are what a busy producer with a short linger writes.
-func smallLZ4Batches(partitions int) []lab.Shape {
-	return []lab.Shape{{Partitions: partitions, Bytes: 512 << 20, Record: 1024, Min: 64, Max: 64, LZ4: true}}
-}
-
-// near mirrors one partition, which gets one batch to the destination in each round trip.
-func near(l *lab.Lab, o Options) *Scenario {
-	return distance{
-		name: "near", title: "A destination 4 ms away", shapes: smallLZ4Batches(1),
-		about: "Between peer and destination is a relay that delivers each byte 2 ms later, in both directions. " +
-			"The batches have 64 records of 1 KiB, and are compressed with lz4.",
-		lay: func(ctx context.Context, w *way) error {
-			w.dest = l.Near.Outer
-			return w.relay(ctx, l.Near, nearRoundTrip)
-		},
-	}.scenario(l, o)
-}
-
-// usual is the shape that people run.
-func usual(l *lab.Lab, o Options) *Scenario {
-	return distance{
-		name: "usual", title: "TLS, SCRAM, three replicas, lz4, a destination 4 ms away", shapes: smallLZ4Batches(12), restarts: true,
-		about: "The peers log in to both clusters with SCRAM-SHA-512 over TLS. The destination has three brokers, each behind a relay that adds 4 ms to a round trip. " +
-			"Its topics have three replicas, and every peer waits for all of them. The batches have 64 records of 1 KiB, and are compressed with lz4.",
-		lay: func(ctx context.Context, w *way) error {
-			site, relays, end, err := l.Secured(ctx)
-			if err != nil {
-				return err
-			}
-			w.Lab, w.source, w.dest, w.ends = site, l.SecureSource, relays[0].Outer, append(w.ends, end)
-			for _, at := range relays {
-				if err := w.relay(ctx, at, nearRoundTrip); err != nil {
-					return err
-				}
-			}
-			return nil
-		},
-	}.scenario(l, o)
-}
-
-func (d distance) scenario(l *lab.Lab, o Options) *Scenario {
-	lasts, times := 3*time.Second, int64(1)
-	if o.Mode == Full {
-		lasts, times = time.Minute, 4
-	}
-	w := &way{Lab: l}
-	var data []lab.Data
-	s := &Scenario{
+func stockWAN() crossing {
+	return crossing{
 		Scenario: report.Scenario{
-			Name: d.name, Title: d.title, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb", "startup_s"}, Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
-			About: fmt.Sprintf("%s What arrives within %v after the first record counts.", d.about, lasts),
+			Name: "wan-stock", Title: "A stock source 100 ms away", Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"},
+			Metrics: []string{"mb_s", "twice_pct", "cpu_s_gb", "rss_mb", "startup_s"},
+			About:   "The records have 1 KiB, in batches of about 128 KiB. The peers are tuned for this link, and fetch up to 4 MiB at once. MirrorMaker 2 has 16 tasks.",
 		},
-		Rounds: o.rounds(),
-		Prepare: func(ctx context.Context) error {
-			if err := clear(ctx, l); err != nil {
-				return err
-			}
-			for _, shape := range d.shapes {
-				shape.Topic, shape.Bytes = fmt.Sprint(d.name, "-", shape.Partitions), times*l.Count(shape.Bytes, 8<<20)
-				filled, err := l.Fill(ctx, shape)
-				if err != nil {
-					return err
-				}
-				data = append(data, filled)
-			}
-			return d.lay(ctx, w)
-		},
-		Finish: func() {
-			for _, end := range w.ends {
-				end()
-			}
-		},
+		roundTrip: 100 * time.Millisecond, settles: 4 * time.Second, lasts: 8 * time.Second, peers: []string{tunedCopier, report.TunedMirrorMaker}, narrow: true, oneTask: true,
+		lay: func(ctx context.Context, w *way) ([]backlog, error) { return fillFar(ctx, w, 640<<20, 1<<30) },
 	}
-	turn := func(ctx context.Context, data lab.Data, start start) (map[string]float64, error) {
-		defer tidy(ctx, w.Lab, keepSource)
-		began := time.Now()
-		p, dst, end, err := start(ctx, data)
+}
+
+func securedWAN() crossing {
+	c := stockWAN()
+	c.Name, c.Title, c.oneTask = "wan-tls", "A stock source with TLS, 100 ms away", false
+	c.About = "The same, but the peers log in to both clusters with SCRAM over TLS. A broker then sends in small pieces, for which its window is smaller."
+	c.lay = func(ctx context.Context, w *way) ([]backlog, error) {
+		site := *w.Lab
+		site.LogsIn, site.FarSource.Outer = true, w.SecureSource
+		w.Lab, w.dest = &site, w.SecureDest
+		logs, err := fillFar(ctx, w, 384<<20, 384<<20)
+		return logs, errors.Join(err, lab.AddUsers(ctx, w.Source), lab.AddUsers(ctx, w.Dest))
+	}
+	return c
+}
+
+func tunedWAN() crossing {
+	c := stockWAN()
+	c.Name, c.Title, c.narrow, c.oneTask = "wan-tuned", "A tuned source 100 ms away", false, false
+	c.About = "As without TLS, but the source has `socket.send.buffer.bytes=-1`, and the peers fetch up to 32 MiB at once."
+	c.lay = func(ctx context.Context, w *way) ([]backlog, error) {
+		if err := w.change(w.TunedSource(ctx)); err != nil {
+			return nil, err
+		}
+		return fillFar(ctx, w, 768<<20, 1536<<20)
+	}
+	return c
+}
+
+// fillFar takes the bytes for one partition, and those for a hundred.
+func fillFar(ctx context.Context, w *way, one, hundred int64) (logs []backlog, _ error) {
+	w.source = w.FarSource.Outer
+	for _, s := range []lab.Shape{{Partitions: 1, Bytes: one}, {Partitions: 100, Bytes: hundred}} {
+		s.Topic, s.Bytes, s.Record, s.Min, s.Max = fmt.Sprint("wan-", s.Partitions), w.Count(s.Bytes, 8<<20), 1024, 100, 150
+		data, err := w.Fill(ctx, s)
 		if err != nil {
 			return nil, err
 		}
-		v, err := (&copying{l: w.Lab, proc: p, data: data, dst: dst, began: began, most: lasts}).watch(ctx)
-		if end(); err != nil || !d.restarts {
-			return v, err
+		logs = append(logs, backlog{title: plural(s.Partitions, "partition"), data: data})
+	}
+	return logs, nil
+}
+
+func (c crossing) scenario(l *lab.Lab, o Options) *Scenario {
+	w := &way{Lab: l}
+	var logs []backlog
+	s := &Scenario{Scenario: c.Scenario, Rounds: o.rounds(), Finish: w.close, Prepare: func(ctx context.Context) (err error) {
+		if err := clear(ctx, l); err != nil {
+			return err
 		}
-		again, err := w.startAgain(ctx, data, dst, start)
-		v["restart_s"] = again.Seconds()
-		return v, err
-	}
-	if d.restarts {
-		s.Metrics, s.Ratios = append(s.Metrics, "restart_s"), append(s.Ratios, "restart_s")
-		s.About += " The peer is then stopped and started again, and the source has a new batch. A copier keeps no position, so it starts anew."
-	}
-	add := func(name string, start start) {
-		s.Runs = append(s.Runs, Run{Peer: name, Warms: d.name == "usual", Do: func(ctx context.Context, _ int) (out []report.Sample, err error) {
-			for _, d := range data {
-				v, err := turn(ctx, d, start)
-				if err != nil {
-					return out, err
+		l.Link.SetRoundTrip(0)
+		logs, err = c.lay(ctx, w)
+		return err
+	}}
+	s.About += fmt.Sprintf(" What arrives from %.0f to about %.0f s after the first record counts.", c.settles.Seconds(), (c.settles + c.lasts).Seconds())
+	for _, name := range append([]string{report.Subject}, c.peers...) {
+		s.Runs = append(s.Runs, Run{Peer: name, Do: func(ctx context.Context, round int) (samples []report.Sample, _ error) {
+			w.Build = l.Build // w may have a lab of its own
+			for _, log := range logs {
+				if name == report.TunedMirrorMaker && log.data.Partitions == 1 && !c.oneTask {
+					continue
 				}
-				out = append(out, report.Sample{Case: plural(d.Partitions, "partition"), Values: v})
+				log.verifies = round == 0
+				v, err := c.turn(ctx, *w, log, name)
+				if err != nil {
+					return samples, fmt.Errorf("%s: %w", log.title, err)
+				}
+				if c.Ratios[0] == "records_s" {
+					v["records_s"] = v["mb_s"] * 1e6 / float64(log.data.Record)
+					delete(v, report.MeasuredCPU) // no figure here is made of it
+				}
+				samples = append(samples, report.Sample{Case: log.title, Values: v})
 			}
-			return out, nil
+			return samples, nil
 		}})
-	}
-	add(report.Subject, func(ctx context.Context, data lab.Data) (*peer.Process, string, func(), error) {
-		w.Build = l.Build // w may have a lab of its own
-		p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{data.Topic}, Source: w.source, Dest: w.dest, Profile: d.name, OneWay: o.OneWay})
-		if err != nil {
-			return nil, "", nil, err
-		}
-		return p.Process, data.Topic, p.End, nil
-	})
-	for _, name := range []string{copier, tunedCopier} {
-		add(name, func(ctx context.Context, d lab.Data) (*peer.Process, string, func(), error) {
-			p, err := peer.StartCopier(ctx, w.Lab, peer.CopierOptions{
-				Source: w.source, Dest: w.dest, Topic: d.Topic, Dst: "copied", Partitions: d.Partitions, LZ4: d.LZ4, Tuned: name == tunedCopier,
-			})
-			if err != nil {
-				return nil, "", nil, err
-			}
-			return p, "copied", p.End, nil
-		})
 	}
 	return s
 }
 
-// start starts a peer, and returns its topic on the destination.
-type start func(ctx context.Context, d lab.Data) (p *peer.Process, dst string, end func(), err error)
+func (c crossing) turn(ctx context.Context, w way, log backlog, name string) (_ map[string]float64, err error) {
+	defer tidy(ctx, w.Lab, keepSource)
+	if log.source != "" { // it is none of the lab's clusters, so no turn has tidied it
+		if err := lab.Forget(ctx, log.source); err != nil {
+			return nil, err
+		}
+		w.source = log.source
+	}
+	w.Link.SetRoundTrip(c.roundTrip)
+	fetch := 32 << 20
+	if c.narrow {
+		fetch = 4 << 20
+	}
+	d, watched := log.data, &copying{l: w.Lab, data: log.data, dst: "copied", began: time.Now(), most: c.lasts, bursts: true, settles: c.settles}
+	switch name {
+	case report.Subject:
+		return log.mirror(ctx, w, watched)
+	case report.TunedMirrorMaker:
+		o := peer.MM2Options{Topic: d.Topic, Source: w.source, Dest: w.dest, Tuned: true, FarFetch: fetch, N: int(time.Now().UnixMilli() % 1e9)}
+		defer func() { _ = lab.ForgetMM2(ctx, w.Source) }() // the next turn has other names
+		watched.dst, watched.start = o.Remote(), peer.MM2Start
+		watched.proc, err = peer.StartMM2(ctx, w.Lab, o)
+	default:
+		watched.proc, err = peer.StartCopier(ctx, w.Lab, peer.CopierOptions{
+			Source: w.source, Dest: w.dest, Topic: d.Topic, Dst: watched.dst, Partitions: d.Partitions, LZ4: d.LZ4,
+			Tuned: name == tunedCopier, FarFetch: fetch, Committed: true,
+		})
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = watched.proc.Kill() }() // an orderly end takes many round trips
+	return watched.watch(ctx)
+}
 
-// startAgain returns how long a peer that has copied before takes to its next record.
-func (w *way) startAgain(ctx context.Context, data lab.Data, dst string, start start) (time.Duration, error) {
-	adm, err := lab.Admin(w.Dest)
+// mirror is Lockstep's turn. From a distant source it goes on to the log's end, because only then no wanted byte is under way.
+func (b backlog) mirror(ctx context.Context, w way, c *copying) (map[string]float64, error) {
+	before := w.Link.Carried()
+	p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{b.data.Topic}, Source: w.source, Dest: w.dest, Profile: b.data.Topic})
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
-	defer adm.Close()
-	if _, err := w.Add(ctx, data.Shape); err != nil {
-		return 0, err
+	defer p.End()
+	if ready := w.Link.Carried(); !p.Mirrors(ctx, b.data.Topic) { // a first start has looked at all of the source's partitions
+		before = ready
 	}
-	before, began := lab.Records(ctx, adm, dst), time.Now()
-	p, _, end, err := start(ctx, data)
-	if err != nil {
-		return 0, err
+	if c.proc, c.dst = p.Process, b.data.Topic; b.rebuilds {
+		if err := c.spoil(ctx); err != nil {
+			return nil, err
+		}
+		before = w.Link.Carried()
 	}
-	defer end()
-	err = until(ctx, p, "a record after its restart", func() bool { return lab.Records(ctx, adm, dst) > before })
-	return time.Since(began), err
+	v, err := c.watch(ctx)
+	if err != nil || w.source == "" || b.data.Stored == 0 {
+		return v, err
+	}
+	err = c.awaitAll(ctx)
+	v["twice_pct"] = 100 * float64(w.Link.Carried()-before-b.data.Stored) / float64(b.data.Stored)
+	if w.Link.SetRoundTrip(0); err == nil && b.verifies {
+		err = p.Verify(ctx)
+	}
+	return v, err
 }

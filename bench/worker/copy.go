@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -24,6 +25,7 @@ func copyTopic(ctx context.Context, args []string) error {
 	dst := f.String("dst", "", "topic to write")
 	compression := f.String("compression", "none", "none or lz4")
 	tuned := f.Bool("tuned", false, "bigger fetches, 1 MB batches, 5 ms linger, acks=1")
+	fetch := f.Int("fetch", 0, "with -tuned, the bytes of a fetch, also for one partition")
 	committed := f.Bool("committed", false, "read only committed records")
 	replicated := f.Bool("replicated", false, "wait for all replicas, also when tuned")
 	ca := f.String("ca", "", "file with the brokers' authority: both sides take TLS and SCRAM-SHA-512")
@@ -42,7 +44,7 @@ func copyTopic(ctx context.Context, args []string) error {
 		in = append(in, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	}
 	if *tuned {
-		in = append(in, kgo.FetchMaxPartitionBytes(4<<20), kgo.FetchMaxBytes(32<<20))
+		in = append(in, kgo.FetchMaxPartitionBytes(int32(cmp.Or(*fetch, 4<<20))), kgo.FetchMaxBytes(int32(cmp.Or(*fetch, 32<<20))))
 		out = append(out, kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(50_000))
 	}
 	if *tuned && !*replicated {

@@ -1,0 +1,106 @@
+// Package link is a long network link on one machine. It delays packets, so the kernel's own TCP decides what a connection
+// carries: both sides' socket buffers and the slow start count as they do between two regions. A relay would hide them.
+//
+// The link is a TUN device with the address [Here]. Each packet to [There] comes back later with its addresses exchanged.
+// So whoever dials There reaches what listens Here. It loses nothing and limits no bandwidth.
+package link
+
+import (
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// These addresses are reserved for documentation, and exist only in the bench's own network namespace.
+const (
+	Here  = "192.0.2.1"
+	There = "192.0.2.2"
+)
+
+const (
+	offloadHeader = 10 // struct virtio_net_hdr precedes each packet
+	largestPacket = offloadHeader + 1<<16
+	mostPackets   = 1 << 17 // under way at once
+)
+
+// Link is safe for concurrent use.
+type Link struct {
+	device  io.ReadWriteCloser
+	delay   atomic.Int64
+	carried atomic.Int64
+	running sync.WaitGroup
+}
+
+type packet struct {
+	due  time.Time
+	data []byte
+}
+
+// Isolated reports whether the process has a new network namespace, in which not even the loopback device is up.
+func Isolated() bool {
+	all, err := net.Interfaces()
+	return err == nil && !slices.ContainsFunc(all, func(i net.Interface) bool { return i.Flags&net.FlagUp != 0 })
+}
+
+var errShared = errors.New("the link needs a new network namespace, so that the machine's own network stays as it is")
+
+func start(device io.ReadWriteCloser) *Link {
+	l := &Link{device: device}
+	packets := make(chan packet, mostPackets)
+	l.running.Go(func() {
+		defer close(packets)
+		l.receive(packets)
+	})
+	l.running.Go(func() {
+		for p := range packets {
+			time.Sleep(time.Until(p.due))
+			_, _ = device.Write(p.data) // TCP sends it again
+		}
+	})
+	return l
+}
+
+func (l *Link) receive(packets chan<- packet) {
+	var free []byte // packets lie side by side in it, because most are small
+	for {
+		if len(free) < largestPacket {
+			free = make([]byte, 16*largestPacket)
+		}
+		n, err := l.device.Read(free)
+		if err != nil {
+			return
+		}
+		if payload, ok := turn(free[min(offloadHeader, n):n]); ok {
+			l.carried.Add(int64(payload))
+			packets <- packet{time.Now().Add(time.Duration(l.delay.Load())), free[:n]}
+			free = free[n:]
+		}
+	}
+}
+
+// turn exchanges the addresses of a packet of TCP over IPv4. Its checksums are sums, so they stay right.
+func turn(p []byte) (payload int, ok bool) {
+	const header, tcp = 20, 6
+	if len(p) < 2*header || p[0] != 0x45 || p[9] != tcp {
+		return 0, false
+	}
+	from, to := (*[4]byte)(p[12:]), (*[4]byte)(p[16:])
+	*from, *to = *to, *from
+	return len(p) - header - 4*int(p[header+12]>>4), true
+}
+
+// SetRoundTrip applies to the packets that are sent from now on.
+func (l *Link) SetRoundTrip(d time.Duration) { l.delay.Store(int64(d / 2)) }
+
+// Carried returns the bytes of both directions, without the headers of IP and TCP.
+func (l *Link) Carried() int64 { return l.carried.Load() }
+
+// Close removes the device.
+func (l *Link) Close() {
+	_ = l.device.Close()
+	l.running.Wait()
+}
