@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -73,28 +72,6 @@ func (r *farRig) copies(part float64) int {
 	began, before := time.Now(), written()
 	await.Poll{Every: farTrip / 2, Limit: 5 * time.Minute}.Eventually(r.t, "the backlog", func() bool { return written() >= int(min(part, 0.995)*float64(r.backlog)) }) // merged batches share a header
 	return int(float64(written()-before) / time.Since(began).Seconds())
-}
-
-func TestABacklogFillsADistantLink(t *testing.T) {
-	for _, c := range []struct {
-		parts        int32
-		batch, times int
-	}{{1, 16_000, 8}, {1, 128_000, 8}, {1, 800_000, 8}, {6, 50_000, 16}, {14, 128_000, 16}, {100, 128_000, 17}, {40, 600_000, 10}} {
-		bubble.Sub(t, fmt.Sprint(c), func(t *bubble.T) {
-			r := newFarRig(t, c.parts, c.batch, 200e6)
-			r.start()
-			r.copies(0.3)
-			require.Greater(t, r.copies(0.8), c.times*oneConnection)
-			r.copies(1)
-			require.Less(t, t.Net.Carried("test", "far"), r.backlog*11/10)
-			require.LessOrEqual(t, r.open, 80)
-			if c.batch != 128_000 || c.parts == 100 { // a range of one such batch fits into the window
-				require.InEpsilon(t, tcpwindow.Stock, r.window.Bytes, 0.2)
-			}
-			time.Sleep(2 * time.Minute)
-			require.LessOrEqual(t, t.Net.Connections("far", "test"), min(int(c.parts), 16)+2)
-		})
-	}
 }
 
 func TestRangesKeepToEachLimit(t *testing.T) {

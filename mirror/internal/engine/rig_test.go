@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"log/slog"
 	"os"
@@ -370,6 +371,9 @@ func text(t testing.TB, b protocol.Batch) string {
 	s := append(strconv.AppendInt(nil, int64(b.PartitionLeaderEpoch()), 10), '@')
 	if err := protocol.Records(b, func(rv protocol.RecordView) bool {
 		s = strconv.AppendInt(append(s, ' '), b.BaseOffset()+int64(rv.OffsetDelta), 10)
+		if len(rv.Value) >= farRecord { // texts of many megabytes are slow to split
+			rv.Value = strconv.AppendUint(nil, uint64(crc32.ChecksumIEEE(rv.Value)), 16)
+		}
 		s = append(append(append(append(s, ':'), rv.Key...), '='), rv.Value...)
 		s = strconv.AppendInt(append(s, ','), b.Timestamp(rv), 10)
 		return true

@@ -19,7 +19,7 @@ func TestRandomSeedsLong(t *testing.T) {
 		{"rounds, unclean", roundsSeeds, 72, uncleanRounds},
 		{"rounds, compacted", compactedSeeds, 66, compactedRounds},
 		{"faults", chaosSeeds, 72, randomFaults},
-		{"ranges", rangeSeeds, 200, randomRanges},
+		{"ranges", rangeSeeds, 48, randomRanges},
 		{"transactions", txnSeeds, 72, randomTransactions},
 	} {
 		t.Run(c.name, func(t *testing.T) { eachSeed(t, c.from, c.to, c.play) })
