@@ -3,6 +3,7 @@ package engine
 import (
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -290,4 +291,32 @@ func (s shaken) awaitSame(t *bubble.T, a, b *site) {
 		require.True(t, want[i] == got[i], "the source has %.30s, and the copy %.30s", want[i], got[i])
 	}
 	require.Equal(t, len(want), len(got))
+}
+
+// The time in which a Fetch waits for records must not pass for a small window.
+func TestLiveRecordsOfADistantSourceComeInOneAnswer(t *testing.T) {
+	for _, batch := range []int{70_000, 250_000} {
+		bubble.Sub(t, strconv.Itoa(batch), func(t *bubble.T) {
+			const parts = 48 // three for each fetcher
+			r := newFarRig(t, parts, 0, 0)
+			r.src.moveAway(t, simnet.Link{})
+			r.tuning.FetchWaitMax = 5 * time.Second
+			r.start()
+			r.eng.workers.SetFar(1, true)
+			for range 3 {
+				time.Sleep(8 * time.Second)
+				r.src.with("t", 0, func(*fakeLog) {
+					for p := range int32(parts) {
+						l := r.src.log("t", p)
+						b := batchtest.Batch{Base: l.end(), N: batch / farRecord, Pad: farRecord}.Bytes()
+						l.append(b)
+						r.backlog += len(b)
+					}
+				})
+				began := time.Now()
+				r.copies(1)
+				require.Less(t, time.Since(began), 2*farTrip)
+			}
+		})
+	}
 }

@@ -121,7 +121,7 @@ func (f *fetcher) run(ctx context.Context) {
 			try++
 			continue
 		}
-		f.measure(time.Since(sent), conn.RTT())
+		f.measure(asked, time.Since(sent), conn.RTT())
 		if v, _ := conn.Versions(int16(kmsg.Fetch)); v.Max >= fencesFrom && iso.unused() {
 			f.handOver(ctx, v.Max >= 12)
 		}
@@ -245,6 +245,7 @@ type fetchSpec struct {
 	windowed    bool // offset is the end of the partition's window
 	uncommitted bool // the request may be READ_UNCOMMITTED; after levelTurns.pick, it is
 	first       bool // the log has no epoch yet, and the source has never answered
+	lags        bool // the source is known to have records at offset
 	urgent      bool // the request must be READ_UNCOMMITTED
 	rank        rank
 
@@ -434,7 +435,7 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		p.wake()
 		return fetchSpec{}, 0, fetchNot
 	}
-	spec.rank = p.rank(spec.offset, now)
+	spec.rank, spec.lags = p.rank(spec.offset, now), spec.offset < p.stats.SourceEnd
 	return spec, p.token, fetchReady
 }
 

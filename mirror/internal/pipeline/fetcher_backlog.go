@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
@@ -68,11 +69,12 @@ func (f *fetcher) sizeFor(rtt time.Duration) {
 
 // measure takes in how long the last answer took. That tells something only if the broker had its records at hand, as it
 // has after an answer that left some behind.
-func (f *fetcher) measure(took, rtt time.Duration) {
+func (f *fetcher) measure(list []asked, took, rtt time.Duration) {
 	each, atHand := perTrip(f.brought, took, rtt), f.behind
-	full := f.fit > 0 && (f.heavy.p != nil || f.brought >= int(f.fit)) && f.brought >= largeBatch/2
+	passedOver := func(a asked) bool { return a.spec.lags && !a.fed }
+	full := f.fit > 0 && (f.heavy.p != nil || slices.ContainsFunc(list, passedOver) || f.brought >= max(int(f.fit), leastAnswer)) && f.brought >= largeBatch/2
 	if f.setBehind(full); !full {
-		f.best, f.capped = 0, false
+		f.fit, f.best, f.capped = max(f.fit, leastAnswer), 0, false
 		return
 	}
 	// While an answer waits for memory, an unknown part of it arrives in the socket's buffer.
@@ -81,7 +83,8 @@ func (f *fetcher) measure(took, rtt time.Duration) {
 	}
 	f.best = max(f.best, each)
 	narrow := f.capped && f.best <= tcpwindow.Small
-	if f.fit = int32(min(max(answerTrips*each, leastAnswer, leastBatches*f.heavy.batch), farBytes)); f.heavy.batch >= max(largeBatch, f.best/2) && (narrow || took > rtt*7/4) {
+	f.fit = int32(min(max(answerTrips*each, leastAnswer, leastBatches*f.heavy.batch), farBytes))
+	if f.heavy.batch >= max(largeBatch, f.best/2) && (narrow || took > rtt*7/4) {
 		f.fit = singleBatch
 	}
 	if atHand {

@@ -115,7 +115,7 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 			}
 			for range 2 {
 				for _, f := range ws.fetchers {
-					f.measure(time.Duration(f.brought)*time.Second/time.Duration(rate(lanes)), rtt)
+					f.measure(nil, time.Duration(f.brought)*time.Second/time.Duration(rate(lanes)), rtt)
 				}
 			}
 		}
