@@ -56,6 +56,7 @@ func TestATrickleTakesOneProduceForAllLanes(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const parts, rounds = 4, 20
 		r := newRig(t, parts)
+		r.tuning.KeepBatches = false
 		r.start()
 		next := int64(0)
 		trickle := func() (produces int) {
@@ -63,10 +64,12 @@ func TestATrickleTakesOneProduceForAllLanes(t *testing.T) {
 			for range rounds {
 				r.src.with("t", 0, func(*fakeLog) {
 					for p := range int32(parts) {
-						r.src.log("t", p).append(batchtest.Batch{Base: next, N: 1}.Bytes())
+						for l := r.src.log("t", p); l.end() < next+2; { // one batch, or two that are merged
+							l.append(batchtest.Batch{Base: l.end(), N: 2 - int(p)/2}.Bytes())
+						}
 					}
 				})
-				next++
+				next += 2
 				time.Sleep(50 * time.Millisecond)
 			}
 			for p := range int32(parts) {
@@ -80,7 +83,7 @@ func TestATrickleTakesOneProduceForAllLanes(t *testing.T) {
 		require.Equal(t, rounds, trickle())
 
 		// A broker that was restarted has lost the end of a guest's log, which its own writer can't know.
-		r.dst.with("t", 1, func(l *fakeLog) { l.truncate(l.end() - 3) })
+		r.dst.with("t", 1, func(l *fakeLog) { l.truncate(l.end() - 4) })
 		r.dst.dropConns()
 		trickle()
 	})

@@ -19,9 +19,10 @@ import (
 
 // reading is the pipeline's side towards the source.
 type reading struct {
-	src    conns.Leader
-	token  uint64 // changes whenever the fetch offset is reset or the leader changes, so that late answers are ignored
-	ranged bool   // a reader fetches the partition in place of its fetcher (ahead.go)
+	src     conns.Leader
+	token   uint64   // changes whenever the fetch offset is reset or the leader changes, so that late answers are ignored
+	ranged  bool     // a reader fetches the partition in place of its fetcher (ahead.go)
+	trickle *trickle // nil except while a small answer is taken in
 	// awaited is the fetcher with a backlog that has asked for the partition. It needs no lock.
 	awaited atomic.Pointer[fetcher]
 	// drain says that the source has cast doubt on the end of the log. The next fetch
@@ -45,16 +46,19 @@ func (p *Pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *k
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.trickle = due.trickle
 	due.source = p.took(q.token, q.spec, a, buf, now) || due.source
+	p.trickle = nil
 	p.noteWork(due)
 }
 
 // noteWork names the pipeline's writer in due, if that has work. mu is held.
 func (p *Pipeline) noteWork(due *wakeUps) {
 	if len(p.queue) > 0 || p.txns.window != nil {
-		k := p.ws.writerKey(p, p.dst.Broker)
-		if due.writers = including(due.writers, k); due.small {
-			due.fed = append(due.fed, fed{p, k})
+		if k := p.ws.writerKey(p, p.dst.Broker); due.trickle != nil {
+			due.trickle.fed = append(due.trickle.fed, fed{p, k})
+		} else {
+			due.writers = including(due.writers, k)
 		}
 	}
 }

@@ -125,7 +125,10 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 	last, now := -1, time.Now()
 	f.brought = len(buf.Bytes())
 	f.trickles = f.brought < trickleBytes
-	due.small = f.trickles && f.level == priority.Ordinary && !f.windows.Load()
+	if f.trickles && f.level == priority.Ordinary && !f.windows.Load() {
+		due.trickle = newTrickle()
+		defer due.trickle.release(f.ws)
+	}
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
 		list = f.withNews(session, list, sent)
 		a := &list[i]
@@ -140,9 +143,6 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 		f.weigh(a, rp)
 		a.p.fetched(a, rp, buf, now, &due)
 	})
-	if due.small && f.trickles {
-		defer due.combine(f.ws)
-	}
 	if list = f.withNews(session, list, sent); err != nil || kconn.Throttled(resp) {
 		return list, last, err
 	}

@@ -200,7 +200,7 @@ func (p *Pipeline) flushBatches(buf *kconn.Buffer) error {
 	p.queue = append(p.queue, it)
 	p.queued += size
 	p.met.Merged.Add(float64(len(batches)))
-	p.ws.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.Stamp, buf: buf})
+	p.ws.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.Stamp, buf: buf, trickle: p.trickle.holdFor(p.ws.slow)})
 	return nil
 }
 

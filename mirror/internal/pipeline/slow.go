@@ -32,6 +32,8 @@ type slowJob struct {
 	merge []protocol.Batch // the batches to merge, if batch is nil
 	stamp protocol.Stamp
 	buf   *kconn.Buffer // retained while the job lives
+
+	trickle *trickle // if set, it wakes the writer
 }
 
 func newSlowPool() *slowPool { return &slowPool{wake: make(jobs.Wake, 1)} }
@@ -73,7 +75,9 @@ func (s *slowPool) work(ctx context.Context) {
 		j, ok := s.next()
 		switch {
 		case ok && ctx.Err() != nil:
-			j.buf.Release()
+			if j.buf.Release(); j.trickle != nil { // other waves may go on
+				j.trickle.release(j.p.ws)
+			}
 			s.busy.Add(-1)
 		case ok:
 			j.run(rec)
@@ -97,7 +101,11 @@ func (j slowJob) run(rec *protocol.Recoder) {
 	if err != nil {
 		p.ws.kickFetcher(src)
 	}
-	p.ws.kickWriter(p, dst)
+	if j.trickle != nil {
+		j.trickle.release(p.ws)
+	} else {
+		p.ws.kickWriter(p, dst)
+	}
 }
 
 // encode builds the batch to write, in a buffer that counts against Memory.

@@ -141,9 +141,8 @@ func sortParts(ps []*Pipeline) []*Pipeline {
 type wakeUps struct {
 	fetchers     []int32 // by broker
 	writers      []laneKey
-	small        bool // the answer may be a trickle, so fed is kept
-	fed          []fed
-	source, dest bool // that cluster's metadata is out of date
+	trickle      *trickle // if set, it wakes the writers instead
+	source, dest bool     // that cluster's metadata is out of date
 }
 
 func (w *wakeUps) send(ws *Workers) {

@@ -16,6 +16,42 @@ type hosting struct {
 	guests atomic.Pointer[[]*Pipeline]
 }
 
+// trickle is a small answer. Its writers are woken when all its batches are merged, or those would take a second request.
+type trickle struct {
+	holders atomic.Int32 // the fetcher, and each merge
+	merges  int32        // submitted so far, by the fetcher
+	fed     []fed        // it belongs to the fetcher, and then to the last holder
+}
+
+func newTrickle() *trickle {
+	t := &trickle{}
+	t.holders.Store(1)
+	return t
+}
+
+// holdFor is called before a merge is submitted. It returns nil if t is nil, or would have to wait behind the pool's other jobs.
+func (t *trickle) holdFor(pool *slowPool) *trickle {
+	if t == nil || pool.busy.Load() > t.merges {
+		return nil
+	}
+	t.merges++
+	t.holders.Add(1)
+	return t
+}
+
+func (t *trickle) release(ws *Workers) {
+	if t.holders.Add(-1) > 0 {
+		return
+	}
+	var due wakeUps
+	for i, f := range t.fed {
+		t.fed[i].k = f.p.ws.writerKey(f.p, f.k.broker) // its priority or its lanes may have changed meanwhile
+		due.writers = including(due.writers, t.fed[i].k)
+	}
+	due.combine(ws, t.fed)
+	due.send(ws)
+}
+
 // fed is a pipeline that has something to write.
 type fed struct {
 	p *Pipeline
@@ -28,7 +64,7 @@ func (k laneKey) firstLane() laneKey {
 }
 
 // combine leaves the work of all lanes to the first, where that is idle and has work anyway.
-func (w *wakeUps) combine(ws *Workers) {
+func (w *wakeUps) combine(ws *Workers, all []fed) {
 	if len(w.writers) < 2 {
 		return
 	}
@@ -41,7 +77,7 @@ func (w *wakeUps) combine(ws *Workers) {
 		}
 		beside := func(k laneKey) bool { return k != first && k.firstLane() == first }
 		var guests []*Pipeline
-		for _, f := range w.fed {
+		for _, f := range all {
 			if beside(f.k) {
 				guests = append(guests, f.p)
 			}
