@@ -107,7 +107,7 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	f.StringVar(&s.results, "results", filepath.Join("bench", "results"), "folder for results")
 	f.StringVar(&s.docs, "docs", "", "folder in which benchmarks.md and its charts are written from the results; empty: not")
 	f.BoolVar(&onlyDocs, "only-docs", false, "measure nothing, write -docs")
-	f.StringVar(&s.givenBudget, "budget", or("BENCH_BUDGET", ""), "time for all; default: quick 5m, core 35m, others none (BENCH_BUDGET)")
+	f.StringVar(&s.givenBudget, "budget", or("BENCH_BUDGET", ""), "time for all; default: quick 5m, core 45m, others none (BENCH_BUDGET)")
 	if err := f.Parse(args); err != nil {
 		return s, false, err
 	}
@@ -119,7 +119,7 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	case scenario.Quick:
 		s.budget = orTime(s.budget, 5*time.Minute)
 	case scenario.Core:
-		s.budget = orTime(s.budget, 35*time.Minute)
+		s.budget = orTime(s.budget, 45*time.Minute)
 	case scenario.Full, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Gate:
 		s.budget = orTime(s.budget, 24*time.Hour)
 	default:

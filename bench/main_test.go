@@ -22,7 +22,7 @@ func TestParse(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, only)
 	require.Equal(t, scenario.Core, s.mode)
-	require.Equal(t, 35*time.Minute, s.budget)
+	require.Equal(t, 45*time.Minute, s.budget)
 	require.InDelta(t, 1, s.scale, 0)
 
 	s, _, err = parse([]string{"-only", "wan"}, env(map[string]string{

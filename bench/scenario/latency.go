@@ -37,6 +37,9 @@ func latency(l *lab.Lab, o Options) *Scenario {
 	add := func(name string, warm time.Duration, start func(ctx context.Context, topic string) (started, error)) {
 		s.Runs = append(s.Runs, Run{Peer: name, Warms: name == report.Subject || name == copier, Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
 			warm, lasts := warm, o.lasts()
+			if o.Mode == Core {
+				lasts = tailLasts
+			}
 			if round < 0 { // the brokers' warm-up
 				warm, lasts = peerWarm, time.Second
 			}
@@ -116,6 +119,9 @@ func latency(l *lab.Lab, o Options) *Scenario {
 // processors from all that is measured for as long: a peer's own, here; the
 // brokers', in the warm-up round.
 const peerWarm = 10 * time.Second
+
+// tailLasts spans several pauses of a broker's garbage collector, so that one more doesn't decide the p99.
+const tailLasts = 20 * time.Second
 
 // goWarm is the same for a peer that has no compiler.
 const goWarm = 2 * time.Second

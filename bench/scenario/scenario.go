@@ -20,7 +20,7 @@ type Mode string
 // Modes.
 const (
 	Quick Mode = "quick" // at most 5 minutes
-	Core  Mode = "core"  // at most 35
+	Core  Mode = "core"  // at most 45
 	Full  Mode = "full"  // hours
 	Proxy Mode = "proxy" // the proxy alone, beside other proxies
 	// Growth is how time and memory go with size: 5 minutes on 2 cores.
