@@ -37,9 +37,7 @@ type Site struct {
 type Facts struct {
 	States States
 	Sites  [2]Site
-	// OneWay says that only the second cluster has a ledger, which then speaks for both.
-	OneWay bool
-	// Voucher is set if the word of an operator or of the instance's predecessor stands in for that ledger: the clients are on the
+	// Voucher is set if the word of an operator or of the instance's predecessor stands in for the only ledger: the clients are on the
 	// first cluster, with this raise.
 	Voucher *int32
 }
@@ -57,11 +55,8 @@ type Course struct {
 	Vouched bool // it obeys none
 }
 
-// Decide returns the course of a front.
+// Decide returns the course of a front if both clusters have a ledger.
 func Decide(f Facts) Course {
-	if f.OneWay {
-		return f.oneWay()
-	}
 	s := f.States
 	by, ok := s.Later()
 	if !ok {
@@ -87,7 +82,8 @@ func Decide(f Facts) Course {
 	return f.obey(at, s.Raise(at))
 }
 
-func (f Facts) oneWay() Course {
+// DecideAlone returns the course of a front if only the second cluster has a ledger, which then speaks for both.
+func DecideAlone(f Facts) Course {
 	switch at, site := f.States.Says(Second), f.Sites[Second]; {
 	case site.Ready && site.Listed:
 		return f.obey(Second, f.States[Second].Raise)

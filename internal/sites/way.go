@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Way names the clusters of one half of an installation at two sites. Its messages call From the source, and To the
-// destination. Both are empty in any other installation.
+// Way names the clusters of one half of an installation. Its messages call From the source, and To the
+// destination. Both are empty if the configuration doesn't name the clusters.
 type Way struct {
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`

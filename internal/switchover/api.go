@@ -1,7 +1,6 @@
 package switchover
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -39,12 +38,12 @@ const DefaultMaxPause = 5 * time.Second
 // Request asks for a switch.
 type Request struct {
 	Mirror string `json:"mirror"`
-	// To names the cluster that clients go to, in an installation at two sites. SourceLost then means the other one.
-	To         string `json:"to,omitempty"`
-	Back       bool   `json:"back,omitempty"`
-	SourceLost bool   `json:"source_lost,omitempty"`
-	// DestinationLost opens the front of an instance that can't read the ledger since its start, to the source.
-	DestinationLost bool `json:"destination_lost,omitempty"`
+	// To names the cluster that clients go to, and SourceLost then means the other one. Without To they go to the second cluster,
+	// or with Back to the first. DestinationLost is the older spelling of the first cluster together with SourceLost.
+	To              string `json:"to,omitempty"`
+	Back            bool   `json:"back,omitempty"`
+	SourceLost      bool   `json:"source_lost,omitempty"`
+	DestinationLost bool   `json:"destination_lost,omitempty"`
 	// Force goes on despite writers past the front, groups that are not in step, and gates that are not Firm.
 	Force bool `json:"force,omitempty"`
 	// AbortTransactions goes on without the transactions that don't end in time.
@@ -55,9 +54,13 @@ type Request struct {
 	By             string `json:"by,omitempty"`
 }
 
-// MaxPause returns how long the fronts may be shut.
-func (r Request) MaxPause() time.Duration {
-	return cmp.Or(time.Duration(r.MaxPauseMillis)*time.Millisecond, DefaultMaxPause)
+// Move is what a [Request] means, in whichever spelling it came.
+type Move struct {
+	Mirror, By                             string
+	To                                     sites.Cluster
+	Lost                                   bool // the other cluster is gone
+	Force, AbortTransactions, DiscardLocal bool
+	MaxPause                               time.Duration // for which the fronts may be shut
 }
 
 // Cancel gives an attempt up, unless it has been decided.

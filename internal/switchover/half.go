@@ -80,6 +80,11 @@ func (s *Half) Await(ctx context.Context) bool {
 // State returns that of a mirror's switch in this ledger.
 func (s *Half) State(mirror string) ledger.Switch { return s.View.Switch(mirror) }
 
+// Foreign reports whether a state in this ledger is a copy of one that another installation has decided.
+func (s *Half) Foreign(st ledger.Switch) bool {
+	return st.Leader != "" && st.Leader != s.Names[s.Cluster.Other()]
+}
+
 // Store stores a state in this instance's name.
 func (s *Half) Store(ctx context.Context, mirror string, next ledger.Switch) error {
 	next.Instance = s.ID

@@ -1,6 +1,7 @@
 package switchover
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -10,25 +11,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 )
 
-// Pair is a source and a destination, as one instance has them. At two sites each is a [Half]. In any other installation the
-// first has no ledger that this instance follows, and only ID and the second half are set.
+// Pair is a source and a destination, as one instance has them.
 type Pair struct {
-	ID     string // of this instance
-	Halves [2]*Half
-	Whole  string // the one mirror, out of which the waves are cut
-	Names  [2]string
-	Site   string // the name of the cluster next to this instance, or ""
+	ID     string   // of this instance
+	Halves [2]*Half // the first is nil if that cluster is only read, and so has no ledger
+	// Whole is the one mirror, out of which the waves are cut. It and Names are empty if the configuration doesn't name the clusters.
+	Whole string
+	Names [2]string
+	Site  string // the name of the cluster next to this instance, or ""
 }
 
-// Paired reports whether the installation is at two sites.
-func (p *Pair) Paired() bool { return p.Halves[sites.First] != nil }
+// Ledgers yields the halves that there are.
+func (p *Pair) Ledgers(yield func(*Half) bool) {
+	for _, h := range p.Halves {
+		if h != nil && !yield(h) {
+			return
+		}
+	}
+}
+
+// Name returns what --to calls a cluster.
+func (p *Pair) Name(c sites.Cluster) string { return cmp.Or(p.Names[c], c.Side().String()) }
 
 // Stored returns what this instance has last read of a switch in a cluster's ledger.
 func (p *Pair) Stored(mirror string, c sites.Cluster) ledger.Switch {
 	switch h := p.Halves[c]; {
 	case h == nil || !h.View.Ready():
 		return ledger.Switch{}
-	case p.Paired() && p.Inherits(mirror, c):
+	case p.Whole != "" && p.Inherits(mirror, c):
 		mirror = p.Whole
 	}
 	return p.Halves[c].State(mirror)
@@ -39,11 +49,8 @@ func (p *Pair) States(mirror string) sites.States {
 	return sites.States{p.Stored(mirror, sites.First).Switch, p.Stored(mirror, sites.Second).Switch}
 }
 
-// Where returns the state of a switch with the sides of the second half. At two sites, that is by the ledger that counts.
+// Where returns the state of a switch with the sides of the second half. It goes by the ledger that counts.
 func (p *Pair) Where(mirror string) epoch.Switch {
-	if !p.Paired() {
-		return p.Halves[sites.Second].State(mirror).Switch
-	}
 	states := p.States(mirror)
 	if later, ok := states.Later(); ok && later == sites.First {
 		st := states[sites.First]
@@ -65,7 +72,7 @@ func (p *Pair) Stays(mirror string) bool { return p.Where(mirror).Side == epoch.
 
 // Born reports whether a name is the mirror's, or that of a wave which is cut out in a cluster's ledger.
 func (p *Pair) Born(mirror string, c sites.Cluster) bool {
-	return mirror == p.Whole || wavenote.WaveNote.Find(p.Halves[c].View, mirror) != nil
+	return mirror == p.Whole || p.Halves[c] != nil && wavenote.WaveNote.Find(p.Halves[c].View, mirror) != nil
 }
 
 // Inherits reports whether the mirror's state stands for a wave's in a cluster's ledger. It doesn't if the other ledger has the two
@@ -76,10 +83,9 @@ func (p *Pair) Inherits(wave string, c sites.Cluster) bool {
 }
 
 // FrontIDs returns the instances that have a front of a mirror by either ledger, sorted.
-func (p *Pair) FrontIDs(mirror string) []string {
-	ids := slices.Collect(maps.Keys(p.Halves[sites.Second].Fronts(mirror)))
-	if p.Paired() {
-		ids = slices.AppendSeq(ids, maps.Keys(p.Halves[sites.First].Fronts(mirror)))
+func (p *Pair) FrontIDs(mirror string) (ids []string) {
+	for h := range p.Ledgers {
+		ids = slices.AppendSeq(ids, maps.Keys(h.Fronts(mirror)))
 	}
 	return slices.Compact(slices.Sorted(slices.Values(ids)))
 }

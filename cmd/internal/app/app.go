@@ -80,7 +80,7 @@ func (a *app) ready() error {
 	if err := a.proxy.Ready(); err != nil {
 		return err
 	}
-	if a.fronts.Paired() {
+	if len(a.halves) == 2 {
 		return a.fronts.Ready()
 	}
 	if slices.ContainsFunc(a.switched, (*proxy.Front).ServesSource) {

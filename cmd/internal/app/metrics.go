@@ -11,7 +11,7 @@ import (
 // gather returns the process's metrics, and those of the halves that mirror.
 func (a *app) gather() ([]*dto.MetricFamily, error) {
 	h := a.idle("")
-	if !a.fronts.Paired() {
+	if len(a.halves) == 1 {
 		return prometheus.Gatherers{a.reg, h.reg, h.mirrors}.Gather()
 	}
 	both := bothHalves{[2]prometheus.Gatherer{a.halves[0].mirrors, a.halves[1].mirrors}, func(wave string) int { return a.idle(wave).index }}

@@ -56,7 +56,7 @@ func (h *half) other() *half { return h.halves[1-h.index] }
 // idle returns the half whose cluster lacks the clients of a wave, or else of the mirror. It is the one that copies their topics,
 // so it answers unless a request names the other.
 func (a *app) idle(wave string) *half {
-	if !a.fronts.Paired() {
+	if len(a.halves) == 1 {
 		return a.destination()
 	}
 	return a.halves[a.fronts.InUse(wave).Other()]
@@ -64,7 +64,7 @@ func (a *app) idle(wave string) *half {
 
 // waveOf returns the mirror or the wave that has a topic in either ledger, or "".
 func (a *app) waveOf(topic string) string {
-	if !a.fronts.Paired() {
+	if len(a.halves) == 1 {
 		return ""
 	}
 	return cmp.Or(a.halves[0].leftWith(topic), a.halves[1].leftWith(topic))

@@ -19,7 +19,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 			Orphan:   func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
 			Renaming: h.renaming(running),
 			Unfenced: h.view.Clients(c.Mirror).Unfenced,
-			Seats:    seatnote.Book{View: h.view}, Paired: h.waves.Paired(), Clients: h.clients,
+			Seats:    seatnote.Book{View: h.view}, Paired: running.Paired(), Clients: h.clients,
 			Clusters: c, Config: m, Login: running.Destination, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
 		})
 		if m.SameOffsets.Enabled {

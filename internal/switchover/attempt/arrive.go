@@ -76,7 +76,7 @@ type arrival struct {
 }
 
 // arrive mirrors up to the source's ends and no further. The partitions take no writes until the switch is pointed.
-func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Switch, o order, first *finalEnds, step stepper) (*arrival, error) {
+func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Switch, o order, first *finalEnds, p *progress) (*arrival, error) {
 	a := &arrival{s: s, m: m, st: st, force: o.Force || st.Lost, foretold: o.Foretold, first: first, without: first.without, given: map[partkey.Key]ledger.ID{}}
 	for _, x := range []struct {
 		name        string
@@ -93,7 +93,7 @@ func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Swi
 		if st.Lost && x.needsSource {
 			continue
 		}
-		if err := step(x.name, func() error { return x.run(ctx) }); err != nil {
+		if err := p.step(ctx, x.name, x.run); err != nil {
 			return a, err
 		}
 	}

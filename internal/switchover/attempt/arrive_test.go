@@ -4,12 +4,13 @@ import (
 	"encoding/json"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
-	"github.com/stretchr/testify/require"
 )
 
 func TestAnAbortWithdrawsThePeersAssurance(t *testing.T) {

@@ -13,100 +13,99 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
 )
 
-// longestPause bounds Request.MaxPauseMillis. It also is the limit of a switch from a lost source, whose clients
+// longestPause bounds --max-pause. It also is the limit of a switch from a lost source, whose clients
 // have nothing to return to.
 const longestPause = 10 * time.Minute
 
 // attempt drives one switch from ARMED to its decision.
 type attempt struct {
-	s    *leader
-	m    *switchover.Mirror
-	req  request
-	peer *peer         // nil if this Lockstep switches alone
-	st   ledger.Switch // the newest state that the attempt has stored
+	progress
+	s        *leader
+	m        *switchover.Mirror
+	req      request
+	from, to side
+	other    otherSide     // it is one of the two
+	st       ledger.Switch // the newest state that the attempt has stored
 
 	fenced   time.Time // when the fence began
 	deadline time.Time // of the states behind the fence
 	decided  time.Time
 	arrival  *arrival      // nil unless the clients come here
-	there    arrived       // what the peer has answered instead
+	there    arrived       // what the other side has answered instead
 	along    arrived       // what the escort has found
 	members  arrived       // the warnings about groups that move without their members
 	seats    *seating.Move // nil unless the attempt is planned, and at two sites
 	behind   unfollowed
 	ahead    *producersAhead
 	armed    watched
-	survey   *survey // nil unless all transactions have ended before it
+	touched  *ledger.Touched // from ARMED to the fence; nil if any topic may have been
+	survey   *survey         // nil unless all transactions have ended before it
 	handover handover
-	silent   []string             // see silent.go
+	silent   []string             // see acks.go
 	escort   *escort              // nil unless the mirror's source has other mirrors
 	waves    []*switchover.Report // of the attempts that it takes along
-	staying  *ledger.Note         // see stayed.go
+	staying  *ledger.Note         // see [otherHalf.arm]
 	// bystanders are the transactional ids that only their clients use.
 	bystanders map[string]bool
-	returning  bool // the clients have been on the destination before; only a half knows that
+	returning  bool // the clients have been on the destination before; only two ledgers tell that
+}
 
+// progress is an attempt's report while it runs.
+type progress struct {
 	mu     sync.Mutex
 	report switchover.Report
 }
 
 func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, error) {
-	m, err := s.requested(r)
-	if err != nil {
+	m, err := s.Mirror(r.Mirror)
+	switch {
+	case err != nil:
 		return nil, err
-	}
-	if r.DestinationLost {
-		return s.fronts.OpenUnread(ctx, r.Request)
-	}
-	if m.RenewProofs != nil && s.awaitsClients(r) && !r.SourceLost && !r.Force {
+	case r.Lost && r.To != s.Cluster: // no ledger is left that could decide
+		return s.fronts.OpenUnread(ctx, r.Move)
+	case m.RenewProofs != nil && s.awaitsClients(r) && !r.Lost && !r.Force:
 		if err := m.RenewProofs(ctx); err != nil {
 			return nil, switchover.Unavailable(err)
 		}
 	}
-	if !r.SourceLost {
-		ask.Connect(ctx, append(s.clientsOf(r.Mirror), s.other.clientsOf(r.Mirror)...)...) // while no application waits yet
-	}
-	if st := s.State(r.Mirror); st.State() == "FREE" && !r.Back && !r.SourceLost {
-		s.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
+	if !r.Lost {
+		s.connect(ctx, r.Mirror)
+		if s.awaitsClients(r) {
+			s.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
+		}
 	}
 	p, err := s.planToArm(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	report := switchover.Report{Mirror: r.Mirror, Attempt: p.st.Attempt, State: p.st.State(), Back: r.Back, Way: s.Way(), By: r.By, At: time.Now().UTC(), Check: p.check}
-	if g := switchover.Obstacle(p.check.Gates, r.Force); g != nil {
-		report.Outcome, report.Why = switchover.Refused, g.Text
-		return &report, nil
+	a := &attempt{s: s, m: p.m, req: r, other: p.other, from: side{p.other, epoch.SideSource, p.m.Source}, to: side{own{}, epoch.SideDestination, p.m.Destination}}
+	if r.To != s.Cluster {
+		a.from, a.to = a.to, a.from
 	}
-	if left := s.WavesLeft(r.Request); len(left) > 0 {
+	a.report = switchover.Report{Mirror: r.Mirror, Attempt: p.st.Attempt, State: p.st.State(), Back: p.check.Back, Way: s.Way(), By: r.By, At: time.Now().UTC(), Check: p.check}
+	if g := switchover.Obstacle(p.check.Gates, r.Force); g != nil {
+		a.report.Outcome, a.report.Why = switchover.Refused, g.Text
+		return &a.report, nil
+	}
+	if left := s.WavesLeft(r.Move); len(left) > 0 {
 		cause, remedy := s.Remain(left)
 		p.check.Gates = append(p.check.Gates, switchover.Warn("waves", cause+", so the move is not over", remedy))
 	}
-	if s.Paired() && r.SourceLost && !r.along {
-		r.joint = s.jointClaim(p.m)
+	if a.st.By, a.st.LimitMillis = r.By, switchover.ArmLimit.Milliseconds(); !r.Lost {
+		a.st.LimitMillis, a.ahead = (switchover.ArmLimit + r.MaxPause).Milliseconds(), a.readProducersAhead(ctx)
 	}
-	next := ledger.Switch{Switch: s.arm(r, p), By: r.By, Peer: p.peer != nil, LimitMillis: (switchover.ArmLimit + r.MaxPause()).Milliseconds()}
-	if r.SourceLost {
-		next.LimitMillis = switchover.ArmLimit.Milliseconds()
+	if err := a.other.arm(ctx, a, p); err != nil {
+		return nil, switchover.Unavailable(err)
 	}
-	report.Attempt, report.Outcome = next.Attempt, switchover.Running
-	a := &attempt{s: s, m: p.m, req: r, peer: p.peer, st: next, report: report, staying: s.staying(r, p, next), returning: s.Paired() && s.wereHere(r.Mirror)}
-	if s.Paired() && next.Settled() && s.mayHaveLeft(p) {
-		if err := a.takeBack(ctx, p.st); err != nil {
-			return nil, switchover.Unavailable(err)
-		}
-	}
-	a.ahead = s.readProducersAhead(ctx, p.m, r)
-	if err := s.Store(ctx, r.Mirror, next); err != nil {
+	a.report.Attempt, a.report.Outcome = a.st.Attempt, switchover.Running
+	if err := s.Store(ctx, r.Mirror, a.st); err != nil {
 		return nil, switchover.Unavailable(err)
 	}
 	select {
@@ -123,39 +122,18 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 // awaitsClients reports whether a request would bring clients here that are at rest on the source.
 func (s *leader) awaitsClients(r request) bool {
 	st := s.State(r.Mirror)
-	return st.Settled() && st.Side == epoch.SideSource && !r.Back
+	return st.Settled() && st.Side == epoch.SideSource && r.To == s.Cluster
 }
 
-// clientsOf returns the clients with which a half, which may be nil, switches a mirror.
-func (s *leader) clientsOf(mirror string) []*kgo.Client {
-	if s == nil {
-		return nil
+// connect opens the connections that a switch will need, while no application waits yet.
+func (s *leader) connect(ctx context.Context, mirror string) {
+	var clients []*kgo.Client
+	for h := range s.Ledgers {
+		if m, err := h.Mirror(mirror); err == nil {
+			clients = append(clients, m.Source, m.Destination)
+		}
 	}
-	m, err := s.Mirror(mirror)
-	if err != nil {
-		return nil
-	}
-	return []*kgo.Client{m.Source, m.Destination}
-}
-
-// requested validates a request and returns its mirror.
-func (s *leader) requested(r request) (*switchover.Mirror, error) {
-	bad := func(text, remedy string) error {
-		return &control.Error{Kind: control.BadRequest, Cause: text, Remedy: remedy}
-	}
-	switch {
-	case r.To != "":
-		return nil, bad("there is no cluster "+switchover.Quote(r.To)+", because the configuration has no key clusters", "write --to destination or --to source")
-	case r.Back && r.SourceLost:
-		return nil, bad("clients can't go back to a source that is lost", "leave out --back or --source-lost")
-	case r.DestinationLost && r.SourceLost:
-		return nil, bad("clients need one of the two clusters", "leave out --source-lost or --destination-lost")
-	case r.DiscardLocal && !r.Back:
-		return nil, bad("--discard-local goes with --back only", "leave it out")
-	case r.MaxPauseMillis < 0 || r.MaxPauseMillis > longestPause.Milliseconds():
-		return nil, bad("--max-pause is out of range", "choose at most "+longestPause.String())
-	}
-	return s.Mirror(r.Mirror)
+	ask.Connect(ctx, clients...)
 }
 
 // abandon returns nil when the ledger shows that an attempt has ended, one way or the other.
@@ -163,7 +141,7 @@ func (s *leader) abandon(ctx context.Context, mirror string, attempt int64, why 
 	for {
 		st := s.State(mirror)
 		switch {
-		case st.Attempt != attempt || st.Settled() || st.Leader != "" && s.Paired():
+		case st.Attempt != attempt || st.Settled() || st.Leader != "" && !s.Foreign(st):
 			return nil
 		case st.Leader != "":
 			return errors.New("the Lockstep in front of the source decides this switch: cancel it there")
@@ -195,48 +173,106 @@ func (a *attempt) run(ctx context.Context) {
 	a.finish(ctx)
 }
 
-// conclude waits for the stops that follow a decision for the other side, so that all works when the command ends.
-func (a *attempt) conclude(ctx context.Context) {
-	st := a.s.State(a.m.Mirror)
-	if st.Attempt != a.st.Attempt || st.Leader != "" || outcome(st) != switchover.Switched {
-		return
-	}
-	a.s.While(ctx, a.m.Mirror, func(now ledger.Switch) bool { return now.Attempt == st.Attempt && now.Side == st.Side }, func(ctx context.Context) {
-		switch a.st = st; {
-		case a.req.Back && a.peer != nil:
-			_ = a.step("open", func() error { return a.concludeThere(ctx) }) // finish tells the decision again, and names an error
-		case a.arrival != nil && (!a.req.SourceLost || a.arrival.stopsLater()):
-			_ = a.step("open", func() error { a.arrival.conclude(ctx); return nil })
-			a.sumUp(a.arrival.told(), true)
+// drive takes the steps up to the decision. docs/internals/switch.md explains them.
+func (a *attempt) drive(ctx context.Context) (err error) {
+	step := func(name string, f func(context.Context) error) { // none follows one that has failed
+		if err == nil {
+			err = a.step(ctx, name, f)
 		}
+	}
+
+	// ARMED: the clients still work, so all is done now that can be done ahead.
+	if a.seats != nil {
+		defer a.keepSeats(ctx)()
+		step("seat", a.seat)
+	}
+	step("arm", a.arm)
+	limit := longestPause
+	if !a.req.Lost {
+		limit = a.req.MaxPause
+		step("transactions", a.awaitTransactions)
+		step("prepare", a.prepare)
+	} else if err == nil {
+		a.members.Warnings = a.s.skippingAfterLoss(a.m.Mirror)
+		a.s.clearSeats(ctx)
+	}
+	if err != nil {
+		return err
+	}
+
+	// FENCED: the clients wait, while the cluster that they go to gets all that it lacks.
+	a.fenced = time.Now()
+	a.deadline = a.fenced.Add(limit)
+	ctx, cancel := context.WithDeadline(ctx, a.deadline)
+	defer cancel()
+	if step("fence", a.fence); err != nil {
+		return a.overdue(ctx, limit, err)
+	}
+	var got arrived
+	var look *seating.Look
+	final, o := a.s.finalEnds(a.m, a.from.client, a.without()), order{Force: a.req.Force, Without: a.without(), Foretold: a.foretold(), Touched: a.touched}
+	final.goOnFrom(a.survey, a.touched, a.s.View)
+	all, shared := errgroup.WithContext(ctx)
+	all.Go(func() (err error) { got, err = a.to.arrive(shared, a, o, final); return err })
+	all.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
+	all.Go(func() (err error) { a.along, err = a.escort.bringAlong(shared); return err })
+	all.Go(func() (err error) { look, err = a.lookAtMembers(shared); return err })
+	if err = all.Wait(); a.seats != nil {
+		step("members", func(ctx context.Context) error { return a.finishSeats(ctx, look, got) })
+	}
+	raise := max(got.raise, a.along.raise)
+	if err == nil {
+		raise = max(raise, a.other.raise(ctx, a))
+	}
+	a.sumUp(got, err == nil)
+
+	// HELD, then POINTED: neither cluster takes writes, and then the clients go on at the other one.
+	step("point", func(ctx context.Context) error {
+		if err := a.from.hold(ctx, a, got.Topics); err != nil {
+			return err
+		}
+		a.st.Raise = raise
+		return a.advance(ctx)
 	})
+	return a.overdue(ctx, limit, err)
 }
 
-// concludeTries bounds the orders that it takes to reach one of a peer's instances through their balancer.
-const concludeTries = 40
-
-// concludeThere has the peer conclude its arrival.
-func (a *attempt) concludeThere(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, longestPause)
+func (a *attempt) arm(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
-	var got arrived
-	for n := 1; n <= concludeTries; n++ {
-		o := order{Instance: a.there.Instance}
-		if n == concludeTries { // any instance can wait for the stops
-			o.Instance = ""
-		}
-		if got, err = a.arriveThere(ctx, o); err != nil || got.Instance == o.Instance || o.Instance == "" {
-			break
-		}
+	if err = a.announce(ctx); err == nil {
+		a.armed, err = a.spread(ctx)
 	}
-	if got.Data == "" {
-		if got = a.there; got.Instance != "" {
-			got.Warnings = append(got.Warnings, "it is not known whether every copy is whole, because instance "+got.Instance+
-				" did not compare the clusters after the decision: `lockstep status` names records that have stayed behind")
-		}
-	}
-	a.sumUp(got, true)
 	return err
+}
+
+// prepare has the cluster that clients go to prepare its stops, and complete the survey.
+func (a *attempt) prepare(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+	defer cancel()
+	return a.to.prepare(ctx, a)
+}
+
+func (a *attempt) fence(ctx context.Context) error {
+	if err := a.advance(ctx); err != nil {
+		return err
+	}
+	fenced, err := a.spread(ctx)
+	if a.survey != nil {
+		a.touched = fenced.since(a.armed)
+	}
+	return err
+}
+
+// overdue returns an error, which may be nil, and says so if the end of the pause has caused it.
+func (a *attempt) overdue(pause context.Context, limit time.Duration, err error) error {
+	if err == nil || !errors.Is(pause.Err(), context.DeadlineExceeded) {
+		return err
+	}
+	if a.escort != nil { // the step that had no time left is not to blame
+		err = cmp.Or(a.escort.slow, err)
+	}
+	return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w%s", limit, err, a.backlogBefore())
 }
 
 // giveUp tries until the ledger has a decision. That may be POINTED, if its write has landed without an answer (W8).
@@ -258,102 +294,14 @@ func (a *attempt) giveUp(ctx context.Context, cause error) {
 	}
 }
 
-func (a *attempt) drive(ctx context.Context) error {
-	if a.s.Paired() && !a.req.SourceLost {
-		defer a.beginSeating(ctx)()
-		if err := a.step("seat", func() error { return a.seat(ctx) }); err != nil {
-			return err
-		}
+// conclude waits for the stops that follow a decision for the other cluster, so that all works when the command ends.
+func (a *attempt) conclude(ctx context.Context) {
+	if st := a.s.State(a.m.Mirror); st.Attempt == a.st.Attempt && st.Leader == "" && outcome(st) == switchover.Switched {
+		a.st = st
+		a.s.While(ctx, a.m.Mirror, func(now ledger.Switch) bool { return now.Attempt == st.Attempt && now.Side == st.Side }, func(ctx context.Context) {
+			a.to.conclude(ctx, a)
+		})
 	}
-	if err := a.step("arm", func() (err error) {
-		ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
-		defer cancel()
-		if !a.req.SourceLost {
-			a.peer = a.peer.forAttempt(ctx, a.m)
-		}
-		if err := a.announce(ctx); err != nil {
-			return err
-		}
-		a.armed, err = a.spread(ctx)
-		return err
-	}); err != nil {
-		return err
-	}
-	limit := a.req.MaxPause()
-	if a.req.SourceLost {
-		limit, a.members.Warnings = longestPause, a.s.skippingAfterLoss(a.m.Mirror)
-		a.s.clearSeats(ctx)
-	} else if err := a.step("transactions", func() error { return a.awaitTransactions(ctx, limit) }); err != nil {
-		return err
-	} else if err := a.step("prepare", func() error { return a.prepare(ctx) }); err != nil {
-		return err
-	}
-	a.fenced = time.Now()
-	a.deadline = a.fenced.Add(limit)
-	ctx, cancel := context.WithDeadline(ctx, a.deadline)
-	defer cancel()
-	err := a.behindFence(ctx)
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		if a.escort != nil { // the step that had no time left is not to blame
-			err = cmp.Or(a.escort.slow, err)
-		}
-		return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w%s", limit, err, a.backlogBefore())
-	}
-	return err
-}
-
-func (a *attempt) behindFence(ctx context.Context) error {
-	var touched *ledger.Touched
-	if err := a.step("fence", func() error {
-		if err := a.advance(ctx); err != nil {
-			return err
-		}
-		fenced, err := a.spread(ctx)
-		if a.survey != nil {
-			touched = fenced.since(a.armed)
-		}
-		return err
-	}); err != nil {
-		return err
-	}
-	var got arrived
-	from, _ := a.clusters()
-	final := a.s.finalEnds(a.m, from, a.without())
-	final.goOnFrom(a.survey, touched, a.s.View)
-	both, shared := errgroup.WithContext(ctx)
-	both.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
-	both.Go(func() (err error) { got, err = a.arrive(shared, final, touched); return err })
-	both.Go(func() (err error) { a.along, err = a.escort.bringAlong(shared); return err })
-	var look *seating.Look
-	both.Go(func() (err error) { look, err = a.lookAtMembers(shared); return err })
-	err := both.Wait()
-	if err == nil && a.seats != nil {
-		err = a.step("members", func() error { return a.finishSeats(ctx, look, got) })
-	}
-	raise := max(a.st.Raise, got.raise, a.along.raise)
-	if err == nil && a.s.Paired() {
-		raise = max(a.unfollowed(ctx), a.along.raise, a.req.joint.raise)
-	}
-	if a.sumUp(got, err == nil); err != nil {
-		return err
-	}
-	return a.step("point", func() error {
-		if a.req.Back {
-			if err := a.s.leave(ctx, a.m, a.st.Seq, got.Topics); err != nil {
-				return err
-			}
-		}
-		if err := a.advance(ctx); err != nil { // HELD
-			return err
-		}
-		if !a.req.Back {
-			if _, err := a.tell(ctx, order{Topics: got.Topics}); err != nil {
-				return err
-			}
-		}
-		a.st.Raise = raise
-		return a.advance(ctx)
-	})
 }
 
 // sumUp puts what the steps behind the fence have found into the report. done says that none has failed.
@@ -374,45 +322,6 @@ func (a *attempt) sumUp(got arrived, done bool) {
 	})
 }
 
-// prepare has the side that clients go to prepare its stops, and complete the survey.
-func (a *attempt) prepare(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
-	defer cancel()
-	if a.req.Back {
-		_, err = a.tell(ctx, order{Arrive: true, Without: a.without()})
-	} else if err = a.s.prepare(ctx, a.m, a.st, a.without()); err == nil && a.survey != nil {
-		a.survey = a.s.surveyArrival(ctx, a.m, a.st, a.survey.ends)
-	}
-	return err
-}
-
-// arrive makes the side that clients go to complete.
-func (a *attempt) arrive(ctx context.Context, final *finalEnds, touched *ledger.Touched) (got arrived, err error) {
-	o := order{Force: a.req.Force, Without: a.without(), Foretold: a.foretold(), Touched: touched}
-	switch {
-	case !a.req.Back:
-		a.arrival, err = a.s.arrive(ctx, a.m, a.st, o, final, a.step)
-		return a.arrival.toldUnless(err), err
-	case a.peer == nil:
-		return a.returnAtOnce(ctx)
-	}
-	a.note(func(r *switchover.Report) { r.Doing = "catch up" })
-	a.there, err = a.arriveThere(ctx, o)
-	return a.there, err
-}
-
-// arriveThere has the peer do its part of the arrival in the present state.
-func (a *attempt) arriveThere(ctx context.Context, o order) (arrived, error) {
-	o.Arrive = true
-	answer, err := a.tell(ctx, o)
-	a.note(func(r *switchover.Report) { r.Steps = append(r.Steps, answer.Steps...) })
-	there := problem.Wording{Command: func(c problem.Command) problem.Command { return c.With("--admin", a.peer.Address) }}
-	for i, w := range answer.Arrived.Warnings { // the operator talks to this Lockstep
-		answer.Arrived.Warnings[i] = there.Text(w)
-	}
-	return answer.Arrived, err
-}
-
 // advance stores the next state.
 func (a *attempt) advance(ctx context.Context) error {
 	next := a.st
@@ -428,52 +337,39 @@ func (a *attempt) store(ctx context.Context, next ledger.Switch) error {
 	return nil
 }
 
-// spread waits until the state is in effect everywhere. The peer comes last, because requests that the fronts have
+// spread waits until the state is in effect everywhere. The other side comes last, because requests that the fronts have
 // passed on may still be on their way through it.
 func (a *attempt) spread(ctx context.Context) (all watched, _ error) {
-	switch {
-	case a.req.SourceLost:
+	if a.req.Lost {
 		a.callFronts(ctx, a.st)
 		return all, ctx.Err()
-	case !a.s.Paired(): // otherwise the fronts obey the peer's ledger
+	}
+	if a.s.obeyed() == a.s {
 		if err := a.s.acknowledged(ctx, a.m.Mirror, a.st); err != nil {
 			return all, err
 		}
 		all.join(a.s.watchedAt(a.m.Mirror, a.st))
 	}
 	there, err := a.tell(ctx, order{})
-	if a.peer != nil {
-		all.join(there.Watched)
-	}
+	all.join(there.Watched)
 	return all, err
 }
 
-// tell hands the state to the peer, if one takes part.
-func (a *attempt) tell(ctx context.Context, o order) (answer, error) {
-	if a.peer == nil || a.req.SourceLost {
-		return answer{}, nil
-	}
-	o.State, o.By = &a.st.Switch, a.req.By
-	return a.peer.ask(ctx, a.m, o)
-}
-
-// stepper runs one named step and notes its duration.
-type stepper func(name string, f func() error) error
-
-func (a *attempt) step(name string, f func() error) error {
-	a.note(func(r *switchover.Report) { r.Doing = name })
+// step runs one named step, and notes its duration.
+func (p *progress) step(ctx context.Context, name string, f func(context.Context) error) error {
+	p.note(func(r *switchover.Report) { r.Doing = name })
 	began := time.Now()
-	if err := f(); err != nil {
+	if err := f(ctx); err != nil {
 		return err
 	}
-	a.note(func(r *switchover.Report) {
+	p.note(func(r *switchover.Report) {
 		r.Steps = append(r.Steps, switchover.Step{Name: name, Millis: time.Since(began).Milliseconds()})
 	})
 	return nil
 }
 
-func (a *attempt) note(f func(*switchover.Report)) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	f(&a.report)
+func (p *progress) note(f func(*switchover.Report)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f(&p.report)
 }

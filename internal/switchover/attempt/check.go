@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -26,8 +24,8 @@ const checkLimit = 15 * time.Second
 type plan struct {
 	m      *switchover.Mirror
 	st     ledger.Switch // the state that was checked
-	states sites.States  // both ledgers' states, for a half
-	peer   *peer         // nil if this Lockstep switches alone
+	states sites.States  // it, and that of the other ledger
+	other  otherSide
 	check  *switchover.Check
 	// forecast is nil unless the running groups were examined.
 	forecast *seating.Forecast
@@ -35,8 +33,11 @@ type plan struct {
 
 // check says whether a switch would work now. It changes nothing that a client could notice.
 func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error) {
+	if r.Lost && r.To != s.Cluster {
+		return nil, badRequest("nothing can be checked without the destination", "leave out --check")
+	}
 	around, of := s.SiblingsSeq(r.Mirror), s.Mirrors()[r.Mirror]
-	m, err := s.requested(r)
+	m, err := s.Mirror(r.Mirror)
 	if err == nil {
 		m, err = s.thrifty(m)
 	}
@@ -45,10 +46,10 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	}
 	m = new(*m)
 	m.Regular = r.regular
-	p := s.planFor(ctx, r, m)
+	p := s.plan(ctx, r, m)
 	doubt(p.check)
 	s.noteSkipping(ctx, p)
-	if ctx.Err() == nil && !r.SourceLost && !r.DiscardLocal && r.MaxPause() == switchover.DefaultMaxPause && r.Back == (p.st.Side == epoch.SideDestination) {
+	if ctx.Err() == nil && !r.Lost && !r.DiscardLocal && r.MaxPause == switchover.DefaultMaxPause && r.To == s.away(p.st) {
 		s.mu.Lock()
 		s.checks[r.Mirror] = checked{*p.check, p.st.Seq + around, of}
 		s.mu.Unlock()
@@ -56,36 +57,35 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	return p.check, nil
 }
 
-func (s *leader) plan(ctx context.Context, r request) (*plan, error) {
-	m, err := s.requested(r)
-	if err != nil {
-		return nil, err
+// away returns the cluster that lacks the clients by a state of this ledger.
+func (s *leader) away(st ledger.Switch) sites.Cluster {
+	if st.Side == epoch.SideSource {
+		return s.Cluster
 	}
-	return s.planFor(ctx, r, m), nil
+	return s.Cluster.Other()
 }
 
-func (s *leader) planFor(ctx context.Context, r request, m *switchover.Mirror) *plan {
+func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *plan {
 	ctx, cancel := transit.WithTimeout(ctx, checkLimit)
 	defer cancel()
 	m = s.Apart(m)
-	p := &plan{m: m, st: s.State(r.Mirror), peer: s.peerOf(m)}
-	if s.Paired() {
-		p.states = s.States(r.Mirror)
-		p.states[s.Cluster] = p.st.Switch
-	}
-	gates := []switchover.Gate{s.stateGate(r, p.st)}
-	if left := s.WavesLeft(r.Request); r.unnamed && len(left) > 0 {
+	p := &plan{m: m, st: s.State(r.Mirror), states: s.States(r.Mirror), other: s.otherSide(m)}
+	p.states[s.Cluster] = p.st.Switch
+	gates := []switchover.Gate{s.stateGate(r)}
+	if left := s.WavesLeft(r.Move); r.unnamed && len(left) > 0 {
 		cause, remedy := s.Remain(left)
-		gates[0] = switchover.Never("waves", cause, remedy+"; "+switchover.Command(r.Mirror, "--to", s.Way().To).Hint()+" moves only the clients of no wave")
+		gates[0] = switchover.Never("waves", cause, remedy+"; "+s.Towards(r.Mirror, r.To).Hint()+" moves only the clients of no wave")
 	}
-	if gates[0].Level != switchover.No {
-		if gates = append(gates, s.frontGate(r, p.st)); !s.Paired() || r.SourceLost { // or else the fronts answer in the other ledger
-			gates = append(gates, s.instancesGate(r.Mirror, r.SourceLost))
-		}
-		gates = slices.Concat(gates, s.Gates(r.Request, m), s.wayGates(ctx, r, p))
-		if r.Back && switchover.Obstacle(gates, true) == nil {
-			gates = append(gates, s.undoneGates(ctx, m, p.peer != nil)...)
-		}
+	switch {
+	case gates[0].Level == switchover.No:
+	case r.Lost:
+		brief, cancel := context.WithTimeout(ctx, switchover.LostAnswers)
+		_, silent := clusterID(brief, m.Source)
+		cancel()
+		gates = append(gates, s.frontGate(r, p.st), s.instancesGate(r.Mirror, true), p.other.lostGate(p, silent == nil))
+	default:
+		found := append(s.Gates(r.Move, m), p.other.gates(ctx, r, p)...) // they take seconds, in which an instance may come or go
+		gates = append(append(gates, s.frontGate(r, p.st), s.instancesNow(r.Mirror)), found...)
 	}
 	p.check = s.judge(r, m, p.st, gates)
 	return p
@@ -93,11 +93,11 @@ func (s *leader) planFor(ctx context.Context, r request, m *switchover.Mirror) *
 
 // judge needs m only if no gate says no.
 func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates []switchover.Gate) *switchover.Check {
-	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.Back, Way: s.Way(), At: time.Now().UTC(), Gates: gates}
+	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.To != s.Cluster, Way: s.Way(), At: time.Now().UTC(), Gates: gates}
 	for i := range gates {
 		// The other parts of a pause are rounded up, so only a backlog at its measured rate is certain not to fit.
-		if g := &gates[i]; g.Level == switchover.Warning && g.BytesPerSecond > 0 && millis(g.CatchUpMillis) > r.MaxPause() {
-			g.Level, g.Text = switchover.No, fmt.Sprintf("catching up takes longer than %v (--max-pause): %s", r.MaxPause(), g.Text)
+		if g := &gates[i]; g.Level == switchover.Warning && g.BytesPerSecond > 0 && millis(g.CatchUpMillis) > r.MaxPause {
+			g.Level, g.Text = switchover.No, fmt.Sprintf("catching up takes longer than %v (--max-pause): %s", r.MaxPause, g.Text)
 			if longer := longerPause(millis(g.CatchUpMillis)); longer != "" {
 				g.Remedy += ", or " + longer
 			}
@@ -108,23 +108,20 @@ func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates 
 		return c
 	}
 	e := s.estimate(m, gates)
-	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, "Ready to switch: yes, to "+s.goal(r)+". "+e.String()
-	if e.pause > r.MaxPause() && !r.SourceLost {
-		c.Gates = append(c.Gates, switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.shut(), r.MaxPause()),
+	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, "Ready to switch: yes, to "+s.called(r.To)+". "+e.String()
+	if e.pause > r.MaxPause && !r.Lost {
+		c.Gates = append(c.Gates, switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.shut(), r.MaxPause),
 			cmp.Or(longerPause(e.pause), "make the backlog or the mirror smaller, because no pause may be that long")))
 	}
 	return c
 }
 
-// goal names the cluster that a request sends the clients to.
-func (s *leader) goal(r request) string {
-	switch {
-	case s.Paired():
-		return "cluster " + s.Names[s.Cluster]
-	case r.Back:
-		return "the source"
+// called names a cluster in a sentence.
+func (s *leader) called(c sites.Cluster) string {
+	if s.Names[c] == "" {
+		return "the " + s.Name(c)
 	}
-	return "the destination"
+	return "cluster " + s.Names[c]
 }
 
 const pauseGate = "pause"
@@ -148,27 +145,30 @@ func longerPause(needed time.Duration) string {
 	return fmt.Sprintf("add --max-pause %v if your clients can wait that long", min(2*needed, longestPause).Round(time.Second))
 }
 
-func (s *leader) stateGate(r request, st ledger.Switch) switchover.Gate {
-	if s.Paired() {
-		return s.pairGate(r, s.States(r.Mirror))
-	}
+// stateGate says whether the ledgers allow an attempt.
+func (s *leader) stateGate(r request) switchover.Gate {
 	const name = "state"
+	other, states := s.otherSide(nil), s.States(r.Mirror)
+	here, there := s.Stored(r.Mirror, s.Cluster), s.Stored(r.Mirror, s.Cluster.Other())
+	later, ordered := states.Later()
+	lost := problem.Hint("switch --to", s.Name(r.To), "--lost")
 	switch {
 	case !s.View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger on the destination", "look at `lockstep status`")
-	case st.Err != nil:
-		return switchover.Never(name, "the switch's state can't be read: "+st.Err.Error(), "run the release that wrote it")
-	case r.SourceLost && (st.Leader != "" || !st.Settled()):
-	case st.Leader != "":
-		return switchover.Never(name, "the Lockstep in front of the source decides this mirror's switches", "run the command there; if it is lost, run "+switchover.Command(r.Mirror, "--source-lost").Hint())
-	case !st.Settled():
-		return switchover.Never(name, fmt.Sprintf("attempt %d is under way at instance %s", st.Attempt, st.Instance), "wait for its end, which its --max-pause bounds")
-	case r.Back && st.Side == epoch.SideSource:
-		return switchover.Never(name, "the clients are on the source already", switchover.Command(r.Mirror).Hint()+" moves them here")
-	case !r.Back && st.Side == epoch.SideDestination:
-		return switchover.Never(name, "the clients are on the destination already", switchover.Command(r.Mirror, "--back").Hint()+" moves them back")
+		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster), "look at `lockstep status`")
+	case here.Err != nil || there.Err != nil && !r.Lost:
+		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(), "run the release that wrote it; `lockstep instances` shows the releases")
+	case r.Lost && (here.Leader != "" || other.claims(r.Mirror)):
+		return switchover.Gate{Name: name, Level: switchover.OK, Text: s.called(r.To) + " answers"}
+	case !ordered:
+		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed), "if "+s.Name(r.To)+" is to keep the clients, run "+lost)
+	case states.Says(later) == r.To && here.Settled():
+		return switchover.Never(name, "the clients are on "+s.called(r.To)+" already", s.Towards(r.Mirror, r.To.Other()).Hint()+" moves them")
+	case !s.obeyed().View.Fresh():
+		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()), "if that cluster is lost, run "+lost)
+	case !here.Settled() && !s.Foreign(here) || !there.Settled():
+		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)), "wait for its end, which its --max-pause bounds")
 	}
-	return switchover.Gate{Name: name, Level: switchover.OK, Text: "the clients are on the " + st.Side.String()}
+	return *cmp.Or(other.obstacle(r.Mirror), &switchover.Gate{Name: name, Level: switchover.OK, Text: "the clients are on " + s.called(r.To.Other())})
 }
 
 func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
@@ -180,130 +180,22 @@ func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
 		g = switchover.Object("front", "this instance's front is not registered in the ledger yet", "wait a few seconds; if that lasts, look at `lockstep status`")
 		g.Passing = true
 	}
-	if r.SourceLost || st.Side == epoch.SideDestination {
+	if r.Lost || st.Side == epoch.SideDestination {
 		g.Level = switchover.Warning
 	}
 	return g
 }
 
-// wayGates examines the clusters, and leaves the peer out of the plan if it can't take part.
-func (s *leader) wayGates(ctx context.Context, r request, p *plan) []switchover.Gate {
-	switch {
-	case r.SourceLost:
-		return []switchover.Gate{s.lostGate(ctx, p.m, p.st)}
-	case s.Paired():
-		var consumers switchover.Gate
-		var beside sync.WaitGroup
-		beside.Go(func() { consumers = s.consumers(ctx, p) })
-		gates := s.gates(ctx, p.m)
-		beside.Wait()
-		return append(gates, consumers, s.instancesNow(r.Mirror))
-	case r.Back && slices.ContainsFunc(s.Partitions(r.Mirror), s.detached):
-		return []switchover.Gate{switchover.Never("way back", "`lockstep detach` has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
-	case p.peer == nil && r.Back:
-		return s.atOnceGates(ctx, r, p.m)
-	case p.peer == nil:
-		return append(s.gates(ctx, p.m), switchover.Warn("way back", "--back works only until the first write to the destination",
-			"to go back later, put a Lockstep in front of the source and set source_admin (docs/how-to/two-parts.md)"))
-	}
-	gates := s.peerGates(ctx, r, p)
-	if !r.Back {
-		gates = append(s.gates(ctx, p.m), gates...)
-	}
-	return gates
+// staysThere is the gate of a failover from a source that is silent. remedy says how to get its last records.
+func staysThere(remedy string) switchover.Gate {
+	return switchover.Warn("source", "records that are not mirrored yet stay on the source", remedy)
 }
 
-// lostGate only warns about a source that answers, because a single broker may answer for a cluster that is useless.
-// But if another Lockstep decides the switches, its fronts would stay open, and both clusters would take writes.
-func (s *leader) lostGate(ctx context.Context, m *switchover.Mirror, st ledger.Switch) switchover.Gate {
-	ctx, cancel := context.WithTimeout(ctx, switchover.LostAnswers)
-	defer cancel()
-	if _, err := clusterID(ctx, m.Source); err != nil {
-		remedy := "when it is back, `lockstep late list` shows them"
-		if s.Paired() {
-			remedy = "when it is back, `lockstep failback --all` cuts them, and `lockstep diverged export --all` saves them"
-		} else if m.Peer != nil { // the source is read through the peer, which cuts them when it follows again
-			remedy = "when the Lockstep in front of it mirrors back, run `lockstep diverged list` there"
-		}
-		return switchover.Warn("source", "records that are not mirrored yet stay on the source", remedy)
-	}
-	if !s.Paired() && st.Leader != "" && st.Side == epoch.SideSource {
-		return switchover.Object("source", "the Lockstep in front of the source still answers, so both clusters would take writes", "switch back there, or end it and run this again")
-	}
-	if s.Paired() && s.fronts.Sites().Disputed {
-		return switchover.Warn("source", "records that only the source has stay there", "`lockstep failback --all` then cuts them, and `lockstep diverged export --all` saves them")
-	}
-	g := switchover.Warn("source", "the source still answers", switchover.Command(m.Mirror).Hint()+" switches without a loss")
-	g.Answers = !s.Paired() || s.jointClaim(m).moves
+// stillAnswers only warns, because a single broker may answer for a cluster that is useless. moves says that clients would leave it.
+func stillAnswers(mirror string, moves bool) switchover.Gate {
+	g := switchover.Warn("source", "the source still answers", switchover.Command(mirror).Hint()+" switches without a loss")
+	g.Answers = moves
 	return g
-}
-
-func (s *leader) peerGates(ctx context.Context, r request, p *plan) []switchover.Gate {
-	const name = "way back"
-	no := func(text, remedy string) []switchover.Gate {
-		return []switchover.Gate{switchover.Never(name, text, remedy)}
-	}
-	a, err := p.peer.ask(ctx, p.m, order{Arrive: r.Back})
-	if err != nil {
-		return no(err.Error(), "mend that, or remove source_admin from the mirror")
-	}
-	switch source, err := clusterID(ctx, p.m.Source); {
-	case err != nil:
-		return no("the source does not answer: "+err.Error(), "check source.bootstrap")
-	case source != a.Cluster:
-		return no("the Lockstep at "+p.peer.Address+" stands in front of another cluster than the source", "correct source_admin")
-	}
-	_, follows := a.State.Follow(cmp.Or(a.State.Leader, "new"), p.st.Next())
-	switch apart := !follows && r.Back && a.State.State() == "POINTED"; {
-	case apart && r.DiscardLocal:
-		p.peer = nil
-		return s.atOnceGates(ctx, r, p.m)
-	case apart:
-		return no("both clusters take writes, because the source was switched with --source-lost", "give up the writes here with "+switchover.Command(r.Mirror, "--back", "--discard-local").Hint())
-	case !follows:
-		return no("the Lockstep at "+p.peer.Address+" is "+a.State.State()+" by a switch of its own", "run the command there")
-	case r.DiscardLocal:
-		return no("a Lockstep keeps the source in step, so nothing needs to be discarded", "leave out --discard-local")
-	}
-	if r.Back {
-		if err := s.LeadsToPeer(ctx, r.Mirror); err != nil {
-			return no(err.Error(), "change the configuration of every instance")
-		}
-	}
-	for i, g := range a.Gates {
-		if g.Remedy != "" {
-			a.Gates[i].Remedy = "at " + p.peer.Address + ": " + g.Remedy
-		}
-	}
-	text := "the Lockstep at " + p.peer.Address + " will keep the source in step"
-	if r.Back {
-		text = "the Lockstep at " + p.peer.Address + " mirrors back; the lines below are its own, and call this cluster the source"
-	}
-	return append([]switchover.Gate{{Name: name, Level: switchover.OK, Text: text}}, a.Gates...)
-}
-
-func (s *leader) atOnceGates(ctx context.Context, r request, m *switchover.Mirror) []switchover.Gate {
-	const name = "way back"
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
-	defer cancel()
-	l, err := s.localWrites(ctx, m)
-	if len(l.written) > 0 && !r.DiscardLocal {
-		return []switchover.Gate{switchover.Never(name, "topic "+switchover.Some(l.written)+" was written here, and nothing keeps the source in step", "put a Lockstep in front of the source and set source_admin (docs/how-to/two-parts.md)")}
-	}
-	if err == nil {
-		err = s.takesWrites(ctx, m)
-	}
-	if err != nil {
-		return []switchover.Gate{switchover.Never(name, err.Error(), "mend that, and check again")}
-	}
-	gates := []switchover.Gate{{Name: name, Level: switchover.OK, Text: "no mirror topic was written here"}}
-	if len(l.written) > 0 {
-		gates[0] = switchover.Warn(name, "what was written to "+switchover.Some(l.written)+" here will be cut", problem.Hint("diverged export --topic", l.written[0])+" writes it out afterwards")
-	}
-	if len(l.own) > 0 {
-		gates = append(gates, switchover.Object("topics", "the records of topic "+switchover.Some(l.own)+" exist only here", "add --force if the front's clients don't need them"))
-	}
-	return append(gates, s.changesGate(ctx, m))
 }
 
 // passLimit is how long a request waits for gates that open by themselves. It is short, because the verb can't be
@@ -314,9 +206,12 @@ const passLimit = 3 * time.Second
 // such a state, as when the mirror begins to follow the other cluster after a switch.
 func (s *leader) planToArm(ctx context.Context, r request) (*plan, error) {
 	for began, pauses := time.Now(), backoff.New(switchover.RetryPause/5, 2*switchover.RetryPause); ; {
-		p, err := s.plan(ctx, r)
-		if err != nil || !p.check.Passing(r.Force) || time.Since(began) >= passLimit || !pauses.Sleep(ctx) {
-			return p, err
+		m, err := s.Mirror(r.Mirror)
+		if err != nil {
+			return nil, err
+		}
+		if p := s.plan(ctx, r, m); !p.check.Passing(r.Force) || time.Since(began) >= passLimit || !pauses.Sleep(ctx) {
+			return p, nil
 		}
 	}
 }

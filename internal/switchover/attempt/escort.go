@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
@@ -26,7 +27,7 @@ import (
 type escort struct {
 	s     *wave.Service
 	m     *switchover.Mirror
-	req   switchover.Request
+	req   switchover.Move
 	lead  *leader       // of the attempt
 	raise int32         // that the clients have on the source
 	seats *seating.Move // may be nil
@@ -43,19 +44,20 @@ func (a *attempt) announce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.escort = &escort{s: s, m: m, req: a.s.ForwardOf(a.req.Request), lead: a.s, raise: a.st.Raise, seats: a.seats}
-	if a.req.SourceLost && a.escort.req.Back { // the notes are in the lost cluster's ledger
+	a.escort = &escort{s: s, m: m, req: a.req.Move, lead: a.s, raise: a.st.Raise, seats: a.seats}
+	returns := a.req.To == sites.First
+	if a.req.Lost && returns { // the notes are in the lost cluster's ledger
 		return nil
 	}
 	var listed kadm.ListedGroups
-	if from, to := a.clusters(); s.IsWave(m.Mirror) && a.req.SourceLost {
-		listed, _ = kadm.NewClient(to).ListGroups(ctx) // nothing may keep clients on a lost source
+	if s.IsWave(m.Mirror) && a.req.Lost {
+		listed, _ = kadm.NewClient(a.to.client).ListGroups(ctx) // nothing may keep clients on a lost source
 	} else if s.IsWave(m.Mirror) {
-		if listed, err = kadm.NewClient(from).ListGroups(ctx); err != nil {
+		if listed, err = kadm.NewClient(a.from.client).ListGroups(ctx); err != nil {
 			return fmt.Errorf("the cluster that clients leave does not list its groups: %w", err)
 		}
 	}
-	c, err := s.NoteAlong(ctx, m.Mirror, a.escort.req.Back, slices.DeleteFunc(listed.Groups(), func(name string) bool { return name == ledger.Group })...)
+	c, err := s.NoteAlong(ctx, m.Mirror, returns, slices.DeleteFunc(listed.Groups(), func(name string) bool { return name == ledger.Group })...)
 	a.bystanders = c.Estate.Bystanders(m.Mirror)
 	return err
 }
@@ -65,10 +67,10 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	switch {
 	case a == nil:
 		return got, nil
-	case a.req.SourceLost:
+	case a.req.Lost:
 		a.lead.awaitLostInputs(ctx, a.m, switchover.AskLimit)
 		return got, nil
-	case a.s.Paired() && !a.req.Back: // the fronts have acknowledged in another ledger than the one with their news
+	case a.lead.obeyed().Service != a.s: // the fronts have acknowledged in another ledger than the one with their news
 		if _, err := a.s.View.Sync(ctx, time.Now()); err != nil {
 			return got, err
 		}
@@ -77,16 +79,20 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	if err != nil {
 		return got, err
 	}
-	from, to := a.m.Source, a.m.Destination
-	if a.req.Back {
-		from, to = to, from
-	}
 	var noting errgroup.Group
 	defer func() { err = cmp.Or(err, noting.Wait()) }()
-	if !a.req.Back {
-		noting.Go(func() error { return a.s.NoteEnds(ctx, a.m, c.Estate) })
-	}
 	var places regroup.Places
+	from, to, meet, commit := a.m.Source, a.m.Destination, a.awaitInputs, func() error { return places.Commit(ctx, a.m.Destination, a.s.LogOf) }
+	if a.req.To == sites.Second {
+		noting.Go(func() error { return a.s.NoteEnds(ctx, a.m, c.Estate) })
+	} else {
+		from, to, meet, commit = to, from, a.outrankInputs, func() error { return a.carryBack(ctx, c, places) }
+		for topic := range c.Estate.Topics {
+			if c.Estate.Staying(a.m.Mirror, topic) { // the fronts see only a sample of what is read, and no epoch may fall
+				c.Read[topic] = false
+			}
+		}
+	}
 	if len(c.Groups) > 0 {
 		places, err = regroup.Find(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
 	}
@@ -100,16 +106,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 			}
 		}
 	}
-	for topic := range c.Estate.Topics {
-		if a.req.Back && c.Estate.Staying(a.m.Mirror, topic) { // the fronts see only a sample of what is read, and no epoch may fall
-			c.Read[topic] = false
-		}
-	}
 	if c.Inputs = slices.Sorted(maps.Keys(c.Read)); len(c.Inputs) > 0 {
-		meet, commit := a.awaitInputs, func() error { return places.Commit(ctx, a.m.Destination, a.s.LogOf) }
-		if a.req.Back {
-			meet, commit = a.outrankInputs, func() error { return a.carryBack(ctx, c, places) }
-		}
 		if err := meet(ctx, c, places.All(), &got); err != nil {
 			return got, err
 		}
@@ -124,7 +121,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 // stayingWith returns the other mirror with which a topic stays, or "". That may not have seen the topic yet.
 func (a *escort) stayingWith(c *wave.Company, topic string) string {
 	of := c.Estate.Topics[topic]
-	if sel := a.m.Waves; of == "" && sel != nil && !a.req.Back && a.m.Whole(topic) {
+	if sel := a.m.Waves; of == "" && sel != nil && a.req.To == sites.Second && a.m.Whole(topic) {
 		of = sel.OfTopic(topic)
 	}
 	if moved, sibling := c.Estate.Moved[of]; of == a.m.Mirror || moved || !sibling {

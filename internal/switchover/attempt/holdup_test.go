@@ -18,10 +18,10 @@ func TestOnlyAMeasuredBacklogOutlastsThePause(t *testing.T) {
 	defer source.Close()
 	m := &switchover.Mirror{Clusters: switchover.Clusters{Source: source}}
 	judge := func(maxPauseMillis int64, measures switchover.Measures) *switchover.Check {
-		return s.judge(request{Request: switchover.Request{MaxPauseMillis: maxPauseMillis}}, m, ledger.Switch{}, []switchover.Gate{{Level: switchover.Warning, Text: "a quota", Remedy: "raise it", Measures: measures}})
+		return s.judge(request{Move: switchover.Move{To: sites.Second, MaxPause: millis(maxPauseMillis)}}, m, ledger.Switch{}, []switchover.Gate{{Level: switchover.Warning, Text: "a quota", Remedy: "raise it", Measures: measures}})
 	}
 	slow := switchover.Measures{CatchUpMillis: 185_000, BytesPerSecond: 200_000}
-	c := judge(0, slow)
+	c := judge(5000, slow)
 	require.Equal(t, "Ready to switch: no, because catching up takes longer than 5s (--max-pause): a quota", c.Verdict)
 	require.Equal(t, "raise it, or add --max-pause 6m10s if your clients can wait that long", c.Gates[0].Remedy)
 	c = judge(370_000, slow)
@@ -29,8 +29,8 @@ func TestOnlyAMeasuredBacklogOutlastsThePause(t *testing.T) {
 	require.Len(t, c.Gates, 1)
 
 	slow.CatchUpMillis = 3_600_000
-	require.Equal(t, "raise it", judge(0, slow).Gates[0].Remedy, "so long a --max-pause would be refused")
-	c = judge(0, switchover.Measures{CatchUpMillis: 400_000})
+	require.Equal(t, "raise it", judge(5000, slow).Gates[0].Remedy, "so long a --max-pause would be refused")
+	c = judge(5000, switchover.Measures{CatchUpMillis: 400_000})
 	require.True(t, c.Ready, "a guess refuses nothing")
 	require.Contains(t, c.Gates[1].Remedy, "--max-pause 10m0s")
 	doubt(c)
@@ -43,7 +43,8 @@ func TestOnlyAMeasuredBacklogOutlastsThePause(t *testing.T) {
 }
 
 func TestAnAttemptRemembersTheLimitThatItHasLifted(t *testing.T) {
-	a := &attempt{report: switchover.Report{Doing: "catch up", Check: &switchover.Check{Gates: []switchover.Gate{{Text: "it is at its limit", Measures: switchover.Measures{CatchUpMillis: 1, Limited: true}}}}}}
+	a := &attempt{}
+	a.report = switchover.Report{Doing: "catch up", Check: &switchover.Check{Gates: []switchover.Gate{{Text: "it is at its limit", Measures: switchover.Measures{CatchUpMillis: 1, Limited: true}}}}}
 	require.Equal(t, ". Before the switch, it is at its limit", a.backlogBefore())
 	a.report.Doing = "groups"
 	require.Empty(t, a.backlogBefore())

@@ -18,17 +18,16 @@ import (
 // those that were sent before the first throttle run out.
 const holdupRemedy = "switch when the broker has taken them, or stop that client or raise its quota"
 
-// instancesNow judges the instances for a planned switch. At two sites the fronts answer in the other ledger.
+// instancesNow judges the instances for a planned switch.
 func (s *leader) instancesNow(mirror string) switchover.Gate {
-	if !s.Paired() {
-		return s.instancesGate(mirror, false)
+	g, to := s.obeyed().instancesGate(mirror, false), s.Names[s.Cluster]
+	near, alive := false, false
+	for _, i := range s.View.Instances() {
+		if site, _ := i.Site(); time.Now().Before(i.Lease) {
+			near, alive = near || site == "" || site == to, true
+		}
 	}
-	g, to := s.other.instancesGate(mirror, false), s.Names[s.Cluster]
-	copies := func(i *ledger.Instance) bool {
-		site, _ := i.Site()
-		return (site == "" || site == to) && time.Now().Before(i.Lease)
-	}
-	if !g.Firm && !slices.ContainsFunc(s.View.Instances(), copies) {
+	if !g.Firm && alive && !near {
 		return switchover.Never(g.Name, "no instance runs at site "+to+", so nothing is copied there", "start one")
 	}
 	return g

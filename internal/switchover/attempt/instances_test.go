@@ -2,6 +2,7 @@ package attempt
 
 import (
 	"context"
+	"net/url"
 	"testing"
 	"time"
 
@@ -16,7 +17,7 @@ import (
 const throttledClient = `a broker throttles client "backfill"`
 
 func (i *instance) checked() *switchover.Check {
-	c, err := i.check(i.r.t.Context(), request{Request: switchover.Request{Mirror: testMirror}})
+	c, err := i.service.checkRoute(i.r.t.Context(), url.Values{"mirror": {testMirror}})
 	require.NoError(i.r.t, err)
 	return c
 }

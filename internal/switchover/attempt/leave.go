@@ -82,10 +82,10 @@ func writtenHere(r *ledger.Record, end int64) bool {
 	return r.Left == nil || r.Log.NativeEnd(end) > r.Left.Offset
 }
 
-// returnAtOnce prepares the way back to a source that has not been kept in step.
-func (a *attempt) returnAtOnce(ctx context.Context) (got arrived, err error) {
+// arrive prepares the way back to a source that has not been kept in step.
+func (absent) arrive(ctx context.Context, a *attempt, _ order, _ *finalEnds) (got arrived, err error) {
 	var l local
-	if err := a.step("ends", func() error {
+	if err := a.step(ctx, "ends", func(ctx context.Context) error {
 		if l, err = a.s.localWrites(ctx, a.m); err != nil {
 			return err
 		}
@@ -112,7 +112,7 @@ func (a *attempt) returnAtOnce(ctx context.Context) (got arrived, err error) {
 		got.Warnings = append(got.Warnings, "restart the consumers of these topics: their positions may lie in records that the source never had")
 	}
 	got.Facts = got.Data
-	err = a.step("groups", func() error {
+	err = a.step(ctx, "groups", func(ctx context.Context) error {
 		if a.m.Group == nil {
 			return nil
 		}

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
@@ -29,11 +28,8 @@ const (
 	hearLimit = 10 * time.Second
 )
 
-// beginSeating returns the function that ends it, after the decision.
-func (a *attempt) beginSeating(ctx context.Context) (end func()) {
-	a.seats = seating.New(seating.Options{
-		Attempt: seatnote.Attempt{Mirror: a.m.Mirror, Number: a.st.Attempt}, From: a.s.seatSource(a.m), To: a.s.seatCluster(), Dialer: a.s.Dialer,
-	})
+// keepSeats keeps them alive, until its result is called after the decision.
+func (a *attempt) keepSeats(ctx context.Context) (end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var keeping sync.WaitGroup
 	keeping.Go(func() { a.seats.Keep(ctx) })
@@ -128,7 +124,7 @@ func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) 
 func (a *attempt) hearFronts(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
-	there := a.s.other
+	there := a.s.obeyed()
 	for _, id := range slices.Sorted(maps.Keys(there.Fronts(a.m.Mirror))) {
 		if !there.View.UntilSwitch(ctx, func() bool {
 			h := there.View.Heard(a.m.Mirror, id)

@@ -29,11 +29,11 @@ func (s *leader) seatCluster() seating.Cluster {
 	return seating.Cluster{Client: s.Client, Book: seatnote.Book{View: s.View}, Writer: s.Writer}
 }
 
-// seatSource is only for a half.
+// seatSource is only for two sites.
 func (s *leader) seatSource(m *switchover.Mirror) seating.Source {
-	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.other.View}, Topic: m.Whole}
+	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.obeyed().View}, Topic: m.Whole}
 	from.Group = func(name string) bool { return m.Group != nil && m.Group(name) }
-	if !ledger.AllServeSeats(slices.Concat(s.View.Instances(), s.other.View.Instances()), time.Now()) {
+	if !ledger.AllServeSeats(slices.Concat(s.View.Instances(), s.obeyed().View.Instances()), time.Now()) {
 		from.Unable = "an instance runs an earlier release"
 	}
 	return from

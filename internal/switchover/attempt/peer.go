@@ -1,211 +1,136 @@
 package attempt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// peer is the other cluster's ledger, which follows an attempt. One of its first two fields is set.
+// peer is a source with a Lockstep of its own in front of it, which mirrors back and takes orders over HTTP. The one ledger still
+// decides alone. Only older files describe this.
 type peer struct {
+	absent
 	*switchover.Peer
-	half   *leader
-	leader string // the id of this Lockstep's destination, in an attempt's copy
+	leader string // the id of this Lockstep's destination; the check learns it, so that no client waits for that
 }
 
-// peerOf returns nil if a mirror switches alone.
-func (s *leader) peerOf(m *switchover.Mirror) *peer {
-	if !s.Paired() && m.Peer == nil {
-		return nil
-	}
-	return &peer{Peer: m.Peer, half: s.other}
+// orderedByPeer is the other end of [peer.ask].
+func (s *leader) orderedByPeer(ctx context.Context, o order) (answer, error) {
+	o.follow = func(own epoch.Switch) (epoch.Switch, bool) { return own.Follow(o.Leader, *o.State) }
+	return s.follow(ctx, o)
 }
 
-// order is a request to a peer.
-type order struct {
-	Mirror string `json:"mirror"`
-	Leader string `json:"leader"` // the id of the sender's destination cluster
-	// State is the sender's. Without it, the peer changes nothing and answers with its gates.
-	State    *epoch.Switch `json:"state,omitempty"`
-	By       string        `json:"by,omitempty"`
-	Why      string        `json:"why,omitempty"`
-	Arrive   bool          `json:"arrive,omitempty"` // clients are to move to the peer, which prepares its stops, arrives or awaits them
-	Force    bool          `json:"force,omitempty"`
-	Topics   []string      `json:"topics,omitempty"`   // with HELD: those that the sender has taken over
-	Without  without       `json:"without,omitempty"`  // with Arrive
-	Foretold []string      `json:"foretold,omitempty"` // likewise; the peer's own gates have named them
-	// Touched may come with Arrive behind the fence, if every instance on both sides has watched.
-	Touched *ledger.Touched `json:"touched,omitempty"`
-	// Instance may come with Arrive after the decision. Any other instance then answers at once.
-	Instance string `json:"instance,omitempty"`
-}
-
-type answer struct {
-	Cluster string            `json:"cluster,omitempty"` // the id of the peer's destination
-	State   epoch.Switch      `json:"state"`
-	Gates   []switchover.Gate `json:"gates,omitempty"`
-	Arrived arrived           `json:"arrived"`
-	Steps   []switchover.Step `json:"steps,omitempty"`
-	Watched *watched          `json:"watched,omitempty"`
-	Error   string            `json:"error,omitempty"`
-}
-
-func (p *peer) ask(ctx context.Context, m *switchover.Mirror, o order) (a answer, err error) {
-	if h := p.half; h != nil {
-		o.Mirror, o.Leader = m.Mirror, h.Names[h.Cluster.Other()]
-		if a, err = h.follow(ctx, o); err == nil && a.Error != "" {
-			err = fmt.Errorf("cluster %s: %s", h.Names[h.Cluster], a.Error)
+func (o *peer) ask(ctx context.Context, m *switchover.Mirror, asked order) (a answer, err error) {
+	if o.leader == "" {
+		if o.leader, err = clusterID(ctx, m.Destination); err != nil {
+			return a, fmt.Errorf("the destination does not answer: %w", err)
 		}
-		return a, err
 	}
-	if o.Mirror = p.Mirror; p.leader != "" {
-		o.Leader = p.leader
-	} else if o.Leader, err = clusterID(ctx, m.Destination); err != nil {
-		return a, fmt.Errorf("the destination does not answer: %w", err)
-	}
-	client, err := admin.NewClient(p.Net, p.Address, p.TokenFile) // reads the token again, which may have been replaced
+	asked.Mirror, asked.Leader = o.Mirror, o.leader
+	client, err := admin.NewClient(o.Net, o.Address, o.TokenFile) // reads the token again, which may have been replaced
 	if err == nil {
-		err = client.Post(ctx, switchover.PathFollow, o, &a)
+		err = client.Post(ctx, switchover.PathFollow, asked, &a)
+	}
+	there := problem.Wording{Command: func(c problem.Command) problem.Command { return c.With("--admin", o.Address) }}
+	for i, w := range a.Arrived.Warnings { // the operator talks to this Lockstep
+		a.Arrived.Warnings[i] = there.Text(w)
 	}
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return a, fmt.Errorf("the Lockstep at %s did not finish in time: look at `lockstep status` there", p.Address)
+		return a, fmt.Errorf("the Lockstep at %s did not finish in time: look at `lockstep status` there", o.Address)
 	case errors.Is(err, admin.ErrUnreachable):
-		return a, fmt.Errorf("no Lockstep answers at %s (source_admin)", p.Address)
+		return a, fmt.Errorf("no Lockstep answers at %s (source_admin)", o.Address)
 	case err != nil:
-		return a, fmt.Errorf("the Lockstep at %s: %w", p.Address, err)
+		return a, fmt.Errorf("the Lockstep at %s: %w", o.Address, err)
 	case a.Error != "":
-		return a, fmt.Errorf("the Lockstep at %s: %s", p.Address, a.Error)
+		return a, fmt.Errorf("the Lockstep at %s: %s", o.Address, a.Error)
 	}
 	return a, nil
 }
 
-// forAttempt returns a peer whose orders need no question to the destination, for which clients would wait. p may be nil.
-func (p *peer) forAttempt(ctx context.Context, m *switchover.Mirror) *peer {
-	if p == nil || p.half != nil {
-		return p
-	}
-	known := *p
-	known.leader, _ = clusterID(ctx, m.Destination) // without an answer, each order asks again
-	return &known
+func (o *peer) arrive(ctx context.Context, a *attempt, asked order, final *finalEnds) (arrived, error) {
+	return o.ordered.arrive(ctx, a, asked, final)
 }
 
-// follow is the peer's side of ask.
-func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
-	m, err := s.Mirror(o.Mirror)
-	switch {
-	case err != nil:
-		return a, err
-	case !s.View.Fresh():
-		err = errors.New("it can't read its ledger")
-	case o.Leader == "" || o.State != nil && (o.State.Side > epoch.SideDestination || o.State.Step > epoch.SwitchHeld):
-		err = errors.New("it does not know this state: run the same release on both sides")
-	case o.State == nil:
-		err = s.introduce(ctx, m, o, &a)
-	default:
-		err = s.obey(ctx, m, o, &a)
+func (o *peer) conclude(ctx context.Context, a *attempt) { o.ordered.conclude(ctx, a) }
+
+func (o *peer) arm(ctx context.Context, a *attempt, p *plan) error {
+	a.st.Peer = true
+	return o.absent.arm(ctx, a, p)
+}
+
+func (o *peer) lostGate(p *plan, answers bool) switchover.Gate {
+	if !answers { // the source is read through the peer, which cuts the records when it follows again
+		return staysThere("when the Lockstep in front of it mirrors back, run `lockstep diverged list` there")
 	}
+	return o.absent.lostGate(p, answers)
+}
+
+func (o *peer) gates(ctx context.Context, r request, p *plan) []switchover.Gate {
+	if r.To != o.s.Cluster {
+		return o.returnGates(ctx, p, func() []switchover.Gate { return o.theirGates(ctx, r, p) })
+	}
+	theirs := o.theirGates(ctx, r, p)
+	return append(o.s.gates(ctx, p.m), theirs...)
+}
+
+// theirGates asks the peer whether it would follow, and leaves it out of the plan if it can't.
+func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.Gate {
+	s, back := o.s, r.To != o.s.Cluster
+	no := func(text, remedy string) []switchover.Gate {
+		return []switchover.Gate{switchover.Never(wayBack, text, remedy)}
+	}
+	a, err := o.ask(ctx, p.m, order{Arrive: back})
 	if err != nil {
-		a.Error = err.Error()
+		return no(err.Error(), "mend that, or remove source_admin from the mirror")
 	}
-	a.State = s.State(o.Mirror).Switch
-	return a, nil
-}
-
-func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a *answer) (err error) {
-	if a.Cluster, err = clusterID(ctx, m.Destination); err != nil {
-		return fmt.Errorf("its cluster does not answer: %w", err)
-	}
-	switch source, err := clusterID(ctx, m.Source); {
+	switch source, err := clusterID(ctx, p.m.Source); {
 	case err != nil:
-		return fmt.Errorf("its mirror %s can't reach this cluster: %w", m.Mirror, err)
-	case source != o.Leader:
-		return fmt.Errorf("its mirror %s reads cluster %s instead of this one: give it a listener of this Lockstep that is no front", m.Mirror, source)
+		return no("the source does not answer: "+err.Error(), "check source.bootstrap")
+	case source != a.Cluster:
+		return no("the Lockstep at "+o.Address+" stands in front of another cluster than the source", "correct source_admin")
 	}
-	if g := s.instancesGate(m.Mirror, false); g.Level != switchover.OK {
-		a.Gates = append(a.Gates, g)
+	_, follows := a.State.Follow(cmp.Or(a.State.Leader, "new"), p.st.Next())
+	switch apart := !follows && back && a.State.State() == "POINTED"; {
+	case apart && r.DiscardLocal:
+		p.other = o.absent
+		return s.atOnceGates(ctx, r, p.m)
+	case apart:
+		return no("both clusters take writes, because the source was switched with --source-lost", "give up the writes here with "+s.Towards(r.Mirror, r.To).With("--discard-local").Hint())
+	case !follows:
+		return no("the Lockstep at "+o.Address+" is "+a.State.State()+" by a switch of its own", "run the command there")
+	case r.DiscardLocal:
+		return no("a Lockstep keeps the source in step, so nothing needs to be discarded", "leave out --discard-local")
 	}
-	if o.Arrive {
-		a.Gates = append(a.Gates, s.gates(ctx, m)...)
+	if back {
+		if err := s.LeadsToPeer(ctx, r.Mirror); err != nil {
+			return no(err.Error(), "change the configuration of every instance")
+		}
 	}
-	return nil
+	for i, g := range a.Gates {
+		if g.Remedy != "" {
+			a.Gates[i].Remedy = "at " + o.Address + ": " + g.Remedy
+		}
+	}
+	text := "the Lockstep at " + o.Address + " will keep the source in step"
+	if back {
+		text = "the Lockstep at " + o.Address + " mirrors back; the lines below are its own, and call this cluster the source"
+	}
+	return append([]switchover.Gate{{Name: wayBack, Level: switchover.OK, Text: text}}, a.Gates...)
 }
 
-func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *answer) error {
-	st, err := s.adopt(ctx, m, o)
+func (o *peer) watch(a *attempt) string {
 	switch {
-	case err != nil:
-		return err
-	case o.State.Settled():
-		if o.Arrive && (o.Instance == "" || o.Instance == s.ID) {
-			a.Arrived = s.concludeFor(ctx, m, st)
-		}
-		return nil
-	case st.Leader != o.Leader || st.LeaderSeq != o.State.Seq:
-		return fmt.Errorf("it is %s and does not follow this attempt", st.State())
-	case st.Step == epoch.SwitchHeld:
-		return nil
+	case a.to.is == epoch.SideSource:
+		return o.absent.watch(a)
+	case a.req.Lost:
+		return "When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has."
 	}
-	s.While(ctx, m.Mirror, func(now ledger.Switch) bool { return now.Seq == st.Seq }, func(ctx context.Context) {
-		if err = s.acknowledged(ctx, m.Mirror, st); err != nil || !o.Arrive || st.Side != epoch.SideSource {
-			a.Watched = s.watchedAt(m.Mirror, st)
-			return
-		}
-		if st.Step == epoch.SwitchArmed {
-			if err = s.prepare(ctx, m, st, o.Without); err == nil {
-				s.surveyFor(ctx, m, st, o.Without)
-			}
-			return
-		}
-		final := s.finalEnds(m, m.Source, o.Without)
-		final.goOnFrom(s.takeSurvey(m.Mirror, st), o.Touched, s.View)
-		var got *arrival
-		got, err = s.arrive(ctx, m, st, o, final, func(name string, f func() error) error {
-			began := time.Now()
-			err := f()
-			if err == nil {
-				a.Steps = append(a.Steps, switchover.Step{Name: name, Millis: time.Since(began).Milliseconds()})
-			}
-			return err
-		})
-		a.Arrived = got.toldUnless(err)
-		s.following.Store(got)
-	})
-	return err
-}
-
-// adopt stores the leader's state if it is news, and returns the state that counts.
-func (s *leader) adopt(ctx context.Context, m *switchover.Mirror, o order) (ledger.Switch, error) {
-	for {
-		st := s.State(m.Mirror)
-		next, news := s.follows(st, o)
-		if !news {
-			return st, st.Err
-		}
-		if next.Step == epoch.SwitchHeld && next.Side == epoch.SideDestination {
-			if err := s.leave(ctx, m, st.Seq, o.Topics); err != nil {
-				return st, err
-			}
-		}
-		if err := s.Store(ctx, m.Mirror, ledger.Switch{Switch: next, By: o.By, Why: o.Why}); err != nil && !errors.Is(err, ledger.ErrOvertaken) {
-			return st, err
-		}
-	}
-}
-
-func clusterID(ctx context.Context, cl *kgo.Client) (string, error) {
-	p, err := ask.Topics(ctx, cl)
-	if err == nil && p.Cluster == "" {
-		err = errors.New("it tells no cluster id")
-	}
-	return p.Cluster, err
+	return "The Lockstep in front of the source refuses writes and mirrors back; " + o.s.checkTowards(a.m.Mirror, a.req.To.Other()) + " says when it has caught up."
 }

@@ -32,14 +32,13 @@ type handover struct {
 // handOver stores what the fronts need to let transactional producers go on (W5). It fails if a transaction is open
 // that the operator has not given up. final may be nil if the source is lost.
 func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, err error) {
-	from, to := a.clusters()
 	var there kadm.DescribedTransactions
 	tells := false
-	if !a.req.SourceLost {
+	if !a.req.Lost {
 		if _, err := final.get(ctx); err != nil { // it waits for the markers
 			return h, err
 		}
-		if there, tells, err = describeTransactions(ctx, from); err == nil {
+		if there, tells, err = describeTransactions(ctx, a.from.client); err == nil {
 			h.aborted, err = a.openTransactions(ctx, there, true, final.get)
 		}
 		if err != nil {
@@ -51,13 +50,13 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 	}
 	// Nothing may keep clients on a lost source.
 	ask := ctx
-	if a.req.SourceLost {
+	if a.req.Lost {
 		var cancel context.CancelFunc
 		ask, cancel = context.WithTimeout(ctx, switchover.AskLimit)
 		defer cancel()
 	}
-	here, listens, err := describeTransactions(ask, to)
-	if err != nil && !a.req.SourceLost {
+	here, listens, err := describeTransactions(ask, a.to.client)
+	if err != nil && !a.req.Lost {
 		return h, fmt.Errorf("the cluster that clients go to did not describe its transactional ids: %w", err)
 	}
 	stay := &txnnote.Stay{Attempt: a.st.Attempt, At: time.Now().UTC()}
@@ -67,7 +66,7 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 		stay.Blind, stay.IDs = true, a.passages(ctx, &h, final, nil, nil, true)
 		stay.SetUnseen()
 	}
-	dropped, err := a.s.Book(a.m.Mirror).PutStay(ctx, a.goal(), stay)
+	dropped, err := a.s.Book(a.m.Mirror).PutStay(ctx, a.to.is, stay)
 	if dropped > 0 {
 		h.warnings = append(h.warnings, "the ledger has no room for the "+plural.Of(dropped, "transactional id")+" that were used least recently; their producers get an error")
 	}
@@ -75,14 +74,6 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 		return h, fmt.Errorf("store the transactional ids in the ledger: %w", err)
 	}
 	return h, nil
-}
-
-// goal returns the side that the clients go to.
-func (a *attempt) goal() epoch.Side {
-	if a.req.Back {
-		return epoch.SideSource
-	}
-	return epoch.SideDestination
 }
 
 func holder(all kadm.DescribedTransactions, id string) *producers.Holder {
@@ -94,10 +85,10 @@ func holder(all kadm.DescribedTransactions, id string) *producers.Holder {
 }
 
 func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, here, there kadm.DescribedTransactions, lost bool) map[string]txnnote.Passage {
-	book, side := a.leaving()
+	book, side := a.other.leaving(a)
 	ending, unknown := book.Stay(side)
 	var takings map[string]txnnote.Takings
-	if lost && !a.req.Back {
+	if lost && a.to.is == epoch.SideDestination {
 		ending, takings = a.s.Book(a.m.Mirror).Latest(ending), a.s.Book(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
 	}
 	h.book, h.ending = book, cmp.Or(ending, &txnnote.Stay{})
@@ -143,11 +134,7 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 // takenLately returns what asks the fronts' notes about a transactional id. Clients wait, so those are read only when needed.
 func (a *attempt) takenLately() func(id string) bool {
 	whole := wavenote.Whole(a.s.View, a.m.Mirror)
-	own := sync.OnceValue(a.s.Book(whole).Takings)
-	others := own
-	if a.s.Paired() {
-		others = sync.OnceValue(a.s.other.Book(whole).Takings)
-	}
+	own, others := sync.OnceValue(a.s.Book(whole).Takings), sync.OnceValue(a.s.obeyed().Book(whole).Takings)
 	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }
 }
 

@@ -11,7 +11,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
@@ -38,11 +37,11 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	if r.Attempt != st.Attempt {
 		r = s.lastReport(mirror)
 	}
-	if s.Paired() && st.Leader != "" {
+	if st.Leader != "" && !s.Foreign(st) {
 		r = switchover.Report{Mirror: mirror, Attempt: cmp.Or(r.Attempt, st.Attempt), At: st.At, Outcome: switchover.GivenUp, Why: "the other cluster's ledger holds a later decision"}
 	} else if r.Attempt != st.Attempt || st.Leader != "" {
 		r = switchover.Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.Why}
-		r.Back = !s.Paired() && st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
+		r.Back = st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
 		if r.Outcome == switchover.Switched && s.opening(mirror, st) {
 			r.Outcome, r.Doing = switchover.Running, "open"
 		}
@@ -96,7 +95,7 @@ func (a *attempt) finish(ctx context.Context) {
 	if !a.fenced.IsZero() {
 		r.PauseMillis = max(a.decided.Sub(a.fenced).Milliseconds(), 1)
 	}
-	if a.req.SourceLost {
+	if a.req.Lost {
 		a.callFronts(ctx, st)
 		if r.Silent = a.silent; len(a.silent) > 0 && a.staying == nil {
 			r.Warnings = append([]string{silentWarning(a.silent)}, r.Warnings...)
@@ -110,7 +109,7 @@ func (a *attempt) finish(ctx context.Context) {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
 	}
 	if r.Outcome == switchover.Switched {
-		r.Watch, r.Aborted = a.watch(), a.handover.aborted
+		r.Watch, r.Aborted = a.other.watch(a), a.handover.aborted
 		defer a.forgetAdoptions(ctx)
 	} else {
 		r.Data, r.ZeroLoss = "", nil
@@ -142,31 +141,7 @@ func (s *leader) clients(ctx context.Context, mirror string, st ledger.Switch) *
 	return &sum
 }
 
-func (a *attempt) watch() string {
-	switch {
-	case a.s.Paired() && !a.req.SourceLost:
-		return "The source follows the destination now; " + slices.Insert(a.s.Towards(a.m.Mirror, a.s.Cluster.Other().Side()), 2, "--check").Hint() + " says when it has caught up."
-	case a.staying != nil:
-		return "They were there already, so nobody has moved. With zero_loss, this has lifted the hold until the source has caught up. " +
-			"`lockstep lift` does only that, and can last through maintenance."
-	case a.s.Paired() && a.fenced.IsZero():
-		return "When the source is back, `lockstep status` says how it follows again."
-	case a.s.Paired():
-		return "When the source is back, `lockstep failback --all` lets it follow again. That cuts the records that only it has, and " +
-			"`lockstep diverged export --all --output cut.jsonl` then saves them."
-	case a.req.Back:
-		return "The mirror starts again by itself; " + switchover.Command(a.m.Mirror, "--check").Hint() + " says when it has caught up."
-	case a.peer != nil && !a.req.SourceLost:
-		return "The Lockstep in front of the source refuses writes and mirrors back; " + switchover.Command(a.m.Mirror, "--check", "--back").Hint() + " says when it has caught up."
-	case a.m.Peer != nil && a.req.SourceLost:
-		return "When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has."
-	case a.m.Watch <= 0:
-		return "Nothing watches the source, because watch_after_failover is off; `lockstep late list` finds records that are still written there."
-	}
-	const day = 24 * time.Hour
-	long := a.m.Watch.String()
-	if a.m.Watch%day == 0 {
-		long = plural.Of(int64(a.m.Watch/day), "day")
-	}
-	return fmt.Sprintf("For %s, Lockstep counts the records that are still written to the source; `lockstep late list` shows them.", long)
+// checkTowards suggests the check of a switch.
+func (s *leader) checkTowards(mirror string, to sites.Cluster) string {
+	return slices.Insert(s.Towards(mirror, to), 2, "--check").Hint()
 }

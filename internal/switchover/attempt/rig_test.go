@@ -312,8 +312,7 @@ func newService(id string, h *switchover.Half, fronts map[string]switchover.Fron
 	h.Pair, h.Cluster = &switchover.Pair{ID: id, Halves: [2]*switchover.Half{sites.Second: h}}, sites.Second
 	h.Copier, h.Progress = func() switchover.Copier { return bareSource{new(mirror.Manager)} }, func(string) verdict.Progress { return verdict.Progress{} }
 	h.Drain, h.Sole = func(context.Context) error { return nil }, func() error { return nil }
-	halves := wave.New(h.Pair, wave.Options{Fronts: fronts})
-	return New(halves, front.New(halves, front.Options{Logger: h.Logger}))
+	return New(wave.New(h.Pair, wave.Options{Fronts: fronts}), front.Options{Logger: h.Logger})
 }
 
 func (*instance) Members(epoch.Side) *seats.Roll { return &seats.Roll{} }

@@ -3,9 +3,11 @@ package attempt
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/url"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
@@ -33,11 +35,7 @@ func (s *Service) Routes() admin.Routes {
 			return second.Propose(ctx, q.Get("mirror"))
 		}),
 	}
-	if s.Paired() {
-		routes["GET "+switchover.PathClusters] = admin.Query(func(context.Context, url.Values) (switchover.Sites, error) { return second.fronts.Sites(), nil })
-	} else {
-		routes["POST "+switchover.PathFollow] = admin.Action(second.follow)
-	}
+	maps.Copy(routes, s.moreRoutes)
 	return routes
 }
 
@@ -68,7 +66,7 @@ func (s *Service) checkRoute(ctx context.Context, q url.Values) (*switchover.Che
 	set := func(name string) bool { return q.Get(name) == "true" }
 	pause, err := strconv.ParseInt(cmp.Or(q.Get("max_pause_ms"), "0"), 10, 64)
 	if err != nil {
-		return nil, &control.Error{Kind: control.BadRequest, Cause: "max_pause_ms is no whole number", Remedy: "give milliseconds, or leave it out"}
+		return nil, badRequest("max_pause_ms is no whole number", "give milliseconds, or leave it out")
 	}
 	l, r, err := s.leaderOf(switchover.Request{
 		Mirror: q.Get("mirror"), To: q.Get("to"), MaxPauseMillis: pause, Back: set("back"), SourceLost: set("source_lost"), DiscardLocal: set("discard_local"),
@@ -84,7 +82,7 @@ func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*swi
 	if err != nil {
 		return nil, err
 	}
-	m, err := l.requested(r)
+	m, err := l.Mirror(r.Mirror)
 	if err != nil {
 		return nil, err
 	}
@@ -96,33 +94,43 @@ func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*swi
 	return l.check(ctx, r)
 }
 
-// leaderOf returns the half that leads an attempt, and the request as that one takes it. At two sites that is the half which the
-// clients go to, and the flags of an installation in two parts name the first cluster as the source.
+// leaderOf translates a request, and returns the half that leads its attempt. No code behind it knows the older flags.
 func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
-	r, to := request{Request: asked}, slices.Index(s.Names[:], asked.To)
-	switch {
-	case !s.Paired():
-		return s.leaders[sites.Second], r, nil
-	case r.DiscardLocal:
-		return nil, r, &control.Error{Kind: control.BadRequest, Cause: "nothing needs to be discarded, because each cluster follows the other", Remedy: "leave out --discard-local"}
-	case r.To == "" && (r.Back || r.DestinationLost):
-		to = int(sites.First)
-	case r.To == "":
-		to = int(sites.Second)
-	case to < 0:
-		return nil, r, &control.Error{Kind: control.BadRequest, Cause: "there is no cluster " + switchover.Quote(r.To), Remedy: "write --to " + s.Names[0] + " or --to " + s.Names[1]}
+	r := request{unnamed: asked.Mirror == "", Move: switchover.Move{
+		Mirror: cmp.Or(asked.Mirror, s.Whole), By: asked.By, To: sites.Second, Lost: asked.SourceLost || asked.DestinationLost,
+		Force: asked.Force, AbortTransactions: asked.AbortTransactions, DiscardLocal: asked.DiscardLocal,
+		MaxPause: cmp.Or(time.Duration(asked.MaxPauseMillis)*time.Millisecond, switchover.DefaultMaxPause),
+	}}
+	if asked.To == s.Name(sites.First) || asked.To == "" && (asked.Back || asked.DestinationLost) {
+		r.To = sites.First
 	}
-	r.To, r.SourceLost, r.Back, r.DestinationLost = "", r.SourceLost || r.DestinationLost, false, false
-	if r.unnamed = r.Mirror == ""; r.unnamed || r.SourceLost && s.leaders[to].IsWave(r.Mirror) { // the mirror's claim lifts the hold, so it comes first
-		r.Mirror = s.Whole
+	l := s.leaders[r.To]
+	switch arrives := r.To == l.Cluster; {
+	case asked.To != "" && asked.To != s.Name(r.To):
+		return nil, r, badRequest("there is no cluster "+switchover.Quote(asked.To), "write --to "+s.Name(sites.First)+" or --to "+s.Name(sites.Second))
+	case asked.To == "" && asked.SourceLost && !arrives:
+		return nil, r, badRequest("clients can't go back to a source that is lost", "leave out --source-lost")
+	case r.DiscardLocal && arrives:
+		return nil, r, badRequest("nothing needs to be discarded on the way to "+l.called(r.To), "leave out --discard-local")
+	case asked.MaxPauseMillis < 0 || asked.MaxPauseMillis > longestPause.Milliseconds():
+		return nil, r, badRequest("--max-pause is out of range", "choose at most "+longestPause.String())
+	case r.Lost && arrives && (r.Mirror == s.Whole || l.IsWave(r.Mirror)): // the mirror's claim lifts the hold, so it comes first
+		all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
+		if i := slices.IndexFunc(all, l.otherSide(nil).claims); i >= 0 {
+			r.Mirror = cmp.Or(all[i], r.Mirror)
+		}
 	}
-	return s.leaders[to], r, nil
+	return l, r, nil
+}
+
+func badRequest(cause, remedy string) error {
+	return &control.Error{Kind: control.BadRequest, Cause: cause, Remedy: remedy}
 }
 
 // reporter returns the half that has led a switch's newest attempt towards a cluster, or towards either if to is empty.
 func (s *Service) reporter(mirror, to string) (*leader, string, error) {
 	l, r, err := s.leaderOf(switchover.Request{Mirror: mirror, To: to})
-	if states := s.States(r.Mirror); s.Paired() && to == "" && (states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt) {
+	if states := s.States(r.Mirror); to == "" && (states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt) {
 		l = s.leaders[sites.First]
 	}
 	return l, r.Mirror, err

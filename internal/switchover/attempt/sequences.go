@@ -23,17 +23,14 @@ type producersAhead struct {
 }
 
 // readProducersAhead returns nil if a switch will need none, or if the cluster that clients leave does not tell them.
-func (s *leader) readProducersAhead(ctx context.Context, m *switchover.Mirror, r request) *producersAhead {
-	if r.SourceLost {
-		return nil
-	}
+func (a *attempt) readProducersAhead(ctx context.Context) *producersAhead {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	from, _ := clustersOf(m, r.Back)
+	from := a.from.client
 	if ids, _, _ := describeTransactions(ctx, from); len(ids) == 0 {
 		return nil
 	}
-	e, err := ends.Read(ctx, from, s.Concerns(m))
+	e, err := ends.Read(ctx, from, a.s.Concerns(a.m))
 	if err != nil {
 		return nil
 	}

@@ -1,22 +1,27 @@
 // Package attempt takes a switch through its states, on the instance that took the command.
 //
-//   - routes.go takes the requests. check.go says whether a switch would work, with instances.go and package gates. undone.go
+//   - routes.go translates the requests. check.go says whether a switch would work, with instances.go and package gates. undone.go
 //     names what a way back without a peer would undo, and status.go keeps the newest check.
 //   - attempt.go goes through the states. acks.go waits for the instances, and watch.go reads the clusters before the fence.
+//   - way.go says what each cluster does in an attempt. otherhalf.go, peer.go and absent.go have the three kinds of other
+//     side, and follow.go carries out the orders there.
 //   - arrive.go makes the cluster that clients go to complete, and prepare.go lets its stops follow the decision. quiet.go leaves
 //     out the topics that nobody has touched. leave.go checks the cluster that they leave.
 //   - compare.go and evidence.go hold all topics of that cluster against their copies, and describe.go tells the result.
 //   - producers.go and transactions.go carry the transactional producers over, and escort.go what the clients read of other mirrors.
 //   - members.go has the members of groups move along, and members_check.go names the groups whose members can't.
-//   - peer.go has the other cluster's ledger follow, over HTTP or in this process. sites.go has what else differs at two sites.
 //   - upkeep.go runs on every instance. It finishes what a dead one has left, and starts the mirror on the side that clients have left.
 package attempt
 
 import (
 	"context"
+	"net/url"
 	"sync"
 	"sync/atomic"
 
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
@@ -26,15 +31,21 @@ import (
 // Service runs this instance's attempts. It is safe for concurrent use.
 type Service struct {
 	*switchover.Pair
+	Fronts *front.Service
+	// leaders has the half that leads the attempts towards each cluster: that cluster's own, or the only one that there is.
 	leaders [2]*leader
+	// These add what only some installations have to [Service.Routes] and [Service.Collect].
+	moreRoutes  admin.Routes
+	collectMore func(chan<- prometheus.Metric)
 }
 
-// leader is a half that leads attempts in its ledger, and follows those of a peer.
+// leader is a half that leads attempts in its ledger, and follows those of the other side.
 type leader struct {
 	*wave.Service
-	other    *leader // nil unless the installation is at two sites
-	fronts   *front.Service
-	attempts chan *attempt // to run, which owns their goroutines
+	leaders   *[2]*leader
+	fronts    *front.Service
+	otherSide func(*switchover.Mirror) otherSide // without a mirror, it knows of no peer
+	attempts  chan *attempt                      // to run, which owns their goroutines
 
 	mu     sync.Mutex
 	driven map[string]*attempt // the newest attempt that this instance has begun, by mirror
@@ -46,38 +57,52 @@ type leader struct {
 
 // request is a request as a leader takes it.
 type request struct {
-	switchover.Request
+	switchover.Move
 	unnamed bool  // it names no mirror, so it means all clients
 	along   bool  // the switch of another wave takes this one along
 	regular bool  // see [switchover.Clusters]
 	joint   joint // at two sites
 }
 
-// New returns a service, which does nothing until Run.
-func New(halves [2]*wave.Service, fronts *front.Service) *Service {
-	s := &Service{Pair: fronts.Pair}
-	for c, h := range halves {
-		if h != nil {
-			s.leaders[c] = &leader{Service: h, fronts: fronts, attempts: make(chan *attempt), driven: map[string]*attempt{}, checks: map[string]checked{}}
+// New returns a service, which does nothing until Run. It is the one place that asks which shape the installation has.
+func New(halves [2]*wave.Service, o front.Options) *Service {
+	s := &Service{Pair: halves[sites.Second].Pair, collectMore: func(chan<- prometheus.Metric) {}}
+	lead := func(h *wave.Service) *leader {
+		return &leader{Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt), driven: map[string]*attempt{}, checks: map[string]checked{}}
+	}
+	if halves[sites.First] != nil {
+		s.Fronts, s.collectMore = front.WithTwoLedgers(halves, o), s.collectSites
+		s.leaders = [2]*leader{lead(halves[sites.First]), lead(halves[sites.Second])}
+		for _, l := range s.leaders {
+			l.otherSide = func(*switchover.Mirror) otherSide { return otherHalf{s: l, other: l.obeyed()} }
 		}
+		s.moreRoutes = admin.Routes{"GET " + switchover.PathClusters: admin.Query(func(context.Context, url.Values) (switchover.Sites, error) { return s.Fronts.Sites(), nil })}
+		return s
 	}
-	if s.Paired() {
-		s.leaders[0].other, s.leaders[1].other = s.leaders[1], s.leaders[0]
+	s.Fronts = front.WithOneLedger(halves, o)
+	l := lead(halves[sites.Second])
+	l.otherSide = func(m *switchover.Mirror) otherSide {
+		if m == nil || m.Peer == nil {
+			return absent{s: l}
+		}
+		return &peer{absent: absent{s: l}, Peer: m.Peer}
 	}
+	s.leaders, s.moreRoutes = [2]*leader{l, l}, admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.orderedByPeer)}
 	return s
 }
+
+// obeyed returns the half whose ledger the fronts obey during this one's planned attempts. It leads the opposite way.
+func (s *leader) obeyed() *leader { return s.leaders[s.Cluster.Other()] }
 
 // Run runs all parts of the switch until ctx ends. It needs no ledger to be ready.
 func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for _, l := range s.leaders {
-		if l != nil {
-			wg.Go(func() { l.Run(ctx) })
-			wg.Go(func() { l.lead(ctx) })
-		}
+	for h := range s.Ledgers {
+		wg.Go(func() { s.leaders[h.Cluster].Run(ctx) })
+		wg.Go(func() { s.leaders[h.Cluster].lead(ctx) })
 	}
-	s.leaders[sites.Second].fronts.Run(ctx)
+	s.Fronts.Run(ctx)
 }
 
 func (s *leader) lead(ctx context.Context) {

@@ -2,11 +2,11 @@ package attempt
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -27,18 +27,27 @@ func (s *leader) keepChecked(ctx context.Context, mirror string) {
 	s.EachState(ctx, mirror, func(ctx context.Context, st ledger.Switch) {
 		// The first pause leaves the clusters to the clients that are just moving.
 		for pauses := backoff.New(2*time.Second, checkEveryAtMost); st.Settled() && backoff.Sleep(ctx, s.checkPause(mirror, pauses.Next())); {
-			if s.HasFront(mirror) && (!s.Paired() || st.Side == epoch.SideSource) {
-				_, _ = s.check(ctx, request{regular: true, Request: switchover.Request{Mirror: mirror, Back: st.Side == epoch.SideDestination}}) // it fails only for an unknown mirror
+			if r := s.regular(mirror, st); s.HasFront(mirror) && r.To == s.away(st) {
+				_, _ = s.check(ctx, r) // it fails only for an unknown mirror
 			}
 		}
 	})
 }
 
+// regular returns the request that the status answers: for the way that is possible, if this half leads it.
+func (s *leader) regular(mirror string, st ledger.Switch) request {
+	r := request{regular: true, Move: switchover.Move{Mirror: mirror, To: s.Cluster, MaxPause: switchover.DefaultMaxPause}}
+	if s.leaders[s.away(st)] == s {
+		r.To = s.away(st)
+	}
+	return r
+}
+
 // Checks returns a half's newest check of each mirror that has a front, for the direction that is possible. It asks no cluster.
 func (s *Service) Checks(half sites.Cluster) []switchover.Check {
-	l, out := s.leaders[half], []switchover.Check{}
+	l, out, driven := s.leaders[half], []switchover.Check{}, s.Fronts.Driven()
 	for _, mirror := range l.View.Switched() {
-		if c, _ := l.lastCheck(mirror); l.HasFront(mirror) && (!s.Paired() || l.Front(mirror) != nil) {
+		if c, _ := l.lastCheck(mirror); l.HasFront(mirror) && slices.Contains(driven, mirror) {
 			out = append(out, c)
 		}
 	}
@@ -47,8 +56,8 @@ func (s *Service) Checks(half sites.Cluster) []switchover.Check {
 
 func (s *leader) lastCheck(mirror string) (_ switchover.Check, known bool) {
 	st := s.State(mirror)
-	r := request{Request: switchover.Request{Mirror: mirror, Back: st.Side == epoch.SideDestination && !s.Paired()}}
-	state := s.stateGate(r, st)
+	r := s.regular(mirror, st)
+	state := s.stateGate(r)
 	if state.Level == switchover.No {
 		return *s.judge(r, nil, st, []switchover.Gate{state}), true
 	}
@@ -64,7 +73,7 @@ func (s *leader) lastCheck(mirror string) (_ switchover.Check, known bool) {
 		}
 		return c.Check, true
 	}
-	return switchover.Check{Mirror: mirror, State: st.State(), Back: r.Back, Way: s.Way(), At: time.Now().UTC(), Gates: []switchover.Gate{state}, Verdict: "Ready to switch: not known yet"}, false
+	return switchover.Check{Mirror: mirror, State: st.State(), Back: r.To != s.Cluster, Way: s.Way(), At: time.Now().UTC(), Gates: []switchover.Gate{state}, Verdict: "Ready to switch: not known yet"}, false
 }
 
 // Describe sends nothing, because the metrics exist only for mirrors with a front.
@@ -72,35 +81,33 @@ func (s *Service) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements [prometheus.Collector].
 func (s *Service) Collect(out chan<- prometheus.Metric) {
-	gauge := func(name, help string, set bool, labels prometheus.Labels) {
-		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, map[bool]float64{true: 1}[set])
+	for mirror := range s.leaders[sites.Second].AllFronts() {
+		out <- gauge("lockstep_front_open", "1 while this instance's front passes requests on.", s.Fronts.IsOpen(mirror), prometheus.Labels{"mirror": mirror})
 	}
-	second := s.leaders[sites.Second]
-	for mirror := range second.AllFronts() {
-		gauge("lockstep_front_open", "1 while this instance's front passes requests on.", second.fronts.IsOpen(mirror), prometheus.Labels{"mirror": mirror})
-	}
-	for _, l := range s.leaders {
-		if l == nil {
+	for _, mirror := range s.Fronts.Driven() {
+		l := s.leaders[s.Fronts.InUse(mirror).Other()]
+		if !slices.Contains(l.View.Switched(), mirror) {
 			continue
 		}
-		for _, mirror := range l.View.Switched() {
-			if s.Paired() && (l.Front(mirror) == nil || l.fronts.InUse(mirror) == l.Cluster) {
-				continue
-			}
-			c, known := l.lastCheck(mirror)
-			gauge("lockstep_switch_state", "1 for the state of the mirror's switch.", true, prometheus.Labels{"mirror": mirror, "state": c.State})
-			if known && l.HasFront(mirror) {
-				gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.", c.Ready, prometheus.Labels{"mirror": mirror})
-			}
+		c, known := l.lastCheck(mirror)
+		out <- gauge("lockstep_switch_state", "1 for the state of the mirror's switch.", true, prometheus.Labels{"mirror": mirror, "state": c.State})
+		if known && l.HasFront(mirror) {
+			out <- gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.", c.Ready, prometheus.Labels{"mirror": mirror})
 		}
 	}
-	if s.Paired() {
-		both := second.fronts.Sites()
-		for _, c := range both.Clusters {
-			labels := prometheus.Labels{"cluster": c.Name}
-			gauge("lockstep_cluster_in_use", "1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.",
-				c.Name == both.InUse || both.Disputed || len(both.Apart) > 0, labels)
-			gauge("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", c.Readable, labels)
-		}
+	s.collectMore(out)
+}
+
+func (s *Service) collectSites(out chan<- prometheus.Metric) {
+	both := s.Fronts.Sites()
+	for _, c := range both.Clusters {
+		labels := prometheus.Labels{"cluster": c.Name}
+		out <- gauge("lockstep_cluster_in_use", "1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.",
+			c.Name == both.InUse || both.Disputed || len(both.Apart) > 0, labels)
+		out <- gauge("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", c.Readable, labels)
 	}
+}
+
+func gauge(name, help string, set bool, labels prometheus.Labels) prometheus.Metric {
+	return prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, map[bool]float64{true: 1}[set])
 }

@@ -31,22 +31,12 @@ const (
 	markerWait = 500 * time.Millisecond
 )
 
-// clusters returns the cluster that the clients leave, and the one that they go to.
-func (a *attempt) clusters() (from, to *kgo.Client) { return clustersOf(a.m, a.req.Back) }
-
-func clustersOf(m *switchover.Mirror, back bool) (from, to *kgo.Client) {
-	if back {
-		return m.Destination, m.Source
-	}
-	return m.Source, m.Destination
-}
-
 // awaitTransactions waits until the open transactions have ended, while the armed fronts let none begin (W18).
-func (a *attempt) awaitTransactions(ctx context.Context, limit time.Duration) error {
+func (a *attempt) awaitTransactions(ctx context.Context) error {
+	from, limit := a.from.client, a.req.MaxPause
 	if a.req.AbortTransactions {
 		limit = min(limit, switchover.DefaultMaxPause)
 	}
-	from, _ := a.clusters()
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, limit+switchover.AskLimit)
 	defer cancel()
@@ -77,7 +67,6 @@ func (a *attempt) awaitTransactions(ctx context.Context, limit time.Duration) er
 // openTransactions names the open transactions that a switch would break. The partitions tell of those that no
 // coordinator lists, and are asked with firstEnds if the coordinators list none or if all is set.
 func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTransactions, all bool, firstEnds func(context.Context) (ends.Cluster, error)) (names []string, _ error) {
-	from, _ := a.clusters()
 	wanted, named := a.s.Concerns(a.m), map[partkey.Key]bool{}
 	for _, t := range listed.Sorted() {
 		// One that has only offsets so far may go on to any topic.
@@ -98,7 +87,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 		}
 	}
 	// A stable offset is read apart from the high watermark, so only a later reading proves that it stays behind.
-	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, from, a.without()).Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
+	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, a.from.client, a.without()).Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
 		maps.DeleteFunc(held, func(k partkey.Key, was *ends.End) bool {
 			return named[k] || now.Of[k] == nil || now.Of[k].Stable >= was.High
 		})

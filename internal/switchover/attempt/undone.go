@@ -50,7 +50,7 @@ func (s *leader) changesGate(ctx context.Context, m *switchover.Mirror) switchov
 	for _, what := range slices.Sorted(maps.Keys(undone)) {
 		texts = append(texts, "topic "+switchover.Some(slices.Sorted(slices.Values(undone[what])))+" "+what)
 	}
-	return switchover.Warn(name, strings.Join(texts, "; "), "make the same changes on the source, or put a Lockstep in front of it (docs/how-to/two-parts.md)")
+	return switchover.Warn(name, strings.Join(texts, "; "), "make the same changes on the source, or "+letItFollow)
 }
 
 // startsAbove reports whether a stopped log with a certain physical start may begin above an offset. It counts back from

@@ -1,6 +1,7 @@
 package attempt
 
 import (
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -25,7 +26,7 @@ func TestBackNamesWhatItWouldUndo(t *testing.T) {
 		require.Equal(t, switchover.OK, r.owner.changesGate(t.Context(), m).Level)
 		says := func(text string) {
 			t.Helper()
-			check, err := r.owner.check(t.Context(), request{Request: switchover.Request{Mirror: testMirror, Back: true}})
+			check, err := r.owner.service.checkRoute(t.Context(), url.Values{"mirror": {testMirror}, "back": {"true"}})
 			require.NoError(t, err)
 			require.True(t, slices.ContainsFunc(check.Gates, func(g switchover.Gate) bool { return g.Level == switchover.Warning && strings.Contains(g.Text, text) }), "%v", check.Gates)
 		}

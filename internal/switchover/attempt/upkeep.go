@@ -36,8 +36,8 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 		case st.Settled():
 			var wg sync.WaitGroup
 			defer wg.Wait()
-			if st.Peer && !s.Paired() {
-				wg.Go(func() { s.tellDecision(ctx, mirror, st) })
+			if st.Peer {
+				wg.Go(func() { s.otherSide(nil).tellDecision(ctx, mirror, st) })
 			}
 			if left && st.Instance == s.ID {
 				wg.Go(func() { s.afterLeaving(ctx, mirror) })
@@ -106,27 +106,6 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 			continue
 		}
 		backoff.Sleep(ctx, 2*switchover.QuickPause+time.Duration(len(all))*30*time.Microsecond) // a look at all is not free
-	}
-}
-
-// tellDecision tries until the peer has stored the decision. Until then its cluster takes no writes.
-func (s *leader) tellDecision(ctx context.Context, mirror string, st ledger.Switch) {
-	for first := true; ; first = false {
-		m, err := s.Mirror(mirror)
-		if err == nil && m.Peer != nil {
-			try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
-			_, err = s.peerOf(m).ask(try, m, order{State: &st.Switch, By: st.By, Why: st.Why})
-			cancel()
-			if err == nil {
-				return
-			}
-		}
-		if !backoff.Sleep(ctx, switchover.RetryPause) {
-			return
-		}
-		if first && err != nil && m != nil { // a mirror that has left the file has nobody to tell
-			s.Logger.Warn("the Lockstep in front of the source has not heard the switch's decision yet", "mirror", mirror, "err", err)
-		}
 	}
 }
 

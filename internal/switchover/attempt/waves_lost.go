@@ -18,15 +18,10 @@ import (
 // loseWaves begins the attempts that a switch from a lost source takes along: those of the whole mirror and all its waves.
 func (a *attempt) loseWaves(ctx context.Context) {
 	sel := a.m.Waves
-	if !a.req.SourceLost || a.req.along || len(sel.Waves()) == 0 {
+	if !a.req.Lost || a.req.along || len(sel.Waves()) == 0 {
 		return
 	}
-	names := slices.DeleteFunc(append(sel.Waves(), sel.Mirror()), func(name string) bool {
-		if a.s.Paired() { // a claim also ends a dispute, so those need one that are here already
-			return name == a.m.Mirror || !a.s.Born(name, a.s.Cluster)
-		}
-		return name == a.m.Mirror || a.s.State(name).State() == "POINTED"
-	})
+	names := slices.DeleteFunc(append(sel.Waves(), sel.Mirror()), func(name string) bool { return name == a.m.Mirror || !a.other.claims(name) })
 	a.waves = make([]*switchover.Report, len(names))
 	var beginning sync.WaitGroup
 	defer beginning.Wait()
@@ -78,7 +73,7 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 
 // formerWaves returns those that a failover can't take along, because no instance runs them any more.
 func (a *attempt) formerWaves() []string {
-	if !a.req.SourceLost || a.req.along {
+	if !a.req.Lost || a.req.along {
 		return nil
 	}
 	view := a.s.View

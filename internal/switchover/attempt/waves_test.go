@@ -40,18 +40,17 @@ func (r *rig) move(s *leader, wave string) {
 func TestTheLastSwitchNamesTheWavesThatAreLeft(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
-		s, all := r.withWaves(), request{Request: switchover.Request{Mirror: testMirror, Force: true}, unnamed: true}
+		s, all := r.withWaves(), request{Move: switchover.Move{Mirror: testMirror, To: sites.Second, Force: true}, unnamed: true}
 		for _, left := range [][]string{{"early", "late"}, {"late"}} {
-			p, err := s.plan(t.Context(), all)
-			require.NoError(t, err)
+			p := s.plan(t.Context(), all, s.Mirrors()[testMirror])
 			g := switchover.Obstacle(p.check.Gates, true)
 			require.NotNil(t, g)
 			require.Contains(t, g.Text, "wave "+strings.Join(left, ", ")+" are")
-			require.Contains(t, g.Remedy, "`lockstep switch --mirror "+left[0]+"`")
-			require.Empty(t, s.WavesLeft(switchover.Request{Mirror: left[0]}))
-			require.Empty(t, s.WavesLeft(switchover.Request{Mirror: testMirror, SourceLost: true}), "that takes them along")
+			require.Contains(t, g.Remedy, "`lockstep switch --mirror "+left[0]+" --to destination`")
+			require.Empty(t, s.WavesLeft(switchover.Move{Mirror: left[0], To: sites.Second}))
+			require.Empty(t, s.WavesLeft(switchover.Move{Mirror: testMirror, To: sites.Second, Lost: true}), "that takes them along")
 			r.move(s, left[0])
 		}
-		require.Empty(t, s.WavesLeft(all.Request))
+		require.Empty(t, s.WavesLeft(all.Move))
 	})
 }

@@ -1,25 +1,23 @@
 package front
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
-	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
 // acknowledge registers the front in a half's ledger, and tells there what it has put into effect.
 func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 	c := h.Cluster
 	d.register(ctx, h)
-	if d.cutOut(ctx, h); d.front != nil && (c == sites.First || !d.Paired()) {
+	if d.awaitBirth(ctx, h); d.front != nil && h == cmp.Or(d.halves[:]...) { // a front on the first cluster obeys this ledger
 		d.meetSiblings(ctx, h)
 	}
 	d.listed[c].Store(ctx.Err() == nil)
@@ -31,8 +29,7 @@ func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 		wait := d.await(ctx, d.news[c])
 		e, st := d.effect.Load(), d.Stored(d.mirror, c)
 		switch {
-		case d.Paired() && !st.Settled() && !st.Lost && st.Leader == "":
-			// An attempt of this installation asks only the other ledger. One that asks here would not reach this front.
+		case d.refuses(st):
 			ack = ledger.Member{Seq: st.Seq, Front: true, Error: "it serves both clusters: give the command to such an instance, once all are"}
 		case e.Shut != "" || e.Vouched:
 		case e.By == c:
@@ -60,11 +57,6 @@ func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 				backoff.Sleep(ctx, switchover.RetryPause)
 			}
 		}
-		if d.Paired() && e.shows(c) && e.Step == epoch.SwitchSettled && time.Since(d.served(c)) > timing.ServedEvery {
-			try, cancel := context.WithTimeout(ctx, time.Second)
-			_ = h.Writer.PutNotes(try, servedNote.New(d.Whole, time.Now().UTC())) // the next round tries again
-			cancel()
-		}
 		more = wait()
 	}
 }
@@ -88,8 +80,8 @@ func (d *driver) register(ctx context.Context, h *wave.Service) {
 	}
 }
 
-// cutOut gives a new wave the state of its mirror, whose clients it takes over.
-func (d *driver) cutOut(ctx context.Context, h *wave.Service) {
+// awaitBirth gives a new wave the state of its mirror, whose clients it takes over.
+func (d *driver) awaitBirth(ctx context.Context, h *wave.Service) {
 	sel := h.Selection(d.mirror)
 	// The wave's note shares a ledger partition with the acknowledgement, so a view that has that one would have it too.
 	for met := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
@@ -99,7 +91,9 @@ func (d *driver) cutOut(ctx context.Context, h *wave.Service) {
 		if wavenote.WaveNote.Find(h.View, d.mirror) != nil {
 			return
 		}
-		if err := h.CutOut(ctx, d.mirror, sel.Mirror()); err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
+		try, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+		err := d.cutOut(try, h, d.mirror, sel.Mirror())
+		if cancel(); err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
 			h.Logger.Warn("a wave is not cut out of its mirror yet", "wave", d.mirror, "err", err)
 			backoff.Sleep(ctx, switchover.RetryPause)
 		}

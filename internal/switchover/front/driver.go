@@ -1,7 +1,6 @@
 package front
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -69,35 +68,27 @@ func (d *driver) wake() {
 func (d *driver) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for _, h := range d.halves {
+	all, cancel := context.WithTimeout(ctx, unreadWait)
+	defer cancel()
+	for h := range d.Ledgers {
 		wg.Go(func() {
-			if h == nil || !h.Await(ctx) {
-				return
+			if h.Await(ctx) {
+				d.wake()
+				d.attend(ctx, d, d.halves[h.Cluster])
 			}
-			if d.wake(); d.Paired() {
-				wg.Go(func() { d.agree(ctx, h.Cluster) })
-			} else if !d.awaitSide(ctx) {
-				return
-			}
-			d.acknowledge(ctx, h)
 		})
 	}
-	if d.Paired() { // the ledger that is read first may lack a decision that the other holds
-		both, cancel := context.WithTimeout(ctx, unreadWait)
-		_ = errors.Join(d.Halves[sites.First].View.WaitReady(both), d.second.View.WaitReady(both))
-		cancel()
+	for h := range d.Ledgers { // the ledger that is read first may lack a decision that the other holds
+		_ = h.View.WaitReady(all)
 	}
 	d.steer(ctx)
 }
 
 // facts reads the ledgers. worked is when the front last showed each cluster and could read its ledger.
 func (d *driver) facts(worked *[2]time.Time) sites.Facts {
-	f := sites.Facts{OneWay: !d.Paired(), Voucher: d.voucher(d.mirror)}
+	f := sites.Facts{Voucher: d.voucher(d.mirror)}
 	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.InUseFor }
-	for _, h := range d.halves {
-		if h == nil {
-			continue
-		}
+	for h := range d.Ledgers {
 		c := h.Cluster
 		// Each of these is asked before the state is read, which is then at least as new.
 		site := sites.Site{Listed: d.listed[c].Load(), Ready: h.View.Ready(), Fresh: h.View.Fresh(), Shown: d.effect.Load().shows(c), Near: d.Site == d.Names[c]}
@@ -106,7 +97,7 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 			worked[c] = time.Now()
 		}
 		site.Ready, site.Unreadable = site.Ready && (c == sites.Second || !d.blind()), st.Err != nil
-		site.UsedLately = recent(worked[c]) || d.Paired() && recent(d.served(c)) || st.Side == epoch.SideDestination && recent(st.At)
+		site.UsedLately = recent(worked[c]) || recent(d.served(c)) || st.Side == epoch.SideDestination && recent(st.At)
 		f.States[c], f.Sites[c] = st.Switch, site
 	}
 	return f
@@ -128,7 +119,7 @@ func (d *driver) steer(ctx context.Context) {
 	defer func() { stop(); following.Wait(); d.watch.close() }()
 	for first, more := true, true; more; first = false {
 		wait := d.await(ctx, d.news[2])
-		if c := sites.Decide(d.facts(&worked)); c != last || first {
+		if c := d.decide(d.facts(&worked)); c != last || first {
 			stop()
 			following.Wait()
 			during, cancel := context.WithCancel(ctx)
@@ -146,8 +137,7 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 		if st := d.Stored(d.mirror, c.By); st.Err != nil {
 			d.o.Logger.Error("the switch's state can't be read, so the front stays shut: run the release that wrote it", "mirror", d.mirror, "err", st.Err)
 		} else {
-			on := cmp.Or(d.Names[c.At], c.At.Side().String())
-			d.o.Logger.Info("switch", "mirror", d.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", on)
+			d.o.Logger.Info("switch", "mirror", d.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", d.Name(c.At))
 		}
 		provable = d.voidProofs(ctx, c)
 		d.second.SetRules()
@@ -166,9 +156,7 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 	}
 	d.effect.Store(&effect{c, ack, d.watch.follow(c, d.o.WatchWrites), d.shown && d.at == c.At})
 	d.wake()
-	if c.Shut != "" && d.Paired() && backoff.Sleep(ctx, 2*time.Second) { // a start passes through such states
-		d.o.Logger.Warn("the front is shut: `lockstep status` says what to do", "mirror", d.mirror, "why", c.Shut, "cluster", d.Names[c.At])
-	}
+	d.warnIfShut(ctx, d.mirror, c)
 	for ; provable; provable = backoff.Sleep(ctx, timing.ProofRenewal) {
 		d.prove(ctx, d.mirror, c.Raise)
 	}
@@ -210,7 +198,7 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 		d.figures = d.front.Clients()
 	}
 	d.at, d.shown, d.fenced = c.At, true, false
-	if armed && !d.Paired() && c.At == sites.Second && d.second.State(d.mirror).Peer {
+	if armed && c.At == sites.Second && d.second.State(d.mirror).Peer {
 		return d.second.LeadsToPeer(ctx, d.mirror) // each instance has a configuration of its own
 	}
 	return nil

@@ -18,13 +18,13 @@ type rollCall struct {
 // answer returns the note that is due in c's ledger or nil, and what the call is once that is stored. acked is the state that the
 // front acknowledges with it.
 func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.Note, rollCall) {
-	if !d.Paired() || d.front == nil {
+	if d.front == nil {
 		return nil, call
 	}
 	var due ledger.Heard
 	own, leading := d.Stored(d.mirror, c), d.Stored(d.mirror, c.Other())
 	switch {
-	case own.Step == epoch.SwitchFenced && own.Leader != "" && acked == own.Seq:
+	case own.Step == epoch.SwitchFenced && own.Leader != "" && !d.Halves[c].Foreign(own) && acked == own.Seq:
 		due = ledger.Heard{Attempt: own.Attempt, Seq: own.LeaderSeq}
 	case own.Settled() && leading.Step == epoch.SwitchArmed && leading.Leader == "" && !leading.Lost:
 		due = ledger.Heard{Attempt: leading.Attempt, Seq: leading.Seq}

@@ -32,7 +32,7 @@ type proof struct {
 
 // proofFile is "" if the instance keeps none. An instance without a fixed id never finds its predecessor's.
 func (s *Service) proofFile(mirror string) string {
-	if s.o.Dir == "" || s.Paired() || s.second.Front(mirror) == nil {
+	if s.o.Dir == "" || s.second.Front(mirror) == nil {
 		return ""
 	}
 	return filepath.Join(s.o.Dir, fmt.Sprintf("front-%.16x", sha256.Sum256([]byte(s.ID+"/"+mirror))))
@@ -41,7 +41,7 @@ func (s *Service) proofFile(mirror string) string {
 // voidProofs returns when no file claims more than a course allows. It reports whether the front could follow that course without
 // the ledger. Producers that have come back need its notes.
 func (d *driver) voidProofs(ctx context.Context, c sites.Course) (provable bool) {
-	if d.o.Dir == "" || d.Paired() {
+	if d.o.Dir == "" {
 		return false
 	}
 	stay, err := d.second.Book(d.mirror).Stay(epoch.SideSource)

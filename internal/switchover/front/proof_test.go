@@ -24,7 +24,7 @@ func TestProofHoldsForTheSameInstanceSoonAfter(t *testing.T) {
 		pair := &switchover.Pair{ID: id}
 		pair.Halves[sites.Second] = &switchover.Half{Pair: pair, Cluster: sites.Second, View: ledger.NewView(ledger.ViewOptions{})}
 		halves := wave.New(pair, wave.Options{Fronts: map[string]switchover.Front{testMirror: struct{ switchover.Front }{}}})
-		return New(halves, Options{Dir: dir, Logger: slog.New(slog.DiscardHandler), StayRegistered: func() { stays = true }})
+		return WithOneLedger(halves, Options{Dir: dir, Logger: slog.New(slog.DiscardHandler), StayRegistered: func() { stays = true }})
 	}
 	proven := func(s *Service) bool { _, ok := s.readProof(testMirror); return ok }
 	one := process("one")

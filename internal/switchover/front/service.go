@@ -5,7 +5,6 @@ package front
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -31,9 +30,24 @@ type Options struct {
 	WatchWrites func(epoch.Side) func() ledger.Touched
 }
 
+// rules is what differs between one ledger and two.
+type rules interface {
+	// Driven returns the mirrors and waves that need a driver, sorted.
+	Driven() []string
+	decide(sites.Facts) sites.Course
+	// attend does a driver's work in a ledger that has been read, and refuses says which attempts there it takes no part in.
+	attend(context.Context, *driver, *wave.Service)
+	refuses(ledger.Switch) bool
+	cutOut(ctx context.Context, h *wave.Service, wave, mirror string) error
+	// doWithoutLedger runs from the instance's start on, and warnIfShut for as long as a course lasts.
+	doWithoutLedger(context.Context)
+	warnIfShut(ctx context.Context, mirror string, c sites.Course)
+}
+
 // Service runs the drivers. It is safe for concurrent use.
 type Service struct {
 	*switchover.Pair
+	rules
 	o      Options
 	halves [2]*wave.Service
 	second *wave.Service
@@ -46,9 +60,9 @@ type Service struct {
 	proving  turn.Turn // orders the changes of the proofs
 }
 
-// New returns a service, which does nothing until Run.
-func New(halves [2]*wave.Service, o Options) *Service {
+func newService(halves [2]*wave.Service, o Options, under func(*Service) rules) *Service {
 	s := &Service{Pair: halves[sites.Second].Pair, o: o, halves: halves, second: halves[sites.Second]}
+	s.rules = under(s)
 	s.drivers.Store(new([]*driver))
 	s.arrange()
 	return s
@@ -74,20 +88,16 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// arrange makes the drivers fit the layout, and ends those that don't. With one ledger, an instance acknowledges also the switches
-// of which it has no front, because other listeners may pass writes on.
+// arrange makes the drivers fit the layout, and ends those that don't.
 func (s *Service) arrange() (all []*driver) {
 	fronts, read := s.second.AllFronts(), s.read
 	s.read = s.second.View.Ready()
-	names := slices.Sorted(maps.Keys(fronts))
-	if !s.Paired() {
-		names = s.second.Joined()
-	}
+	names := s.Driven()
 	for _, name := range names {
 		d := s.driver(name)
 		if isWave := s.second.IsWave(name); d == nil || d.front != fronts[name] || d.wave != isWave {
 			d = newDriver(s, name, fronts[name], isWave)
-			d.watch.settled = read && !s.Paired() && s.driver(name) == nil // the ledger had no state then
+			d.watch.settled = read && d.front == nil && s.driver(name) == nil // the ledger had no state then
 		}
 		if all = append(all, d); name == s.Whole {
 			all[0], all[len(all)-1] = d, all[0]
@@ -98,8 +108,9 @@ func (s *Service) arrange() (all []*driver) {
 			d.end()
 		}
 	}
-	if s.drivers.Store(&all); s.Paired() {
-		for _, n := range slices.Concat(wavenote.WaveNote.All(s.Halves[sites.First].View), wavenote.WaveNote.All(s.second.View)) {
+	s.drivers.Store(&all)
+	for h := range s.Ledgers {
+		for _, n := range wavenote.WaveNote.All(h.View) {
 			names = append(names, n.ID)
 		}
 	}
@@ -126,15 +137,14 @@ func (s *Service) IsOpen(name string) bool {
 // await returns a function that waits until a switch has changed since, until who has news, or for a pause. That
 // function returns false if ctx has ended.
 func (s *Service) await(ctx context.Context, who <-chan struct{}) func() bool {
-	var first <-chan struct{}
-	if s.Paired() {
-		first = s.Halves[sites.First].View.SwitchChanged()
+	var changed [2]<-chan struct{}
+	for h := range s.Ledgers {
+		changed[h.Cluster] = h.View.SwitchChanged()
 	}
-	second := s.second.View.SwitchChanged()
 	return func() bool {
 		select {
-		case <-first:
-		case <-second:
+		case <-changed[sites.First]:
+		case <-changed[sites.Second]:
 		case <-who:
 		case <-time.After(switchover.RetryPause):
 		case <-ctx.Done():

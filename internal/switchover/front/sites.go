@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// This file describes an installation at two sites. Nothing in it serves any other.
+// This file describes an installation at two sites.
 
 // stayedNote holds the newest claim that has moved no client.
 var stayedNote = ledger.Declare[stayed]("switch-stayed", ledger.PerMirror, "14f2fcff")
@@ -94,7 +94,10 @@ func (s *Service) served(c sites.Cluster) time.Time {
 // InUse returns the cluster that has the clients of a wave, as far as this instance knows. For any other name it returns that of
 // the mirror's own clients.
 func (s *Service) InUse(wave string) sites.Cluster {
-	return cmp.Or(s.driver(wave), s.driver(s.Whole)).inUse()
+	if d := cmp.Or(s.driver(wave), s.driver(s.Whole)); d != nil {
+		return d.inUse()
+	}
+	return sites.First
 }
 
 func (d *driver) inUse() sites.Cluster {

@@ -15,30 +15,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Gates says whether the waves allow a switch. It asks each ledger, because the topics change hands in both.
-func (s *Service) Gates(r switchover.Request, m *switchover.Mirror) []switchover.Gate {
-	found := s.wavesGate(r, m)
-	if len(found) == 0 && s.Paired() {
-		found = s.halves[s.Cluster.Other()].wavesGate(r, m)
+// Gates says whether the waves allow a planned switch. It asks each ledger, because the topics change hands in all.
+func (s *Service) Gates(r switchover.Move, m *switchover.Mirror) (found []switchover.Gate) {
+	for h := range s.Ledgers {
+		if found = s.halves[h.Cluster].wavesGate(m); len(found) > 0 {
+			break
+		}
 	}
-	return append(found, s.Forward().orderGates(s.ForwardOf(r))...)
-}
-
-// ForwardOf returns a request as [Service.Forward] would take it.
-func (s *Service) ForwardOf(r switchover.Request) switchover.Request {
-	r.Back = r.Back || s != s.Forward()
-	return r
+	return append(found, s.Forward().orderGates(r)...)
 }
 
 // wavesGate says whether all instances agree on a mirror's waves, and whether each has what it selects.
-func (s *Service) wavesGate(r switchover.Request, m *switchover.Mirror) []switchover.Gate {
+func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	const name = "waves"
 	view, sel := s.View, m.Waves
-	if sel == nil || r.SourceLost {
+	if sel == nil {
 		return nil
 	}
 	notYet := func(cause, remedy string) []switchover.Gate {
@@ -87,8 +83,8 @@ func (s *Service) wavesGate(r switchover.Request, m *switchover.Mirror) []switch
 
 // WavesLeft returns the waves that a planned switch of their mirror's own clients to the destination leaves behind, in the
 // order of the file.
-func (s *Service) WavesLeft(r switchover.Request) []string {
-	if r.Back || r.SourceLost || s != s.Forward() || s.IsWave(r.Mirror) {
+func (s *Service) WavesLeft(r switchover.Move) []string {
+	if r.To == sites.First || r.Lost || s.IsWave(r.Mirror) {
 		return nil
 	}
 	return slices.DeleteFunc(s.Selection(r.Mirror).Waves(), func(wave string) bool { return !s.Stays(wave) })
@@ -102,9 +98,9 @@ const conflictsNamed = 3
 const leastWatch = 6 * time.Second
 
 // orderGates says whether a mirror's clients can move while those of its siblings stay where they are.
-func (s *Service) orderGates(r switchover.Request) []switchover.Gate {
+func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	f := s.families()
-	if len(f.siblings(r.Mirror)) == 0 || r.SourceLost {
+	if len(f.siblings(r.Mirror)) == 0 {
 		return nil
 	}
 	seen, now := s.seen(), time.Now()
@@ -164,7 +160,7 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 	}}, starting
 }
 
-func (s *Service) conflicts(r switchover.Request, all []waves.Conflict, blocks bool) (found []problem.Problem) {
+func (s *Service) conflicts(r switchover.Move, all []waves.Conflict, blocks bool) (found []problem.Problem) {
 	all = slices.CompactFunc(all, func(a, b waves.Conflict) bool { return a.ID == b.ID })
 	for _, c := range all[:min(len(all), conflictsNamed)] {
 		p := problem.Problem{Blocks: blocks, Cause: s.describeConflict(c), Remedy: s.mend(r, c)}
@@ -204,7 +200,7 @@ func (s *Service) describeConflict(c waves.Conflict) string {
 	return fmt.Sprintf("transactional id %s would be split between %s and %s of %s", switchover.Quote(c.Name), who, clientName(c.With), other)
 }
 
-func (s *Service) mend(r switchover.Request, c waves.Conflict) string {
+func (s *Service) mend(r switchover.Move, c waves.Conflict) string {
 	join := "give that client the address of the front of " + c.Other
 	switch sel := s.Selection(c.Other); {
 	case sel == nil || sel.Mirror() != c.Front:
@@ -218,16 +214,16 @@ func (s *Service) mend(r switchover.Request, c waves.Conflict) string {
 	switch {
 	case !c.Kind.Reading():
 		return join
-	case r.Back:
-		return "go back in reverse order, first with " + s.Towards(c.Other, epoch.SideSource).Hint()
+	case r.To == sites.First:
+		return "go back in reverse order, first with " + s.Towards(c.Other, sites.First).Hint()
 	}
-	return "move the readers first with " + s.Towards(c.Mirror, epoch.SideDestination).Hint() + ", or " + join
+	return "move the readers first with " + s.Towards(c.Mirror, sites.Second).Hint() + ", or " + join
 }
 
 // unreadyInputs finds the topics of other mirrors that the clients would find out of date. coming says that each ends by itself, as
 // with a new partition.
-func (s *Service) unreadyInputs(r switchover.Request, e *waves.Estate) (found []problem.Problem, coming bool) {
-	if r.Back {
+func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []problem.Problem, coming bool) {
+	if r.To == sites.First {
 		return nil, true
 	}
 	replaced, coming := s.replacedInputs(r.Mirror, e)
@@ -278,5 +274,5 @@ func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []strin
 
 // Remain says that some waves are left, and how to move them.
 func (s *Service) Remain(waves []string) (cause, remedy string) {
-	return "the clients of wave " + strings.Join(waves, ", ") + " are still on the source", "switch each of them, beginning with " + s.Towards(waves[0], epoch.SideDestination).Hint()
+	return "the clients of wave " + strings.Join(waves, ", ") + " are still on the source", "switch each of them, beginning with " + s.Towards(waves[0], sites.Second).Hint()
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -74,20 +73,8 @@ func (s *Service) arrange() {
 
 // CutOut gives a new wave the state of its mirror.
 func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
-	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
-	defer cancel()
-	if s.Paired() { // an instance that has just started must not take a wave for new because it has read only one ledger yet
-		brief, cancel := context.WithTimeout(ctx, timing.UnheardAfter)
-		_ = s.Halves[s.Cluster.Other()].View.WaitReady(brief) // a wave can begin while the other site is away
-		cancel()
-	}
 	own, whole := s.State(wave), s.State(mirror)
-	switch {
-	case s.Paired() && !s.Inherits(wave, s.Cluster): // the other ledger's decision counts
-		return s.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
-	case s.Paired() && whole.Seq == 0:
-		return ledger.ErrOvertaken // the mirror's first state is about to be stored
-	case !whole.Settled():
+	if !whole.Settled() {
 		return fmt.Errorf("mirror %s is being switched", mirror)
 	}
 	if err := s.Book(mirror).CopyTo(ctx, s.Book(wave), whole.Side); err != nil {
@@ -95,7 +82,7 @@ func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 	}
 	// A ledger that was made anew meets a wave that has counted its own states in the other one. If it named a later state than
 	// that has, the other ledger would pass for lost, and follow no switch any more.
-	if other := s.Cluster.Other(); s.Paired() && s.Born(wave, other) && s.States(wave).Says(other) == other {
+	if other := s.Cluster.Other(); s.Born(wave, other) && s.States(wave).Says(other) == other {
 		whole.LeaderSeq = min(whole.LeaderSeq, s.Stored(wave, other).Seq)
 	}
 	if next, differs := waves.Inherit(own.Switch, whole.Switch); differs {

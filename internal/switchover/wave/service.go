@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -44,16 +43,13 @@ type Service struct {
 // New returns a service for each half that the pair has. They do nothing until Run.
 func New(p *switchover.Pair, o Options) [2]*Service {
 	var halves [2]*Service
-	for c, h := range p.Halves {
-		if h == nil {
-			continue
-		}
+	for h := range p.Ledgers {
 		s := &Service{Half: h, halves: &halves, asleep: map[string]sleepers{}, outcomes: map[outcome]time.Time{}}
 		if h.Cluster == sites.Second {
 			s.o = o
 		}
 		s.layout.Store(&layout{fronts: s.o.Fronts, replaced: make(chan struct{})})
-		halves[c] = s
+		halves[h.Cluster] = s
 	}
 	return halves
 }
@@ -79,24 +75,19 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// Way names the clusters of a half, and is empty unless the installation is at two sites.
+// Way names the clusters of a half, and is empty unless the configuration names them.
 func (s *Service) Way() sites.Way {
 	w := sites.Way{From: s.Names[s.Cluster.Other()], To: s.Names[s.Cluster]}
-	if s.Paired() && len(s.Selection(s.Whole).Waves()) > 0 {
+	if len(s.Selection(s.Whole).Waves()) > 0 {
 		w.Whole = s.Whole
 	}
 	return w
 }
 
-// Towards suggests the planned switch of a mirror or a wave to a side, as [Service.Forward] names those.
-func (s *Service) Towards(mirror string, side epoch.Side) problem.Command {
-	switch {
-	case !s.Paired() && side == epoch.SideSource:
-		return switchover.Command(mirror, "--back")
-	case !s.Paired():
-		return switchover.Command(mirror)
-	case mirror == s.Whole && (side == epoch.SideSource || len(s.Forward().WavesLeft(switchover.Request{Mirror: mirror})) == 0):
-		return problem.Run("switch --to", s.Names[side])
+// Towards suggests the planned switch of a mirror or a wave to a cluster.
+func (s *Service) Towards(mirror string, to sites.Cluster) problem.Command {
+	if mirror == s.Whole && len(s.WavesLeft(switchover.Move{Mirror: mirror, To: to})) == 0 {
+		return problem.Run("switch --to", s.Name(to))
 	}
-	return switchover.Command(mirror, "--to", s.Names[side])
+	return switchover.Command(mirror, "--to", s.Name(to))
 }

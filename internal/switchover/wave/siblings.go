@@ -137,7 +137,7 @@ func (s *Service) keepRules(ctx context.Context) {
 
 // CloseSource does this instance's part of a mirror's fence beyond that mirror's own front. The rules are in effect already.
 func (s *Service) CloseSource(ctx context.Context, mirror string, st ledger.Switch) error {
-	if err := s.agrees(mirror); err != nil && (st.Leader == "" || s.Paired()) {
+	if err := s.agrees(mirror); err != nil && !s.Foreign(st) {
 		return err
 	}
 	for _, name := range s.Siblings(mirror) {

@@ -156,7 +156,7 @@ func TestW31ReadersGoBackAndForthThroughAPeer(t *testing.T) {
 			s.Switch(step[0], step[1:]...)
 		}
 		time.Sleep(5 * time.Second)
-		s.ComesTo("switch --mirror a --back --check", exitFailed, `reads topic b of mirror b.*lockstep switch --mirror b --back`)
+		s.ComesTo("switch --mirror a --back --check", exitFailed, `reads topic b of mirror b.*lockstep switch --mirror b --to source`)
 		for _, mirror := range []string{"b", "a"} {
 			s.Switch(mirror, "--back")
 			time.Sleep(5 * time.Second)

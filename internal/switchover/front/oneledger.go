@@ -9,13 +9,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
 // With one ledger, an instance that starts while the destination is down can't read where the clients are. Nothing at the source
 // proves it either, not even a peer, which a switch from a lost source doesn't wait for. So its fronts open by its predecessor's
 // word (proof.go), or else by an operator's.
+
+// oneLedger are the rules if the source is only read.
+type oneLedger struct{ s *Service }
+
+// WithOneLedger returns a service for such a source, which does nothing until Run.
+func WithOneLedger(halves [2]*wave.Service, o Options) *Service {
+	return newService(halves, o, func(s *Service) rules { return oneLedger{s} })
+}
+
+// Driven includes the switches of which this instance has no front, because its other listeners may pass writes on.
+func (r oneLedger) Driven() []string                               { return r.s.second.Joined() }
+func (oneLedger) decide(f sites.Facts) sites.Course                { return sites.DecideAlone(f) }
+func (oneLedger) refuses(ledger.Switch) bool                       { return false }
+func (oneLedger) warnIfShut(context.Context, string, sites.Course) {} // doWithoutLedger and attend name the cause
+
+func (oneLedger) cutOut(ctx context.Context, h *wave.Service, wave, mirror string) error {
+	return h.CutOut(ctx, wave, mirror)
+}
 
 // unreadWait is how long a ledger gets before a front does without it.
 const unreadWait = timing.ProofRenewal
@@ -35,14 +55,14 @@ func (s *Service) vouch(mirror string, raise int32) {
 
 // doWithoutLedger returns when the ledger has been read. Meanwhile it opens the fronts that are proven to show the source, and
 // says how to open the others.
-func (s *Service) doWithoutLedger(ctx context.Context) {
-	proven := map[string]proof{}
+func (r oneLedger) doWithoutLedger(ctx context.Context) {
+	s, proven := r.s, map[string]proof{}
 	for mirror := range s.second.AllFronts() {
 		if p, ok := s.readProof(mirror); ok {
 			proven[mirror] = p
 		}
 	}
-	for first := true; !s.Paired(); first = false {
+	for first := true; ctx.Err() == nil; first = false {
 		soon, cancel := context.WithTimeout(ctx, unreadWait)
 		err := s.second.View.WaitReady(soon)
 		if cancel(); err == nil || s.proving.Take(ctx) != nil {
@@ -63,14 +83,12 @@ func (s *Service) doWithoutLedger(ctx context.Context) {
 					"mirror", mirror, "command", switchover.Command(mirror, "--destination-lost").String())
 			}
 		}
-		if s.proving.End(); ctx.Err() != nil {
-			return
-		}
+		s.proving.End()
 	}
 }
 
 // OpenUnread opens this instance's front to the source, on the operator's word that the clients are there.
-func (s *Service) OpenUnread(ctx context.Context, r switchover.Request) (*switchover.Report, error) {
+func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchover.Report, error) {
 	if s.second.Front(r.Mirror) == nil {
 		return nil, &control.Error{Kind: control.Refused, Cause: "this instance has no front of mirror " + r.Mirror, Remedy: "ask an instance that has one, with --admin"}
 	}
@@ -90,9 +108,9 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Request) (*switch
 	}, nil
 }
 
-// awaitSide follows the first read of the one ledger. It waits while a lost ledger leaves it unknown where the front's clients are,
-// because the front would send clients that were switched back to the source. It returns false if ctx ends first.
-func (d *driver) awaitSide(ctx context.Context) bool {
+// attend first waits while a lost ledger leaves it unknown where the front's clients are,
+// because the front would send clients that were switched back to the source.
+func (oneLedger) attend(ctx context.Context, d *driver, h *wave.Service) {
 	view := d.second.View
 	if d.voucher(d.mirror) != nil && d.second.State(d.mirror).State() != "FREE" {
 		d.o.Logger.Error("the front was opened to the source, but the clients had been switched; what they wrote there since is not on the destination",
@@ -104,7 +122,9 @@ func (d *driver) awaitSide(ctx context.Context) bool {
 	if !known() {
 		d.o.Logger.Error("the front stays shut until the ledger is imported or rebuilt, because only that knew on which cluster its clients are", "mirror", d.mirror)
 	}
-	return view.UntilSwitch(ctx, known)
+	if view.UntilSwitch(ctx, known) {
+		d.acknowledge(ctx, h)
+	}
 }
 
 func lost(p *ledger.Partition) bool { return p.Lost() != nil }

@@ -5,52 +5,78 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/returnnote"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
-	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
 )
 
-// This file has what an attempt does differently in an installation at two sites. s is the half that clients go to.
+// otherHalf is the other half of an installation at two sites. Clients always go to the leader's cluster, s, because each half leads the
+// attempts towards its own.
+type otherHalf struct {
+	ordered
+	s, other *leader
+}
 
-// pairGate says whether both ledgers allow an attempt.
-func (s *leader) pairGate(r request, states sites.States) switchover.Gate {
-	const name = "state"
-	from, to := s.Names[s.Cluster.Other()], s.Names[s.Cluster]
-	here, there := s.Stored(r.Mirror, s.Cluster), s.Stored(r.Mirror, s.Cluster.Other())
-	later, ordered := states.Later()
-	lost := problem.Hint("switch --to", to, "--lost")
-	switch {
-	case !s.View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of cluster "+to, "look at `lockstep status`")
-	case here.Err != nil || there.Err != nil && !r.SourceLost:
-		return switchover.Never(name, string(sites.Unreadable), "`lockstep instances` shows the releases")
-	case r.SourceLost:
-		return switchover.Gate{Name: name, Level: switchover.OK, Text: "cluster " + to + " answers"}
-	case !ordered:
-		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed), "if "+to+" is to keep the clients, run "+lost)
-	case states.Says(later) == s.Cluster && here.Settled():
-		return switchover.Never(name, "the clients are on "+to+" already", s.Towards(r.Mirror, s.Cluster.Other().Side()).Hint()+" moves them")
-	case !s.other.View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of cluster "+from, "if that cluster is lost, run "+lost)
-	case !here.Settled() || !there.Settled():
-		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)), "wait for its end, which its --max-pause bounds")
-	case !states.Agreed(s.Cluster.Other()):
-		g := switchover.Never(name, string(sites.Undecided), "look at `lockstep status`, then run it again")
+func (o otherHalf) ask(ctx context.Context, m *switchover.Mirror, asked order) (answer, error) {
+	c := o.other.Cluster
+	asked.Mirror, asked.Leader = m.Mirror, o.s.Names[c.Other()]
+	asked.follow = func(own epoch.Switch) (epoch.Switch, bool) {
+		var states sites.States
+		states[c], states[c.Other()] = own, *asked.State
+		return states.Copy(c, asked.Leader)
+	}
+	a, err := o.other.follow(ctx, asked)
+	if err == nil && a.Error != "" {
+		err = fmt.Errorf("cluster %s: %s", o.s.Names[c], a.Error)
+	}
+	return a, err
+}
+
+// tellDecision has nothing to do, because every front copies the decisions of one ledger into the other.
+func (otherHalf) tellDecision(context.Context, string, ledger.Switch) {}
+
+// claims is true even if the clients are here already, because a claim also ends a dispute.
+func (o otherHalf) claims(mirror string) bool { return o.s.Born(mirror, o.s.Cluster) }
+
+func (o otherHalf) obstacle(mirror string) *switchover.Gate {
+	if !o.s.States(mirror).Agreed(o.other.Cluster) {
+		g := switchover.Never("state", string(sites.Undecided), "look at `lockstep status`, then run it again")
 		g.Passing = true // any instance copies the decision
-		return g
+		return &g
 	}
-	if old := slices.Concat(s.unpaired(), s.other.unpaired()); len(old) > 0 {
-		return switchover.Never(name, "instance "+switchover.Some(slices.Compact(slices.Sorted(slices.Values(old))))+" serves only one cluster", "give it the file that has the key clusters")
+	if old := slices.Concat(o.s.unpaired(), o.other.unpaired()); len(old) > 0 {
+		return new(switchover.Never("state", "instance "+switchover.Some(slices.Compact(slices.Sorted(slices.Values(old))))+" serves only one cluster", "give it the file of the other instances"))
 	}
-	return switchover.Gate{Name: name, Level: switchover.OK, Text: "the clients are on " + from}
+	return nil
+}
+
+func (o otherHalf) gates(ctx context.Context, _ request, p *plan) []switchover.Gate {
+	var consumers switchover.Gate
+	var beside sync.WaitGroup
+	beside.Go(func() { consumers = o.s.consumers(ctx, p) })
+	gates := o.s.gates(ctx, p.m)
+	beside.Wait()
+	return append(gates, consumers)
+}
+
+func (o otherHalf) lostGate(p *plan, answers bool) switchover.Gate {
+	switch {
+	case !answers:
+		return staysThere("when it is back, `lockstep failback --all` cuts them, and `lockstep diverged export --all` saves them")
+	case o.s.fronts.Sites().Disputed:
+		return switchover.Warn("source", "records that only the source has stay there", "`lockstep failback --all` then cuts them, and `lockstep diverged export --all` saves them")
+	}
+	return stillAnswers(p.m.Mirror, o.s.jointClaim(p.m).moves)
 }
 
 // unpaired returns the live instances that still run a part of an installation in two parts.
@@ -63,25 +89,35 @@ func (s *leader) unpaired() (ids []string) {
 	return ids
 }
 
-// arm returns an attempt's first state.
-func (s *leader) arm(r request, p *plan) epoch.Switch {
-	switch {
-	case !s.Paired() && r.SourceLost:
-		return p.st.SourceLost()
-	case !s.Paired():
-		return p.st.Next()
-	case !r.SourceLost:
-		return p.states.Arm(s.Cluster)
+func (o otherHalf) arm(ctx context.Context, a *attempt, p *plan) error {
+	s, next := o.s, &a.st.Switch
+	if a.st.Peer, a.returning = true, s.wereHere(a.m.Mirror); !a.req.Lost {
+		*next = p.states.Arm(s.Cluster)
+		a.seats = seating.New(seating.Options{
+			Attempt: seatnote.Attempt{Mirror: a.m.Mirror, Number: next.Attempt}, From: s.seatSource(a.m), To: s.seatCluster(), Dialer: s.Dialer,
+		})
+		return nil
 	}
-	next := p.states.Claim(s.Cluster, time.Now().UnixMilli())
-	next.Seq = max(next.Seq, r.joint.seq)
-	if next.Claim = next.Seq; next.Settled() && s.mayHaveLeft(p) {
-		next.Raise = raiseAbove(p.m, p.states)
+	if !a.req.along {
+		a.req.joint = s.jointClaim(a.m)
 	}
-	if len(s.unpaired()) > 0 {
+	*next = p.states.Claim(s.Cluster, time.Now().UnixMilli())
+	next.Seq = max(next.Seq, a.req.joint.seq)
+	if len(s.unpaired()) == 0 {
+		next.Claim = next.Seq
+	} else {
 		next.Claim = 0 // an earlier release would refuse the state, and shut its front
 	}
-	return next
+	switch {
+	case !next.Settled():
+	case s.mayHaveLeft(p):
+		next.Raise = raiseAbove(a.m, p.states)
+		return a.takeBack(ctx, p.st)
+	case !a.req.along && !a.req.joint.moves:
+		// The claim moves nobody. An instance that misses it shows this cluster anyway, so no warning about a failover applies.
+		a.staying = s.fronts.Stayed(s.Cluster, next.Claim, p.st.Claim)
+	}
+	return nil
 }
 
 // mayHaveLeft reports whether clients may have gone to the other cluster, although this ledger still has them here.
@@ -117,12 +153,12 @@ type unfollowed struct {
 	warnings []string
 }
 
-// unfollowed looks for such partitions, and returns the raise that their clients need.
-func (a *attempt) unfollowed(ctx context.Context) (raise int32) {
-	if a.behind.warnings, a.behind.found = a.s.noteReturn(ctx, a.m, a.st.Seq, a.req.SourceLost && a.returning); !a.behind.found {
-		return 0
+// raise looks for such partitions, because their clients need one.
+func (otherHalf) raise(ctx context.Context, a *attempt) int32 {
+	if a.behind.warnings, a.behind.found = a.s.noteReturn(ctx, a.m, a.st.Seq, a.req.Lost && a.returning); !a.behind.found {
+		return a.req.joint.raise
 	}
-	return raiseAbove(a.m, a.s.States(a.m.Mirror))
+	return max(a.req.joint.raise, raiseAbove(a.m, a.s.States(a.m.Mirror)))
 }
 
 // noteReturn tells the fronts where the logs end that the state seq has not stopped. Unless the clients come back from a lost
@@ -163,22 +199,8 @@ func (s *leader) wereHere(mirror string) bool {
 	return s.Cluster == sites.First || stay != nil || err != nil || mirror != s.Whole && s.wereHere(s.Whole)
 }
 
-// leaving returns the book with the stay that the attempt ends, and that stay's side in it.
-func (a *attempt) leaving() (txnnote.Book, epoch.Side) {
-	if !a.s.Paired() {
-		return a.s.Book(a.m.Mirror), a.st.Side
-	}
-	return txnnote.OfCluster(a.s.other.Book(a.m.Mirror), a.s.Book(a.m.Mirror))
-}
-
-// follows returns the state with which s follows a leader's, and whether that is news.
-func (s *leader) follows(st ledger.Switch, o order) (epoch.Switch, bool) {
-	if !s.Paired() {
-		return st.Follow(o.Leader, *o.State)
-	}
-	var states sites.States
-	states[s.Cluster], states[s.Cluster.Other()] = st.Switch, *o.State
-	return states.Copy(s.Cluster, o.Leader)
+func (o otherHalf) leaving(a *attempt) (txnnote.Book, epoch.Side) {
+	return txnnote.OfCluster(o.other.Book(a.m.Mirror), o.s.Book(a.m.Mirror))
 }
 
 // joint is what the claims of a mirror and its waves have in common.
@@ -201,21 +223,24 @@ func (s *leader) jointClaim(m *switchover.Mirror) (j joint) {
 	return j
 }
 
-// A claim for the cluster that has had all clients moves nobody. An instance that misses it shows that cluster anyway, so
-// none of the warnings about a failover apply.
-
-// staying returns the note for a claim that moves nobody, and otherwise nil.
-func (s *leader) staying(r request, p *plan, next ledger.Switch) *ledger.Note {
-	if !s.Paired() || !r.SourceLost || r.along || !next.Settled() || r.joint.moves || s.mayHaveLeft(p) {
-		return nil
-	}
-	return s.fronts.Stayed(s.Cluster, next.Claim, p.st.Claim)
-}
-
 func (a *attempt) noteStaying(ctx context.Context) {
 	if a.staying != nil {
 		ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 		defer cancel()
 		_ = a.s.Writer.PutNotes(ctx, a.staying) // status then warns of more than it has to
 	}
+}
+
+func (o otherHalf) watch(a *attempt) string {
+	switch {
+	case !a.req.Lost:
+		return "The source follows the destination now; " + o.s.checkTowards(a.m.Mirror, a.req.To.Other()) + " says when it has caught up."
+	case a.staying != nil:
+		return "They were there already, so nobody has moved. With zero_loss, this has lifted the hold until the source has caught up. " +
+			"`lockstep lift` does only that, and can last through maintenance."
+	case a.fenced.IsZero():
+		return "When the source is back, `lockstep status` says how it follows again."
+	}
+	return "When the source is back, `lockstep failback --all` lets it follow again. That cuts the records that only it has, and " +
+		"`lockstep diverged export --all --output cut.jsonl` then saves them."
 }
