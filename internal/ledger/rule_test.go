@@ -38,11 +38,11 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 		places  []string // files, or folders
 	}{
 		"wait with View.Sync or View.Since; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
-			"cmd/internal/app/status.go", "cmd/internal/operate/monitor/facts.go", "cmd/internal/operate/protect", "internal/ledger/rescue/move.go",
+			"cmd/internal/app/status.go", "cmd/internal/operate/monitor/facts.go", "internal/zeroloss/keeper", "internal/ledger/rescue/move.go",
 		}},
 		"compare times with View.Since": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
 		"ask View.Role or View.Clients, and add a column to the table in internal/sites if need be": {`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
-			"cmd/internal/operate/monitor", "cmd/internal/operate/protect", "internal/ledger", "internal/ledger/wavenote", "internal/switchover", "mirror",
+			"cmd/internal/operate/monitor", "internal/zeroloss/keeper", "internal/ledger", "internal/ledger/wavenote", "internal/switchover", "mirror",
 		}},
 		"only the one driver opens and shuts fronts": {`\.Fence\(ctx\)|\.HoldTransactions\(|[fF]ront(\(.*\))?\.Open\(`, []string{"internal/switchover/front/driver.go"}},
 	} {

@@ -2,7 +2,7 @@
 # whole one. docs/internals/testing.md has the commands and their times, and TestTiers holds both files to the code.
 
 # `make test-race` has these. The long part `race` has all packages.
-CONCURRENT := ./proxy/... ./mirror/... ./internal/ledger/... ./internal/switchover/... ./internal/zeroloss/journal ./internal/kconn/... \
+CONCURRENT := ./proxy/... ./mirror/... ./internal/ledger/... ./internal/switchover/... ./internal/zeroloss/journal ./internal/zeroloss/keeper ./internal/kconn/... \
 	./internal/kafka/... ./internal/control ./internal/admin ./internal/turn ./cmd/internal/app/... ./cmd/internal/operate/...
 
 # An area is its packages (area.NAME).

@@ -15,7 +15,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/clients"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
@@ -25,6 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
 	"github.com/lockstep-kafka/lockstep/internal/version"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 )
 
 // half holds the components that belong to one destination cluster. An installation at two sites has one for each
@@ -48,7 +48,7 @@ type half struct {
 	waves     *wave.Service
 	clients   *clients.Service
 	monitor   *monitor.Monitor
-	keeper    *protect.Keeper // nil unless there are two halves
+	keeper    *keeper.Keeper // nil unless there are two halves
 	self      *selfCheck
 	mirrors   *mirrorSlot
 	policy    ledgerPolicy

@@ -12,7 +12,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -21,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
@@ -44,7 +44,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 			each[h.index][pattern](w, r)
 		}
 	}
-	routes["POST "+protect.PathLift] = admin.Action(a.lift)
+	routes["POST "+keeper.PathLift] = admin.Action(a.lift)
 	if maps.Copy(routes, a.attempts.Routes()); c.Paired() {
 		routes["POST /v1/instances/forget"] = admin.Action(a.forget)
 	}

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 )
 
 // newKeeper makes what protects the clients of the other half's cluster, whose records this half copies. Only an
@@ -20,7 +20,7 @@ func (h *half) newKeeper(c *config.Config) {
 	}
 	from, name := h.other(), c.Mirrors[0].Name
 	front, cluster := h.proxy.Front(name), sites.Cluster(from.index)
-	h.keeper = protect.New(protect.Options{
+	h.keeper = keeper.New(keeper.Options{
 		ID: h.id, Mirror: name, Cluster: cluster, Way: sites.Way{From: from.name, To: h.name},
 		States: func(yield func(sites.States) bool) { h.fronts.EachStates(yield) }, Source: from.view, Destination: h.view, Writer: from.urgent, Client: from.client,
 		GroupsCarried: func() time.Time { return h.monitor.GroupsCarried() }, DestinationClient: h.client,
@@ -59,12 +59,12 @@ func (h *half) ownFindings() verdict.Findings {
 }
 
 // lift is for both halves, because the clients may be on either cluster.
-func (a *app) lift(ctx context.Context, r protect.LiftRequest) (*protect.LiftReport, error) {
-	var keepers []*protect.Keeper
+func (a *app) lift(ctx context.Context, r keeper.LiftRequest) (*keeper.LiftReport, error) {
+	var keepers []*keeper.Keeper
 	for _, h := range a.halves {
 		if h.keeper != nil {
 			keepers = append(keepers, h.keeper)
 		}
 	}
-	return protect.Lift(ctx, keepers, r)
+	return keeper.Lift(ctx, keepers, r)
 }

@@ -7,15 +7,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 )
 
 func liftCommand() *cobra.Command {
 	var to target
-	var req protect.LiftRequest
+	var req keeper.LiftRequest
 	var atLeast time.Duration
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -40,8 +40,8 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 				return err
 			}
 			req.ForMillis, req.By = atLeast.Milliseconds(), whoAmI()
-			var r protect.LiftReport
-			switch err := c.Post(cmd.Context(), protect.PathLift, req, &r); {
+			var r keeper.LiftReport
+			switch err := c.Post(cmd.Context(), keeper.PathLift, req, &r); {
 			case errors.Is(err, admin.ErrNoRoute):
 				return fmt.Errorf("that instance runs an earlier release: name another with --admin, or run the command that `lockstep status` gives (%w)", err)
 			case err != nil:
@@ -60,7 +60,7 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	return cmd
 }
 
-func liftAnswer(cmd *cobra.Command, r *protect.LiftReport, ended bool) *answer {
+func liftAnswer(cmd *cobra.Command, r *keeper.LiftReport, ended bool) *answer {
 	a := newAnswer(cmd, "")
 	for _, c := range r.Clusters {
 		switch {
@@ -76,7 +76,7 @@ func liftAnswer(cmd *cobra.Command, r *protect.LiftReport, ended bool) *answer {
 	return a
 }
 
-func sayLifted(a *answer, c protect.LiftedCluster) {
+func sayLifted(a *answer, c keeper.LiftedCluster) {
 	a.say("Lifted: the clients on %s go on without %s. If %[1]s is lost now, it can take acknowledged records along.", c.Name, c.Other)
 	switch {
 	case !c.Until.IsZero():
@@ -88,6 +88,6 @@ func sayLifted(a *answer, c protect.LiftedCluster) {
 		a.say("Protection returns by itself when %s has caught up.", c.Other)
 	}
 	if !c.OtherAnswers {
-		a.entry(markWarning, protect.MayHaveFailedOver(sites.Way{From: c.Name, To: c.Other})+" In that case, take this site out of the clients' address")
+		a.entry(markWarning, keeper.MayHaveFailedOver(sites.Way{From: c.Name, To: c.Other})+" In that case, take this site out of the clients' address")
 	}
 }

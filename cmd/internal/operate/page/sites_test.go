@@ -18,7 +18,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/app"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/network"
@@ -28,6 +27,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testbrowser"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 )
 
 // siteNet reaches the other site's broker through a link.
@@ -202,7 +202,7 @@ func TestProtectedTopicsAreNamed(t *testing.T) {
 	o.Shows(".trouble[data-kind=held] code", "lockstep lift")
 	api, err := admin.NewClient(network.OS{}, primary.admin, "")
 	require.NoError(t, err)
-	require.NoError(t, api.Post(t.Context(), protect.PathLift, protect.LiftRequest{}, new(protect.LiftReport)))
+	require.NoError(t, api.Post(t.Context(), keeper.PathLift, keeper.LiftRequest{}, new(keeper.LiftReport)))
 	o.Shows(line, `^Zero loss: no topic is protected now\.$`)
 	o.Shows(badge, "^Not protected$")
 

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/estate"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 )
 
 // says runs a command, and returns its output as one line.
@@ -49,10 +49,10 @@ func TestALiftIsNotAFailover(t *testing.T) {
 
 func TestALiftLastsThroughMaintenance(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
-		var r protect.LiftReport
+		var r keeper.LiftReport
 		require.NoError(s, json.Unmarshal([]byte(s.run(standby, "lift --for 1h --json")), &r))
 		until := r.Clusters[0].Until
-		require.Equal(s, []protect.LiftedCluster{{Name: primary, Lifted: true, Until: until, Other: standby, OtherAnswers: true}}, r.Clusters)
+		require.Equal(s, []keeper.LiftedCluster{{Name: primary, Lifted: true, Until: until, Other: standby, OtherAnswers: true}}, r.Clusters)
 		require.WithinDuration(s, time.Now().Add(time.Hour), until, time.Second)
 		require.Contains(s, s.says(primary, "lift"), "Protection returns after "+until.UTC().Format(time.RFC3339), "a plain lift shortens nothing")
 		for range 2 { // the standby catches up between two restarts

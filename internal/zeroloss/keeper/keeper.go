@@ -1,4 +1,4 @@
-// Package protect carries out zero_loss for the clients of one of two clusters, which is called the source here. Package
+// Package keeper carries out zero_loss for the clients of one of two clusters, which is called the source here. Package
 // zeroloss has the rules.
 //
 //   - gate.go decides which answers the front releases, and names.go finds the topics that they are about.
@@ -10,7 +10,7 @@
 //   - status.go says what is protected, and report.go what a failover has lost. copies.go judges the copies for the status.
 //   - decide.go records transactions, transactions.go is their upkeep, and transactions_report.go words their standing.
 //   - waves.go has what differs while both clusters have clients.
-package protect
+package keeper
 
 import (
 	"context"
