@@ -15,32 +15,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// absent is a source that is only read. The one ledger decides alone, and nothing keeps the source in step.
-type absent struct {
+// alone is what [absent] and [peer] have in common: the leader's ledger decides alone, also about the way back.
+type alone struct {
 	ordered
 	s *leader
 }
+
+// absent is a source that is only read, so nothing keeps it in step.
+type absent struct{ alone }
 
 func (absent) ask(context.Context, *switchover.Mirror, order) (answer, error) {
 	return answer{Watched: &watched{}}, nil
 }
 
-func (absent) conclude(context.Context, *attempt)        {}
-func (absent) raise(_ context.Context, a *attempt) int32 { return a.st.Raise }
-func (o absent) claims(mirror string) bool               { return o.s.State(mirror).State() != "POINTED" }
+func (absent) conclude(context.Context, *attempt)       {}
+func (alone) raise(_ context.Context, a *attempt) int32 { return a.st.Raise }
+func (o alone) claims(mirror string) bool               { return o.s.State(mirror).State() != "POINTED" }
 
-func (o absent) leaving(a *attempt) (txnnote.Book, epoch.Side) {
+func (o alone) leaving(a *attempt) (txnnote.Book, epoch.Side) {
 	return o.s.Book(a.m.Mirror), a.st.Side
 }
 
-func (absent) arm(_ context.Context, a *attempt, p *plan) error {
-	if a.st.Switch = p.st.Next(); a.req.Lost {
+func (o alone) arm(_ context.Context, a *attempt, p *plan) error {
+	if a.st.Switch, a.st.Peer = p.st.Next(), a.other != (absent{o}); a.req.Lost {
 		a.st.Switch = p.st.SourceLost()
 	}
 	return nil
 }
 
-func (o absent) obstacle(mirror string) *switchover.Gate {
+func (o alone) obstacle(mirror string) *switchover.Gate {
 	if o.s.State(mirror).Leader == "" {
 		return nil
 	}
@@ -49,7 +52,7 @@ func (o absent) obstacle(mirror string) *switchover.Gate {
 }
 
 // lostGate objects if another Lockstep decides the switches and still answers, because its fronts would stay open.
-func (absent) lostGate(p *plan, answers bool) switchover.Gate {
+func (alone) lostGate(p *plan, answers bool) switchover.Gate {
 	switch {
 	case !answers:
 		return staysThere("when it is back, `lockstep late list` shows them")
@@ -73,7 +76,7 @@ func (o absent) gates(ctx context.Context, r request, p *plan) []switchover.Gate
 }
 
 // returnGates adds to the gates of a way back what holds with a peer and without. Those gates may take the peer out of the plan.
-func (o absent) returnGates(ctx context.Context, p *plan, way func() []switchover.Gate) []switchover.Gate {
+func (o alone) returnGates(ctx context.Context, p *plan, way func() []switchover.Gate) []switchover.Gate {
 	if slices.ContainsFunc(o.s.Partitions(p.m.Mirror), o.s.detached) {
 		return []switchover.Gate{switchover.Never(wayBack, "`lockstep detach` has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
 	}
@@ -81,7 +84,7 @@ func (o absent) returnGates(ctx context.Context, p *plan, way func() []switchove
 	if switchover.Obstacle(gates, true) != nil {
 		return gates
 	}
-	return append(gates, o.s.undoneGates(ctx, p.m, p.other != o)...)
+	return append(gates, o.s.undoneGates(ctx, p.m, p.other != absent{o})...)
 }
 
 func (s *leader) atOnceGates(ctx context.Context, r request, m *switchover.Mirror) []switchover.Gate {
@@ -108,7 +111,7 @@ func (s *leader) atOnceGates(ctx context.Context, r request, m *switchover.Mirro
 }
 
 // tellDecision tries until the peer has stored the decision, because its cluster takes no writes until then. A reload may bring the peer back.
-func (o absent) tellDecision(ctx context.Context, mirror string, st ledger.Switch) {
+func (o alone) tellDecision(ctx context.Context, mirror string, st ledger.Switch) {
 	for first := true; ; first = false {
 		m, err := o.s.Mirror(mirror)
 		if err == nil && m.Peer != nil {
@@ -128,7 +131,7 @@ func (o absent) tellDecision(ctx context.Context, mirror string, st ledger.Switc
 	}
 }
 
-func (o absent) watch(a *attempt) string {
+func (o alone) watch(a *attempt) string {
 	switch {
 	case a.to.is == epoch.SideSource:
 		return "The mirror starts again by itself; " + o.s.checkTowards(a.m.Mirror, a.req.To.Other()) + " says when it has caught up."

@@ -66,7 +66,7 @@ type arrival struct {
 	quiet    map[string]*quietTopic // they do too, and are in no other field
 
 	// A planned switch has these for its comparisons.
-	foretold  []string                       // see [attempt.foretold]
+	foretold  []string                       // see [order]
 	orphans   map[string]bool                // see [leader.orphans]
 	last      ends.Cluster                   // the source's, just before the decision
 	moving    map[string][]*ledger.Partition // by topic, as they were then

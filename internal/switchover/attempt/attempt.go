@@ -32,6 +32,7 @@ type attempt struct {
 	req      request
 	from, to side
 	other    otherSide     // it is one of the two
+	orders   order         // what the request, the gates and the fronts say about the arrival
 	st       ledger.Switch // the newest state that the attempt has stored
 
 	fenced   time.Time // when the fence began
@@ -45,8 +46,7 @@ type attempt struct {
 	behind   unfollowed
 	ahead    *producersAhead
 	armed    watched
-	touched  *ledger.Touched // from ARMED to the fence; nil if any topic may have been
-	survey   *survey         // nil unless all transactions have ended before it
+	survey   *survey // nil unless all transactions have ended before it
 	handover handover
 	silent   []string             // see acks.go
 	escort   *escort              // nil unless the mirror's source has other mirrors
@@ -70,15 +70,9 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		return nil, err
 	case r.Lost && r.To != s.Cluster: // no ledger is left that could decide
 		return s.fronts.OpenUnread(ctx, r.Move)
-	case m.RenewProofs != nil && s.awaitsClients(r) && !r.Lost && !r.Force:
-		if err := m.RenewProofs(ctx); err != nil {
+	case !r.Lost:
+		if err := s.warmUp(ctx, r, m); err != nil {
 			return nil, switchover.Unavailable(err)
-		}
-	}
-	if !r.Lost {
-		s.connect(ctx, r.Mirror)
-		if s.awaitsClients(r) {
-			s.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
 		}
 	}
 	p, err := s.planToArm(ctx, r)
@@ -98,6 +92,10 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		cause, remedy := s.Remain(left)
 		p.check.Gates = append(p.check.Gates, switchover.Warn("waves", cause+", so the move is not over", remedy))
 	}
+	for _, g := range p.check.Gates {
+		a.orders.Without, a.orders.Foretold = append(a.orders.Without, g.Broken...), append(a.orders.Foretold, g.Replaced...)
+	}
+	a.orders.Force, a.orders.Without = r.Force, slices.Compact(slices.Sorted(slices.Values(a.orders.Without)))
 	if a.st.By, a.st.LimitMillis = r.By, switchover.ArmLimit.Milliseconds(); !r.Lost {
 		a.st.LimitMillis, a.ahead = (switchover.ArmLimit + r.MaxPause).Milliseconds(), a.readProducersAhead(ctx)
 	}
@@ -125,15 +123,21 @@ func (s *leader) awaitsClients(r request) bool {
 	return st.Settled() && st.Side == epoch.SideSource && r.To == s.Cluster
 }
 
-// connect opens the connections that a switch will need, while no application waits yet.
-func (s *leader) connect(ctx context.Context, mirror string) {
+// warmUp does what a planned switch needs before its check, while no application waits yet.
+func (s *leader) warmUp(ctx context.Context, r request, m *switchover.Mirror) (err error) {
 	var clients []*kgo.Client
 	for h := range s.Ledgers {
-		if m, err := h.Mirror(mirror); err == nil {
+		if m, err := h.Mirror(r.Mirror); err == nil {
 			clients = append(clients, m.Source, m.Destination)
 		}
 	}
-	ask.Connect(ctx, clients...)
+	if m.RenewProofs != nil && s.awaitsClients(r) && !r.Force {
+		err = m.RenewProofs(ctx)
+	}
+	if ask.Connect(ctx, clients...); err == nil && s.awaitsClients(r) {
+		s.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
+	}
+	return err
 }
 
 // abandon returns nil when the ledger shows that an attempt has ended, one way or the other.
@@ -210,10 +214,10 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 	}
 	var got arrived
 	var look *seating.Look
-	final, o := a.s.finalEnds(a.m, a.from.client, a.without()), order{Force: a.req.Force, Without: a.without(), Foretold: a.foretold(), Touched: a.touched}
-	final.goOnFrom(a.survey, a.touched, a.s.View)
+	final := a.s.finalEnds(a.m, a.from.client, a.orders.Without)
+	final.goOnFrom(a.survey, a.orders.Touched, a.s.View)
 	all, shared := errgroup.WithContext(ctx)
-	all.Go(func() (err error) { got, err = a.to.arrive(shared, a, o, final); return err })
+	all.Go(func() (err error) { got, err = a.to.arrive(shared, a, final); return err })
 	all.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
 	all.Go(func() (err error) { a.along, err = a.escort.bringAlong(shared); return err })
 	all.Go(func() (err error) { look, err = a.lookAtMembers(shared); return err })
@@ -259,7 +263,7 @@ func (a *attempt) fence(ctx context.Context) error {
 	}
 	fenced, err := a.spread(ctx)
 	if a.survey != nil {
-		a.touched = fenced.since(a.armed)
+		a.orders.Touched = fenced.since(a.armed)
 	}
 	return err
 }

@@ -25,7 +25,7 @@ type order struct {
 	Force    bool          `json:"force,omitempty"`
 	Topics   []string      `json:"topics,omitempty"`   // with HELD: those that the sender has taken over
 	Without  without       `json:"without,omitempty"`  // with Arrive
-	Foretold []string      `json:"foretold,omitempty"` // likewise; the peer's own gates have named them
+	Foretold []string      `json:"foretold,omitempty"` // likewise; the topics that were created again, as the gates have warned
 	// Touched may come with Arrive behind the fence, if every instance on both sides has watched.
 	Touched *ledger.Touched `json:"touched,omitempty"`
 	// Instance may come with Arrive after the decision. Any other instance then answers at once.
@@ -112,7 +112,9 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 			return
 		}
 		final := s.finalEnds(m, m.Source, o.Without)
-		final.goOnFrom(s.takeSurvey(m.Mirror, st), o.Touched, s.View)
+		if v := s.surveyed.Swap(nil); v != nil && v.mirror == m.Mirror && v.seq+1 == st.Seq {
+			final.goOnFrom(v, o.Touched, s.View)
+		}
 		var done progress
 		var got *arrival
 		got, err = s.arrive(ctx, m, st, o, final, &done)

@@ -83,7 +83,7 @@ func writtenHere(r *ledger.Record, end int64) bool {
 }
 
 // arrive prepares the way back to a source that has not been kept in step.
-func (absent) arrive(ctx context.Context, a *attempt, _ order, _ *finalEnds) (got arrived, err error) {
+func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived, err error) {
 	var l local
 	if err := a.step(ctx, "ends", func(ctx context.Context) error {
 		if l, err = a.s.localWrites(ctx, a.m); err != nil {

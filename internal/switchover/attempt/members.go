@@ -168,7 +168,7 @@ func (a *attempt) finishSeats(ctx context.Context, look *seating.Look, got arriv
 		look = &seating.Look{}
 	}
 	if a.seats.From.Unable == "" {
-		unsure := a.req.Force && len(got.Warnings)+len(a.along.Warnings)+len(a.without()) > 0
+		unsure := a.req.Force && len(got.Warnings)+len(a.along.Warnings)+len(a.orders.Without) > 0
 		if err := a.seats.Finish(ctx, look, moves, a.seatsDue(), unsure); err != nil {
 			return fmt.Errorf("the groups can't be built on the destination: %w", err)
 		}

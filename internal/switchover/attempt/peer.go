@@ -12,10 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// peer is a source with a Lockstep of its own in front of it, which mirrors back and takes orders over HTTP. The one ledger still
-// decides alone. Only older files describe this.
+// peer is a source with a Lockstep of its own in front of it, which mirrors back and takes orders over HTTP.
+// Only older files describe this.
 type peer struct {
-	absent
+	alone
 	*switchover.Peer
 	leader string // the id of this Lockstep's destination; the check learns it, so that no client waits for that
 }
@@ -54,22 +54,11 @@ func (o *peer) ask(ctx context.Context, m *switchover.Mirror, asked order) (a an
 	return a, nil
 }
 
-func (o *peer) arrive(ctx context.Context, a *attempt, asked order, final *finalEnds) (arrived, error) {
-	return o.ordered.arrive(ctx, a, asked, final)
-}
-
-func (o *peer) conclude(ctx context.Context, a *attempt) { o.ordered.conclude(ctx, a) }
-
-func (o *peer) arm(ctx context.Context, a *attempt, p *plan) error {
-	a.st.Peer = true
-	return o.absent.arm(ctx, a, p)
-}
-
 func (o *peer) lostGate(p *plan, answers bool) switchover.Gate {
 	if !answers { // the source is read through the peer, which cuts the records when it follows again
 		return staysThere("when the Lockstep in front of it mirrors back, run `lockstep diverged list` there")
 	}
-	return o.absent.lostGate(p, answers)
+	return o.alone.lostGate(p, answers)
 }
 
 func (o *peer) gates(ctx context.Context, r request, p *plan) []switchover.Gate {
@@ -99,7 +88,7 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 	_, follows := a.State.Follow(cmp.Or(a.State.Leader, "new"), p.st.Next())
 	switch apart := !follows && back && a.State.State() == "POINTED"; {
 	case apart && r.DiscardLocal:
-		p.other = o.absent
+		p.other = absent{o.alone}
 		return s.atOnceGates(ctx, r, p.m)
 	case apart:
 		return no("both clusters take writes, because the source was switched with --source-lost", "give up the writes here with "+s.Towards(r.Mirror, r.To).With("--discard-local").Hint())
@@ -128,7 +117,7 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 func (o *peer) watch(a *attempt) string {
 	switch {
 	case a.to.is == epoch.SideSource:
-		return o.absent.watch(a)
+		return o.alone.watch(a)
 	case a.req.Lost:
 		return "When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has."
 	}

@@ -83,9 +83,9 @@ func New(halves [2]*wave.Service, o front.Options) *Service {
 	l := lead(halves[sites.Second])
 	l.otherSide = func(m *switchover.Mirror) otherSide {
 		if m == nil || m.Peer == nil {
-			return absent{s: l}
+			return absent{alone{s: l}}
 		}
-		return &peer{absent: absent{s: l}, Peer: m.Peer}
+		return &peer{alone: alone{s: l}, Peer: m.Peer}
 	}
 	s.leaders, s.moreRoutes = [2]*leader{l, l}, admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.orderedByPeer)}
 	return s

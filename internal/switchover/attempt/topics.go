@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
@@ -15,26 +16,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// listed is a topic as a cluster lists it.
-type listed struct {
-	id         ledger.ID
-	partitions int32
-}
-
 // listTopics returns the topics of a cluster that a mirror selects.
-func listTopics(ctx context.Context, cl *kgo.Client, m *switchover.Mirror) (map[string]listed, error) {
+func listTopics(ctx context.Context, cl *kgo.Client, m *switchover.Mirror) (kadm.TopicDetails, error) {
 	p, _, err := ends.Topics(ctx, cl, func(string, bool) bool { return false })
 	return selected(p, m), err
 }
 
 // selected is listTopics for a picture of all topics.
-func selected(p *ask.Picture, m *switchover.Mirror) map[string]listed {
-	out := map[string]listed{}
-	for name, t := range p.Topics {
-		if !t.IsInternal && m.Topic(name) && !ledger.DrillTopic(name) {
-			out[name] = listed{ledger.ID(t.ID), int32(len(t.Partitions))}
-		}
-	}
+func selected(p *ask.Picture, m *switchover.Mirror) kadm.TopicDetails {
+	out := maps.Clone(p.Topics)
+	maps.DeleteFunc(out, func(name string, t kadm.TopicDetail) bool {
+		return t.IsInternal || !m.Topic(name) || ledger.DrillTopic(name)
+	})
 	return out
 }
 
@@ -56,8 +49,8 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		}
 		c := fate.CopyOf(a.s.View, name)
 		t, exists := there[name]
-		deleted := (c.Records == 0 || c.Follows && c.Mirror == a.m.Mirror) && a.m.Topic(name) && !ledger.DrillTopic(name) && (!exists || t.id != c.Source)
-		if deleted || exists && (!c.Begun || c.Records < t.partitions) {
+		deleted := (c.Records == 0 || c.Follows && c.Mirror == a.m.Mirror) && a.m.Topic(name) && !ledger.DrillTopic(name) && (!exists || ledger.ID(t.ID) != c.Source)
+		if deleted || exists && (!c.Begun || int(c.Records) < len(t.Partitions)) {
 			a.s.Control.LookAtFence(ctx, a.m.Mirror)
 			break
 		}
@@ -70,7 +63,7 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 // records, so only its ledger tells them apart.
 func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool, error) {
 	there := selected(all, a.m)
-	maps.DeleteFunc(there, func(topic string, _ listed) bool { return a.s.View.Topic(topic) || a.moving[topic] != nil })
+	maps.DeleteFunc(there, func(topic string, _ kadm.TopicDetail) bool { return a.s.View.Topic(topic) || a.moving[topic] != nil })
 	if len(there) == 0 {
 		return nil, nil
 	}
@@ -80,7 +73,7 @@ func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool
 	}
 	echoes := map[string]bool{}
 	for topic, t := range there {
-		echoes[topic] = !t.id.IsZero() && t.id == here[topic].id && t.partitions <= here[topic].partitions && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
+		echoes[topic] = !ledger.ID(t.ID).IsZero() && t.ID == here[topic].ID && len(t.Partitions) <= len(here[topic].Partitions) && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
 	}
 	return echoes, nil
 }
@@ -97,16 +90,6 @@ func (s *leader) orphans(mirror string) (again map[string]bool) {
 	return again
 }
 
-// foretold returns the topics that were created again, as far as the gates have warned the operator of that.
-func (a *attempt) foretold() (topics []string) {
-	a.note(func(r *switchover.Report) {
-		for _, g := range r.Check.Gates {
-			topics = append(topics, g.Replaced...)
-		}
-	})
-	return topics
-}
-
 // undoneGates names what clients have done to topics here that the way back may undo. A peer's own gates cover the
 // topics that it has mirrored.
 func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer bool) (gates []switchover.Gate) {
@@ -118,7 +101,7 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		}
 	}
 	there, err := listTopics(ctx, m.Source, m)
-	var here map[string]listed
+	var here kadm.TopicDetails
 	if err == nil && !peer {
 		here, err = listTopics(ctx, m.Destination, m)
 	}
@@ -127,7 +110,7 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 	}
 	var deleted, created, grown []string
 	for _, f := range fate.All(s.View) {
-		if t, ok := there[f.Topic]; ok && f.Cause == fate.Retired && f.Mirror == m.Mirror && t.id == f.Source {
+		if t, ok := there[f.Topic]; ok && f.Cause == fate.Retired && f.Mirror == m.Mirror && ledger.ID(t.ID) == f.Source {
 			deleted = append(deleted, f.Topic)
 		}
 	}
@@ -141,7 +124,7 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		switch old, ok := there[name]; {
 		case !ok:
 			created = append(created, name)
-		case t.partitions > old.partitions && s.View.Topic(name):
+		case len(t.Partitions) > len(old.Partitions) && s.View.Topic(name):
 			grown = append(grown, name)
 		}
 	}

@@ -45,7 +45,7 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 		late := time.Since(began) > limit
 		listed, _, err := describeTransactions(ctx, from, ongoing)
 		var open []string
-		reading := a.s.finalEnds(a.m, from, a.without())
+		reading := a.s.finalEnds(a.m, from, a.orders.Without)
 		if err == nil {
 			open, err = a.openTransactions(ctx, listed, late, reading.get)
 		}
@@ -87,7 +87,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 		}
 	}
 	// A stable offset is read apart from the high watermark, so only a later reading proves that it stays behind.
-	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, a.from.client, a.without()).Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
+	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, a.from.client, a.orders.Without).Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
 		maps.DeleteFunc(held, func(k partkey.Key, was *ends.End) bool {
 			return named[k] || now.Of[k] == nil || now.Of[k].Stable >= was.High
 		})

@@ -115,14 +115,6 @@ func (s *leader) surveyFor(ctx context.Context, m *switchover.Mirror, st ledger.
 	}
 }
 
-// takeSurvey returns the one that surveyFor has made for a fence, or nil.
-func (s *leader) takeSurvey(mirror string, st ledger.Switch) *survey {
-	if v := s.surveyed.Swap(nil); v != nil && v.mirror == mirror && v.seq+1 == st.Seq {
-		return v
-	}
-	return nil
-}
-
 // touchedTopics returns the names of the touched topics that a cluster has listed, and the hashes of the others. Clients know a
 // mirror topic by the id that it shows.
 func touchedTopics(touched []ledger.TopicHash, all *ask.Picture, view *ledger.View) (names map[string]bool, unlisted []ledger.TopicHash) {

@@ -20,10 +20,10 @@ type side struct {
 
 // part is what a cluster does in an attempt. The one that clients leave holds, and the one that they go to does the rest.
 type part interface {
-	prepare(context.Context, *attempt) error                              // while ARMED
-	arrive(context.Context, *attempt, order, *finalEnds) (arrived, error) // while FENCED
-	hold(ctx context.Context, a *attempt, taken []string) error           // stores HELD; the other cluster has taken some topics over
-	conclude(context.Context, *attempt)                                   // after the decision
+	prepare(context.Context, *attempt) error                       // while ARMED
+	arrive(context.Context, *attempt, *finalEnds) (arrived, error) // while FENCED
+	hold(ctx context.Context, a *attempt, taken []string) error    // stores HELD; the other cluster has taken some topics over
+	conclude(context.Context, *attempt)                            // after the decision
 }
 
 // otherSide is the cluster whose ledger does not lead an attempt. Lockstep stands in front of it in this process ([otherHalf]), in
@@ -53,15 +53,15 @@ type otherSide interface {
 type own struct{}
 
 func (own) prepare(ctx context.Context, a *attempt) error {
-	err := a.s.prepare(ctx, a.m, a.st, a.without())
+	err := a.s.prepare(ctx, a.m, a.st, a.orders.Without)
 	if err == nil && a.survey != nil {
 		a.survey = a.s.surveyArrival(ctx, a.m, a.st, a.survey.ends)
 	}
 	return err
 }
 
-func (own) arrive(ctx context.Context, a *attempt, o order, final *finalEnds) (_ arrived, err error) {
-	a.arrival, err = a.s.arrive(ctx, a.m, a.st, o, final, &a.progress)
+func (own) arrive(ctx context.Context, a *attempt, final *finalEnds) (_ arrived, err error) {
+	a.arrival, err = a.s.arrive(ctx, a.m, a.st, a.orders, final, &a.progress)
 	return a.arrival.toldUnless(err), err
 }
 
@@ -83,13 +83,13 @@ func (own) conclude(ctx context.Context, a *attempt) {
 type ordered struct{}
 
 func (ordered) prepare(ctx context.Context, a *attempt) error {
-	_, err := a.tell(ctx, order{Arrive: true, Without: a.without()})
+	_, err := a.tell(ctx, order{Arrive: true, Without: a.orders.Without})
 	return err
 }
 
-func (ordered) arrive(ctx context.Context, a *attempt, o order, _ *finalEnds) (_ arrived, err error) {
+func (ordered) arrive(ctx context.Context, a *attempt, _ *finalEnds) (_ arrived, err error) {
 	a.note(func(r *switchover.Report) { r.Doing = "catch up" })
-	a.there, err = a.orderArrival(ctx, o)
+	a.there, err = a.orderArrival(ctx, a.orders)
 	return a.there, err
 }
 

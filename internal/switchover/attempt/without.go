@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
 // without names, sorted, the partitions that a forced switch doesn't wait for. The gates have found them broken before
@@ -23,16 +22,6 @@ func (w without) has(k partkey.Key) bool {
 // inTopic reports whether a topic has such a partition. The way back must not take it for safe to cut.
 func (w without) inTopic(topic string) bool {
 	return slices.ContainsFunc(w, func(name string) bool { return name[:max(strings.LastIndexByte(name, '-'), 0)] == topic })
-}
-
-func (a *attempt) without() (w without) {
-	a.note(func(r *switchover.Report) {
-		for _, g := range r.Check.Gates {
-			w = append(w, g.Broken...)
-		}
-	})
-	slices.Sort(w)
-	return slices.Compact(w)
 }
 
 // goWithout adds a partition whose stop has failed.

@@ -41,16 +41,7 @@ func (p Places) commit(ctx context.Context, adm *kadm.Client, group string, offs
 // error it returns those that it could read.
 func Find(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Places, error) {
 	ours, theirs, err := Way{From: from, To: to, Group: group, Topic: topic}.read(ctx, Committed)
-	p := Places{committed: ours, gone: map[string]kadm.TopicsSet{}}
-	for name, offsets := range theirs {
-		offsets.Each(func(o kadm.Offset) {
-			if _, has := ours[name].Lookup(o.Topic, o.Partition); !has && err == nil {
-				partitions := p.gone[name]
-				partitions.Add(o.Topic, o.Partition)
-				p.gone[name] = partitions
-			}
-		})
-	}
+	p := Places{committed: ours, gone: theirs.notIn(ours, func(string, kadm.Offset) bool { return err == nil })}
 	starts, failed := growingStarts(ctx, from, to, group, topic)
 	p.starts = starts
 	return p, errors.Join(err, failed)

@@ -15,36 +15,35 @@ import (
 )
 
 func describe(ctx context.Context, cl *kgo.Client, kind Kind, names []string) (out []Group, _ error) {
-	adm := kadm.NewClient(cl)
 	switch kind {
 	case Consumer:
-		return describeConsumers(ctx, cl, names)
+		return sharded(ctx, cl, &kmsg.ConsumerGroupDescribeRequest{Groups: names}, func(a *kmsg.ConsumerGroupDescribeResponse) []Group { return each(a.Groups, consumers) })
 	case Share:
-		described, err := adm.DescribeShareGroups(ctx, names...)
+		described, err := kadm.NewClient(cl).DescribeShareGroups(ctx, names...)
 		for name, d := range described {
-			members := ids(d.Members, func(m kadm.ShareGroupMember) string { return m.MemberID })
+			members := each(d.Members, func(m kadm.ShareGroupMember) string { return m.MemberID })
 			out = append(out, Group{Name: name, Members: members, topics: d.SubscribedTopics(), err: d.Err})
 		}
 		return out, err
 	case Streams:
-		for _, name := range names {
-			out = append(out, describeStreams(ctx, cl, name))
-		}
-		return out, nil
+		return each(names, func(name string) Group { return describeStreams(ctx, cl, name) }), nil
 	}
 	return describeClassic(ctx, cl, names)
 }
 
 // describeClassic does without kadm, which drops the bytes of subscriptions and assignments.
-func describeClassic(ctx context.Context, cl *kgo.Client, names []string) (out []Group, err error) {
+func describeClassic(ctx context.Context, cl *kgo.Client, names []string) ([]Group, error) {
 	if len(names) == 0 {
 		return nil, nil
 	}
-	for _, shard := range cl.RequestSharded(ctx, &kmsg.DescribeGroupsRequest{Groups: names}) {
+	return sharded(ctx, cl, &kmsg.DescribeGroupsRequest{Groups: names}, func(a *kmsg.DescribeGroupsResponse) []Group { return each(a.Groups, classic) })
+}
+
+// sharded asks the groups' coordinators, and returns the groups of those that have answered.
+func sharded[A kmsg.Response](ctx context.Context, cl *kgo.Client, q kmsg.Request, groups func(A) []Group) (out []Group, err error) {
+	for _, shard := range cl.RequestSharded(ctx, q) {
 		if err = cmp.Or(err, shard.Err); shard.Err == nil {
-			for _, d := range shard.Resp.(*kmsg.DescribeGroupsResponse).Groups {
-				out = append(out, classic(d))
-			}
+			out = append(out, groups(shard.Resp.(A))...)
 		}
 	}
 	return out, err
@@ -68,17 +67,6 @@ func classic(d kmsg.DescribeGroupsResponseGroup) Group {
 	}
 	g.topics = slices.Compact(slices.Sorted(slices.Values(g.topics)))
 	return g
-}
-
-func describeConsumers(ctx context.Context, cl *kgo.Client, names []string) (out []Group, err error) {
-	for _, shard := range cl.RequestSharded(ctx, &kmsg.ConsumerGroupDescribeRequest{Groups: names}) {
-		if err = cmp.Or(err, shard.Err); shard.Err == nil {
-			for _, d := range shard.Resp.(*kmsg.ConsumerGroupDescribeResponse).Groups {
-				out = append(out, consumers(d))
-			}
-		}
-	}
-	return out, err
 }
 
 func consumers(d seats.ConsumerGroup) Group {
@@ -144,9 +132,9 @@ func describeStreams(ctx context.Context, cl *kgo.Client, name string) Group {
 	return g
 }
 
-func ids[M any](members []M, id func(M) string) (out []string) {
-	for _, m := range members {
-		out = append(out, id(m))
+func each[A, B any](all []A, f func(A) B) (out []B) {
+	for _, a := range all {
+		out = append(out, f(a))
 	}
 	return out
 }

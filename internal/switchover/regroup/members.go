@@ -146,7 +146,7 @@ func LackOffsets(ctx context.Context, cl *kgo.Client, groups []Group, topic func
 	lacking = map[string]bool{}
 	groups = slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(g.owned) == 0 && !g.hidden })
 	for some := range slices.Chunk(groups, groupsAFetch) {
-		fetched := kadm.NewClient(cl).FetchManyOffsets(ctx, ids(some, func(g Group) string { return g.Name })...)
+		fetched := kadm.NewClient(cl).FetchManyOffsets(ctx, each(some, func(g Group) string { return g.Name })...)
 		for _, g := range some {
 			r := fetched[g.Name]
 			r.Fetched.KeepFunc(func(o kadm.OffsetResponse) bool { return o.Err == nil && o.At >= 0 })

@@ -90,16 +90,7 @@ func (w Way) read(ctx context.Context, of func(context.Context, *kgo.Client, fun
 // plan leaves in ours the offsets to commit, and returns those to delete.
 func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
 	untouched := func(name string, o kadm.Offset) bool { return o.At == w.AtStop(name, o.Topic, o.Partition) }
-	gone := map[string]kadm.TopicsSet{}
-	for name, offsets := range theirs {
-		offsets.Each(func(o kadm.Offset) {
-			if _, ok := ours[name].Lookup(o.Topic, o.Partition); !ok && o.At >= 0 && untouched(name, o) {
-				partitions := gone[name]
-				partitions.Add(o.Topic, o.Partition)
-				gone[name] = partitions
-			}
-		})
-	}
+	gone := theirs.notIn(ours, func(name string, o kadm.Offset) bool { return o.At >= 0 && untouched(name, o) })
 	for name, offsets := range ours {
 		offsets.KeepFunc(func(o kadm.Offset) bool {
 			there, ok := theirs[name].Lookup(o.Topic, o.Partition)
@@ -107,6 +98,21 @@ func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
 		})
 	}
 	return gone
+}
+
+// notIn returns by group the partitions of some offsets that the others lack.
+func (o Offsets) notIn(others Offsets, counts func(group string, o kadm.Offset) bool) map[string]kadm.TopicsSet {
+	lacking := map[string]kadm.TopicsSet{}
+	for name, offsets := range o {
+		offsets.Each(func(x kadm.Offset) {
+			if _, has := others[name].Lookup(x.Topic, x.Partition); !has && counts(name, x) {
+				partitions := lacking[name]
+				partitions.Add(x.Topic, x.Partition)
+				lacking[name] = partitions
+			}
+		})
+	}
+	return lacking
 }
 
 // commitAll fits offsets to a cluster's logs, and commits them.

@@ -27,19 +27,15 @@ func (t *told) lacks(u waves.Use) bool {
 
 // ownUses returns what this instance's fronts have seen.
 func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
-	view := s.View
 	if s.o.Uses == nil {
 		return seen
 	}
 	seen.Uses, seen.Missed = s.o.Uses.Uses(now, func(f waves.Fact) string {
-		name, ok := f.Name, !f.ByID && view.Topic(f.Name)
+		name := f.Name
 		if f.ByID {
-			id := [16]byte([]byte(f.Name))
-			if name, ok = view.TopicByAlias(id); !ok {
-				name, ok = view.TopicByID(id)
-			}
+			name = homes{s: s}.Name([16]byte([]byte(f.Name)))
 		}
-		if !ok || ledger.DrillTopic(name) {
+		if name == "" || !f.ByID && !s.View.Topic(name) || ledger.DrillTopic(name) {
 			return ""
 		}
 		return name
