@@ -217,7 +217,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	}
 	names := s.o.ACLs.Renaming.now()
 	// The opposite mirror may make or forget a copy while the source answers, so its memory is read before and after that.
-	before, err := s.oppositeACLs()
+	before, err := s.oppositeACLs(nil)
 	if err != nil {
 		return acls.Plan{}, nil, err
 	}
@@ -230,7 +230,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 		return acls.Plan{}, nil, fmt.Errorf("list the destination's ACLs (needs Describe on the cluster there): %w", err)
 	}
 	d.NotUnderstood = n
-	all, n, err := s.sourceACLs(ctx)
+	all, n, theirs, err := s.sourceACLs(ctx)
 	d.NotUnderstood += n
 	var want, kept []ledger.ACL
 	switch {
@@ -254,7 +254,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 			}
 		}
 	}
-	after, err := s.oppositeACLs()
+	after, err := s.oppositeACLs(theirs)
 	if err != nil {
 		return acls.Plan{}, nil, err
 	}

@@ -63,27 +63,34 @@ func (s *source) opposite() *ledger.View {
 	return s.o.SourceLedger
 }
 
-// oppositeACLs returns that mirror's memory.
-func (s *source) oppositeACLs() ([]ledger.ACL, error) {
+// oppositeACLs returns that mirror's memory. A rule that the source has just listed counts as an original if the memory lacks it,
+// which only now can show. Without now, the result is what has been read so far.
+func (s *source) oppositeACLs(now *ledger.Current) ([]ledger.ACL, error) {
+	if now != nil {
+		return now.ACLs(s.o.Name)
+	}
 	if theirs := s.opposite(); theirs != nil {
 		return theirs.ACLs(s.o.Name)
 	}
 	return nil, nil
 }
 
-// sourceACLs lists the source's rules. After it, oppositeACLs knows of each copy among them that still exists.
-func (s *source) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, err error) {
+// sourceACLs lists the source's rules. theirs is the opposite ledger, and knows of each copy among them that still exists. It is nil
+// if there is no such ledger, and after an error.
+func (s *source) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, theirs *ledger.Current, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sourceACLWait)
 	defer cancel()
 	if all, notUnderstood, err = acls.List(ctx, s.forChores()); err != nil {
-		return nil, 0, listFailed(err)
+		return nil, 0, nil, listFailed(err)
 	}
-	if theirs := s.opposite(); theirs != nil {
-		if _, err := theirs.Sync(ctx, time.Now()); err != nil {
-			return nil, 0, fmt.Errorf("read in the source's ledger which of its ACLs are copies: %w", err)
+	if view := s.opposite(); view != nil {
+		now, err := view.Sync(ctx, time.Now())
+		if err != nil {
+			return nil, 0, nil, fmt.Errorf("read in the source's ledger which of its ACLs are copies: %w", err)
 		}
+		theirs = &now
 	}
-	return all, notUnderstood, nil
+	return all, notUnderstood, theirs, nil
 }
 
 func listFailed(err error) error {

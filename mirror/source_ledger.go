@@ -59,8 +59,9 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	if err == nil && bare[topic] {
 		err = ErrBareMirror
 	}
+	var now ledger.Current
 	if err == nil && v != nil {
-		_, err = s.readSince(ctx, v, since)
+		now, err = s.readSince(ctx, v, since)
 	}
 	switch {
 	case err != nil:
@@ -68,6 +69,11 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	case v == nil:
 		return epoch.SourceRecord{Reading: epoch.Absent}
 	}
+	return s.recordIn(now, topic, partition)
+}
+
+// recordIn looks a partition up in the source's ledger. Whether a log here is cut or taken over depends on what that lacks.
+func (s *source) recordIn(v ledger.Current, topic string, partition int32) epoch.SourceRecord {
 	p := v.Partition(topic, partition)
 	r := books.Source(p)
 	if r.Reading == epoch.Absent && s.ledgerIsNew(v) {
@@ -84,7 +90,7 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 
 // ledgerIsNew reports whether a source that is behind a proxy has no instance in its ledger. One that was deleted and created again
 // lacks records until an import or the first instance has filled it, and this cluster's originals would look like strangers meanwhile.
-func (s *source) ledgerIsNew(v *ledger.View) bool {
+func (s *source) ledgerIsNew(v ledger.Current) bool {
 	s.led.mu.Lock()
 	proxied := s.led.proxied
 	s.led.mu.Unlock()

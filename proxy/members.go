@@ -75,7 +75,8 @@ func (p *Proxy) readSeats(r *route) {
 	p.background(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, timing.Lease)
 		defer cancel()
-		_, _ = r.seats.View.Sync(ctx, asked) // a longer wait would end their sessions anyway
+		// This only waits, because each request looks up its own seat. A longer wait would end the members' sessions anyway.
+		_, _ = r.seats.View.Sync(ctx, asked)
 		r.seatsUnread.Store(false)
 		for _, l := range p.engine.loops {
 			l.Post(func() {

@@ -79,8 +79,8 @@ func (v *View) Complete(p *Partition) bool {
 		return false
 	}
 	decision, _ := v.switches.states.Load(p.Record.Mirror) // no stop is due without one
-	_, current := v.Since(decision.(*readSwitch).read)
-	return current && v.Partition(p.Topic, p.Partition) == p
+	now, read := v.Since(decision.(*readSwitch).read)
+	return read && now.Partition(p.Topic, p.Partition) == p
 }
 
 // Provisional reports whether readers of a partition must wait. A switch's stop has appended records that lie behind an

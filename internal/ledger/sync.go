@@ -19,9 +19,18 @@ import (
 
 type view = View
 
-// Current is a view that has read all that was written before some moment. Only [View.Sync] and [View.Since] make one, and
-// whatever acts on an entry's absence takes one.
+// Current is a view that has read all that was written before some moment. Only [View.Sync] and [View.Since] make one. It is
+// no snapshot, so it shows later entries too.
+//
+// A function that cuts, deletes or adopts something because an entry is absent reads that entry through a Current. It takes one as
+// an argument, unless the moment must follow its own question to a broker. A caller that drops the Current says why.
+//
+// Some absences need no such proof. The owner of a ledger partition has read all of that partition's records, and an entry that
+// has been read proves all earlier ones of its ledger partition.
 type Current struct{ *view }
+
+// View is for the functions that serve both kinds of readers, such as [Subject.All].
+func (c Current) View() *View { return c.view }
 
 // Since reports whether the view has all that was written before t. It asks no broker and takes no lock, so an event loop can use it.
 func (v *View) Since(t time.Time) (Current, bool) {

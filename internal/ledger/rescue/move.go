@@ -141,7 +141,7 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 		}
 	}
 	release := func(v string) string { v, _, _ = strings.Cut(v, " ("); return v } // without the platform
-	for _, i := range m.running() {
+	for _, i := range running(m.from) {
 		if release(i.Version) != release(m.Release) {
 			return fmt.Errorf("instance %q runs another release (%s) than this command (%s): upgrade or end it first", i.ID, release(i.Version), release(m.Release))
 		}
@@ -152,17 +152,12 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 	if err := m.writer.PutNotes(waiting, moveNote.New(surveyID, moved{from})); err != nil {
 		return unfinished(err)
 	}
-	if _, err := m.from.Sync(waiting, time.Now()); err != nil {
-		return unfinished(err)
+	former, err := m.from.Sync(waiting, time.Now())
+	if err == nil {
+		err = awaitUnused(waiting, former)
 	}
-	for len(m.running()) > 0 {
-		if !backoff.Sleep(waiting, 100*time.Millisecond) {
-			var ids []string
-			for _, i := range m.running() {
-				ids = append(ids, i.ID)
-			}
-			return unfinished(fmt.Errorf("the instances %q have not stopped using the ledger: end them: %w", ids, context.Cause(waiting)))
-		}
+	if err != nil {
+		return unfinished(err)
 	}
 	m.Progress("copying it to " + ledger.Topic)
 	// Both ledgers are written with the same transactional ids. So this fences the owners, and any other move.
@@ -181,10 +176,24 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 	}
 }
 
+// awaitUnused waits until no instance uses the former topic, which may then be taken from its owners.
+func awaitUnused(ctx context.Context, former ledger.Current) error {
+	for len(running(former.View())) > 0 {
+		if !backoff.Sleep(ctx, 100*time.Millisecond) {
+			var ids []string
+			for _, i := range running(former.View()) {
+				ids = append(ids, i.ID)
+			}
+			return fmt.Errorf("the instances %q have not stopped using the ledger: end them: %w", ids, context.Cause(ctx))
+		}
+	}
+	return nil
+}
+
 // running returns the instances whose lease had not run out when the former topic was last read to its end.
-func (m *Mover) running() []*ledger.Instance {
-	at := m.from.FreshAt()
-	return slices.DeleteFunc(m.from.Instances(), func(i *ledger.Instance) bool { return i.Lease.Before(at) && i.ServesUntil.Before(at) })
+func running(former *ledger.View) []*ledger.Instance {
+	at := former.FreshAt()
+	return slices.DeleteFunc(former.Instances(), func(i *ledger.Instance) bool { return i.Lease.Before(at) && i.ServesUntil.Before(at) })
 }
 
 // catchUp reads both topics, and copies each ledger partition that differs. same says that none did.

@@ -32,6 +32,12 @@ var (
 	firstNote = ledger.Declare[first]("txn-adoption.*.first", ledger.AfterTopic, "0c3f3e6")
 )
 
+// In returns the book that reads through now.
+func (b Book) In(now ledger.Current) Book {
+	b.View = now.View()
+	return b
+}
+
 // during names a transactional id during a stay, in a subject.
 func during(s *Stay, id string) string {
 	hash := sha256.Sum256([]byte(id))

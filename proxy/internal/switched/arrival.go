@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -170,22 +171,29 @@ func (a *arrival) awaitAdoption(now *producers.Holder) {
 	var poll func()
 	poll = func() {
 		_, storing := a.storing.Load(a.q.TransactionalID)
-		_, read := a.book.View.Since(after)
-		switch {
-		case a.adopted():
-		case storing || !read:
+		if current, read := a.book.View.Since(after); read && !storing {
+			a.settle(current, now)
+		} else if !a.adopted() {
 			a.x.After(arrivalPoll, poll)
-		case a.abandoned(now):
-			a.adopt(now)
-		case takenByLockstep(now): // a successor would have asked for its own timeout
-			a.resume(now)
-		case a.stranger:
-			a.pass()
-		default:
-			a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
 		}
 	}
 	poll()
+}
+
+// settle ends that wait. If current has no adoption, none is on its way.
+func (a *arrival) settle(current ledger.Current, now *producers.Holder) {
+	switch found, err := a.book.In(current).Adoption(a.stay, a.q.TransactionalID); {
+	case found != nil || err != nil:
+		a.serve(a.x, a.q)
+	case a.abandoned(now):
+		a.adopt(now)
+	case takenByLockstep(now): // a successor would have asked for its own timeout
+		a.resume(now)
+	case a.stranger:
+		a.pass()
+	default:
+		a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
+	}
 }
 
 // unused reports whether no transaction has begun here since the switch.

@@ -131,11 +131,11 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 		x.Close(virtual.FaultViewStale, fmt.Errorf("transactional id %q: %w", q.TransactionalID, err))
 	case adopted != nil && who == adopted.Client:
 		lower := func(topic string, id [16]byte, partition int32) int32 {
-			by, _ := c.lowering(q.TransactionalID, p, c.topicOf(topic, id), partition)
+			by, _ := c.lowering(c.book, q.TransactionalID, p, c.topicOf(topic, id), partition)
 			return by
 		}
 		switch end, _ := q.decoded.(*kmsg.EndTxnRequest); {
-		case len(c.firstBatches(q, p)) > 0:
+		case len(c.firstBatches(c.book, q, p)) > 0:
 			c.learn(x, q, p)
 		case !q.become(x, adopted.Broker, lower):
 		case adopted.Aborted && q.OwnEpoch && !end.Commit:

@@ -30,16 +30,16 @@ func (c *Carried) topicOf(name string, id [16]byte) string {
 
 // lowering returns by how much a producer's sequences are lowered in a partition. known is false if that has yet to be
 // learned. Even a topic that this ledger lacks may have been written to on the other cluster, which it never followed.
-func (c *Carried) lowering(id string, p txnnote.Passage, topic string, partition int32) (by int32, known bool) {
+func (c *Carried) lowering(book txnnote.Book, id string, p txnnote.Passage, topic string, partition int32) (by int32, known bool) {
 	by, known = p.Next[topic][partition]
 	if known || !p.Partial || topic == "" {
 		return by, true
 	}
-	return c.book.First(c.stay, id, topic, partition)
+	return book.First(c.stay, id, topic, partition)
 }
 
 // firstBatches returns the sequences of a Produce in the partitions whose lowering is not known.
-func (c *Carried) firstBatches(q *request, p txnnote.Passage) txnnote.Sequences {
+func (c *Carried) firstBatches(book txnnote.Book, q *request, p txnnote.Passage) txnnote.Sequences {
 	if !p.Partial {
 		return nil
 	}
@@ -47,7 +47,7 @@ func (c *Carried) firstBatches(q *request, p txnnote.Passage) txnnote.Sequences 
 	for _, t := range q.produce.Topics {
 		topic := c.topicOf(t.Name, t.ID)
 		for _, part := range t.Partitions {
-			_, known := c.lowering(q.TransactionalID, p, topic, part.Partition)
+			_, known := c.lowering(book, q.TransactionalID, p, topic, part.Partition)
 			if b, _, err := protocol.NextBatch(part.Records); err == nil && !known {
 				first.Add(topic, part.Partition, b.BaseSequence())
 			}
@@ -65,7 +65,8 @@ func (c *Carried) learn(x virtual.Exchange, q *request, p txnnote.Passage) {
 	var poll func()
 	poll = func() {
 		// Another instance may have had an earlier batch. The broker would take this one for its duplicate.
-		if _, read := c.book.View.Since(began); !read {
+		now, read := c.book.View.Since(began)
+		if !read {
 			x.After(arrivalPoll, poll)
 			return
 		}
@@ -73,7 +74,7 @@ func (c *Carried) learn(x virtual.Exchange, q *request, p txnnote.Passage) {
 			x.After(arrivalPoll, poll)
 			return
 		}
-		first := c.firstBatches(q, p)
+		first := c.firstBatches(c.book.In(now), q, p)
 		c.here.of.Go(func(ctx context.Context) {
 			defer c.storing.Delete(id)
 			if c.persist(ctx, id, func() error { return c.book.PutFirst(ctx, c.stay, id, first) }) {

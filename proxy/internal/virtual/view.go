@@ -170,7 +170,8 @@ func jump(l *epoch.Log, p int64) int64 {
 	return p
 }
 
-// readSince reports whether the view has all that was written before t.
+// readSince reports whether the view has all that was written before t. It keeps no Current, because the handlers decide by
+// a partition's snapshot and not by the view. So a caller must take that snapshot after this call.
 func (h *Handlers) readSince(t time.Time) bool {
 	_, read := h.view.Since(t)
 	return read

@@ -86,10 +86,11 @@ const ledgerWait = time.Minute
 func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
 	defer cancel()
-	if _, err := view.Sync(ctx, time.Now()); err != nil {
+	now, err := view.Sync(ctx, time.Now())
+	if err != nil {
 		return nil, err
 	}
-	p := view.Partition(k.Topic, k.Partition)
+	p := now.Partition(k.Topic, k.Partition)
 	if p == nil || p.Record == nil && p.Err == nil {
 		return nil, errors.New("it was removed from the ledger while its log was read")
 	}
