@@ -176,13 +176,9 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	a.New, a.LeftOut = map[string]int32{}, map[string]string{}
 	began := time.Now()
 	for topic, n := range all {
-		cs, whole := w.missed(topic, n)
-		// The stop's own commands may reach this instance after its order.
-		if len(cs) > 0 {
-			if _, err := w.co.View.Sync(ctx, began); err != nil {
-				return err
-			}
-			cs, whole = w.missed(topic, n)
+		cs, whole, err := w.needed(ctx, began, topic, n)
+		if err != nil {
+			return err
 		}
 		if !whole || len(cs) > 0 || before[topic] > 0 {
 			a.New[topic] = n
@@ -203,7 +199,10 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 		}
 		var commands []ledger.Command
 		for topic, n := range open {
-			cs, whole := w.missed(topic, n)
+			cs, whole, err := w.needed(ctx, began, topic, n)
+			if err != nil {
+				return err
+			}
 			if !whole && !w.leaveOut(topic, errors.Join(syncErr, limit.Err())) {
 				if w.s.Topics.Gone(limit, w.found[topic]) { // no sync would ever set it up
 					return errListOutdated
@@ -237,13 +236,34 @@ func (w *orderWork) leaveOut(topic string, trouble error) bool {
 	return true
 }
 
-// missed returns the commands that a topic's partitions still need. whole
-// reports whether all n partitions exist on the destination.
-func (w *orderWork) missed(topic string, n int32) (cs []ledger.Command, whole bool) {
+// needed returns the commands that a topic's partitions still need. whole reports whether all n partitions exist on the
+// destination. The stop's own commands may reach this instance after its order, so one counts as missing only in a view that
+// has been read since began. That is not waited for if none seems to be missing.
+func (w *orderWork) needed(ctx context.Context, began time.Time, topic string, n int32) (_ []ledger.Command, whole bool, _ error) {
+	if parts, whole := w.missed(w.co.View, topic, n); len(parts) == 0 {
+		return nil, whole, nil
+	}
+	now, err := w.co.View.Sync(ctx, began)
+	if err != nil {
+		return nil, false, err
+	}
+	parts, whole := w.missed(now.View(), topic, n)
+	var cs []ledger.Command
+	for _, r := range parts {
+		cs = append(cs, ledger.Command{
+			Mirror: w.order.Mirror, Topic: topic, Partition: r.Partition, Desired: epoch.StateStopped, CatchUp: true,
+			Seq: max(w.order.At.UnixMilli(), r.CommandSeq+1), By: w.order.By, At: w.order.At,
+		})
+	}
+	return cs, whole, nil
+}
+
+// missed returns the records of a topic for which a view shows no stop.
+func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*ledger.Record, whole bool) {
 	o := w.order
 	whole = n > 0
 	for i := range n {
-		e := w.co.View.Partition(topic, i)
+		e := view.Partition(topic, i)
 		if e == nil || !topics.Begun(e) {
 			whole = false
 			continue
@@ -255,10 +275,7 @@ func (w *orderWork) missed(topic string, n int32) (cs []ledger.Command, whole bo
 		if o.LookOnly || r.Desired == epoch.StateStopped || c != nil && (c.Seq > r.CommandSeq || !c.At.Before(o.At)) {
 			continue
 		}
-		cs = append(cs, ledger.Command{
-			Mirror: o.Mirror, Topic: topic, Partition: i, Desired: epoch.StateStopped, CatchUp: true,
-			Seq: max(o.At.UnixMilli(), r.CommandSeq+1), By: o.By, At: o.At,
-		})
+		parts = append(parts, r)
 	}
-	return cs, whole
+	return parts, whole
 }
