@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -101,8 +102,8 @@ func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
 		if ledger.DrillEndNote.Find(s.View, d.ID) != nil {
 			end, _ = ledger.DrillEndNote.Value(s.View, d.ID) // an unreadable answer is written again
 			err = s.undo(ctx, d, end, w)
-		} else if _, silent := s.View.Since(w.heard.Add(d.Silence)); silent && s.Mirrors.Owns(home) {
-			err = s.abandon(ctx, d)
+		} else if now, read := s.View.Since(w.heard.Add(d.Silence)); read && s.Mirrors.Owns(home) {
+			err = s.abandon(ctx, now, d, w)
 		}
 		if err != nil && ctx.Err() == nil {
 			s.Logger.Warn("a drill's topics are not removed yet; Lockstep tries again", "drill", d.ID, "err", err)
@@ -115,12 +116,16 @@ func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
 	s.Mirrors.Warn(warnings)
 }
 
-// abandon ends a drill whose command has died.
-func (s *Sweeper) abandon(ctx context.Context, d *ledger.Drill) error {
+// abandon ends a drill whose command has died, which shows in that it has written no newer note. The list of notes can't tell
+// that, because the removal of another drill may have taken long since it was made.
+func (s *Sweeper) abandon(ctx context.Context, now ledger.Current, d *ledger.Drill, w *watch) error {
+	if ledger.DrillNote.Find(now, d.ID) != w.note {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	s.Logger.Warn("a drill has fallen silent, so Lockstep removes its topics", "drill", d.ID, "by", d.By, "step", d.Step)
-	if last := s.View.LastDrill(d.Mirror); last == nil || last.At.Before(d.Began) {
+	if last := now.LastDrill(d.Mirror); last == nil || last.At.Before(d.Began) {
 		err := s.Writer.PutNotes(ctx, ledger.DrillResultNote.New(d.Mirror, ledger.DrillResult{
 			ID: d.ID, Mirror: d.Mirror, By: d.By, At: d.Began, Topics: d.Topics, LostRecords: -1,
 			Text: fmt.Sprintf("The drill was killed or cut off at the step %q. Lockstep removes its topics by itself.", d.Step),
@@ -144,7 +149,13 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 	if !s.Mirrors.Owns(home) || end != (ledger.DrillEnd{}) && time.Now().Before(w.due) {
 		return nil
 	}
-	err := s.remove(ctx, d)
+	read, err := s.View.Sync(ctx, time.Now())
+	if err != nil {
+		return err
+	}
+	if err = s.remove(ctx, read, d); errors.Is(err, errRecordsLeft) {
+		return nil // the next look drops them
+	}
 	if err == nil && w.swept && end.Removed {
 		// Without its end, the drill would count as running again.
 		if err := s.Writer.PutNotes(ctx, ledger.DrillNote.Tombstone(d.ID)); err != nil {
@@ -185,16 +196,22 @@ func (s *Sweeper) dropRecords(ctx context.Context, d *ledger.Drill) (found bool,
 	return len(all) > 0, g.Wait()
 }
 
-// remove does as much as it can, so a source that is away leaves nothing on the destination.
-func (s *Sweeper) remove(ctx context.Context, d *ledger.Drill) error {
+var errRecordsLeft = errors.New("a stand-in still has records")
+
+// remove deletes the stand-ins once they have no records. It then does as much as it can, so a source that is away leaves
+// nothing on the destination.
+func (s *Sweeper) remove(ctx context.Context, now ledger.Current, d *ledger.Drill) error {
+	if slices.ContainsFunc(d.StandIns(), now.Topic) {
+		return errRecordsLeft
+	}
 	errs := []error{removeFrom(ctx, "destination", s.Destination, d)}
 	var notes []*ledger.Note
-	for _, n := range s.View.StandInNotes(d.ID) {
+	for _, n := range now.StandInNotes(d.ID) {
 		notes = append(notes, n.Tombstone())
 	}
 	errs = append(errs, s.Writer.PutNotes(ctx, notes...))
 	for _, topic := range d.StandIns() {
-		if s.View.TopicConfigs(topic) != nil {
+		if now.TopicConfigs(topic) != nil {
 			errs = append(errs, s.Writer.DeleteTopicConfigs(ctx, topic))
 		}
 	}
