@@ -54,7 +54,8 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 		if s.begin.seen.IsZero() {
 			s.begin.seen = time.Now()
 		}
-		if _, read := view.Since(s.begin.seen); !read { // the points lie in other ledger partitions
+		// The points lie in other ledger partitions. This only waits for them, because each partition looks up its own later.
+		if _, read := view.Since(s.begin.seen); !read {
 			return ErrPending
 		}
 		return nil

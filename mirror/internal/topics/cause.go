@@ -35,7 +35,8 @@ func (s *Syncer) witnessed(l life) bool {
 	return time.Since(at) < s.o.Refresh+SyncLimit
 }
 
-// awaitWitnesses waits until both ledgers show what the fronts have stored by now. It gives up soon, which keeps copies.
+// awaitWitnesses waits until both ledgers show what the fronts have stored by now. It may give up soon, because only a
+// witness that is present lets a copy go sooner.
 func (s *Syncer) awaitWitnesses(ctx context.Context) {
 	now := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, 2*fate.WitnessLag)
@@ -81,7 +82,7 @@ func (s *Syncer) disaster(ctx context.Context, r review) bool {
 func (s *Syncer) lostMuch(r review) bool {
 	lost, all := 0, 0
 	for name := range s.local.View.Topics() {
-		l := s.local.lifeOf(name)
+		l := lifeOf(s.local.View, name)
 		if l.stage != Following && l.stage != Held || ledger.DrillTopic(name) || !s.o.Filter.Match(name) || !s.answersFor(l) {
 			continue
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -92,8 +93,15 @@ func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID)
 		return err
 	}
 	full, _, err := s.holding(ctx, topic)
-	if c := fate.CopyOf(s.local.View, topic); err != nil || len(full) > 0 || c.Begun || c.Records > 0 && c.Source != source {
+	if err != nil || len(full) > 0 {
 		return err
+	}
+	now, err := s.current(ctx, time.Now()) // another instance may just have begun a copy in that topic
+	if err != nil {
+		return err
+	}
+	if c := fate.CopyOf(now.View(), topic); c.Begun || c.Records > 0 && c.Source != source {
+		return nil
 	}
 	if err := s.local.deleteByID(ctx, topic, ledger.ID(have.ID)); err != nil {
 		s.log.Warn("an empty topic stays, although the source has deleted it", "topic", topic, "err", err)
@@ -119,7 +127,7 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 		if ledger.DrillTopic(name) || !r.means(name) || !s.o.Filter.Match(name) || s.Deleted() {
 			continue
 		}
-		l := s.local.lifeOf(name)
+		l := lifeOf(s.local.View, name)
 		if !s.answersFor(l) {
 			continue
 		}
@@ -218,17 +226,28 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool
 	s.keepOriginals(ctx, r)
 	s.dropOriginals(ctx, r)
 	drop, unproven, err := s.review(ctx, r)
-	for _, f := range drop {
-		s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
-		was := s.local.lifeOf(f.Topic)
-		if f.Step, f.Error = fate.Dropping, ""; f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
-			err = errors.Join(err, s.local.renote(ctx, was, &f))
+	if len(drop) > 0 {
+		now, unread := s.current(ctx, time.Now())
+		if err = errors.Join(err, unread); unread == nil {
+			err = errors.Join(err, s.dropCopies(ctx, now, drop))
 		}
 	}
 	if err = errors.Join(err, s.dropOldWitnesses(ctx, r)); err != nil && ctx.Err() == nil {
 		s.log.Warn("a deletion on the source is not noted in the ledger yet", "err", err)
 	}
 	return unproven || err != nil
+}
+
+// dropCopies has the copies deleted that no operator has stopped. Such a stop may lie in any ledger partition.
+func (s *Syncer) dropCopies(ctx context.Context, now ledger.Current, drop []fate.Fate) (err error) {
+	for _, f := range drop {
+		was := lifeOf(now.View(), f.Topic)
+		if f.Step, f.Error = fate.Dropping, ""; f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
+			s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
+			err = errors.Join(err, s.local.renote(ctx, was, &f))
+		}
+	}
+	return err
 }
 
 const stillHere = "the source has deleted it, but it is still here: "
@@ -288,6 +307,13 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 	kept = map[string]string{}
 	maps.Copy(kept, s.dropOriginals(ctx, r))
 	drop, _, err := s.review(ctx, r) // it comes second, because a regular sync may just have given records to an original
+	if len(drop) > 0 {
+		now, unread := s.current(ctx, r.listed) // awaitWitnesses has usually read that far
+		if unread != nil {
+			return kept, errors.Join(err, unread)
+		}
+		drop = slices.DeleteFunc(drop, func(f fate.Fate) bool { return !fate.CopyOf(now.View(), f.Topic).Stop.IsZero() })
+	}
 	var mu sync.Mutex
 	var dropping sync.WaitGroup
 	for _, f := range drop {

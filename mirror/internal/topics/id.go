@@ -37,7 +37,7 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 		}
 		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: after the upgrade, set topics.source_ids to all", "topic", name)
 		want = ledger.ID{}
-	case !began && t.taken != nil && (len(t.taken) > 0 || !s.unwritten(name)):
+	case !began && t.taken != nil && (len(t.taken) > 0 || !s.unwritten(view, name)):
 		want = ledger.ID{}
 	}
 	if want == noted || began && noted.IsZero() && want == view.TopicIDs(name).Own {

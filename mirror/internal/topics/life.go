@@ -21,8 +21,7 @@ type life struct {
 	stage Ledger
 }
 
-func (lc *Local) lifeOf(topic string) life {
-	view := lc.View
+func lifeOf(view *ledger.View, topic string) life {
 	l := life{Copy: fate.CopyOf(view, topic)}
 	l.note = fate.Of(view, topic) // after the records, because it is written before they are removed
 	switch f := l.note; {

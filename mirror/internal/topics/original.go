@@ -67,7 +67,7 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 		return
 	}
 	for _, f := range s.originals(theirs) {
-		if l := s.local.lifeOf(f.Topic); l.stage != None && l.stage != Ended && (l.stage != Following || l.Here != f.Source) {
+		if l := lifeOf(s.local.View, f.Topic); l.stage != None && l.stage != Ended && (l.stage != Following || l.Here != f.Source) {
 			continue
 		}
 		if s.follows(theirs, f) && !s.local.View.Topic(f.Topic) && !s.inTheWay(f.Topic, r) {
@@ -97,7 +97,7 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 	if theirs == nil || s.Deleted() || !theirs.Fresh() {
 		return nil
 	}
-	kept := map[string]string{}
+	kept, began := map[string]string{}, time.Now()
 	for _, f := range s.originals(theirs) {
 		if !r.means(f.Topic) || s.local.View.Topic(f.Topic) || !s.follows(theirs, f) || s.inTheWay(f.Topic, r) {
 			continue
@@ -110,16 +110,30 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 		if !due || Next(Facts{Source: Absent, Destination: here(), Ledger: Held, Due: due}) != Drop {
 			continue
 		}
-		s.log.Warn("clients have deleted a topic since their switch, and topics.delete_after is set: it is deleted here too", "topic", f.Topic)
-		if err := s.local.deleteByID(ctx, f.Topic, f.Source); err != nil {
+		now, err := s.current(ctx, began)
+		deleted := false
+		if err == nil {
+			deleted, err = s.dropOriginal(ctx, now, f)
+		}
+		if err != nil {
 			s.log.Warn("a deletion does not follow", "topic", f.Topic, "err", err)
 			kept[f.Topic] = stillHere + err.Error()
 			continue
 		}
 		// The sync that follows must not meet the old topic at a broker that lags.
-		for limit := time.Now().Add(witnessWait); here() == Grown && time.Now().Before(limit); {
+		for limit := time.Now().Add(witnessWait); deleted && here() == Grown && time.Now().Before(limit); {
 			backoff.Sleep(ctx, lookPause)
 		}
 	}
 	return kept
+}
+
+// dropOriginal deletes an original, unless another instance has given it records. It is like any copy then, which an operator may keep.
+func (s *Syncer) dropOriginal(ctx context.Context, now ledger.Current, f *fate.Fate) (deleted bool, _ error) {
+	if now.Topic(f.Topic) {
+		return false, nil
+	}
+	s.log.Warn("clients have deleted a topic since their switch, and topics.delete_after is set: it is deleted here too", "topic", f.Topic)
+	err := s.local.deleteByID(ctx, f.Topic, f.Source)
+	return err == nil, err
 }

@@ -197,7 +197,7 @@ func (s *Syncer) Unready(topic string, since time.Time) (why string, sure bool) 
 		return "the source is being asked for its topics", false
 	case t == nil && st.left[topic] != "":
 		return "the mirror leaves the topic out: " + st.left[topic], true
-	case t == nil && s.o.Filter.Match(topic) && s.local.lifeOf(topic).stage == Held:
+	case t == nil && s.o.Filter.Match(topic) && lifeOf(s.local.View, topic).stage == Held:
 		return "the source has deleted it: " + Choices(topic), true
 	case t == nil:
 		return "the source has no such topic, or the mirror does not select it (topics.include, topics.exclude)", true
@@ -225,7 +225,7 @@ func (s *Syncer) Displaced(t *Topic) bool {
 	if !t.rested || !t.missed.IsZero() {
 		return false
 	}
-	l, is := s.local.lifeOf(t.Source.Topic), ledger.ID(t.Source.ID)
+	l, is := lifeOf(s.local.View, t.Source.Topic), ledger.ID(t.Source.ID)
 	// A source that mirrors the topic from here shows it under an id of this cluster.
 	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
 	return l.stage == Own && !is.IsZero() && !l.Source.IsZero() && !slices.Contains(known, is)

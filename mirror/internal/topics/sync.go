@@ -185,7 +185,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	if err != nil {
 		return err
 	}
-	l := s.local.lifeOf(name)
+	l := lifeOf(s.local.View, name)
 	if err := l.note.Err(); err != nil && !l.Begun { // clients may have deleted the topic here
 		t.Dest = nil
 		return err

@@ -55,7 +55,7 @@ func TestATopicThatEndsWhileItIsCreatedGoesAgain(t *testing.T) {
 		r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
 			r.here.DropControl()
 			r.here.SleepControl(func() {
-				if err := r.endUnborn(t.Context(), r.local.lifeOf("t")); err != nil {
+				if err := r.endUnborn(t.Context(), lifeOf(r.view, "t")); err != nil {
 					t.Error(err)
 				}
 			})
@@ -201,7 +201,7 @@ func TestAnUnreadableFateDecidesNothing(t *testing.T) {
 		r.begun()
 		require.NoError(t, r.local.Writer.PutNotes(t.Context(), garbled))
 		require.NoError(t, r.synced().Err, "a copy that exists goes on")
-		require.ErrorContains(t, r.local.renote(t.Context(), r.local.lifeOf("t"), nil), "can't be read")
+		require.ErrorContains(t, r.local.renote(t.Context(), lifeOf(r.view, "t"), nil), "can't be read")
 		require.Equal(t, fate.Unreadable, fate.Of(r.view, "t").Step)
 	})
 }

@@ -37,8 +37,10 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		return ErrPending // the destination has not told its id yet
 	}
 	// Its announcer notes the id first, so a topic with the note alone may be a copy whose records are still unread.
-	if view := s.local.View; ledger.TopicIDNote.Find(view, name) != nil && !view.Topic(name) && !s.synced(ctx, time.Now()) {
-		return ErrPending
+	if view := s.local.View; ledger.TopicIDNote.Find(view, name) != nil && !view.Topic(name) {
+		if _, err := s.current(ctx, time.Now()); err != nil { // ownOrTaken looks for those records after any refusal
+			return err
+		}
 	}
 	dropped, there := map[int32]bool{}, map[int32]epoch.SourceRecord{}
 	for p := range int32(len(t.Source.Partitions)) {
@@ -60,17 +62,25 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		}
 		there[p] = r
 	}
+	now, err := s.current(ctx, since) // the clients may have come or left while this cluster was away
+	if err != nil {
+		return err
+	}
+	return s.take(ctx, now, t, have, dropped, there)
+}
+
+// take is the part of takeOver that rests on what this ledger lacks, such as a front or a failover without a fence. dropped
+// are the partitions with --discard-local, and there holds the source's records of the others.
+func (s *Syncer) take(ctx context.Context, now ledger.Current, t *Topic, have *kadm.TopicDetail, dropped map[int32]bool, there map[int32]epoch.SourceRecord) error {
+	name, self := t.Source.Topic, s.local.Instance.ClusterID()
 	if len(there) > 0 && s.isOriginal(have) { // the source's ledger has only just been read that far
 		return ErrPending
 	}
-	if len(there) > 0 && s.fronted(name) && !s.synced(ctx, since) { // the clients may have left while this cluster was away
-		return ErrPending
-	}
-	if len(there) > 0 && s.fronted(name) {
+	if len(there) > 0 && s.fronted(now.View(), name) {
 		return refuse(fault.Loop, "a front sends its clients to this cluster: it is an ordinary topic here")
 	}
 	if n, m := len(t.Source.Partitions), len(have.Partitions); m > n {
-		return s.makeWay(ctx, have, partitionCount(name, m, n))
+		return s.makeWay(ctx, now, have, partitionCount(name, m, n))
 	}
 	full, records, err := s.holding(ctx, name)
 	if err != nil {
@@ -80,12 +90,12 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	us := epoch.Identity{Cluster: self, TopicID: books.IDText(ledger.ID(have.ID))}
 	for p := range full {
 		// A copy that had no record at a failover has no pair either, but it is no stranger.
-		leftEmpty := there[p].From == self && t.Source.ID == have.ID && s.local.View.Clients(s.o.Name).Unfenced
+		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.Clients(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(books.IDText(ledger.ID(t.Source.ID))), us).None() {
 			return refuse("foreign_topic", "topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with %s",
 				name, records, problem.Hint("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
-		if !dropped[p] && !s.mayCut(name, p) {
+		if !dropped[p] && !s.mayCut(now, name, p) {
 			return refuse(needsFailback, "the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s cuts them, and lets it follow",
 				name, problem.Hint("failback --all"))
 		}
@@ -94,17 +104,20 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	return nil
 }
 
-// synced reports whether the view has all that was written before a time, and waits a while for that.
-func (s *Syncer) synced(ctx context.Context, since time.Time) bool {
+// current waits a while until the view has all that was written before a time. It returns ErrPending if that takes longer.
+func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.Current, error) {
 	ctx, cancel := transit.WithTimeout(ctx, timing.Lease)
 	defer cancel()
-	_, err := s.local.View.Sync(ctx, since)
-	return err == nil
+	now, err := s.local.View.Sync(ctx, since)
+	if err != nil {
+		return now, ErrPending
+	}
+	return now, nil
 }
 
-func (s *Syncer) mayCut(topic string, p int32) bool {
-	role := s.local.View.Clients(s.o.Name).Under(0)
-	if c := s.local.View.Command(topic, p); c != nil {
+func (s *Syncer) mayCut(now ledger.Current, topic string, p int32) bool {
+	role := now.Clients(s.o.Name).Under(0)
+	if c := now.Command(topic, p); c != nil {
 		role.Mark, role.Asked = c.Mark(), c.Desired
 	}
 	return role.MayCut()
@@ -112,10 +125,10 @@ func (s *Syncer) mayCut(topic string, p int32) bool {
 
 // fronted reports whether a front shows this cluster. Its clients still write here after an operator has stopped a single
 // topic on the other side, so that stop must not begin a failback.
-func (s *Syncer) fronted(topic string) bool {
+func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 	now := time.Now()
-	ours := s.local.View.Fronted(s.o.Name, now)
-	if ours && s.local.View.Clients(s.o.Name).Here {
+	ours := view.Fronted(s.o.Name, now)
+	if ours && view.Clients(s.o.Name).Here {
 		return true
 	}
 	theirs, _ := s.theirs.Followed()
@@ -149,7 +162,7 @@ func (s *Syncer) Echoes(ctx context.Context, topic string, since time.Time) bool
 		return false
 	}
 	r, self := s.theirs.Record(ctx, topic, 0, since), s.local.Instance.ClusterID()
-	return r.Reading == epoch.Present && (r.From == self || slices.Contains(r.Path, self)) && (r.State.Active() || s.fronted(topic))
+	return r.Reading == epoch.Present && (r.From == self || slices.Contains(r.Path, self)) && (r.State.Active() || s.fronted(s.local.View, topic))
 }
 
 // Elsewhere reports whether a topic is left alone because the source mirrors it from here, or because it was deleted

@@ -19,8 +19,7 @@ import (
 // with their defaults, which must decide nothing about the copy.
 
 // unwritten reports whether a topic here was made in that way. No front lets a write into it while the source has the name.
-func (s *Syncer) unwritten(topic string) bool {
-	view := s.local.View
+func (s *Syncer) unwritten(view *ledger.View, topic string) bool {
 	return wavenote.UnwrittenNote.Find(view, topic) != nil && !view.Topic(topic) && !view.Clients(s.o.Name).Here
 }
 
@@ -42,22 +41,23 @@ func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
 	if view := s.local.View; theirs == nil || view.Topic(name) || !view.Clients(s.o.Name).Here || len(wavenote.WaveNote.All(theirs)) == 0 {
 		return nil
 	}
-	if _, err := s.theirs.Sync(ctx, theirs, time.Now()); err != nil || wavenote.UnwrittenNote.Find(theirs, name) == nil {
+	now, err := s.theirs.Sync(ctx, theirs, time.Now())
+	if err != nil || wavenote.UnwrittenNote.Find(now, name) == nil {
 		return err
 	}
 	empty, err := neverWritten(ctx, s.o.Client, &t.Source)
 	if empty {
 		return refuse(fault.Loop, "a client has only named it there, and it will live where it is first written")
 	}
-	if wave := wavenote.Adopted(theirs)[name]; wave != "" && wave != s.o.Name { // this instance's selection is about to say so too
+	if wave := wavenote.Adopted(now.View())[name]; wave != "" && wave != s.o.Name { // this instance's selection is about to say so too
 		return refuse(fault.Loop, "wave %s has just adopted it", wave)
 	}
 	return err
 }
 
 // makeWay deletes such a topic, unless it has ever had a record. It returns ErrPending then, and otherwise why the topic doesn't fit.
-func (s *Syncer) makeWay(ctx context.Context, have *kadm.TopicDetail, misfit error) error {
-	if !s.unwritten(have.Topic) || ledger.ID(have.ID).IsZero() {
+func (s *Syncer) makeWay(ctx context.Context, now ledger.Current, have *kadm.TopicDetail, misfit error) error {
+	if !s.unwritten(now.View(), have.Topic) || ledger.ID(have.ID).IsZero() {
 		return misfit
 	}
 	if empty, _ := neverWritten(ctx, s.local.Client, have); !empty { // the next sync asks again
