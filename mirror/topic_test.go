@@ -219,7 +219,7 @@ func TestExcludedIsStopped(t *testing.T) {
 			require.NoError(t, err)
 		})
 		eventually(t, "stopped", all(x, epoch.StateStopped, "t"))
-		require.Equal(t, "stop by topics.exclude", x.view.Partition("t", 0).Command.By)
+		require.Equal(t, "stop by topics.exclude", x.view.Partition("t", 0).Command.By.String())
 		require.Equal(t, epoch.Native, x.view.Partition("t", 0).Log.Open().Kind)
 		var rows []TopicStatus
 		eventually(t, "listed", func() bool { rows, _ = x.m.Topics(); return len(rows) == 2 })

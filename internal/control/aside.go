@@ -28,7 +28,7 @@ func (r Request) goesOn(p *ledger.Partition) bool {
 	}
 	st := stateOf(p)
 	return r.Verb == Start && r.DiscardLocal && len(r.Topics) > 0 && p.Record != nil &&
-		(st == epoch.StateFailed && p.Record.KeepsOwnRecords() || st == epoch.StateLogAlignment && !p.Record.Begun())
+		(st == epoch.StateFailed && p.Record.Causes.OwnRecords || st == epoch.StateLogAlignment && !p.Record.Begun())
 }
 
 // Over reports whether waiting longer changes nothing. One partition's failure doesn't end a verb for the others.

@@ -48,7 +48,7 @@ type Request struct {
 	By   string `json:"by,omitempty"` // the requester, which is stored in the ledger
 }
 
-func (r Request) by() string { return ledger.By(string(r.Verb), r.By) }
+func (r Request) by() ledger.Origin { return ledger.Origin{Verb: string(r.Verb), Who: r.By} }
 
 func (r Request) wait() time.Duration {
 	return time.Duration(min(max(r.WaitMillis, 0), int(MaxWait.Milliseconds()))) * time.Millisecond
@@ -159,7 +159,7 @@ func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledge
 // begun reports whether the partition's newest command comes from this verb and is still pending or in effect.
 func begun(v Verb, p *ledger.Partition) bool {
 	c := p.Command
-	if c == nil || c.Verb() != string(v) {
+	if c == nil || c.By.Verb != string(v) {
 		return false
 	}
 	if p.Record == nil || c.Seq > p.Record.CommandSeq {
@@ -237,11 +237,11 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 func (r Request) needed(p *ledger.Partition) bool {
 	c := p.Command
 	if p.Record == nil {
-		return c == nil || c.Verb() != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
+		return c == nil || c.By.Verb != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
 	}
 	pending := c != nil && c.Seq > p.Record.CommandSeq
 	if pending {
-		return c.Verb() != string(r.Verb) || c.DiscardLocal != r.discards(p) || r.Now && c.CatchUp
+		return c.By.Verb != string(r.Verb) || c.DiscardLocal != r.discards(p) || r.Now && c.CatchUp
 	}
 	st := p.Record.State
 	if r.Verb == Recover {
@@ -253,7 +253,7 @@ func (r Request) needed(p *ledger.Partition) bool {
 	case st == epoch.StateFailed: // a new command triggers another try
 		return true
 	}
-	return p.Record.Desired != goals[r.Verb] || c == nil || c.Verb() != string(r.Verb)
+	return p.Record.Desired != goals[r.Verb] || c == nil || c.By.Verb != string(r.Verb)
 }
 
 // write stores the needed commands and returns their sequence numbers by partition.
@@ -270,7 +270,7 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
 		}
 		if s.o.View.Held(p) && p.Mark() > 0 {
-			c.By = ledger.KeepingMark(c.By, p.Mark())
+			c.By.Mark = p.Mark()
 		}
 		if p.Record != nil {
 			c.Seq = max(c.Seq, p.Record.CommandSeq+1)
@@ -354,7 +354,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		return OutcomeWaiting, "no instance has started to mirror it"
 	}
 	r := p.Record
-	if p.Command != nil && p.Command.Verb() == string(v) {
+	if p.Command != nil && p.Command.By.Verb == string(v) {
 		seq = max(seq, p.Command.Seq)
 	}
 	if seq > r.CommandSeq {
@@ -374,8 +374,8 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	}
 	// A command that the owner has refused has overtaken nothing.
 	refused := c != nil && c.Seq <= r.CommandSeq && r.Desired == goals[v] && r.State == goals[v]
-	if c != nil && !refused && c.Verb() != string(v) && (seq > 0 && c.Seq > seq || seq == 0 && v != Recover && cmp.Or(c.Desired, goals[v]) != goals[v]) {
-		return OutcomeFailed, fmt.Sprintf("overtaken by `%s`", Verb(c.Verb()).Name()+c.By[len(c.Verb()):])
+	if c != nil && !refused && c.By.Verb != string(v) && (seq > 0 && c.Seq > seq || seq == 0 && v != Recover && cmp.Or(c.Desired, goals[v]) != goals[v]) {
+		return OutcomeFailed, fmt.Sprintf("overtaken by `%s`", c.By.Named(Verb(c.By.Verb).Name()))
 	}
 	switch st := r.State; {
 	case v == Recover:

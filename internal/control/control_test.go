@@ -147,7 +147,7 @@ func TestVerbsReachTheOwner(t *testing.T) {
 			require.True(t, res.Done)
 			require.Equal(t, before, s.seq("orders", 0), "%s again writes nothing", x.verb)
 		}
-		require.Equal(t, "start tester", s.view.Partition("orders", 0).Command.By)
+		require.Equal(t, "start tester", s.view.Partition("orders", 0).Command.By.String())
 	})
 }
 

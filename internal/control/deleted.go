@@ -179,7 +179,7 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 // discards reports whether the request lets a partition drop records. A recover does so only for those that the source
 // has lost at once, and never for a failback that has failed.
 func (r Request) discards(p *ledger.Partition) bool {
-	return r.DiscardLocal && (r.Verb != Recover || p.Record.KeepsLostRecords())
+	return r.DiscardLocal && (r.Verb != Recover || p.Record != nil && p.Record.Causes.LostRecords)
 }
 
 // acceptLosses lets the groups and ACLs go that the sources of whole mirrors have lost at once.
@@ -214,7 +214,7 @@ func (s *Service) lostCopies(sel Selection, rep *StopReport) {
 // LookAtFence makes a mirror's topics and partitions equal to its source's, whose clients are behind a fence. Deletions
 // follow if the mirror is configured so. The caller compares the two sides afterwards.
 func (s *Service) LookAtFence(ctx context.Context, mirror string) {
-	r := Request{Verb: ledger.ByFence, Selection: Selection{Mirror: mirror, All: true}}
+	r := Request{Verb: ledger.VerbFence, Selection: Selection{Mirror: mirror, All: true}}
 	s.awaitOrders(ctx, r.Selection, []string{mirror}) // one that is under way may have listed the topics too early
 	_ = s.lookAtSources(ctx, r)
 }

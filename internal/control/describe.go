@@ -177,7 +177,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 			}
 		}
 		if c := p.Command; c != nil && c.Seq > r.CommandSeq {
-			d.Pending, d.CatchingUp = c.Verb(), c.CatchUp
+			d.Pending, d.CatchingUp = c.By.Verb, c.CatchUp
 		}
 		d.WaitingFor, d.Filling = s.WaitingFor(p, instances), s.o.View.Filling(p) != nil
 		switch r.State {

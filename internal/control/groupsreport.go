@@ -193,7 +193,7 @@ func (s *Service) groupReport(parts []*ledger.Partition, only []string, current 
 				o.Source.Offset = -1
 			}
 			out.Offsets = append(out.Offsets, GroupOffset{
-				Group: o.Group, Topic: p.Topic, Partition: p.Partition, State: o.State, Error: o.Error, Owed: o.Owed, Skips: o.Skips(),
+				Group: o.Group, Topic: p.Topic, Partition: p.Partition, State: o.State, Error: o.Error, Owed: o.Owed, Skips: o.Skips,
 				SourceOffset: max(cmp.Or(o.Held, &o.Source).Offset, -1), DestinationOffset: max(o.Here, -1),
 			})
 		}

@@ -16,7 +16,7 @@ func (s *Service) GroupsAtStop(ctx context.Context, parts []*ledger.Partition, o
 
 // LookAtSource has a mirror take in its source's new topics now. If that fails, the next refresh finds them.
 func (s *Service) LookAtSource(ctx context.Context, mirror string) {
-	_ = s.lookAtSources(ctx, Request{Verb: "switch", Selection: Selection{Mirror: mirror, All: true}})
+	_ = s.lookAtSources(ctx, Request{Verb: ledger.VerbSwitch, Selection: Selection{Mirror: mirror, All: true}})
 }
 
 // switchAllows refuses a verb that would interfere with a switch, or cut what its clients have written.

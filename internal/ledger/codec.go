@@ -131,6 +131,7 @@ func decodeRecord(k Key, value []byte) (*Record, error) {
 		Lineage: j.Lineage, TopicID: j.TopicID, SourceTopicID: j.SourceTopicID, SourceCluster: j.SourceCluster,
 		Path: j.Path, Pairs: j.Pairs, DiscardLocal: j.DiscardLocal,
 		CommandSeq: j.CommandSeq, Past: j.Past, SourceLineage: j.SourceLineage, SourcePast: j.SourcePast, Left: j.Left, Cut: j.Cut, Checked: j.Checked, CutAt: j.CutAt,
+		Causes: decodeCauses(j.Error, j.Left),
 	}
 	if err := r.validate(); err != nil {
 		return nil, err

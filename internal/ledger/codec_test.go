@@ -64,13 +64,13 @@ func sampleCheckpoint() *Checkpoint {
 }
 
 func sampleInstance() *Instance {
-	return &Instance{ID: "a", Version: "1", Address: "x:1", Started: time.Unix(1, 0).UTC(), Lease: time.Unix(2, 0).UTC(), ServesUntil: time.Unix(2, 0).UTC(), Applied: slices.Repeat([]int64{7}, Partitions), Mirrors: map[string]map[string]string{"dc1": {"acks": "0a"}}}
+	return &Instance{ID: "a", Version: "1", release: "1", Address: "x:1", Started: time.Unix(1, 0).UTC(), Lease: time.Unix(2, 0).UTC(), ServesUntil: time.Unix(2, 0).UTC(), Applied: slices.Repeat([]int64{7}, Partitions), Mirrors: map[string]map[string]string{"dc1": {"acks": "0a"}}}
 }
 
 func sampleCommand() *Command {
 	return &Command{
 		Mirror: "dc1", Topic: "orders", Partition: 3, Desired: epoch.StateStopped, Seq: 9, Recover: true, DiscardLocal: true,
-		By: "me", At: time.Unix(4, 0).UTC(),
+		By: Origin{Verb: "me"}, At: time.Unix(4, 0).UTC(),
 	}
 }
 
@@ -207,7 +207,9 @@ func TestNewerFormatsAreRefused(t *testing.T) {
 // Every field of the exported types is stored: none is forgotten when one is
 // added.
 func TestEveryFieldIsStored(t *testing.T) {
-	for _, v := range []any{*sampleRecord(), *sampleCheckpoint(), *sampleInstance(), *sampleCommand(), *sampleSettings(), *sampleConfigs(), *sampleACLs(), sampleACLs().Rules[0]} {
+	record, command := sampleRecord(), sampleCommand()
+	record.Causes.OwnRecords, command.CatchUp = true, true // the golden files have neither, so texts_test.go stores them
+	for _, v := range []any{*record, *sampleCheckpoint(), *sampleInstance(), *command, *sampleSettings(), *sampleConfigs(), *sampleACLs(), sampleACLs().Rules[0]} {
 		rv := reflect.ValueOf(v)
 		for i := range rv.NumField() {
 			require.False(t, rv.Field(i).IsZero() && rv.Type().Field(i).IsExported() && sinceOf(rv.Type().Field(i)) == 0, "%T.%s has no value in the sample", v, rv.Type().Field(i).Name)

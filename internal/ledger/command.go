@@ -8,28 +8,39 @@ import (
 // Command holds the state that the operator wants for a mirror partition. Any instance may write it. The partition's
 // owner obeys it once, if Seq is above the record's CommandSeq, and then updates CommandSeq.
 type Command struct {
-	Mirror    string `json:"mirror"`
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
+	Mirror    string
+	Topic     string
+	Partition int32
 
-	Desired State `json:"desired,omitempty"` // MIRRORING, PAUSED, STOPPED, or "" for no change
+	Desired State // MIRRORING, PAUSED, STOPPED, or "" for no change
 	// Seq rises with each command. It is the Unix time in ms, or the previous Seq plus one if that is higher.
-	Seq          int64     `json:"seq"`
-	Recover      bool      `json:"recover,omitempty"`      // return from FAILED to the previous state, and reset the retries
-	DiscardLocal bool      `json:"discardLocal,omitempty"` // start: drop local records that the source lacks
-	By           string    `json:"by,omitempty"`           // the requester
-	At           time.Time `json:"at"`
+	Seq          int64
+	Recover      bool // return from FAILED to the previous state, and reset the retries
+	DiscardLocal bool // start: drop local records that the source lacks
+	By           Origin
+	At           time.Time
 	// CatchUp makes a stop wait until the partition has reached the source's
 	// end. The command stays pending meanwhile, so a new owner starts over with it.
-	CatchUp bool `json:"catchUp,omitempty" since:"3"`
+	CatchUp bool
 }
 
 // Key is the command's key in the ledger topic.
 func (c *Command) Key() string { return CommandKey(c.Topic, c.Partition) }
 
+// commandJSON is the stored form of a [Command].
 type commandJSON struct {
-	V int `json:"v"`
-	Command
+	V         int    `json:"v"`
+	Mirror    string `json:"mirror"`
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+
+	Desired      State     `json:"desired,omitempty"`
+	Seq          int64     `json:"seq"`
+	Recover      bool      `json:"recover,omitempty"`
+	DiscardLocal bool      `json:"discardLocal,omitempty"`
+	By           string    `json:"by,omitempty"`
+	At           time.Time `json:"at"`
+	CatchUp      bool      `json:"catchUp,omitempty" since:"3"`
 }
 
 func decodeCommand(k Key, value []byte) (*Command, error) {
@@ -43,10 +54,16 @@ func decodeCommand(k Key, value []byte) (*Command, error) {
 	case j.Desired != "" && !j.Desired.Valid():
 		return nil, fmt.Errorf("unknown desired state %q", j.Desired)
 	}
-	return &j.Command, nil
+	return &Command{
+		Mirror: j.Mirror, Topic: j.Topic, Partition: j.Partition, Desired: j.Desired, Seq: j.Seq,
+		Recover: j.Recover, DiscardLocal: j.DiscardLocal, By: decodeOrigin(j.By), At: j.At, CatchUp: j.CatchUp,
+	}, nil
 }
 
 // Encode writes a value in the oldest format that holds it.
 func (c *Command) Encode() ([]byte, error) {
-	return marshal(KindCommand, c.Key(), &commandJSON{Command: *c})
+	return marshal(KindCommand, c.Key(), &commandJSON{
+		Mirror: c.Mirror, Topic: c.Topic, Partition: c.Partition, Desired: c.Desired, Seq: c.Seq,
+		Recover: c.Recover, DiscardLocal: c.DiscardLocal, By: c.By.String(), At: c.At, CatchUp: c.CatchUp,
+	})
 }

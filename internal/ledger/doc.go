@@ -19,10 +19,11 @@
 //
 // # Files
 //
-//   - Entries: record.go, left.go, checkpoint.go, command.go, instance.go, mirrorsettings.go, added.go and note.go.
-//     subject.go declares notes, as moves.go and stopnotes.go do. scopes_generated.go follows from all declarations.
-//   - Storage: key.go, codec.go and format.go. name.go finds the topic, topic.go creates it, and lost.go deals with
-//     its loss.
+//   - Entries: record.go, left.go, checkpoint.go, command.go, origin.go, instance.go, mirrorsettings.go, added.go and
+//     note.go. subject.go declares notes, as moves.go and stopnotes.go do. scopes_generated.go follows from all
+//     declarations.
+//   - Storage: key.go, codec.go, format.go and texts.go. name.go finds the topic, topic.go creates it, and lost.go
+//     deals with its loss.
 //   - Reading: follow.go fetches into view.go, snapshot.go and index.go, and feed.go reports changes. live.go and
 //     lookup.go add facts that only this instance knows.
 //   - Writing: writer.go, with txn.go for transactions, group.go for writes that share one, and plain.go for those

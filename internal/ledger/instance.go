@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
 // Instance is the ledger entry of one running Lockstep process, which is its only writer.
@@ -28,13 +29,19 @@ type Instance struct {
 
 	moves    bool // see servesMoves
 	prepares bool // see servesPrepared
+	seats    bool // see AllServeSeats
+	release  string
 }
 
 // unreadable returns a placeholder for an instance whose entry can't be read, such as a newer program's. That instance
 // has just renewed its entry, so owners wait for it as for any other (H10).
 func unreadable(id string, until time.Time) *Instance {
-	return &Instance{ID: id, Version: "not known: its record can't be read here", Lease: until, ServesUntil: until, moves: true}
+	const unknown = "not known: its record can't be read here"
+	return &Instance{ID: id, Version: unknown, Lease: until, ServesUntil: until, moves: true, release: unknown}
 }
+
+// Release returns the [version.Release] of an instance that was read from the ledger.
+func (i *Instance) Release() string { return i.release }
 
 // siteEntry stands among the mirrors, whose names have no @. It is no field, so that earlier releases can read the entry.
 const siteEntry = "@site"
@@ -89,6 +96,7 @@ func decodeInstance(k Key, value []byte) (*Instance, error) {
 	}
 	j.Version, j.moves = strings.CutSuffix(j.Version, servesMoves)
 	j.Version, j.prepares = strings.CutSuffix(j.Version, servesPrepared)
+	j.release, j.seats = version.Release(j.Version), strings.Contains(j.Mirrors[siteEntry]["seats"], "consumer")
 	return &j.Instance, nil
 }
 
@@ -127,9 +135,7 @@ func AllServePrepared(instances []*Instance, now time.Time) bool {
 
 // AllServeSeats reports whether every instance that may still serve translates members to their seats.
 func AllServeSeats(instances []*Instance, now time.Time) bool {
-	return !slices.ContainsFunc(instances, func(i *Instance) bool {
-		return !strings.Contains(i.Mirrors[siteEntry]["seats"], "consumer") && i.mayServe(now)
-	})
+	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.seats && i.mayServe(now) })
 }
 
 func (i *Instance) mayServe(now time.Time) bool {

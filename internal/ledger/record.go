@@ -61,6 +61,8 @@ type Record struct {
 	StateEpoch int64
 	Error      string // why FAILED; while STOPPED, why the newest start was refused
 	Retries    int    // tries since the last success
+	// Causes are what decoding has found in Error and Left.Why. Encode ignores them, so only a record that was read has any.
+	Causes Causes
 
 	Log epoch.Log // start, spans, chain, bump, maxEpoch
 	// Shadow is the log that will replace Log while a compacted topic is being rebuilt, and nil otherwise (H15). The
@@ -102,6 +104,13 @@ type Record struct {
 	Checked int32
 }
 
+// Causes are the reasons for a record's state on which code acts. People read them in the record's texts.
+type Causes struct {
+	LostRecords bool // the partition is FAILED because it keeps what its source has lost at once
+	OwnRecords  bool // an alignment may not cut the partition's records unasked
+	LeftFailed  bool // the latest stop could not catch up, because the partition was FAILED
+}
+
 // Cut holds the offsets [From, End) that a start removed from the log shown. The range may be empty.
 type Cut struct {
 	From int64 `json:"from"`
@@ -141,6 +150,7 @@ func (r *Record) Begun() bool { return !r.TopicID.IsZero() || len(r.Log.Spans) >
 func (r *Record) Next() *Record {
 	n := *r
 	n.StateEpoch++
+	n.Causes = Causes{} // they would outlive a change of the texts
 	n.Path = slices.Clone(r.Path)
 	n.Pairs = slices.Clone(r.Pairs)
 	n.Past = slices.Clone(r.Past)

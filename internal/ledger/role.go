@@ -2,7 +2,6 @@ package ledger
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -56,7 +55,7 @@ func (c Clients) Of(p *Partition) sites.Partition {
 	r := c.Under(p.Mark())
 	if r.State = p.Record.State; p.Command != nil {
 		r.Asked, r.Pending = p.Command.Desired, p.Command.Seq > p.Record.CommandSeq
-		r.Prepared = r.Mark > 0 && p.Command.Prepared()
+		r.Prepared = r.Mark > 0 && p.Command.By.Prepared
 	}
 	return r
 }
@@ -88,7 +87,7 @@ func (v *View) Complete(p *Partition) bool {
 // only the stop can tell those who are ahead where the log ends (W35). It takes no lock.
 func (v *View) Provisional(p *Partition) bool {
 	if v.Due(p) {
-		return strings.HasPrefix(p.Command.By, preparedLost)
+		return p.Command.By.Lost
 	}
 	return p.Mark() > 0 && (epoch.Book{Log: &p.Record.Log}).BeforeCut() && v.Role(p).Undecided() &&
 		slices.ContainsFunc(p.Record.Pairs, func(pair Pair) bool { return pair.Cluster == p.Record.SourceCluster && pair.Unsettled != nil })

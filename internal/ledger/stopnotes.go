@@ -1,9 +1,9 @@
 package ledger
 
 import (
+	"encoding/json"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -31,16 +31,22 @@ type StopOrder struct {
 	Home int32 `json:"home"`
 	// LookOnly has new partitions mirrored, but not stopped.
 	LookOnly bool      `json:"lookOnly,omitempty"`
-	By       string    `json:"by,omitempty"`
+	By       Origin    `json:"by,omitempty"`
 	At       time.Time `json:"at"`
 }
 
-// ByFence begins the By of an order that a switch gives behind its fence. It is no field, so that earlier releases can
-// read the order.
-const ByFence = "fence"
+// MarshalJSON leaves an empty By out, which omitempty does not do for a struct. At is repeated so that it stays the last field.
+func (o StopOrder) MarshalJSON() ([]byte, error) {
+	type fields StopOrder
+	return json.Marshal(struct {
+		fields
+		By string    `json:"by,omitempty"`
+		At time.Time `json:"at"`
+	}{fields(o), o.By.String(), o.At})
+}
 
 // AtFence reports whether a switch has given the order behind its fence.
-func (o *StopOrder) AtFence() bool { return o.LookOnly && strings.HasPrefix(o.By, ByFence) }
+func (o *StopOrder) AtFence() bool { return o.LookOnly && o.By.Verb == VerbFence }
 
 // Matcher returns a function that reports whether the order means a topic.
 func (o *StopOrder) Matcher() (func(topic string) bool, error) {

@@ -189,61 +189,17 @@ func (v *View) Fronted(mirror string, now time.Time) bool {
 	})
 }
 
-// markPrefix begins Command.By of a switch's commands. The mark is no field, so that earlier releases can read them.
-const markPrefix = "switch #"
-
-// Marked returns the [Command.By] of a command that a switch gives in the state seq.
-func Marked(seq int64) string { return markPrefix + strconv.FormatInt(seq, 10) }
-
-// keptMark follows an operator's name in Command.By.
-const keptMark = " under " + markPrefix
-
-// KeepingMark returns the [Command.By] of an operator's command for a partition that a switch holds. The partition must
-// stay read-only while that command waits, and if it is refused, because the clients write to the other cluster.
-func KeepingMark(by string, mark int64) string { return by + keptMark + strconv.FormatInt(mark, 10) }
-
-// These begin Command.By of a prepared stop. Earlier releases take it for any stop of that switch.
-const (
-	prepared     = "switch prepared"
-	preparedLost = prepared + " --lost"
-)
-
-// Preparing returns the [Command.By] of a stop that may follow the decision of the attempt whose fence has the state seq.
-func Preparing(seq int64, lost bool) string {
-	if lost {
-		return KeepingMark(preparedLost, seq)
-	}
-	return KeepingMark(prepared, seq)
-}
-
-// Prepared reports whether the command comes from [Preparing]. c may be nil.
-func (c *Command) Prepared() bool { return c != nil && strings.HasPrefix(c.By, prepared) }
-
-// Prepared reports whether the partition, which may be nil, has such a command and is not STOPPED yet.
+// Prepared reports whether the partition, which may be nil, has a stop that is [Origin.Prepared], and is not STOPPED yet.
 func (p *Partition) Prepared() bool {
-	return p != nil && p.Command.Prepared() && p.Mark() > 0 && p.Record.State != epoch.StateStopped
+	return p.Mark() > 0 && p.Command.By.Prepared && p.Record.State != epoch.StateStopped
 }
 
-// Mark returns the [Command.Mark] of the partition's newest command.
+// Mark returns the [Origin.Mark] of the partition's newest command.
 func (p *Partition) Mark() int64 {
 	if p == nil || p.Command == nil || p.Record == nil || p.Command.Seq < p.Record.CommandSeq {
 		return 0
 	}
-	return p.Command.Mark()
-}
-
-// Mark returns the Seq of the state in which a switch gave the command, or the mark that an operator's command has
-// kept, or 0.
-func (c *Command) Mark() int64 {
-	number, ok := strings.CutPrefix(c.By, markPrefix)
-	if !ok {
-		_, number, ok = strings.Cut(c.By, keptMark)
-	}
-	if !ok {
-		return 0
-	}
-	mark, _ := strconv.ParseInt(number, 10, 64)
-	return mark
+	return p.Command.By.Mark
 }
 
 // ErrOvertaken means that the ledger holds another state than the one proposed.

@@ -1,51 +1,104 @@
 package ledger
 
 import (
-	"cmp"
+	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Earlier releases refuse a field that they don't know, so a few facts are stored inside texts. Each has its one writer
-// and its one parser here, or beside [Marked] and [ByFence]. Their words are a stored format and must not change.
+// Earlier releases refuse a field that they don't know, so a few facts are stored inside texts. Decoding turns them into fields,
+// and nothing else parses them. Their words are a stored format and must not change.
 
-// By returns the By of a [Command] or a [StopOrder].
-func By(verb, who string) string { return strings.TrimSpace(verb + " " + who) }
+// These are the words of an [Origin]. Its forms are:
+//
+//	stop ann@host
+//	stop ann@host under switch #7
+//	switch #7
+//	switch prepared under switch #7
+//	switch prepared --lost under switch #7
+const (
+	markPrefix   = VerbSwitch + " #"
+	keptMark     = " under " + markPrefix
+	prepared     = VerbSwitch + " prepared"
+	preparedLost = prepared + " --lost"
+	// noMark replaces keptMark in an operator's name, where every release would take it for a mark. It must not end in a space,
+	// which could begin another keptMark.
+	noMark = " under switch no."
+)
 
-// Verb returns the verb that gave the command.
-func (c *Command) Verb() string {
-	verb, _, _ := strings.Cut(c.By, " ")
-	return verb
+// String returns the stored text. An origin that was decoded and not changed has the text that it came from.
+func (o Origin) String() string {
+	if o.odd != "" && decodeOrigin(o.odd) == o {
+		return o.odd
+	}
+	return o.usual()
 }
 
-// Requester names who gave the command, which may be nil.
-func (c *Command) Requester() string {
-	if c == nil {
-		return "an operator"
+func (o Origin) usual() string {
+	mark := strconv.FormatInt(o.Mark, 10)
+	switch {
+	case o.Verb == VerbSwitch && o.Prepared && o.Lost:
+		return preparedLost + keptMark + mark
+	case o.Verb == VerbSwitch && o.Prepared:
+		return prepared + keptMark + mark
+	case o.Verb == VerbSwitch && o.Mark == 0:
+		return VerbSwitch
+	case o.Verb == VerbSwitch:
+		return markPrefix + mark
 	}
-	if c.Verb() == "switch" {
-		return "a switch"
+	text := o.Verb + strings.TrimRightFunc(strings.ReplaceAll(" "+o.Who, keptMark, noMark), unicode.IsSpace)
+	if o.Mark != 0 {
+		text += keptMark + mark
 	}
-	_, who, _ := strings.Cut(c.By, " ")
-	return cmp.Or(strings.TrimPrefix(who, "by "), "an operator")
+	return text
+}
+
+// decodeOrigin accepts any text, because the releases have stored operators' names unchecked.
+func decodeOrigin(text string) Origin {
+	o := Origin{Prepared: strings.HasPrefix(text, prepared), Lost: strings.HasPrefix(text, preparedLost)}
+	name := text
+	if number, ok := strings.CutPrefix(text, markPrefix); ok {
+		o.Mark, _ = strconv.ParseInt(number, 10, 64) // what is no number is no mark
+	} else if before, number, ok := strings.Cut(text, keptMark); ok {
+		if o.Mark, _ = strconv.ParseInt(number, 10, 64); o.Mark != 0 {
+			name = before
+		}
+	}
+	if o.Verb, o.Who, _ = strings.Cut(name, " "); o.Verb == VerbSwitch {
+		o.Who = ""
+	}
+	if o.usual() != text {
+		o.odd = text
+	}
+	return o
+}
+
+// MarshalText returns the stored text.
+func (o Origin) MarshalText() ([]byte, error) { return []byte(o.String()), nil }
+
+// UnmarshalText reads a stored text, and never fails.
+func (o *Origin) UnmarshalText(text []byte) error {
+	*o = decodeOrigin(string(text))
+	return nil
 }
 
 const wasFailed = "it was FAILED: "
 
-// WhyFailed returns the [Left.Why] of a failover that could not catch up because its partition was FAILED.
+// WhyFailed returns the [Left.Why] that is decoded as [Causes.LeftFailed].
 func WhyFailed(cause string) string { return wasFailed + cause }
-
-// WasFailed reports whether Why comes from [WhyFailed].
-func (l *Left) WasFailed() bool { return strings.HasPrefix(l.Why, wasFailed) }
 
 const recordsLost = "the source has lost many records at once"
 
-// RecordsLost returns the [Record.Error] of a partition that is FAILED because it keeps what its source has lost at once.
+// RecordsLost returns the part of a [Record.Error] that is decoded as [Causes.LostRecords].
 func RecordsLost(detail string) string { return recordsLost + ": " + detail }
 
-// KeepsLostRecords reports whether Error holds a text of [RecordsLost]. r may be nil.
-func (r *Record) KeepsLostRecords() bool { return r != nil && strings.Contains(r.Error, recordsLost) }
-
-// KeepsOwnRecords reports whether Error says that an alignment may not cut the partition's records unasked.
-func (r *Record) KeepsOwnRecords() bool { return strings.Contains(r.Error, epoch.OwnRecords) }
+// decodeCauses finds the words anywhere in an error, because errors are wrapped on their way into a record.
+func decodeCauses(failure string, left *Left) Causes {
+	return Causes{
+		LostRecords: strings.Contains(failure, recordsLost),
+		OwnRecords:  strings.Contains(failure, epoch.OwnRecords),
+		LeftFailed:  left != nil && strings.HasPrefix(left.Why, wasFailed),
+	}
+}

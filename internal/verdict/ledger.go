@@ -184,7 +184,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 	}
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
 	switch {
-	case r.KeepsOwnRecords() && (e.Held || r.State == epoch.StateFailed):
+	case r.Causes.OwnRecords && (e.Held || r.State == epoch.StateFailed):
 		t.Kind, t.Title, t.Cause = KindFailed, "with local records", "they were written on the destination, and nothing says that the source has them"
 		t.Remedy, t.Command = "Unless clients need them there, cut them. They can be exported afterwards.", c.Run("failback", "--topic", e.Topic, "--discard-local")
 	case e.Held && r.Error != "":
@@ -204,7 +204,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 			Kind: KindLate, Title: "with late records on the source", Cause: "the failover left them behind, or somebody still writes to the source",
 			Remedy: "Move any such producer to the destination. Then export or append the records.", Command: c.Run("late list"),
 		}
-	case r.State == epoch.StateFailed && r.KeepsLostRecords():
+	case r.State == epoch.StateFailed && r.Causes.LostRecords:
 		t = lostRecords(r.Error, c.Name)
 	case r.State == epoch.StateFailed:
 		t.Kind, t.Title, t.Cause = KindFailed, "FAILED", r.Error

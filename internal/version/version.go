@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/debug"
+	"strings"
 )
 
 // Version is set by the build (Makefile); empty in plain go builds.
@@ -16,6 +17,12 @@ const follows = "0.5"
 // String names the build, as instances tell it to each other.
 func String() string {
 	return fmt.Sprintf("lockstep %s (%s, %s/%s)", build(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
+}
+
+// Release returns a result of [String] without its platform, which may differ among the instances of one release.
+func Release(build string) string {
+	release, _, _ := strings.Cut(build, " (")
+	return release
 }
 
 // Full is what `lockstep version` prints: [String] and the release that the build follows.

@@ -42,7 +42,7 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		running = running || r.State != epoch.StateStopped
 		role := v.Role(p)
 		c.Follows, c.Overtaken = c.Follows || role.Follows(), c.Overtaken || role.Awaited() && role.Pending
-		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.Mark() == 0 {
+		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.By.Mark == 0 {
 			c.Stop = cmd.At
 		}
 		if open := r.Log.Open(); open != nil {

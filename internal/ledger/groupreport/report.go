@@ -63,6 +63,8 @@ type Offset struct {
 	Stale bool `json:"stale,omitempty"`
 	// Held is a newer commit of the source that waits for the group's output (R9).
 	Held *Commit `json:"held,omitempty"`
+	// Skips is the number of records that the group would skip, or 0. It is stored as an Error of [WouldSkip].
+	Skips int64 `json:"-"`
 }
 
 // Unknown is an offset that could not be read.

@@ -1,6 +1,8 @@
 package groupreport
 
 import (
+	"bytes"
+	"encoding/json"
 	"fmt"
 	"regexp"
 	"slices"
@@ -13,12 +15,18 @@ import (
 // release shows.
 func WouldSkip(n int64) string { return "would skip " + plural.Of(n, "record") }
 
-// Skips returns the number of records that the group would skip, or 0.
-func (o *Offset) Skips() (n int64) {
-	if _, err := fmt.Sscanf(o.Error, "would skip %d", &n); err != nil {
-		return 0
+// UnmarshalJSON fills in Skips. It refuses an unknown field, as the notes that hold an offset do.
+func (o *Offset) UnmarshalJSON(value []byte) error {
+	type fields Offset
+	d := json.NewDecoder(bytes.NewReader(value))
+	d.DisallowUnknownFields()
+	if err := d.Decode((*fields)(o)); err != nil {
+		return err
 	}
-	return n
+	if o.Error != "" {
+		_, _ = fmt.Sscanf(o.Error, "would skip %d", &o.Skips) // any other error skips nothing
+	}
+	return nil
 }
 
 var plainName = regexp.MustCompile(`\A[\w.:@/+=,-]{1,100}\z`)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -20,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
 // A move copies the ledger from its former name to today's:
@@ -140,10 +140,10 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 			}
 		}
 	}
-	release := func(v string) string { v, _, _ = strings.Cut(v, " ("); return v } // without the platform
+	own := version.Release(m.Release)
 	for _, i := range running(m.from) {
-		if release(i.Version) != release(m.Release) {
-			return fmt.Errorf("instance %q runs another release (%s) than this command (%s): upgrade or end it first", i.ID, release(i.Version), release(m.Release))
+		if i.Release() != own {
+			return fmt.Errorf("instance %q runs another release (%s) than this command (%s): upgrade or end it first", i.ID, i.Release(), own)
 		}
 	}
 	waiting, cancel := context.WithTimeout(ctx, m.Patience)

@@ -117,7 +117,7 @@ func (a *arrival) noteMoving(c comparison) {
 		a.moving[name] = t.parts
 	}
 	for _, p := range a.takenOrComplete() {
-		if end, _ := c.end(keyOf(p)); a.force && switchover.Stopped(p) && p.Position() < end && p.Record.Left.WasFailed() {
+		if end, _ := c.end(keyOf(p)); a.force && switchover.Stopped(p) && p.Position() < end && p.Record.Causes.LeftFailed {
 			a.goWithout(keyOf(p))
 		} else {
 			a.moving[p.Topic] = append(a.moving[p.Topic], p)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -39,9 +38,8 @@ func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 	silent, builds := maps.Clone(all), map[string]bool{}
 	for _, i := range s.View.Instances() {
 		if time.Now().Before(i.Lease) {
-			build, _, _ := strings.Cut(i.Version, " (") // the platform follows
 			delete(silent, i.ID)
-			builds[build] = true
+			builds[i.Release()] = true
 		}
 	}
 	switch ids := slices.Sorted(maps.Keys(silent)); {

@@ -84,7 +84,7 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 			d.Busy = append(d.Busy, p.Topic)
 		}
 		switch early := p.Record.State == epoch.StateStopping || p.Record.State == epoch.StateStopped; {
-		case !p.Command.Prepared() || p.Mark() != a.st.Seq:
+		case p.Command == nil || !p.Command.By.Prepared || p.Mark() != a.st.Seq:
 		case early || !served:
 			return at, errors.New("an instance of an earlier release has started meanwhile: switch again")
 		case preparedFor(p, a.st.Seq) && !a.without.has(keyOf(p)) && p.Log.Open() != nil:

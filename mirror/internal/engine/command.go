@@ -79,6 +79,12 @@ func (p *Partition) pendingCommand() *ledger.Command {
 	return s.Command
 }
 
+// awaitsSwitch reports whether the pending command is a prepared stop. mu is held.
+func (p *Partition) awaitsSwitch() bool {
+	cmd := p.pendingCommand()
+	return cmd != nil && cmd.By.Prepared
+}
+
 // forLostSource reports whether a command's mark is that of a switch which leaves a lost source behind. mu is held.
 func (p *Partition) forLostSource(mark int64) bool {
 	return p.eng.store.Clients(p.rec.Mirror).Under(mark).SourceLost()
@@ -111,7 +117,7 @@ func (p *Partition) obey(ctx context.Context) error {
 		return nil
 	}
 	leaves, due := p.leaves(cmd), p.watchDue()
-	again := cmd != nil && cmd.Desired == epoch.StateStopped && p.rec.Log.Open() != nil && p.forLostSource(cmd.Mark())
+	again := cmd != nil && cmd.Desired == epoch.StateStopped && p.rec.Log.Open() != nil && p.forLostSource(cmd.By.Mark)
 	st := p.asStopped()
 	p.mu.Unlock()
 	refused := ""

@@ -40,7 +40,7 @@ func (p *Partition) Complete(d *completenote.Drained, v stops.Permit) (done, soo
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s, cmd := p.look(), p.pendingCommand()
-	if !p.mayComplete() || !cmd.Prepared() || cmd.Seq != v.Seq {
+	if !p.mayComplete() || !p.awaitsSwitch() || cmd.Seq != v.Seq {
 		return false, false
 	}
 	end := s.Tail.Position
@@ -138,7 +138,7 @@ func (p *Partition) CompleteBounds() (_ groups.Bounds, ok bool) {
 // holdsPrepared reports whether a prepared stop has to wait. After the decision, only a complete partition can afford to,
 // and only until a client wants it. Any other could still follow the source. mu is held.
 func (p *Partition) holdsPrepared(cmd *ledger.Command) bool {
-	switch v, role := p.probe.stop, p.eng.store.Clients(p.rec.Mirror).Under(cmd.Mark()); {
+	switch v, role := p.probe.stop, p.eng.store.Clients(p.rec.Mirror).Under(cmd.By.Mark); {
 	case v.Seq == cmd.Seq && v.Released:
 		return false
 	case !role.Undecided():

@@ -235,7 +235,7 @@ func (p *Partition) Poke() {
 		p.wake.Wake()
 	}
 	// A switch prepares a stop for every partition, and all that follow changes would still be looking at them behind its fence.
-	if _, quiet := p.member.Quiet(); !quiet || p.isPending() || !p.pendingCommand().Prepared() {
+	if _, quiet := p.member.Quiet(); !quiet || p.isPending() || !p.awaitsSwitch() {
 		p.notePending()
 	}
 }

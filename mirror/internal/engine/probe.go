@@ -80,17 +80,17 @@ func (p *Partition) knownPosition(s pipeline.Snapshot) int64 {
 func (p *Partition) holdsBack(cmd *ledger.Command) bool {
 	r := p.rec
 	switch {
-	case cmd.Prepared() && r.State != epoch.StateStopped && r.State != epoch.StateStopping:
+	case cmd.By.Prepared && r.State != epoch.StateStopped && r.State != epoch.StateStopping:
 		return p.holdsPrepared(cmd)
 	case !cmd.CatchUp, p.eng.Mirror != r.Mirror, r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
 		return false
-	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).Under(cmd.Mark()).Awaited():
+	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).Under(cmd.By.Mark).Awaited():
 		// A failover doesn't wait for a partition that has not begun. If the source returns, its clients must not wait for that.
 		return false
 	case r.Log.Open() == nil && r.Lineage == "", r.Log.Open() != nil && r.Log.Open().Kind == epoch.Native:
 		// An operator's stop calls off a start. Catching up would cut the local records
 		// that the operator wants to keep. A switch wants the source's log instead.
-		if cmd.Mark() == 0 {
+		if cmd.By.Mark == 0 {
 			return false
 		}
 	}

@@ -29,7 +29,7 @@ func (p *Partition) isPending() bool {
 		return false
 	case p.shadowing():
 		return true
-	case p.pendingCommand() != nil && !p.pendingCommand().Prepared(): // a switch gives those to all, and wakes them itself
+	case p.pendingCommand() != nil && !p.awaitsSwitch(): // a switch gives those to all, and wakes them itself
 		return true
 	case is[running](p.state):
 		return false

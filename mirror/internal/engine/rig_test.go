@@ -126,7 +126,16 @@ func (s *fakeStore) PutNoted(_ context.Context, r *ledger.Record, notes ...*ledg
 	if err := r.Log.Validate(); err != nil {
 		return err
 	}
+	stored, err := r.Encode()
+	if err != nil {
+		return err
+	}
+	read, err := ledger.Decode([]byte(r.Key()), stored)
+	if err != nil {
+		return err
+	}
 	c := *r
+	c.Causes = read.(*ledger.Record).Causes // as a view shows them
 	s.puts = append(s.puts, &c)
 	for _, note := range notes {
 		if note != nil {

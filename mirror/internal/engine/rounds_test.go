@@ -109,7 +109,7 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 	// An election may take all that the source had. The mirror then keeps its records until it is told otherwise.
 	advised := func(m *site) bool {
 		rec, c := m.rec(), m.part().Command
-		lost := unclean && rec.State == epoch.StateFailed && rec.KeepsLostRecords()
+		lost := unclean && rec.State == epoch.StateFailed && rec.Causes.LostRecords
 		if lost && (c == nil || c.Seq <= rec.CommandSeq) {
 			m.command(ledger.Command{Recover: true, DiscardLocal: true, At: time.Now()})
 		}
@@ -144,7 +144,7 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 		}
 		mirror.meta()
 		// A failover is the other advice after a loss.
-		if rec := mirror.rec(); rec.State == epoch.StateFailed && (!unclean || !rec.KeepsLostRecords()) {
+		if rec := mirror.rec(); rec.State == epoch.StateFailed && (!unclean || !rec.Causes.LostRecords) {
 			t.Fatalf("%s: %s", mirror.name, rec.Error)
 		}
 		mirror.want(epoch.StateStopped)

@@ -52,10 +52,10 @@ func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 // stopClean begins the stop of a switch without a ledger write, if the partition is clean. mu is held.
 func (p *Partition) stopClean(cmd *ledger.Command) bool {
 	v := p.probe.stop
-	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.Mark() == 0 || v.Seq != cmd.Seq {
+	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 || v.Seq != cmd.Seq {
 		return false
 	}
-	if p.look(); !is[complete](p.state) && (!is[running](p.state) || p.forLostSource(cmd.Mark()) || !v.Asked || v.Why != "") {
+	if p.look(); !is[complete](p.state) && (!is[running](p.state) || p.forLostSource(cmd.By.Mark) || !v.Asked || v.Why != "") {
 		return false
 	}
 	at := p.cleanEnd()

@@ -145,7 +145,7 @@ func TestSkipAtTheStop(t *testing.T) {
 		r.commit(r.b, "g", "in", 0, 990, 0)
 		behind := r.stop().Behind
 		require.Len(t, behind, 1)
-		require.EqualValues(t, 980, behind[0].Skips())
+		require.EqualValues(t, 980, behind[0].Skips)
 		r.restart()
 		r.commit(r.b, "later", "in", 0, 500, 0)
 		r.request(1, true)

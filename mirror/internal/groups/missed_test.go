@@ -32,7 +32,7 @@ func TestAGroupBeforeTheCopysStartIsNamed(t *testing.T) {
 		row, listed := r.s.row(r.s.groups["slow"], &r.s.groups["slow"].entries[0])
 		require.True(t, listed, "a stop reports it")
 		require.Equal(t, "before_begin", row.State)
-		require.Zero(t, row.Skips(), "it can't be set back")
+		require.Zero(t, row.Skips, "it can't be set back")
 
 		r.commit(r.a, "slow", "t", 0, 600, -1)
 		r.commit(r.a, "stale", "t", 0, 500, -1)

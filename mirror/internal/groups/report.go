@@ -112,7 +112,7 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 	case d.Commit: // only the leader epoch differs
 		reason = Synced
 	case reason == Moved && e.skips > 0:
-		row.Error = groupreport.WouldSkip(e.skips)
+		row.Skips, row.Error = e.skips, groupreport.WouldSkip(e.skips)
 	}
 	if e.held && e.read.At >= 0 {
 		if v, _ := e.part.bounds.valid(e.read.Offset); e.part.bounds.clamp(v).At != e.dst.At {
@@ -157,7 +157,7 @@ func (s *Sync) restore(p *Part) {
 		}
 		e.mark(Reason(max(slices.Index(reasonWords[:], row.State), 0)), s.now())
 		e.dst = Offset{max(row.Here, -1), -1}
-		e.compared, e.skips = row.Here != groupreport.Unknown, row.Skips()
+		e.compared, e.skips = row.Here != groupreport.Unknown, row.Skips
 		e.ours, e.last.dst, e.owed = e.compared && (row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At), e.dst, row.Owed
 		switch e.reason {
 		case Moved:

@@ -41,7 +41,7 @@ func (s *Mirror) followStops(ctx context.Context) {
 	}
 	look := func(p Partition) {
 		if cmd := heldStop(p); cmd != nil {
-			start(cmd.At, cmd.Mark(), cmd.Prepared())
+			start(cmd.At, cmd.By.Mark, cmd.By.Prepared)
 		}
 	}
 	// A partition that was taken over changes nothing in the ledger.
@@ -245,7 +245,7 @@ func (c *catchUp) members() (recs []*ledger.Record, held map[Partition]int64) {
 	var own []*ledger.Record
 	for _, r := range recs {
 		p := c.s.Host.Partition(r.Topic, r.Partition)
-		if cmd := heldStop(p); cmd != nil && cmd.At.Equal(c.at) && (c.drained != nil || !cmd.Prepared()) {
+		if cmd := heldStop(p); cmd != nil && cmd.At.Equal(c.at) && (c.drained != nil || !cmd.By.Prepared) {
 			held[p], own = cmd.Seq, append(own, r)
 		}
 	}

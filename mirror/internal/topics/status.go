@@ -154,7 +154,7 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 		now := time.Now()
 		c := ledger.Command{
 			Mirror: r.Mirror, Topic: e.Topic, Partition: e.Partition, Desired: epoch.StateStopped,
-			Seq: max(now.UnixMilli(), r.CommandSeq+1), By: ledger.By("stop", "by topics.exclude"), At: now.UTC(),
+			Seq: max(now.UnixMilli(), r.CommandSeq+1), By: ledger.Origin{Verb: "stop", Who: "by topics.exclude"}, At: now.UTC(),
 		}
 		if e.Command != nil {
 			c.Seq = max(c.Seq, e.Command.Seq+1)

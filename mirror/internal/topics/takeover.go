@@ -118,7 +118,7 @@ func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.Current, 
 func (s *Syncer) mayCut(now ledger.Current, topic string, p int32) bool {
 	role := now.Clients(s.o.Name).Under(0)
 	if c := now.Command(topic, p); c != nil {
-		role.Mark, role.Asked = c.Mark(), c.Desired
+		role.Mark, role.Asked = c.By.Mark, c.Desired
 	}
 	return role.MayCut()
 }

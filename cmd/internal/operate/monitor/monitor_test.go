@@ -51,7 +51,7 @@ func TestEventsOfAPartition(t *testing.T) {
 	step := func(change func(*ledger.Record), want ...string) {
 		t.Helper()
 		var j journal
-		p := &ledger.Partition{Topic: "t", Record: s.record.Next(), Command: &ledger.Command{By: "verb ann@host"}}
+		p := &ledger.Partition{Topic: "t", Record: s.record.Next(), Command: &ledger.Command{By: ledger.Origin{Verb: "verb", Who: "ann@host"}}}
 		change(p.Record)
 		j.changed(s, p, time.Now())
 		s.record = p.Record

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -251,12 +250,11 @@ func (s *Session) surveyAll(ctx context.Context, r *Report, parts []*ledger.Part
 // checkInstances objects to instances of other releases. An earlier one ignores the note that closes the topic, and
 // would read the brokers' offsets as the source's.
 func (s *Session) checkInstances(r *Report) {
-	release := func(v string) string { v, _, _ = strings.Cut(v, " ("); return v } // without the platform
-	now, own := time.Now(), release(version.String())
+	now, own := time.Now(), version.Release(version.String())
 	for _, i := range s.view.Instances() {
 		serves := now.Before(i.ServesUntil.Add(timing.LateWrite))
-		if serves && (release(i.Version) != own || !ledger.AllServeMoves([]*ledger.Instance{i}, now)) {
-			r.object("instance %q runs another release (%s) than this command (%s): use one release for both", i.ID, release(i.Version), own)
+		if serves && (i.Release() != own || !ledger.AllServeMoves([]*ledger.Instance{i}, now)) {
+			r.object("instance %q runs another release (%s) than this command (%s): use one release for both", i.ID, i.Release(), own)
 		}
 	}
 }

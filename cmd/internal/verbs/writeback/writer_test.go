@@ -69,7 +69,7 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 			require.NoError(t, err)
 			require.ErrorContains(t, w.Commit(ctx), why)
 		}
-		command := func(seq int64, by string) {
+		command := func(seq int64, by ledger.Origin) {
 			require.NoError(t, to.PutCommands(ctx, ledger.Command{Mirror: "dc1", Topic: "orders", Partition: 1, Seq: seq, By: by}))
 			require.Eventually(t, func() bool { c := w.view.Partition("orders", 1).Command; return c != nil && c.Seq == seq }, time.Minute, 10*time.Millisecond)
 		}
@@ -80,7 +80,7 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 		refused("while a detach levels it")
 		command(1, ledger.Marked(3))
 		refused("because a switch")
-		command(2, "start")
+		command(2, ledger.Origin{Verb: "start"})
 		refused("is failing back")
 	})
 }
