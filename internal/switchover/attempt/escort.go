@@ -71,7 +71,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 		a.lead.awaitLostInputs(ctx, a.m, switchover.AskLimit)
 		return got, nil
 	case a.lead.obeyed().Service != a.s: // the fronts have acknowledged in another ledger than the one with their news
-		if _, err := a.s.View.Sync(ctx, time.Now()); err != nil {
+		if _, err := a.s.View.Sync(ctx, time.Now()); err != nil { // it only waits for that news, and nothing is removed by it
 			return got, err
 		}
 	}

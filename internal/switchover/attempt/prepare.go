@@ -40,7 +40,7 @@ func (s *leader) prepare(ctx context.Context, m *switchover.Mirror, st ledger.Sw
 	}
 	err := s.Writer.PutCommands(ctx, stops...)
 	if err == nil {
-		_, err = s.View.Sync(ctx, time.Now()) // behind the fence, a partition without one gets another stop
+		_, err = s.View.Sync(ctx, time.Now()) // it only waits for these stops, which would otherwise be given again behind the fence
 	}
 	if err != nil {
 		return fmt.Errorf("store the failover in the ledger: %w", err)

@@ -67,9 +67,9 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 	var doubted time.Time
 	for more := true; more; {
 		wait := d.await(ctx, nil)
-		next, due, unusual := d.due(c)
-		_, here := d.Halves[c].View.Since(doubted)
+		_, here := d.Halves[c].View.Since(doubted) // due reads plain views, as the usual case must, so it has to come after these
 		_, there := d.Halves[c.Other()].View.Since(doubted)
+		next, due, unusual := d.due(c)
 		switch {
 		case !due || !d.Halves[c].View.Fresh():
 			doubted = time.Time{}

@@ -43,9 +43,11 @@ func (c Cluster) clear(ctx context.Context, a seatnote.Attempt) error {
 		groups, unlisted := regroup.Running(ctx, c.Client, own)
 		// The members were described first. If the ledger still calls them vacant afterwards, none of them is a client, or the seat of a
 		// later attempt.
-		if _, err := c.Book.View.Sync(ctx, time.Now()); err != nil {
+		now, err := c.Book.View.Sync(ctx, time.Now())
+		if err != nil {
 			return err
 		}
+		c.Book.View = now.View() // all that follows reads through it, own too
 		groups = slices.DeleteFunc(groups, func(g regroup.Group) bool { return !own(g.Name) || !c.Book.Untaken(a) })
 		if _, err := regroup.Remove(ctx, c.Client, groups); err != nil || unlisted != nil {
 			return cmp.Or(err, unlisted)

@@ -102,9 +102,10 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 // then fence it. An owner notes a commit without an answer before it calls its partitions complete. One that has lost them can't.
 func (m *Move) mayCommitLate(ctx context.Context) bool {
 	var reading errgroup.Group
-	reading.Go(func() error { _, err := m.To.Book.View.Sync(ctx, time.Now()); return err })
+	var now ledger.Current
+	reading.Go(func() (err error) { now, err = m.To.Book.View.Sync(ctx, time.Now()); return err })
 	owners, err := m.readOwners(ctx)
-	return cmp.Or(reading.Wait(), err) != nil || m.doubt.Load() || !maps.Equal(owners, m.owners) || seatnote.DoubtNote.Find(m.To.Book.View, m.Attempt.ID()) != nil
+	return cmp.Or(reading.Wait(), err) != nil || m.doubt.Load() || !maps.Equal(owners, m.owners) || seatnote.DoubtNote.Find(now, m.Attempt.ID()) != nil
 }
 
 // readOwners returns the assignments of the instances, by their member ids.

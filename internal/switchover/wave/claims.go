@@ -150,9 +150,9 @@ func (c *claim) heedSource(ctx context.Context) error {
 	return nil
 }
 
-// stake stores a claim for each open topic that has no rival yet, and returns when the view has all earlier claims.
-func (c *claim) stake(ctx context.Context) (map[string]*ledger.Note, error) {
-	own, rivals := map[string]*ledger.Note{}, c.rivals()
+// stake stores a claim for each open topic that has no rival yet. If it has stored any, now has all earlier claims.
+func (c *claim) stake(ctx context.Context) (own map[string]*ledger.Note, now ledger.Current, err error) {
+	own, rivals := map[string]*ledger.Note{}, c.rivals(c.s.View)
 	var notes []*ledger.Note
 	for _, topic := range c.open {
 		if !rivals[topic] && own[topic] == nil {
@@ -160,27 +160,26 @@ func (c *claim) stake(ctx context.Context) (map[string]*ledger.Note, error) {
 			notes = append(notes, own[topic])
 		}
 	}
-	err := c.s.Writer.PutNotes(ctx, notes...)
-	if err == nil && len(notes) > 0 {
-		_, err = c.s.View.Sync(ctx, time.Now())
+	if err = c.s.Writer.PutNotes(ctx, notes...); err == nil && len(notes) > 0 {
+		now, err = c.s.View.Sync(ctx, time.Now())
 	}
-	return own, err
+	return own, now, err
 }
 
-func (c *claim) rivals() map[string]bool { return wavenote.Claimed(c.s.View, c.side.Other()) }
+func (c *claim) rivals(v *ledger.View) map[string]bool { return wavenote.Claimed(v, c.side.Other()) }
 
 func (c *claim) forSource(ctx context.Context) error {
 	c.heedAdoptions()
 	c.give(c.sel.Mirror(), c.side, func(topic string) bool { return c.s.recalls(outcome{won: topic}) })
 	began := time.Now()
-	own, err := c.stake(ctx)
-	if err != nil {
+	own, now, err := c.stake(ctx)
+	if err != nil || len(own) == 0 {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, rivalWait)
 	defer cancel()
 	c.s.View.Until(ctx, func() bool {
-		rivals := c.rivals() // a winner's claim stays, so one that is gone has given way
+		rivals := c.rivals(now.View()) // a winner's claim stays, so one that is gone has given way
 		c.heedAdoptions()
 		c.give(c.sel.Mirror(), c.side, func(topic string) bool {
 			won := own[topic] != nil && !rivals[topic]
@@ -198,11 +197,11 @@ func (c *claim) forWave(ctx context.Context) error {
 	if err := c.heedSource(ctx); err != nil {
 		return err
 	}
-	own, err := c.stake(ctx)
-	if err != nil {
+	own, now, err := c.stake(ctx)
+	if err != nil || len(own) == 0 {
 		return err
 	}
-	rivals := c.rivals()
+	rivals := c.rivals(now.View())
 	c.heedAdoptions()
 	var notes []*ledger.Note
 	for _, topic := range c.open {
@@ -224,7 +223,7 @@ func (c *claim) forNobody(ctx context.Context) error {
 	if err := c.heedSource(ctx); err != nil {
 		return err
 	}
-	rivals := c.rivals()
+	rivals := c.rivals(c.s.View)
 	var notes []*ledger.Note
 	for _, topic := range c.open {
 		if !rivals[topic] && wavenote.UnwrittenNote.Find(c.s.View, topic) == nil {
