@@ -106,7 +106,7 @@ func (k *Keeper) syncJournal(ctx context.Context) {
 
 func (k *Keeper) syncLedger(ctx context.Context) {
 	k.ends.ledger.run(ctx, func(ctx context.Context, t time.Time) error {
-		_, err := k.o.Source.Sync(ctx, t)
+		_, err := k.o.Source.Sync(ctx, t) // this only waits: End compares the time with each answer's own, and reads then
 		return err
 	}, func() { wake(k.ends.synced) })
 }

@@ -184,9 +184,10 @@ func (k *Keeper) leaving() (leaving bool, claim int64) {
 }
 
 // registered returns the fronts of both ledgers, each with whether its file has the key.
-func (k *Keeper) registered() map[string]bool {
+func (k *Keeper) registered() map[string]bool { return k.registeredIn(k.o.Source, k.o.Destination) }
+
+func (k *Keeper) registeredIn(views ...*ledger.View) map[string]bool {
 	all := map[string]bool{}
-	views := []*ledger.View{k.o.Source, k.o.Destination}
 	for _, v := range views {
 		for id := range v.Members(k.o.Mirror) {
 			all[id] = true

@@ -108,6 +108,7 @@ func (k *Keeper) storeLift(ctx context.Context, r LiftRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, liftLimit)
 	defer cancel()
 	name := k.o.Way.From
+	// This shows that the ledger can be read, and waits for the newest lift. No absence decides what is stored or removed.
 	if _, err := k.o.Source.Sync(ctx, time.Now()); err != nil {
 		return &control.Error{
 			Kind: control.Unavailable, Cause: "cluster " + name + " has clients, and this instance can't read its ledger, so nothing was changed there",

@@ -29,10 +29,11 @@ func (k *Keeper) noteID(front string) string { return k.o.Mirror + "/" + front }
 
 // tellOverdue keeps this front's note up to date until ctx ends, and removes those that have expired.
 func (k *Keeper) tellOverdue(ctx context.Context) {
-	if _, err := k.o.Source.Sync(ctx, time.Now()); err != nil {
+	now, err := k.o.Source.Sync(ctx, time.Now()) // an earlier process's note that was still unread would be replaced
+	if err != nil {
 		return
 	}
-	inherited, _ := overdueNote.Value(k.o.Source, k.ownNote) // without it, producers fare as they do at a broker
+	inherited, _ := overdueNote.Value(now, k.ownNote) // without it, producers fare as they do at a broker
 	k.overdue.Add(inherited...)
 	for pause := pace; backoff.SleepOrWake(ctx, pause, k.overdue.Changed()); {
 		notes := overdueNote.Expired(k.o.Source, func(id string, all *[]overdue.Batch) bool {

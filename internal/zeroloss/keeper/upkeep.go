@@ -172,9 +172,9 @@ func (u *upkeep) callRoll(ctx context.Context) error {
 		if !ok {
 			since = time.Now()
 		}
-		_, there := u.o.Source.Since(since)
-		_, here := u.o.Destination.Since(since)
-		if missed[e.Gone.Front] = since; there && here {
+		source, there := u.o.Source.Since(since)
+		destination, here := u.o.Destination.Since(since)
+		if missed[e.Gone.Front] = since; there && here && u.hasLeft(source, destination, e.Gone.Front) {
 			entries = append(entries, e)
 		}
 	}
@@ -182,6 +182,12 @@ func (u *upkeep) callRoll(ctx context.Context) error {
 		return nil
 	}
 	return u.journal.Append(ctx, entries...)
+}
+
+// hasLeft looks again, because a front's registration may have been read since the roll was made.
+func (k *Keeper) hasLeft(source, destination ledger.Current, front string) bool {
+	_, registered := k.registeredIn(source.View(), destination.View())[front]
+	return !registered
 }
 
 // dropCopied removes the topics that have left with a wave, because no owner would vouch for them again.
@@ -215,5 +221,17 @@ func (u *upkeep) dropDeleted(ctx context.Context) error {
 	if topics = slices.DeleteFunc(topics, func(name string) bool { _, ok := found[name]; return ok }); err != nil || len(topics) == 0 {
 		return err
 	}
+	if topics, err = u.uncopied(ctx, topics); err != nil || len(topics) == 0 {
+		return err
+	}
 	return u.journal.Append(ctx, zeroloss.Entry{Drop: topics})
+}
+
+// uncopied returns the topics of which the destination has no copy now. The records of a short-lived topic may be unread still.
+func (k *Keeper) uncopied(ctx context.Context, topics []string) ([]string, error) {
+	now, err := k.o.Destination.Sync(ctx, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(topics, now.Topic), nil
 }
