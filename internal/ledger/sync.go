@@ -23,7 +23,7 @@ type view = View
 // no snapshot, so it shows later entries too.
 //
 // A function that cuts, deletes or adopts something because an entry is absent reads that entry through a Current. It takes one as
-// an argument, unless the moment must follow its own question to a broker. A caller that drops the Current says why.
+// an argument, or makes its own if only it knows the moment. A caller that drops the Current says why.
 //
 // Some absences need no such proof. The owner of a ledger partition has read all of that partition's records, and an entry that
 // has been read proves all earlier ones of its ledger partition.
