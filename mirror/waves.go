@@ -74,7 +74,7 @@ func (s *source) misplaced() map[*ledger.Partition]string {
 // portable reports whether a partition would be as writable under another mirror's switch as it is now, and go on as it does.
 func portable(view *ledger.View, e *ledger.Partition, to string) bool {
 	r := e.Record
-	if !wavenote.Together(view, r.Mirror, to) || r.State == epoch.StateStopping || e.Command != nil && e.Command.Seq > r.CommandSeq {
+	if !wavenote.Together(view, r.Mirror, to) || r.State == epoch.StateStopping || e.Pending() {
 		return false
 	}
 	was, now := view.Role(e), view.Clients(to).Of(e)

@@ -103,7 +103,7 @@ func (rep *StopReport) judge(parts []Outcome) {
 
 // catchesUp reports whether a partition's stop waits for it to reach the source's end.
 func catchesUp(p *ledger.Partition) bool {
-	return p != nil && p.Record != nil && p.Command != nil && p.Command.CatchUp && p.Command.Seq > p.Record.CommandSeq
+	return p != nil && p.Record != nil && p.Command != nil && p.Command.CatchUp && p.Pending()
 }
 
 // addProgress adds the owners' progress notes for the partitions that are catching up.

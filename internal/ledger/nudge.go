@@ -30,7 +30,7 @@ func (v *View) Wanted(ctx context.Context) (parts []*Partition) {
 		for key := range v.index.wanted.Range {
 			v.index.wanted.Delete(key)
 			k := key.(partkey.Key)
-			if p := v.Partition(k.Topic, k.Partition); v.Due(p) && p.Command.CatchUp && p.Command.Seq > p.Record.CommandSeq {
+			if p := v.Partition(k.Topic, k.Partition); v.Due(p) && p.Command.CatchUp && p.Pending() {
 				parts = append(parts, p)
 			}
 		}

@@ -54,7 +54,7 @@ func (c Clients) Under(mark int64) sites.Partition { return sites.Under(c.state,
 func (c Clients) Of(p *Partition) sites.Partition {
 	r := c.Under(p.Mark())
 	if r.State = p.Record.State; p.Command != nil {
-		r.Asked, r.Pending = p.Command.Desired, p.Command.Seq > p.Record.CommandSeq
+		r.Asked, r.Pending = p.Command.Desired, p.Pending()
 		r.Prepared = r.Mark > 0 && p.Command.By.Prepared
 	}
 	return r

@@ -34,6 +34,27 @@ type Partition struct {
 	Home int32
 }
 
+// Pending reports whether the partition, which must have a record, has a command that its owner has not obeyed yet.
+func (p *Partition) Pending() bool { return p.Command != nil && p.Command.Seq > p.Record.CommandSeq }
+
+// Desired returns the state that such a partition is in, or on its way to.
+func (p *Partition) Desired() State {
+	if p.Pending() && p.Command.Desired != "" {
+		return p.Command.Desired
+	}
+	return p.Record.Desired
+}
+
+// Stopped reports whether such a partition is STOPPED, and is to stay so.
+func (p *Partition) Stopped() bool {
+	return p.Record.State == epoch.StateStopped && p.Desired() == epoch.StateStopped
+}
+
+// Flows reports whether the partition, which may be nil, is being copied.
+func (p *Partition) Flows() bool {
+	return p != nil && p.Record != nil && p.Record.Shadow == nil && (p.Record.State == epoch.StateMirroring || p.Record.State == epoch.StateEpochFencing)
+}
+
 // Tail returns the owner's published tail if it matches this snapshot. Otherwise the result's Known is false.
 //
 // A tail from before a cut or a change of owner may include batches that are now dead. A tail that is newer than this

@@ -260,6 +260,13 @@ func (v *View) Instances() []*Instance {
 	return slices.SortedFunc(maps.Values(v.instances), func(a, b *Instance) int { return cmp.Compare(a.ID, b.ID) })
 }
 
+// Instance returns one of them, or nil.
+func (v *View) Instance(id string) *Instance {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.instances[id]
+}
+
 // Broken returns, by key, the unreadable entries that belong to no mirror partition. The others appear in
 // [Partition.Err].
 func (v *View) Broken() map[string]error {

@@ -125,16 +125,6 @@ func (s *Half) Fronts(mirror string) map[string]ledger.Member {
 // HasFront reports whether there is such an instance.
 func (s *Half) HasFront(mirror string) bool { return len(s.Fronts(mirror)) > 0 }
 
-// Instance returns an instance's entry, or nil.
-func (s *Half) Instance(id string) *ledger.Instance {
-	for _, i := range s.View.Instances() {
-		if i.ID == id {
-			return i
-		}
-	}
-	return nil
-}
-
 // Book has the notes about the transactional producers of a mirror.
 func (s *Half) Book(mirror string) txnnote.Book {
 	return txnnote.Book{View: s.View, Writer: s.Writer, Mirror: mirror}

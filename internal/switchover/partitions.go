@@ -40,25 +40,7 @@ func (s *Half) Concerns(m *Mirror) func(topic string, internal bool) bool {
 
 // Moves is false for a partition that an operator has failed over and taken out of the mirror.
 func Moves(m *Mirror, p *ledger.Partition) bool {
-	return !Stopped(p) || p.Mark() > 0 || m.Topic(p.Topic)
-}
-
-// Desired returns the state that a partition is in or on its way to.
-func Desired(p *ledger.Partition) ledger.State {
-	if c := p.Command; c != nil && c.Seq > p.Record.CommandSeq && c.Desired != "" {
-		return c.Desired
-	}
-	return p.Record.Desired
-}
-
-// Stopped reports whether a partition is STOPPED, and is to stay so.
-func Stopped(p *ledger.Partition) bool {
-	return p.Record.State == epoch.StateStopped && Desired(p) == epoch.StateStopped
-}
-
-// Flows reports whether a partition, which may be nil, is being copied.
-func Flows(p *ledger.Partition) bool {
-	return p != nil && p.Record != nil && p.Record.Shadow == nil && (p.Record.State == epoch.StateMirroring || p.Record.State == epoch.StateEpochFencing)
+	return !p.Stopped() || p.Mark() > 0 || m.Topic(p.Topic)
 }
 
 // LogOf returns the virtual log of a partition, or nil.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
@@ -76,6 +77,17 @@ func BrokerConfigs(ctx context.Context, from kmsg.Requestor, ids ...int32) (map[
 		names[i] = strconv.Itoa(int(id))
 	}
 	return Describe(ctx, from, kmsg.ConfigResourceTypeBroker, names...)
+}
+
+// BrokerSetting returns the value that one of a cluster's brokers has for a key. It is "" if that broker doesn't tell.
+func BrokerSetting(ctx context.Context, cl *kgo.Client, key string) string {
+	p, err := Any(ctx, cl)
+	if err != nil || len(p.Brokers) == 0 {
+		return ""
+	}
+	id := p.Brokers[0].NodeID
+	all, _ := BrokerConfigs(ctx, cl, id) // one that can't be read has no values
+	return all[strconv.Itoa(int(id))].Values[key]
 }
 
 // Versions returns the question for what a broker offers. Brokers require both names in it.

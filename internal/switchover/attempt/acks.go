@@ -33,7 +33,7 @@ func (s *leader) awaited(mirror string, lost bool) map[string]ledger.Member {
 		}
 	}
 	for id, m := range members {
-		if m.Front || len(siblings) > 0 && s.Instance(id) == nil { // such an instance is so new that the view has only its note
+		if m.Front || len(siblings) > 0 && s.View.Instance(id) == nil { // such an instance is so new that the view has only its note
 			out[id] = m
 		}
 	}

@@ -228,7 +228,7 @@ func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) err
 	catchUp := ledger.AllServeMoves(a.s.View.Instances(), now)
 	for _, p := range a.partitions() {
 		// Without a new mark, giving up can't cut records that clients wrote here earlier.
-		if _, given := a.given[keyOf(p)]; !given && (switchover.Desired(p) != epoch.StateStopped || p.Mark() > a.st.Keep) {
+		if _, given := a.given[keyOf(p)]; !given && (p.Desired() != epoch.StateStopped || p.Mark() > a.st.Keep) {
 			c := stopCommand(p, a.st.Seq, now)
 			if c.CatchUp = catchUp && !a.without.has(keyOf(p)); prepared && c.CatchUp && preparable(p) {
 				c.By = ledger.Preparing(a.st.Seq, true)
@@ -254,7 +254,7 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 		if failed && a.force && !a.st.Lost {
 			a.goWithout(keyOf(p))
 		}
-		return obeyed && switchover.Stopped(p) || failed && a.force
+		return obeyed && p.Stopped() || failed && a.force
 	})
 	a.complete = slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool { return !a.isComplete(p) })
 	return err
@@ -300,7 +300,7 @@ func (a *arrival) awaits(p *ledger.Partition) bool {
 // taken returns the partitions that this attempt has stopped.
 func (a *arrival) taken() []*ledger.Partition {
 	return slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool {
-		return p.Mark() != a.st.Seq || !switchover.Stopped(p) || p.Record.Left == nil || a.without.has(keyOf(p))
+		return p.Mark() != a.st.Seq || !p.Stopped() || p.Record.Left == nil || a.without.has(keyOf(p))
 	})
 }
 

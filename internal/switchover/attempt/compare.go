@@ -117,7 +117,7 @@ func (a *arrival) noteMoving(c comparison) {
 		a.moving[name] = t.parts
 	}
 	for _, p := range a.takenOrComplete() {
-		if end, _ := c.end(keyOf(p)); a.force && switchover.Stopped(p) && p.Position() < end && p.Record.Causes.LeftFailed {
+		if end, _ := c.end(keyOf(p)); a.force && p.Stopped() && p.Position() < end && p.Record.Causes.LeftFailed {
 			a.goWithout(keyOf(p))
 		} else {
 			a.moving[p.Topic] = append(a.moving[p.Topic], p)
@@ -132,7 +132,7 @@ func (a *arrival) differs(k partkey.Key, c comparison) error {
 	if was := a.atFence(k); was == nil || was.Epoch != c.all.Topics[k.Topic].Partitions[k.Partition].LeaderEpoch {
 		why = "it is new, or its leader has changed"
 	}
-	if switchover.Stopped(p) {
+	if p.Stopped() {
 		why = cmp.Or(p.Record.Left.Why, why)
 	}
 	end, _ := c.end(k)
@@ -142,7 +142,7 @@ func (a *arrival) differs(k partkey.Key, c comparison) error {
 // newest returns a partition as this attempt's stop has left it, or else as it was.
 func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 	p := a.s.View.Partition(was.Topic, was.Partition)
-	if p == nil || p.Record == nil || p.Record.Left == nil || !switchover.Stopped(p) || p.Record.TopicID != was.Record.TopicID {
+	if p == nil || p.Record == nil || p.Record.Left == nil || !p.Stopped() || p.Record.TopicID != was.Record.TopicID {
 		return was
 	}
 	return p
@@ -193,7 +193,7 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 // copyOf describes a partition that is STOPPED or complete.
 func copyOf(view *ledger.View, p *ledger.Partition) proof.Copy {
 	c := proof.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Begun: beginnote.Of(view, p.Record) > 0}
-	if left := p.Record.Left; left != nil && switchover.Stopped(p) {
+	if left := p.Record.Left; left != nil && p.Stopped() {
 		c.Torn, c.Open, c.Trimmed = c.Torn || left.Part, len(left.Open) > 0, left.Trimmed
 	}
 	return c

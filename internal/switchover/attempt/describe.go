@@ -9,7 +9,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
-	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
@@ -87,7 +86,7 @@ func (a *arrival) describeLoss() {
 func (a *arrival) rest(parts []*ledger.Partition) (text string) {
 	open := map[int64]bool{}
 	for _, p := range parts {
-		if switchover.Stopped(p) {
+		if p.Stopped() {
 			for _, t := range p.Record.Left.Open {
 				open[t.Producer] = true
 			}

@@ -190,7 +190,7 @@ func (a *escort) awaitInputs(ctx context.Context, c *wave.Company, offsets regro
 				p.Record.Log.Shown(here.Topic(k.Topic).Partitions[k.Partition].LeaderEpoch) >= there.Of[k].Epoch+a.raise {
 				return true
 			}
-			if a.req.Force && !switchover.Flows(p) {
+			if a.req.Force && !p.Flows() {
 				skipped = append(skipped, k.String())
 				return true
 			}

@@ -115,7 +115,7 @@ func (s *leader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimat
 	logins, _ := m.Source.OptValue(kgo.SASL).([]sasl.Mechanism)
 	all, busy := s.Partitions(m.Mirror), map[string]bool{}
 	for _, p := range all {
-		if !switchover.Flows(p) || p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter {
+		if !p.Flows() || p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter {
 			busy[p.Topic] = true
 		}
 	}

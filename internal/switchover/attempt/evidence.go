@@ -143,7 +143,7 @@ func (s *leader) findCopies(ctx context.Context, m *switchover.Mirror, all kadm.
 // being copied will get them all.
 func (s *leader) kept(p *ledger.Partition) int64 {
 	switch {
-	case switchover.Flows(p) && s.View.Role(p).Follows():
+	case p.Flows() && s.View.Role(p).Follows():
 		return math.MaxInt64
 	case !latenote.Stopped(p.Record):
 		return p.Position()

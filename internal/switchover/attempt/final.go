@@ -85,7 +85,7 @@ func (s *leader) stableEnds(m *switchover.Mirror, cl *kgo.Client, w without) end
 
 // quiet reports whether the checkpoint of a partition, which may be nil, stands at the source's log end.
 func quiet(p *ledger.Partition, end int64) bool {
-	return switchover.Flows(p) && p.Position() == end && (p.Checkpoint == nil || !p.Checkpoint.Open)
+	return p.Flows() && p.Position() == end && (p.Checkpoint == nil || !p.Checkpoint.Open)
 }
 
 // get returns log ends that were read after the markers of all ended transactions. The caller may delete partitions from them.

@@ -55,7 +55,7 @@ func TestAYesEndsWithTheLeaseOfAnInstance(t *testing.T) {
 		require.Contains(t, r.owner.checked().Verdict, "Ready to switch: yes, to the destination. ")
 		r.other.link.cut.Store(true)
 		time.Sleep(time.Second)
-		lease := r.owner.Instance("other").Lease
+		lease := r.owner.View.Instance("other").Lease
 		time.Sleep(time.Until(lease) - time.Second)
 		require.True(t, r.owner.checked().Ready)
 		time.Sleep(time.Until(lease))
@@ -75,7 +75,7 @@ func TestInstancesOfTwoReleasesAreNamed(t *testing.T) {
 			_ = ledger.NewRegistrar(ledger.RegistrarOptions{ID: "older", Version: "lockstep 0.3", View: r.other.View, Writer: r.other.Writer, Logger: r.other.Logger}).Run(ctx)
 		}()
 		defer func() { cancel(); <-ended }()
-		r.eventually("it is known", func() bool { return r.owner.Instance("older") != nil })
+		r.eventually("it is known", func() bool { return r.owner.View.Instance("older") != nil })
 		g := r.owner.instancesGate(testMirror, false)
 		require.Equal(t, switchover.Warning, g.Level, g.Text)
 		require.Contains(t, g.Text, "different releases")

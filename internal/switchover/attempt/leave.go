@@ -30,7 +30,7 @@ func (s *leader) leave(ctx context.Context, m *switchover.Mirror, mark int64, ta
 	var marks []ledger.Command
 	unsure, keep, now := false, s.State(m.Mirror).Keep, time.Now()
 	for _, p := range s.Partitions(m.Mirror) {
-		if switchover.Stopped(p) && switchover.Moves(m, p) {
+		if p.Stopped() && switchover.Moves(m, p) {
 			unsure = unsure || !safe[p.Topic]
 			if p.Mark() <= keep {
 				marks = append(marks, stopCommand(p, mark, now))
@@ -197,7 +197,7 @@ func (s *leader) takesWrites(ctx context.Context, m *switchover.Mirror) error {
 	mirrored := false
 	for _, own := range s.Partitions(m.Mirror) {
 		if p := theirs.Partition(own.Topic, own.Partition); p != nil && switchover.Moves(m, own) {
-			if mirrored = true; p.Record == nil || !switchover.Stopped(p) || theirs.Held(p) {
+			if mirrored = true; p.Record == nil || !p.Stopped() || theirs.Held(p) {
 				return fmt.Errorf("a Lockstep in front of the source keeps %s read-only: set the mirror's source_admin to its admin address", p.Topic)
 			}
 		}

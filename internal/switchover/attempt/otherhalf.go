@@ -175,7 +175,7 @@ func (s *leader) noteReturn(ctx context.Context, m *switchover.Mirror, seq int64
 	for k := range here.Of {
 		p := s.View.Partition(k.Topic, k.Partition)
 		// A stop before the first alignment leaves the log as it was.
-		if p == nil || p.Record == nil || !p.Record.Begun() || p.Mark() != seq || switchover.Stopped(p) && p.Record.Left == nil {
+		if p == nil || p.Record == nil || !p.Record.Begun() || p.Mark() != seq || p.Stopped() && p.Record.Left == nil {
 			noted[k.Topic] = nil
 		}
 	}

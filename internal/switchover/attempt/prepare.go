@@ -49,12 +49,12 @@ func (s *leader) prepare(ctx context.Context, m *switchover.Mirror, st ledger.Sw
 }
 
 func preparable(p *ledger.Partition) bool {
-	return switchover.Flows(p) && p.Log.Open() != nil && switchover.Desired(p) == epoch.StateMirroring
+	return p.Flows() && p.Log.Open() != nil && p.Desired() == epoch.StateMirroring
 }
 
 // preparedFor reports whether a partition has yet to obey a prepared stop for the fence with a number.
 func preparedFor(p *ledger.Partition, seq int64) bool {
-	return p.Prepared() && p.Mark() == seq && p.Command.Seq > p.Record.CommandSeq
+	return p.Prepared() && p.Mark() == seq && p.Pending()
 }
 
 // adopt has the arrival wait for a partition's prepared stop.

@@ -57,7 +57,7 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 // serves where another instance drives the attempt, or has died after the decision. It gives up as late as that report would.
 func (s *leader) opening(mirror string, st ledger.Switch) bool {
 	since := st.At
-	if me := s.Instance(s.ID); me != nil && me.Started.After(since) {
+	if me := s.View.Instance(s.ID); me != nil && me.Started.After(since) {
 		since = me.Started
 	}
 	return time.Since(since) < stopsWait && slices.ContainsFunc(s.Partitions(mirror), func(p *ledger.Partition) bool {

@@ -102,9 +102,9 @@ func (r *rig) settled(side epoch.Side) {
 			}
 		}
 		if side == epoch.SideDestination {
-			return switchover.Stopped(p) && !r.owner.View.Held(p)
+			return p.Stopped() && !r.owner.View.Held(p)
 		}
-		return p.Record.State == epoch.StateMirroring && switchover.Desired(p) == epoch.StateMirroring
+		return p.Record.State == epoch.StateMirroring && p.Desired() == epoch.StateMirroring
 	})
 }
 

@@ -84,8 +84,8 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 		all := s.Partitions(mirror)
 		for _, p := range all {
 			switch {
-			case !st.Clients().Of(p).Restarts() || switchover.Desired(p) != epoch.StateStopped:
-				if p.Record.State == epoch.StateLogAlignment || p.Record.State == epoch.StateStopped && switchover.Desired(p) != epoch.StateStopped {
+			case !st.Clients().Of(p).Restarts() || p.Desired() != epoch.StateStopped:
+				if p.Record.State == epoch.StateLogAlignment || p.Record.State == epoch.StateStopped && p.Desired() != epoch.StateStopped {
 					aligning++
 				}
 			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= restartPause:

@@ -90,7 +90,7 @@ func (s *leader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limi
 	defer cancel()
 	view, siblings := s.View, s.Siblings(m.Mirror)
 	underWay := func(p *ledger.Partition) bool {
-		return p.Record.Begun() && !switchover.Stopped(p) && p.Record.State != epoch.StateFailed
+		return p.Record.Begun() && !p.Stopped() && p.Record.State != epoch.StateFailed
 	}
 	view.Until(ctx, func() bool {
 		return !slices.ContainsFunc(siblings, func(name string) bool {

@@ -70,7 +70,7 @@ func store(ctx context.Context, h *wave.Service, mirror string, ack ledger.Membe
 // register announces a front before it opens. An attempt that missed the note was stored before it, so this instance
 // has seen that attempt when it has read the note back (W6).
 func (d *driver) register(ctx context.Context, h *wave.Service) {
-	h.View.Until(ctx, func() bool { return h.Instance(d.ID) != nil }) // `lockstep forget` finds only instances that have an entry
+	h.View.Until(ctx, func() bool { return h.View.Instance(d.ID) != nil }) // `lockstep forget` finds only instances that have an entry
 	for d.front != nil {
 		err := store(ctx, h, d.mirror, ledger.Member{Front: true})
 		if err == nil || !backoff.Sleep(ctx, switchover.RetryPause) {

@@ -250,7 +250,7 @@ func (d *driver) awaitStopped(ctx context.Context, h *switchover.Half) {
 			}
 			return !slices.ContainsFunc(h.PartitionsOf(d.mirror, topics), func(p *ledger.Partition) bool {
 				if drained == nil || !h.View.Due(p) {
-					return !switchover.Stopped(p)
+					return !p.Stopped()
 				}
 				end, _ := drained.End(p.Topic, p.Partition)
 				return p.Position() < end

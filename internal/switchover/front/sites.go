@@ -63,7 +63,7 @@ func (s *Service) Sites() switchover.Sites {
 func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 	return st.Unfenced && st.Side == epoch.SideSource && slices.ContainsFunc(d.Halves[c.Other()].Partitions(d.mirror), func(there *ledger.Partition) bool {
 		here := d.Halves[c].View.Partition(there.Topic, there.Partition)
-		return there.Mark() > 0 && switchover.Stopped(there) && (here == nil || here.Record != nil && switchover.Stopped(here) && here.Mark() <= st.Keep)
+		return there.Mark() > 0 && there.Stopped() && (here == nil || here.Record != nil && here.Stopped() && here.Mark() <= st.Keep)
 	})
 }
 

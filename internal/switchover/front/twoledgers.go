@@ -118,5 +118,5 @@ func (d *driver) untouched() bool {
 		copies = append(copies, d.Halves[sites.Second].Partitions(name)...)
 	}
 	return !slices.ContainsFunc(d.Halves[sites.First].View.All(), lost) && !slices.ContainsFunc(d.Halves[sites.Second].View.All(), lost) &&
-		(len(copies) == 0 || slices.ContainsFunc(copies, func(x *ledger.Partition) bool { return !switchover.Stopped(x) }))
+		(len(copies) == 0 || slices.ContainsFunc(copies, func(x *ledger.Partition) bool { return !x.Stopped() }))
 }

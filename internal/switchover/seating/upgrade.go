@@ -25,17 +25,8 @@ var (
 
 // refusesUpgrades asks one broker. If that doesn't tell, the switch finds out.
 func (c Cluster) refusesUpgrades(ctx context.Context) bool {
-	p, err := ask.Any(ctx, c.Client)
-	if err != nil || len(p.Brokers) == 0 {
-		return false
-	}
-	all, _ := ask.BrokerConfigs(ctx, c.Client, p.Brokers[0].NodeID)
-	for _, configs := range all {
-		if policy := strings.ToLower(configs.Values[policyKey]); policy == "downgrade" || policy == "disabled" {
-			return true
-		}
-	}
-	return false
+	policy := strings.ToLower(ask.BrokerSetting(ctx, c.Client, policyKey))
+	return policy == "downgrade" || policy == "disabled"
 }
 
 // upgradeAll gives the groups of the consumer protocol that protocol. Their seats can't follow a change afterwards.

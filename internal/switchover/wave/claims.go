@@ -246,18 +246,11 @@ func (c *claim) createsUnasked(ctx context.Context) bool {
 	if c.s.recalls(outcome{createsNone: cl}) {
 		return false
 	}
-	p, err := ask.Topics(ctx, cl)
-	if err != nil || len(p.Brokers) == 0 {
-		return true
+	creates := ask.BrokerSetting(ctx, cl, "auto.create.topics.enable") != "false"
+	if !creates {
+		c.s.remember(outcome{createsNone: cl}, time.Now())
 	}
-	configs, _ := ask.BrokerConfigs(ctx, cl, p.Brokers[0].NodeID)
-	for _, config := range configs {
-		if config.Values["auto.create.topics.enable"] == "false" {
-			c.s.remember(outcome{createsNone: cl}, time.Now())
-			return false
-		}
-	}
-	return true
+	return creates
 }
 
 // outcome is something that an instance need not find out again for a while. One of its fields is set.

@@ -66,7 +66,7 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 		switch from, to := p.Record.Mirror, sel.OfTopic(p.Topic); {
 		case from == to, from != m.Mirror && to != m.Mirror:
 		case !wavenote.Together(view, from, to): // the ledger's word stands, and the order is checked by that
-		case switchover.Stopped(p):
+		case p.Stopped():
 			stuck[p.Topic] = true
 		default:
 			coming[p.Topic] = true
@@ -146,7 +146,7 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 	ids, starting := map[string]bool{}, true
 	for _, name := range append(f.siblings(mirror), mirror) {
 		for id, m := range s.View.Members(name) {
-			if i := s.Instance(id); m.Front && id != s.ID && i != nil && time.Now().Before(i.Lease) && !wavenote.Watches(s.View, i) {
+			if i := s.View.Instance(id); m.Front && id != s.ID && i != nil && time.Now().Before(i.Lease) && !wavenote.Watches(s.View, i) {
 				ids[id], starting = true, starting && time.Since(i.Started) < switchover.ArmLimit
 			}
 		}
@@ -230,9 +230,9 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 	var stuck []string
 	for topic := range e.Inputs(r.Mirror) {
 		s.View.EachOf(topic, func(p *ledger.Partition) {
-			if !switchover.Flows(p) && !slices.Contains(replaced, topic) {
+			if !p.Flows() && !slices.Contains(replaced, topic) {
 				stuck = append(stuck, partkey.Of(topic, p.Partition).String())
-				coming = coming && p.Record != nil && p.Record.State != epoch.StateFailed && switchover.Desired(p) == epoch.StateMirroring
+				coming = coming && p.Record != nil && p.Record.State != epoch.StateFailed && p.Desired() == epoch.StateMirroring
 			}
 		})
 	}

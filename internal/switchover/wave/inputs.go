@@ -9,7 +9,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
@@ -66,7 +65,7 @@ func (s *Service) awaitOutput(ctx context.Context, mirror string) error {
 	}
 	s.View.Until(ctx, func() bool {
 		for k, end := range there.Of {
-			if p := s.View.Partition(k.Topic, k.Partition); switchover.Flows(p) && p.Position() >= end.High {
+			if p := s.View.Partition(k.Topic, k.Partition); p.Flows() && p.Position() >= end.High {
 				delete(there.Of, k)
 			}
 		}

@@ -101,7 +101,7 @@ func (w *watcher) run(ctx context.Context) {
 	s := w.s
 	// A switch waits for an instance's first note, so the first looks come quickly.
 	for pause := switchover.QuickPause; backoff.Sleep(ctx, pause); pause = min(2*pause, watchPace) {
-		if !s.View.Fresh() || s.Instance(s.ID) == nil {
+		if !s.View.Fresh() || s.View.Instance(s.ID) == nil {
 			continue
 		}
 		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
@@ -175,7 +175,7 @@ func (w *watcher) inherit(now time.Time) (taken []*ledger.Note) {
 		return i.ID < s.ID && now.Before(i.Lease) && wavenote.Watches(s.View, i)
 	})
 	for _, n := range wavenote.All(s.View) {
-		i, own := s.Instance(n.Instance), n.Instance == s.ID
+		i, own := s.View.Instance(n.Instance), n.Instance == s.ID
 		switch {
 		case own && !n.News && !w.noted.IsZero():
 			continue

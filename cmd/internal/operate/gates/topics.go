@@ -175,7 +175,7 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 		return trouble{state: "of a topic that the source has just deleted", passes: true}
 	case r.State == epoch.StateFailed:
 		return trouble{state: "FAILED", bad: true}
-	case p.Command != nil && p.Command.Seq > r.CommandSeq:
+	case p.Pending():
 		return trouble{state: "about to follow a command", passes: true}
 	case r.State == epoch.StateStopped && !s.src.meta.Topics.Has(p.Topic):
 		return trouble{} // the source has deleted it, so nothing is left to mirror

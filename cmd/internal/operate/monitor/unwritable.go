@@ -5,7 +5,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/control"
-	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -14,7 +13,7 @@ import (
 // other, and so it is read-only where they are. mu is held.
 func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared []control.Mirror, now time.Time) {
 	p, view := e.Partition, m.o.View
-	if p.Partition != 0 || m.o.First || e.Orphaned || e.Unselected || !p.Record.Begun() || p.Mark() != 0 || switchover.Desired(p) == epoch.StateStopped {
+	if p.Partition != 0 || m.o.First || e.Orphaned || e.Unselected || !p.Record.Begun() || p.Mark() != 0 || p.Desired() == epoch.StateStopped {
 		return
 	}
 	arrived := func(name string) bool { at := view.Clients(name); return at.Here && !at.Moving }

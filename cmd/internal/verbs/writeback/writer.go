@@ -305,7 +305,7 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 	for was := range stops {
 		// Every start that cuts begins a new lineage.
 		p := view.Partition(was.Topic, was.Partition)
-		if p == nil || p.Err != nil || !p.Record.State.Writable() || p.Record.Lineage != was.Lineage || p.Command != nil && p.Command.Seq > p.Record.CommandSeq {
+		if p == nil || p.Err != nil || !p.Record.State.Writable() || p.Record.Lineage != was.Lineage || p.Pending() {
 			return fmt.Errorf("%s is failing back, and takes no more writes", partkey.Of(was.Topic, was.Partition))
 		}
 		if view.Held(p) {
