@@ -13,7 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
 	"github.com/lockstep-kafka/lockstep/bench/report"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 )
 
 // These peers show what the two parts of a switch cost the clients without Lockstep: new leaders, and a new coordinator that

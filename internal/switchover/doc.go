@@ -4,7 +4,7 @@
 // This package has the API's types, and what all parts share: a [Pair] of clusters, and the [Half] of each that has a ledger.
 // Each part imports only those above it in this list:
 //
-//   - ends reads where a cluster's logs end, and regroup carries groups over.
+//   - ends reads where a cluster's logs end.
 //   - seating builds the running groups on the other cluster.
 //   - wave keeps the mirrors and waves of one source apart, and knows what their clients use.
 //   - front runs on every instance. It opens and shuts the fronts as the ledgers say, and acknowledges.

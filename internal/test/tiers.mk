@@ -3,7 +3,7 @@
 
 # `make test-race` has these. The long part `race` has all packages.
 CONCURRENT := ./proxy/... ./mirror/... ./internal/ledger/... ./internal/switchover/... ./internal/zeroloss/journal ./internal/zeroloss/keeper ./internal/kconn/... \
-	./internal/kafka/... ./internal/control ./internal/admin ./internal/turn ./cmd/internal/app/... ./cmd/internal/operate/...
+	./internal/kafka/... ./internal/control ./internal/admin ./internal/turn ./cmd/internal/app/... ./cmd/internal/operate/... ./cmd/internal/test/gates
 
 # An area is its packages (area.NAME).
 AREAS := mirror groups transactions failover proxy switch ledger detach verbs config docs
@@ -13,7 +13,7 @@ area.groups        := ./mirror/internal/groups ./internal/ledger/groupreport ./i
 area.transactions  := ./mirror/internal/window ./internal/producers ./proxy/internal/moved
 area.failover      := ./epoch ./internal/control ./cmd/internal/operate/monitor ./internal/verdict ./mirror/internal/catchup ./mirror/internal/stops ./mirror/internal/spares
 area.proxy         := ./proxy/... ./protocol
-area.switch        := ./internal/switchover/... ./internal/sites ./internal/seats ./internal/needs ./cmd/internal/operate/gates ./internal/waves ./proxy/internal/switched
+area.switch        := ./internal/switchover/... ./internal/sites ./internal/seats ./internal/needs ./internal/kafka/regroup ./internal/gates ./cmd/internal/test/gates ./internal/waves ./proxy/internal/switched
 area.ledger        := ./internal/ledger/... ./mirror/internal/ownership
 area.detach        := ./cmd/internal/cli ./cmd/internal/test/leaving
 area.verbs         := ./cmd/internal/cli ./cmd/internal/verbs/... ./internal/admin

@@ -3,8 +3,9 @@ package app
 import (
 	"context"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/gates"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/gates"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -16,11 +17,14 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 	if m := running.MirrorNamed(c.Mirror); m != nil {
 		topics, _ := h.topics()
 		all := gates.Run(ctx, gates.Options{
-			Orphan:   func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
-			Renaming: h.renaming(running),
+			Orphan: func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
+			Parity: parity.Clusters{
+				Config: m, Login: running.Destination, Source: c.Source, Destination: c.Destination, Notes: h.view,
+				MostGroups: gates.GroupsCompared, Renaming: h.renaming(running),
+			},
 			Unfenced: h.view.Clients(c.Mirror).Unfenced,
 			Seats:    seatnote.Book{View: h.view}, Paired: running.Paired(), Clients: h.clients,
-			Clusters: c, Config: m, Login: running.Destination, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
+			Clusters: c, Config: m, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
 		})
 		if m.SameOffsets.Enabled {
 			all = append(all, gates.SameOffsets(h.view, m.Name))

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
 
 // ended returns the attempts that have ended and still call their seats vacant.

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
 
 // inputsPace is the time between two copies of the offsets that moved groups have in topics that stay.

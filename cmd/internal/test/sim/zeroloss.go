@@ -13,7 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 )
 
 // zeroLossKey returns what the mirror's entry has beside the usual keys.

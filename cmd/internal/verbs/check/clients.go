@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/offer"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/neednote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -37,7 +38,7 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 	c.Source, c.Destination = k.offer(ctx, both, rights.OnSource, src, filter.Match), k.offer(ctx, both, rights.OnDestination, dst, filter.Match)
 	k.prover.Describe(&c)
 	users, err := both.Users(ctx, &c.Offers, c)
-	settings := parity.Result{Well: c.Compared()}
+	settings := needs.Comparison{Well: c.Compared()}
 	for _, f := range needs.Judge(c) {
 		switch f.Remedy = f.ToDo(); f.Gate {
 		case needs.GateUsers:
@@ -45,7 +46,7 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 		case needs.GateSettings:
 			settings.Found = append(settings.Found, f.Problem)
 		default:
-			k.report(m.Name, f.Gate, parity.Result{Found: []problem.Problem{f.Problem}}, nil)
+			k.report(m.Name, f.Gate, needs.Comparison{Found: []problem.Problem{f.Problem}}, nil)
 		}
 	}
 	k.report(m.Name, needs.GateUsers, users, err)
@@ -75,10 +76,10 @@ func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, 
 		}
 	}
 	o := both.Offer(role, all.Metadata, apis)
-	o.Settings, err = parity.Settings(ctx, s.cl, all.Brokers)
+	o.Settings, err = offer.Settings(ctx, s.cl, all.Brokers)
 	unknown("which limits the brokers of the "+role+" set for clients", err)
-	o.Keeping, err = parity.Keeping(ctx, s.cl, all.Topics, selected)
+	o.Keeping, err = offer.Keeping(ctx, s.cl, all.Topics, selected)
 	unknown("how safely the "+role+" keeps its topics", err)
-	o.Rights, _ = parity.Rights(ctx, s.cl) // the users need the same right, and their step asks for it
+	o.Rights, _ = offer.Rights(ctx, s.cl) // the users need the same right, and their step asks for it
 	return o
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 )
 
 // tiers says where the records of the source's tiered topics go.
@@ -70,7 +71,7 @@ func (k *checker) quotasAndPrincipals(ctx context.Context, c parity.Clusters) {
 	}
 }
 
-func (k *checker) report(mirror, what string, r parity.Result, err error) {
+func (k *checker) report(mirror, what string, r needs.Comparison, err error) {
 	for _, p := range r.Found {
 		k.add(Warn, mirror, what, "%v", errors.New(p.Cause+": "+p.Remedy))
 		k.findings[len(k.findings)-1].urgent = p.Blocks

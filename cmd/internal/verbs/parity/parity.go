@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -31,16 +32,6 @@ type Clusters struct {
 	Notes               ledger.Notes // of the destination's ledger; nil if there is none
 	MostGroups          int          // 0 compares all
 	Renaming            mirror.Renaming
-}
-
-// Result is the answer about one kind of things. An error beside it is one that may pass.
-type Result struct {
-	Well  string // what holds if nothing is found
-	Found []problem.Problem
-}
-
-func (r *Result) warn(cause, remedy string) {
-	r.Found = append(r.Found, problem.Problem{Cause: cause, Remedy: remedy})
 }
 
 func login(d config.Destination) config.Source {
@@ -64,7 +55,7 @@ func (c Clusters) comparison() mirror.Comparison {
 	return mirror.Comparison{Mirror: c.Config.Name, Source: c.Source, Destination: c.Destination, Notes: c.Notes, MostGroups: c.MostGroups, Renaming: c.Renaming}
 }
 
-func (c Clusters) result(noun string, found mirror.Compared, needs func(role string) []rights.Grant) (r Result) {
+func (c Clusters) result(noun string, found mirror.Compared, needs func(role string) []rights.Grant) (r needs.Comparison) {
 	switch {
 	case found.Due > 0:
 		r.Well = fmt.Sprintf("the destination takes the %s of %ss that the next sync or a switch makes", plural.Of(found.Due, "change"), noun)
@@ -77,28 +68,28 @@ func (c Clusters) result(noun string, found mirror.Compared, needs func(role str
 		if g.Denied != "" {
 			g.Remedy = c.Grant(g.Denied, needs(g.Denied))
 		}
-		r.warn(g.Cause, g.Remedy)
+		r.Warn(g.Cause, g.Remedy)
 	}
 	return r
 }
 
 // GroupConfigs compares the configs of the selected groups, and the brokers' defaults for them.
-func (c Clusters) GroupConfigs(ctx context.Context) (Result, error) {
+func (c Clusters) GroupConfigs(ctx context.Context) (needs.Comparison, error) {
 	m := c.Config
 	if !m.Groups.Enabled {
-		return Result{Well: "they are not compared, because groups.enabled is false"}, nil
+		return needs.Comparison{Well: "they are not compared, because groups.enabled is false"}, nil
 	}
 	groups, err := mirror.NewTopicFilter(m.Groups.Include, m.Groups.Exclude)
 	if err != nil {
-		return Result{}, err
+		return needs.Comparison{}, err
 	}
 	keys, err := mirror.NewConfigFilter(m.Configs.Include, m.Configs.Exclude)
 	if err != nil {
-		return Result{}, err
+		return needs.Comparison{}, err
 	}
 	found, err := c.comparison().GroupConfigs(ctx, groups.Match, keys)
 	if err != nil {
-		return Result{}, err
+		return needs.Comparison{}, err
 	}
 	r := c.result("group config", found, func(role string) []rights.Grant { return rights.GroupConfigs(m, role) })
 	if slices.ContainsFunc(found.Gaps, func(g mirror.Gap) bool { return g.Denied != "" }) {
@@ -108,7 +99,7 @@ func (c Clusters) GroupConfigs(ctx context.Context) (Result, error) {
 }
 
 // groupDefaults compares what a group without configs gets. Only a restart of the brokers changes that, so it can't follow.
-func (c Clusters) groupDefaults(ctx context.Context, r *Result) error {
+func (c Clusters) groupDefaults(ctx context.Context, r *needs.Comparison) error {
 	group := rights.SampleGroup(c.Config)
 	there, err := defaultsOf(ctx, c.Source, group)
 	if err != nil || len(there) == 0 {
@@ -122,7 +113,7 @@ func (c Clusters) groupDefaults(ctx context.Context, r *Result) error {
 		}
 	}
 	if len(differ) > 0 {
-		r.warn("the destination's brokers give groups other defaults: "+strings.Join(differ, ", "), "change those brokers' group.* settings, or set the values on the groups")
+		r.Warn("the destination's brokers give groups other defaults: "+strings.Join(differ, ", "), "change those brokers' group.* settings, or set the values on the groups")
 	}
 	return err
 }
@@ -156,13 +147,13 @@ func QuotaOptions(m *config.Mirror, dst config.Destination) (mirror.QuotaOptions
 }
 
 // Quotas compares the client quotas.
-func (c Clusters) Quotas(ctx context.Context) (Result, error) {
+func (c Clusters) Quotas(ctx context.Context) (needs.Comparison, error) {
 	if c.Config.CopyQuotas == config.CopyQuotasNever {
-		return Result{Well: "they are not compared, because copy_quotas is never"}, nil
+		return needs.Comparison{Well: "they are not compared, because copy_quotas is never"}, nil
 	}
 	o, err := QuotaOptions(c.Config, c.Login)
 	if err != nil {
-		return Result{}, err
+		return needs.Comparison{}, err
 	}
 	found, err := c.comparison().Quotas(ctx, o)
 	return c.result("quota", found, func(role string) []rights.Grant { return rights.Quotas(c.Config, role) }), err

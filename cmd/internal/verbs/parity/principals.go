@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -32,12 +33,12 @@ func ACLOptions(m *config.Mirror, dst config.Destination) (mirror.ACLOptions, er
 }
 
 // Principals names those whose ACLs can't be copied, because the users file does not rename them.
-func (c Clusters) Principals(ctx context.Context) (Result, error) {
+func (c Clusters) Principals(ctx context.Context) (needs.Comparison, error) {
 	o, err := ACLOptions(c.Config, c.Login)
 	topics, failed := mirror.NewTopicFilter(c.Config.Topics.Include, c.Config.Topics.Exclude)
 	if err = cmp.Or(err, failed); err != nil {
-		return Result{}, err
+		return needs.Comparison{}, err
 	}
 	found, err := c.comparison().UnnamedACLs(ctx, o, topics)
-	return Result{Well: "the users file has the principal of each ACL that the mirror selects", Found: found}, err
+	return needs.Comparison{Well: "the users file has the principal of each ACL that the mirror selects", Found: found}, err
 }

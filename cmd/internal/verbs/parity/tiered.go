@@ -9,15 +9,16 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 // Tiering finds those of the source's tiered topics whose copies are not tiered and won't be, and returns them too.
-func (c Clusters) Tiering(ctx context.Context, tiered []string) (r Result, local []string, _ error) {
+func (c Clusters) Tiering(ctx context.Context, tiered []string) (r needs.Comparison, local []string, _ error) {
 	if len(tiered) == 0 {
-		return Result{Well: "no topic of the mirror has remote storage"}, nil, nil
+		return needs.Comparison{Well: "no topic of the mirror has remote storage"}, nil, nil
 	}
 	keys, err := mirror.NewConfigFilter(c.Config.Configs.Include, c.Config.Configs.Exclude)
 	if err != nil {
@@ -35,7 +36,7 @@ func (c Clusters) Tiering(ctx context.Context, tiered []string) (r Result, local
 	r.Well = fmt.Sprintf("the destination keeps %s in tiered storage, as the source does", plural.Of(len(tiered), "topic"))
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
 		topics := byCause[cause]
-		r.warn(fmt.Sprintf("the destination's disks get all that the source keeps in tiered storage for %s (%s), because %s", plural.Of(len(topics), "topic"), problem.Some(topics, 5), cause),
+		r.Warn(fmt.Sprintf("the destination's disks get all that the source keeps in tiered storage for %s (%s), because %s", plural.Of(len(topics), "topic"), problem.Some(topics, 5), cause),
 			"let the destination tier them, or give its disks room for the topics' whole retention")
 	}
 	return r, local, nil

@@ -32,7 +32,7 @@ var errNoSCRAM = errors.New("no API")
 // Users reads the SCRAM users into the offers, and names each that only the source has. Passwords can't be read, so users can't
 // be copied. It leaves the logins that the fronts have seen to package needs, which also names their clients, and so it does
 // with the entries of the users file.
-func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Case) (r Result, _ error) {
+func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Case) (r needs.Comparison, _ error) {
 	staying, err := mirror.NewACLOptions(nil, nil, c.Config.ACLs.ExcludePrincipals)
 	if err != nil {
 		return r, err
@@ -50,7 +50,7 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 		return withoutEntry(moving, seen, len(known.Seen.Proofs)), nil
 	}
 	if into.Source.Users = there; errThere == nil && len(there)+len(seen) == 0 {
-		return Result{Well: "the source has no SCRAM users"}, nil
+		return needs.Comparison{Well: "the source has no SCRAM users"}, nil
 	}
 	here, err := logins(ctx, c.Destination)
 	switch into.Destination.Users = here; {
@@ -85,8 +85,8 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 }
 
 // withoutEntry is the result if every listener swaps logins. The users file then says who moves, so the source's list is only a hint.
-func withoutEntry(names []string, seen map[needs.Login]bool, instances int) Result {
-	r := Result{Well: "the logins of the users file are proven on " + plural.Of(instances, "instance") + " for the destination"}
+func withoutEntry(names []string, seen map[needs.Login]bool, instances int) needs.Comparison {
+	r := needs.Comparison{Well: "the logins of the users file are proven on " + plural.Of(instances, "instance") + " for the destination"}
 	if instances == 0 {
 		r.Well = "no instance runs, so only this machine has tried the users file"
 	}
@@ -97,20 +97,20 @@ func withoutEntry(names []string, seen map[needs.Login]bool, instances int) Resu
 		}
 	}
 	if len(unseen) > 0 {
-		r.warn("the users file has no entry for "+problem.Counted("SCRAM user", unseen, 10)+" of the source, which no front has seen",
+		r.Warn("the users file has no entry for "+problem.Counted("SCRAM user", unseen, 10)+" of the source, which no front has seen",
 			"add an entry for each, or list principals that don't move in acls.exclude_principals")
 	}
 	return r
 }
 
 // unlisted turns a lasting error into a warning, and returns any other.
-func (c Clusters) unlisted(r *Result, role string, err error) error {
+func (c Clusters) unlisted(r *needs.Comparison, role string, err error) error {
 	const unknown = "it is not known whether the destination has the source's users, because "
 	switch {
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		r.warn(unknown+"Lockstep's user may not list them on the "+role, c.Grant(role, rights.Users()))
+		r.Warn(unknown+"Lockstep's user may not list them on the "+role, c.Grant(role, rights.Users()))
 	case errors.Is(err, errNoSCRAM):
-		r.warn(unknown+"the "+role+" has no API for that", "compare them yourself")
+		r.Warn(unknown+"the "+role+" has no API for that", "compare them yourself")
 	default:
 		return fmt.Errorf("list the users of the %s: %w", role, err)
 	}

@@ -3,17 +3,28 @@ package gates
 import (
 	"context"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 )
 
-func (s *survey) parity() parity.Clusters {
-	return parity.Clusters{Config: s.Config, Login: s.Login, Source: s.Source, Destination: s.Destination, Notes: s.Ledger, MostGroups: groupsCompared, Renaming: s.Renaming}
+// Parity compares what a mirror copies besides records and offsets, as `lockstep check` does. That takes package mirror, which
+// the gates may not import. A role is "source" or "destination".
+type Parity interface {
+	Offer(role string, meta kadm.Metadata, apis []*kmsg.ApiVersionsResponse) needs.Offer
+	Users(ctx context.Context, into *needs.Offers, known needs.Case) (needs.Comparison, error)
+	GroupConfigs(context.Context) (needs.Comparison, error)
+	Quotas(context.Context) (needs.Comparison, error)
+	Tiering(ctx context.Context, tiered []string) (_ needs.Comparison, local []string, _ error)
+	// These are the remedies for rights that Lockstep's user lacks.
+	GrantSettings(role string) string
+	GrantGroups(role string, groups []string, operations ...string) string
 }
 
 // take adds a comparison's result. what ends the sentence "it is not known".
-func (f *findings) take(what string, r parity.Result, err error) {
+func (f *findings) take(what string, r needs.Comparison, err error) {
 	f.well = r.Well
 	for _, p := range r.Found {
 		if p.Blocks {
@@ -29,7 +40,7 @@ func (f *findings) take(what string, r parity.Result, err error) {
 
 func (s *survey) users(ctx context.Context, f *findings) {
 	seen := needs.Logins(s.known)
-	r, err := s.parity().Users(ctx, &s.offers, s.known)
+	r, err := s.Parity.Users(ctx, &s.offers, s.known)
 	switch f.take("whether the destination has the source's users", r, err); {
 	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0 || !s.known.Ways.Pass():
 	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
@@ -40,12 +51,12 @@ func (s *survey) users(ctx context.Context, f *findings) {
 }
 
 func (s *survey) groupConfigs(ctx context.Context, f *findings) {
-	r, err := s.parity().GroupConfigs(ctx)
+	r, err := s.Parity.GroupConfigs(ctx)
 	f.take("whether the destination has the groups' configs", r, err)
 }
 
 func (s *survey) quotas(ctx context.Context, f *findings) {
-	r, err := s.parity().Quotas(ctx)
+	r, err := s.Parity.Quotas(ctx)
 	f.take("whether the destination has the source's quotas", r, err)
 }
 
@@ -64,7 +75,7 @@ func (s *survey) tiering(ctx context.Context, f *findings) {
 			tiered = append(tiered, p.Topic)
 		}
 	}
-	r, _, err := s.parity().Tiering(ctx, tiered)
+	r, _, err := s.Parity.Tiering(ctx, tiered)
 	if f.take(what, r, err); unread != nil {
 		f.unknown(what, unread, "ask an instance of the newest release")
 	}

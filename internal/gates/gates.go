@@ -30,7 +30,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
-	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 // Ledger is the part of a [ledger.View] that the gates read.
@@ -45,10 +44,10 @@ type Ledger interface {
 type Options struct {
 	switchover.Clusters
 	Config    *config.Mirror
-	Login     config.Destination
 	Listeners []config.Listener
 	Ledger    Ledger
 	Clients   Clients
+	Parity    Parity
 	// Orphan returns the note of a topic that the source has deleted, or nil. It may be nil itself.
 	Orphan func(topic string) *fate.Fate
 	// Unfenced says that the clients have left the destination without a fence, so its topics may need an operator's failback.
@@ -58,8 +57,6 @@ type Options struct {
 	Seats  seatnote.Book
 	// ACLs compares the mirror's ACLs on both clusters.
 	ACLs func(ctx context.Context, mirror string) (*control.ACLs, error)
-	// Renaming is zero unless the clusters know the users by different names.
-	Renaming mirror.Renaming
 	// Topics are those that this instance knows not to be mirrored.
 	Topics []control.Topic
 	// Groups returns the state of the offsets that this instance syncs.

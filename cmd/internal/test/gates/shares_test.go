@@ -1,4 +1,4 @@
-package gates
+package gates_test
 
 import (
 	"slices"
@@ -15,10 +15,10 @@ import (
 func TestARightForAShareGroupIsMissingOnTheDestination(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 2)
-		r.Login.SASL.Mechanism, r.Login.SASL.Username = "PLAIN", "mirror"
+		r.login.SASL.Mechanism, r.login.SASL.Username = "PLAIN", "mirror"
 		r.src.share(5)
 		r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
-		gates := Run(t.Context(), r.Options)
+		gates := r.run()
 		got := gates[slices.IndexFunc(gates, func(g switchover.Gate) bool { return g.Name == "groups" })]
 		require.Regexp(t, "^run `kafka-acls.sh --bootstrap-server new:9092 --command-config destination-admin.properties --add --allow-principal User:mirror --group g --operation Describe --operation Read`$", got.Remedy)
 	})

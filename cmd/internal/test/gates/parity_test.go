@@ -1,4 +1,4 @@
-package gates
+package gates_test
 
 import (
 	"slices"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/gates"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -13,7 +14,7 @@ import (
 )
 
 // tieredSource is a ledger which says that every topic is tiered on the source.
-type tieredSource struct{ Ledger }
+type tieredSource struct{ gates.Ledger }
 
 func (l tieredSource) Note(subject, id string) *ledger.Note {
 	if subject == confignote.TopicNote.Name() {
@@ -30,7 +31,7 @@ func TestWhatStaysBehindIsNamed(t *testing.T) {
 		for _, name := range users {
 			r.src.user(name)
 		}
-		all := Run(t.Context(), r.Options)
+		all := r.run()
 		gate := func(name string) switchover.Gate {
 			return all[slices.IndexFunc(all, func(g switchover.Gate) bool { return g.Name == name })]
 		}

@@ -1,4 +1,4 @@
-package gates
+package gates_test
 
 import (
 	"slices"
@@ -15,7 +15,7 @@ import (
 )
 
 func (r *rig) gateNamed(name string) switchover.Gate {
-	all := Run(r.t.Context(), r.Options)
+	all := r.run()
 	return all[slices.IndexFunc(all, func(g switchover.Gate) bool { return g.Name == name })]
 }
 

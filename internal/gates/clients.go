@@ -8,9 +8,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/offer"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
 
 // Several gates each read a part of what the clusters offer. When all have, package needs holds the clients against that.
@@ -35,14 +35,14 @@ func (c *cluster) setting(ctx context.Context, key string) ([]string, error) {
 }
 
 func (c *cluster) settings(ctx context.Context) (map[string]needs.Setting, error) {
-	return c.configs.Get(ctx, func() (map[string]needs.Setting, error) { return parity.Settings(ctx, c.cl, c.meta.Brokers) })
+	return c.configs.Get(ctx, func() (map[string]needs.Setting, error) { return offer.Settings(ctx, c.cl, c.meta.Brokers) })
 }
 
 func (s *survey) settings(ctx context.Context, f *findings) {
 	for _, c := range []*cluster{s.dst, s.src} {
 		var err error
 		if c.offer.Settings, err = c.settings(ctx); err != nil {
-			f.unknown("which limits the brokers of the "+c.name+" set for clients", err, s.parity().GrantSettings(c.name))
+			f.unknown("which limits the brokers of the "+c.name+" set for clients", err, s.Parity.GrantSettings(c.name))
 		}
 	}
 	f.well = s.offers.Compared()
@@ -59,7 +59,7 @@ func (s *survey) safety(ctx context.Context, f *findings) {
 	}
 	for _, c := range []*cluster{s.src, s.dst} {
 		var err error
-		if c.offer.Keeping, err = parity.Keeping(ctx, c.cl, c.meta.Topics, s.Topic); err != nil {
+		if c.offer.Keeping, err = offer.Keeping(ctx, c.cl, c.meta.Topics, s.Topic); err != nil {
 			f.unknown("how safely the "+c.name+" keeps its topics", err, askCheck)
 		}
 	}

@@ -13,9 +13,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
@@ -90,7 +90,7 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
 		})
 	}
 	wg.Wait()
-	if *c.offer = s.parity().Offer(c.name, c.meta, apis); len(apis) == 0 {
+	if *c.offer = s.Parity.Offer(c.name, c.meta, apis); len(apis) == 0 {
 		return fmt.Errorf("the %s does not answer at the addresses that it advertises", c.name)
 	}
 	f.RoundTripMicros = c.roundTrip(ctx).Microseconds()

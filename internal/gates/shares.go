@@ -11,10 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/sharereset"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
 
 // shareStarts returns where share groups start on both clusters, at the offsets that clients see. It leaves out what it
@@ -84,20 +83,19 @@ func (s *survey) dropUnstarted(ctx context.Context, f *findings, here, there reg
 
 // unread warns of share groups about which a cluster has not answered. what has a place for their names.
 func (s *survey) unread(f *findings, c *cluster, failed map[string]error, what string, operations ...string) {
-	var denied, others []string
-	var grants []rights.Grant
+	var denied, groups, others []string
 	var cause error
 	for _, name := range slices.Sorted(maps.Keys(failed)) {
 		switch err := failed[name]; {
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
-			denied, grants = append(denied, quoted(name)), append(grants, rights.Grant{Kind: rights.Group, Name: name, Operations: operations})
+			denied, groups = append(denied, quoted(name)), append(groups, name)
 		case err != nil:
 			others, cause = append(others, quoted(name)), err
 		}
 	}
 	about := func(names []string) string { return strings.Replace(what, "%s", some("share group", names), 1) }
 	if len(denied) > 0 {
-		f.warn("it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.parity().Grant(c.name, grants))
+		f.warn("it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.Parity.GrantGroups(c.name, groups, operations...))
 	}
 	if len(others) > 0 {
 		f.unknown(about(others), cause, askCheck)

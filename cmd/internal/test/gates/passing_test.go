@@ -1,4 +1,4 @@
-package gates
+package gates_test
 
 import (
 	"testing"
@@ -40,7 +40,7 @@ func TestOnlyWhatEndsByItselfIsPassing(t *testing.T) {
 		bubble.Sub(t, says, func(t *bubble.T) {
 			r := newRig(t, 2)
 			c.spoil(r)
-			check, text := &switchover.Check{Gates: Run(t.Context(), r.Options)}, ""
+			check, text := &switchover.Check{Gates: r.run()}, ""
 			for _, g := range check.Gates {
 				if g.Level == switchover.No {
 					text += g.Text

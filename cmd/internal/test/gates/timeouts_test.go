@@ -1,4 +1,4 @@
-package gates
+package gates_test
 
 import (
 	"context"
@@ -27,7 +27,7 @@ func TestGatesWithoutAnAnswerAdviseNoRights(t *testing.T) {
 			return nil, errors.New("the source's rules are unknown")
 		}
 		told := map[string]string{}
-		for _, g := range Run(t.Context(), r.Options) {
+		for _, g := range r.run() {
 			require.NotContains(t, g.Remedy, "grant", g)
 			told[g.Name] = g.Text
 		}
@@ -43,7 +43,7 @@ func TestGatesMeasure(t *testing.T) {
 		r.src.produce(3)
 		r.src.produce(1, kgo.TransactionalID("app"))
 		got := map[string]switchover.Measures{}
-		for _, g := range Run(t.Context(), r.Options) {
+		for _, g := range r.run() {
 			got[g.Name] = g.Measures
 		}
 		require.Positive(t, got["source"].RoundTripMicros)

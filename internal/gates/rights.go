@@ -10,8 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/offer"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/needs"
 )
 
 const (
@@ -21,7 +22,7 @@ const (
 
 // rules returns the set of a cluster's ACLs, which is nil if it has no authorizer.
 func (c *cluster) rules(ctx context.Context) (rules map[string]bool, err error) {
-	if c.offer.Rights, err = parity.Rights(ctx, c.cl); err != nil || !c.offer.Rights.Checked {
+	if c.offer.Rights, err = offer.Rights(ctx, c.cl); err != nil || !c.offer.Rights.Checked {
 		return nil, err
 	}
 	rules = map[string]bool{}
@@ -72,7 +73,7 @@ func (s *survey) missingRules(ctx context.Context, f *findings, here map[string]
 			missing = append(missing, quoted(rule))
 		}
 	}
-	f.take("", parity.Result{Well: "the destination has all of the source's ACLs that the mirror selects", Found: diff.Problems}, nil)
+	f.take("", needs.Comparison{Well: "the destination has all of the source's ACLs that the mirror selects", Found: diff.Problems}, nil)
 	if len(missing) > 0 {
 		no, remedy := f.no, "set acls.enabled and acls.writes_at_once to true"+orExclude
 		if c := s.Config.ACLs; c.DryRun {

@@ -1,4 +1,5 @@
-package gates
+// These tests run the gates together with the comparisons of package parity, as an instance does.
+package gates_test
 
 import (
 	"context"
@@ -16,9 +17,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 	"go.uber.org/goleak"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/gates"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
@@ -37,10 +40,14 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
+// These are the limits of the gates "lag" and "partitions".
+const nearOffsets, mostArriving = 10_000, 100
+
 // rig is a mirror of the topic orders that is ready to switch. Another instance owns its partitions.
 type rig struct {
-	Options
+	gates.Options
 	t        testing.TB
+	login    config.Destination
 	src, dst *fake
 	parts    []*ledger.Partition
 	ids      ledger.TopicIDs
@@ -161,10 +168,10 @@ func (f *fake) user(name string) {
 }
 
 func newRig(t testing.TB, partitions int32) *rig {
-	r := &rig{t: t, src: newFake(t, "old", partitions), dst: newFake(t, "new", partitions)}
+	r := &rig{t: t, login: config.Destination{Bootstrap: []string{"new:9092"}}, src: newFake(t, "old", partitions), dst: newFake(t, "new", partitions)}
 	mirror := config.DefaultMirror()
 	mirror.Name, mirror.Source.Bootstrap = "dc1", []string{"old:9092"}
-	r.Options = Options{
+	r.Options = gates.Options{
 		Clusters: switchover.Clusters{
 			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
 			Topic: func(name string) bool { return strings.HasPrefix(name, "orders") }, Group: func(name string) bool { return name == "g" },
@@ -174,7 +181,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 			},
 			Progress: func() verdict.Progress { return r.progress },
 		},
-		Config: &mirror, Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r, Clients: r,
+		Config: &mirror, Ledger: r, Clients: r,
 		Listeners: []config.Listener{{}, {Cutover: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
 		ACLs:      func(context.Context, string) (*control.ACLs, error) { return &r.acls, nil },
 		Groups:    func(func(_, _, _ string) bool) []control.Group { return r.synced },
@@ -187,6 +194,11 @@ func newRig(t testing.TB, partitions int32) *rig {
 	return r
 }
 
+func (r *rig) run() []switchover.Gate {
+	r.Parity = parity.Clusters{Config: r.Config, Login: r.login, Source: r.Source, Destination: r.Destination, Notes: r.Ledger, MostGroups: gates.GroupsCompared}
+	return gates.Run(r.t.Context(), r.Options)
+}
+
 func (r *rig) create(topic string) {
 	_, err := r.src.adm.CreateTopic(r.t.Context(), 1, 1, nil, topic)
 	require.NoError(r.t, err)
@@ -197,7 +209,7 @@ func TestReadyMirror(t *testing.T) {
 		r := newRig(t, 1000)
 		r.src.commit(7)
 		r.dst.commit(5)
-		gates := Run(t.Context(), r.Options)
+		gates := r.run()
 		require.Len(t, gates, 19)
 		for _, g := range gates {
 			require.Equal(t, switchover.OK, g.Level, g)
@@ -329,7 +341,7 @@ func TestGates(t *testing.T) {
 		{"transactions", warning, `would wait for transaction "app", open for 1h`, func(r *rig) {
 			r.src.produce(1, kgo.TransactionalID("app"))
 			r.src.always(&kmsg.DescribeTransactionsResponse{TransactionStates: []kmsg.DescribeTransactionsResponseTransactionState{{
-				TransactionalID: "app", State: ongoing, StartTimestamp: time.Now().Add(-time.Hour).UnixMilli(),
+				TransactionalID: "app", State: "Ongoing", StartTimestamp: time.Now().Add(-time.Hour).UnixMilli(),
 				Topics: []kmsg.DescribeTransactionsResponseTransactionStateTopic{{Topic: "orders", Partitions: []int32{0}}},
 			}}})
 		}},
@@ -362,7 +374,7 @@ func TestGates(t *testing.T) {
 		bubble.Sub(t, c.gate+"/"+c.want, func(t *bubble.T) {
 			r := newRig(t, 2)
 			c.spoil(r)
-			gates := Run(t.Context(), r.Options)
+			gates := r.run()
 			got := gates[slices.IndexFunc(gates, func(g switchover.Gate) bool { return g.Name == c.gate })]
 			if got.Firm && got.Level == no {
 				got.Level = firm

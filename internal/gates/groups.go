@@ -11,25 +11,25 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
-	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// groupsCompared keeps a check short on a cluster with very many groups. The switch itself compares all.
-const groupsCompared = 1000
+// GroupsCompared keeps a check short on a cluster with very many groups. The switch itself compares all.
+const GroupsCompared = 1000
 
 // occupied returns the groups whose members read the mirror's topics in a cluster, whether selected or not.
 func (s *survey) occupied(ctx context.Context, c *cluster) ([]regroup.Group, error) {
 	return c.occupied.Get(ctx, func() ([]regroup.Group, error) {
-		return regroup.Occupied(ctx, c.cl, func(name string) bool { return name != mirror.Group && (c == s.src || !s.Seats.Vacant(name)) }, s.Topic)
+		return regroup.Occupied(ctx, c.cl, func(name string) bool { return name != ledger.Group && (c == s.src || !s.Seats.Vacant(name)) }, s.Topic)
 	})
 }
 
 func (s *survey) carries(group string) bool {
-	return s.Group != nil && group != mirror.Group && s.Group(group)
+	return s.Group != nil && group != ledger.Group && s.Group(group)
 }
 
 func namesOf(groups []regroup.Group, keep func(regroup.Group) bool) (names []string) {
@@ -65,9 +65,9 @@ func (s *survey) groups(ctx context.Context, f *findings) {
 	}
 	names := slices.DeleteFunc(listed.Groups(), func(name string) bool { return !s.carries(name) })
 	s.hiddenGroups(ctx, f, len(names))
-	if len(names) > groupsCompared {
-		f.warn(fmt.Sprintf("only %d of %d groups were compared", groupsCompared, len(names)), "run "+s.command("groups sync --all")+", which compares all")
-		names = names[:groupsCompared]
+	if len(names) > GroupsCompared {
+		f.warn(fmt.Sprintf("only %d of %d groups were compared", GroupsCompared, len(names)), "run "+s.command("groups sync --all")+", which compares all")
+		names = names[:GroupsCompared]
 	}
 	compared := func(name string) bool { _, found := slices.BinarySearch(names, name); return found }
 	s.compareOffsets(ctx, f, compared, regroup.ShareGroups(listed, compared), reading)
@@ -186,7 +186,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 func (s *survey) refusedOffsets(f *findings, group func(string) bool) {
 	var refused []string
 	for _, g := range s.Groups(func(m, name, _ string) bool { return m == s.Mirror && group(name) }) {
-		if g.State == mirror.GroupDeniedHere.String() || g.State == mirror.GroupRefused.String() {
+		if g.State == "denied_destination" || g.State == "refused" {
 			refused = append(refused, quoted(g.Group))
 		}
 	}
