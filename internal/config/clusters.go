@@ -7,10 +7,11 @@ import (
 	"strings"
 )
 
-// Cluster is one of the two clusters of an installation at two sites.
+// Cluster is an entry of the key clusters.
 type Cluster struct {
 	Name                    string       `yaml:"name" doc:"What commands and messages call it: letters, digits, dot, dash, underscore."`
 	Bootstrap               []string     `yaml:"bootstrap" doc:"host:port of some of its brokers."`
+	ReadOnly                bool         `yaml:"read_only" doc:"For the first cluster: Lockstep [only reads it](../how-to/read-only.md), and mirrors nothing back to it."`
 	TLS                     TLS          `yaml:"tls" doc:"TLS of all connections to it."`
 	SASL                    SASL         `yaml:"sasl" doc:"[Lockstep's own login](../how-to/security.md#locksteps-login)."`
 	ClientLogins            ClientLogins `yaml:"client_logins" doc:"pass (default): its brokers verify the clients. swap: [Lockstep verifies each client](../how-to/logins.md), and logs in there as that client's own user."`
@@ -20,6 +21,8 @@ type Cluster struct {
 func (x *Cluster) destination() Destination {
 	return Destination{Bootstrap: x.Bootstrap, TLS: x.TLS, SASL: x.SASL, LedgerReplicationFactor: x.LedgerReplicationFactor}
 }
+
+func (x *Cluster) source() Source { return Source{Bootstrap: x.Bootstrap, TLS: x.TLS, SASL: x.SASL} }
 
 func (x *Cluster) check(key string, bad report) {
 	respell(key, &x.Bootstrap, &x.TLS, &x.SASL, bad)
@@ -32,30 +35,56 @@ func (x *Cluster) check(key string, bad report) {
 	}
 }
 
-// Paired reports whether the file describes an installation at two sites. Destination, the mirror's Source and the listeners'
-// Cutover then follow from Clusters. After Load they lead into the second cluster, and [Config.Into] turns them round.
+// Paired reports whether the source follows back, so that both clusters have a ledger. After Load, Destination, the mirror's
+// Source and the listeners' Cutover lead into the second cluster, and [Config.Into] turns them round.
 func (c *Config) Paired() bool { return len(c.Clusters) == 2 }
 
-// ClusterNamed returns the index of a cluster, or an error that names those that there are.
-func (c *Config) ClusterNamed(name string) (int, error) {
-	i := slices.IndexFunc(c.Clusters, func(x Cluster) bool { return x.Name == name })
-	switch {
-	case !c.Paired():
-		return 0, fmt.Errorf("there is no cluster %q, because the configuration has no key clusters", name)
-	case i < 0:
-		return 0, fmt.Errorf("there is no cluster %q: write %s or %s", name, c.Clusters[0].Name, c.Clusters[1].Name)
+// Names returns what the first and the second cluster are called. Both are empty unless the file names two.
+func (c *Config) Names() [2]string {
+	if c.Paired() {
+		return [2]string{c.Clusters[0].Name, c.Clusters[1].Name}
 	}
-	return i, nil
+	return c.oneWay
 }
 
-// Into returns the configuration of the half that mirrors into the cluster with an index.
+// Named reports whether the two clusters have names.
+func (c *Config) Named() bool { return c.Names() != [2]string{} }
+
+// Ledgers returns the indexes of the clusters that have a ledger, which are those that Lockstep mirrors into.
+func (c *Config) Ledgers() []int {
+	if c.Paired() {
+		return []int{0, 1}
+	}
+	return []int{1}
+}
+
+// ClusterNamed returns the index of one of [Config.Ledgers], or an error that names those that there are.
+func (c *Config) ClusterNamed(name string) (int, error) {
+	names := c.Names()
+	switch i := slices.Index(names[:], name); {
+	case !c.Named():
+		return 0, fmt.Errorf("there is no cluster %q, because the configuration has no key clusters", name)
+	case slices.Contains(c.Ledgers(), i):
+		return i, nil
+	case i >= 0:
+		return 0, fmt.Errorf("cluster %s is read_only, so it has no ledger and no copy: write %s", name, names[1])
+	case !c.Paired():
+		return 0, fmt.Errorf("there is no cluster %q: write %s", name, names[1])
+	}
+	return 0, fmt.Errorf("there is no cluster %q: write %s or %s", name, names[0], names[1])
+}
+
+// Into returns the configuration of the half that mirrors into one of [Config.Ledgers].
 func (c *Config) Into(i int) *Config {
+	if !c.Paired() {
+		return c
+	}
 	out, to, from := *c, c.Clusters[i], c.Clusters[1-i]
 	out.Destination = to.destination()
 	out.Mirrors, out.Listeners = slices.Clone(c.Mirrors), slices.Clone(c.Listeners)
 	for j := range out.Mirrors {
 		m := &out.Mirrors[j]
-		m.Source = Source{Bootstrap: from.Bootstrap, TLS: from.TLS, SASL: from.SASL}
+		m.Source = from.source()
 		if i == 0 { // these were meant for the second cluster
 			def := DefaultMirror()
 			m.ReplicationFactor, m.SameOffsets, m.Topics.BeginAt = 0, def.SameOffsets, def.Topics.BeginAt
@@ -70,10 +99,17 @@ func (c *Config) Into(i int) *Config {
 // withoutDerived returns c without what follows from its clusters.
 func (c *Config) withoutDerived() *Config {
 	out := *c
-	if c.last.Name != "" {
+	switch d := c.Destination; {
+	case c.last.Name != "":
 		out.Clusters, out.Destination = []Cluster{c.last}, Destination{}
+	case c.oneWay != [2]string{}:
+		s := c.Mirrors[0].Source
+		out.Clusters = []Cluster{
+			{Name: c.oneWay[0], Bootstrap: s.Bootstrap, TLS: s.TLS, SASL: s.SASL, ReadOnly: true},
+			{Name: c.oneWay[1], Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL, LedgerReplicationFactor: d.LedgerReplicationFactor},
+		}
 	}
-	if !c.Paired() {
+	if len(out.Clusters) != 2 {
 		return &out
 	}
 	out.Destination, out.Mirrors, out.Listeners = Destination{}, slices.Clone(c.Mirrors), slices.Clone(c.Listeners)
@@ -92,13 +128,15 @@ func (c *Config) checkClusters(bad report) bool {
 	switch {
 	case len(c.Clusters) == 1 && len(c.Mirrors) == 0 && reflect.ValueOf(c.Destination).IsZero():
 		x := c.Clusters[0] // a migration has left it
-		x.check("clusters[0]", bad)
+		if x.check("clusters[0]", bad); x.ReadOnly {
+			bad("clusters[0].read_only", "is for the first of two clusters: keep the cluster that the clients have moved to, and remove the other one")
+		}
 		c.Clusters, c.Destination = nil, x.destination()
 		if x.ClientLogins == LoginsSwap || slices.ContainsFunc(c.Listeners, func(l Listener) bool { return len(l.At) > 0 }) {
 			c.last = x // the older form has no place for these keys
 		}
 		return true
-	case !c.Paired():
+	case len(c.Clusters) != 2:
 		bad("clusters", "has %d entries: name two, first the one that has the clients; one alone needs a file without mirrors", len(c.Clusters))
 		return false
 	case len(c.Mirrors) != 1:
@@ -111,6 +149,8 @@ func (c *Config) checkClusters(bad report) bool {
 	}
 	if m := c.Mirrors[0]; !reflect.ValueOf(m.Source).IsZero() {
 		bad("mirrors[0].source", follows)
+	} else if m.SourceAdmin != (SourceAdmin{}) && c.Clusters[0].ReadOnly {
+		bad("mirrors[0].source_admin", "is not used with clusters: remove it, and remove read_only too if Lockstep is to mirror back")
 	} else if m.SourceAdmin != (SourceAdmin{}) {
 		bad("mirrors[0].source_admin", "is not needed with clusters, because every instance serves both: remove it")
 	}
@@ -132,11 +172,45 @@ func (c *Config) checkClusters(bad report) bool {
 	if i := slices.IndexFunc(second.Bootstrap, func(a string) bool { return slices.Contains(first.Bootstrap, a) }); i >= 0 {
 		bad("clusters[1].bootstrap", "%s is a broker of %s too: the two must be different clusters", second.Bootstrap[i], first.Name)
 	}
-	*c = *c.Into(1)
-	return true
+	if second.ReadOnly {
+		bad("clusters[1].read_only", "Lockstep writes the copy into the second cluster: remove the key, or put the cluster that it only reads first")
+	}
+	if *c = *c.Into(1); !first.ReadOnly {
+		return true
+	}
+	fits := c.checkReadOnly(bad)
+	c.Clusters, c.oneWay = nil, c.Names()
+	return fits
 }
 
-// checkSite fails if the instance's site is no cluster.
+// checkReadOnly refuses the keys of a cluster that need a ledger on both. It returns false if there are any, because the checks
+// that follow would give advice on how to complete them.
+func (c *Config) checkReadOnly(report report) (fits bool) {
+	fits, first := true, c.Clusters[0]
+	bad := func(key, text string) {
+		fits = false
+		report(key, "%s, but cluster %s is read_only: remove one of the two keys", text, first.Name)
+	}
+	if first.LedgerReplicationFactor != 0 {
+		bad("clusters[0].ledger_replication_factor", "is for a cluster with a ledger")
+	}
+	for i, x := range c.Clusters {
+		if x.ClientLogins == LoginsSwap {
+			bad(fmt.Sprintf("clusters[%d].client_logins", i), "swap needs a ledger on both clusters")
+		}
+	}
+	for i, l := range c.Listeners {
+		if len(l.At) > 0 {
+			bad(fmt.Sprintf("listeners[%d].at", i), "needs a ledger on both clusters")
+		}
+	}
+	if len(c.Mirrors[0].ZeroLoss.Covered()) > 0 {
+		bad("mirrors[0].zero_loss", "needs a ledger on both clusters")
+	}
+	return fits
+}
+
+// checkSite fails if the instance's site is no cluster that it could write into.
 func (c *Config) checkSite() (err error) {
 	if c.Instance.Site != "" {
 		_, err = c.ClusterNamed(c.Instance.Site)

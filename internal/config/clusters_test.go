@@ -100,3 +100,86 @@ func TestOneClusterIsLeftOfAMigration(t *testing.T) {
 	require.Nil(t, c.FrontOf(&c.Listeners[0]))
 	require.Equal(t, []string{"clusters"}, Changes(mustParse(t, twoSites), c), "it needs a restart")
 }
+
+const readOnly = `listeners:
+  - {address: "127.0.0.1:9092", broker_ports: 9100-9103}
+clusters:
+  - {name: old, read_only: true, bootstrap: "SSL://a:9092"}
+  - {name: new, bootstrap: ["b:9092"], ledger_replication_factor: 2}
+mirrors:
+  - name: dc1
+    topics: {include: [".*"]}
+    same_offsets: {enabled: true}
+`
+
+func TestAReadOnlySourceLoadsLikeAnOlderFile(t *testing.T) {
+	older := mustParse(t, `listeners:
+  - {address: "127.0.0.1:9092", broker_ports: 9100-9103, switch: dc1}
+destination: {bootstrap: ["b:9092"], ledger_replication_factor: 2}
+mirrors:
+  - name: dc1
+    source: {bootstrap: "SSL://a:9092"}
+    topics: {include: [".*"]}
+    same_offsets: {enabled: true}
+`)
+	c := mustParse(t, readOnly)
+	require.False(t, c.Paired())
+	require.Equal(t, [2]string{"old", "new"}, c.Names())
+	require.False(t, older.Named())
+	nameless := *c
+	nameless.oneWay = [2]string{}
+	require.Equal(t, older, &nameless)
+
+	written, err := c.YAML()
+	require.NoError(t, err)
+	require.Equal(t, c, mustParse(t, string(written)))
+}
+
+func TestReadOnlyNeedsARestart(t *testing.T) {
+	c, both := mustParse(t, readOnly), mustParse(t, strings.Replace(readOnly, "read_only: true, ", "", 1))
+	for _, x := range [][2]*Config{{c, both}, {both, c}, {c, mustParse(t, good)}} {
+		require.Equal(t, []string{"clusters"}, Changes(x[0], x[1]))
+		taken := x[0].Take(x[1])
+		require.Equal(t, x[0].Ledgers(), taken.Ledgers())
+		require.Equal(t, x[0].Names(), taken.Names())
+		require.Equal(t, x[0].Mirrors, taken.Mirrors)
+	}
+	require.False(t, Reloadable("clusters"))
+
+	next := mustParse(t, strings.NewReplacer("a:9092", "c:9092", `".*"`, `"t"`).Replace(readOnly))
+	require.Equal(t, []string{"clusters", "mirrors[dc1].topics.include"}, Changes(c, next))
+	require.Equal(t, mustParse(t, strings.Replace(readOnly, `".*"`, `"t"`, 1)), c.Take(next))
+}
+
+func TestMistakesWithReadOnly(t *testing.T) {
+	for _, c := range []struct{ from, to, want string }{
+		{"name: new,", "name: new, read_only: true,", "line 5: clusters[1].read_only: Lockstep writes the copy into the second"},
+		{readOnly[strings.Index(readOnly, "  - {name: new"):], "", "line 4: clusters[0].read_only: is for the first of two"},
+		{"name: old,", "name: old, ledger_replication_factor: 1,", "clusters[0].ledger_replication_factor: is for a cluster with a ledger"},
+		{"name: new,", "name: new, client_logins: swap,", "clusters[1].client_logins: swap needs a ledger on both clusters, but cluster old is read_only"},
+		{"9103}", "9103, at: {old: {port: 9094}}}", "listeners[0].at: needs a ledger on both"},
+		{"    topics:", "    zero_loss: {topics: [a]}\n    topics:", "mirrors[0].zero_loss: needs a ledger on both"},
+		{"    topics:", "    source_admin: {address: 'c:9644'}\n    topics:", "remove read_only too"},
+		{"mirrors:", "instance: {site: old}\nmirrors:", "instance.site: cluster old is read_only, so it has no ledger and no copy: write new"},
+		{"mirrors:", "instance: {site: dr}\nmirrors:", `there is no cluster "dr": write new`},
+	} {
+		_, err := Parse([]byte(strings.Replace(readOnly, c.from, c.to, 1)))
+		require.ErrorContains(t, err, c.want)
+		require.NotContains(t, err.Error(), "\n", "one mistake has one message")
+	}
+}
+
+func TestInstancesShareAReadOnlyFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "lockstep.yaml")
+	require.NoError(t, os.WriteFile(file, []byte(readOnly), 0o600))
+	t.Setenv("LOCKSTEP_SITE", "new")
+	c, err := Load(file)
+	require.NoError(t, err)
+	host, err := os.Hostname()
+	require.NoError(t, err)
+	require.Equal(t, machineID("new", host), c.Instance.ID, "it stays the same when read_only is removed")
+
+	t.Setenv("LOCKSTEP_SITE", "old")
+	_, err = Load(file)
+	require.ErrorContains(t, err, "LOCKSTEP_SITE: cluster old is read_only")
+}

@@ -28,24 +28,30 @@ func OfMirrors(key string) bool {
 func (c *Config) Take(next *Config) *Config {
 	out := *next
 	out.Listeners, out.Destination, out.Admin, out.Instance = c.Listeners, c.Destination, c.Admin, c.Instance
-	out.Log.Format, out.Clusters, out.last, out.UsersFile = c.Log.Format, c.Clusters, c.last, c.UsersFile
-	if c.Paired() != next.Paired() || c.Paired() && c.Mirrors[0].Name != next.Mirrors[0].Name {
+	out.Log.Format, out.Clusters, out.last, out.oneWay, out.UsersFile = c.Log.Format, c.Clusters, c.last, c.oneWay, c.UsersFile
+	switch {
+	case reshaped(c, next):
 		out.Mirrors = c.Mirrors // the fronts belong to them
-	}
-	if c.Paired() {
-		return out.Into(1)
+	case c.Named():
+		out.Mirrors = slices.Clone(next.Mirrors)
+		out.Mirrors[0].Source = c.Mirrors[0].Source // it is one of the clusters
 	}
 	return &out
+}
+
+// reshaped reports whether two configurations differ in their ledgers, or in the mirror that their named clusters have fronts for.
+func reshaped(a, b *Config) bool {
+	return a.Paired() != b.Paired() || a.Named() != b.Named() || a.Named() && a.Mirrors[0].Name != b.Mirrors[0].Name
 }
 
 // Changes returns the keys in which two configurations differ, in the order of the reference. It identifies mirrors by
 // name, as in mirrors[dc1].acks. An added or removed mirror yields the single key mirrors[dc1].
 func Changes(a, b *Config) []string {
 	var keys []string
-	a, b = a.withoutDerived(), b.withoutDerived()
-	if a.Paired() != b.Paired() || a.Paired() && a.Mirrors[0].Name != b.Mirrors[0].Name {
+	if reshaped(a, b) {
 		return []string{"clusters"}
 	}
+	a, b = a.withoutDerived(), b.withoutDerived()
 	differ(reflect.ValueOf(*a), reflect.ValueOf(*b), "", &keys)
 	in := func(c *Config, name string) *Mirror {
 		for i := range c.Mirrors {

@@ -18,7 +18,9 @@ type Config struct {
 	Limits      Limits      `yaml:"limits" doc:"Bounds on memory, connections and time."`
 	Log         Log         `yaml:"log" doc:"Logging, to standard error."`
 
-	last Cluster // see Sides
+	// Load leaves Clusters empty unless the two follow each other. These keep what the other fields have no place for.
+	last   Cluster   // see Sides
+	oneWay [2]string // see Names
 }
 
 // Listener is one bootstrap address and the addresses of the brokers behind it.

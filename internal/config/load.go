@@ -34,13 +34,13 @@ func Load(path string) (*Config, error) {
 	if c.Instance.ID == "" { // instances that share one file, such as pods, each need an id of their own
 		c.Instance.ID = os.Getenv("LOCKSTEP_INSTANCE_ID")
 	}
-	if c.Instance.Site == "" && c.Paired() {
+	if c.Instance.Site == "" && c.Named() {
 		c.Instance.Site = os.Getenv("LOCKSTEP_SITE")
 		if err := c.checkSite(); err != nil {
 			return nil, fmt.Errorf("LOCKSTEP_SITE: %w", err)
 		}
 	}
-	if host, err := os.Hostname(); err == nil && c.Instance.ID == "" && c.Paired() {
+	if host, err := os.Hostname(); err == nil && c.Instance.ID == "" && c.Named() {
 		c.Instance.ID = machineID(c.Instance.Site, host)
 	}
 	return c, nil

@@ -26,7 +26,8 @@ type BrokerListener struct {
 	ClientLogins ClientLogins `yaml:"client_logins" doc:"pass: these clients log in there themselves, although the cluster has swap."`
 }
 
-// Sides returns the first and the second cluster. The one that a migration has left is the second, and the older forms have none.
+// Sides returns the first and the second cluster. The one that a migration has left is the second. They are
+// empty where no login is swapped and no listener has the key at, unless they follow each other.
 func (c *Config) Sides() [2]Cluster {
 	if c.Paired() {
 		return [2]Cluster(c.Clusters)

@@ -14,6 +14,7 @@ type SameOffsets struct {
 // lets Lockstep empty a copy, and the cluster's name is the only trace that `init --standby` leaves in a file.
 func (c *Config) CopyIsUnused(m *Mirror) bool {
 	shown := slices.ContainsFunc(c.Listeners, func(l Listener) bool { return l.Cutover != m.Whole() })
-	standby := !m.SameOffsets.Enabled || len(m.ZeroLoss.Covered()) > 0 || slices.ContainsFunc(c.Clusters, func(x Cluster) bool { return x.Name == "standby" })
+	names := c.Names()
+	standby := !m.SameOffsets.Enabled || len(m.ZeroLoss.Covered()) > 0 || slices.Contains(names[:], "standby")
 	return len(c.Listeners) > 0 && !shown && !standby
 }

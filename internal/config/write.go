@@ -15,7 +15,7 @@ import (
 // YAML returns a file that gives c again. It has only the keys that differ from their defaults.
 func (c *Config) YAML() ([]byte, error) { return c.CommentedYAML(nil) }
 
-// CommentedYAML is like YAML, with a line of comment above some keys, such as mirrors[0].source.
+// CommentedYAML is like YAML, with a line of comment above some keys, such as mirrors[0].acls.
 func (c *Config) CommentedYAML(comments map[string]string) ([]byte, error) {
 	w := writer{comments: comments}
 	w.keys(changed(reflect.ValueOf(*c.withoutDerived()), reflect.ValueOf(Default())), "", "", "")
