@@ -118,10 +118,10 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	if a.users, err = users.Open(c); err != nil {
 		return nil, err
 	}
-	for i := range max(len(c.Clusters), 1) {
-		h := &half{app: a, index: i, log: a.log, reg: prometheus.NewRegistry()}
-		if c.Paired() {
-			h.name, h.log = c.Clusters[i].Name, halfLog(a.log, c.Clusters[1-i].Name, c.Clusters[i].Name)
+	for i, cluster := range c.Ledgers() {
+		h := &half{app: a, name: c.Names()[cluster], index: i, log: a.log, reg: prometheus.NewRegistry()}
+		if c.Named() {
+			h.log = halfLog(a.log, c.Names()[1-cluster], h.name)
 		}
 		if a.halves = append(a.halves, h); err == nil {
 			err = h.connect(h.config(c))

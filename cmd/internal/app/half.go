@@ -31,8 +31,8 @@ import (
 // cluster, and any other has only one.
 type half struct {
 	*app
-	name      string // of the cluster; "" unless there are two halves
-	index     int    // of that cluster in the configuration
+	name      string // of the cluster; "" unless the clusters have names
+	index     int    // in halves
 	log       *slog.Logger
 	reg       *prometheus.Registry
 	client    *kgo.Client
@@ -55,12 +55,7 @@ type half struct {
 }
 
 // config returns the half's part of a configuration.
-func (h *half) config(c *config.Config) *config.Config {
-	if h.name == "" {
-		return c
-	}
-	return c.Into(h.index)
-}
+func (h *half) config(c *config.Config) *config.Config { return c.Into(h.index) }
 
 // connect makes the clients of the half's cluster.
 func (h *half) connect(c *config.Config) (err error) {

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 )
 
-// halfLog returns the log of one direction at two sites. Its lines say which clusters the source and the destination are, and
+// halfLog returns the log of one direction between named clusters. Its lines say which clusters the source and the destination are, and
 // name commands and keys as such an installation takes them.
 func halfLog(log *slog.Logger, from, to string) *slog.Logger {
 	return slog.New(wordedHandler{log.Handler(), sites.Way{From: from, To: to}.ForLog()}).With("source", from, "destination", to)

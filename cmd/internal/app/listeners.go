@@ -51,7 +51,7 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 		Listeners: listeners, Net: a.process.net, Listen: a.process.listen, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: h.opts,
 		Sources: sources, View: h.view, Writer: h.writer, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
 		Limits: proxyLimits(&c.Limits), Needs: &a.needs, Users: a.users,
-		Logger: a.log, Registerer: a.reg, Names: [2]string{a.halves[0].name, h.name},
+		Logger: a.log, Registerer: a.reg, Names: c.Names(),
 	})
 }
 

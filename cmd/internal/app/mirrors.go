@@ -247,7 +247,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 			Acks: -1, FetchMaxBytes: int32(m.FetchMaxBytes), FetchPartitionMaxBytes: int32(m.FetchPartitionMaxBytes),
 			FetchWaitMax: m.FetchWaitMax.Std(), RetryMin: m.RetryBackoffMin.Std(), RetryMax: m.RetryBackoffMax.Std(), RetryAttempts: m.RetryAttempts,
 			BumpStep: m.BumpStep, KeepBatches: !m.MergeSmallBatches, SpoolMaxBytes: int64(m.SpoolMaxBytes),
-			Fronted: c.Paired() || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == m.Whole() }),
+			Fronted: slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == m.Whole() }),
 		},
 	}
 	if m.Acks == config.AcksLeader {

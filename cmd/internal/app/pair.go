@@ -38,7 +38,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 				admin.Refuse(w, err)
 				return
 			}
-			if c.Paired() {
+			if c.Named() {
 				admin.SayWay(w, h.waves.Way())
 			}
 			each[h.index][pattern](w, r)
@@ -80,9 +80,9 @@ func (a *app) asked(c *config.Config, r *http.Request) (*half, error) {
 	}
 	i, err := c.ClusterNamed(name)
 	if err != nil {
-		return nil, &control.Error{Kind: control.BadRequest, Cause: err.Error(), Remedy: "`lockstep status` shows the clusters"}
+		return nil, &control.Error{Kind: control.BadRequest, Cause: err.Error(), Remedy: "or leave out --cluster"}
 	}
-	return a.halves[i], nil
+	return a.halves[slices.Index(c.Ledgers(), i)], nil
 }
 
 // forget removes an instance from both ledgers. It fails unless it is in neither afterwards.
@@ -112,7 +112,7 @@ func notFound(err error) bool {
 // guest reports whether the half leaves its partitions to the instances next to its cluster. If it owned some, the loss
 // of the other site would take owners along, and a failover would have to wait for their successors.
 func (h *half) guest(c *config.Config) bool {
-	return h.name != "" && c.Instance.Site != "" && c.Instance.Site != h.name
+	return c.Instance.Site != "" && c.Instance.Site != h.name
 }
 
 // left returns the topics that have failed over to the other half's cluster. It first waits until this half's ledger has heard
@@ -160,7 +160,7 @@ func (h *half) drain(c *config.Config) func(context.Context) error {
 // source returns the way to a mirror's source. The other half's cluster has mirror topics, so it is read through the proxy.
 func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, login.Security, error) {
 	on, s := h.process.net, m.Source
-	if h.name != "" {
+	if len(h.halves) == 2 {
 		dialer := h.proxy.Dialer
 		if h == h.destination() {
 			dialer = h.proxy.Front(m.Whole()).SourceDialer

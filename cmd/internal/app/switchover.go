@@ -22,9 +22,9 @@ import (
 
 // newSwitch makes all that moves clients between the clusters.
 func (a *app) newSwitch(c *config.Config) {
-	pair := &switchover.Pair{ID: a.id, Site: c.Instance.Site}
+	pair := &switchover.Pair{ID: a.id, Site: c.Instance.Site, Names: c.Names()}
 	for _, h := range a.halves {
-		pair.Names[h.cluster()], pair.Halves[h.cluster()] = h.name, &switchover.Half{
+		pair.Halves[h.cluster()] = &switchover.Half{
 			Pair: pair, Cluster: h.cluster(), View: h.view, Writer: h.urgent, Control: h.control, Logger: h.log, Drain: h.drain(h.config(c)),
 			Copier: func() switchover.Copier { return h.mirrors.manager() }, Progress: h.monitor.Progress, ProgressSince: h.monitor.ProgressSince,
 			Client: h.client, Dialer: newDialer(c, h.process.net, h.sec, nil),
@@ -37,7 +37,7 @@ func (a *app) newSwitch(c *config.Config) {
 			f.UseLedger(second.urgent)
 			fronts[m.Name], a.switched = switchedFront{f}, append(a.switched, f)
 		}
-		if c.Paired() {
+		if c.Named() {
 			pair.Whole = m.Name
 		}
 	}
@@ -56,7 +56,7 @@ func (a *app) newSwitch(c *config.Config) {
 		h.waves = halves[h.cluster()]
 		a.closes = append(a.closes, func() { h.waves.SetMirrors(nil) })
 		if h.waves.SetMirrors(h.mirrors.now.switchable); c.Paired() {
-			h.monitor.Join(monitor.Pair{Way: h.waves.Way, Other: h.other().monitor, Sites: a.fronts.Sites, ZeroLoss: h.keeper.Status, Migration: c.Mirrors[0].SameOffsets.Enabled})
+			h.monitor.Join(monitor.Pair{Other: h.other().monitor, Sites: a.fronts.Sites, ZeroLoss: h.keeper.Status, Migration: c.Mirrors[0].SameOffsets.Enabled})
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 // newKeeper makes what protects the clients of the other half's cluster, whose records this half copies. Only an
 // installation at two sites has one.
 func (h *half) newKeeper(c *config.Config) {
-	if h.name == "" {
+	if !c.Paired() {
 		return
 	}
 	from, name := h.other(), c.Mirrors[0].Name

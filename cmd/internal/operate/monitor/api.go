@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -48,7 +49,7 @@ func (m *Monitor) Overview() *Overview {
 	}
 	for _, x := range o.Verdict.Mirrors {
 		of := m
-		if s := o.Clusters; s != nil && len(s.Apart) > 0 && s.On(x.Name) != m.pair.Way().From {
+		if s := o.Clusters; s != nil && len(s.Apart) > 0 && s.On(x.Name) != m.o.Way().From {
 			of = m.pair.Other
 		}
 		withdraw(o.Switches, &x, o.Verdict.Troubles)
@@ -57,8 +58,8 @@ func (m *Monitor) Overview() *Overview {
 			o.Drills = append(o.Drills, d)
 		}
 	}
-	if m.pair != nil {
-		m.pair.name(o)
+	if m.o.Way() != (sites.Way{}) {
+		m.name(o)
 	}
 	m.addWaves(o)
 	o.setChecksAside()
@@ -68,6 +69,33 @@ func (m *Monitor) Overview() *Overview {
 		}
 	}
 	return o
+}
+
+// name puts the rest of an overview in the clusters' names.
+func (m *Monitor) name(o *Overview) {
+	for i := range o.Switches {
+		c := &o.Switches[i]
+		w := c.Wording()
+		c.Verdict, c.Gates = w.Text(c.Verdict), slices.Clone(c.Gates)
+		for j := range c.Gates {
+			c.Gates[j].Text, c.Gates[j].Remedy = w.Text(c.Gates[j].Text), w.Text(c.Gates[j].Remedy)
+		}
+	}
+	if o.Events = worded(o.Events, m.o.Way()); m.pair != nil {
+		o.Events = m.pair.events(o.Events)
+	}
+	w := m.o.Way().Wording()
+	for i, d := range o.Drills {
+		o.Drills[i] = new(*d)
+		o.Drills[i].Text = w.Text(d.Text)
+	}
+}
+
+func worded(events []Event, way sites.Way) []Event {
+	for i := range events {
+		events[i].Text = way.Wording().Text(events[i].Text)
+	}
+	return events
 }
 
 // setChecksAside keeps the checks of a planned switch from contradicting the headline. At a start they take an unread cluster

@@ -17,6 +17,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -44,6 +45,7 @@ type Options struct {
 	Own         func() verdict.Findings               // the troubles of this instance itself; must not block
 	Refusals    func() []waves.Refusal                // of this instance's fronts; must not block
 	Clients     func(mirror string) []verdict.Trouble // what stands between its clients and this cluster; must not block
+	Way         func() sites.Way                      // empty unless the clusters have names
 	First       bool                                  // the ledger is that of the first of two sites
 	Swapped     bool                                  // a listener swaps logins at its cluster
 	Logger      *slog.Logger
@@ -107,7 +109,11 @@ func (m *Monitor) Verdict() *verdict.Result {
 	if m.pair != nil {
 		return m.pair.verdict(m)
 	}
-	return m.look().Result
+	res := m.look().Result
+	if way := m.o.Way(); way != (sites.Way{}) {
+		res.Word(way.Wording())
+	}
+	return res
 }
 
 func (m *Monitor) look() *look {

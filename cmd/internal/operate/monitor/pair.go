@@ -20,21 +20,22 @@ import (
 
 // Pair tells a monitor that it belongs to one half of an installation at two sites.
 type Pair struct {
-	Way   func() sites.Way
 	Other *Monitor
 	Sites func() switchover.Sites // must not block
 	// Migration says that the clients are meant to leave Lockstep in the end, on the second cluster.
 	Migration bool
 	// ZeroLoss describes the protection of the other half's clients, or returns nil. It must not block.
 	ZeroLoss func() (*verdict.ZeroLoss, []verdict.Trouble)
+
+	way func() sites.Way // the monitor's
 }
 
 // Join must be called before the monitor is used.
-func (m *Monitor) Join(p Pair) { m.pair = &p }
+func (m *Monitor) Join(p Pair) { p.way, m.pair = m.o.Way, &p }
 
 // own returns the standing of the half's own cluster.
 func (p *Pair) own(s switchover.Sites) switchover.Site {
-	if s.Clusters[0].Name == p.Way().To {
+	if s.Clusters[0].Name == p.way().To {
 		return s.Clusters[0]
 	}
 	return s.Clusters[1]
@@ -65,13 +66,13 @@ func (p *Pair) hasTopics(mirror string) (has bool) {
 }
 
 // follows reports whether the other half's cluster has clients.
-func (p *Pair) follows(s switchover.Sites) bool { return s.InUse == p.Way().From || len(s.Apart) > 0 }
+func (p *Pair) follows(s switchover.Sites) bool { return s.InUse == p.way().From || len(s.Apart) > 0 }
 
 // look leaves out the waves whose topics the other half copies.
 func (p *Pair) look(m *Monitor, s switchover.Sites) *look {
 	l := m.look()
 	if len(s.Apart) > 0 {
-		l.Only(func(mirror string) bool { return s.On(mirror) == p.Way().From })
+		l.Only(func(mirror string) bool { return s.On(mirror) == p.way().From })
 	}
 	return l
 }
@@ -101,7 +102,7 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 		t.Remedy = "Start its brokers and the instances at its site. If they are running, test the way there."
 	}
 	res.Place(at)
-	res.Word(p.Way().Wording())
+	res.Word(p.way().Wording())
 	return res
 }
 
@@ -135,7 +136,7 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sites) {
 	owns := func(i *ledger.Instance) bool {
 		site, _ := i.Site()
-		return (site == "" || site == p.Way().To) && l.now.Before(i.Lease)
+		return (site == "" || site == p.way().To) && l.now.Before(i.Lease)
 	}
 	switch listed := slices.Contains(liveIDs(l.instances, l.now), m.o.ID); {
 	case !l.current() || slices.ContainsFunc(l.instances, owns):
@@ -143,20 +144,20 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 		at.Starting = append(at.Starting, verdict.Trouble{Kind: verdict.KindSite, Blocks: true, Title: "instance " + m.o.ID + " is not registered yet", Cause: verdict.JustStarted})
 	default:
 		at.Troubles = append(at.Troubles, verdict.Trouble{
-			Kind: verdict.KindSite, Blocks: true, Title: "no instance runs at the site of " + p.Way().To,
+			Kind: verdict.KindSite, Blocks: true, Title: "no instance runs at the site of " + p.way().To,
 			Cause:  "only the instances next to a cluster write its copy, so mirroring stands still",
-			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.Way().To + ".",
+			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.way().To + ".",
 		})
 	}
 	if p.Other.pair.own(s).Emptied && p.follows(s) {
 		at.Troubles = append(at.Troubles, verdict.Trouble{
-			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.Way().From + " has come back without its ledger",
+			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.way().From + " has come back without its ledger",
 			Cause: "it may have lost its topics too, so the fronts show it to no client",
-			Remedy: "If it has its topics, import its ledger with " + problem.Hint("ledger import --input", "ledger."+p.Way().From+".json", "--cluster", p.Way().From) +
+			Remedy: "If it has its topics, import its ledger with " + problem.Hint("ledger import --input", "ledger."+p.way().From+".json", "--cluster", p.way().From) +
 				". If it is empty, move the clients to the copy.",
-			Command: problem.Run("switch --to", p.Way().To, "--lost"),
+			Command: problem.Run("switch --to", p.way().To, "--lost"),
 		})
-	} else if s.Shut != "" && !s.Disputed && (!p.own(s).Emptied || s.InUse != p.Way().To) { // no advice may send clients to an empty cluster
+	} else if s.Shut != "" && !s.Disputed && (!p.own(s).Emptied || s.InUse != p.way().To) { // no advice may send clients to an empty cluster
 		t := verdict.Trouble{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
 		if m.young(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
 			t.Title, t.Cause = "the front of instance "+m.o.ID+" is not open yet", verdict.JustStarted+", and reads the ledgers of both clusters first"
@@ -187,18 +188,18 @@ func (p *Pair) othersTroubles(s switchover.Sites) (found []verdict.Trouble) {
 	if !l.current() && !p.Other.o.View.Gone() {
 		return nil // this half says that its source is unreachable
 	}
-	w := p.Other.pair.Way().Wording()
+	w := p.Other.o.Way().Wording()
 	for _, t := range l.Troubles {
 		if !verdict.OfClusterInUse(t) {
 			continue
 		}
 		if t = w.Problem(t); t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach && t.Kind != needs.KindRefused {
-			t.Command = t.Command.With("--cluster", p.Way().From)
+			t.Command = t.Command.With("--cluster", p.way().From)
 		}
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {
 			t.Kind, t.Blocks, t.Command = verdict.KindDisputed, true, problem.Run("failback --all")
-			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.Way().To + " wrote them afterwards"
-			t.Remedy = "A failback cuts these records, and lets " + p.Way().To + " follow. `lockstep diverged export --all --output cut.jsonl` then saves them."
+			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.way().To + " wrote them afterwards"
+			t.Remedy = "A failback cuts these records, and lets " + p.way().To + " follow. `lockstep diverged export --all --output cut.jsonl` then saves them."
 		}
 		found = append(found, t)
 	}
@@ -207,15 +208,8 @@ func (p *Pair) othersTroubles(s switchover.Sites) (found []verdict.Trouble) {
 
 // events adds the other half's events, because those that led up to the latest switch are there.
 func (p *Pair) events(own []Event) []Event {
-	worded := func(events []Event, way sites.Way) []Event {
-		for i := range events {
-			events[i].Text = way.Wording().Text(events[i].Text)
-		}
-		return events
-	}
-	own = worded(own, p.Way())
 	others, _ := p.Other.events()
-	all := append(own, slices.DeleteFunc(worded(others, p.Other.pair.Way()), func(e Event) bool { // both note instances and switches
+	all := append(own, slices.DeleteFunc(worded(others, p.Other.o.Way()), func(e Event) bool { // both note instances and switches
 		return slices.ContainsFunc(own, func(o Event) bool { return o.Text == e.Text && o.At.Sub(e.At).Abs() < timing.ReportLife })
 	})...)
 	slices.SortStableFunc(all, func(a, b Event) int { return b.At.Compare(a.At) })
@@ -227,23 +221,5 @@ func (p *Pair) stand(o *Overview) {
 	s := p.Sites()
 	if o.Clusters = &s; len(s.Apart) > 0 {
 		o.Switches = slices.DeleteFunc(append(o.Switches, p.Other.o.Checks()...), func(c switchover.Check) bool { return s.On(c.Mirror) != c.From })
-	}
-}
-
-// name puts the rest of an overview in the clusters' names.
-func (p *Pair) name(o *Overview) {
-	w := p.Way().Wording()
-	for i := range o.Switches {
-		c := &o.Switches[i]
-		w := c.Wording()
-		c.Verdict, c.Gates = w.Text(c.Verdict), slices.Clone(c.Gates)
-		for j := range c.Gates {
-			c.Gates[j].Text, c.Gates[j].Remedy = w.Text(c.Gates[j].Text), w.Text(c.Gates[j].Remedy)
-		}
-	}
-	o.Events = p.events(o.Events)
-	for i, d := range o.Drills {
-		o.Drills[i] = new(*d)
-		o.Drills[i].Text = w.Text(d.Text)
 	}
 }

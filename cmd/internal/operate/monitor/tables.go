@@ -141,7 +141,7 @@ func (m *Monitor) Tables() *Tables {
 	if m.pair == nil {
 		return t
 	}
-	if s := m.pair.Sites(); len(s.Apart) > 0 && s.InUse == m.pair.Way().From {
+	if s := m.pair.Sites(); len(s.Apart) > 0 && s.InUse == m.o.Way().From {
 		other := m.pair.Other.ownTables()
 		t.Partitions = Both(s.Apart, t.Partitions, other.Partitions, func(p PartitionRow) string { return p.Mirror })
 		t.Groups = Both(s.Apart, t.Groups, other.Groups, func(g GroupRow) string { return g.Mirror })
