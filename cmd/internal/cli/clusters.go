@@ -37,6 +37,7 @@ const (
 type sitting struct {
 	cluster, mirror, topic string // of the flags
 	way                    sites.Way
+	twoLedgers             bool
 	other                  *ledger.View // of the cluster that was not chosen; nil unless the choice has read it
 	ends                   []func()
 }
@@ -85,17 +86,16 @@ func clusterFlags(cmd *cobra.Command) {
 // half returns the configuration in which the chosen cluster is the destination.
 func half(ctx context.Context, c *config.Config, r role) (*config.Config, error) {
 	s := sittingOf(ctx)
-	var i int
+	i, names := int(sites.Second), c.Names()
 	var err error
 	switch {
 	case s.cluster != "":
 		if i, err = c.ClusterNamed(s.cluster); err != nil {
 			return nil, &usageError{fmt.Errorf("--cluster: %w", err)}
 		}
-	case !c.Paired():
-		return c, nil
+	case !c.Paired(): // there is only one ledger
 	case r == named:
-		return nil, &usageError{fmt.Errorf("each cluster has a ledger: add --cluster %s or --cluster %s", c.Clusters[0].Name, c.Clusters[1].Name)}
+		return nil, &usageError{fmt.Errorf("each cluster has a ledger: add --cluster %s or --cluster %s", names[0], names[1])}
 	default:
 		at, views, err := clusterInUse(ctx, c, cmp.Or(c.MirrorNamed(s.mirror), &c.Mirrors[0]).Name)
 		if err != nil {
@@ -106,8 +106,8 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 		}
 		s.other = views[1-i]
 	}
-	s.way = sites.Way{From: c.Clusters[1-i].Name, To: c.Clusters[i].Name}
-	if len(c.Mirrors[0].Waves) > 0 {
+	s.way, s.twoLedgers = sites.Way{From: names[1-i], To: names[i]}, c.Paired()
+	if c.Named() && len(c.Mirrors[0].Waves) > 0 {
 		s.way.Whole = c.Mirrors[0].Name
 	}
 	return c.Into(i), nil

@@ -110,8 +110,8 @@ func divergedListCommand() *cobra.Command {
 			}
 			if len(rows) == 0 && foreign == 0 {
 				a := newAnswer(cmd, "No cut has left records behind.")
-				if way := sittingOf(cmd.Context()).way; way.To != "" {
-					a.say("That holds for cluster %s. %s looks at the other.", way.To, d.suggest("diverged list").With("--cluster", way.From).Hint())
+				if s := sittingOf(cmd.Context()); s.twoLedgers {
+					a.say("That holds for cluster %s. %s looks at the other.", s.way.To, d.suggest("diverged list").With("--cluster", s.way.From).Hint())
 				}
 				return a.print()
 			}

@@ -49,9 +49,9 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 			if !c.Paired() || s.cluster != "" || output == "" {
 				return t.exportLedger(cmd, output)
 			}
-			for _, x := range c.Clusters { // one that is lost must not keep the other from being saved
-				s.cluster = x.Name
-				if failed := t.exportLedger(cmd, strings.TrimSuffix(output, filepath.Ext(output))+"."+x.Name+filepath.Ext(output)); failed != nil {
+			for _, name := range c.Names() { // one that is lost must not keep the other from being saved
+				s.cluster = name
+				if failed := t.exportLedger(cmd, strings.TrimSuffix(output, filepath.Ext(output))+"."+name+filepath.Ext(output)); failed != nil {
 					err = errors.Join(err, errors.New(s.way.Wording().Text(failed.Error())))
 				}
 			}

@@ -18,7 +18,7 @@ func olderVerb(c *cobra.Command) bool {
 
 // olderFlag reports the same of a verb's flag.
 func olderFlag(c *cobra.Command, f *pflag.Flag) bool {
-	return c.Name() == "switch" && slices.Contains([]string{"back", "source-lost", "destination-lost", "discard-local"}, f.Name)
+	return c.Name() == "switch" && slices.Contains([]string{"back", "source-lost", "destination-lost"}, f.Name)
 }
 
 // hideOlder takes the older forms out of the help that is about to be printed.

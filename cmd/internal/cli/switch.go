@@ -74,7 +74,7 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 	f.BoolVar(&v.req.DestinationLost, "destination-lost", false, "the same as --to source --lost; without clusters, it opens the front of one instance that has started while the destination is down")
 	f.BoolVar(&v.req.Force, "force", false, "go on despite writers past the front, groups that are not in step, and most checks that say no")
 	f.BoolVar(&v.req.AbortTransactions, "abort-transactions", false, "go on without the transactions that are still open after 5 s, or after a shorter --max-pause")
-	f.BoolVar(&v.req.DiscardLocal, "discard-local", false, "with --back: go back without the records that were written on the destination")
+	f.BoolVar(&v.req.DiscardLocal, "discard-local", false, "go back to a read_only cluster without the records that were written on the other one")
 	f.DurationVar(&v.maxPause, "max-pause", switchover.DefaultMaxPause, "give up when clients have waited this long; --lost ignores it")
 	f.DurationVar(&v.timeout, "timeout", 10*time.Minute, "how long to wait for the outcome; the attempt goes on afterwards")
 	jsonFlag(cmd, &v.json)
@@ -112,8 +112,8 @@ func (v *switchVerb) validate() error {
 		return errors.New("nothing can be checked without the destination: leave out --check")
 	case v.tryLogins && !v.check:
 		return errors.New("--try-logins needs --check")
-	case v.req.DiscardLocal && !v.req.Back:
-		return errors.New("--discard-local needs --back")
+	case v.req.DiscardLocal && !v.req.Back && v.req.To == "": // only the instance knows which way a name leads
+		return errors.New("--discard-local needs --back, or --to with the cluster that the clients came from")
 	case v.maxPause < time.Millisecond:
 		return errors.New("--max-pause must be at least 1ms")
 	case v.timeout <= 0:

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -90,7 +91,7 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 // proxyFlags adds the flags that say how to reach the proxy as a client.
 func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 	f := cmd.Flags()
-	f.StringArrayVar(&w.Bootstrap, "destination", nil, "host:port of the destination's proxy; repeat it for several; default: the configuration's first listener")
+	f.StringArrayVar(&w.Bootstrap, "destination", nil, "host:port of the destination's proxy; repeat it for several; default: the first listener that is no front, or else a proxy within this command")
 	f.BoolVar(&w.TLS, "destination-tls", false, "use TLS to --destination; for the configuration's listener, its own setting applies")
 	f.StringVar(&w.CAFile, "destination-ca", "", "PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")
 	f.StringVar(&w.CertFile, "destination-cert", "", "PEM file with a client certificate; needs --destination-key")
@@ -101,13 +102,14 @@ func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 
 // bothSides returns the clients of a mirror's source and of its destination's proxy.
 func bothSides(ctx context.Context, c *config.Config, mirror string, w verify.Where) (verify.Options, error) {
-	if !c.Paired() {
+	shown := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == "" })
+	if shown && !c.Paired() {
 		return verify.FromConfig(network.Of(ctx), c, mirror, w)
 	}
-	// Every listener shows the cluster with the clients.
+	// Every listener is a front, and shows the cluster with the clients.
 	o, err := verify.FromConfig(network.Of(ctx), c, mirror, verify.Where{Bootstrap: c.Destination.Bootstrap})
 	if err == nil {
-		o.Source, err = sourceOptions(ctx, c, &c.Mirrors[0])
+		o.Source, err = sourceOptions(ctx, c, cmp.Or(c.MirrorNamed(mirror), &c.Mirrors[0]))
 	}
 	if err == nil {
 		o.Destination, err = look(ctx, c.Destination)

@@ -12,9 +12,10 @@ type Shape string
 
 // These are the shapes.
 const (
-	Alone    Shape = "alone" // instances in front of the second cluster mirror the first
-	WithPeer Shape = "peer"  // those in front of the first mirror back
-	TwoSites Shape = "sites" // all instances serve both clusters, and there is only one mirror
+	Alone    Shape = "alone"     // instances in front of the second cluster mirror the first
+	WithPeer Shape = "peer"      // those in front of the first mirror back
+	ReadOnly Shape = "read_only" // like Alone, but the file has clusters, and there is only one mirror
+	TwoSites Shape = "sites"     // all instances serve both clusters, and there is only one mirror
 )
 
 // Mirror is an entry of the configuration's mirrors.
@@ -41,11 +42,11 @@ type File struct {
 	ID, Admin string
 	// At is the cluster next to which the instance runs: 0 for the first, and 1 for the second.
 	At int
-	// Names and Bootstrap describe the two clusters. Only [TwoSites] has names in its file.
+	// Names and Bootstrap describe the two clusters. Only [TwoSites] and [ReadOnly] have names in their files.
 	Names     [2]string
 	Bootstrap [2][]string
 	Mirrors   []Mirror
-	// Plain shows the instance's own cluster, unless that is at [TwoSites]. Fronts go with the mirrors, and a peer has none.
+	// Plain shows the instance's own cluster, unless the file has clusters. Fronts go with the mirrors, and a peer has none.
 	Plain  Listener
 	Fronts []Listener
 	// PeerAdmin is the admin address in front of the first cluster.
@@ -71,9 +72,13 @@ func (f File) String() string {
 		return `bootstrap: ["` + strings.Join(f.Bootstrap[n], `", "`) + `"]` + f.ClusterKeys + f.KeysOf[n]
 	}
 	instance, source := "id: "+f.ID, ""
-	if line("listeners:"); f.Shape == TwoSites {
+	if line("listeners:"); f.Shape == TwoSites || f.Shape == ReadOnly {
+		first := cluster(0)
+		if f.Shape == ReadOnly {
+			first += ", read_only: true"
+		}
 		listener(f.Fronts[0], "")
-		line("clusters: [{name: %s, %s}, {name: %s, %s}]", f.Names[0], cluster(0), f.Names[1], cluster(1))
+		line("clusters: [{name: %s, %s}, {name: %s, %s}]", f.Names[0], first, f.Names[1], cluster(1))
 		instance += ", site: " + f.Names[f.At]
 	} else {
 		listener(f.Plain, "")

@@ -64,17 +64,16 @@ const (
 )
 
 type checker struct {
-	c        *config.Config
-	findings []Finding
-	load     load
-	noHold   error         // why the destination would not keep its cleaner off the probe
-	lost     []string      // topics that a lost ledger has left behind
-	name     string        // of the destination
-	prover   *prove.Prover // see logins
-	users    *users.Files  // nil if there are none, or they are broken
-	// These are nil unless the file has two clusters.
-	words        *strings.Replacer
-	sourceLedger *ledger.View
+	c            *config.Config
+	findings     []Finding
+	load         load
+	noHold       error             // why the destination would not keep its cleaner off the probe
+	lost         []string          // topics that a lost ledger has left behind
+	name         string            // of the destination
+	prover       *prove.Prover     // see logins
+	users        *users.Files      // nil if there are none, or they are broken
+	words        *strings.Replacer // nil unless the clusters have names
+	sourceLedger *ledger.View      // nil unless both clusters have one
 	// first says that the destination is the first of two clusters, which the fronts call their source.
 	first bool
 }
@@ -84,7 +83,7 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 	if c.Paired() {
 		return urgentFirst(runPair(ctx, c))
 	}
-	k := &checker{c: c, name: "destination"}
+	k := checkerInto(c, 1)
 	dst := k.destination(ctx)
 	if dst != nil {
 		defer dst.cl.Close()

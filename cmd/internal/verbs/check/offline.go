@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"regexp"
@@ -29,18 +30,16 @@ func Offline(c *config.Config) []Finding {
 		_, err = c.Listeners[i].Issuer(&tlsconf.Own{})
 		k.loaded(where, err)
 	}
-	for i := range c.Clusters {
-		into := pairChecker(c, i)
+	for _, i := range c.Ledgers() {
+		into := checkerInto(c, i)
 		_, _, err := login.Destination(network.OS{}, into.c.Destination)
 		into.loaded(into.name, err)
 		k.findings = append(k.findings, into.findings...)
 	}
-	if !c.Paired() {
-		_, _, err := login.Destination(network.OS{}, c.Destination)
-		k.loaded("destination", err)
+	if !c.Paired() { // otherwise the source is among those
 		for i := range c.Mirrors {
 			_, _, err := login.Source(network.OS{}, c.Mirrors[i].Source)
-			k.loaded(c.Mirrors[i].Name, err)
+			k.loaded(cmp.Or(c.Names()[0], c.Mirrors[i].Name), err)
 		}
 	}
 	_, err := users.Open(c)

@@ -16,14 +16,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// runPair checks a file with two clusters. Each must be fit to hold the copy. The topics are compared in the direction
+// runPair checks two clusters that follow each other. Each must be fit to hold the copy. The topics are compared in the direction
 // in which they are mirrored now, with the rights that the other direction needs too.
 func runPair(ctx context.Context, c *config.Config) []Finding {
 	var into [2]*checker
 	var found [2]*side
 	var views [2]*ledger.View
 	for i := range into {
-		k := pairChecker(c, i)
+		k := checkerInto(c, i)
 		if into[i], found[i] = k, k.destination(ctx); found[i] == nil {
 			continue
 		}
@@ -60,9 +60,12 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	return slices.Concat(into[inUse].findings, k.findings)
 }
 
-// pairChecker returns a checker for the direction into the cluster with an index.
-func pairChecker(c *config.Config, i int) *checker {
-	from, to := c.Clusters[1-i].Name, c.Clusters[i].Name
+// checkerInto returns a checker for the direction into the cluster with an index.
+func checkerInto(c *config.Config, i int) *checker {
+	if !c.Named() {
+		return &checker{c: c, name: "destination"}
+	}
+	from, to := c.Names()[1-i], c.Names()[i]
 	keys := []string{"source.bootstrap", fmt.Sprintf("clusters[%d].bootstrap", 1-i)}
 	for _, key := range []string{"ledger_replication_factor", "tls", "sasl"} {
 		keys = append(keys, "destination."+key, fmt.Sprintf("clusters[%d].%s", i, key))

@@ -22,9 +22,12 @@ const tokenFile = "/etc/lockstep/token"
 // File returns the peer's file for one mirror of first. The peer listens at address. Comments say what the first file
 // must change, and which rights the peer's users need.
 func File(first *config.Config, mirror, address string) (string, error) {
-	if first.Paired() {
+	switch names := first.Names(); {
+	case first.Paired():
 		return "", fmt.Errorf("this file needs no peer, because every instance mirrors in both directions between %s and %s: run the same file at both sites",
-			first.Clusters[0].Name, first.Clusters[1].Name)
+			names[0], names[1])
+	case first.Named():
+		return "", fmt.Errorf("a file with clusters takes no peer: to mirror back to %s, remove its key read_only as docs/how-to/read-only.md describes", names[0])
 	}
 	i := slices.IndexFunc(first.Mirrors, func(m config.Mirror) bool { return m.Name == mirror })
 	if i < 0 {
