@@ -149,6 +149,9 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 		a.say("If the brokers have allow.everyone.if.no.acl.found=true, the first rule for a name shuts all other users out of it.")
 		a.gap()
 	}
+	if r.OneWay {
+		a.say("Lockstep only reads %s, and mirrors nothing back to it: docs/how-to/read-only.md has the limits.", r.Clusters[0].Called)
+	}
 	sayHowToStart(a, r, o.Standby)
 	a.say("Then ask for its verdict. Clients can move to %s, as %s describes.", r.Front, page)
 	a.command(problem.Run("status"))
@@ -172,12 +175,9 @@ func sayHowToStart(a *answer, r *setup.Result, standby bool) {
 	}
 	for _, site := range r.Sites {
 		a.say("Start Lockstep on %s, and HAProxy on a machine beside them.", strings.Join(site.Hosts, ", "))
-		switch {
-		case site.Name != "":
+		if site.Name != "" {
 			serve("LOCKSTEP_SITE=" + site.Name)
-		case r.OneWay:
-			serve("LOCKSTEP_INSTANCE_ID=NAME_OF_THE_MACHINE")
-		default:
+		} else {
 			serve("")
 		}
 		a.command(problem.Tool("haproxy -f", site.Balancer))

@@ -55,7 +55,7 @@ func TestInitIgnoresNoFlag(t *testing.T) {
 		"cert-file":              {"--cert-file", "/given.pem", "/given.pem"},
 		"key-file":               {"--cert-file", "/c.pem", "--key-file", "/given.key", "/given.key"},
 		"standby":                {"--standby", "Disaster recovery"},
-		"one-way":                {"--one-way", "\ndestination:"},
+		"one-way":                {"--one-way", "read_only: true"},
 		"zero-loss":              {"--zero-loss", "given", "zero_loss:"},
 		"zero-loss-transactions": {"--zero-loss-transactions", "transactions: true"},
 		"hosts":                  {"--hosts", "given", "health_address"},

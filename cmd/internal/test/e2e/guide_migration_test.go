@@ -21,11 +21,7 @@ func TestMigrationRunbook(t *testing.T) {
 	w := newWorkload(c)
 	old, site := c.sites[0].kafka, c.sites[1]
 	l1, l2 := site.machines[0], site.machines[1]
-	line := func(command string) string {
-		t.Helper()
-		g.tick(strings.TrimPrefix(command, "lockstep "))
-		return strings.NewReplacer("lockstep.example:9092", c.address(), "l1,l2", site.hosts()).Replace(command)
-	}
+	line := migrationLines(c, g)
 	toNew := func() {
 		l1.say(line("lockstep switch --to new --check")+" --max-pause 60s", "^Ready to switch: yes")
 		l1.switchWith(line("lockstep switch --to new"))
@@ -60,6 +56,23 @@ func TestMigrationRunbook(t *testing.T) {
 	l1.once(line("lockstep diverged import --all --input stray.jsonl"), `Imported 1 record\.`)
 	require.Contains(t, log(c.ctx, t, c.address(), "audit"), "forgotten")
 
+	leaveLockstep(c, g, w, line)
+	g.finish()
+}
+
+// migrationLines returns the function that gives a command of the guide this test's addresses.
+func migrationLines(c *country, g *guide) func(string) string {
+	return func(command string) string {
+		g.t.Helper()
+		g.tick(strings.TrimPrefix(command, "lockstep "))
+		return strings.NewReplacer("lockstep.example:9092", c.address(), "l1,l2", c.sites[1].hosts()).Replace(command)
+	}
+}
+
+// leaveLockstep gives the guide's last three steps.
+func leaveLockstep(c *country, g *guide, w *workload, line func(string) string) {
+	t, old, site := g.t, c.sites[0].kafka, c.sites[1]
+	l1, l2 := site.machines[0], site.machines[1]
 	for i, m := range site.machines {
 		m.save("lockstep.yaml", regexp.MustCompile(`(?m)^  - name: old\n(    .*\n)+|^mirrors:\n( .*\n)+`).ReplaceAllString(m.read("lockstep.yaml"), ""))
 		require.NoError(t, site.instances[i].Stop(time.Minute))
@@ -89,5 +102,4 @@ func TestMigrationRunbook(t *testing.T) {
 	g.order()
 	w.goesOn()
 	w.judge(site.kafka.Bootstrap())
-	g.finish()
 }

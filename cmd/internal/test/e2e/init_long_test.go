@@ -10,9 +10,11 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pavlo-v-chernykh/keystore-go/v4"
 	"github.com/stretchr/testify/require"
@@ -20,6 +22,7 @@ import (
 	"software.sslmate.com/src/go-pkcs12"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/check"
+	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -131,6 +134,20 @@ func TestFirstHourWithBothDirections(t *testing.T) {
 	h.once("lockstep check --wide", "cluster primary has the clients")
 }
 
+// olderFile returns the folder's configuration in the form without clusters, and with a second listener that is no front.
+func (h *firstHour) olderFile() string {
+	c, err := config.Load(filepath.Join(h.dir, "lockstep.yaml"))
+	require.NoError(h, err)
+	plain := c.Listeners[0]
+	plain.Address, plain.BrokerPorts, plain.Cutover = h.host+":19192", config.PortRange{First: 19200, Last: 19249}, ""
+	older := config.Default()
+	older.Listeners, older.Destination, older.Mirrors, older.Admin, older.Instance = append(c.Listeners, plain), c.Destination, c.Mirrors, c.Admin, c.Instance
+	text, err := older.YAML()
+	require.NoError(h, err)
+	require.NotContains(h, string(text), "clusters:")
+	return string(text)
+}
+
 // From two clusters with SASL_SSL, SCRAM and an authorizer to a green verdict takes three commands and no editor. The
 // rights that init and peer print are enough for everything that follows.
 func TestFirstHour(t *testing.T) {
@@ -150,13 +167,18 @@ func TestFirstHour(t *testing.T) {
 	t.Log(said, h.read("lockstep.yaml"))
 	require.NotContains(t, said+h.read("lockstep.yaml"), "c4nary")
 	h.grant(said)
-	h.serve("lockstep serve")
+	first := h.serve("lockstep serve")
 	require.Contains(t, string(h.await("lockstep status --check")), "Ready to fail over")
 
 	h.checkIsQuiet("lockstep.yaml")
 	h.switchIsQuiet("")
 	h.run("lockstep verify --mirror dc1")
+	require.NoError(t, first.Stop(time.Minute))
 
+	// Only an older file takes a peer.
+	h.save("lockstep.yaml", h.olderFile())
+	h.serve("lockstep serve")
+	h.await("lockstep status --check")
 	peer := h.run("lockstep peer --mirror dc1 --address " + h.host + ":19392")
 	t.Log(peer)
 	h.save("peer.yaml", peer)

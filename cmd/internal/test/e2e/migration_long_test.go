@@ -7,7 +7,6 @@ package e2e_test
 import (
 	"context"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -21,13 +20,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// migration moves clients with a file for one direction, as docs/how-to/two-parts.md describes.
+// migration moves clients with an older file for one direction, as docs/how-to/two-parts.md describes.
 type migration struct {
 	*guide
 	old, new *e2e.Side
@@ -101,28 +99,10 @@ func (m *migration) addMirror() {
 	for _, topic := range []string{"orders", "audit"} {
 		require.NoError(m.t, content.CreateTopic(m.ctx, m.old.Cluster.Bootstrap(), topic, 1, nil))
 	}
-	m.writeFile()
 	m.new.AddFront("dc1")
 	m.new.Mirrors("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "same_offsets: {enabled: true}", "# way back")
 	m.run("check", "Ready to serve")
 	m.run("serve", "")
-}
-
-// writeFile only looks at the file of init, because the rig has its own ports. TestFirstHour goes on with such a file.
-func (m *migration) writeFile() {
-	const command = "init --one-way --source old.properties --destination new.properties --address lockstep.example:9092"
-	cmd := exec.CommandContext(m.ctx, binary.Path(m.t), strings.Fields(command)...)
-	cmd.Dir = m.t.TempDir()
-	for name, side := range map[string]*e2e.Side{"old.properties": m.old, "new.properties": m.new} {
-		require.NoError(m.t, os.WriteFile(filepath.Join(cmd.Dir, name), []byte("bootstrap.servers="+side.Cluster.Bootstrap()), 0o600))
-	}
-	out, err := cmd.CombinedOutput()
-	require.NoError(m.t, err, "%s", out)
-	c, err := config.Load(filepath.Join(cmd.Dir, "lockstep.yaml"))
-	require.NoError(m.t, err)
-	require.Equal(m.t, "dc1", c.Listeners[0].Cutover)
-	require.True(m.t, c.Mirrors[0].ACLs.WritesAtOnce)
-	require.True(m.t, c.Mirrors[0].SameOffsets.Enabled)
 }
 
 func (m *migration) moveClients() {

@@ -5,6 +5,7 @@
 package e2e_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -18,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// twoParts follows docs/how-to/two-parts.md, with the files that init and peer write.
+// twoParts follows docs/how-to/two-parts.md, with an older file and the one that peer writes for it.
 type twoParts struct {
 	*guide
 	primary, standby *firstHour
@@ -82,15 +83,33 @@ func (d *twoParts) say(site *firstHour, command, pattern string) {
 	site.say(d.line(command), pattern)
 }
 
+// olderFile has the keys that `init --standby --one-way` of release 0.5 wrote. It takes the host, the destination and the source.
+const olderFile = `listeners:
+  - {address: "%[1]s:19092", broker_ports: 19100-19149, switch: dc1}
+  - {address: "%[1]s:19192", broker_ports: 19200-19249}
+destination:
+  bootstrap: ["%[2]s"]
+mirrors:
+  - name: dc1
+    source:
+      bootstrap: ["%[3]s"]
+    topics: {include: [".*"], on_exclude: hold}
+admin:
+  address: "%[1]s:9644"
+instance:
+  id: lockstep-1
+`
+
 func (d *twoParts) mirror() {
 	d.brokers = testkafka.Start(d.t, testkafka.Options{Name: "primary", Props: map[string]string{"broker.session.timeout.ms": "9000"}})
 	d.standby.save("primary.properties", "bootstrap.servers="+d.brokers.Bootstrap())
-	d.standby.save("standby.properties", "bootstrap.servers="+testkafka.Start(d.t, testkafka.Options{Name: "standby", Props: steady}).Bootstrap())
+	standby := testkafka.Start(d.t, testkafka.Options{Name: "standby", Props: steady})
+	d.standby.save("standby.properties", "bootstrap.servers="+standby.Bootstrap())
 	for _, topic := range []string{"orders", "audit"} {
 		require.NoError(d.t, content.CreateTopic(d.ctx, d.brokers.Bootstrap(), topic, 1, kept()))
 	}
 	put(d.ctx, d.t, d.brokers.Bootstrap(), "audit", 0, "shared")
-	d.once(d.standby, "init --standby --one-way --source primary.properties --destination standby.properties --address kafka.example:9092", "^Wrote lockstep.yaml")
+	d.standby.save("lockstep.yaml", fmt.Sprintf(olderFile, d.standby.host, standby.Bootstrap(), d.brokers.Bootstrap()))
 	d.once(d.standby, "check", "Ready to serve")
 	d.first = d.standby.serve(d.line("serve"))
 	d.say(d.standby, "status", "^Ready to fail over")

@@ -42,8 +42,7 @@ func hostPort(flag, address string) (host string, port int, _ error) {
 
 func loopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
 
-// listeners returns the front, whose ports fit the broker ids of both clusters. A file for one direction also has a
-// listener that always shows the destination.
+// listeners returns the front, whose ports fit the broker ids of both clusters.
 func (p *plan) listeners() ([]config.Listener, error) {
 	host, port, err := hostPort("--address", p.Address)
 	if err != nil {
@@ -51,12 +50,7 @@ func (p *plan) listeners() ([]config.Listener, error) {
 	}
 	highest := int(slices.Max(slices.Concat(p.src.brokers, p.dst.brokers, []int32{0})))
 	count := roundUp(highest+1+spareIDs, 50)
-	stride := roundUp(firstBrokerPort+count, 100)
-	out := make([]config.Listener, 1, 2)
-	if p.OneWay {
-		out = out[:2]
-	}
-	if port+(len(out)-1)*stride+firstBrokerPort+count-1 > 65535 {
+	if port+firstBrokerPort+count-1 > 65535 {
 		return nil, fmt.Errorf("broker id n gets the port %d+n, so the ids up to %d don't fit: give --address a lower port, "+
 			"or use --offline and replace broker_ports with a name for each broker (sni in docs/how-to/listeners.md)", port+firstBrokerPort, highest)
 	}
@@ -64,21 +58,17 @@ func (p *plan) listeners() ([]config.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i := range out {
-		own := port + i*stride
-		out[i] = config.Listener{
-			Address: net.JoinHostPort(host, strconv.Itoa(own)), TLS: secure,
-			BrokerPorts: config.PortRange{First: own + firstBrokerPort, Last: own + firstBrokerPort + count - 1},
-		}
-		if !loopback(host) || p.sites != nil { // the name may be that of a load balancer
-			out[i].Address, out[i].AdvertisedHost = net.JoinHostPort(anyHost(host), strconv.Itoa(own)), host
-		}
+	front := config.Listener{
+		Address: net.JoinHostPort(host, strconv.Itoa(port)), TLS: secure,
+		BrokerPorts: config.PortRange{First: port + firstBrokerPort, Last: port + firstBrokerPort + count - 1},
 	}
-	out[0].Cutover = p.mirror.Name
+	if !loopback(host) || p.sites != nil { // the name may be that of a load balancer
+		front.Address, front.AdvertisedHost = net.JoinHostPort(anyHost(host), strconv.Itoa(port)), host
+	}
 	if p.sites != nil {
-		out[0].ProxyProtocol = config.ProxyAllowed
+		front.ProxyProtocol = config.ProxyAllowed
 	}
-	return out, nil
+	return []config.Listener{front}, nil
 }
 
 func roundUp(n, step int) int { return (n + step - 1) / step * step }
@@ -174,7 +164,7 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, fmt.Sprintf("The listeners have a self-signed certificate, so clients must trust %s. To use one that they trust already, run this again with --force, --cert-file and --key-file", front.TLS.CertFile))
 	}
 	if front.TLS.Enabled && !p.src.Login.TLS.Enabled {
-		notes = append(notes, "The listeners use TLS, although "+p.called(p.src)+" doesn't. Give clients that security.protocol together with the new address")
+		notes = append(notes, "The listeners use TLS, although "+p.src.called()+" doesn't. Give clients that security.protocol together with the new address")
 	}
 	if !slices.Contains(p.mirror.Topics.Include, ".*") {
 		notes = append(notes, "Only some topics are mirrored. After a switch, the front's clients no longer see the others")
@@ -183,7 +173,7 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 	if p.src.Login.TLS.CertFile+p.dst.Login.TLS.CertFile != "" {
 		notes = append(notes, "Clients' certificates end at Lockstep. If the brokers demand one, give the listeners client_identity or broker_certificate (docs/how-to/listeners.md)")
 	}
-	if last := c.Listeners[len(c.Listeners)-1].BrokerPorts.Last; last >= firstEphemeral {
+	if last := front.BrokerPorts.Last; last >= firstEphemeral {
 		notes = append(notes, fmt.Sprintf("The ports go up to %d, where an outgoing connection may take one first. Reserve them in net.ipv4.ip_local_reserved_ports", last))
 	}
 	if p.Offline {
@@ -197,8 +187,8 @@ func (p *plan) loginNotes() []string {
 	switch from, to := p.src.Login.SASL, p.dst.Login.SASL; {
 	case from.Mechanism == to.Mechanism && (p.OneWay || from.Username == to.Username):
 		return nil
-	case p.OneWay: // that form can't swap them
-		return []string{"The two logins are of different kinds. Clients keep theirs at a switch, so " + p.called(p.dst) + " must accept those of " + p.called(p.src)}
+	case p.OneWay: // a read-only cluster rules a swap out
+		return []string{"The two logins are of different kinds. Clients keep theirs at a switch, so " + p.dst.called() + " must accept those of " + p.src.called()}
 	}
 	return []string{"Lockstep's logins differ between the clusters. If those of the clients do too, let Lockstep swap them before you give clients its address (docs/how-to/logins.md)"}
 }

@@ -35,16 +35,16 @@ func (p *plan) selectionNotes() (notes []string) {
 		}
 	}
 	if p.bothWays && p.OneWay { // only the survey may have decided that
-		notes = append(notes, "This file mirrors nothing back. docs/how-to/two-parts.md says how to set up the way back")
+		notes = append(notes, "This file mirrors nothing back. docs/how-to/read-only.md says how to set up the way back")
 	} else if p.bothWays {
-		notes = append(notes, "The way back needs no flow of its own: after a switch, "+p.called(p.src)+" follows "+p.called(p.dst))
+		notes = append(notes, "The way back needs no flow of its own: after a switch, "+p.src.called()+" follows "+p.dst.called())
 	}
 	switch {
 	case !p.src.enforced:
 	case !p.dst.enforced:
-		notes = append(notes, "ACLs are not copied, because "+p.called(p.dst)+" has no authorizer. Every client may do everything there")
+		notes = append(notes, "ACLs are not copied, because "+p.dst.called()+" has no authorizer. Every client may do everything there")
 	case p.noACLs:
-		notes = append(notes, "As in MirrorMaker's file, ACLs are not copied. A switch is refused while "+p.called(p.dst)+" lacks the clients' rules")
+		notes = append(notes, "As in MirrorMaker's file, ACLs are not copied. A switch is refused while "+p.dst.called()+" lacks the clients' rules")
 	}
 	return notes
 }

@@ -61,8 +61,8 @@ type Cluster struct {
 type side struct {
 	*clientfile.Cluster
 	role     string
-	name     string // in a file with both directions
-	fit      bool   // it is new enough to be mirrored into
+	name     string
+	fit      bool // it is new enough to be mirrored into
 	id       string
 	brokers  []int32
 	enforced bool // it has an authorizer
@@ -131,7 +131,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 			r.Notes = append(r.Notes, s.Doubt)
 		}
 		for _, note := range s.Notes {
-			r.Notes = append(r.Notes, fmt.Sprintf("For %s: %s", p.called(s), note))
+			r.Notes = append(r.Notes, fmt.Sprintf("For %s: %s", s.called(), note))
 		}
 	}
 	return r, nil
@@ -140,12 +140,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 func (p *plan) sides() []*side { return []*side{p.src, p.dst} }
 
 // called names a cluster in a sentence.
-func (p *plan) called(s *side) string {
-	if p.OneWay {
-		return "the " + s.role
-	}
-	return "cluster " + s.name
-}
+func (s *side) called() string { return "cluster " + s.name }
 
 func newPlan(o Options) (*plan, error) {
 	names := [2]string{"old", "new"}
@@ -214,7 +209,6 @@ func (p *plan) render() (*config.Config, string, error) {
 		return nil, "", err
 	}
 	d := p.dst.With(filepath.Join(p.files.dir, "destination-"))
-	c.Destination = config.Destination{Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL}
 	m := &p.mirror
 	m.Source = p.src.With(filepath.Join(p.files.dir, "source-"))
 	m.Topics.OnExclude = config.OnExcludeHold
@@ -223,14 +217,9 @@ func (p *plan) render() (*config.Config, string, error) {
 		m.ACLs.Enabled, m.ACLs.WritesAtOnce, m.ACLs.Exclude = true, true, []string{config.SystemACLs()}
 	}
 	c.Mirrors = []config.Mirror{*m}
-	switch s := m.Source; {
-	case !p.OneWay:
-		c.Clusters = []config.Cluster{
-			{Name: p.src.name, Bootstrap: s.Bootstrap, TLS: s.TLS, SASL: s.SASL},
-			{Name: p.dst.name, Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL},
-		}
-	case p.sites == nil:
-		c.Instance.ID = "lockstep-1"
+	c.Clusters = []config.Cluster{
+		{Name: p.src.name, Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL, ReadOnly: p.OneWay},
+		{Name: p.dst.name, Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL},
 	}
 	if p.sites != nil {
 		c.Limits.DrainDelay = config.Duration(2 * time.Second) // two of the balancer's checks

@@ -63,7 +63,6 @@ func TestPortsFitTheBrokers(t *testing.T) {
 		r, c := run(t, o)
 		require.Equal(t, []config.Listener{
 			{Address: "0.0.0.0:9092", AdvertisedHost: "kafka.example", BrokerPorts: config.PortRange{First: 9100, Last: 10149}, Cutover: "dc1"},
-			{Address: "0.0.0.0:10192", AdvertisedHost: "kafka.example", BrokerPorts: config.PortRange{First: 10200, Last: 11249}},
 		}, c.Listeners)
 		require.True(t, c.Mirrors[0].SameOffsets.Enabled)
 		require.Empty(t, r.Secrets)
@@ -94,6 +93,7 @@ func TestOneFileNamesBothClusters(t *testing.T) {
 		o.Standby, o.Source = true, cluster(t, "S", kfake.MaxVersions(kversion.V2_7_0())).ListenAddrs()
 		r, c := run(t, o)
 		require.False(t, c.Paired())
+		require.Equal(t, [2]string{"primary", "standby"}, c.Names())
 		require.Contains(t, r.Notes[0], "older than Kafka 2.8")
 		o.Hosts = []string{"primary=a", "standby=b"}
 		_, err := Run(t.Context(), o)
@@ -164,7 +164,7 @@ func TestSecuredClusters(t *testing.T) {
 		beside.Source = o.Destination
 		_, err = Run(t.Context(), beside)
 		require.ErrorContains(t, err, "must be different clusters")
-		beside.OneWay = true // only the brokers can tell it then
+		beside.Source = []string{secured(t, "D", "")} // at another address, so only the brokers can tell it
 		_, err = Run(t.Context(), beside)
 		require.ErrorContains(t, err, "the same cluster")
 		require.Equal(t, before, tree(t, o))
@@ -216,5 +216,5 @@ func TestLoginsThatDifferLeadToTheirPage(t *testing.T) {
 	require.Contains(t, notes(false), page)
 	require.Contains(t, notes(false, as("KEY1")), page)
 	require.NotContains(t, notes(false, as("lockstep")), page)
-	require.Contains(t, notes(true), "must accept those of the source")
+	require.Contains(t, notes(true), "must accept those of cluster old")
 }

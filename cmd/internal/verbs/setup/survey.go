@@ -76,7 +76,7 @@ func (p *plan) survey(ctx context.Context) error {
 		if len(p.sites) > 1 {
 			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: add --one-way, and give --hosts only the machines next to the destination")
 		}
-		p.OneWay, p.notes = true, append(p.notes, "The source is older than Kafka 2.8, so nothing can be mirrored back to it. The file is that of --one-way")
+		p.OneWay, p.notes = true, append(p.notes, "The source is older than Kafka 2.8, so nothing can be mirrored back to it. The file marks it as read_only (docs/how-to/read-only.md)")
 	}
 	return nil
 }
@@ -84,7 +84,7 @@ func (p *plan) survey(ctx context.Context) error {
 // report adds the commands for the rights that a cluster's user lacks.
 func (p *plan) report(ctx context.Context, s *side) (Cluster, error) {
 	to := p.staged(s)
-	c := Cluster{Role: s.role, Called: p.called(s), Brokers: s.brokers, User: rights.User(to)}
+	c := Cluster{Role: s.role, Called: s.called(), Brokers: s.brokers, User: rights.User(to)}
 	missing := p.needs(s)
 	switch {
 	case to.SASL.Mechanism == "AWS_MSK_IAM":

@@ -19,19 +19,18 @@ func (p *plan) text(c *config.Config) (string, error) {
 	}
 	switch {
 	case p.OneWay:
-		heading += "# It mirrors in one direction only. Run it next to the destination.\n"
+		heading += "# Every instance has this same file, and runs next to " + p.dst.called() + ".\n"
 	case p.Standby || len(p.sites) > 1:
 		heading += fmt.Sprintf("# Every instance has this same file. LOCKSTEP_SITE says where it runs: %s or %s.\n", p.src.name, p.dst.name)
 	}
 	comments := map[string]string{
-		"listeners[0]":                 "The front, for clients. It shows " + p.called(p.src) + " until `lockstep switch`.",
+		"listeners[0]":                 "The front, for clients. It shows " + p.src.called() + " until `lockstep switch`.",
 		"listeners[0].broker_ports":    "Broker id n is at the first of these ports plus n.",
 		"listeners[0].proxy_protocol":  "HAProxy tells each client's address. So could anybody else who reaches these ports.",
-		"listeners[1]":                 "This one always shows the destination, so that you can look at the copy.",
 		"clusters[0]":                  "The cluster that has the clients at the beginning" + ids(p.src) + ".",
 		"clusters[1]":                  "The cluster that follows it" + ids(p.dst) + ".",
-		"destination":                  "The cluster that Lockstep writes to" + ids(p.dst) + ".",
-		"mirrors[0].source":            "The cluster that it reads" + ids(p.src) + ".",
+		"clusters[0].read_only":        "Nothing is mirrored back to it (docs/how-to/read-only.md).",
+		"mirrors":                      "What is copied from the cluster with the clients to the other one.",
 		"mirrors[0].topics.include":    "Regular expressions for whole names.",
 		"mirrors[0].topics.exclude":    "Kafka, its vendors and Lockstep have their own topics on each cluster.",
 		"mirrors[0].topics.on_exclude": "A topic that you exclude later stays read-only.",
@@ -40,11 +39,7 @@ func (p *plan) text(c *config.Config) (string, error) {
 		"mirrors[0].same_offsets":      "So that clients can leave Lockstep in the end. It delays the first copy; `lockstep check` says how long.",
 		"admin":                        "The status page, the metrics and the commands.",
 		"admin.health_address":         "Load balancers ask here. It answers nothing but /readyz and /livez.",
-		"instance":                     "Each further Lockstep needs another id (docs/how-to/instances.md).",
 		"limits.drain_delay":           "An instance that shuts down takes clients until HAProxy has noticed.",
-	}
-	if !p.OneWay {
-		comments["mirrors"] = "What is copied from the cluster with the clients to the other one."
 	}
 	if c.Listeners[0].AdvertisedHost != "" {
 		comments["listeners[0].advertised_host"] = "The host of --address may be a load balancer's, so the listeners take connections on all interfaces."
