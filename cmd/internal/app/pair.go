@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/url"
 	"slices"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -47,6 +49,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 	routes["POST "+keeper.PathLift] = admin.Action(a.lift)
 	if maps.Copy(routes, a.attempts.Routes()); c.Paired() {
 		routes["POST /v1/instances/forget"] = admin.Action(a.forget)
+		routes["GET "+switchover.PathClusters] = admin.Query(func(context.Context, url.Values) (switchover.Sites, error) { return a.fronts.Sites(), nil })
 	}
 	return routes
 }

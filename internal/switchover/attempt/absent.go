@@ -65,7 +65,7 @@ func (alone) lostGate(p *plan, answers bool) switchover.Gate {
 const (
 	wayBack = "way back"
 	// letItFollow is the remedy for all that only a mirror back to the source can do.
-	letItFollow = "let Lockstep mirror back to the source (docs/how-to/two-parts.md)"
+	letItFollow = "let Lockstep mirror back to the source (docs/how-to/read-only.md)"
 )
 
 func (o absent) gates(ctx context.Context, r request, p *plan) []switchover.Gate {

@@ -6,20 +6,24 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// This file says in words what the cluster that clients go to has.
+// This file says in words what the cluster that clients go to has, and what has held it up.
 
 const noTopic = "It has no topic of its own."
 
-// told returns what the arrival has found so far.
-func (a *arrival) told() arrived {
+// told returns what the arrival has found so far. After a step that has failed, it leaves the findings out: they speak of clients
+// that have moved, and the error names the gravest.
+func (a *arrival) told(failed error) arrived {
 	got := a.arrived
-	if got.Instance = a.s.ID; a.st.Lost {
+	if got.Instance = a.s.ID; a.st.Lost || failed != nil {
 		return got
 	}
 	var parts []*ledger.Partition
@@ -45,14 +49,6 @@ func (a *arrival) told() arrived {
 	}
 	got.Data, got.Facts = stop+assurance+rest, stop+rest
 	return got
-}
-
-// toldUnless is told, unless a step has failed. The findings speak of clients that have moved, and the error names the gravest.
-func (a *arrival) toldUnless(err error) arrived {
-	if err != nil {
-		return a.arrived
-	}
-	return a.told()
 }
 
 func warnings(r proof.Result) (all []string) {
@@ -98,5 +94,42 @@ func (a *arrival) rest(parts []*ledger.Partition) (text string) {
 	if len(open) > 0 {
 		text += fmt.Sprintf(" Open transactions that their producers must repeat: %d.", len(open))
 	}
+	return text
+}
+
+// heldUp is the error for a partition that an attempt has waited for in vain. It must be made before the attempt is
+// given up, because the fence has made the backlog final, and the mirror starts anew afterwards.
+func (s *leader) heldUp(mirror string, k partkey.Key, what string) error {
+	progress := s.Progress(mirror)
+	if behind, t := progress.Holds(k.String()); t != nil && t.Cause != "" {
+		if amount := progress.Backlog.Amount(); amount != "" {
+			what += " (the mirror lacks " + amount + ")"
+		}
+		if what += ", because " + strings.TrimSuffix(t.Cause, "."); t.ToDo() != "" {
+			what += "; " + t.ToDo()
+		}
+		return fmt.Errorf("%s %s", behind, what)
+	}
+	if p := s.View.Partition(k.Topic, k.Partition); p != nil && p.Record != nil {
+		if what += ", and stands in " + string(p.Record.State); p.Record.Error != "" {
+			what += " (" + p.Record.Error + ")"
+		}
+	}
+	return fmt.Errorf("%v %s; %s shows its state", k, what, problem.Hint("describe --topic", k.Topic))
+}
+
+// backlogBefore returns what the check said about a backlog that an attempt has failed to copy, if the error can't say it:
+// the mirror's own limit is lifted by then, and a peer's answer comes too late.
+func (a *attempt) backlogBefore() (text string) {
+	a.note(func(r *switchover.Report) {
+		if r.Doing != "catch up" || r.Check == nil {
+			return
+		}
+		if i := slices.IndexFunc(r.Check.Gates, func(g switchover.Gate) bool {
+			return g.CatchUpMillis > 0 && (g.Limited || r.Back && g.Level != switchover.OK)
+		}); i >= 0 {
+			text = ". Before the switch, " + r.Check.Gates[i].Text
+		}
+	})
 	return text
 }

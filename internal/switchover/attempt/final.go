@@ -69,14 +69,10 @@ func (f *finalEnds) read(ctx context.Context) (ends.Cluster, error) {
 	return f.Renew(ctx, f.survey.ends, f.stale)
 }
 
-func (s *leader) finalEnds(m *switchover.Mirror, cl *kgo.Client, w without) *finalEnds {
-	return &finalEnds{without: w, Reading: s.stableEnds(m, cl, w)}
-}
-
-// stableEnds is the reading of one of a mirror's clusters with the last stable offsets. A source's log is stable as far as
+// finalEnds returns the reading of one of a mirror's clusters with the last stable offsets. A source's log is stable as far as
 // it is copied.
-func (s *leader) stableEnds(m *switchover.Mirror, cl *kgo.Client, w without) ends.Reading {
-	r := ends.Reading{Client: cl, Wanted: s.Concerns(m), Without: w.has, Stable: true}
+func (s *leader) finalEnds(m *switchover.Mirror, cl *kgo.Client, w without) *finalEnds {
+	r := &finalEnds{without: w, Reading: ends.Reading{Client: cl, Wanted: s.Concerns(m), Without: w.has, Stable: true}}
 	if cl == m.Source {
 		r.Known = func(k partkey.Key, end int64) bool { return quiet(s.View.Partition(k.Topic, k.Partition), end) }
 	}
@@ -167,4 +163,26 @@ func writers(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, b
 		out = append(out, switchover.Writer{Topic: topic, Offsets: n, Rate: float64(n) / max(after.Sub(before), time.Millisecond).Seconds(), Producers: ids[topic].Producers})
 	}
 	return out
+}
+
+// without names, sorted, the partitions that a forced switch doesn't wait for. The gates have found them broken before
+// the fence, or their stop has failed. A FAILED partition is MIRRORING during each retry, so the gates may miss it.
+type without []string
+
+func (w without) has(k partkey.Key) bool {
+	if len(w) == 0 {
+		return false
+	}
+	_, found := slices.BinarySearch(w, k.String())
+	return found
+}
+
+// inTopic reports whether a topic has such a partition. The way back must not take it for safe to cut.
+func (w without) inTopic(topic string) bool {
+	return slices.ContainsFunc(w, func(name string) bool { return name[:max(strings.LastIndexByte(name, '-'), 0)] == topic })
+}
+
+// goWithout adds a partition whose stop has failed.
+func (a *arrival) goWithout(k partkey.Key) {
+	a.without = slices.Sorted(slices.Values(append(slices.Clone(a.without), k.String())))
 }

@@ -212,7 +212,7 @@ func (s *leader) concludeFor(ctx context.Context, m *switchover.Mirror, st ledge
 		return arrived{Instance: s.ID}
 	}
 	a.conclude(ctx)
-	return a.told()
+	return a.told(nil)
 }
 
 // serveWanted runs on every instance. It renews the stop of each partition that a client here waits for, which its owner then

@@ -39,7 +39,7 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 			return h, err
 		}
 		if there, tells, err = describeTransactions(ctx, a.from.client); err == nil {
-			h.aborted, err = a.openTransactions(ctx, there, true, final.get)
+			h.aborted, err = a.openTransactions(ctx, there, true, final)
 		}
 		if err != nil {
 			return h, fmt.Errorf("it is not known which transactions are open: %w", err)

@@ -35,7 +35,7 @@ func (s *Service) Routes() admin.Routes {
 			return second.Propose(ctx, q.Get("mirror"))
 		}),
 	}
-	maps.Copy(routes, s.moreRoutes)
+	maps.Copy(routes, s.peers)
 	return routes
 }
 

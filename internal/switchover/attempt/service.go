@@ -1,8 +1,8 @@
 // Package attempt takes a switch through its states, on the instance that took the command.
 //
-//   - routes.go translates the requests. check.go says whether a switch would work, with instances.go and package gates. undone.go
+//   - routes.go translates the requests. check.go says whether a switch would work, with package gates. undone.go
 //     names what a way back without a peer would undo, and status.go keeps the newest check.
-//   - attempt.go goes through the states. acks.go waits for the instances, and watch.go reads the clusters before the fence.
+//   - attempt.go goes through the states. acks.go judges the instances and waits for them, and watch.go reads the clusters before the fence.
 //   - way.go says what each cluster does in an attempt. otherhalf.go, peer.go and absent.go have the three kinds of other
 //     side, and follow.go carries out the orders there.
 //   - arrive.go makes the cluster that clients go to complete, and prepare.go lets its stops follow the decision. quiet.go leaves
@@ -15,11 +15,8 @@ package attempt
 
 import (
 	"context"
-	"net/url"
 	"sync"
 	"sync/atomic"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -34,9 +31,7 @@ type Service struct {
 	Fronts *front.Service
 	// leaders has the half that leads the attempts towards each cluster: that cluster's own, or the only one that there is.
 	leaders [2]*leader
-	// These add what only some installations have to [Service.Routes] and [Service.Collect].
-	moreRoutes  admin.Routes
-	collectMore func(chan<- prometheus.Metric)
+	peers   admin.Routes // what a Lockstep in front of the other cluster may call
 }
 
 // leader is a half that leads attempts in its ledger, and follows those of the other side.
@@ -66,17 +61,16 @@ type request struct {
 
 // New returns a service, which does nothing until Run. It is the one place that asks which shape the installation has.
 func New(halves [2]*wave.Service, o front.Options) *Service {
-	s := &Service{Pair: halves[sites.Second].Pair, collectMore: func(chan<- prometheus.Metric) {}}
+	s := &Service{Pair: halves[sites.Second].Pair}
 	lead := func(h *wave.Service) *leader {
 		return &leader{Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt), driven: map[string]*attempt{}, checks: map[string]checked{}}
 	}
 	if halves[sites.First] != nil {
-		s.Fronts, s.collectMore = front.WithTwoLedgers(halves, o), s.collectSites
+		s.Fronts = front.WithTwoLedgers(halves, o)
 		s.leaders = [2]*leader{lead(halves[sites.First]), lead(halves[sites.Second])}
 		for _, l := range s.leaders {
 			l.otherSide = func(*switchover.Mirror) otherSide { return otherHalf{s: l, other: l.obeyed()} }
 		}
-		s.moreRoutes = admin.Routes{"GET " + switchover.PathClusters: admin.Query(func(context.Context, url.Values) (switchover.Sites, error) { return s.Fronts.Sites(), nil })}
 		return s
 	}
 	s.Fronts = front.WithOneLedger(halves, o)
@@ -87,7 +81,7 @@ func New(halves [2]*wave.Service, o front.Options) *Service {
 		}
 		return &peer{alone: alone{s: l}, Peer: m.Peer}
 	}
-	s.leaders, s.moreRoutes = [2]*leader{l, l}, admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.orderedByPeer)}
+	s.leaders, s.peers = [2]*leader{l, l}, admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.orderedByPeer)}
 	return s
 }
 

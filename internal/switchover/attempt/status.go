@@ -82,8 +82,11 @@ func (s *Service) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements [prometheus.Collector].
 func (s *Service) Collect(out chan<- prometheus.Metric) {
+	gauge := func(name, help string, set bool, labels prometheus.Labels) {
+		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, map[bool]float64{true: 1}[set])
+	}
 	for mirror := range s.leaders[sites.Second].AllFronts() {
-		out <- gauge("lockstep_front_open", "1 while this instance's front passes requests on.", s.Fronts.IsOpen(mirror), prometheus.Labels{"mirror": mirror})
+		gauge("lockstep_front_open", "1 while this instance's front passes requests on.", s.Fronts.IsOpen(mirror), prometheus.Labels{"mirror": mirror})
 	}
 	for _, mirror := range s.Fronts.Driven() {
 		l := s.leaders[s.Fronts.InUse(mirror).Other()]
@@ -91,26 +94,11 @@ func (s *Service) Collect(out chan<- prometheus.Metric) {
 			continue
 		}
 		c, known := l.lastCheck(mirror)
-		out <- gauge("lockstep_switch_state", "1 for the state of the mirror's switch.", true, prometheus.Labels{"mirror": mirror, "state": c.State})
+		gauge("lockstep_switch_state", "1 for the state of the mirror's switch.", true, prometheus.Labels{"mirror": mirror, "state": c.State})
 		if known && l.HasFront(mirror) {
-			out <- gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.", c.Ready, prometheus.Labels{"mirror": mirror})
+			gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.", c.Ready, prometheus.Labels{"mirror": mirror})
 		}
 	}
-	s.collectMore(out)
-}
-
-func (s *Service) collectSites(out chan<- prometheus.Metric) {
-	both := s.Fronts.Sites()
-	for _, c := range both.Clusters {
-		labels := prometheus.Labels{"cluster": c.Name}
-		out <- gauge("lockstep_cluster_in_use", "1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.",
-			c.Name == both.InUse || both.Disputed || len(both.Apart) > 0, labels)
-		out <- gauge("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", c.Readable, labels)
-	}
-}
-
-func gauge(name, help string, set bool, labels prometheus.Labels) prometheus.Metric {
-	return prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, map[bool]float64{true: 1}[set])
 }
 
 // thrifty returns a mirror or a wave for a check that no attempt follows, with what all waves share for that. It asks the source

@@ -47,7 +47,7 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 		var open []string
 		reading := a.s.finalEnds(a.m, from, a.orders.Without)
 		if err == nil {
-			open, err = a.openTransactions(ctx, listed, late, reading.get)
+			open, err = a.openTransactions(ctx, listed, late, reading)
 		}
 		switch {
 		case err != nil:
@@ -65,8 +65,8 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 }
 
 // openTransactions names the open transactions that a switch would break. The partitions tell of those that no
-// coordinator lists, and are asked with firstEnds if the coordinators list none or if all is set.
-func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTransactions, all bool, firstEnds func(context.Context) (ends.Cluster, error)) (names []string, _ error) {
+// coordinator lists, and are asked with a reading if the coordinators list none or if all is set.
+func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTransactions, all bool, reading *finalEnds) (names []string, _ error) {
 	wanted, named := a.s.Concerns(a.m), map[partkey.Key]bool{}
 	for _, t := range listed.Sorted() {
 		// One that has only offsets so far may go on to any topic.
@@ -79,7 +79,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 	if len(names) > 0 && !all {
 		return names, nil
 	}
-	first, err := firstEnds(ctx)
+	first, err := reading.get(ctx)
 	held := map[partkey.Key]*ends.End{}
 	for k, e := range first.Of {
 		if e.Stable < e.High {
@@ -87,7 +87,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 		}
 	}
 	// A stable offset is read apart from the high watermark, so only a later reading proves that it stays behind.
-	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, a.from.client, a.orders.Without).Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
+	for now, since := first, time.Now(); err == nil; now, err = reading.Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
 		maps.DeleteFunc(held, func(k partkey.Key, was *ends.End) bool {
 			return named[k] || now.Of[k] == nil || now.Of[k].Stable >= was.High
 		})

@@ -62,7 +62,7 @@ func (own) prepare(ctx context.Context, a *attempt) error {
 
 func (own) arrive(ctx context.Context, a *attempt, final *finalEnds) (_ arrived, err error) {
 	a.arrival, err = a.s.arrive(ctx, a.m, a.st, a.orders, final, &a.progress)
-	return a.arrival.toldUnless(err), err
+	return a.arrival.told(err), err
 }
 
 func (own) hold(ctx context.Context, a *attempt, taken []string) error {
@@ -75,7 +75,7 @@ func (own) hold(ctx context.Context, a *attempt, taken []string) error {
 func (own) conclude(ctx context.Context, a *attempt) {
 	if a.arrival != nil && (!a.req.Lost || a.arrival.stopsLater()) {
 		_ = a.step(ctx, "open", func(ctx context.Context) error { a.arrival.conclude(ctx); return nil })
-		a.sumUp(a.arrival.told(), true)
+		a.sumUp(a.arrival.told(nil), true)
 	}
 }
 

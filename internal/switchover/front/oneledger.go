@@ -80,7 +80,7 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 				s.o.Logger.Warn("the front shows the source without the ledger, because no switch can have been made without this instance", "mirror", mirror)
 			default:
 				s.o.Logger.Warn("the front is shut until the ledger on the destination is read; if its clients are on the source, a command opens it",
-					"mirror", mirror, "command", switchover.Command(mirror, "--destination-lost").String())
+					"mirror", mirror, "command", s.second.Towards(mirror, sites.First).With("--lost").String())
 			}
 		}
 		s.proving.End()
@@ -103,7 +103,7 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchove
 	}
 	s.o.Logger.Warn("the front shows the source without the ledger's word, until that is read", "mirror", r.Mirror, "by", r.By)
 	return &switchover.Report{
-		Mirror: r.Mirror, State: "FREE", Back: true, By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
+		Mirror: r.Mirror, State: "FREE", Back: true, Way: s.second.Way(), By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
 		Warnings: []string{"this holds for instance " + s.ID + " alone, until it can read the ledger; restart the clients that have ever been on the destination"},
 	}, nil
 }

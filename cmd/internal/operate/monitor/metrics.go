@@ -14,7 +14,7 @@ type collector struct {
 	m                                              *Monitor
 	ready, state, troubles, drilled, drillOK       *prometheus.Desc
 	seconds, records, bytes, groups, sourceUnheard *prometheus.Desc
-	protected                                      *prometheus.Desc
+	protected, inUse, readable                     *prometheus.Desc
 }
 
 // Collector returns the verdict's metrics. Every instance reports the whole installation.
@@ -35,11 +35,14 @@ func (m *Monitor) Collector() prometheus.Collector {
 		protected:     desc("lockstep_zero_loss_protected", "1 while a lost cluster would take no acknowledged record of a topic that zero_loss names, and otherwise 0.", "topic"),
 		drilled:       desc("lockstep_drill_last_timestamp_seconds", "When the latest drill began."),
 		drillOK:       desc("lockstep_drill_last_ok", "1 if the latest drill passed."),
+		inUse: prometheus.NewDesc("lockstep_cluster_in_use",
+			"1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.", []string{"cluster"}, nil),
+		readable: prometheus.NewDesc("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", []string{"cluster"}, nil),
 	}
 }
 
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records, c.bytes, c.groups, c.sourceUnheard, c.protected} {
+	for _, d := range []*prometheus.Desc{c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records, c.bytes, c.groups, c.sourceUnheard, c.protected, c.inUse, c.readable} {
 		ch <- d
 	}
 }
@@ -84,6 +87,13 @@ func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
 		if d := c.m.lastDrill(m.Name); d != nil {
 			gauge(c.drilled, float64(d.At.Unix()), m.Name)
 			gauge(c.drillOK, one[d.Passed], m.Name)
+		}
+	}
+	if c.m.pair != nil {
+		both := c.m.pair.Sites()
+		for _, site := range both.Clusters {
+			gauge(c.inUse, one[site.Name == both.InUse || both.Disputed || len(both.Apart) > 0], site.Name)
+			gauge(c.readable, one[site.Readable], site.Name)
 		}
 	}
 	counts := map[[3]string]float64{}

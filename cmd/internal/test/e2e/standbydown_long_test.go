@@ -41,7 +41,7 @@ func TestFrontRestartsWhileTheStandbyIsDown(t *testing.T) {
 	require.NoError(t, dst.Kill(1))
 	l.Kill9()
 	l.Spawn(nil)
-	until(ctx, t, "the front stays shut and names the way out", func() bool { return strings.Contains(l.Log(), "--destination-lost") })
+	until(ctx, t, "the front stays shut and names the way out", func() bool { return strings.Contains(l.Log(), "--to source --lost") })
 	_, code := l.TrySwitch(ctx, "--destination-lost")
 	require.Zero(t, code)
 	put(ctx, t, l.Front(), topic, 3, "on the operator's word")
