@@ -159,7 +159,12 @@ func (s *leader) abandon(ctx context.Context, mirror string, attempt int64, why 
 func (a *attempt) run(ctx context.Context) {
 	number := a.st.Attempt
 	var err error
-	a.noteStaying(ctx)
+	var keeping sync.WaitGroup
+	defer keeping.Wait()
+	undecided, decide := context.WithCancel(ctx)
+	if a.noteStaying(ctx); a.seats != nil {
+		keeping.Go(func() { a.keepSeats(ctx, undecided) })
+	}
 	if a.loseWaves(ctx); !a.st.Settled() {
 		a.s.While(ctx, a.m.Mirror, func(st ledger.Switch) bool { return st.Attempt == number && !st.Settled() && st.Leader == "" }, func(ctx context.Context) {
 			err = a.drive(ctx)
@@ -169,9 +174,7 @@ func (a *attempt) run(ctx context.Context) {
 		a.giveUp(ctx, err)
 	}
 	a.decided = time.Now()
-	var leaving sync.WaitGroup
-	defer leaving.Wait()
-	leaving.Go(func() { a.leaveSeats(ctx) })
+	decide()
 	a.conclude(ctx)
 	a.awaitWaves(ctx)
 	a.finish(ctx)
@@ -187,7 +190,6 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 
 	// ARMED: the clients still work, so all is done now that can be done ahead.
 	if a.seats != nil {
-		defer a.keepSeats(ctx)()
 		step("seat", a.seat)
 	}
 	step("arm", a.arm)

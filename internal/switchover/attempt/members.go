@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -28,23 +27,10 @@ const (
 	hearLimit = 10 * time.Second
 )
 
-// keepSeats keeps them alive, until its result is called after the decision.
-func (a *attempt) keepSeats(ctx context.Context) (end func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var keeping sync.WaitGroup
-	keeping.Go(func() { a.seats.Keep(ctx) })
-	return func() {
-		cancel()
-		keeping.Wait()
-	}
-}
-
-// leaveSeats lets the seats wait for their clients, if those have moved.
-func (a *attempt) leaveSeats(ctx context.Context) {
-	if a.seats == nil {
-		return
-	}
+// keepSeats keeps them alive for as long as the attempt is undecided. Then it lets them wait for their clients, if those have moved.
+func (a *attempt) keepSeats(ctx, undecided context.Context) {
 	defer a.seats.Close()
+	a.seats.Keep(undecided)
 	if st := a.s.State(a.m.Mirror); st.Attempt == a.seats.Attempt.Number && outcome(st) == switchover.Switched {
 		a.seats.AwaitClients(ctx)
 	}

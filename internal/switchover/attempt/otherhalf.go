@@ -103,9 +103,7 @@ func (o otherHalf) arm(ctx context.Context, a *attempt, p *plan) error {
 	}
 	*next = p.states.Claim(s.Cluster, time.Now().UnixMilli())
 	next.Seq = max(next.Seq, a.req.joint.seq)
-	if len(s.unpaired()) == 0 {
-		next.Claim = next.Seq
-	} else {
+	if next.Claim = next.Seq; len(s.unpaired()) > 0 {
 		next.Claim = 0 // an earlier release would refuse the state, and shut its front
 	}
 	switch {

@@ -97,19 +97,17 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 	case r.DiscardLocal:
 		return no("a Lockstep keeps the source in step, so nothing needs to be discarded", "leave out --discard-local")
 	}
+	text := "the Lockstep at " + o.Address + " will keep the source in step"
 	if back {
 		if err := s.LeadsToPeer(ctx, r.Mirror); err != nil {
 			return no(err.Error(), "change the configuration of every instance")
 		}
+		text = "the Lockstep at " + o.Address + " mirrors back; the lines below are its own, and call this cluster the source"
 	}
 	for i, g := range a.Gates {
 		if g.Remedy != "" {
 			a.Gates[i].Remedy = "at " + o.Address + ": " + g.Remedy
 		}
-	}
-	text := "the Lockstep at " + o.Address + " will keep the source in step"
-	if back {
-		text = "the Lockstep at " + o.Address + " mirrors back; the lines below are its own, and call this cluster the source"
 	}
 	return append([]switchover.Gate{{Name: wayBack, Level: switchover.OK, Text: text}}, a.Gates...)
 }

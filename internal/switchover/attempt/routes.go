@@ -82,11 +82,8 @@ func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*swi
 	if err != nil {
 		return nil, err
 	}
-	m, err := l.Mirror(r.Mirror)
-	if err != nil {
-		return nil, err
-	}
-	if l.awaitsClients(r) { // otherwise the check says where the clients are
+	// Otherwise the check says where the clients are, or that there is no such mirror.
+	if m := l.Mirrors()[r.Mirror]; m != nil && l.awaitsClients(r) {
 		if err := m.TryLogins(ctx); err != nil {
 			return nil, switchover.Unavailable(err)
 		}
