@@ -80,9 +80,10 @@ func (s *Half) Await(ctx context.Context) bool {
 // State returns that of a mirror's switch in this ledger.
 func (s *Half) State(mirror string) ledger.Switch { return s.View.Switch(mirror) }
 
-// Foreign reports whether a state in this ledger is a copy of one that another installation has decided.
+// Foreign reports whether a state in this ledger is a copy of one that another installation has decided. It doesn't go by
+// the leader's name, because instances may disagree about that while a cluster is being renamed.
 func (s *Half) Foreign(st ledger.Switch) bool {
-	return st.Leader != "" && st.Leader != s.Names[s.Cluster.Other()]
+	return st.Leader != "" && s.Halves[s.Cluster.Other()] == nil
 }
 
 // Store stores a state in this instance's name.

@@ -38,7 +38,7 @@ func (p *Pair) Stored(mirror string, c sites.Cluster) ledger.Switch {
 	switch h := p.Halves[c]; {
 	case h == nil || !h.View.Ready():
 		return ledger.Switch{}
-	case p.Whole != "" && p.Inherits(mirror, c):
+	case p.Inherits(mirror, c):
 		mirror = p.Whole
 	}
 	return p.Halves[c].State(mirror)
@@ -76,10 +76,10 @@ func (p *Pair) Born(mirror string, c sites.Cluster) bool {
 }
 
 // Inherits reports whether the mirror's state stands for a wave's in a cluster's ledger. It doesn't if the other ledger has the two
-// apart, because this one was lost then.
+// apart, because this one was lost then. Nor does it in a ledger that stands alone, where a name may be that of any other mirror.
 func (p *Pair) Inherits(wave string, c sites.Cluster) bool {
 	other := p.Halves[c.Other()]
-	return !p.Born(wave, c) && (!p.Born(wave, c.Other()) || other.State(wave).Side == other.State(p.Whole).Side)
+	return other != nil && !p.Born(wave, c) && (!p.Born(wave, c.Other()) || other.State(wave).Side == other.State(p.Whole).Side)
 }
 
 // FrontIDs returns the instances that have a front of a mirror by either ledger, sorted.

@@ -22,6 +22,7 @@ func (r *rig) withWaves() *leader {
 	require.NoError(r.t, err)
 	o := r.owner.Half
 	s := newService(o.ID, &switchover.Half{View: o.View, Writer: o.Writer, Control: o.Control, Logger: o.Logger}, nil).leaders[sites.Second]
+	s.Whole = testMirror // as with read_only; no other name in the one ledger may take its state from this mirror
 	mirrors := map[string]*switchover.Mirror{}
 	for _, name := range append(sel.Waves(), testMirror) {
 		mirrors[name] = &switchover.Mirror{Clusters: switchover.Clusters{Mirror: name, Source: r.source, Topic: func(topic string) bool { return sel.OfTopic(topic) == name }}, Waves: sel}
