@@ -21,17 +21,17 @@ func Allowed() []string {
 		// client.read gives only committed records.
 		"Aborted records are not copied, and records may be grouped into other batches than on the source.",
 		// comparison.groups and run.deleteGroup
-		"If a group's offset lies below the log start, it may be raised to the log start. A group without committed offsets is not copied.",
+		"If a group's committed offset is below the log start offset, the group may have the log start offset on the other cluster. A group without committed offsets is not copied.",
 		// comparison.groups lets a start in a hole pass. The twin's share groups have no members, so the simulation checks the rest.
-		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. If the group's start offset lies in a hole, the offset of the next record may be shown instead. The start offset can't be set beyond the log's end. The group's lag may be wrong while the group passes hidden records.",
+		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. If no record exists at the group's start offset, admin tools may show the next record's offset instead. You can't set the start offset beyond the log's end. The reported lag may be wrong while the group reads a part of the log in which Lockstep [hides records](terms.md#records).",
 		// run.dropKept
-		"A topic that was deleted before a switch reappears after the switch, because its copy still exists. To prevent that, set [`topics.delete_after`](topics.md#deleted-topics) and delete topics through the front. The switch warns of such a topic, and is refused if a new topic has taken its name.",
+		"A topic that was deleted before a switch reappears after the switch, because its copy still exists. To prevent that, set [`topics.delete_after`](topics.md#deleted-topics) and send your deletions through Lockstep. The switch warns you if a topic will reappear. If you have created a new topic with the deleted topic's name, Lockstep refuses to switch.",
 		// The function deletable keeps histories from doing that.
 		"If [many groups are deleted at once](topics.md#a-source-that-has-lost-much), the other cluster keeps their offsets, and `lockstep status` says so.",
 		// run.arrived
-		"If somebody has committed higher offsets for a group on the destination, a switch keeps them, and the group skips the records in between. The switch says how to set the offsets back.",
+		"A switch keeps a group's offsets on the destination if somebody has committed higher offsets there than on the source. For example, a group at 100 on the source and at 150 on the destination skips 50 records. The switch's output says how to set the offsets back.",
 		// run.refusesCompaction
-		"After a failover, you can't turn compaction on for a topic that has hidden records between its visible ones, until a detach has [rewritten the topic](../how-to/detach.md#what-readers-at-the-brokers-get).",
+		"A topic's log can contain records that Lockstep hides from clients, such as a batch that was written twice. If such records lie between visible records, you can't turn compaction on for the topic after a failover. First remove them with [`lockstep detach --rewrite`](../how-to/detach.md#what-readers-at-the-brokers-get).",
 		// run.lose
 		"When the source is lost, its last changes are lost too, and `lockstep status` says how many at most. Topics with `zero_loss` keep every record that was " +
 			"acknowledged or read, within [their own limits](../how-to/zero-loss.md#limits).",
