@@ -24,7 +24,9 @@ func configReference() string {
 If a key is unknown, a value is bad or a named file is missing, the error gives the line. A key without a value keeps its default.
 Names are read exactly as you type them, so the name 007 doesn't become the number 7.
 
-- Sizes are bytes, or have KiB, MiB, GiB (also Ki, Mi, Gi, k, m, g) or kB, MB, GB. Times look like 500ms, 10s, 5m, 1h or 7d.
+- A size is a number of bytes, or a number with a unit. The binary units are KiB, MiB and GiB, which you may shorten to Ki, Mi and Gi or
+  to k, m and g. The decimal units are kB, MB and GB.
+- A duration looks like 500ms, 10s, 5m, 1h or 7d.
 - In addresses and host names, ${NAME} stands for an environment variable.
 - A bootstrap list may be written as in bootstrap.servers. SSL:// and SASL_SSL:// switch TLS on.
 - Expressions are RE2, and must match a whole name. Exclude wins over include.
@@ -32,7 +34,8 @@ Names are read exactly as you type them, so the name 007 doesn't become the numb
 ` + head + t.today.String() + `
 ## The users file
 
-It is YAML too, with at most 1 MiB and 40,000 entries. File names in it are relative to its folder. It may change without a restart.
+The users file is a YAML file of at most 1 MiB and 40,000 entries. Relative paths in the file start from the file's own folder.
+You can change the file without restarting Lockstep.
 ` + head + users.today.String() + "\n## Keys of the older forms\n\n[Their page](../how-to/two-parts.md) explains them.\n" + head + t.older.String()
 }
 
