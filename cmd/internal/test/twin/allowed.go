@@ -21,9 +21,9 @@ func Allowed() []string {
 		// client.read gives only committed records.
 		"Aborted records are not copied, and records may be grouped into other batches than on the source.",
 		// comparison.groups and run.deleteGroup
-		"If a group's committed offset is below the log start offset, the group may have the log start offset on the other cluster. A group without committed offsets is not copied.",
+		"If a group's committed offset is below the log start offset, Lockstep may raise it to the log start offset on the other cluster. A group without committed offsets is not copied.",
 		// comparison.groups lets a start in a hole pass. The twin's share groups have no members, so the simulation checks the rest.
-		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. If no record exists at the group's start offset, admin tools may show the next record's offset instead. You can't set the start offset beyond the log's end. The reported lag may be wrong while the group reads a part of the log in which Lockstep [hides records](terms.md#records).",
+		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. If you query the group's start offset and no record has that offset, you may get the next record's offset. You can't set the start offset beyond the log end offset. The group's reported lag may be wrong where the log contains [records that Lockstep hides](terms.md#records).",
 		// run.dropKept
 		"A topic that was deleted before a switch reappears after the switch, because its copy still exists. To prevent that, set [`topics.delete_after`](topics.md#deleted-topics) and send your deletions through Lockstep. The switch warns you if a topic will reappear. If you have created a new topic with the deleted topic's name, Lockstep refuses to switch.",
 		// The function deletable keeps histories from doing that.
