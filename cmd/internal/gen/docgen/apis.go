@@ -27,7 +27,7 @@ The column "touched" says what the proxy may do to a request or its response. An
 | H | may answer the request itself, and asks the broker over the client's connection for what it needs |
 | R | may refuse the request for mirrored topics |
 
-For topics that are not mirrored, the proxy only replaces addresses. It refuses any request that would change
+For topics that are not mirrored, the proxy only replaces addresses, with one exception: it refuses any request that would change
 [Lockstep's own topics or group](../reference/limits.md#locksteps-own-topics).
 
 The column "apart" matters only while some waves have moved to the other cluster and others have not. It names
