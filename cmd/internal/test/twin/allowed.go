@@ -33,7 +33,7 @@ func Allowed() []string {
 		// run.refusesCompaction
 		"A topic's log can contain records that Lockstep hides from clients, such as a batch that was written twice. If such records lie between visible records, you can't turn compaction on for the topic after a failover. First remove them with [`lockstep detach --rewrite`](../how-to/detach.md#what-readers-at-the-brokers-get).",
 		// run.lose
-		"When the source is lost, its last changes are lost too, and `lockstep status` says how many at most. Topics with `zero_loss` keep every record that was " +
+		"When the source is lost, its last changes are lost too. `lockstep status` shows how many seconds of changes you could lose. Topics with `zero_loss` keep every record that was " +
 			"acknowledged or read, within [their own limits](../how-to/zero-loss.md#limits).",
 	}
 }
