@@ -133,7 +133,8 @@ func summary(list []shown) string {
 	var b strings.Builder
 	b.WriteString(`# Benchmarks
 
-Each ratio compares Lockstep with the other program that did best in that measure. It is the median of at least five rounds, followed by their range.
+Each ratio compares Lockstep with the other program that did best in that measure. The ratio is the median of at least five rounds.
+The lowest and the highest round follow in parentheses.
 If a tuned MirrorMaker 2 took part, the ratio against it is given too.
 Brokers, clients and Lockstep shared one machine, so the ratios say more than the absolute figures.
 "kgo copier" is a plain consumer and producer in Go. See also
