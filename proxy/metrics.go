@@ -60,7 +60,7 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	}, []string{"topic"})
 	deadDup := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_dead_produce_answers_total",
-		Help: "Produced batches whose offset, as the broker answered it, is of a record that was cut: the producer got an error instead.",
+		Help: "Produced batches whose offset, as the broker answered it, is of a record that was cut. Each was written again, or the producer got an error.",
 	}, []string{"topic"})
 	blind := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_fetches_without_epoch_above_cut_total",
