@@ -29,7 +29,7 @@ func Allowed() []string {
 		// The function deletable keeps histories from doing that.
 		"If [many groups are deleted at once](topics.md#a-source-that-has-lost-much), the other cluster keeps their offsets, and `lockstep status` says so.",
 		// run.arrived
-		"A switch keeps a group's offsets on the destination if somebody has committed higher offsets there than on the source. For example, a group at 100 on the source and at 150 on the destination skips 50 records. The switch's output says how to set the offsets back.",
+		"If somebody has committed higher offsets for a group on the destination than on the source, the group resumes at the higher offsets after a switch. For example, a group at 100 on the source and at 150 on the destination skips 50 records. The switch's output says how to set the offsets back.",
 		// run.refusesCompaction
 		"A topic's log can contain records that Lockstep hides from clients, such as a batch that was written twice. If such records lie between visible records, you can't turn compaction on for the topic after a failover. First remove them with [`lockstep detach --rewrite`](../how-to/detach.md#what-readers-at-the-brokers-get).",
 		// run.lose
