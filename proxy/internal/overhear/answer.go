@@ -145,9 +145,27 @@ func (e *Ear) take(i int) question {
 func (e *Ear) codesIn(q question, version int16, body []byte) errorCodes {
 	codes := errorCodes{by: map[string]int16{}}
 	if answer := kmsg.ResponseForKey(q.Key); len(q.needs) > 0 && body != nil && protocol.DecodeBody(version, body, answer) == nil {
+		if produced, ok := answer.(*kmsg.ProduceResponse); ok && version >= namesRecordsFrom {
+			passOverEmpty(produced)
+		}
 		e.collect(reflect.ValueOf(answer).Elem(), "", &codes)
 	}
 	return codes
+}
+
+// namesRecordsFrom is the version of Produce from which a broker names the records that it finds invalid (KIP-467).
+const namesRecordsFrom = 8
+
+// passOverEmpty removes each INVALID_RECORD that names no record. That is any broker's answer to a partition without a batch, which
+// franz-go sends if it aborts a transaction while it writes the request. So it tells nothing about the cluster.
+func passOverEmpty(a *kmsg.ProduceResponse) {
+	for _, t := range a.Topics {
+		for i, p := range t.Partitions {
+			if p.ErrorCode == kerr.InvalidRecord.Code && len(p.ErrorRecords) == 0 {
+				t.Partitions[i].ErrorCode = 0
+			}
+		}
+	}
 }
 
 func (c errorCodes) of(n needs.Need) int16 {

@@ -97,8 +97,10 @@ func TestRequests(t *testing.T) {
 
 func TestARefusalCountsOnlyIfTheBrokerSendsItAndTheClientGetsIt(t *testing.T) {
 	talk, orders := newTalk(), needs.Need{Kind: needs.Writes, Name: "orders"}
+	named := make([]kmsg.ProduceResponseTopicPartitionErrorRecord, 1)
 	answer := func(code int16) []byte {
-		return (&kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{{Topic: "orders", Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: code}}}}}).AppendTo(nil)
+		p := kmsg.ProduceResponseTopicPartition{ErrorCode: code, ErrorRecords: named}
+		return (&kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{{Topic: "orders", Partitions: []kmsg.ProduceResponseTopicPartition{p}}}}).AppendTo(nil)
 	}
 	write := func(fromBroker, toClient int16) {
 		talk.send(protocol.KeyProduce, 9, nil)
@@ -115,6 +117,10 @@ func TestARefusalCountsOnlyIfTheBrokerSendsItAndTheClientGetsIt(t *testing.T) {
 	require.Equal(t, "INVALID_RECORD", talk.heard[orders])
 	write(0, invalid)
 	require.Empty(t, talk.heard[orders])
+	named = nil
+	clear(talk.written)
+	write(invalid, invalid)
+	require.Empty(t, talk.heard[orders], "a request without a batch is no refusal")
 }
 
 func TestADeadBrokerBehindAProxyRefusesNobody(t *testing.T) {
