@@ -36,7 +36,9 @@ func (r *run) moveLedger(ctx context.Context, s plot.Step) error {
 	brief, cancel := context.WithTimeout(ctx, millis(s.Number(0)))
 	defer cancel()
 	r.operate(brief, r.new.instances[0], "lockstep ledger move")
-	return r.restore(ctx, "lockstep ledger move")
+	err := r.restore(ctx, "lockstep ledger move")
+	r.kills = append(r.kills, time.Now()) // as in dropLedger: they can't save their memory in the ledger that they have left
+	return err
 }
 
 // deleteLedger deletes the ledger at the brokers, and gives the instances time to notice.
