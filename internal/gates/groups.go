@@ -131,10 +131,10 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	sharesHere, sharesThere := s.shareStarts(ctx, f, shares, copied)
 	maps.Copy(here, sharesHere)
 	maps.Copy(there, sharesThere)
-	var absent []string
+	var absent, blocked []string
 	var skipping, ahead, early skips
 	for name, offsets := range there {
-		lacks, skipped, missed := false, int64(0), int64(0)
+		lacks, behind, skipped, missed := false, false, int64(0), int64(0)
 		offsets.Each(func(o kadm.Offset) {
 			point, unread := beginnote.Here.Shared(s.Ledger, o.Topic)
 			err = cmp.Or(err, unread)
@@ -144,6 +144,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			h, ok := here[name].Lookup(o.Topic, o.Partition)
 			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
 			_, mirrored := starts.Lookup(o.Topic, o.Partition) // no sync could set the group back in any other partition
+			behind = behind || mirrored && o.At >= 0 && (!ok || n < 0)
 			if lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition); ok && n > 0 && mirrored && !copied(name, o) {
 				skipped += n
 			}
@@ -156,6 +157,8 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			ahead.add(name, skipped)
 		case skipped > 0:
 			skipping.add(name, skipped)
+		case behind && regroup.Among(moved, name) && !regroup.Among(reading, name): // the gate about members names those on both clusters
+			blocked = append(blocked, quoted(name))
 		case lacks:
 			absent = append(absent, quoted(name))
 		}
@@ -171,6 +174,10 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	}
 	if err != nil {
 		f.no(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err), "ask an instance of the newest release")
+	}
+	if len(blocked) > 0 {
+		f.no("the destination has members of "+some("group", blocked)+", so it can't take the source's newer offsets",
+			"end those members, or list groups that have moved for good in groups.exclude; killed members stay until their session timeout")
 	}
 	if early.records > 0 {
 		f.no(early.String()+" before topics.begin_at", "run its consumers on the source until they have read them, or list it in groups.exclude")

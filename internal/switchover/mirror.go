@@ -64,6 +64,11 @@ type Clusters struct {
 	Regular bool
 }
 
+// Client returns that of one side.
+func (c *Clusters) Client(s epoch.Side) *kgo.Client {
+	return [...]*kgo.Client{c.Source, c.Destination}[s]
+}
+
 // Judge says what a failover has lost of protected topics, also in words. st is its state behind the fence. Either result may be empty.
 type Judge func(ctx context.Context, st epoch.Switch) (*zeroloss.Report, string)
 

@@ -90,6 +90,9 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 	switch {
 	case err != nil:
 		return err
+	case o.State.Side == epoch.SideDestination && o.State.Settled() && st.Leader == "" && st.Side == epoch.SideSource:
+		s.dismiss(ctx, m.Mirror) // the clients have left in a failover, which no state here has followed
+		return nil
 	case o.State.Settled():
 		if o.Arrive && (o.Instance == "" || o.Instance == s.ID) {
 			a.Arrived = s.concludeFor(ctx, m, st)

@@ -1,6 +1,7 @@
 package attempt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +15,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
 )
 
 const (
@@ -46,7 +46,7 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) }) // only so that [ledger.View.Complete] holds sooner
 			}
 			if came && st.Instance == s.ID && !st.Lost {
-				wg.Go(func() { s.DismissAlong(ctx, mirror) })
+				wg.Go(func() { _ = s.DismissAlong(ctx, mirror, epoch.SideSource) }) // it only saves a warning
 			}
 			if st.Side == epoch.SideSource && s.Cluster == sites.First {
 				wg.Go(func() { s.KeepInputs(ctx, mirror) })
@@ -109,30 +109,27 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 	}
 }
 
-// afterLeaving makes the destination ready for the clients' return. Both steps only save time: group members expire
-// with their sessions (W16), and the next refresh finds the topics that are new to the mirror.
-func (s *leader) afterLeaving(ctx context.Context, mirror string) {
+// dismiss removes the members that have left the destination. They would otherwise stay until their sessions end (W16).
+func (s *leader) dismiss(ctx context.Context, mirror string) {
 	m, err := s.Mirror(mirror)
-	if err != nil {
+	if err != nil || m.Group == nil {
 		return
 	}
-	if m = s.Apart(m); m.Group != nil {
-		// A group that no front has seen yet may be a sibling's, and its members are then at work here.
-		alone := !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() })
-		if alone {
-			_, err = regroup.Dismiss(ctx, m.Destination, m.Group, m.Topic)
-		}
-		if c := (wave.Company{Along: *s.Along(mirror)}); err == nil && len(c.Groups) > 0 {
-			_, err = regroup.Dismiss(ctx, m.Destination, c.Has, func(string) bool { return true })
-		}
-		if err != nil && ctx.Err() == nil {
-			s.Logger.Warn("the clients that have left stay members of their groups here until their sessions end", "mirror", mirror, "err", err)
-		}
+	// A group that no front has seen yet may be a sibling's, and its members are then at work here.
+	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() }) {
+		_, err = regroup.Dismiss(ctx, m.Destination, s.Apart(m).Group, m.Topic)
 	}
+	if err = cmp.Or(err, s.DismissAlong(ctx, mirror, epoch.SideDestination)); err != nil && ctx.Err() == nil {
+		s.Logger.Warn("the clients that have left stay members of their groups here until their sessions end", "mirror", mirror, "err", err)
+	}
+}
+
+// afterLeaving makes the destination ready for the clients' return. It only saves time, because the next refresh finds the new topics too.
+func (s *leader) afterLeaving(ctx context.Context, mirror string) {
+	s.dismiss(ctx, mirror)
 	// A mirror that is still empty has not reached its source, which has just taken the clients with their topics.
 	for pauses := backoff.New(switchover.RetryPause, time.Minute); ; {
-		s.Control.LookAtSource(ctx, mirror)
-		if len(s.Partitions(mirror)) > 0 || !pauses.Sleep(ctx) {
+		if s.Control.LookAtSource(ctx, mirror); len(s.Partitions(mirror)) > 0 || s.Mirrors()[mirror] == nil || !pauses.Sleep(ctx) {
 			return
 		}
 	}

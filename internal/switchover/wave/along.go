@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
@@ -82,13 +83,15 @@ func (c *Company) Has(group string) bool {
 	return found
 }
 
-// DismissAlong empties the moved groups on the source. Until their sessions end, a sibling's check would take the members for
-// clients that are still there.
-func (s *Service) DismissAlong(ctx context.Context, mirror string) {
+// DismissAlong empties the moved groups on the side that they have left. Until their sessions end, a sibling's check would take the
+// members for clients that are still there.
+func (s *Service) DismissAlong(ctx context.Context, mirror string, left epoch.Side) error {
 	c := Company{Along: *s.Along(mirror)}
-	if m, err := s.Mirror(mirror); err == nil && len(c.Groups) > 0 {
-		_, _ = regroup.Dismiss(ctx, m.Source, c.Has, func(string) bool { return true }) // it only saves a warning
+	m, err := s.Mirror(mirror)
+	if err == nil && len(c.Groups) > 0 {
+		_, err = regroup.Dismiss(ctx, m.Client(left), c.Has, func(string) bool { return true })
 	}
+	return err
 }
 
 // NoteEnds runs behind a mirror's fence, and stores what its clients may have been told of the topics that stay. It leaves out a

@@ -239,10 +239,7 @@ func (c *claim) forNobody(ctx context.Context) error {
 
 // createsUnasked is true unless the client's cluster says that it creates no topic for a Metadata request.
 func (c *claim) createsUnasked(ctx context.Context) bool {
-	cl := c.m.Destination
-	if c.side == epoch.SideSource {
-		cl = c.m.Source
-	}
+	cl := c.m.Client(c.side)
 	if c.s.recalls(outcome{createsNone: cl}) {
 		return false
 	}

@@ -129,10 +129,7 @@ func (h homes) Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	if side == epoch.SideSource {
-		return m.Source.Request(ctx, req)
-	}
-	return m.Destination.Request(ctx, req)
+	return m.Client(side).Request(ctx, req)
 }
 
 // deletedSince returns the topics that a mirror's clients have deleted since their switch. The source may still have them.

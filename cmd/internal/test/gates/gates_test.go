@@ -310,6 +310,7 @@ func TestGates(t *testing.T) {
 		{"members", warning, "not known", func(r *rig) { r.dst.always(&kmsg.ListGroupsResponse{ErrorCode: denied}) }},
 		{"members", ok, "no group", func(r *rig) { r.src.join(g) }},
 		{"members", warning, "already has members", func(r *rig) { r.dst.join(g) }},
+		{"groups", no, "can't take the source's newer offsets", func(r *rig) { r.dst.commit(5); r.src.commit(7); r.dst.join(g) }},
 		{"members", no, `both clusters have members of group "g"`, func(r *rig) { r.src.join(g); r.dst.join(g) }},
 		{"members", ok, "no group", func(r *rig) { r.src.join(kgo.ShareGroup("g")) }},
 		{"members", no, "lack the share protocol", func(r *rig) { r.src.join(kgo.ShareGroup("g")); r.dst.beOld() }},

@@ -127,5 +127,9 @@ func withZeroLoss() []string {
 		"sites peer zero far goon: move-ledger 17955; settle",
 		// A front's kernel kept a commit while the link was cut. Its client had left, and it ended a later transaction (W21).
 		"sites peer pair zero waves: elect new; wait 33; mute new clients; wait 14570; divide; wait 26; lull 1933; move dc1; move shop; wait 378; aim readers; freeze front-1 12256; wait 17; lose; freeze front-1 9805; wait 2310; settle; lull 3670; move readers; wait 45; aim shop; switch; wait 344; cut clients new; wait 13283; sever; probe; slow new old 291; wait 13",
+		// The check said yes, although members that a failover had left behind kept a share group's offsets from being written.
+		"peer hasty: kill peer-1; wait 2874; slow clients new 217; wait 11; rebuild-ledger; mute new front-1; wait 2131; slow new old 57; wait 2862; lose; cut front-1 new; wait 11747; kill peer-1; wait 10; late; restart front-1; wait 32; fence old writing; switch; haunt",
+		// A client sent a Produce without a batch, and the broker's INVALID_RECORD counted as a refusal by the new cluster.
+		"sites peer brokers far zero acks1: lull 166; begin-switch 160; die new; settle; hang; wait 11; lose",
 	}
 }
