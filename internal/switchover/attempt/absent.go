@@ -36,7 +36,7 @@ func (o alone) leaving(a *attempt) (txnnote.Book, epoch.Side) {
 	return o.s.Book(a.m.Mirror), a.st.Side
 }
 
-func (o alone) arm(_ context.Context, a *attempt, p *plan) error {
+func (o alone) arm(_ context.Context, a *attempt, p *plan) error { //nolint:unparam // it implements otherSide for both kinds
 	if a.st.Switch, a.st.Peer = p.st.Next(), a.other != (absent{o}); a.req.Lost {
 		a.st.Switch = p.st.SourceLost()
 	}
