@@ -7,7 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Small adjacent batches of one answer are written as one batch (protocol.Recoder.MergeAs). A partition has only one
+// Small adjacent batches are written as one batch (protocol.Recoder.MergeAs). A partition has only one
 // unacknowledged batch (M21), so each small one would cost a round trip. When the mirror has caught up, an answer
 // brings one batch, and nothing is merged.
 //
@@ -43,7 +43,7 @@ const (
 	Compressed             // the same, unless the codec is gzip, which takes longer than a round trip
 )
 
-// Run collects the batches of an answer that will be merged into one.
+// Run collects the batches that will be merged into one.
 type Run struct {
 	Eager Eagerness
 	// Modest keeps to MergeMax however eager the run is.
@@ -128,9 +128,14 @@ func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
 	if r.sparse {
 		all.Stamp.Flags |= epoch.FlagRenumbered
 	}
+	r.Clear()
+	return all, parts
+}
+
+// Clear empties the run.
+func (r *Run) Clear() {
 	clear(r.list)
 	r.list, r.size, r.sparse, r.codec, r.largest = r.list[:0], 0, false, protocol.CodecNone, 0
-	return all, parts
 }
 
 // Holed reports whether records are missing inside c.

@@ -115,25 +115,67 @@ func TestATrickleTakesOneProduceForAllLanes(t *testing.T) {
 	})
 }
 
-// The records that wait behind a pause of its garbage collector are the tail of the latency.
-func TestTwoWritesMakeUpForAPauseOfTheDestination(t *testing.T) {
-	bubble.Test(t, func(t *bubble.T) {
-		const records = 40
-		r := newRig(t, 1)
-		r.tuning.KeepBatches = false
-		r.start()
-		r.write(0, rawBatch{n: 1})
-		r.reached(0, 1)
-		resumes := time.Now().Add((records + 5) * time.Millisecond)
-		r.dst.with("t", 0, func(*fakeLog) {
-			r.dst.produces, r.dst.delay = 0, func(kmsg.Request) time.Duration { return time.Until(resumes) }
+// pausedTrickle writes a record to each partition every millisecond, while the destination answers nothing. It returns shortly
+// before the pause ends.
+func pausedTrickle(t *bubble.T, parts int32, records int64) *rig {
+	r := newRig(t, parts)
+	r.tuning.KeepBatches = false
+	r.start()
+	write := func(offset int64) {
+		r.src.with("t", 0, func(*fakeLog) {
+			for p := range parts {
+				r.src.log("t", p).append(batchtest.Batch{Base: offset, N: 1}.Bytes())
+			}
 		})
-		for i := range int64(records) {
-			r.write(0, rawBatch{base: 1 + i, n: 1})
-			time.Sleep(time.Millisecond)
+	}
+	write(0)
+	for p := range parts {
+		r.reached(p, 1)
+	}
+	time.Sleep(time.Second) // all partitions have joined the fetch
+	resumes := time.Now().Add(time.Duration(records+20) * time.Millisecond)
+	r.dst.with("t", 0, func(*fakeLog) {
+		r.dst.produces, r.dst.delay = 0, func(kmsg.Request) time.Duration { return time.Until(resumes) }
+	})
+	for i := range records {
+		write(1 + i)
+		time.Sleep(time.Millisecond)
+	}
+	return r
+}
+
+// The records that wait behind a pause of its garbage collector are the tail of the latency.
+func TestOneWriteMakesUpForAPauseOfTheDestination(t *testing.T) {
+	for name, c := range map[string]struct {
+		parts   int32
+		records int64
+		writes  int
+	}{
+		"one partition": {1, 40, 1},
+		"both lanes":    {4, 40, 1},
+		"a long pause leaves the rest in the source": {1, 800, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *bubble.T) {
+				r := pausedTrickle(t, c.parts, c.records)
+				for p := range c.parts {
+					r.reached(p, 1+c.records)
+					r.same(p)
+				}
+				r.dst.with("t", 0, func(*fakeLog) { require.Equal(t, 1+c.writes, r.dst.produces) })
+			})
+		})
+	}
+}
+
+func TestLingeringBatchesGoWithTheWriteThatFails(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		const parts, records = 4, 40
+		r := pausedTrickle(t, parts, records)
+		r.dst.dropConns()
+		for p := range int32(parts) {
+			r.reached(p, 1+records)
+			r.same(p)
 		}
-		r.reached(0, 1+records)
-		r.same(0)
-		r.dst.with("t", 0, func(*fakeLog) { require.Equal(t, 1+2, r.dst.produces) })
 	})
 }

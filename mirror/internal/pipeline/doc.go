@@ -66,7 +66,7 @@
 // # Files
 //
 //   - pipeline.go, needs.go and snapshot.go are the owner's side. quiet.go lets a fetcher vouch for its idle pipelines at once.
-//   - fetched.go, merge.go, queue.go, slow.go and written.go follow a batch, in this order.
+//   - fetched.go, gather.go, queue.go, slow.go and written.go follow a batch, in this order. merge.go says when merging pays.
 //   - window.go, spool.go and held.go deal with the source's transactions.
 //   - safe.go says how far a protected partition would survive its source and its owner, and priority.go keeps it apart from
 //     the others.

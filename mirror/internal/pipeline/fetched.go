@@ -22,7 +22,7 @@ type reading struct {
 	src     conns.Leader
 	token   uint64   // changes whenever the fetch offset is reset or the leader changes, so that late answers are ignored
 	ranged  bool     // a reader fetches the partition in place of its fetcher (ahead.go)
-	trickle *trickle // nil except while a small answer is taken in
+	trickle *trickle // nil except while a small answer is taken in, or its batches stop lingering
 	handy   bool     // the last answer was a trickle from a near broker, so the next takes no longer than a write
 	// awaited is the fetcher with a backlog that has asked for the partition. It needs no lock.
 	awaited atomic.Pointer[fetcher]
@@ -165,12 +165,12 @@ func (p *Pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopi
 		}
 	})
 	if failed == nil {
-		failed = p.flush(buf)
+		failed = p.endGathering()
 	}
 	p.walk.ChainEnd = p.gathered.ChainEnd // joined batches may end before the walk's count
 	if failed != nil {
 		// The walk has passed the batches behind it already.
-		p.fail(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be prepared for the destination: %w", stop.Base, failed))
+		p.unprepared(stop.Base, failed)
 		return chunks.Stop{}
 	}
 	return stop

@@ -1,13 +1,9 @@
 package pipeline
 
 import (
-	"math"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
-	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // merges reports whether batches may be merged. There are two exceptions apart from KeepBatches. After an unclean
@@ -121,88 +117,6 @@ func (p *Pipeline) distant() bool {
 		return false
 	}
 	return max(p.trips[0], p.trips[1]) < 2*p.ws.DestPool.Way()
-}
-
-// beginGathering prepares for the batches of an answer. mu is held.
-func (p *Pipeline) beginGathering(records []byte) {
-	if p.trips[1] == 0 && p.ws.DestPool != nil { // nothing has been written yet
-		if way := p.ws.DestPool.Way(); way > slowTrip {
-			p.trips, p.gathered.Eager = [2]time.Duration{way, way}, chunks.Compressed
-		}
-	}
-	p.merging, p.gathered.ChainEnd, p.gathered.Bound, p.behind = p.merges(), p.walk.ChainEnd, 0, 0
-	if p.shadowing() {
-		p.gathered.Bound = p.shown.VEnd // where a downstream mirror mostly stands
-	}
-	first, _, err := protocol.NextBatch(records)
-	if err != nil {
-		return
-	}
-	if first.LogAppendTime() {
-		p.gathered.Times = p.ws.SplitsTimes != nil && p.ws.SplitsTimes()
-	}
-	if p.trip() > slowTrip {
-		p.behind = int(min((p.stats.SourceEnd-first.BaseOffset())/max(first.NextOffset()-first.BaseOffset(), 1), math.MaxInt16))
-	}
-}
-
-// gather queues c, or holds it back to merge it with the following chunks. The caller must call flush after the last
-// one. mu is held.
-func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
-	if p.gathered.Pressed = p.pressed(); p.gathered.Pressed && c.Batch == nil && p.gathered.Size() > 0 && p.skipped.Next == 0 {
-		p.skipped = c // the next batch may be merged across it
-		return nil
-	}
-	if !p.merging || p.unmerged || !p.gathered.Wants(c) {
-		if err := p.flush(buf); err != nil {
-			return err
-		}
-		return p.enqueue(c, buf)
-	}
-	ok, sparse := p.gathered.Joins(c, p.compacted)
-	if !ok {
-		if err := p.flush(buf); err != nil {
-			return err
-		}
-		sparse = chunks.Holed(c)
-	}
-	p.gathered.Add(c, sparse)
-	p.skipped = chunks.Chunk{}
-	return nil
-}
-
-// flush queues what is gathered. mu is held.
-func (p *Pipeline) flush(buf *kconn.Buffer) error {
-	skipped := p.skipped
-	p.skipped = chunks.Chunk{}
-	if err := p.flushBatches(buf); err != nil || skipped.Next == 0 {
-		return err
-	}
-	return p.enqueue(skipped, buf)
-}
-
-func (p *Pipeline) flushBatches(buf *kconn.Buffer) error {
-	if p.gathered.Size() == 0 {
-		return nil
-	}
-	size := p.gathered.Size()
-	c, batches := p.gathered.Take()
-	if batches == nil {
-		return p.enqueue(c, buf)
-	}
-	open := c.Stamp.Flags&epoch.FlagOpen != 0
-	it := &item{
-		batch: c.Batch, // a placeholder until the merge, because nil would mean offsets to skip
-		base:  c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS,
-		open: open, openAt: open, size: size, merged: len(batches), buf: buf,
-	}
-	c.Stamp.Gen, c.Stamp.Hole = p.gen, p.gathered.Hole(it.base, it.count)
-	buf.Retain()
-	p.queue = append(p.queue, it)
-	p.queued += size
-	p.met.Merged.Add(float64(len(batches)))
-	p.ws.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.Stamp, buf: buf, trickle: p.trickle.holdFor(p.ws.slow)})
-	return nil
 }
 
 // keepBatches turns merging off after an error, which one batch or their combined size may have caused. They are then

@@ -59,9 +59,8 @@ func TestWindowsOfOthersDoNotFillAProtectedOne(t *testing.T) {
 func TestProtectedBatchesAreRecodedFirst(t *testing.T) {
 	bulk, protected, pool := flowing(t), flowing(t), newSlowPool()
 	protected.SetDemand(Held)
-	buf := bulk.ws.Source.Pool.Get(1)
 	for _, p := range []rig{bulk, bulk, protected} {
-		pool.submit(slowJob{p: p.Pipeline, buf: buf})
+		pool.submit(slowJob{p: p.Pipeline})
 	}
 	for _, want := range []rig{protected, bulk, bulk} {
 		j, ok := pool.next()

@@ -14,18 +14,17 @@ import (
 
 // queuing holds the batches between the fetch and the write.
 type queuing struct {
-	// queue covers the source offsets from the end of the batch in flight, or else from the tail, up to walk.Position.
+	gathering
+	// queue covers the source offsets from the end of the batch in flight, or else from the tail, up to the gathered batches.
 	queue      []*item
 	queued     int              // bytes
 	refillAt   int              // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
-	walk       chunks.Cursor    // where the queue ends
+	walk       chunks.Cursor    // where the queue and the gathered batches end
 	setOpen    bool             // walk.Open.Until waits for a first high watermark
-	gathered   chunks.Run       // empty except while an answer is taken in
-	merging    bool             // merging is allowed for that answer
+	merging    bool             // merging is allowed for the newest answer
 	unmerged   bool             // merging has failed here, and stays off
 	refetched  bool             // see mergeFor
 	regathered bool             // the same
-	skipped    chunks.Chunk     // offsets without a record behind the gathered batches, if its Next is above 0
 	coming     int              // how many batches a window has released into the answer that is taken in
 	behind     int              // about how many the source has from that answer on, if the destination is slow
 	trips      [2]time.Duration // what the last two writes took
@@ -98,6 +97,7 @@ func (p *Pipeline) dropQueue() {
 		it.free()
 	}
 	clear(p.queue)
+	p.dropGathered()
 	p.queue, p.queued, p.todo.told = p.queue[:0], 0, nil
 	p.token++
 	if it := p.inflight; it == nil {
@@ -157,7 +157,7 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	p.queued += it.size
 	if c.Slow {
 		p.met.Slow.Inc()
-		p.ws.slow.submit(slowJob{p: p, it: it, batch: c.Batch, stamp: c.Stamp, buf: buf})
+		p.ws.slow.submit(slowJob{p: p, it: it, batch: c.Batch, stamp: c.Stamp, bufs: []*kconn.Buffer{buf}})
 	}
 	return nil
 }

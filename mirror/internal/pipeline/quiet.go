@@ -167,7 +167,7 @@ func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
 		return false
 	}
 	p.voucher = &f.voucher
-	p.queue, p.gathered = nil, chunks.Run{Eager: p.gathered.Eager, ChainEnd: p.gathered.ChainEnd} // both are empty, but hold memory
+	p.queue, p.answers, p.gathered = nil, nil, chunks.Run{Eager: p.gathered.Eager, ChainEnd: p.gathered.ChainEnd} // all are empty, but hold memory
 	f.voucher.mu.Lock()
 	f.voucher.quiet++
 	f.voucher.mu.Unlock()

@@ -31,7 +31,7 @@ type slowJob struct {
 	batch protocol.Batch
 	merge []protocol.Batch // the batches to merge, if batch is nil
 	stamp protocol.Stamp
-	buf   *kconn.Buffer // retained while the job lives
+	bufs  []*kconn.Buffer // hold the batches, and are retained while the job lives
 
 	trickle *trickle // if set, it wakes the writer
 }
@@ -39,7 +39,9 @@ type slowJob struct {
 func newSlowPool() *slowPool { return &slowPool{wake: make(jobs.Wake, 1)} }
 
 func (s *slowPool) submit(j slowJob) {
-	j.buf.Retain()
+	for _, buf := range j.bufs {
+		buf.Retain()
+	}
 	s.busy.Add(1)
 	s.mu.Lock()
 	level := j.p.Priority()
@@ -75,7 +77,7 @@ func (s *slowPool) work(ctx context.Context) {
 		j, ok := s.next()
 		switch {
 		case ok && ctx.Err() != nil:
-			if j.buf.Release(); j.trickle != nil { // other waves may go on
+			if j.release(); j.trickle != nil { // other waves may go on
 				j.trickle.release(j.p.ws)
 			}
 			s.busy.Add(-1)
@@ -90,8 +92,14 @@ func (s *slowPool) work(ctx context.Context) {
 	}
 }
 
+func (j slowJob) release() {
+	for _, buf := range j.bufs {
+		buf.Release()
+	}
+}
+
 func (j slowJob) run(rec *protocol.Recoder) {
-	defer j.buf.Release()
+	defer j.release()
 	p := j.p
 	out, buf, err := j.encode(rec)
 	p.mu.Lock()

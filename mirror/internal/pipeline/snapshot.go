@@ -78,7 +78,7 @@ func (p *Pipeline) snapshot() Snapshot {
 	p.takeProof()
 	w := p.txns.window
 	s := Snapshot{
-		Stats: p.stats, Flowing: p.flowing, Queued: p.queued, Busy: len(p.queue) > 0 || p.inflight != nil, InFlight: p.inflight != nil,
+		Stats: p.stats, Flowing: p.flowing, Queued: p.queued + p.gathered.Size(), Busy: len(p.queue) > 0 || p.inflight != nil, InFlight: p.inflight != nil,
 		Asking: p.todo.question != nil, Error: p.lastErr,
 		Expected: p.expected, Tail: p.tail, InHand: p.inHand(), Kept: max(p.tail.Position, min(w.SpooledEnd(), p.inHand())), MayShow: p.mayShow,
 		Caught: p.caught, Suspect: p.suspect, Foreign: p.foreign, PassedStart: p.start.passed, AllowedStart: p.allowedStart(),

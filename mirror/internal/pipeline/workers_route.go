@@ -142,6 +142,7 @@ type wakeUps struct {
 	fetchers     []int32 // by broker
 	writers      []laneKey
 	trickle      *trickle // if set, it wakes the writers instead
+	lingered     lingered // the writer sees to these itself
 	source, dest bool     // that cluster's metadata is out of date
 }
 

@@ -113,7 +113,7 @@ func (w *writer) run(ctx context.Context) {
 			try = 0
 		}
 		for i := range list {
-			if s := &list[i]; s.p.Priority() != w.level || s.p.ws.lanes() != w.ws || w.finished.Load() { // its new writer has found this batch in flight
+			if s := &list[i]; w.hasLost(s.p) { // its new writer has found this batch in flight
 				w.ws.kickWriter(s.p, s.at.Broker)
 			}
 			list[i].it.free()
@@ -123,6 +123,11 @@ func (w *writer) run(ctx context.Context) {
 			backoff.Sleep(ctx, fault.Pause(try-1, fault.PauseMin, fault.PauseMax))
 		}
 	}
+}
+
+// hasLost reports whether a partition of the last request has gone to other writers since.
+func (w *writer) hasLost(p *Pipeline) bool {
+	return p.Priority() != w.level || p.ws.lanes() != w.ws || w.finished.Load()
 }
 
 // roomForOne is the room for the first batch of a request, which must always fit.
@@ -221,6 +226,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 	w.ws.DestQuota.Note(resp.ThrottleMillis)
 	due, left := answers(list, v, resp, w.trips.eagerness())
 	due.send(w.ws)
+	w.keep(ctx, due.lingered)
 	if left != 0 {
 		conn.Close()
 		return fmt.Errorf("%w: Produce answer names %d partitions, sent were %d", kconn.ErrNonsense, len(list)-left, len(list))

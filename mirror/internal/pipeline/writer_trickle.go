@@ -1,9 +1,13 @@
 package pipeline
 
 import (
+	"context"
+	"maps"
 	"slices"
 	"sync/atomic"
+	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/priority"
 )
 
@@ -14,14 +18,16 @@ import (
 type hosting struct {
 	idle   atomic.Bool // it has a connection, and nothing to write
 	guests atomic.Pointer[[]*Pipeline]
+	stay   map[*Pipeline]bool // have lingered behind the last request, and go with the next; only the writer's goroutine uses it
 }
 
 // trickle is a small answer. Its writers are woken when all its batches are merged, or those would take a second request.
 type trickle struct {
-	near    bool         // it comes from a near broker
-	holders atomic.Int32 // the fetcher, and each merge
-	merges  int32        // submitted so far, by the fetcher
-	fed     []fed        // it belongs to the fetcher, and then to the last holder
+	near    bool          // it comes from a near broker
+	holders atomic.Int32  // the fetcher, and each merge
+	merges  int32         // submitted so far, by the fetcher
+	fed     []fed         // it belongs to the fetcher, and then to the last holder
+	merged  chan struct{} // if set, the last holder closes it
 }
 
 func newTrickle(near bool) *trickle {
@@ -44,6 +50,9 @@ func (t *trickle) release(ws *Workers) {
 	if t.holders.Add(-1) > 0 {
 		return
 	}
+	if t.merged != nil {
+		close(t.merged)
+	}
 	var due wakeUps
 	for i, f := range t.fed {
 		t.fed[i].k = f.p.ws.writerKey(f.p, f.k.broker) // its priority or its lanes may have changed meanwhile
@@ -51,6 +60,32 @@ func (t *trickle) release(ws *Workers) {
 	}
 	due.combine(ws, t.fed)
 	due.send(ws)
+}
+
+// lingered are the pipelines of a request that have gathered further batches while it was under way.
+type lingered struct {
+	parts   map[*Pipeline]bool
+	trickle *trickle // of their merges; the writer holds it in a fetcher's place
+}
+
+func (l *lingered) add(p *Pipeline) *trickle {
+	if l.trickle == nil {
+		l.parts, l.trickle = map[*Pipeline]bool{}, newTrickle(false)
+		l.trickle.merged = make(chan struct{})
+	}
+	l.parts[p] = true
+	return l.trickle
+}
+
+// keep waits until the batches that have lingered are merged, so that the writer's next request takes all of them.
+func (w *writer) keep(ctx context.Context, l lingered) {
+	if l.trickle == nil {
+		return
+	}
+	l.trickle.release(w.ws)
+	backoff.SleepOrWake(ctx, time.Second, l.trickle.merged) // the pool of another wave may have ended
+	w.stay = l.parts
+	maps.DeleteFunc(w.stay, func(p *Pipeline, _ bool) bool { return w.hasLost(p) })
 }
 
 // fed is a pipeline that has something to write.
@@ -90,17 +125,21 @@ func (w *wakeUps) combine(ws *Workers, all []fed) {
 	}
 }
 
-func (w *writer) takeGuests() []*Pipeline {
+func (w *writer) takeGuests() (all []*Pipeline) {
 	if guests := w.guests.Swap(nil); guests != nil {
-		return *guests
+		all = *guests
 	}
-	return nil
+	all, w.stay = slices.AppendSeq(all, maps.Keys(w.stay)), nil
+	return all
 }
 
-// sendHome wakes the own writers of the guests that have more to write.
+// sendHome wakes the own writers of the guests that have more to write, unless they stay.
 func (w *writer) sendHome(guests []*Pipeline) {
 	var due wakeUps
 	for _, p := range guests {
+		if w.stay[p] {
+			continue
+		}
 		p.mu.Lock()
 		p.noteWork(&due)
 		p.mu.Unlock()

@@ -44,7 +44,11 @@ type writing struct {
 func (p *Pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition, eager chunks.Eagerness, due *wakeUps) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.gathered.Size() > 0 {
+		p.trickle = due.lingered.add(p)
+	}
 	due.dest = p.answer(it, a) || due.dest
+	p.trickle = nil
 	p.mergeFor(eager)
 	if p.refillAt == 0 || p.queued <= p.refillAt {
 		due.fetchers = including(due.fetchers, p.src.Broker)
@@ -129,6 +133,7 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	p.met.Records.Add(float64(it.vEnd - it.base))
 	p.sample(it.base, base, it.maxTS)
 	p.publish()
+	p.endLinger()
 	p.advance()
 	switch {
 	case len(p.queue) == 0:

@@ -1,0 +1,167 @@
+package pipeline
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Small batches are gathered, and then queued as one. Normally that happens at the end of each answer. But a trickle's batches
+// linger while an earlier batch is still unwritten, as they do in a producer, and the next answers add to them. A single write
+// then makes up for a pause of the destination. Each further write would add its round trip to the tail of the latency.
+
+// gathering holds the batches between the end of the queue and walk.Position.
+type gathering struct {
+	// gathered outlasts an answer only while [Pipeline.awaitsWrite] holds. So a pipeline with an empty queue and no write in flight
+	// has nothing gathered.
+	gathered chunks.Run
+	answers  []*kconn.Buffer // hold the gathered batches, in their order; each is retained
+	skipped  chunks.Chunk    // offsets without a record behind the gathered batches, if its Next is above 0
+}
+
+// A lingering batch keeps its whole answer in memory. These limits keep a broker that hangs from taking the memory of the others.
+const (
+	lingerAnswers = 32
+	lingerBytes   = 2 * trickleBytes
+)
+
+// tooMuchToLinger reports whether the answers have reached one of those limits.
+func tooMuchToLinger(answers []*kconn.Buffer) bool {
+	size := 0
+	for _, buf := range answers {
+		size += buf.Cap()
+	}
+	return len(answers) >= lingerAnswers || size >= lingerBytes
+}
+
+// awaitsWrite reports whether a batch before the gathered ones has yet to be confirmed. mu is held.
+func (p *Pipeline) awaitsWrite() bool {
+	return p.inflight != nil || slices.ContainsFunc(p.queue, func(it *item) bool { return it.batch != nil })
+}
+
+// beginGathering prepares for the batches of an answer. mu is held.
+func (p *Pipeline) beginGathering(records []byte) {
+	if p.trips[1] == 0 && p.ws.DestPool != nil { // nothing has been written yet
+		if way := p.ws.DestPool.Way(); way > slowTrip {
+			p.trips, p.gathered.Eager = [2]time.Duration{way, way}, chunks.Compressed
+		}
+	}
+	p.merging, p.gathered.ChainEnd, p.gathered.Bound, p.behind = p.merges(), p.walk.ChainEnd, 0, 0
+	if p.shadowing() {
+		p.gathered.Bound = p.shown.VEnd // where a downstream mirror mostly stands
+	}
+	first, _, err := protocol.NextBatch(records)
+	if err != nil {
+		return
+	}
+	if first.LogAppendTime() {
+		p.gathered.Times = p.ws.SplitsTimes != nil && p.ws.SplitsTimes()
+	}
+	if p.trip() > slowTrip {
+		p.behind = int(min((p.stats.SourceEnd-first.BaseOffset())/max(first.NextOffset()-first.BaseOffset(), 1), math.MaxInt16))
+	}
+}
+
+// gather queues c, or holds it back to merge it with the following chunks. The caller must call endGathering after the
+// last one. mu is held.
+func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
+	if p.gathered.Pressed = p.pressed(); p.gathered.Pressed && c.Batch == nil && p.gathered.Size() > 0 && p.skipped.Next == 0 {
+		p.skipped = c // the next batch may be merged across it
+		return nil
+	}
+	if !p.merging || p.unmerged || !p.gathered.Wants(c) {
+		if err := p.flush(); err != nil {
+			return err
+		}
+		return p.enqueue(c, buf)
+	}
+	ok, sparse := p.gathered.Joins(c, p.compacted)
+	if !ok {
+		if err := p.flush(); err != nil {
+			return err
+		}
+		sparse = chunks.Holed(c)
+	}
+	p.gathered.Add(c, sparse)
+	if !slices.Contains(p.answers, buf) {
+		buf.Retain()
+		p.answers = append(p.answers, buf)
+	}
+	p.skipped = chunks.Chunk{}
+	return nil
+}
+
+// flush queues what is gathered. mu is held.
+func (p *Pipeline) flush() error {
+	skipped := p.skipped
+	p.skipped = chunks.Chunk{}
+	if err := p.flushBatches(); err != nil || skipped.Next == 0 {
+		return err
+	}
+	return p.enqueue(skipped, nil)
+}
+
+func (p *Pipeline) flushBatches() error {
+	if p.gathered.Size() == 0 {
+		return nil
+	}
+	defer p.dropGathered()
+	size, buf := p.gathered.Size(), p.answers[0]
+	c, batches := p.gathered.Take()
+	if batches == nil {
+		return p.enqueue(c, buf)
+	}
+	open := c.Stamp.Flags&epoch.FlagOpen != 0
+	it := &item{
+		batch: c.Batch, // a placeholder until the merge, because nil would mean offsets to skip
+		base:  c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS,
+		open: open, openAt: open, size: size, merged: len(batches), buf: buf,
+	}
+	c.Stamp.Gen, c.Stamp.Hole = p.gen, p.gathered.Hole(it.base, it.count)
+	buf.Retain()
+	p.queue = append(p.queue, it)
+	p.queued += size
+	p.met.Merged.Add(float64(len(batches)))
+	p.ws.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.Stamp, bufs: slices.Clone(p.answers), trickle: p.trickle.holdFor(p.ws.slow)})
+	return nil
+}
+
+// endGathering follows the last chunk of an answer. mu is held.
+func (p *Pipeline) endGathering() error {
+	if p.trickle != nil && p.txns.window == nil && p.skipped.Next == 0 && p.awaitsWrite() && !tooMuchToLinger(p.answers) {
+		return nil
+	}
+	return p.flush()
+}
+
+// endLinger queues the batches that have waited for the write which was just confirmed. mu is held.
+func (p *Pipeline) endLinger() {
+	if p.gathered.Size() == 0 || p.awaitsWrite() {
+		return
+	}
+	if err := p.flush(); err != nil {
+		p.unprepared(p.tail.Position, err)
+	}
+	p.walk.ChainEnd = p.gathered.ChainEnd
+}
+
+// unprepared fails the partition for a batch that can't be queued. mu is held.
+func (p *Pipeline) unprepared(offset int64, err error) {
+	p.fail(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be prepared for the destination: %w", offset, err))
+}
+
+// dropGathered forgets the gathered batches, and releases their answers. mu is held.
+func (p *Pipeline) dropGathered() {
+	p.gathered.Clear()
+	for _, buf := range p.answers {
+		buf.Release()
+	}
+	clear(p.answers)
+	p.answers = p.answers[:0]
+}
