@@ -115,7 +115,13 @@ type Options struct {
 	// MaxBytesPerSecond returns the configured limit on what all instances together fetch for a mirror, or 0 for none. The
 	// answer may change at any time, and a verb can override it. It may be nil.
 	MaxBytesPerSecond func(mirror string) int64
+	// Unsaved is shared by the Managers that a process runs for one destination, one after the other. It may be nil.
+	Unsaved *Unsaved
 }
+
+// Unsaved keeps what a [Manager] knew of the source's producers and could not store in the ledger, so that the next Manager still
+// recognises their retries. The zero value is ready.
+type Unsaved stops.Unsaved
 
 // Manager runs the mirrors of one instance. It shares the ledger's partitions with other instances, follows the
 // sources' topics, and runs the partitions that this instance owns.
@@ -157,7 +163,7 @@ func New(o Options) (*Manager, error) {
 	}
 	m.admin, m.clients = kadm.NewClient(m.client), conns.NewClients(m.client, o.Destination.Client)
 	m.local = topics.NewLocal(topics.Destination{Client: m.client, View: o.View, Writer: o.Writer, Owned: m.owned, Instance: topicsInstance{m}, Logger: m.log})
-	m.stops = stops.New(stops.Options{View: o.View, Writer: o.Writer, Owned: m.owned, ClusterID: m.self, Logger: m.log})
+	m.stops = stops.New(stops.Options{View: o.View, Writer: o.Writer, Owned: m.owned, ClusterID: m.self, Logger: m.log, Unsaved: (*stops.Unsaved)(o.Unsaved)})
 	m.dest = newPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
 		&reader{topics: m.topics, urgent: m.unwatched, set: m.setDest})
 	m.dest.hurried = m.awaitsLeader
@@ -355,6 +361,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		wg.Go(func() { m.stopAll(context.WithoutCancel(ctx), e, all) })
 	}
 	wg.Wait()
+	m.stops.Finish(ctx)
 	m.end()
 	m.wg.Wait()
 	if e := engines.Wait(); err == nil && e != nil {

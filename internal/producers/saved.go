@@ -22,15 +22,20 @@ func (t *Table) Next() int64 {
 func (t *Table) Save() Saved {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := Saved{Next: t.next, Producers: make(Set, len(t.set))}
-	for id, p := range t.set {
-		s.Producers[id] = &Producer{Batches: slices.Clone(p.Batches)}
+	return Saved{Next: t.next, Producers: t.set.clone()}
+}
+
+// clone copies the producers' batches.
+func (s Set) clone() Set {
+	out := make(Set, len(s))
+	for id, p := range s {
+		out[id] = &Producer{Batches: slices.Clone(p.Batches)}
 	}
-	return s
+	return out
 }
 
 // After returns a new table that also has what an earlier owner saw of the same log
-// before this one began. end is up to where the log is mirrored. It uses up earlier.
+// before this one began. end is up to where the log is mirrored.
 //
 // If nobody observed the batches between the two, transactions may have ended there,
 // so the earlier ones are left out.
@@ -42,6 +47,7 @@ func (t *Table) After(earlier Saved, end int64) *Table {
 	if own.Next == 0 {
 		first = max(end, earlier.Next)
 	}
+	earlier.Producers = earlier.Producers.clone()
 	earlier.Producers.cut(first)
 	maps.DeleteFunc(earlier.Producers, func(_ int64, p *Producer) bool { return p.InTransactions() && earlier.Next < first })
 	own.Producers.Add(earlier.Producers)

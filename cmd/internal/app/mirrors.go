@@ -202,7 +202,7 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 	o := mirror.Options{
 		Destination: mirror.Access{Client: h.opts, Dialer: dialer(h.process.net, h.sec)},
 		View:        h.view, Writer: h.writer, MemoryLimit: int64(c.Limits.MirrorMemory),
-		Unclean: h.uncleanElections, MaxBytesPerSecond: h.switches.maxBytesPerSecond,
+		Unclean: h.uncleanElections, MaxBytesPerSecond: h.switches.maxBytesPerSecond, Unsaved: &h.process.unsaved[h.index],
 		Guest: h.guest(c), InstanceID: c.Instance.ID, SessionTimeout: c.Instance.SessionTimeout.Std(), Logger: h.log, Registerer: set.reg,
 	}
 	o.Urgent = c.Paired() && len(c.Mirrors[0].ZeroLoss.Covered()) > 0

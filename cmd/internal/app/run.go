@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/version"
+	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 // process holds the state that survives when the app is rebuilt for another destination cluster.
@@ -26,8 +27,9 @@ type process struct {
 	switches  *switches
 	sockets   *sockets.Set
 	reload    *Reload
-	tellReady func()         // nil: nobody waits
-	replaced  *replacedError // the last replacement of the destination; nil: none
+	tellReady func()            // nil: nobody waits
+	replaced  *replacedError    // the last replacement of the destination; nil: none
+	unsaved   [2]mirror.Unsaved // by the index of the half
 
 	setGCPercent func(percent int) // may be nil
 }

@@ -2,7 +2,6 @@ package stops
 
 import (
 	"context"
-	"maps"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -30,13 +29,29 @@ type savedTable struct {
 	Lineage string    `json:"lineage"`
 	CutAt   int64     `json:"cutAt"`
 	producers.Saved
+
+	left bool // the partition had left this instance, at some time before At; it is not stored
 }
 
-// withSaved returns a table together with what the partition's earlier owner saved.
+// describes reports whether s is about the log that a partition has now. Either may be nil.
+func (s *savedTable) describes(p *ledger.Partition) bool {
+	return s != nil && topics.Bound(p) && s.Lineage == p.Record.Lineage && s.CutAt == p.Record.CutAt
+}
+
+// overtakes reports whether s reaches further than another table, because a later owner was quicker to save. s may be nil.
+func (s *savedTable) overtakes(other *savedTable) bool {
+	return s != nil && s.Lineage == other.Lineage && s.CutAt >= other.CutAt && s.Next > other.Next && (other.left || s.At.After(other.At))
+}
+
+// withSaved returns a table together with what the partition's earlier owner saved, or has yet to save.
 func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *producers.Table {
+	u := co.Unsaved.get(k)                                                 // before the ledger, to which it may be moving just now
 	s, _ := SavedNote.Get(co.View, ledger.RecordKey(k.Topic, k.Partition)) // the table itself says from where on it is whole
 	p := co.View.Partition(k.Topic, k.Partition)
-	if s == nil || !topics.Bound(p) || s.Producers.Check() != nil || s.Lineage != p.Record.Lineage || s.CutAt != p.Record.CutAt {
+	if u.describes(p) && !s.overtakes(u) {
+		s = u
+	}
+	if !s.describes(p) || s.Producers.Check() != nil {
 		return t
 	}
 	return t.After(s.Saved, end)
@@ -46,103 +61,97 @@ func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *
 type tableSaver struct {
 	co      *Coordinator
 	mirrors map[*Mirror]*tables
-	// gone are the partitions that have left and are not saved yet. They all leave when the destination is away, and only this
-	// instance knows their last batches when it is back.
-	gone    map[Partition]*tables
 	failing bool
 }
 
 // tables are those of one mirror.
 type tables struct {
 	seen    active.Cursor
-	saved   map[Partition]int64 // the position at which each was last saved
-	unsaved map[Partition]bool  // those that have changed since
+	copied  map[Partition]int64 // the position at which each was last copied
+	changed map[Partition]bool  // since then
 }
 
-// look saves the tables of sources that are away, and of partitions that have gone to
-// another instance.
-func (v *tableSaver) look(ctx context.Context, ending bool) {
-	if v.mirrors == nil {
-		v.mirrors, v.gone = map[*Mirror]*tables{}, map[Partition]*tables{}
-		for _, s := range v.co.mirrors {
-			v.mirrors[s] = &tables{saved: map[Partition]int64{}, unsaved: map[Partition]bool{}}
-		}
-	}
-	due := map[Partition]*tables{}
+// look copies into Unsaved the tables of sources that are away, and of partitions that have left.
+func (v *tableSaver) look(ending bool) {
 	for s, t := range v.mirrors {
 		changed, lost := s.Host.Changed(&t.seen)
 		for _, p := range changed {
-			t.unsaved[p] = true
-			if _, known := t.saved[p]; !known {
-				t.saved[p] = 0
+			t.changed[p] = true
+			if _, known := t.copied[p]; !known {
+				t.copied[p] = 0
+			}
+		}
+		if lost { // these go first, because the table of a partition that has come back builds on them
+			for p := range t.copied {
+				if !s.runs(p) {
+					v.copy(t, p, true)
+					delete(t.copied, p)
+				}
 			}
 		}
 		if ending || s.Source.Away() {
-			for p := range t.unsaved {
-				due[p] = t
-			}
-		}
-		if !lost {
-			continue
-		}
-		for p := range t.saved {
-			if !s.runs(p) {
-				v.gone[p] = t
+			for p := range t.changed {
+				v.copy(t, p, false)
 			}
 		}
 	}
-	if maps.Copy(due, v.gone); len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) && !v.save(ctx, due) {
-		return
-	}
-	for p, t := range v.gone {
-		delete(t.saved, p)
-		delete(t.unsaved, p)
-	}
-	clear(v.gone)
 }
 
 func (s *Mirror) runs(p Partition) bool {
 	return s.Host.Partition(p.Key().Topic, p.Key().Partition) == p
 }
 
-func (v *tableSaver) save(ctx context.Context, due map[Partition]*tables) (ok bool) {
+func (v *tableSaver) copy(t *tables, p Partition, left bool) {
+	delete(t.changed, p)
+	rec, table, next := p.Producers()
+	if rec == nil || next == 0 || next == t.copied[p] {
+		return
+	}
+	t.copied[p] = next
+	s := &savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt, left: left}
+	s.Saved = v.co.withSaved(p.Key(), table, next).Save()
+	if s.Producers.Keep(savedProducers); len(s.Producers) > 0 {
+		v.co.Unsaved.put(p.Key(), s)
+	}
+}
+
+// save moves tables from Unsaved to the ledger.
+func (v *tableSaver) save(ctx context.Context) {
+	view, unsaved := v.co.View, v.co.Unsaved
 	var notes []*ledger.Note
-	done := map[Partition]int64{}
-	for p, t := range due {
-		rec, table, next := p.Producers()
-		if rec == nil || next == 0 || next == t.saved[p] {
+	var saved []partkey.Key
+	understood := ledger.AllServeMoves(view.Instances(), time.Now())
+	for k, s := range unsaved.all() {
+		id := ledger.RecordKey(k.Topic, k.Partition)
+		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || fate.Of(view, k.Topic).Over() {
+			// A note would outlive a deleted topic. But an import of the ledger may yet bring the partition back.
+			if time.Since(s.At) >= producers.KeptFor {
+				unsaved.forget(k)
+			}
 			continue
 		}
-		if v.co.View.Partition(rec.Topic, rec.Partition) == nil || fate.Of(v.co.View, rec.Topic).Over() {
-			continue // the note would outlive its topic
+		if stored, _ := SavedNote.Get(view, id); stored.overtakes(s) { // a note that can't be read is of no use to anybody
+			unsaved.forget(k)
+			continue
 		}
-		if later, _ := SavedNote.Get(v.co.View, rec.Key()); v.gone[p] != nil && later != nil && later.Lineage == rec.Lineage && later.CutAt >= rec.CutAt && later.Next > next {
-			continue // a successor was quicker
-		}
-		s := savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt}
-		s.Saved = v.co.withSaved(p.Key(), table, next).Save()
-		s.Producers.Keep(savedProducers)
-		if len(s.Producers) > 0 {
-			notes = append(notes, SavedNote.New(rec.Key(), s))
-		}
-		done[p] = next
+		notes, saved = append(notes, SavedNote.New(id, *s)), append(saved, k)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveProducersWait)
 	defer cancel()
-	if err := v.co.Writer.PutNotes(ctx, notes...); err != nil {
-		if !v.failing {
-			v.co.Logger.Info("the source's producers are not saved yet: the next instance may not recognise batches that are sent again", "err", err)
-		}
-		v.failing = true
-		return false
+	err := v.co.Writer.PutNotes(ctx, notes...)
+	if err == nil {
+		unsaved.forget(saved...)
+	} else if !v.failing {
+		v.co.Logger.Info("the source's producers are not saved yet: the next instance may not recognise batches that are sent again", "err", err)
 	}
-	v.failing = false
-	for p, t := range due {
-		if delete(t.unsaved, p); done[p] > 0 {
-			t.saved[p] = done[p]
-		}
+	v.failing = err != nil
+}
+
+// Finish saves what the partitions have seen since Run ended. Call it when none of them runs any more.
+func (co *Coordinator) Finish(ctx context.Context) {
+	if co.saver.look(true); !co.saver.failing { // the process must not wait twice for a ledger that is away
+		co.saver.save(ctx)
 	}
-	return true
 }
 
 // expireSaved deletes the saved tables that are older than their retention.

@@ -1,6 +1,7 @@
 package stops
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -23,19 +24,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
-// Options describe the instance. All are required.
+// Options describe the instance. All but Unsaved are required.
 type Options struct {
 	View      *ledger.View
 	Writer    *ledger.Writer
 	Owned     *ownership.Store
 	ClusterID func() string // of the destination
 	Logger    *slog.Logger
+	Unsaved   *Unsaved
 }
 
 // Coordinator does an instance's share of the work around all stops.
 type Coordinator struct {
 	Options
 	mirrors []*Mirror
+	saver   tableSaver     // belongs to one goroutine of Run, and then to Finish
 	wg      sync.WaitGroup // all goroutines of Run
 }
 
@@ -192,13 +195,19 @@ type Ends struct {
 const lookPause = 50 * time.Millisecond
 
 // New returns a Coordinator without mirrors.
-func New(o Options) *Coordinator { return &Coordinator{Options: o} }
+func New(o Options) *Coordinator {
+	o.Unsaved = cmp.Or(o.Unsaved, &Unsaved{})
+	co := &Coordinator{Options: o}
+	co.saver = tableSaver{co: co, mirrors: map[*Mirror]*tables{}}
+	return co
+}
 
 // Add must be called before [Coordinator.Run] and [Coordinator.ProducerNotes].
 func (co *Coordinator) Add(s Mirror) {
 	s.co, s.admin, s.log = co, kadm.NewClient(s.Client), co.Logger.With("mirror", s.Name)
 	s.surveyed = new(atomic.Pointer[quietTopics])
 	co.mirrors = append(co.mirrors, &s)
+	co.saver.mirrors[&s] = &tables{copied: map[Partition]int64{}, changed: map[Partition]bool{}}
 }
 
 // mirror returns nil if this instance doesn't have the mirror.

@@ -131,5 +131,7 @@ func withZeroLoss() []string {
 		"peer hasty: kill peer-1; wait 2874; slow clients new 217; wait 11; rebuild-ledger; mute new front-1; wait 2131; slow new old 57; wait 2862; lose; cut front-1 new; wait 11747; kill peer-1; wait 10; late; restart front-1; wait 32; fence old writing; switch; haunt",
 		// A client sent a Produce without a batch, and the broker's INVALID_RECORD counted as a refusal by the new cluster.
 		"sites peer brokers far zero acks1: lull 166; begin-switch 160; die new; settle; hang; wait 11; lose",
+		// The instances started over with the moved ledger, and forgot a batch whose producer had no answer yet (W3).
+		"pair far same: move-ledger 21874; cut front-1 old; wait 2793; fence new silent; lose; elect new; wait 10904; kill front-1; wait 1379; wipe; detach; kill front-1; wait 357; mute new front-1; wait 331; haunt; meddle armed replace none 0",
 	}
 }

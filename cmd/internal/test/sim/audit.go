@@ -169,7 +169,7 @@ func (a *auditor) records() error {
 }
 
 // retryForgotten reports whether a record was under way when a source was lost, shortly after an instance was killed
-// that may have been the only one to know its batch. docs/reference/clients.md names this limit, which zero_loss removes.
+// that may have been the only one to know its batch. docs/how-to/two-parts.md names this limit, which zero_loss removes.
 func (a *auditor) retryForgotten(w *write) bool {
 	return !a.Has("zero") && w.topic == eventsTopic && slices.ContainsFunc(a.losses, func(l *loss) bool {
 		justBefore := func(killed time.Time) bool {

@@ -36,9 +36,7 @@ func (r *run) moveLedger(ctx context.Context, s plot.Step) error {
 	brief, cancel := context.WithTimeout(ctx, millis(s.Number(0)))
 	defer cancel()
 	r.operate(brief, r.new.instances[0], "lockstep ledger move")
-	err := r.restore(ctx, "lockstep ledger move")
-	r.kills = append(r.kills, time.Now()) // as in dropLedger: they can't save their memory in the ledger that they have left
-	return err
+	return r.restore(ctx, "lockstep ledger move")
 }
 
 // deleteLedger deletes the ledger at the brokers, and gives the instances time to notice.
@@ -113,9 +111,7 @@ func (r *run) dropLedger(ctx context.Context, s plot.Step) error {
 	if err := r.deleteLedger(ctx); err != nil {
 		return err
 	}
-	err := r.restore(ctx, "lockstep ledger export --output ledger.json", "lockstep ledger import --input ledger.json")
-	r.kills = append(r.kills, time.Now()) // the instances start over, and have no ledger left to save their memory in
-	return err
+	return r.restore(ctx, "lockstep ledger export --output ledger.json", "lockstep ledger import --input ledger.json")
 }
 
 // awaitCopies waits until the copy of each partition has a record, because only a record's stamp proves an offset.

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 )
@@ -29,6 +30,44 @@ func TestW3ARetryIsRecognisedAfterItsOwnerHasDied(t *testing.T) {
 		s.start(standby)
 		time.Sleep(20 * time.Second)
 		s.failOver(standby)
+		s.Net.SetLink(standby, place, simnet.Link{})
+		s.arrives(done, time.Minute)
+		s.written = append(s.written, "not answered")
+		s.write(cl, "later")
+		require.Equal(s, s.written, s.read(standby))
+	})
+}
+
+// Without zero_loss, only the instance's memory has the batch. The instance starts over when it has no ledger to save that in.
+func TestW3ARetryIsRecognisedAfterTheLedgerWasReplaced(t *testing.T) {
+	t.Run("move", func(t *testing.T) {
+		retryAcross(t, "__mirror_state", func(s *twoSites) { s.run(standby, "ledger move") })
+	})
+	t.Run("import", func(t *testing.T) {
+		retryAcross(t, ledger.Topic, func(s *twoSites) {
+			require.NoError(s, s.clusters[standby].DeleteTopic(ledger.Topic))
+			time.Sleep(5 * time.Second)
+			s.run(standby, "ledger export --output ledger.json")
+			s.run(standby, "ledger import --input ledger.json")
+		})
+	})
+}
+
+func retryAcross(t *testing.T, firstLedger string, replace func(*twoSites)) {
+	runTwoSites(t, func(s *twoSites) {
+		const place = "elsewhere"
+		require.NoError(s, s.clusters[standby].CreateTopic(firstLedger, ledger.Partitions, map[string]string{"cleanup.policy": "compact"}))
+		s.beginReadOnly()
+		cl := s.Client(s.Net.Host(place, "client"), instanceIP(standby)+":9092", kgo.ProducerLinger(0), kgo.DefaultProduceTopic("t"))
+		s.write(cl, "answered")
+		s.Net.SetLink(standby, place, simnet.Link{Cut: true})
+		done := s.send(cl, "t", "not answered")
+		s.waits(done, time.Second)
+		replace(s)
+		s.inNames("status", "^Ready to fail over")
+		s.clusters[primary].Down()
+		s.inNames("switch --to standby --lost", "^Switched: ")
+		time.Sleep(30 * time.Second) // the client gives up on the answer that is still on its way
 		s.Net.SetLink(standby, place, simnet.Link{})
 		s.arrives(done, time.Minute)
 		s.written = append(s.written, "not answered")
