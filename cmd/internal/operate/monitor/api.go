@@ -28,6 +28,7 @@ type Overview struct {
 	Events      []Event               `json:"events"` // newest first
 	Instances   []control.Instance    `json:"instances"`
 	Clusters    *switchover.Sites     `json:"clusters,omitempty"` // only at two sites
+	Way         sites.Way             `json:"way,omitzero"`       // only with a read_only cluster, from which the copy always runs
 	// Verbs holds, by mirror, those of pause, resume, stop and start that would be accepted and get somewhere.
 	Verbs map[string][]control.Verb `json:"verbs"`
 	Waves []Wave                    `json:"waves,omitempty"` // absent unless a mirror has some
@@ -46,6 +47,8 @@ func (m *Monitor) Overview() *Overview {
 	o.Verbs = map[string][]control.Verb{}
 	if m.pair != nil {
 		m.pair.stand(o)
+	} else {
+		o.Way = m.o.Way()
 	}
 	for _, x := range o.Verdict.Mirrors {
 		of := m

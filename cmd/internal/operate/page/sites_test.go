@@ -48,50 +48,66 @@ type instance struct{ front, admin string }
 
 // twoSites starts the clusters primary and standby, with an instance next to each. keys are added to the mirror.
 func twoSites(t *testing.T, keys string, prepare ...func(primaryBroker string, link *relay.Relay)) (primary, standby instance, link *relay.Relay) {
-	brokers := [2]string{
-		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("a"), kfake.SeedTopics(3, "orders")).ListenAddrs()[0],
-		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("b")).ListenAddrs()[0],
-	}
+	brokers := twoBrokers(t)
 	link = &relay.Relay{}
 	t.Cleanup(link.Close)
 	for _, p := range prepare {
 		p(brokers[0], link)
 	}
 	start := func(site, far string) instance {
-		ports, err := testkafka.ReservePorts(4)
-		require.NoError(t, err)
-		t.Cleanup(ports.Release)
-		c, err := config.Parse(fmt.Appendf(nil, `
+		return startNamed(t, siteNet{far: far, link: link}, named{brokers: brokers, site: site, mirrorKeys: keys, mayWait: len(prepare) > 0})
+	}
+	return start("primary", brokers[1]), start("standby", brokers[0]), link
+}
+
+func twoBrokers(t *testing.T) [2]string {
+	return [2]string{
+		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("a"), kfake.SeedTopics(3, "orders")).ListenAddrs()[0],
+		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("b")).ListenAddrs()[0],
+	}
+}
+
+// named describes an instance whose file has the key clusters.
+type named struct {
+	brokers          [2]string
+	site, mirrorKeys string
+	readOnly         bool
+	mayWait          bool // it may not get ready yet
+}
+
+func startNamed(t *testing.T, on network.Net, n named) instance {
+	ports, err := testkafka.ReservePorts(4)
+	require.NoError(t, err)
+	t.Cleanup(ports.Release)
+	c, err := config.Parse(fmt.Appendf(nil, `
 listeners: [{address: %q, broker_ports: "%d-%d"}]
-clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]
+clusters: [{name: primary, bootstrap: [%q], read_only: %[9]t}, {name: standby, bootstrap: [%[5]q]}]
 mirrors: [{name: dc1, topics: {include: ['orders.*']}, metadata_refresh: 1s, retry_backoff_max: 1s%[8]s}]
 admin: {address: %[6]q}
 instance: {site: %[7]s, id: %[7]s-1}
 limits: {drain_timeout: 100ms}
-`, ports.Addr(0), ports.First+2, ports.First+3, brokers[0], brokers[1], ports.Addr(1), site, keys))
-		require.NoError(t, err)
-		ready, done := make(chan struct{}), make(chan error, 1)
-		go func() {
-			done <- app.Run(network.With(t.Context(), siteNet{far: far, link: link}), c, app.Options{LogTo: io.Discard, Ready: ready})
-		}()
-		up := ready
-		if len(prepare) > 0 { // it may not get ready yet
-			up = make(chan struct{})
-			await.Poll{Every: 20 * time.Millisecond, Limit: time.Minute}.Until(t.Context(), t, "the page", func() bool {
-				conn, err := network.OS{}.DialContext(t.Context(), "tcp", ports.Addr(1))
-				return err == nil && conn.Close() == nil
-			})
-			close(up)
-		}
-		select {
-		case <-up:
-		case err := <-done:
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { require.NoError(t, <-done) })
-		return instance{ports.Addr(0), ports.Addr(1)}
+`, ports.Addr(0), ports.First+2, ports.First+3, n.brokers[0], n.brokers[1], ports.Addr(1), n.site, n.mirrorKeys, n.readOnly))
+	require.NoError(t, err)
+	ready, done := make(chan struct{}), make(chan error, 1)
+	go func() {
+		done <- app.Run(network.With(t.Context(), on), c, app.Options{LogTo: io.Discard, Ready: ready})
+	}()
+	up := ready
+	if n.mayWait {
+		up = make(chan struct{})
+		await.Poll{Every: 20 * time.Millisecond, Limit: time.Minute}.Until(t.Context(), t, "the page", func() bool {
+			conn, err := network.OS{}.DialContext(t.Context(), "tcp", ports.Addr(1))
+			return err == nil && conn.Close() == nil
+		})
+		close(up)
 	}
-	return start("primary", brokers[1]), start("standby", brokers[0]), link
+	select {
+	case <-up:
+	case err := <-done:
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { require.NoError(t, <-done) })
+	return instance{ports.Addr(0), ports.Addr(1)}
 }
 
 func (i instance) write(t *testing.T, n int) {
@@ -208,4 +224,23 @@ func TestProtectedTopicsAreNamed(t *testing.T) {
 
 	link.SetDown(false)
 	o.Shows(badge, "^Protected$")
+}
+
+func TestAReadOnlyClusterIsShownByName(t *testing.T) {
+	o := operator{testbrowser.Start(t), t}
+	only := startNamed(t, network.OS{}, named{brokers: twoBrokers(t), site: "standby", readOnly: true})
+	only.write(t, 5)
+	o.Open("http://" + only.admin)
+	o.Shows("#verdict h1", fmt.Sprintf(ready, 1))
+	o.Shows(".flow .role", "^primary\nLockstep\nstandby$")
+	for _, step := range []struct{ action, to string }{{"switch", "standby"}, {"back", "primary"}} {
+		button := "[data-action=" + step.action + "]"
+		// On a busy machine a gate may close for a moment, or the switch is given up. An operator would try again.
+		for result, tries := "", 0; !strings.Contains(result, "Done: the clients are on "+step.to); tries++ {
+			require.Less(t, tries, 10, result)
+			o.Shows(button, "^Switch (back )?to "+step.to+"…$")
+			o.picture("read-only-"+step.action, true)
+			result = o.actByName(button, "go on at cluster "+step.to, "switch --to "+step.to)
+		}
+	}
 }

@@ -65,15 +65,26 @@ func TestMigrationFromAReadOnlyCluster(t *testing.T) {
 }
 
 func TestFailoverFromAReadOnlyCluster(t *testing.T) {
+	t.Run("current", func(t *testing.T) { failOverFromReadOnly(t, testkafka.Options{Name: "old", Props: steady}) })
+	t.Run("2.1.1", func(t *testing.T) { failOverFromReadOnly(t, testkafka.Options{Name: "old", Version: "2.1.1"}) })
+}
+
+func failOverFromReadOnly(t *testing.T, o testkafka.Options) {
 	h, g := newFolder(t), &guide{t: t}
 	g.ctx = h.ctx
-	old := testkafka.Start(t, testkafka.Options{Name: "old", Props: steady})
+	old := testkafka.Start(t, o)
 	require.NoError(t, content.CreateTopic(h.ctx, old.Bootstrap(), "orders", 1, kept()))
 	h.once(fmt.Sprintf("lockstep init --one-way --source %s --destination %s --address %[3]s:19092 --admin-address %[3]s:9644",
 		old.Bootstrap(), testkafka.Start(t, testkafka.Options{Name: "new", Props: steady}).Bootstrap(), h.host), "^Wrote lockstep.yaml")
 	h.serve("lockstep serve")
 	h.say("lockstep status", "^Ready to fail over")
 	g.connect(h.host + ":19092")
+	g.order()
+	h.once("lockstep drill", "passed")
+	for _, to := range []string{"new", "old"} {
+		h.say("lockstep switch --check --max-pause 60s --to "+to, "^Ready to switch: yes")
+		h.switchWith("lockstep switch --to " + to)
+	}
 	g.order()
 	h.await("lockstep verify --caught-up")
 	h.await("lockstep groups sync --all")

@@ -59,6 +59,7 @@ func TestAReadOnlyClusterThereAndBack(t *testing.T) {
 		s.run(standby, "resume --topic t")
 		s.inNames("verify", "^Both sides are equal: 2 records")
 
+		s.inNames("drill", "passed")
 		s.awaitCheck(standby, standby)
 		s.inNames("switch --to standby", "^Switched: the clients of dc1 are on standby")
 		s.inNames("switch --to primary --check", "^Ready to switch: yes")
@@ -68,6 +69,7 @@ func TestAReadOnlyClusterThereAndBack(t *testing.T) {
 		kept := s.written
 		s.write(cl, "only on the second cluster")
 		s.inNames("status --wide", "^Failed over")
+		s.inNames("failback --all", "failback is refused(?s:.*)lockstep switch --to primary")
 		s.inNames("late list", "no late record")
 		s.inNames("switch --to primary --check", "^Ready to switch: no, because .*was written")
 		s.inNames("switch --to primary --discard-local", "^Switched: the clients of dc1 are on primary")

@@ -74,25 +74,28 @@ const verb = (name) => ({
   },
 });
 
+// Only a switch back to a read_only cluster runs against the copy.
+const goal = ({ back }, way) => (back ? way.from : way.to);
+
 const switching = (options, flag, effect) => ({
   async preview({ mirror, way }) {
-    const check = await get('v1/switch/check', { mirror, ...options, ...(way && { to: way.to }) }, 60_000);
+    const check = await get('v1/switch/check', { mirror, ...options, ...(way && { to: goal(options, way) }) }, 60_000);
     const wave = check.whole ? ` --mirror ${mirror}` : '';
     return {
       allowed: check.ready,
-      command: way ? `lockstep switch --to ${way.to}${options.source_lost ? ' --lost' : wave}` : `lockstep switch --mirror ${mirror}${flag}`,
+      command: way ? `lockstep switch --to ${goal(options, way)}${options.source_lost ? ' --lost' : wave}` : `lockstep switch --mirror ${mirror}${flag}`,
       body: [h('p', worded(effect, way)), gates(check, way), h('h3', worded(check.verdict, way))],
     };
   },
   async run({ mirror, way }, progress) {
-    const to = way && { to: way.to };
+    const to = way && { to: goal(options, way) };
     let report = await post('v1/switch', { mirror, ...to, ...options, by });
     for (; report.outcome === 'running'; report = await get('v1/switch', { mirror: report.mirror, ...to })) {
       progress(worded(report.why, way) ?? 'switching the clients');
       await sleep(250);
     }
     return paragraphs([
-      report.outcome === 'switched' ? `Done: the clients are ${way ? `on ${way.to}` : 'switched'}.` : `Not switched: ${report.why}`,
+      report.outcome === 'switched' ? `Done: the clients are ${way ? `on ${goal(options, way)}` : 'switched'}.` : `Not switched: ${report.why}`,
       report.pause_ms && `Clients were held back for ${count(report.pause_ms)} ms.`, report.data, report.watch, report.warnings,
     ].flat().map((text) => worded(text, way)));
   },

@@ -32,7 +32,7 @@ async function refresh() {
   $('#logout').hidden = !token.get();
   show($('#live'), `${overview.instance} · ${clock(overview.verdict.at)}${access.may_act ? '' : ' · read-only'}`);
   showOverview(overview, access.may_act);
-  setInstances(overview.instances, wayOf(overview.clusters), overview.waves);
+  setInstances(overview.instances, wayOf(overview.clusters) ?? overview.way, overview.waves);
   setProtection(overview.verdict);
   setVerdict(overview.verdict);
   if (!overview.clusters && wavesDue === Infinity) wavesDue = 0;

@@ -72,9 +72,9 @@ function showMirrors(o, mayAct) {
 const isSwitch = ({ action }) => action === 'switch' || action === 'back';
 const frontOf = (o, m) => o.switches.find((c) => c.mirror === m.name);
 const labels = { pause: 'Pause', resume: 'Resume', stop: 'Fail over', start: 'Fail back', lost: 'Fail over', switch: 'Switch', back: 'Switch back' };
-const pairLabels = { start: 'Bring * in step', lost: 'Fail over to *', switch: 'Switch to *', keep: 'Keep the clients on *' };
-// At two sites an action has a way, and its label names the cluster that it leads to.
-export const labelOf = (action, way) => (way && pairLabels[action]?.replace('*', way.to)) || labels[action];
+const pairLabels = { start: 'Bring * in step', lost: 'Fail over to *', switch: 'Switch to *', back: 'Switch back to *', keep: 'Keep the clients on *' };
+// If an action has a way, its label names the cluster that it leads to.
+export const labelOf = (action, way) => (way && pairLabels[action]?.replace('*', action === 'back' ? way.from : way.to)) || labels[action];
 const button = ({ action, way }, m, style = '') => h(`button${style}`,
   { 'data-action': action, 'data-mirror': m.name, 'data-from': way?.from ?? false, 'data-to': way?.to ?? false }, `${labelOf(action, way)}…`);
 
@@ -89,7 +89,8 @@ function offers(o, m) {
   // Topics that were never mirrored into a cluster are not in its ledger, so Lockstep lists no verb for them.
   const verbs = o.clusters?.clusters.some((c) => c.name === way.to && c.unfenced) && m.state !== 'source_gone' ? ['start'] : o.verbs[m.name] ?? [];
   const lost = front && !front.back && m.state === 'source_gone';
-  return [...verbs, lost ? 'lost' : front?.ready && (front.back ? 'back' : 'switch')].filter(Boolean).map((action) => ({ action, way }));
+  const move = lost ? 'lost' : front?.ready && (front.back ? 'back' : 'switch');
+  return [...verbs.map((action) => ({ action, way })), move && { action: move, way: way ?? o.way }].filter(Boolean);
 }
 
 const trouble = (t, passes, several) => h('article.trouble', { 'data-kind': t.kind },
@@ -112,7 +113,7 @@ function heading(name, wave) {
 function check(o, m) {
   const front = frontOf(o, m);
   if (front && m.situation === 'gone') return h('p.strip.note', front.verdict);
-  return front && h('div.strip', h('h3', front.verdict), h('p.note', `Checked at ${clock(front.at)}.`), gates(front, wayOf(o.clusters, m.name)));
+  return front && h('div.strip', h('h3', front.verdict), h('p.note', `Checked at ${clock(front.at)}.`), gates(front, wayOf(o.clusters, m.name) ?? o.way));
 }
 
 // A wave without topics has nothing to lose, and so no verdict.
@@ -153,11 +154,11 @@ function flow(o, m, over) {
   const link = (broken, text) => (over ? idle('failed over') : arrow(broken, text));
   const topics = [m.topics > 0 && `${plural(m.topics, 'topic')} read-only`, m.stopped_topics > 0 && `${plural(m.stopped_topics, 'topic')} writable`];
   return h('div.flow',
-    node('Source', o.sources[m.name] ?? 'not configured here', over ? 'no longer mirrored' : heard(m)),
+    node(o.way?.from ?? 'Source', o.sources[m.name] ?? 'not configured here', over ? 'no longer mirrored' : heard(m)),
     link(has('source_gone') ? 'no answer' : has('source_error') && 'errors', rate(m.bytes_per_second)),
     lockstep(o, m),
     link(has('ledger') ? 'no answer' : has('destination_error') && 'errors', behind(m)),
-    node('Destination', o.destination, topics.filter(Boolean).join(', ')));
+    node(o.way?.to ?? 'Destination', o.destination, topics.filter(Boolean).join(', ')));
 }
 
 // Each cluster keeps its place, and the arrows turn round at a switch.

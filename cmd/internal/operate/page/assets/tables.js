@@ -5,7 +5,7 @@ import { underWay } from './overview.js';
 import { worded } from './sites.js';
 
 const pageSize = 12;
-let way; // of the copy, at two sites
+let way; // of the copy, if the clusters have names
 let inWaves = false;
 let unread = false; // the rows come from a ledger that can't be read now
 let passing = false; // what blocks now ends by itself
