@@ -239,8 +239,7 @@ func (r Request) needed(p *ledger.Partition) bool {
 	if p.Record == nil {
 		return c == nil || c.By.Verb != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
 	}
-	pending := c != nil && c.Seq > p.Record.CommandSeq
-	if pending {
+	if p.Pending() {
 		return c.By.Verb != string(r.Verb) || c.DiscardLocal != r.discards(p) || r.Now && c.CatchUp
 	}
 	st := p.Record.State

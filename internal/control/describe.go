@@ -176,7 +176,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 				d.LME, d.LMO = pair.LME, pair.LMO
 			}
 		}
-		if c := p.Command; c != nil && c.Seq > r.CommandSeq {
+		if c := p.Command; p.Pending() {
 			d.Pending, d.CatchingUp = c.By.Verb, c.CatchUp
 		}
 		d.WaitingFor, d.Filling = s.WaitingFor(p, instances), s.o.View.Filling(p) != nil

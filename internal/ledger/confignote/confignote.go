@@ -61,7 +61,7 @@ func FailedOver(v *ledger.View, topic string) bool {
 		found = true
 		r, c := p.Record, p.Command
 		all = all && r != nil && r.State == epoch.StateStopped && r.Desired != epoch.StateMirroring &&
-			(c == nil || c.Seq <= r.CommandSeq || c.Desired != epoch.StateMirroring)
+			(!p.Pending() || c.Desired != epoch.StateMirroring)
 	})
 	return found && all
 }

@@ -272,7 +272,7 @@ func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*l
 		if r.Mirror != o.Mirror && r.State != epoch.StateStopped {
 			return nil, false
 		}
-		if o.LookOnly || r.Desired == epoch.StateStopped || c != nil && (c.Seq > r.CommandSeq || !c.At.Before(o.At)) {
+		if o.LookOnly || r.Desired == epoch.StateStopped || e.Pending() || c != nil && !c.At.Before(o.At) {
 			continue
 		}
 		parts = append(parts, r)

@@ -141,7 +141,7 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 	for _, e := range excluded {
 		r := e.Record
 		desired := cmp.Or(r.Desired, r.State)
-		if c := e.Command; c != nil && c.Seq > r.CommandSeq {
+		if c := e.Command; e.Pending() {
 			desired = cmp.Or(c.Desired, desired)
 		}
 		if desired == epoch.StateStopped {

@@ -58,7 +58,7 @@ func placeOf(p *ledger.Partition, fill *ledger.Fill) (at place, underWay bool) {
 	}
 	switch r.State {
 	case epoch.StateMirroring, epoch.StateStopped, epoch.StatePaused, epoch.StateFailed:
-		return at, r.Shadow != nil || r.State == epoch.StateMirroring && fill != nil && fill.Anew && fill.UnderWay(p) || p.Command != nil && p.Command.Seq > r.CommandSeq
+		return at, r.Shadow != nil || r.State == epoch.StateMirroring && fill != nil && fill.Anew && fill.UnderWay(p) || p.Pending()
 	}
 	return at, true
 }

@@ -44,7 +44,7 @@ func stopped(p *ledger.Partition) bool {
 		return false
 	}
 	r, c := p.Record, p.Command
-	starting := r.Desired == epoch.StateMirroring || c != nil && c.Seq > r.CommandSeq && c.Desired == epoch.StateMirroring
+	starting := r.Desired == epoch.StateMirroring || p.Pending() && c.Desired == epoch.StateMirroring
 	return r.State == epoch.StateStopped && p.Log.Open().Kind == epoch.Native && r.Cleaner == nil && !starting
 }
 

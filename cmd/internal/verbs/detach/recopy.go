@@ -131,7 +131,7 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 			return nil, p.Err
 		}
 		r, c := p.Record, p.Command
-		switch stopping := r.Desired == epoch.StateStopped || c != nil && c.Seq > r.CommandSeq && c.Desired == epoch.StateStopped; {
+		switch stopping := r.Desired == epoch.StateStopped || p.Pending() && c.Desired == epoch.StateStopped; {
 		case stopping || r.State == epoch.StateStopped:
 			return nil, errors.New("it is failed over, so the source may lack its records: fail back first")
 		case r.State != epoch.StateMirroring || p.Log.Open() == nil:
