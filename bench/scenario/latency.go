@@ -40,8 +40,8 @@ func latency(l *lab.Lab, o Options) *Scenario {
 			if o.Mode == Core {
 				lasts = tailLasts
 			}
-			if round < 0 { // the brokers' warm-up
-				warm, lasts = peerWarm, time.Second
+			if round < 0 { // the brokers' warm-up; after a shorter one, their compilers slow down whoever goes first
+				warm, lasts = peerWarm, min(lasts, tailLasts)
 			}
 			defer tidy(ctx, l)
 			n++
