@@ -12,7 +12,7 @@
 // This package is the manager. The engine and a partition's states are in internal/engine,
 // which knows nothing of the manager.
 //
-//   - manager.go starts and ends everything. owner.go takes and releases ledger partitions,
+//   - manager.go starts and ends everything, and checkpoints.go saves the positions. owner.go takes and releases ledger partitions,
 //     which internal/ownership shares out, and reconcile.go runs their mirrored partitions.
 //     notice.go follows the ledger for them, and audits the quiet ones.
 //   - settings.go, measure.go, troubles.go, warnings.go and metrics.go answer verbs and status.

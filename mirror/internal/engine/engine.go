@@ -166,8 +166,9 @@ type Engine struct {
 	active active.Set[*Partition] // quiet.go
 	seed   maphash.Seed           // of the audit
 
-	saving sync.Mutex    // comes before mu
-	saved  active.Cursor // up to when Checkpoints has looked
+	saving sync.Mutex                    // comes before mu
+	saved  active.Cursor                 // up to when CheckpointsDue has looked
+	due    map[int32]map[*Partition]bool // have changed before that moment, by ledger partition; saving guards it
 
 	mu       sync.Mutex
 	ran      bool // Run was called
@@ -368,33 +369,6 @@ func (e *Engine) Partition(topic string, partition int32) *Partition {
 func (e *Engine) Poke() {
 	for _, p := range e.All() {
 		p.Poke()
-	}
-}
-
-// Checkpoints returns the checkpoints that have changed since the last call. The caller must write them at least every
-// 10 s, because only a checkpoint tells the position once retention has emptied the log (M22).
-func (e *Engine) Checkpoints() []ledger.Checkpoint {
-	e.saving.Lock()
-	defer e.saving.Unlock()
-	var out []ledger.Checkpoint
-	changed, _ := e.Changed(&e.saved)
-	for _, p := range changed {
-		if cp, ok := p.checkpoint(false, false); ok {
-			out = append(out, cp)
-		}
-	}
-	return out
-}
-
-// Unsaved makes Checkpoints return these partitions again after a failed write, even if they don't move.
-func (e *Engine) Unsaved(cps []ledger.Checkpoint) {
-	for i := range cps {
-		if p := e.Partition(cps[i].Topic, cps[i].Partition); p != nil {
-			p.mu.Lock()
-			p.saved = ledger.Checkpoint{Position: -1}
-			p.member.Touch()
-			p.mu.Unlock()
-		}
 	}
 }
 

@@ -141,7 +141,7 @@ func (p *Partition) audit(since active.Cursor) string {
 		return fmt.Sprintf("it has a job as %T", p.state)
 	case src.Known && src != p.src && !src.Older(p.src), dst.Known && dst != p.dst && !dst.Older(p.dst):
 		return "it has another leader"
-	case ok && since <= p.eng.saved && cp != p.saved:
+	case ok && cp != p.saved && p.eng.lookedAt(p, since):
 		return "its checkpoint has changed"
 	}
 	return ""
