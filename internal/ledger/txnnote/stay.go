@@ -136,6 +136,13 @@ func (p Passage) Outdated(i Identity) bool {
 	return p.claimed(i) || p.Replaced && p.Here != nil && at.ID == p.Here.ProducerID && at.Epoch <= p.Here.Epoch
 }
 
+// Superseded reports whether the cluster that clients have left gave a later epoch of an identity to the producer that has come.
+// That producer may still call itself by the id of an earlier stay, so [Passage.Outdated] doesn't know these predecessors. The answer
+// holds only while nobody has taken the transactional id here, because this cluster may give out the same producer id.
+func (p Passage) Superseded(i Identity) bool {
+	return p.There != nil && i.Real().ID == p.There.ProducerID && i.Epoch < p.There.Epoch
+}
+
 // Leaving is what is known about a transactional id on the cluster that clients leave.
 type Leaving struct {
 	Holder   *producers.Holder // nil if that cluster doesn't know the id, or is lost

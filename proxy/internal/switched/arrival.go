@@ -109,7 +109,7 @@ func (a *arrival) look() {
 			case a.adopted():
 			case a.stranger && (hidden || taken && startedHere(*a.p.Client, now)):
 				a.pass()
-			case history.Fenced:
+			case history.Fenced, a.stranger && !taken && a.p.Superseded(*a.p.Client):
 				a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
 			case taken:
 				a.awaitAdoption(now)

@@ -133,5 +133,7 @@ func withZeroLoss() []string {
 		"sites peer brokers far zero acks1: lull 166; begin-switch 160; die new; settle; hang; wait 11; lose",
 		// The instances started over with the moved ledger, and forgot a batch whose producer had no answer yet (W3).
 		"pair far same: move-ledger 21874; cut front-1 old; wait 2793; fence new silent; lose; elect new; wait 10904; kill front-1; wait 1379; wipe; detach; kill front-1; wait 357; mute new front-1; wait 331; haunt; meddle armed replace none 0",
+		// The successor had just been adopted on the lost cluster, where its predecessor had the same producer id (W32).
+		"sites peer far zero pair acks1 packed hasty kip848: settle; fence new writing; begin-switch 0; pointed; freeze front-1 13871; wait 31; settle; freeze front-1 3359; wait 13815; collapse; settle; mute old clients; mute new clients; wait 418; kill front-2; lose; haunt",
 	}
 }

@@ -135,6 +135,56 @@ func TestW32FencedStaysFencedOnTheWayBack(t *testing.T) {
 	})
 }
 
+// The successor comes back under the standby's producer id, and has written nothing when the primary is lost too.
+func TestW32FencedStaysFencedThroughTwoFailovers(t *testing.T) {
+	withEachProtocol(t, func(t *testing.T, protocol kgo.Opt) {
+		// A successor that starts after the switch and is never adopted is among the limits in docs/reference/clients.md.
+		for name, c := range map[string]struct{ beforeTheSwitch, adopted bool }{
+			"before the switch": {true, true}, "after the switch": {false, true}, "silent in between": {true, false},
+		} {
+			t.Run(name, func(t *testing.T) {
+				runTransacting(t, transacting, func(s *twoSites) {
+					for range 50 { // the two clusters are to give different producer ids
+						_, _, err := s.client(standby).ProducerID(s.Context())
+						require.NoError(s, err)
+					}
+					old := s.transactor(standby, protocol)
+					require.NoError(s, s.work(old, "first"))
+					var successor *kgo.Client
+					if c.beforeTheSwitch {
+						successor = s.idle(protocol)
+					}
+					s.switchTo(primary, standby)
+					if s.awaitExact(primary); !c.beforeTheSwitch {
+						require.NoError(s, s.work(old, "moved"))
+						successor = s.idle(protocol)
+					}
+					require.NoError(s, s.work(successor, "second"))
+
+					s.clusters[standby].Down()
+					s.failOver(primary)
+					s.clusters[standby].Up()
+					time.Sleep(20 * time.Second)
+					s.run(primary, "failback --all")
+					if s.awaitExact(standby); c.adopted {
+						require.NoError(s, successor.BeginTransaction())
+						require.Error(s, successor.ProduceSync(s.Context(), &kgo.Record{Topic: "left"}).FirstErr())
+						require.NoError(s, successor.EndTransaction(s.Context(), kgo.TryAbort))
+						_, _, err := successor.ProducerID(s.Context())
+						require.NoError(s, err)
+						time.Sleep(time.Second)
+					}
+
+					s.clusters[primary].Down()
+					s.failOver(standby)
+					s.isFenced(old)
+					require.NoError(s, s.work(successor, "third"))
+				})
+			})
+		}
+	})
+}
+
 // The primary's coordinator knows the producer from its earlier stay, but is still loading when the failover asks.
 func TestW33ALivingProducerComesBackToAClusterThatHasJustStarted(t *testing.T) {
 	withEachProtocol(t, func(t *testing.T, protocol kgo.Opt) {
