@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
@@ -618,5 +619,22 @@ func TestAStopAfterARefusedStartIsDone(t *testing.T) {
 		res, err = s.do(Request{Verb: Stop, Now: true})
 		require.NoError(t, err)
 		require.True(t, res.Done, res.Partitions[0].Text)
+	})
+}
+
+func TestAVerbTakesAllOfATopicThatIsGoingToAWave(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.owner = obey
+		require.NoError(t, s.writer.PutNotes(t.Context(), wavenote.WaveNote.New("shop", wavenote.Wave{Of: "dc1"})))
+		s.partition("orders", 0, epoch.StateMirroring)
+		s.partition("orders", 1, epoch.StateMirroring, func(r *ledger.Record) { r.Mirror = "shop" })
+		s.partition("clicks", 0, epoch.StateMirroring)
+		result, err := s.do(Request{Verb: Pause, Selection: Selection{Mirror: "shop", All: true}})
+		require.NoError(t, err)
+		require.True(t, result.Done)
+		require.Len(t, result.Partitions, 2)
+		require.Equal(t, epoch.StatePaused, s.view.Partition("orders", 0).Record.State)
+		require.Zero(t, s.seq("clicks", 0))
 	})
 }

@@ -128,8 +128,10 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 	}
 	var out []*ledger.Partition
 	seen := map[string]bool{}
-	for _, p := range s.o.View.All() {
-		if !match(p.Topic) || sel.Mirror != "" && mirrorOf(p) != sel.Mirror {
+	all := s.o.View.All()
+	belongs := s.belongingTo(sel.Mirror, all, change)
+	for _, p := range all {
+		if !match(p.Topic) || !belongs(p) {
 			continue
 		}
 		out, seen[p.Topic] = append(out, p), true
@@ -160,6 +162,20 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		return nil, &Error{Kind: NotFound, Cause: "no mirrored topic is selected", Remedy: "`lockstep describe` shows the mirrored topics"}
 	}
 	return out, nil
+}
+
+// belongingTo returns the test for a mirror's partitions, or for all if the name is empty. The partitions of a topic go from a mirror
+// to its wave one by one. A change takes the whole topic meanwhile, because it would otherwise report success for a part.
+func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change bool) func(*ledger.Partition) bool {
+	topics := map[string]bool{}
+	for _, p := range all {
+		if change && mirrorOf(p) == mirror {
+			topics[p.Topic] = true
+		}
+	}
+	return func(p *ledger.Partition) bool {
+		return mirror == "" || mirrorOf(p) == mirror || topics[p.Topic] && wavenote.Together(s.o.View, mirrorOf(p), mirror)
+	}
 }
 
 // named fills in the one mirror of an installation at two sites.
