@@ -114,6 +114,7 @@ func (x *exchange) askFrame(key, version int16, bufs [][]byte, asked bool, cb fu
 	head := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 64), key, version, x.hdr.CorrelationID, x.hdr.ClientID)
 	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, asked, bufs)
 	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb, edit: edit})
+	s.watchLink(key)
 	s.send(withSize(head, bufs))
 }
 

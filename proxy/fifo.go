@@ -80,6 +80,16 @@ func (f *fifo) all(yield func(*awaited) bool) {
 	}
 }
 
+// has reports whether a request with the API key awaits its answer.
+func (f *fifo) has(key int16) bool {
+	for a := range f.all {
+		if a.key == key {
+			return true
+		}
+	}
+	return false
+}
+
 // head may only be called when len() > 0.
 func (f *fifo) head() *awaited { return &f.ring[f.first] }
 

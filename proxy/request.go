@@ -213,6 +213,7 @@ func (s *session) awaitAnswer(h requestHead, q held.Request, edit moved.Edit) {
 		a.kind, a.edit = respRewrite, edit
 	}
 	s.fifo.push(a)
+	s.watchLink(h.key)
 }
 
 // errUnknownAPI is the error for a request that ApiVersions did not offer.

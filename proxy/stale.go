@@ -15,12 +15,20 @@ import (
 //
 // So no request leaves this machine later than staleAfter after its client has gone. An EndTxn gets no such grace. Its client
 // repeats it elsewhere and begins the next transaction within milliseconds, and without KIP-890 the broker can't tell the two apart.
+//
+// A site that is cut off from both its clients and the brokers doesn't learn that a client has gone. So the requests that would end
+// a later transaction, or fence their own producer, don't wait behind a cut link even if their client seems to be there.
 
 // staleAfter is the age from which a request is dropped if its client has closed the connection. A client may send a last
 // request and close at once, and a broker would carry that out.
 const staleAfter = time.Second
 
 var errStale = errors.New("the client has given up on requests that had to wait, so they are not passed on")
+
+// cutAfter is how long such a request waits. A load balancer takes about as long to move the client to another instance.
+const cutAfter = 2 * time.Second
+
+var errCutLink = errors.New("the broker's machine doesn't acknowledge a transactional request, which must not arrive late, so the client has to send it again")
 
 // staleness remembers whether a session's client has given up.
 type staleness struct {
@@ -30,6 +38,8 @@ type staleness struct {
 	never bool
 	// watched says that a timer will look whether the session is stuck.
 	watched bool
+	// endLinkWatch cancels the timer of watchLink. It may be nil.
+	endLinkWatch func()
 }
 
 // stale reports whether the client's remaining requests are old, and nobody waits for their answers. It asks the socket
@@ -51,10 +61,8 @@ func (s *session) grace() (left time.Duration, bounded bool) {
 	if s.fifo.len() == 0 || s.fifo.len() == 1 && s.fifo.head().kind == respLogin || s.staleness.never {
 		return 0, false
 	}
-	for a := range s.fifo.all {
-		if a.key == protocol.KeyEndTxn {
-			return 0, true
-		}
+	if s.fifo.has(protocol.KeyEndTxn) {
+		return 0, true
 	}
 	return max(staleAfter-time.Since(s.active), 0), true
 }
@@ -71,6 +79,31 @@ func (s *session) stuck() bool {
 		})
 	}
 	return bounded && left == 0
+}
+
+// watchLink is called for each request that goes to the broker. It ends the session if the request must not arrive late, and the
+// link is cut.
+func (s *session) watchLink(key int16) {
+	if key != protocol.KeyEndTxn && key != protocol.KeyInitProducerID {
+		return
+	}
+	st := &s.staleness
+	if st.endLinkWatch != nil {
+		st.endLinkWatch()
+	}
+	st.endLinkWatch = s.l.AfterFunc(cutAfter, func() {
+		st.endLinkWatch = nil
+		if s.closed || !s.fifo.has(key) {
+			return
+		}
+		s.enter()
+		defer s.leave()
+		if eventloop.Retransmits(s.upstream) {
+			s.close(ReasonBrokerEOF, errCutLink)
+		} else {
+			s.watchLink(key)
+		}
+	})
 }
 
 // closeUpstream ends the broker's connection of a session that has ended. Only a reset makes the kernel drop what it has not delivered.

@@ -1,15 +1,18 @@
 package proxy
 
 import (
+	"context"
 	"io"
 	"net"
 	"runtime"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -115,4 +118,48 @@ func TestW21AnEndTxnOfAClosedConnection(t *testing.T) {
 		require.NoError(t, client.Close())
 		require.Empty(t, <-arrived)
 	})
+}
+
+// The client's connection stays open, as it does when the link to the client is cut too.
+func TestW21ATransactionalRequestBehindACutLink(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		key     int16
+		link    simnet.Link
+		lasts   time.Duration
+		arrives bool
+	}{
+		{"EndTxn", protocol.KeyEndTxn, simnet.Link{Cut: true}, 2 * cutAfter, false},
+		{"InitProducerId", protocol.KeyInitProducerID, simnet.Link{Cut: true}, 2 * cutAfter, false},
+		{"a short cut", protocol.KeyEndTxn, simnet.Link{Cut: true}, cutAfter / 2, true},
+		{"a slow link", protocol.KeyEndTxn, simnet.Link{Delay: 2 * cutAfter}, 2 * cutAfter, true},
+		{"another request", keyHeartbeat, simnet.Link{Cut: true}, 2 * cutAfter, true},
+	} {
+		bubble.Sub(t, c.name, func(t *bubble.T) {
+			broker := scriptedBroker(t, func(conn net.Conn) {
+				for n := range int32(2) {
+					if _, err := readFrame(conn); err != nil {
+						assert.False(t, c.arrives, "%v", err)
+						return
+					}
+					_, _ = conn.Write(answerFrame(n, nil)) // the client tells whether it has come
+				}
+				assert.True(t, c.arrives)
+			})
+			client := dialRaw(t, testProxy(t, broker, func(o *Options) {
+				o.Dial = func(ctx context.Context, kind, _ string) (net.Conn, error) {
+					return t.Net.Host("far", "proxy").DialContext(ctx, kind, broker)
+				}
+			}))
+			client.send(request(keyHeartbeat, 0, 0, nil, nil))
+			client.answer()
+			t.Net.SetLink("far", "test", c.link)
+			client.send(request(c.key, 0, 1, nil, nil))
+			time.Sleep(c.lasts)
+			t.Net.Mend()
+			time.Sleep(time.Second)
+			_, err := readFrame(client.r)
+			require.Equal(t, c.arrives, err == nil, "%v", err)
+		})
+	}
 }

@@ -30,3 +30,10 @@ func Silence(c Conn) time.Duration {
 	}
 	return 0
 }
+
+// Retransmits reports whether the kernel keeps sending bytes that the peer doesn't acknowledge, as it does into a link that is
+// cut. A peer that only reads slowly doesn't count. It returns false if it can't tell.
+func Retransmits(c Conn) bool {
+	sock := socketOf(c)
+	return sock != nil && sock.sysRetransmits()
+}

@@ -72,6 +72,13 @@ func (c *sockConn) sysSilence() time.Duration {
 	return silence(c.fd)
 }
 
+func (c *sockConn) sysRetransmits() bool {
+	if c.sim != nil {
+		return c.sim.Retransmits()
+	}
+	return retransmits(c.fd)
+}
+
 // sysWatch tells the poller what the connection waits for now.
 func (c *sockConn) sysWatch() error {
 	if c.sim != nil {

@@ -73,3 +73,5 @@ func (c *sockConn) unregister() { c.reg = 0 } // closing the fd does it
 func peerClosed(int) bool { return false }
 
 func silence(int) time.Duration { return 0 }
+
+func retransmits(int) bool { return false }

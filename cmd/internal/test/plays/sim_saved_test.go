@@ -135,5 +135,9 @@ func withZeroLoss() []string {
 		"pair far same: move-ledger 21874; cut front-1 old; wait 2793; fence new silent; lose; elect new; wait 10904; kill front-1; wait 1379; wipe; detach; kill front-1; wait 357; mute new front-1; wait 331; haunt; meddle armed replace none 0",
 		// The successor had just been adopted on the lost cluster, where its predecessor had the same producer id (W32).
 		"sites peer far zero pair acks1 packed hasty kip848: settle; fence new writing; begin-switch 0; pointed; freeze front-1 13871; wait 31; settle; freeze front-1 3359; wait 13815; collapse; settle; mute old clients; mute new clients; wait 418; kill front-2; lose; haunt",
+		// A site was cut off from clients and brokers. It then delivered an old InitProducerId, which fenced its own producer (W21).
+		"sites peer far waves hasty: mute new old; wait 2138; mute clients new; wait 369; divide; wait 20; lull 22; move readers; wait 2846; aim dc1; empty",
+		// A wave's failback left out a partition that was still on its way to that wave.
+		"sites peer brokers far zero goon waves hasty kip848: switch; divide; wait 5; cut old peer-1; wait 17; sever; probe; mend; wait 107; pause orders; wait 13; crash new 0; wait 161",
 	}
 }
