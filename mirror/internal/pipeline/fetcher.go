@@ -148,10 +148,10 @@ func (f *fetcher) run(ctx context.Context) {
 
 // A source that gets a record every millisecond would answer a Fetch for each, and each would take a Produce and wake
 // every reader. So after an answer below trickleBytes, the next request waits until tricklePace has passed since the
-// last. A record that comes after a pause is not delayed. At a shorter pace, the garbage collector of a broker with
-// Kafka's default heap holds up over 1 % of the records.
+// last. A record that comes after a pause is not delayed. A shorter pace lowers the median latency, but it costs CPU, and the
+// garbage collector of the destination's broker pauses more often.
 const (
-	tricklePace  = 5250 * time.Microsecond
+	tricklePace  = 3750 * time.Microsecond
 	trickleBytes = 256 << 10
 )
 
