@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
@@ -193,7 +194,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 func (s *survey) refusedOffsets(f *findings, group func(string) bool) {
 	var refused []string
 	for _, g := range s.Groups(func(m, name, _ string) bool { return m == s.Mirror && group(name) }) {
-		if g.State == "denied_destination" || g.State == "refused" {
+		if g.State == control.GroupDeniedHere || g.State == control.GroupRefused {
 			refused = append(refused, quoted(g.Group))
 		}
 	}

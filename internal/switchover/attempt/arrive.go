@@ -319,7 +319,7 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 			continue
 		}
 		switch name := fmt.Sprintf("%q (%s)", o.Group, control.GroupStateText(o.State)); o.State {
-		case "moved_here", "garbled_offset", "share_group": // no later attempt would do better, and the gates have named them
+		case control.GroupMovedHere, control.GroupGarbled, control.GroupShare: // no later attempt would do better, and the gates have named them
 			apart[name] = true
 		default:
 			behind[name] = true

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
@@ -215,7 +216,7 @@ func groupRows(m *verdict.Mirror, all map[string]*details) (rows []GroupRow) {
 			}
 			to := &rows[index[g.Name]]
 			to.Partitions, to.Again, to.Lag = to.Partitions+g.Partitions, verdict.Add(to.Again, g.Again), verdict.Add(to.Lag, g.Lag)
-			if to.State == "synced" {
+			if to.State == control.GroupSynced {
 				to.State = g.State
 			}
 			if partial {
