@@ -44,6 +44,9 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 		"ask View.Role or View.Clients, and add a column to the table in internal/sites if need be": {`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
 			"cmd/internal/operate/monitor", "internal/zeroloss/keeper", "internal/ledger", "internal/ledger/wavenote", "internal/switchover", "mirror",
 		}},
+		"ask the attempt's otherSide, which attempt.New has chosen for the installation's shape": {`\.Paired\(\)`, []string{
+			"cmd/internal/app", "cmd/internal/cli", "cmd/internal/verbs/check", "cmd/internal/verbs/parity", "cmd/internal/verbs/peer", "internal/config",
+		}},
 		"only the one driver opens and shuts fronts": {`\.Fence\(ctx\)|\.HoldTransactions\(|[fF]ront(\(.*\))?\.Open\(`, []string{"internal/switchover/front/driver.go"}},
 	} {
 		pattern, unused := regexp.MustCompile(rule.pattern), slices.Clone(rule.places)
