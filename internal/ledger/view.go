@@ -49,6 +49,7 @@ type View struct {
 	about   sync.Map // a subject to its *subjectNotes
 	version atomic.Uint64
 	fresh   atomic.Pointer[time.Time] // every partition was read to its end at or after this
+	resumed atomic.Pointer[time.Time] // the end of the last silence; nil: none
 	until   atomic.Pointer[time.Time] // not fresh from then on; nil: no bound
 	synced  atomic.Pointer[time.Time] // the ends that the leaders had then are reached; it renews no lease
 	wanted  chan struct{}             // Sync is waiting
@@ -170,6 +171,15 @@ func (v *View) FreshAt() time.Time {
 		return *at
 	}
 	return time.Time{}
+}
+
+// SilentAt returns the last time at which the ledger had not been read for [timing.UnheardAfter], or zero. That is now while
+// the silence lasts.
+func (v *View) SilentAt() time.Time {
+	if at := v.fresh.Load(); at != nil && time.Since(*at) > timing.UnheardAfter {
+		return time.Now()
+	}
+	return *cmp.Or(v.resumed.Load(), new(time.Time))
 }
 
 // TopicsVersion grows when the set of mirror topics, or of their ids, changes.
@@ -453,6 +463,9 @@ func (v *View) markFresh() {
 	if oldest.IsZero() || v.opts.Guard != nil && !v.vouched || v.halted() != nil {
 		v.fresh.Store(nil) // the zero time means that a partition is still loading
 		return
+	}
+	if was := v.fresh.Load(); was != nil && oldest.Sub(*was) > timing.UnheardAfter {
+		v.resumed.Store(new(time.Now())) // first, or SilentAt could see neither the silence nor its end
 	}
 	v.fresh.Store(&oldest)
 	v.noteRead()

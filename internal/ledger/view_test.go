@@ -36,8 +36,12 @@ func TestFreshEndsWithTheCluster(t *testing.T) {
 		d.SetDown(true)
 		c.until(ctx, func() bool { return !v.Fresh() })
 		require.NotNil(t, v.Partition("orders", 0))
+		c.until(ctx, func() bool { return !v.SilentAt().IsZero() })
+		away := time.Now()
 		d.SetDown(false)
 		c.until(ctx, v.Fresh)
+		back := time.Now()
+		require.WithinRange(t, v.SilentAt(), away, back)
 	})
 }
 

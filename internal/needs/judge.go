@@ -68,6 +68,7 @@ type Case struct {
 	Mirror string     // or a wave
 	To     epoch.Side // the side that is the destination
 	Seen   Seen       // of that mirror
+	Silent time.Time  // when the destination last failed to answer Lockstep itself
 	Offers
 	Copied  func(topic string) bool // whether a mirror will bring a topic
 	Ways    Ways

@@ -210,7 +210,19 @@ func TestArrived(t *testing.T) {
 		"long ago":               {nothing, func(s *scene) { s.there(login, "FAILED"); s.pass(2 * time.Hour) }},
 		"a broker restarts":      {nothing, func(s *scene) { s.there(login, Closed) }},
 		"a broker always closes": {Closed, func(s *scene) { s.there(login, Closed); s.there(login, Closed); s.there(login, Closed) }},
-		"no topic on demand":     {autoCreate + `.*"logs"`, func(s *scene) { s.set(autoCreate, "true", "false"); s.there(Need{Kind: Creates, Name: "logs"}, "") }},
+		"a cluster is down": {nothing, func(s *scene) {
+			for range closesThatCount {
+				s.there(login, Closed)
+			}
+			s.Silent = s.Now
+		}},
+		"it closes when it is back": {Closed, func(s *scene) {
+			s.Silent = s.Now
+			for range closesThatCount {
+				s.there(login, Closed)
+			}
+		}},
+		"no topic on demand": {autoCreate + `.*"logs"`, func(s *scene) { s.set(autoCreate, "true", "false"); s.there(Need{Kind: Creates, Name: "logs"}, "") }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene()

@@ -78,7 +78,8 @@ func Arrived(c Case, moved time.Time) []Finding {
 		case r.Side != c.To, r.Tried, r.Last.Before(moved), c.Now.Sub(r.Last) > refusalLife, c.Now.Sub(moved) > waves.Memory:
 		case r.Kind == Creates && j.neverCreated(r):
 			return uncreated
-		case !worked, r.Refusal == Closed && r.Times < closesThatCount, before.refused[n].Refusal == r.Refusal && !r.Kind.login():
+		case r.Refusal == Closed && (r.Times < closesThatCount || !r.Last.After(c.Silent)): // a load balancer closes while the brokers are down
+		case !worked, before.refused[n].Refusal == r.Refusal && !r.Kind.login():
 		case r.Last.After(j.there.accepted[n]) && (!r.Kind.lasting() || !j.next.replaced(r)): // clients with other logins share default ids
 			return r.Refusal
 		}

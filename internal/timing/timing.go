@@ -40,7 +40,7 @@ const (
 const (
 	// StalledAfter is how long a held answer waits before go_on lifts the hold.
 	StalledAfter = 4 * time.Second
-	// UnheardAfter is how long the other site's ledger may be unread before a lift there counts as possible.
+	// UnheardAfter is how long a ledger may be unread before its cluster counts as silent, and a lift there as possible.
 	UnheardAfter = 3 * time.Second
 	// HoldGrace is what owners get to take their partitions again when the destination is back. A follower needs no such time, so it
 	// must not turn a short outage into an error.

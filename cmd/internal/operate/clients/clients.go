@@ -77,7 +77,7 @@ func (s *Service) Case(mirror string) needs.Case {
 // caseOf needs mu.
 func (s *Service) caseOf(mirror string, all needs.Seen, now time.Time) needs.Case {
 	mirrors := s.o.Mirrors()
-	c := needs.Case{Now: now, Mirror: mirror, To: s.o.Side, Offers: s.offers[mirror], Copied: func(topic string) bool {
+	c := needs.Case{Now: now, Mirror: mirror, To: s.o.Side, Silent: s.o.View.SilentAt(), Offers: s.offers[mirror], Copied: func(topic string) bool {
 		for _, m := range mirrors {
 			if m.Whole(topic) {
 				return true
