@@ -63,6 +63,13 @@ func (s States) Later() (c Cluster, ok bool) {
 	return 0, false
 }
 
+// Covers reports whether the mirror's state in one ledger also stands for a wave that is cut out only in the other ledger. mirror
+// and wave are the states there. If they are apart, the wave has moved by itself, and the first ledger has lost that. But a claim
+// takes all waves along, and the other ledger copies it for the mirror and for the wave one after the other.
+func Covers(own, mirror, wave epoch.Switch) bool {
+	return wave.Side == mirror.Side || own.Claim > min(mirror.LeaderSeq, wave.LeaderSeq)
+}
+
 // Start returns the first state of the first cluster's ledger. Once the second has copied it, an empty ledger shows that
 // its cluster has been replaced.
 func Start() epoch.Switch { return epoch.Switch{Seq: 1, Side: epoch.SideDestination} }

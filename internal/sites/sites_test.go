@@ -209,3 +209,26 @@ func TestStatesOfAnInstallationInTwoParts(t *testing.T) {
 	_, ok := States{{Seq: 1, Attempt: 1, Side: epoch.SideDestination}, pointed}.Later()
 	require.False(t, ok, "both parts were told that the other is lost")
 }
+
+func TestAClaimCoversAWaveThatOnlyTheLostLedgerHas(t *testing.T) {
+	m := started()
+	before := m.states()
+	claim := before.Claim(Second, 1)
+	for !claim.Settled() {
+		claim = claim.Next()
+	}
+	copied, ok := States{before[First], claim}.Copy(First, "second")
+	require.True(t, ok)
+	for _, mirror := range []epoch.Switch{before[First], copied} {
+		for _, wave := range []epoch.Switch{before[First], copied} {
+			require.True(t, Covers(claim, mirror, wave))
+		}
+	}
+
+	moved := States{copied, claim}.Arm(First)
+	for !moved.Settled() {
+		moved = moved.Next()
+	}
+	require.False(t, Covers(claim, copied, moved), "the wave has moved since the claim")
+	require.False(t, Covers(epoch.Switch{}, copied, moved), "the ledger is new")
+}

@@ -75,11 +75,12 @@ func (p *Pair) Born(mirror string, c sites.Cluster) bool {
 	return mirror == p.Whole || p.Halves[c] != nil && wavenote.WaveNote.Find(p.Halves[c].View, mirror) != nil
 }
 
-// Inherits reports whether the mirror's state stands for a wave's in a cluster's ledger. It doesn't if the other ledger has the two
-// apart, because this one was lost then. Nor does it in a ledger that stands alone, where a name may be that of any other mirror.
+// Inherits reports whether the mirror's state stands for a wave's in a cluster's ledger. It never does in a ledger that stands
+// alone, where a name may be that of any other mirror.
 func (p *Pair) Inherits(wave string, c sites.Cluster) bool {
 	other := p.Halves[c.Other()]
-	return other != nil && !p.Born(wave, c) && (!p.Born(wave, c.Other()) || other.State(wave).Side == other.State(p.Whole).Side)
+	return other != nil && !p.Born(wave, c) &&
+		(!p.Born(wave, c.Other()) || sites.Covers(p.Halves[c].State(p.Whole).Switch, other.State(p.Whole).Switch, other.State(wave).Switch))
 }
 
 // FrontIDs returns the instances that have a front of a mirror by either ledger, sorted.

@@ -139,5 +139,9 @@ func withZeroLoss() []string {
 		"sites peer far waves hasty: mute new old; wait 2138; mute clients new; wait 369; divide; wait 20; lull 22; move readers; wait 2846; aim dc1; empty",
 		// A wave's failback left out a partition that was still on its way to that wave.
 		"sites peer brokers far zero goon waves hasty kip848: switch; divide; wait 5; cut old peer-1; wait 17; sever; probe; mend; wait 107; pause orders; wait 13; crash new 0; wait 161",
+		// The lost cluster closed connections while it was down, and that counted as a refusal of the clients.
+		"sites peer far zero waves acks1: fence old silent; move readers; move readers; wait 13; aim readers; elect new; wait 5435; lose; haunt",
+		// New waves were cut out in the lost cluster's ledger before it knew of the failover, and stayed there.
+		"sites peer far zero waves acks1 hasty: kill peer-1; wait 468; kill front-1; wait 6479; divide; wait 2579; hang; wait 447; lose; settle; elect new; wait 1993; collapse",
 	}
 }

@@ -145,3 +145,26 @@ func TestAnEmptyTopicIsTakenOverWhileWavesAreApart(t *testing.T) {
 		s.ComesTo("describe --topic later", 0, "MIRRORING")
 	})
 }
+
+// The lost cluster's ledger learns of the failover for the mirror first, while nobody runs the wave.
+func TestAFailoverTakesAWaveThatOnlyTheLostSiteHas(t *testing.T) {
+	runTwoSites(t, func(s *twoSites) {
+		s.begin()
+		s.link(true)
+		require.NoError(s, s.instances[primary].Kill())
+		s.mirrorKeys = `, waves: [{name: shop, clients: {ids: [shop]}, topics: [t]}]`
+		s.start(primary)
+		time.Sleep(20 * time.Second)
+		require.NoError(s, s.instances[primary].Kill())
+		s.failOver(standby)
+		s.link(false)
+		time.Sleep(20 * time.Second)
+
+		require.NoError(s, s.instances[standby].Kill())
+		s.start(standby)
+		time.Sleep(20 * time.Second)
+		require.Empty(s, s.standing(standby).Apart)
+		s.write(s.client(standby, kgo.ClientID("shop")), "in the wave")
+		require.Equal(s, s.written, s.read(standby))
+	})
+}
