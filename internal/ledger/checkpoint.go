@@ -29,7 +29,8 @@ type Checkpoint struct {
 	// StateEpoch is the record's state epoch at the time of the checkpoint. EndShown is valid only if the log has not
 	// been cut since ([Record.CutAt]).
 	StateEpoch int64
-	// CaughtUp is when the position last reached the source's end. It is zero if this log has never caught up (M26).
+	// CaughtUp is when the position last reached the source's end. It is zero if this log has never caught up (M26). The log or the
+	// spool has every record that the source had committed by then.
 	CaughtUp time.Time
 
 	At time.Time

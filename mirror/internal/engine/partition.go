@@ -285,19 +285,19 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	}
 	// On a compacted topic the time counts even if nothing else is new, because a mirror that was away for
 	// long may have missed tombstones (M26).
-	if p.compacted && (s.Caught.IsZero() || s.Caught.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero()) {
+	if p.compacted && (s.Vouched.IsZero() || s.Vouched.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero()) {
 		cp.CaughtUp = p.saved.CaughtUp
 	} else if p.compacted {
-		cp.CaughtUp = s.Caught
+		cp.CaughtUp = s.Vouched
 	}
 	if cp == p.saved {
 		return cp, false
 	}
 	if p.compacted {
-		cp.CaughtUp = s.Caught
+		cp.CaughtUp = s.Vouched
 	}
 	p.saved = cp
-	if cp.CaughtUp = s.Caught; s.Caught.IsZero() { // it tells an owner that never reaches the source when that was last heard
+	if cp.CaughtUp = s.Vouched; s.Vouched.IsZero() { // it tells an owner that never reaches the source when that was last heard
 		cp.CaughtUp = p.caughtUpEarlier(cp)
 	}
 	cp.At = time.Now()

@@ -1,8 +1,10 @@
 package engine
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -51,6 +53,39 @@ func TestZ3NewOwnersKeepWhatWasPassed(t *testing.T) {
 				passes(n + 2)
 				require.Equal(t, n+4, b.stopped().Pairs[0].LMO)
 				require.Equal(t, a.records(), b.records())
+			})
+		})
+	}
+}
+
+// The last stable offset stands still behind an open transaction, so the mirror seems caught up. But its successor gets only what
+// the spool has.
+func TestASuccessorVouchesOnlyForWhatOutlivedTheOwner(t *testing.T) {
+	t.Parallel()
+	for name, spooled := range map[string]bool{"in memory": false, "in the spool": true} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *bubble.T) {
+				a, b, _ := txnSites(t)
+				if spooled {
+					b.spoolAfter = 1
+				}
+				a.play(".")
+				b.mirrors(a)
+				b.reads(0)
+				time.Sleep(time.Second)
+				a.play("a .")
+				acknowledged := time.Now()
+				b.holdsAll()
+				time.Sleep(time.Second)
+				for _, cp := range b.eng.Checkpoints() {
+					b.store.checkpoint(cp)
+				}
+				a.cutOff()
+				b.run()
+				heard := b.stopped().Left.Heard
+				require.Equal(t, spooled, slices.Contains(b.offsets(), 2))
+				require.NotZero(t, heard)
+				require.Equal(t, spooled, heard.After(acknowledged))
 			})
 		})
 	}

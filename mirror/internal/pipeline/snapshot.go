@@ -33,10 +33,13 @@ type Snapshot struct {
 	// MayShow is an offset above which no reader has seen a record. It is -1 until the source was asked.
 	MayShow int64
 	// Shown is the end of the log that readers see while a shadow is built. It is not Known before [Done].Prepared.
-	Shown   ledger.Tail
-	Caught  time.Time // when the source last had nothing more for this log, or zero
-	Suspect *Stretch  // see [Needs].Inspect
-	Foreign *Stretch  // the newest stretch that another writer has filled, or nil
+	Shown  ledger.Tail
+	Caught time.Time // when the source last had nothing more for this log, or zero
+	// Vouched is Caught, or an earlier time if records that the source had then lie above Kept. The source has nothing more to give
+	// while a transaction is open, although the committed records behind it are only in memory.
+	Vouched time.Time
+	Suspect *Stretch // see [Needs].Inspect
+	Foreign *Stretch // the newest stretch that another writer has filled, or nil
 
 	// PassedStart is the highest log start that [Pipeline.PassStart] has let through, and AllowedStart the offset up to
 	// which the log start may move now.
@@ -83,6 +86,9 @@ func (p *Pipeline) snapshot() Snapshot {
 		Expected: p.expected, Tail: p.tail, InHand: p.inHand(), Kept: max(p.tail.Position, min(w.SpooledEnd(), p.inHand())), MayShow: p.mayShow,
 		Caught: p.caught, Suspect: p.suspect, Foreign: p.foreign, PassedStart: p.start.passed, AllowedStart: p.allowedStart(),
 		Held: p.heldStatus(), Limited: p.limited(time.Now()), Singly: p.singly(), Distant: p.distant(), Window: WindowState{SpoolErr: p.spoolErr()},
+	}
+	if s.Vouched = p.exposure.Safe(s.Kept); s.Caught.Before(s.Vouched) {
+		s.Vouched = s.Caught
 	}
 	if behind := p.flowing && p.walk.Position < p.stats.SourceEnd; behind && (!s.Busy || p.ranged && p.queued < aheadQueue/2) {
 		s.TCPWindow = p.ws.linkTo(laneKey{broker: p.src.Broker, level: p.Priority()}).limit(time.Now())

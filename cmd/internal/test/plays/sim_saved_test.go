@@ -74,6 +74,14 @@ func found() []string {
 		"sites peer waves: move readers; lose; wipe; move readers",
 		// While waves were apart, the only advice about a cluster that had come back empty was to fail over to it.
 		"sites peer waves: move app; empty",
+		// The check said yes, although members that a failover had left behind kept a share group's offsets from being written.
+		"peer hasty: kill peer-1; wait 2874; slow clients new 217; wait 11; rebuild-ledger; mute new front-1; wait 2131; slow new old 57; wait 2862; lose; cut front-1 new; wait 11747; kill peer-1; wait 10; late; restart front-1; wait 32; fence old writing; switch; haunt",
+		// The instances started over with the moved ledger, and forgot a batch whose producer had no answer yet (W3).
+		"pair far same: move-ledger 21874; cut front-1 old; wait 2793; fence new silent; lose; elect new; wait 10904; kill front-1; wait 1379; wipe; detach; kill front-1; wait 357; mute new front-1; wait 331; haunt; meddle armed replace none 0",
+		// A site was cut off from clients and brokers. It then delivered an old InitProducerId, which fenced its own producer (W21).
+		"sites peer far waves hasty: mute new old; wait 2138; mute clients new; wait 369; divide; wait 20; lull 22; move readers; wait 2846; aim dc1; empty",
+		// A killed owner's checkpoint said that it had caught up, although records behind an open transaction were only in its memory.
+		"sites peer brokers far waves acks1 packed: lull 51; move readers; wait 2589; aim dc1; meddle complete create none 0; slow new old 409; wait 2182; kill front-1; wait 27; mend; move app; move readers; wait 230; aim shop; kill front-1; wait 10332; freeze peer-1 11377; wait 102; fence old writing; die old; haunt",
 	}
 }
 
@@ -127,16 +135,10 @@ func withZeroLoss() []string {
 		"sites peer zero far goon: move-ledger 17955; settle",
 		// A front's kernel kept a commit while the link was cut. Its client had left, and it ended a later transaction (W21).
 		"sites peer pair zero waves: elect new; wait 33; mute new clients; wait 14570; divide; wait 26; lull 1933; move dc1; move shop; wait 378; aim readers; freeze front-1 12256; wait 17; lose; freeze front-1 9805; wait 2310; settle; lull 3670; move readers; wait 45; aim shop; switch; wait 344; cut clients new; wait 13283; sever; probe; slow new old 291; wait 13",
-		// The check said yes, although members that a failover had left behind kept a share group's offsets from being written.
-		"peer hasty: kill peer-1; wait 2874; slow clients new 217; wait 11; rebuild-ledger; mute new front-1; wait 2131; slow new old 57; wait 2862; lose; cut front-1 new; wait 11747; kill peer-1; wait 10; late; restart front-1; wait 32; fence old writing; switch; haunt",
 		// A client sent a Produce without a batch, and the broker's INVALID_RECORD counted as a refusal by the new cluster.
 		"sites peer brokers far zero acks1: lull 166; begin-switch 160; die new; settle; hang; wait 11; lose",
-		// The instances started over with the moved ledger, and forgot a batch whose producer had no answer yet (W3).
-		"pair far same: move-ledger 21874; cut front-1 old; wait 2793; fence new silent; lose; elect new; wait 10904; kill front-1; wait 1379; wipe; detach; kill front-1; wait 357; mute new front-1; wait 331; haunt; meddle armed replace none 0",
 		// The successor had just been adopted on the lost cluster, where its predecessor had the same producer id (W32).
 		"sites peer far zero pair acks1 packed hasty kip848: settle; fence new writing; begin-switch 0; pointed; freeze front-1 13871; wait 31; settle; freeze front-1 3359; wait 13815; collapse; settle; mute old clients; mute new clients; wait 418; kill front-2; lose; haunt",
-		// A site was cut off from clients and brokers. It then delivered an old InitProducerId, which fenced its own producer (W21).
-		"sites peer far waves hasty: mute new old; wait 2138; mute clients new; wait 369; divide; wait 20; lull 22; move readers; wait 2846; aim dc1; empty",
 		// A wave's failback left out a partition that was still on its way to that wave.
 		"sites peer brokers far zero goon waves hasty kip848: switch; divide; wait 5; cut old peer-1; wait 17; sever; probe; mend; wait 107; pause orders; wait 13; crash new 0; wait 161",
 		// The lost cluster closed connections while it was down, and that counted as a refusal of the clients.
