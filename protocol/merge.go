@@ -51,7 +51,7 @@ func (b Batch) mergeable() bool { return b.producible() == nil && !b.HasDeleteHo
 // offset, base timestamp, codec, leader epoch and producer fields. It is not transactional, has a new CRC, and shares
 // no memory with the input.
 //
-// Merge checks the CRCs first and returns ErrCRC, so that a corrupt batch never gets a valid CRC. Its other errors are
+// Merge checks each CRC and returns ErrCRC, so that a corrupt batch never gets a valid CRC. Its other errors are
 // ErrCorruptBatch, ErrCodec and ErrTooLarge.
 func (r *Recoder) Merge(list []Batch) (Batch, error) {
 	codec, err := oneCodec(list)
@@ -72,9 +72,6 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 		if i > 0 && !list[i-1].Adjoins(b) || !b.mergeable() {
 			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d", ErrCorruptBatch, b.BaseOffset(), first.BaseOffset())
 		}
-		if !b.CheckCRC() {
-			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
-		}
 		size += b.Size()
 	}
 	if size > math.MaxInt32/2 {
@@ -89,6 +86,9 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	}
 	offset, latest := int32(0), first.MaxTimestamp()
 	for _, b := range list {
+		if !b.CheckCRC() { // just before the copy, which then finds the batch in the processor's cache
+			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
+		}
 		data := []byte(b[BatchHeaderSize:])
 		if b.Codec() != CodecNone {
 			out, err := r.codecs.decompress(r.plain[:0], b.Codec(), data)
