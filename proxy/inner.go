@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/network/pipe"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/priority"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
@@ -103,7 +104,7 @@ func (p *Proxy) admitInner(a arrival) (net.Conn, error) {
 	if p.draining.Load() || p.ctx.Err() != nil {
 		return nil, errEnded
 	}
-	near, far, err := p.pair()
+	near, far, err := p.innerEnds(&a)
 	if err != nil {
 		return nil, err
 	}
@@ -112,13 +113,21 @@ func (p *Proxy) admitInner(a arrival) (net.Conn, error) {
 		near.Close()
 		return nil, err
 	}
-	if a.upstream != nil { // the client is Lockstep's own, and no second session
-		a.own = transit.Wrap(near)
-		near = a.own
-	}
 	p.admit()
 	p.place(c, a)
 	return near, nil
+}
+
+// innerEnds returns the client's and the session's end of a connection. Lockstep's own clients get a pipe, because all that the
+// mirror copies passes here. A second session gets a socket pair, which keeps no memory while it is idle. There may be
+// one for each of thousands of clients.
+func (p *Proxy) innerEnds(a *arrival) (near, far net.Conn, err error) {
+	if a.upstream == nil { // a second session
+		return p.pair()
+	}
+	near, far = pipe.New()
+	a.own = transit.Wrap(near)
+	return a.own, far, nil
 }
 
 // tellProgress lets a client in this process know that its broker is sending. It gets no byte of an answer that is buffered

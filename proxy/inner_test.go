@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"io"
 	"net"
 	"sync"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/priority"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
@@ -43,4 +45,38 @@ func TestTheCopyOfProtectedPartitionsWaitsForNoMemory(t *testing.T) {
 	require.EqualValues(t, 1, p.budget.waiting.Load())
 	p.budget.giveBack(16 << 20)
 	answered(backlog)
+}
+
+// The mirror stops reading when its own memory is used up. The rest of the answer must then stay in the broker's socket.
+func TestTheProxyDoesNotReadAheadForItsOwnClient(t *testing.T) {
+	proxytest.LeakCheck(t)
+	const size = 16 << 20
+	p := testProxy(t, scriptedBroker(t, hugeAnswers(size, 0)), nil)
+	asks := func() net.Conn {
+		in := &inner{route: &route{cluster: p.destination.cluster, handler: asksWhole()}, ids: &sync.Map{}}
+		a := arrival{listener: &listener{p: p, inner: in}, brokerID: bootstrap, name: "mirror"}
+		var err error
+		a.upstream, err = p.dialAddr(t.Context(), nil, "broker:9092", true)
+		require.NoError(t, err)
+		c, err := p.admitInner(a)
+		require.NoError(t, err)
+		require.NoError(t, c.SetDeadline(time.Now().Add(testPatience)))
+		_, err = c.Write(request(protocol.KeyFetch, 4, 1, nil, nil))
+		require.NoError(t, err)
+		eventually(t, "the pipe is full", func() bool { held, _ := p.engine.Held(); return held >= eventloop.ChunkBytes })
+		return c
+	}
+
+	slow := asks()
+	answer, err := readFrame(slow)
+	require.NoError(t, err)
+	want := make([]byte, 1<<20)
+	pattern(want, 0)
+	require.True(t, bytes.Equal(bytes.Repeat(want, size/len(want)), answer[4:]))
+	require.NoError(t, slow.Close())
+	_, peak := p.engine.Held()
+	require.LessOrEqual(t, peak, int64(eventloop.ReadBufferBytes+eventloop.ChunkBytes))
+
+	require.NoError(t, asks().Close())
+	eventually(t, "a client that leaves in the middle of an answer ends its session", func() bool { return p.engine.Connections() == 0 })
 }

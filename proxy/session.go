@@ -46,7 +46,7 @@ type session struct {
 
 	client   eventloop.Conn
 	upstream eventloop.Conn // nil until it is connected
-	own      *transit.Conn  // see tellProgress
+	own      *transit.Conn  // the client's end, if the client is Lockstep's own
 	dialing  context.CancelFunc
 	depth    int
 	closed   bool
@@ -248,6 +248,9 @@ func (s *session) overMark(is *bool, c eventloop.Conn) bool {
 		return false
 	}
 	mark := s.p.budget.mark(s.p.limits().ClientOutboundMax)
+	if s.own != nil && c == s.client {
+		mark = 0 // the bytes can wait in the broker's socket, and then go into the client's buffer with a single copy
+	}
 	if *is {
 		mark /= 2
 	}

@@ -44,7 +44,7 @@ type Loop struct {
 	poller *poller // the same, or nil on a simulated network
 	conns  map[int]*sockConn
 
-	simulated int // the last number that a simulated socket has got in place of an fd
+	inMemory int // the last number that a socket in memory has got in place of an fd; it is negative, as no fd is
 
 	gone chan<- struct{} // signalled when a connection closes
 

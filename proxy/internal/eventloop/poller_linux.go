@@ -78,7 +78,7 @@ func (p *poller) Trigger(task func() error) error {
 	}
 	one := [8]byte{1}
 	for {
-		switch _, err := unix.Write(p.wake, one[:]); {
+		switch _, err := rawio.Write(p.wake, one[:]); {
 		case err == nil, errors.Is(err, unix.EAGAIN): // it is readable
 			return nil
 		case !errors.Is(err, unix.EINTR):
@@ -137,7 +137,7 @@ func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IO
 // run runs the queued tasks.
 func (p *poller) run() error {
 	var count [8]byte
-	_, _ = unix.Read(p.wake, count[:]) // reset first, so that a later Trigger wakes the loop again
+	_, _ = rawio.Read(p.wake, count[:]) // reset first, so that a later Trigger wakes the loop again
 	p.mu.Lock()
 	tasks := p.tasks
 	p.tasks = nil

@@ -1,0 +1,240 @@
+// Package pipe connects a goroutine with an event loop of the same process, without the kernel.
+//
+// A socket pair copies each byte twice, and allocates pages for it in between. A pipe copies it once if the reader is already
+// waiting, because the writer then fills the reader's own buffer. Unlike net.Pipe, it has calls that never wait, and a
+// buffer, so that a small message takes one call on each side.
+package pipe
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/network"
+)
+
+// BufferBytes is how much each end holds for a reader that is not waiting. An end keeps that memory until it is closed.
+const BufferBytes = 32 << 10
+
+// New returns the two ends of a pipe. They are alike, and report errors as sockets do.
+func New() (network.Socket, network.Socket) {
+	mu, now := new(sync.Mutex), time.Now()
+	a, b := &end{mu: mu, received: now}, &end{mu: mu, received: now}
+	a.peer, b.peer, a.changed.L, b.changed.L = b, a, mu, mu
+	return a, b
+}
+
+type end struct {
+	mu   *sync.Mutex // guards both ends
+	peer *end
+
+	// lent is the buffer of a Read that waits, or nil. Its length is the part that the peer has filled. The bytes in unread
+	// come after those, so unread is empty while lent has room.
+	lent     []byte
+	unread   bytes.Buffer
+	received time.Time
+
+	shut, closed    bool // it writes no more; it reads no more either
+	reset           bool // the peer reads an error instead of the end of the stream
+	readBy, writeBy time.Time
+	changed         sync.Cond
+	notify          func()
+}
+
+// wake tells whoever uses this end that a call may no longer have to wait. mu is held.
+func (e *end) wake() {
+	if e.changed.Broadcast(); e.notify != nil {
+		e.notify()
+	}
+}
+
+// wait returns after the next wake, or at the deadline. mu is held.
+func (e *end) wait(deadline time.Time) {
+	if !deadline.IsZero() {
+		defer time.AfterFunc(time.Until(deadline), func() {
+			e.mu.Lock() // so the broadcast can't come before Wait
+			defer e.mu.Unlock()
+			e.changed.Broadcast()
+		}).Stop()
+	}
+	e.changed.Wait()
+}
+
+// read is TryRead. mu is held.
+func (e *end) read(b []byte) (int, error) {
+	switch had := e.unread.Len(); {
+	case e.closed:
+		return 0, net.ErrClosed
+	case had > 0:
+		if had == BufferBytes {
+			e.peer.wake()
+		}
+		return e.unread.Read(b)
+	case e.peer.reset:
+		return 0, syscall.ECONNRESET
+	case e.peer.shut:
+		return 0, nil
+	}
+	return 0, syscall.EAGAIN
+}
+
+// write is TryWrite. mu is held.
+func (e *end) write(bufs ...[]byte) (done int, _ error) {
+	to := e.peer
+	switch {
+	case e.closed:
+		return 0, net.ErrClosed
+	case e.shut || to.closed:
+		return 0, syscall.EPIPE
+	case to.unread.Len() == BufferBytes:
+		return 0, syscall.EAGAIN
+	}
+	for _, b := range bufs {
+		direct := min(len(b), cap(to.lent)-len(to.lent))
+		taken := min(len(b), direct+BufferBytes-to.unread.Len())
+		to.lent = append(to.lent, b[:direct]...)
+		to.unread.Write(b[direct:taken])
+		done += taken
+	}
+	to.received = time.Now()
+	to.wake()
+	return done, nil
+}
+
+func (e *end) TryRead(b []byte) (int, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.read(b)
+}
+
+func (e *end) TryWrite(bufs ...[]byte) (int, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.write(bufs...)
+}
+
+func (e *end) Read(b []byte) (int, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for !passed(e.readBy) {
+		switch n, err := e.read(b); {
+		case n > 0 || len(b) == 0 && !e.closed:
+			return n, nil
+		case err == nil:
+			return 0, io.EOF
+		case !errors.Is(err, syscall.EAGAIN):
+			return 0, failed("read", err)
+		}
+		if n := e.lend(b); n > 0 {
+			return n, nil
+		}
+	}
+	return 0, failed("read", os.ErrDeadlineExceeded)
+}
+
+// lend waits like wait, and returns how much of b the peer has filled meanwhile. mu is held.
+func (e *end) lend(b []byte) (filled int) {
+	if e.lent != nil { // another Read waits too
+		e.wait(e.readBy)
+		return 0
+	}
+	e.lent = b[:0:len(b)]
+	e.wait(e.readBy)
+	filled, e.lent = len(e.lent), nil
+	return filled
+}
+
+func (e *end) Write(b []byte) (done int, _ error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for !passed(e.writeBy) {
+		n, err := e.write(b[done:])
+		switch done += n; {
+		case err != nil && !errors.Is(err, syscall.EAGAIN):
+			return done, failed("write", err)
+		case done == len(b):
+			return done, nil
+		}
+		e.wait(e.writeBy)
+	}
+	return done, failed("write", os.ErrDeadlineExceeded)
+}
+
+func passed(deadline time.Time) bool { return !deadline.IsZero() && !time.Now().Before(deadline) }
+
+// failed wraps an error as package net does. franz-go decides by these types whether to try a request again.
+func failed(op string, err error) error {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		err = os.NewSyscallError(op, errno)
+	}
+	return &net.OpError{Op: op, Net: address{}.Network(), Err: err}
+}
+
+// change runs f under the lock, and then wakes both ends.
+func (e *end) change(f func()) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	f()
+	e.wake()
+	e.peer.wake()
+}
+
+func (e *end) CloseWrite() error {
+	e.change(func() { e.shut = true })
+	return nil
+}
+
+func (e *end) Close() error {
+	e.change(e.close)
+	return nil
+}
+
+func (e *end) Reset() { e.change(func() { e.reset = true; e.close() }) }
+
+func (e *end) close() { e.shut, e.closed, e.unread, e.notify = true, true, bytes.Buffer{}, nil }
+
+func (e *end) Poll() network.Events {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	gone, hungUp := e.closed || e.peer.closed, e.closed || e.peer.shut
+	return network.Events{Read: e.unread.Len() > 0 || hungUp, Write: e.peer.unread.Len() < BufferBytes || gone, HungUp: hungUp, Failed: gone}
+}
+
+func (e *end) Notify(f func()) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.notify = f
+}
+
+func (e *end) LastReceived() time.Time {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.received
+}
+
+func (e *end) setDeadlines(t time.Time, which ...*time.Time) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for _, deadline := range which {
+		*deadline = t
+	}
+	e.changed.Broadcast()
+	return nil
+}
+
+func (e *end) SetDeadline(t time.Time) error      { return e.setDeadlines(t, &e.readBy, &e.writeBy) }
+func (e *end) SetReadDeadline(t time.Time) error  { return e.setDeadlines(t, &e.readBy) }
+func (e *end) SetWriteDeadline(t time.Time) error { return e.setDeadlines(t, &e.writeBy) }
+func (*end) Retransmits() bool                    { return false }
+func (*end) LocalAddr() net.Addr                  { return address{} }
+func (*end) RemoteAddr() net.Addr                 { return address{} }
+
+type address struct{}
+
+func (address) Network() string { return "pipe" }
+func (address) String() string  { return "pipe" }

@@ -1,0 +1,45 @@
+package eventloop
+
+import (
+	"sync"
+
+	"github.com/panjf2000/gnet/v2/pkg/netpoll"
+
+	"github.com/lockstep-kafka/lockstep/internal/network"
+)
+
+// taskQueue takes the place of a poller on a simulated network, whose sockets post their events as tasks.
+type taskQueue struct {
+	net   network.Simulated
+	woken chan struct{}
+
+	mu    sync.Mutex
+	tasks []func() error
+}
+
+func (q *taskQueue) Close() error { return nil }
+
+func (q *taskQueue) Trigger(task func() error) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.tasks = append(q.tasks, task); len(q.tasks) == 1 {
+		q.woken <- struct{}{} // it has room, because Polling takes the wake-up before the tasks
+	}
+	return nil
+}
+
+func (q *taskQueue) Polling(func(int, netpoll.IOEvent, netpoll.IOFlags) error) error {
+	for {
+		<-q.woken
+		q.net.AwaitCPU()
+		q.mu.Lock()
+		tasks := q.tasks
+		q.tasks = nil
+		q.mu.Unlock()
+		for _, task := range tasks {
+			if err := task(); err != nil {
+				return err
+			}
+		}
+	}
+}
