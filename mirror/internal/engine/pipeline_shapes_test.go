@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -95,6 +96,47 @@ func TestAMirrorCatchesUpWhateverItsBatchesLookLike(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A write takes only a millisecond here, but each of these backlogs would take 40 s if it were written batch by batch.
+func TestALongBacklogIsMergedForAQuickDestinationToo(t *testing.T) {
+	const backlog = 40_000
+	fill := func(l *fakeLog, appendTime bool) {
+		for i := range int64(backlog) {
+			l.append(batchtest.Batch{Base: i, N: 1, Pad: 1000, LogTime: appendTime, MaxTS: 1000 + i}.Bytes())
+		}
+	}
+	nearby := func(t *bubble.T, b *fakeBroker) {
+		t.Net.SetLink("test", "rack", simnet.Link{Delay: time.Millisecond / 2})
+		t.Net.SetLink("rack", "test", simnet.Link{Delay: time.Millisecond / 2})
+		b.dial = t.Net.Host("rack", "writer").DialContext
+	}
+	bubble.Sub(t, "LogAppendTime", func(t *bubble.T) {
+		r := mergingRig(t, 0)
+		r.src.cuts, r.tuning.FetchPartitionMaxBytes = true, 128<<10
+		r.src.with("t", 0, func(l *fakeLog) { fill(l, true) })
+		nearby(t, r.dst)
+		r.start()
+		r.reached(0, backlog)
+		r.same(0)
+		require.Less(t, len(r.produced(0)), backlog/20)
+	})
+	bubble.Sub(t, "the rebuild of a compacted log", func(t *bubble.T) {
+		a, b := newSite(t, "A"), newSite(t, "B")
+		b.compact, b.tuning.FetchPartitionMaxBytes = true, 128<<10
+		a.phys.cuts = true
+		a.phys.with("t", 0, func(l *fakeLog) { fill(l, false) })
+		nearby(t, b.phys)
+		b.mirrors(a)
+		shaken{}.awaitSame(t, a, b)
+		var first, both int
+		b.phys.with("t", 0, func(l *fakeLog) { l.land(rawBatch{n: 1}.bytes()); first = len(l.batches) })
+		a.write(1)
+		shaken{}.awaitSame(t, a, b)
+		require.True(t, b.rebuilt())
+		b.phys.with("t", 0, func(l *fakeLog) { both = len(l.batches) })
+		require.Less(t, both-first, backlog/20)
+	})
 }
 
 func TestTheStatusSaysWhyBatchesGoSingly(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -52,26 +53,36 @@ func (p *Pipeline) beginGathering(records []byte) {
 			p.trips, p.gathered.Eager = [2]time.Duration{way, way}, chunks.Compressed
 		}
 	}
-	p.merging, p.gathered.ChainEnd, p.gathered.Bound, p.behind = p.merges(), p.walk.ChainEnd, 0, 0
+	p.behind = batchesUpTo(records, p.stats.SourceEnd)
+	p.merging, p.gathered.ChainEnd, p.gathered.Bound = p.merges(), p.walk.ChainEnd, 0
 	if p.shadowing() {
 		p.gathered.Bound = p.shown.VEnd // where a downstream mirror mostly stands
 	}
-	first, _, err := protocol.NextBatch(records)
-	if err != nil {
-		return
-	}
-	if first.LogAppendTime() {
+	if first, _, err := protocol.NextBatch(records); err == nil && first.LogAppendTime() {
 		p.gathered.Times = p.ws.SplitsTimes != nil && p.ws.SplitsTimes()
 	}
-	if p.trip() > slowTrip {
-		p.behind = int(min((p.stats.SourceEnd-first.BaseOffset())/max(first.NextOffset()-first.BaseOffset(), 1), math.MaxInt16))
+}
+
+// batchesUpTo estimates how many batches the source has from the first of records up to the offset end. It goes by several of them,
+// because the first may be a marker before large batches.
+func batchesUpTo(records []byte, end int64) int {
+	const sample = 16
+	var n, base, next int64
+	for b := range window.Batches(records) {
+		if n == 0 {
+			base = b.BaseOffset()
+		}
+		if n, next = n+1, b.NextOffset(); n == sample {
+			break
+		}
 	}
+	return int(min(float64(max(end-base, 0))*float64(n)/float64(max(next-base, 1)), math.MaxInt16))
 }
 
 // gather queues c, or holds it back to merge it with the following chunks. The caller must call endGathering after the
 // last one. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
-	if p.gathered.Pressed = p.pressed(); p.gathered.Pressed && c.Batch == nil && p.gathered.Size() > 0 && p.skipped.Next == 0 {
+	if p.gathered.Pressed = p.backlogged() && p.mayPress(); p.gathered.Pressed && c.Batch == nil && p.gathered.Size() > 0 && p.skipped.Next == 0 {
 		p.skipped = c // the next batch may be merged across it
 		return nil
 	}

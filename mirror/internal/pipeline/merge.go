@@ -9,9 +9,9 @@ import (
 // merges reports whether batches may be merged. There are two exceptions apart from KeepBatches. After an unclean
 // election on the source, a cut inside a merged batch would hide its earlier records until they are mirrored again. And
 // in a shadow, a downstream mirror that stands between two merged batches would have to go back to the first, because a
-// batch can only be appended whole (F8). That is the lesser evil only with a slow destination. mu is held.
+// batch can only be appended whole (F8). That is the lesser evil only with a slow destination or a long backlog. mu is held.
 func (p *Pipeline) merges() bool {
-	return !p.ws.Tuning.KeepBatches && !p.ws.Unclean(p.topic) && (!p.shadowing() || p.gathered.Eager >= chunks.Compressed)
+	return !p.ws.Tuning.KeepBatches && !p.ws.Unclean(p.topic) && (!p.shadowing() || p.gathered.Eager >= chunks.Compressed || p.backlogged())
 }
 
 // Merges reports whether batches that the owner appends may be merged.
@@ -80,10 +80,11 @@ func (p *Pipeline) mayPress() bool {
 	return p.merging && !p.unmerged && (p.compacted || !p.ws.Tuning.NoNewHeaders)
 }
 
-// pressed reports whether the round trips of separate batches would keep the partition behind. mu is held.
-func (p *Pipeline) pressed() bool {
+// backlogged reports whether the round trips of separate batches would keep the partition behind. Quick writes add up to that as
+// slow ones do. mu is held.
+func (p *Pipeline) backlogged() bool {
 	n := len(p.queue) + max(p.coming, p.behind)
-	return n >= fewToPress && p.trip()*time.Duration(n) >= pressingLag && p.mayPress()
+	return n >= fewToPress && p.trip()*time.Duration(n) >= pressingLag
 }
 
 // singly says why a long queue of small batches is written one by one, or returns "". mu is held.

@@ -26,7 +26,7 @@ type queuing struct {
 	refetched  bool             // see mergeFor
 	regathered bool             // the same
 	coming     int              // how many batches a window has released into the answer that is taken in
-	behind     int              // about how many the source has from that answer on, if the destination is slow
+	behind     int              // about how many the source has from that answer on
 	trips      [2]time.Duration // what the last two writes took
 	takenAt    time.Time        // when the batch in flight was handed to its writer
 }
