@@ -3,12 +3,11 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/diverged"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -25,59 +24,11 @@ destination's topic and ledger directly, with the configuration's credentials; n
 and open transactions are left out.
 
 It also finds the records that somebody has written past the proxy while the topic was mirrored. They have the origin
-"direct", the brokers' own offset, and the epoch -1.`
+"direct", the brokers' own offset, and the epoch -1.
 
-// each scans the selected partitions in order.
-func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s *diverged.Partition) error) error {
-	ctx := cmd.Context()
-	_, opts, err := d.load(ctx)
-	if err != nil {
-		return err
-	}
-	cl, err := kgo.NewClient(opts...)
-	if err != nil {
-		return fmt.Errorf("client for the destination: %w", err)
-	}
-	defer cl.Close()
-	return withView(ctx, opts, func(v *ledger.View) error {
-		if d.awaitFailback(v, sittingOf(ctx).other) {
-			fmt.Fprintf(cmd.ErrOrStderr(), "%s Run %s first, and then this command again: only the failback cuts the records that the source lacks.\n",
-				markWarning, (&partitionFlags{sel: d.sel}).suggest("failback").Hint())
-		}
-		all, err := d.choose(v.All())
-		if err != nil {
-			return err
-		}
-		r := diverged.NewReader(cl)
-		for _, p := range all {
-			s, err := r.Current(ctx, v, p)
-			if err != nil {
-				return err
-			}
-			if err := f(p, s); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// awaitFailback reports whether a selected partition has not followed the other cluster since clients left it in a failover.
-// If it has never been a copy, only the other cluster's ledger knows it. there may be nil.
-func (d *partitionFlags) awaitFailback(here, there *ledger.View) bool {
-	selected := func(p *ledger.Partition) bool {
-		return p.Record != nil && d.takesTopic(p.Topic) && d.takesPartition(p.Partition) && (d.sel.Mirror == "" || d.sel.Mirror == p.Record.Mirror)
-	}
-	kept := func(p *ledger.Partition) bool { return selected(p) && here.Role(p).Kept() }
-	original := func(p *ledger.Partition) bool {
-		if !selected(p) || p.Mark() == 0 || here.Partition(p.Topic, p.Partition) != nil {
-			return false
-		}
-		clients := here.Clients(p.Record.Mirror)
-		return clients.Unfenced && !clients.Here
-	}
-	return slices.ContainsFunc(here.All(), kept) || there != nil && slices.ContainsFunc(there.All(), original)
-}
+A record counts only with evidence that the cluster in use lacks it. So after a switch, the command waits until the mirror back
+has compared the logs. While a copy is behind, it may ask the source too. If a partition can't be judged, the command finishes
+the others, names it, and fails.`
 
 func divergedListCommand() *cobra.Command {
 	var d partitionFlags
@@ -94,7 +45,7 @@ func divergedListCommand() *cobra.Command {
 				diverged.Range
 			}
 			rows, foreign := []row{}, 0
-			err := d.each(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
+			open, err := d.each(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 				rs, err := s.Ranges(cmd.Context())
 				for _, r := range rs {
 					rows = append(rows, row{p.Topic, p.Partition, r})
@@ -106,7 +57,14 @@ func divergedListCommand() *cobra.Command {
 				return err
 			}
 			if asJSON {
-				return printJSON(cmd.OutOrStdout(), map[string]any{"ranges": rows, "unknown_batches": foreign})
+				answer := map[string]any{"ranges": rows, "unknown_batches": foreign}
+				if len(open) > 0 {
+					answer["unjudged"] = open
+				}
+				return errors.Join(printJSON(cmd.OutOrStdout(), answer), unjudgedError(open))
+			}
+			if len(rows) == 0 && len(open) > 0 {
+				return unjudgedError(open)
 			}
 			if len(rows) == 0 && foreign == 0 {
 				a := newAnswer(cmd, "No cut has left records behind.")
@@ -131,7 +89,7 @@ func divergedListCommand() *cobra.Command {
 				a.entry(markWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). Rows with the origin direct were written past the proxy, and show the brokers' offsets", foreign))
 			}
 			a.say("To save them, run %s.", d.suggest("diverged export").With("--output", "cut.jsonl").Hint())
-			return a.print()
+			return errors.Join(a.print(), unjudgedError(open))
 		},
 	}
 	d.flags(cmd)
@@ -155,10 +113,11 @@ transaction with commit, the offset of its marker. The import needs that to reco
 ` + exitCodes,
 	}
 	return d.exporting(cmd, func(ctx context.Context, to *json.Encoder) error {
-		return d.each(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
+		open, err := d.each(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 			return s.Each(ctx, func(r diverged.Record) error {
 				return to.Encode(diverged.Line{Topic: p.Topic, Partition: p.Partition, Record: r})
 			})
 		})
+		return errors.Join(err, unjudgedError(open))
 	})
 }

@@ -38,7 +38,8 @@ record is chosen if it matches all the flags given; the bounds are inclusive.
 
 Each transaction also notes in the ledger which records it holds. So you may interrupt the command, repeat it, and make choices
 that overlap. It also skips the records that were imported on the mirror's source, or appended as late records on either side.
-It skips those that an idempotent producer has sent again after the failover, and says how many.
+It skips those that the cluster has at their own offsets, and those that an idempotent producer has sent again after the
+failover, and says how many.
 
 What a transaction has written to the selected partitions is imported all or none, so one that the other flags choose only in
 part is skipped. After a failover, exactly-once applications repeat the transactions that were cut. Add --skip-transactions then,
@@ -175,7 +176,7 @@ func printImported(cmd *cobra.Command, n diverged.Imported, im *diverged.Import)
 	}
 	skipped(n.NotChosen, "the flags don't choose")
 	skipped(n.SentAgain, "producers have sent again")
-	skipped(n.Shown, "the mirror has copied since the export")
+	skipped(n.Shown, "the cluster already has at their own offsets")
 	skipped(n.Before, "an import or append has already written or found here")
 	skipped(n.OnSource, "an import or append has already written or found on the mirror's source")
 	if im.SkipTransactions {

@@ -1,8 +1,10 @@
 package diverged
 
 import (
+	"context"
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"testing"
@@ -204,4 +206,47 @@ func TestNewer(t *testing.T) {
 	require.False(t, newer(1, 2))
 	require.True(t, newer(3, epoch.MaxGeneration))
 	require.False(t, newer(epoch.MaxGeneration, 3))
+}
+
+// Just after a switch, the mirror back has an entry for a partition before it has taken the log over.
+func TestALogWithoutSpansIsNotJudged(t *testing.T) {
+	x := &phys{t: t}
+	x.native(0, "a0", "a1")
+	log := &memlog.Log{All: x.batch, End: x.p}
+	f, err := newScan(&ledger.Record{State: epoch.StateLogAlignment}, nil, false).run(t.Context(), log)
+	require.NoError(t, err)
+	require.Empty(t, f.dead)
+	require.Zero(t, f.unknown)
+	require.ErrorIs(t, f.unjudged, ErrNotCompared)
+}
+
+// A failback has cut back to offset 1 for a transaction, although both logs were the same up to offset 3. Nothing is copied again yet.
+func TestOnlyTheSourceKnowsWhatACopyHasNotReached(t *testing.T) {
+	x := &phys{t: t}
+	for _, value := range []string{"a0", "shared1", "open2", "lost3"} {
+		x.native(0, value)
+	}
+	log := &memlog.Log{All: x.batch, End: x.p}
+	r := &ledger.Record{Cut: &ledger.Cut{From: 1, Same: 3, End: 4}, Log: epoch.Log{
+		Spans: []epoch.Span{{Kind: epoch.Native, PEnd: -1}, {Kind: epoch.Mirrored, Gen: 1, VStart: 1, PStart: 4, PEnd: -1}},
+		Chain: epoch.Chain{{Epoch: 0, Start: 0}}, LastGen: 1,
+	}}
+	list := func(down error) (values []string, unjudged error) {
+		f, err := newScan(r, nil, false).run(t.Context(), log)
+		require.NoError(t, err)
+		f.onSource = func(_ context.Context, id identity) (bool, error) { return id.v == 1, down }
+		require.NoError(t, f.each(t.Context(), log, func(r Record) error {
+			values = append(values, string(r.Value))
+			return nil
+		}))
+		return values, f.unjudged
+	}
+	values, unjudged := list(nil)
+	require.Equal(t, []string{"open2", "lost3"}, values)
+	require.NoError(t, unjudged)
+
+	down := errors.New("connection refused")
+	values, unjudged = list(down)
+	require.Equal(t, []string{"lost3"}, values)
+	require.ErrorIs(t, unjudged, down)
 }

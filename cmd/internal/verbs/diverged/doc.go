@@ -9,5 +9,8 @@
 // Every committed record of a dead batch is reported (found.go), with two exceptions that both need a proof: the live
 // log has the same record (live.go), or it has had it until retention or the cleaner came (branch.go).
 //
-// [Import] writes the records of an export back as new ones.
+// A record is reported only with evidence that the cluster in use lacks it. A log that no mirror has cut yet gives none
+// (pending.go), and where a copy is behind, only its source can tell (lookup.go).
+//
+// [Import] writes the records of an export back as new ones. It doesn't trust the file, and looks each record up first.
 package diverged

@@ -22,6 +22,9 @@ type found struct {
 	dead      []dead
 	branch    *branch
 	unknown   int // batches whose virtual offsets are unknown
+	// onSource asks the source whether it has a record. It is nil if the partition is no copy.
+	onSource func(context.Context, identity) (bool, error)
+	unjudged error // why some records can't be judged, and are left out
 }
 
 // errFar ends a read when the next dead batch is far ahead.
@@ -54,6 +57,9 @@ func (f *found) each(ctx context.Context, physical writeback.Log, each func(Reco
 				return err
 			}
 			met[id] = true
+			if !f.lacking(ctx, d, id) {
+				return context.Cause(ctx)
+			}
 			return each(RecordOf(r, d.origin))
 		})
 	}
@@ -78,6 +84,34 @@ func (f *found) each(ctx context.Context, physical writeback.Log, each func(Reco
 		}
 	}
 	return nil
+}
+
+// lacking reports whether there is evidence that the cluster in use lacks a record which the live log doesn't show.
+func (f *found) lacking(ctx context.Context, d *dead, id identity) bool {
+	switch {
+	case f.onSource == nil: // this cluster is the one in use
+		return true
+	case d.origin == Direct: // it has never been anywhere else
+		return true
+	case id.v < f.live.end(): // the mirror has gone past its offset
+		return true
+	case f.cutAsUnshared(d, id.v):
+		return true
+	}
+	// The mirror may be about to copy it again.
+	has, err := f.onSource(ctx, id)
+	if err != nil {
+		f.unjudged = fmt.Errorf("the copy is behind, and the source can't be asked: %w", err)
+		return false
+	}
+	return !has
+}
+
+// cutAsUnshared reports whether a start has cut a record because the source's log ended before it. A start also cuts records that
+// the source has: all of a log that it replaces, and those that follow the first of a transaction which it can't keep (R7).
+func (f *found) cutAsUnshared(d *dead, v int64) bool {
+	cut := f.branch.record.Cut
+	return d.origin == Native && !d.earlier && cut != nil && v >= cut.Same
 }
 
 // removed reports whether the record at offset v of a dead batch may lack a live copy because retention or the cleaner

@@ -36,7 +36,7 @@ type Import struct {
 	sources map[string]*Source // by mirror
 	splits  writeback.Splits
 	retries map[partkey.Key]*writeback.Retries
-	shown   shown
+	here    *lookup
 	risks   risks
 }
 
@@ -54,7 +54,7 @@ type Imported struct {
 	Before    int64 `json:"written_before"`    // settled here, by an import or an append of late records
 	OnSource  int64 `json:"written_on_source"` // the same, on the other side
 	SentAgain int64 `json:"sent_again"`        // by their producers
-	Shown     int64 `json:"shown"`             // at their own offsets, because the export came before the mirror had caught up
+	Shown     int64 `json:"shown"`             // at their own offsets, so they had never diverged
 	NotChosen int64 `json:"not_chosen"`
 	Split     int64 `json:"split"` // chosen, but not with the rest of their transactions
 	// Compacted were skipped in the CompactedTopics, and BesideCompacted in other topics, because transactions tie them to those.
@@ -81,7 +81,7 @@ func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
 		return Imported{}, err
 	}
 	defer im.cl.Close()
-	im.shown = shown{reader: NewReader(im.cl), view: im.View, of: map[partkey.Key]*Partition{}}
+	im.here = newLookup(im.cl)
 	if err := im.readConfigs(ctx); err != nil {
 		return Imported{}, err
 	}
@@ -275,17 +275,16 @@ func (im *Import) unwritten(ctx context.Context, here *writeback.Written, r writ
 // judge decides about a record that was not written back yet, and counts it.
 func (im *Import) judge(ctx context.Context, stop *ledger.Record, r writeback.Record, n *Imported) (fate, error) {
 	k := partkey.Of(r.Topic, r.Partition)
-	if stop.Log.Chain.At(r.Offset) == r.LeaderEpoch && r.LeaderEpoch >= 0 {
-		if is, err := im.shown.has(ctx, k, r.Offset, r.LeaderEpoch, r.Content()); is || err != nil {
-			n.Shown++
-			return skip, err
-		}
+	shown, err := im.shows(ctx, stop, identity{r.Offset, r.LeaderEpoch, r.Content()})
+	if shown || err != nil {
+		n.Shown++
+		return skip, err
 	}
 	for _, again := range im.retries[k].Find(r) {
 		// The source's retry counts only if the mirror has brought it here.
 		is, err := !again.OnSource, error(nil)
 		if !is {
-			is, err = im.shown.has(ctx, k, again.Offset, again.Epoch, again.Content)
+			is, err = im.shows(ctx, stop, identity{again.Offset, again.Epoch, again.Content})
 		}
 		if is || err != nil {
 			n.SentAgain++
@@ -312,6 +311,24 @@ func (im *Import) judge(ctx context.Context, stop *ledger.Record, r writeback.Re
 		return write, nil
 	}
 	return skip, nil
+}
+
+// shows reports whether clients find a record here at its own offset. An export of an earlier release may have taken such records for
+// diverged ones, even with the origin direct and without their leader epoch.
+func (im *Import) shows(ctx context.Context, stop *ledger.Record, id identity) (bool, error) {
+	if id.epoch >= 0 && stop.Log.Chain.At(id.v) > id.epoch { // a later leader has written that offset here
+		return false, nil
+	}
+	virtual := &stop.Log
+	if virtual.Open() == nil { // see original
+		virtual = nil
+	}
+	k := partkey.Of(stop.Topic, stop.Partition)
+	shown, err := im.here.shows(ctx, k, virtual, id)
+	if err != nil {
+		return false, fmt.Errorf("%s: %w", k, err)
+	}
+	return shown, nil
 }
 
 // stopped returns the ledger record of a record's partition, if clients may write to it.
@@ -359,31 +376,4 @@ func (im *Import) onSource(ctx context.Context, mirror string, r writeback.Recor
 		return false, err
 	}
 	return s.written.Has(r.Record)
-}
-
-// shown looks records up in the destination's live logs. It scans a partition when it is first asked about it.
-type shown struct {
-	reader *Reader
-	view   *ledger.View
-	of     map[partkey.Key]*Partition
-	last   *Partition
-}
-
-func (s *shown) has(ctx context.Context, k partkey.Key, v int64, e int32, c writeback.Content) (_ bool, err error) {
-	p := s.of[k]
-	if p == nil {
-		entry := s.view.Partition(k.Topic, k.Partition)
-		if entry == nil {
-			return false, fmt.Errorf("%s has left the ledger", k)
-		}
-		if p, err = s.reader.Partition(ctx, entry); err != nil {
-			return false, err
-		}
-		s.of[k] = p
-	}
-	if s.last != nil && s.last != p { // only one partition keeps records in memory
-		s.last.found.live.loaded, s.last.found.live.contents = nil, nil
-	}
-	s.last = p
-	return p.found.shows(ctx, p.log, v, e, c)
 }

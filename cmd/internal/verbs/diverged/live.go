@@ -39,6 +39,14 @@ func (l *live) add(h epoch.Batch, at place, size int) {
 
 func (l *live) interrupt() { l.open = false }
 
+// end returns the virtual offset after the last live batch, or 0.
+func (l *live) end() int64 {
+	if len(l.runs) == 0 {
+		return 0
+	}
+	return l.runs[len(l.runs)-1].vEnd
+}
+
 // shows reports whether the live log has a record with this offset, leader epoch and content. The first two alone would
 // not do, because a topic that was created again uses them a second time.
 func (f *found) shows(ctx context.Context, physical writeback.Log, v int64, e int32, content writeback.Content) (bool, error) {

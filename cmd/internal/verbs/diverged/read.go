@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/writeback"
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -17,38 +18,85 @@ import (
 
 // Reader reads the destination physically, with Lockstep's own credentials. It is not safe for concurrent use.
 type Reader struct {
-	cl    *kgo.Client
-	stops rescue.Stops // nil until they are read
+	cl      *kgo.Client
+	stops   rescue.Stops // nil until they are read
+	connect Connect
+	sources map[string]*source // by mirror
 }
 
-// NewReader returns a reader that uses cl, which must connect to the destination's brokers and not to a proxy.
-func NewReader(cl *kgo.Client) *Reader { return &Reader{cl: cl} }
+// Connect returns the options of a client of a mirror's source, which sees the offsets that clients see there.
+type Connect func(ctx context.Context, mirror string) ([]kgo.Opt, error)
 
-// Partition scans one mirror partition as p describes it. That is enough to look its live records up.
-func (r *Reader) Partition(ctx context.Context, p *ledger.Partition) (*Partition, error) {
-	return r.partition(ctx, p, func() (*ledger.Record, error) { return p.Record, nil })
+// source is a mirror's source. After an error it is not asked again, because each question could take long.
+type source struct {
+	*lookup
+	err error
 }
 
-// Current is Partition for a caller that wants the dead records while a mirror may run. view must follow the ledger.
-func (r *Reader) Current(ctx context.Context, view *ledger.View, p *ledger.Partition) (*Partition, error) {
-	return r.partition(ctx, p, func() (*ledger.Record, error) { return newestRecord(ctx, view, partkey.Of(p.Topic, p.Partition)) })
+// NewReader returns a reader that uses cl, which must connect to the destination's brokers and not to a proxy. It calls connect
+// only if a source has to be asked.
+func NewReader(cl *kgo.Client, connect Connect) *Reader {
+	return &Reader{cl: cl, connect: connect, sources: map[string]*source{}}
 }
 
-func (r *Reader) partition(ctx context.Context, p *ledger.Partition, newest func() (*ledger.Record, error)) (*Partition, error) {
-	out := &Partition{key: partkey.Of(p.Topic, p.Partition), log: writeback.LogOf(r.cl, p.Topic, p.Partition)}
-	err := p.Err
-	if err == nil {
-		out.found, err = settled(p.Record, func(rec *ledger.Record) (*found, error) {
-			if rec != p.Record {
-				r.stops = nil // the change may have been a stop or a start
-			}
-			return r.scan(ctx, rec, out.log)
-		}, newest)
+// Close closes the connections to the sources.
+func (r *Reader) Close() {
+	for _, s := range r.sources {
+		if s.lookup != nil {
+			s.cl.Close()
+		}
 	}
+}
+
+// Current scans a mirror partition for its dead records, while a mirror may run. view must follow the ledger.
+func (r *Reader) Current(ctx context.Context, view *ledger.View, p *ledger.Partition) (*Partition, error) {
+	out := &Partition{key: partkey.Of(p.Topic, p.Partition), log: writeback.LogOf(r.cl, p.Topic, p.Partition)}
+	if p.Err != nil {
+		return nil, fmt.Errorf("%s: %w", out.key, p.Err)
+	}
+	scan := func(rec *ledger.Record) (*found, error) {
+		if rec != p.Record {
+			r.stops = nil // the change may have been a stop or a start
+		}
+		return r.scan(ctx, rec, out.log)
+	}
+	f, err := settled(p.Record, scan, func() (*ledger.Record, error) { return newestRecord(ctx, view, out.key) })
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, err)
 	}
+	rec := f.branch.record
+	if rec.State != epoch.StateStopped {
+		f.onSource = func(ctx context.Context, id identity) (bool, error) { return r.onSource(ctx, rec.Mirror, out.key, id) }
+	}
+	if p.Record.Log.Open() != nil && Uncut(view, p) { // without a span, the scan has seen whether there are any records
+		f.unjudged = ErrNotCompared
+	}
+	out.found = f
 	return out, nil
+}
+
+func (r *Reader) onSource(ctx context.Context, mirror string, k partkey.Key, id identity) (has bool, _ error) {
+	s := r.sources[mirror]
+	if s == nil {
+		s = r.dial(ctx, mirror)
+		r.sources[mirror] = s
+	}
+	if s.err == nil {
+		has, s.err = s.shows(ctx, k, nil, id)
+	}
+	return has, s.err
+}
+
+func (r *Reader) dial(ctx context.Context, mirror string) *source {
+	opts, err := r.connect(ctx, mirror)
+	if err != nil {
+		return &source{err: err}
+	}
+	cl, err := kgo.NewClient(opts...)
+	if err != nil {
+		return &source{err: err}
+	}
+	return &source{lookup: newLookup(cl)}
 }
 
 // mostScans is more than a failback with a rebuild needs.
@@ -130,6 +178,9 @@ type Partition struct {
 // Unknown returns the number of batches whose virtual offsets are unknown. They were written past the proxy, or belong to
 // a native span whose description is gone.
 func (p *Partition) Unknown() int { return p.found.unknown }
+
+// Unjudged returns why the partition may have more diverged records than [Partition.Each] has found, or nil.
+func (p *Partition) Unjudged() error { return p.found.unjudged }
 
 // Each calls f for every diverged record in physical order, so the oldest history comes first. The record is valid only
 // during the call.

@@ -112,7 +112,10 @@ func (s *scan) take(b protocol.Batch) {
 	case h.Stamped && h.Flags&epoch.FlagHidden != 0:
 		s.opening(b)
 		return
-	case h.P < s.begins() && fill.Is(b): // a broker's crash can bring it back
+	case (h.P < s.begins() || len(s.log.Spans) == 0) && fill.Is(b): // a broker's crash can bring it back
+		return
+	case len(s.log.Spans) == 0: // the mirror has not taken the log over, so the source may have all of it
+		s.unjudged = ErrNotCompared
 		return
 	case v == epoch.Invalid:
 		s.unknown++

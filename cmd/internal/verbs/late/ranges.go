@@ -174,6 +174,7 @@ func (s *Source) copiesFromHere(l *look, topic string) (copies bool) {
 
 var (
 	errRecreated = errors.New("the source's topic was deleted and created again, so its records belong to another topic")
+	errHeld      = errors.New("the clients use the source, or a switch is under way, so none of its records is late: `lockstep status` shows where the clients are")
 	errSilent    = errors.New("the source does not answer for the partition: run the command again when it has a leader there")
 )
 
@@ -190,6 +191,8 @@ func (s *Source) stoppedRange(l *look, r *ledger.Record) Range {
 		g.Err = fmt.Errorf("source.bootstrap leads to cluster %s, but the partition was mirrored from %s", l.meta.Cluster, r.SourceCluster)
 	case latenote.SeenOf(s.View, r).Over, l.ledger != nil && latenote.FailedBack(s.Self, r, l.ledger.Partition(r.Topic, r.Partition)):
 		g.FailedBack = true
+	case s.View.Held(s.View.Partition(r.Topic, r.Partition)): // the source's newer records are the clients' ordinary ones
+		g.Err = errHeld
 	case unread != nil: // it may say that the source has failed back, and its records are then our own
 		g.Err = unread
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):
