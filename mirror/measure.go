@@ -26,7 +26,17 @@ type measured struct {
 	elsewhere bool                   // other instances had partitions
 	roster    active.Cursor
 	seen      active.Cursor
+	covered   *listedTopics        // the list in which the last comparison found no uncopied topic, or nil
 	single    map[partkey.Key]bool // those that a glance measures even if they have not changed
+}
+
+// entry looks a partition up among the entries. The view may have newer ones, for which a verdict on these has no readings.
+func (m *measured) entry(topic string, partition int32) *ledger.Partition {
+	i, found := slices.BinarySearchFunc(m.entries, partkey.Of(topic, partition), compareEntry)
+	if !found {
+		return nil
+	}
+	return m.entries[i]
 }
 
 // Measure returns, for each mirror, what a failover would cost those of the entries that this instance owns. It asks no
@@ -38,6 +48,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 		last := &s.measured
 		last.mu.Lock()
 		last.entries, last.mine, last.homes, last.single = entries, mine, [ledger.Partitions]int{}, map[partkey.Key]bool{}
+		last.covered = nil
 		last.roster, last.seen = s.engine.Roster(), s.engine.Now()
 		own := make([]*ledger.Partition, 0, len(entries)/len(m.sources))
 		last.elsewhere = false
@@ -51,7 +62,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 				last.elsewhere = true
 			}
 		}
-		out = append(out, s.sample(own, judged.Vouched{}, now))
+		out = append(out, s.sample(own, judged.Vouched{}, last.entry, now))
 		last.mu.Unlock()
 	}
 	return out
@@ -101,7 +112,7 @@ func (s *source) glance(mine [ledger.Partitions]bool, now time.Time) (_ judged.S
 		rest.Partitions += n
 	}
 	slices.SortFunc(own, func(a, b *ledger.Partition) int { return compareEntry(a, partkey.Of(b.Topic, b.Partition)) })
-	return s.sample(own, rest, now), true
+	return s.sample(own, rest, s.m.opts.View.Partition, now), true
 }
 
 func compareEntry(e *ledger.Partition, k partkey.Key) int {
@@ -113,7 +124,7 @@ func (s *source) measures(e *ledger.Partition) bool {
 }
 
 // sample measures some sorted entries, and notes which of them a glance has to measure again. The lock of measured is held.
-func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, now time.Time) judged.Sample {
+func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, entry entryLookup, now time.Time) judged.Sample {
 	x := judged.Sample{
 		Mirror: s.o.Name, Quiet: probeSilence + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
 		SourceQuota: s.engine.Workers().SourceQuota.Throttles(now), DestinationQuota: s.engine.Workers().DestQuota.Throttles(now),
@@ -146,7 +157,7 @@ func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, now time.T
 			s.measured.single[partkey.Of(e.Topic, e.Partition)] = true
 		}
 	}
-	s.addUncovered(&x, s.measured.elsewhere, now)
+	s.addUncovered(&x, s.cover(&x, entry, now), s.measured.elsewhere, now)
 	return x
 }
 

@@ -29,9 +29,11 @@ type common struct {
 	chores  *kgo.Client    // see [source.forChores]; it is client if there are no waves
 	poll    *poller
 	listing together.Recent[topicList]
-	led     sourceLedger
-	theirs  atomic.Pointer[follower]
-	groupIO *groups.Common // nil if groups are not synced
+	// sourceTopics has the newest answer of listing, or of watchTopics.
+	sourceTopics sourceTopics
+	led          sourceLedger
+	theirs       atomic.Pointer[follower]
+	groupIO      *groups.Common // nil if groups are not synced
 
 	groupConfigsTurn, quotasTurn turn.Turn // see [entitySync]
 }
@@ -100,6 +102,7 @@ func (c *common) run(ctx context.Context) {
 	}
 	wg.Go(func() { first.engine.WatchDirect(ctx, first.o.Refresh, beside...) })
 	wg.Go(func() { c.poll.run(ctx) })
+	wg.Go(func() { c.watchTopics(ctx) })
 	wg.Go(func() { c.followLimits(ctx) })
 	if len(beside) > 0 { // the waves' look-ups don't take turns, so their start leaves many connections in the pools
 		wg.Go(func() {
@@ -153,6 +156,9 @@ type topicList struct {
 func (c *common) listTopics(ctx context.Context, since time.Time) (_ *ask.Picture, arrived time.Time, _ error) {
 	l, _, err := c.listing.Get(ctx, time.Now, since, func() (topicList, error) {
 		all, err := askMetadata(ctx, c.client, nil)
+		if err == nil {
+			c.sourceTopics.note(all)
+		}
 		return topicList{all, time.Now()}, err
 	})
 	if err != nil {

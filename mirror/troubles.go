@@ -24,7 +24,7 @@ func (s *source) noteIdleIncludes(listed kadm.TopicDetails) {
 
 // addUncovered names the reasons why topics may be missing from a sample whose partitions are well. elsewhere says that
 // other instances mirror partitions.
-func (s *source) addUncovered(x *judged.Sample, elsewhere bool, now time.Time) {
+func (s *source) addUncovered(x *judged.Sample, lacking []uncopied, elsewhere bool, now time.Time) {
 	for _, topic := range s.grownSinceStop(now) {
 		x.Findings.Add("topic", topic, judged.Trouble{
 			Kind: judged.KindLate, Title: "with new partitions on the source", Cause: "somebody has added them on the old cluster since the failover, and may write to them",
@@ -35,7 +35,7 @@ func (s *source) addUncovered(x *judged.Sample, elsewhere bool, now time.Time) {
 	if !spare && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }) {
 		return // the mirror has failed over, or has a greater trouble
 	}
-	s.addUnfollowed(x)
+	s.addUnfollowed(x, lacking)
 	if idle, ok := s.m.warnings.idle.Load(s.o.Name); ok {
 		for _, i := range idle.([]topicrules.Idle) {
 			t := judged.Trouble{
@@ -53,29 +53,21 @@ func (s *source) addUncovered(x *judged.Sample, elsewhere bool, now time.Time) {
 	if st := s.topics.State(); st.Err != nil && now.Sub(st.At) > 2*s.o.Refresh+x.Quiet {
 		x.Findings.Add("", "", judged.Trouble{
 			Kind: judged.KindSource, Title: "new topics are not looked for", Cause: st.Err.Error(), Command: problem.Run("check"),
-			Remedy: "The verdict covers only the topics and partitions that are known. Test connections and rights.",
+			Remedy: "Test connections and rights.",
 		})
 	}
 }
 
 // addUnfollowed names the selected topics of the source that no partition stands for, although nothing has failed.
-func (s *source) addUnfollowed(x *judged.Sample) {
-	if s.m.opts.View.Clients(s.o.Name).Here {
-		return // the clients have left the source
-	}
-	all := s.topics.State().Topics
-	var names []string
-	for name, t := range all {
-		if t.Barred() || s.topics.Displaced(t) {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	for _, name := range names {
-		if all[name].Barred() {
-			x.Findings.Add("topic", name, judged.Retired(s.o.Name, name))
-		} else {
-			x.Findings.Add("topic", name, judged.Displaced(name))
+func (s *source) addUnfollowed(x *judged.Sample, lacking []uncopied) {
+	for _, u := range lacking {
+		switch {
+		case s.topics.Bars(u.topic):
+			x.Findings.Add("topic", u.topic, judged.Retired(s.o.Name, u.topic))
+		case s.topics.Displaces(u.topic):
+			x.Findings.Add("topic", u.topic, judged.Displaced(u.topic))
+		case u.trouble.Kind != "":
+			x.Findings.Add("topic", u.topic, u.trouble)
 		}
 	}
 }

@@ -60,8 +60,8 @@ func Displaced(topic string) Trouble {
 // Retired describes a topic of the source whose copy was deleted after its failover.
 func Retired(mirror, topic string) Trouble {
 	return Trouble{
-		Kind: KindTopicDeleted, Title: "not mirrored since its deletion here", Cause: "it was deleted on the destination after its failover, but the source still has it",
-		Remedy:  "The verdict doesn't cover it. List it in topics.exclude, or mirror it again.",
+		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored since its deletion here", Cause: "it was deleted on the destination after its failover, but the source still has it",
+		Remedy:  "List it in topics.exclude, or mirror it again.",
 		Command: problem.Run("failback --mirror", mirror, "--topic", topic),
 	}
 }

@@ -152,6 +152,7 @@ func join(c *Census, reports []*Report, now time.Time) *joined {
 		}
 	}
 	j.uncovered(left[:])
+	j.Coverage = CoverageOf(reports, c.Name, now)
 	j.figures(now)
 	return j
 }
@@ -203,26 +204,49 @@ func (j *joined) figures(now time.Time) {
 	if j.census.measured == 0 || j.census.stopping > 0 || trimmed {
 		j.safe, j.AtLeast = time.Time{}, true
 	}
-	if j.AtLeast && j.LossRecords == 0 {
-		j.LossRecords, j.LossBytes = -1, -1
-	}
-	// An offset can't stand beyond the records that are here.
-	j.groups.Safe, j.GroupsOff = earliest(j.groups.Safe, j.safe), j.groups.Off
-	j.LossSeconds, j.GroupsBackSeconds, j.UnheardSeconds = Age(j.safe, now), Age(j.groups.Safe, now), Age(j.heard, now)
+	j.GroupsOff = j.groups.Off
+	j.UnheardSeconds = Age(j.heard, now)
 	j.unheard = !j.alive && j.UnheardSeconds >= SilentAfter.Seconds()
 	if j.hearing == 0 && j.away != "" && (j.census.measured > 0 || len(j.States) == 0) {
 		j.sourceAway()
 	}
-	if j.census.measured == 0 || j.findings.blocks() {
-		return
+	// An offset can't stand beyond the records that are here.
+	j.groups.Safe = earliest(j.groups.Safe, j.safe)
+	if j.census.measured > 0 && !j.findings.blocks() {
+		j.addBehind(now)
 	}
+	j.safe = earliest(j.safe, j.Coverage.Until())
+	j.groups.Safe = earliest(j.groups.Safe, j.safe)
+	j.LossSeconds = Age(j.safe, now)
+	j.GroupsBackSeconds = Age(j.groups.Safe, now)
+	uncounted := j.Coverage.Uncopied > 0 || j.Coverage.Listed.IsZero()
+	j.AtLeast = j.AtLeast || uncounted
+	if uncounted || j.AtLeast && j.LossRecords == 0 {
+		j.LossRecords, j.LossBytes = -1, -1
+	}
+}
+
+// addBehind names the first of the times that is too old.
+func (j *joined) addBehind(now time.Time) {
 	describe := j.census.Run("describe")
-	if now.Sub(j.safe) > MaxLoss {
+	back := now.Sub(j.groups.Safe)
+	switch c := j.Coverage; {
+	case now.Sub(j.safe) > MaxLoss:
 		j.findings.Add("", "", Trouble{
 			Kind: KindBehind, Blocks: true, Title: "copy not confirmed", Command: describe,
 			Cause: "some partitions have not been seen at the source's end within the last " + Duration(MaxLoss.Seconds()),
 		})
-	} else if back := now.Sub(j.groups.Safe); !j.GroupsOff && back > groupsWarned {
+	case now.Sub(c.Listed) > MaxLoss:
+		j.findings.Add("", "", Trouble{
+			Kind: KindSource, Blocks: true, Title: "new topics are not seen", Command: problem.Run("check"),
+			Cause: "the source has not listed its topics within the last " + Duration(MaxLoss.Seconds()), Remedy: "Test connections and rights.",
+		})
+	case now.Sub(c.Until()) > MaxLoss:
+		j.findings.Add("", "", Trouble{
+			Kind: KindUnmeasured, Blocks: true, Title: plural.Of(c.Uncopied, "topic") + " not copied", Command: describe,
+			Cause: "the mirror selects " + c.Topics() + ", but the copy has not begun",
+		})
+	case !j.GroupsOff && back > groupsWarned:
 		j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Cause == j.groups.Why })
 		j.findings.add("", "", j.groups.Why == "", Trouble{
 			Kind: KindGroups, Blocks: back > MaxGroupsBack, Title: "group offsets not in step", Command: describe.With("--groups"),
@@ -258,14 +282,15 @@ func overall(mirrors []Mirror) Verdict {
 	})
 	v, meant := first.Verdict, []Mirror{first}
 	for _, m := range mirrors {
-		if v.State != Ready || m.State != Ready || m.Name == first.Name {
+		if m.State == FailedOver || m.Name == first.Name {
+			continue
+		}
+		v.addLoss(&m.Verdict) // the text may be about one mirror, but the figures are about all
+		if v.State != Ready {
 			continue
 		}
 		meant = append(meant, m)
-		v.Topics, v.Partitions = v.Topics+m.Topics, v.Partitions+m.Partitions
-		v.LossRecords, v.LossBytes, v.AtLeast = Add(v.LossRecords, m.LossRecords), Add(v.LossBytes, m.LossBytes), v.AtLeast || m.AtLeast
-		v.LossSeconds, v.UnheardSeconds = worst(v.LossSeconds, m.LossSeconds), worst(v.UnheardSeconds, m.UnheardSeconds)
-		v.GroupsBackSeconds, v.GroupsOff = worst(v.GroupsBackSeconds, m.GroupsBackSeconds), v.GroupsOff && m.GroupsOff
+		v.UnheardSeconds = worst(v.UnheardSeconds, m.UnheardSeconds)
 		v.Text, v.Advice, v.Command = v.Headline+": "+v.cost(v.Headline), "", nil
 		if v.Next.Command.Ours() && v.Next.Command[1] == "switch" { // it would move only one of them
 			v.Next = Step{Text: "The waves' lines below say which of them can move."}
@@ -278,4 +303,16 @@ func overall(mirrors []Mirror) Verdict {
 		v.despite(m.serious)
 	}
 	return v
+}
+
+// addLoss adds the figures of another mirror.
+func (v *Verdict) addLoss(other *Verdict) {
+	v.Topics += other.Topics
+	v.Partitions += other.Partitions
+	v.LossSeconds = worst(v.LossSeconds, other.LossSeconds)
+	v.LossRecords = Add(v.LossRecords, other.LossRecords)
+	v.LossBytes = Add(v.LossBytes, other.LossBytes)
+	v.AtLeast = v.AtLeast || other.AtLeast
+	v.GroupsBackSeconds = worst(v.GroupsBackSeconds, other.GroupsBackSeconds)
+	v.GroupsOff = v.GroupsOff && other.GroupsOff
 }

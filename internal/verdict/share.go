@@ -75,6 +75,8 @@ type Sample struct {
 	Vouched                       Vouched  // further partitions
 	Findings                      Findings // about whole topics and the mirror
 	Empty                         bool     // the source was looked at, and has no topic that can be mirrored
+	Coverage                      Coverage
+	Uncopied                      []string // all topics that Coverage counts, sorted
 
 	gain float64 // of all partitions, which take turns
 }
@@ -115,6 +117,7 @@ type Share struct {
 	Findings Findings  `json:"findings,omitempty"`
 	Backlog  Backlog   `json:"backlog,omitzero"`
 	Empty    bool      `json:"empty,omitempty"`
+	Coverage Coverage  `json:"coverage,omitzero"` // an earlier release doesn't give it
 }
 
 // Report holds an instance's shares by mirror. Instances exchange reports through the ledger.
@@ -133,7 +136,7 @@ func (r *Report) Arrived(now time.Time) {
 	}
 	r.At = now
 	for name, s := range r.Shares {
-		for _, t := range []*time.Time{&s.Safe, &s.Stored, &s.Heard, &s.Groups.Safe} {
+		for _, t := range []*time.Time{&s.Safe, &s.Stored, &s.Heard, &s.Groups.Safe, &s.Coverage.Listed, &s.Coverage.Since} {
 			if !t.IsZero() {
 				*t = t.Add(-ahead)
 			}
@@ -142,10 +145,13 @@ func (r *Report) Arrived(now time.Time) {
 	}
 }
 
-// Sum sums the sample up. For partitions that this process has not measured yet, it takes the times from earlier
+// Sum sums the sample up. What this process has not measured yet, it takes from earlier
 // reports. So the loss stays known if an instance dies together with the source.
 func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
-	sh := Share{Safe: now, Stored: now, Away: s.Away, Alive: s.Alive, Groups: s.Groups, Findings: s.Findings, Empty: s.Empty}
+	sh := Share{Safe: now, Stored: now, Away: s.Away, Alive: s.Alive, Groups: s.Groups, Findings: s.Findings, Empty: s.Empty, Coverage: s.Coverage}
+	if sh.Coverage.Listed.IsZero() {
+		sh.Coverage = newestCoverage(earlier, s.Mirror)
+	}
 	if v := &s.Vouched; v.Partitions > 0 {
 		sh.Homes, sh.Mirrored, sh.Safe, sh.Stored, sh.Heard = v.Homes, v.Partitions, v.Safe, v.Safe, v.Heard
 	}

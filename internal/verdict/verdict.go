@@ -2,7 +2,7 @@
 //
 // Each instance measures the partitions that it owns, and sums its [Sample] up as a [Share] (share.go, causes.go,
 // progress.go).
-// [Judge] joins the shares of all instances with the ledger (judge.go, ledger.go), chooses the headline and the next step
+// [Judge] joins the shares of all instances with the ledger (judge.go, ledger.go, coverage.go), chooses the headline and the next step
 // (situation.go), and words the figures (words.go).
 // The command line, the API, the metrics and the page all show that result as it is.
 package verdict
@@ -59,7 +59,7 @@ type Verdict struct {
 	// Topics and Partitions count what is not failed over yet.
 	Topics     int `json:"topics"`
 	Partitions int `json:"partitions"`
-	// LossSeconds is an upper bound: all that the source acknowledged longer ago is here.
+	// LossSeconds is an upper bound: all that the source acknowledged longer ago is here, in every topic that the mirror selects.
 	LossSeconds float64 `json:"loss_seconds"`
 	// LossRecords counts the offsets that the source has told of and that are not here. LossBytes estimates their size.
 	LossRecords int64 `json:"loss_records"`
@@ -85,8 +85,9 @@ type Mirror struct {
 	StoppedTopics  int            `json:"stopped_topics"`
 	BytesPerSecond float64        `json:"bytes_per_second"`
 	// Owners maps each ledger partition to the instance that has last reported on it.
-	Owners  map[int32]string `json:"-"`
-	Backlog Backlog          `json:"-"`
+	Owners   map[int32]string `json:"-"`
+	Backlog  Backlog          `json:"-"`
+	Coverage Coverage         `json:"-"`
 }
 
 // Result is the verdict on the whole installation.

@@ -28,7 +28,7 @@ type world struct {
 func newWorld() *world {
 	w := &world{after: func(*Facts) {}}
 	for i, s := range []*Sample{&w.a, &w.b} {
-		*s = Sample{Mirror: "dc1", Quiet: 4 * time.Second, Groups: Groups{Safe: ago(0.9)}}
+		*s = Sample{Mirror: "dc1", Quiet: 4 * time.Second, Groups: Groups{Safe: ago(0.9)}, Coverage: Coverage{Listed: ago(0.2)}}
 		for p := range int32(2) {
 			s.Partitions = append(s.Partitions, Reading{
 				Entry: &ledger.Partition{
@@ -65,6 +65,7 @@ func (w *world) facts() *Facts {
 func silence(samples ...*Sample) {
 	for _, s := range samples {
 		s.Away, s.Groups.Safe = "connection refused", ago(13)
+		s.Coverage.Listed = ago(12.2)
 		for i := range s.Partitions {
 			r := &s.Partitions[i]
 			r.Safe, r.Stored, r.Heard, r.Fetched, r.Records = ago(12.4), ago(14), ago(12), ago(12), 0
@@ -77,6 +78,7 @@ func (w *world) restart() {
 	silence(&w.a, &w.b)
 	w.earlier = w.facts().Reports
 	w.a.Groups, w.b.Groups = Groups{}, Groups{}
+	w.a.Coverage, w.b.Coverage = Coverage{}, Coverage{}
 	w.each(func(r *Reading) { *r = Reading{Entry: r.Entry, Records: -1} })
 }
 

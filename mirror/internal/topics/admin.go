@@ -42,6 +42,12 @@ func (s *Syncer) Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetai
 	return found, left
 }
 
+// Selects reports whether the mirror is meant to copy a topic of the source.
+func (s *Syncer) Selects(topic string, internal bool) bool {
+	selected, _ := s.o.Filter.Select(topic, internal)
+	return selected
+}
+
 // destination returns the destination's topic, or nil if it does not exist.
 func (s *Syncer) destination(ctx context.Context, topic string) (*kadm.TopicDetail, error) {
 	t, err := topicadmin.New(s.local.Client, s.o.Replicas).Lookup(ctx, topic)

@@ -274,6 +274,27 @@ func (s *Syncer) Notice(source Listing) {
 	}
 }
 
+// NoticeNew asks for a sync if a list of all the source's topics has selected ones, or partitions, that the last sync has not seen.
+func (s *Syncer) NoticeNew(all kadm.TopicDetails) {
+	st := s.State()
+	switch {
+	case st.look == nil, st.Err != nil: // the next sync is on its way
+		return
+	case s.Deleted(), s.local.View.Clients(s.o.Name).Here: // no client waits for a copy of this source
+		return
+	}
+	for name, t := range all {
+		if t.Err != nil || !s.Selects(name, t.IsInternal) {
+			continue
+		}
+		seen, found := st.look.Found[name]
+		if !found || seen.ID != t.ID || len(seen.Partitions) < len(t.Partitions) {
+			s.Soon()
+			return
+		}
+	}
+}
+
 // Gone reports whether the source has deleted a topic that it has listed, whether or not another has taken the name. It
 // asks the source only if the newest sync did not find that topic.
 func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {

@@ -219,10 +219,11 @@ func finding(err error) bool {
 	return errors.As(err, &t) && (!errors.As(err, &k) || !k.Retriable)
 }
 
-// Displaced reports whether the source has a selected topic that is not mirrored, because a failed-over one of another
+// Displaces reports whether the source has a selected topic that is not mirrored, because a failed-over one of another
 // origin has its name here.
-func (s *Syncer) Displaced(t *Topic) bool {
-	if !t.rested || !t.missed.IsZero() {
+func (s *Syncer) Displaces(topic string) bool {
+	t := s.State().Topics[topic]
+	if t == nil || !t.rested || !t.missed.IsZero() {
 		return false
 	}
 	l, is := lifeOf(s.local.View, t.Source.Topic), ledger.ID(t.Source.ID)
@@ -231,8 +232,30 @@ func (s *Syncer) Displaced(t *Topic) bool {
 	return l.stage == Own && !is.IsZero() && !l.Source.IsZero() && !slices.Contains(known, is)
 }
 
-// Barred reports whether the source has a selected topic that is not mirrored, because it was deleted here after its
+// Bars reports whether the source has a selected topic that is not mirrored, because it was deleted here after its
 // failover.
-func (t *Topic) Barred() bool {
-	return Reason(t.Err) == "destination_topic_deleted" && t.missed.IsZero()
+func (s *Syncer) Bars(topic string) bool {
+	t := s.State().Topics[topic]
+	return t != nil && Reason(t.Err) == "destination_topic_deleted" && t.missed.IsZero()
+}
+
+// Refuses reports whether the newest sync has refused a topic, for another reason than that it is an echo.
+func (s *Syncer) Refuses(topic string) bool {
+	err := s.Err(topic)
+	return err != nil && Reason(err) != fault.Loop
+}
+
+// KnownEcho reports whether the source has a topic only as a copy of this cluster's. Unlike [Syncer.Echoes], it asks nobody.
+func (s *Syncer) KnownEcho(topic string) bool {
+	if Reason(s.Err(topic)) != fault.Loop {
+		return false
+	}
+	theirs, _ := s.theirs.Followed()
+	if theirs == nil {
+		return true
+	}
+	// The sync may be older than a failover, since which clients write to the source's copy.
+	p := theirs.Partition(topic, 0)
+	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
+	return !stopped || s.fronted(s.local.View, topic)
 }

@@ -27,7 +27,7 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 	m.sumUp(l)
 	f.Reports = append(slices.Clone(l.others), l.own)
 	if !l.brief {
-		m.counted = verdict.Facts{LedgerFresh: f.LedgerFresh}
+		m.counted = verdict.Facts{LedgerFresh: f.LedgerFresh, Reports: f.Reports}
 		m.count(&m.counted, l, mirrors)
 	}
 	f.Mirrors, f.Clients, f.Findings = m.counted.Mirrors, m.counted.Clients, slices.Clone(m.counted.Findings)
@@ -139,7 +139,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		c.Count(e)
 		m.countUnwritable(c, e, declared, l.now)
 	}
-	m.dropEmptyWaves(f, by)
+	m.dropEmptyWaves(f, l, by)
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		if m.fills[name] == nil {
 			m.fills[name] = &verdict.FillWatch{}
@@ -160,12 +160,15 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 }
 
 // dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
-func (m *Monitor) dropEmptyWaves(f *verdict.Facts, by map[string]*verdict.Census) {
+func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdict.Census) {
 	declared, filled := m.o.Control.Declared(), map[string]bool{}
 	for _, d := range declared {
 		filled[d.Whole] = filled[d.Whole] || by[d.Name] != nil && !by[d.Name].Empty()
 	}
 	for _, d := range declared {
+		if verdict.CoverageOf(f.Reports, d.Name, l.now).Uncopied > 0 {
+			continue // the source has its first topic
+		}
 		if c := by[d.Name]; c != nil && c.Empty() && d.Whole != "" && (d.Whole != d.Name || filled[d.Whole]) && !m.pair.hasTopics(d.Name) {
 			delete(by, d.Name)
 			for _, t := range m.o.Clients(d.Name) { // a failover moves their clients too

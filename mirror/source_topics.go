@@ -1,0 +1,120 @@
+package mirror
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+)
+
+// No bound on the loss can be younger than the last list of the source's topics, because a topic that was created since may have
+// records. So the list is asked for far more often than metadata_refresh, which also covers the configs.
+
+// The pause between two lists grows with the source's partitions. The longest keeps the bound below the ten seconds of the alert.
+const (
+	listPauseLeast, listPauseMost = 500 * time.Millisecond, 5 * time.Second
+	listPauseEach                 = 500 * time.Microsecond
+)
+
+// sourceTopics remembers the newest list of all topics of a source. It is safe for concurrent use.
+type sourceTopics struct {
+	mu     sync.Mutex
+	newest *listedTopics
+}
+
+// listedTopics is one list. Nothing in it changes.
+type listedTopics struct {
+	asked      time.Time
+	cluster    string
+	topics     map[string]listedTopic
+	partitions int
+}
+
+// listedTopic is a topic in a list.
+type listedTopic struct {
+	id         ledger.ID
+	partitions int32
+	internal   bool
+	growth     []growth // oldest first
+}
+
+// growth says that a topic had only so many partitions at a time. It had none before it was created.
+type growth struct {
+	partitions int32
+	at         time.Time
+}
+
+// createdAfter returns a time at which a partition did not exist yet, or zero if all lists have had it.
+func (t listedTopic) createdAfter(partition int32) time.Time {
+	for _, g := range slices.Backward(t.growth) {
+		if g.partitions <= partition {
+			return g.at
+		}
+	}
+	return time.Time{}
+}
+
+// get returns nil before the first list.
+func (s *sourceTopics) get() *listedTopics {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.newest
+}
+
+// note takes an answer about all topics, unless a later question has been answered already.
+func (s *sourceTopics) note(all *ask.Picture) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before := s.newest
+	if before != nil && all.Asked.Before(before.asked) {
+		return
+	}
+	next := &listedTopics{asked: all.Asked, cluster: all.Cluster, topics: make(map[string]listedTopic, len(all.Topics))}
+	for name, t := range all.Topics {
+		now := listedTopic{id: ledger.ID(t.ID), partitions: int32(len(t.Partitions)), internal: t.IsInternal}
+		if before != nil && before.cluster == next.cluster {
+			now = before.follow(name, now)
+		}
+		next.topics[name] = now
+		next.partitions += int(now.partitions)
+	}
+	s.newest = next
+}
+
+// follow gives a topic of the next list its growth.
+func (l *listedTopics) follow(name string, now listedTopic) listedTopic {
+	was, listed := l.topics[name]
+	switch {
+	case listed && now.partitions == 0: // the broker has answered with an error, which tells nothing new
+		return was
+	case !listed, was.id != now.id:
+		now.growth = []growth{{0, l.asked}}
+	case now.partitions > was.partitions:
+		now.growth = append(slices.Clip(was.growth), growth{was.partitions, l.asked})
+	default:
+		now.growth = was.growth
+	}
+	return now
+}
+
+// watchTopics lists the source's topics until ctx ends, and has new ones mirrored at once.
+func (c *common) watchTopics(ctx context.Context) {
+	for pause := listPauseLeast; backoff.Sleep(ctx, pause); {
+		limited, cancel := transit.WithTimeout(ctx, metadataLimit, c.chores)
+		all, err := askMetadata(limited, c.chores, nil)
+		cancel()
+		if err != nil {
+			continue // the poller reports a source that doesn't answer, and the bound grows meanwhile
+		}
+		c.sourceTopics.note(all)
+		for _, s := range c.parts {
+			s.topics.NoticeNew(all.Topics)
+		}
+		pause = min(max(time.Duration(c.sourceTopics.get().partitions)*listPauseEach, listPauseLeast), listPauseMost)
+	}
+}
