@@ -153,7 +153,10 @@ func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, entry entr
 		if p == nil || p.Idle() {
 			r.Unlisted, r.SourceError = s.whyIdle(e)
 		}
-		if omits || !r.Plain(now) {
+		if r.AwaitsGroups(x.Groups) {
+			r.Created = s.sourceTopics.createdAfter(e.Topic, e.Partition)
+		}
+		if omits || !r.Plain(now) || r.AwaitsGroups(x.Groups) {
 			s.measured.single[partkey.Of(e.Topic, e.Partition)] = true
 		}
 	}

@@ -66,6 +66,15 @@ func (s *sourceTopics) get() *listedTopics {
 	return s.newest
 }
 
+// createdAfter is [listedTopic.createdAfter] in the newest list.
+func (s *sourceTopics) createdAfter(topic string, partition int32) time.Time {
+	list := s.get()
+	if list == nil {
+		return time.Time{}
+	}
+	return list.topics[topic].createdAfter(partition)
+}
+
 // note takes an answer about all topics, unless a later question has been answered already.
 func (s *sourceTopics) note(all *ask.Picture) {
 	s.mu.Lock()

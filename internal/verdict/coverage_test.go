@@ -68,3 +68,15 @@ func TestTheFiguresOfAllMirrorsCoverEach(t *testing.T) {
 	require.InDelta(t, 20, got.LossSeconds, 0.01)
 	require.EqualValues(t, 24, got.LossRecords)
 }
+
+// A recopy deletes the groups' offsets with the topic, so an earlier report no longer tells how far they go back.
+func TestTheBoundOnGroupsCoversACopyThatHasJustBegun(t *testing.T) {
+	for created, want := range map[time.Time]float64{{}: -1, ago(2): 2} {
+		w := newWorld()
+		w.earlier = w.facts().Reports
+		w.a.Groups = Groups{}
+		w.a.Partitions[0].Aligned = ago(0.5)
+		w.a.Partitions[0].Created = created
+		require.InDelta(t, want, Judge(w.facts()).GroupsBackSeconds, 0.01)
+	}
+}

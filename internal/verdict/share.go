@@ -43,7 +43,14 @@ type Reading struct {
 	// Direct is when records were last found that somebody had written past the proxy. Removed is when the source was
 	// last found to have deleted records that were not mirrored yet.
 	Direct, Removed time.Time
+	// Aligned is when this process began the copy, or cut it for a failback. Created is a time at which the source did not have
+	// the partition yet.
+	Aligned, Created time.Time
 }
+
+// AwaitsGroups reports whether the copy has begun since the groups were last found in step. Its offsets may be missing then, as
+// after a recopy, whatever was known before.
+func (r *Reading) AwaitsGroups(g Groups) bool { return !g.Off && r.Aligned.After(g.Safe) }
 
 // Groups says how far the offsets of a mirror's groups are carried over.
 type Groups struct {
@@ -169,6 +176,7 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			}
 		}
 	}
+	groups := sh.Groups
 	for i := range s.Partitions {
 		r := &s.Partitions[i]
 		if r.Unselected {
@@ -178,6 +186,9 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			before := bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home])
 			r.Safe, r.Stored, sh.Heard = before.Stored, before.Stored, latest(sh.Heard, before.Heard)
 			sh.Groups.Safe = earliest(sh.Groups.Safe, before.Groups.Safe)
+		}
+		if r.AwaitsGroups(groups) {
+			sh.Groups.Safe = earliest(sh.Groups.Safe, r.Created)
 		}
 		sh.Mirrored++
 		sh.Safe, sh.Stored, sh.Heard = earliest(sh.Safe, r.Safe), earliest(sh.Stored, r.Stored), latest(sh.Heard, r.Heard)

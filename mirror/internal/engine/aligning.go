@@ -365,6 +365,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	p.pipe.Advance(pipeline.Done{Cut: &t.Position, Settled: true, Recopy: true, Window: pipeline.DropWindows})
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
+	p.aligned = time.Now()
 	p.mu.Unlock()
 	// A topic that was filled may get its own policy back, and one that is now bound to its source may get that one's id.
 	if c := p.eng.Configs; c != nil && (untouched && p.compacted && end > 0 || !untouched && anew || c.ShowsOtherID(p.topic, src.ID)) {

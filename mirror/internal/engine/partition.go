@@ -68,12 +68,13 @@ type Partition struct {
 	overtaken time.Time    // since when the source's log start lies above the position
 	probe     sourceProbe  // what a stop or a lag check heard from the source
 
-	everRan    bool  // the pipeline's tail is the end of the log
-	lastTS     int64 // the largest timestamp of the last live batch in ms, or -1
-	outside    int   // failures in a row for reasons outside of the data ([fault.Error.Outside])
-	appended   int64 // the bytes that the pipeline had appended at the last failure
-	closed     bool  // shutdown was called
-	compaction       // shadow.go
+	aligned    time.Time // when this process last began or cut the log; zero if it has not
+	everRan    bool      // the pipeline's tail is the end of the log
+	lastTS     int64     // the largest timestamp of the last live batch in ms, or -1
+	outside    int       // failures in a row for reasons outside of the data ([fault.Error.Outside])
+	appended   int64     // the bytes that the pipeline had appended at the last failure
+	closed     bool      // shutdown was called
+	compaction           // shadow.go
 }
 
 func newPartition(e *Engine, s Spec) *Partition {
