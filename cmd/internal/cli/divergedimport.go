@@ -13,6 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/diverged"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/late"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/writeback"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -48,6 +49,8 @@ or their output is there twice.
 In a compacted topic an old record replaces a newer one with its key. So without --compacted, the command skips such topics
 and the transactions that have written to them, and imports the rest.
 
+` + waitsForRetries + `
+
 Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return d.run(cmd) },
 	}
@@ -66,6 +69,18 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	f.BoolVar(&d.withoutSource, "without-source", false, "don't ask the mirror's source which records were written back or sent again there")
 	jsonFlag(cmd, &d.json)
 	return cmd
+}
+
+const waitsForRetries = `An idempotent producer may still be about to send a record again. So the command waits until each such producer has written to
+this cluster, but no longer than two minutes after the failover or after that producer's last record.`
+
+// retryWait begins a command's wait for retries.
+func retryWait(cmd *cobra.Command) writeback.Wait {
+	return writeback.Wait{Began: time.Now(), Tell: func(until time.Time) {
+		if isTerminal(cmd.ErrOrStderr()) {
+			fmt.Fprintf(cmd.ErrOrStderr(), "Waiting up to %v for producers that may still send some of these records again.\n", time.Until(until).Round(time.Second))
+		}
+	}}
 }
 
 func (d *importFlags) check() error {
@@ -119,6 +134,7 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	}
 	defer file.Close()
 	d.im.File, d.im.Destination, d.im.Selected, d.im.Chosen = file, dest, d.selected, d.chosen
+	d.im.Wait = retryWait(cmd)
 	if conf.Paired() {
 		d.im.Paired = conf.Mirrors[0].Name
 	}

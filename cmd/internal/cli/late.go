@@ -330,13 +330,13 @@ here since the failover. They are written in transactions together with a ledger
 may be interrupted and repeated. What a transaction of the source has written to the selected partitions is appended all or
 none. Consumers with read_uncommitted also see a transaction that was aborted.
 
-` + exitCodes,
+` + waitsForRetries + "\n\n" + exitCodes,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !d.named() {
 				return &usageError{errors.New("name what to append: --topic, --regex or --all")}
 			}
 			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
-				return src.Append(cmd.Context(), late.Appender{Compacted: compacted, Named: d.sel.Topics, Done: func(g late.Range, n int64) {
+				return src.Append(cmd.Context(), late.Appender{Compacted: compacted, Named: d.sel.Topics, Wait: retryWait(cmd), Done: func(g late.Range, n int64) {
 					l.rows = append(l.rows, lateRowOf(g))
 					l.rows[len(l.rows)-1].Records = n
 				}})

@@ -3,6 +3,7 @@ package cli
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -104,6 +105,7 @@ func TestATopicDeletedHereIsNotLate(t *testing.T) {
 		out := s.comesTo("status --check", exitFailedOver, "! 1 topic with new partitions on the source")
 		s.says(s.advice(out, "Cause"), 0, "has 9 records")
 		s.dst.grow("t-wide")
+		time.Sleep(2 * time.Minute) // the append would wait that long for the producer
 		s.comesTo("late append --all", 0, "Appended 9 records")
 		s.comesTo("status --check", exitFailedOver, "^[^!]*$")
 	})

@@ -137,7 +137,7 @@ func TestAnImportSkipsWhatTheMirrorHasCopiedSince(t *testing.T) {
 		s.says("failback --all", 0, "")
 		s.ready(1)
 		s.says("stop --all", 0, "Nothing is missing")
-		s.says("diverged import --all -i "+file, 0, "^Imported 0 records.\nSkipped 2 records that the mirror has copied")
+		s.says("diverged import --all -i "+file, 0, "^Imported 0 records.\nSkipped 2 records that the cluster already has")
 	})
 }
 

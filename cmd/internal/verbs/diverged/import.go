@@ -31,11 +31,13 @@ type Import struct {
 	Compacted        bool
 	SkipTransactions bool
 	DryRun           bool
+	Wait             writeback.Wait // for retries; a dry run doesn't wait
 
 	cl      *kgo.Client
 	sources map[string]*Source // by mirror
 	splits  writeback.Splits
 	retries map[partkey.Key]*writeback.Retries
+	awaited map[partkey.Key]*ledger.Record // the partitions in which retries may still arrive
 	here    *lookup
 	risks   risks
 }
@@ -118,7 +120,22 @@ func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
 	case im.DryRun || n.Records+n.SentAgain == 0:
 		return n, nil
 	}
+	err = im.awaitRetries(ctx)
+	if err != nil {
+		return Imported{}, err
+	}
 	return im.write(ctx, topics, &units)
+}
+
+func (im *Import) awaitRetries(ctx context.Context) error {
+	for k, stop := range im.awaited {
+		x := im.retries[k]
+		err := im.Wait.For(ctx, x, writeback.Moved(im.View, stop), func() error { return im.searchHere(ctx, x, stop) })
+		if err != nil {
+			return fmt.Errorf("%s: wait for records that are sent again: %w", k, err)
+		}
+	}
+	return nil
 }
 
 func (im *Import) write(ctx context.Context, topics kadm.TopicsSet, units *writeback.Units) (Imported, error) {
@@ -178,6 +195,7 @@ func (im *Import) lines(ctx context.Context, f func(*Line) error) error {
 func (im *Import) survey(ctx context.Context) error {
 	im.sources, im.splits, im.retries = map[string]*Source{}, writeback.Splits{}, map[partkey.Key]*writeback.Retries{}
 	here, stops := writeback.NewWritten(im.View), map[partkey.Key]*ledger.Record{}
+	im.awaited = map[partkey.Key]*ledger.Record{}
 	err := im.lines(ctx, func(l *Line) error {
 		if !im.Selected(l) {
 			return nil
@@ -193,6 +211,9 @@ func (im *Import) survey(ctx context.Context) error {
 				stops[k], im.retries[k] = stop, &writeback.Retries{}
 			}
 			im.retries[k].Want(r)
+			if l.Origin != Direct { // a producer at the brokers doesn't move to another cluster
+				im.awaited[k] = stops[k]
+			}
 			im.risks.add(r)
 		}
 		return nil
@@ -209,8 +230,12 @@ func (im *Import) survey(ctx context.Context) error {
 	return nil
 }
 
+func (im *Import) searchHere(ctx context.Context, x *writeback.Retries, stop *ledger.Record) error {
+	return x.Search(ctx, writeback.LogOf(im.cl, stop.Topic, stop.Partition), &stop.Log)
+}
+
 func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger.Record) error {
-	if err := x.Search(ctx, writeback.LogOf(im.cl, stop.Topic, stop.Partition), &stop.Log); err != nil {
+	if err := im.searchHere(ctx, x, stop); err != nil {
 		return err
 	}
 	source := im.sources[stop.Mirror]

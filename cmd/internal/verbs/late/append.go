@@ -23,6 +23,7 @@ type Appender struct {
 	Compacted bool
 	// Named are the topics that the operator has named. Only such a topic is filled if it was never mirrored.
 	Named []string
+	Wait  writeback.Wait // for retries
 	// Done is called for each range that could be read, with the number of records that are committed.
 	Done func(g Range, records int64)
 }
@@ -71,6 +72,8 @@ func (s *Source) Append(ctx context.Context, a Appender) (bad []Range, _ error) 
 			if why := a.refuses(g, targets[g.Topic]); why != nil && !g.empty() { // markers and aborted records don't count
 				g.Err = g.eachMissing(ctx, s.View, func(writeback.Record) error { return why })
 				g.refused = true
+			} else if g.found != nil && g.found.here != nil {
+				g.Err = a.Wait.For(ctx, &g.found.retries, writeback.Moved(s.View, g.here), func() error { return s.searchRetries(ctx, g) })
 			}
 		}
 		err := run.bundle(ctx, bundle)

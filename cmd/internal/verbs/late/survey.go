@@ -20,6 +20,7 @@ import (
 // survey is what a first read of a range has found.
 type survey struct {
 	there   writeback.Log
+	here    writeback.Log      // nil if the destination lacks the partition
 	markers map[int64][]marker // by producer id, in order
 	retries writeback.Retries
 	decided int64 // no late record below this offset waits for its marker
@@ -152,11 +153,17 @@ func (s *Source) survey(ctx context.Context, c clients, here kadm.Metadata, g *R
 	if _, exists := here.Topics[g.Topic].Partitions[g.Partition]; !exists {
 		return nil
 	}
+	g.found.here = writeback.LogOf(c.destination, g.Topic, g.Partition)
+	return s.searchRetries(ctx, g)
+}
+
+// searchRetries looks for a surveyed range's records on the destination, which must have the partition.
+func (s *Source) searchRetries(ctx context.Context, g *Range) error {
 	var l *epoch.Log
 	if p := s.View.Partition(g.Topic, g.Partition); p != nil && p.Record != nil {
 		l = &p.Record.Log
 	}
-	if err := g.found.retries.Search(ctx, writeback.LogOf(c.destination, g.Topic, g.Partition), l); err != nil {
+	if err := g.found.retries.Search(ctx, g.found.here, l); err != nil {
 		return fmt.Errorf("look here for records that were sent again: %w", err)
 	}
 	return nil

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
@@ -22,6 +24,10 @@ type Retries struct {
 	wanted map[sender]sequences
 	epoch  int32 // the lowest leader epoch of the wanted records
 	found  map[try][]Retry
+	// resumed has the producers that have written here up to their last wanted record or beyond, or under a newer epoch. Each
+	// writes in order, so none of their retries is still to come.
+	resumed map[sender]bool
+	epochs  map[int64][]int16 // of the wanted producers, by id
 }
 
 type sender struct {
@@ -29,7 +35,11 @@ type sender struct {
 	epoch int16
 }
 
-type sequences struct{ first, last int32 }
+// sequences describes a producer's wanted records.
+type sequences struct {
+	first, last int32
+	newest      time.Time // of their timestamps
+}
 
 type try struct {
 	sender
@@ -55,14 +65,21 @@ func (x *Retries) Want(r Record) {
 		return
 	}
 	if x.wanted == nil {
-		x.wanted, x.found, x.epoch = map[sender]sequences{}, map[try][]Retry{}, math.MaxInt32
+		*x = Retries{wanted: map[sender]sequences{}, epoch: math.MaxInt32, found: map[try][]Retry{}, resumed: map[sender]bool{}, epochs: map[int64][]int16{}}
 	}
 	who, n := sender{r.Producer.ID, r.Producer.Epoch}, r.Producer.Sequence
 	s, ok := x.wanted[who]
 	if !ok {
-		s = sequences{n, n}
+		s = sequences{first: n, last: n}
+		x.epochs[who.id] = append(x.epochs[who.id], who.epoch)
 	}
-	x.wanted[who], x.epoch = sequences{min(s.first, n), max(s.last, n)}, min(x.epoch, r.LeaderEpoch)
+	s.first = min(s.first, n)
+	s.last = max(s.last, n)
+	if r.Timestamp.After(s.newest) {
+		s.newest = r.Timestamp
+	}
+	x.wanted[who] = s
+	x.epoch = min(x.epoch, r.LeaderEpoch)
 }
 
 // since returns the virtual offset from which l may hold retries. A failover raises the leader epoch.
@@ -130,11 +147,22 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 	beyond := map[sender]bool{}
 	err := in.Batches(ctx, from, to, func(b protocol.Batch) error {
 		who := sender{producers.Sender(b.ProducerID()), b.ProducerEpoch()}
+		if x.epochs[who.id] == nil || b.ProducerID() < 0 || b.IsTransactional() || !counts(b) {
+			return nil
+		}
+		for _, e := range x.epochs[who.id] {
+			if e < who.epoch {
+				x.resumed[sender{who.id, e}] = true
+			}
+		}
 		s, wanted := x.wanted[who]
-		if !wanted || b.ProducerID() < 0 || b.IsTransactional() || !counts(b) {
+		if !wanted {
 			return nil
 		}
 		first, last := b.BaseSequence(), sequenceAt(b, b.LastOffsetDelta())
+		if first > last || last >= s.last {
+			x.resumed[who] = true
+		}
 		switch {
 		case first > last: // the numbers wrap in this batch
 		case last < s.first:
@@ -148,7 +176,10 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 		return Records(b, 0, func(r Record) error {
 			if p := r.Producer; p != nil && s.first <= p.Sequence && p.Sequence <= s.last {
 				at := try{who, p.Sequence}
-				x.found[at] = append(x.found[at], Retry{r.Offset, r.LeaderEpoch, r.Content(), onSource, b.LogAppendTime() && b.ProducerID() != who.id})
+				again := Retry{r.Offset, r.LeaderEpoch, r.Content(), onSource, b.LogAppendTime() && b.ProducerID() != who.id}
+				if !slices.Contains(x.found[at], again) { // a search may be repeated
+					x.found[at] = append(x.found[at], again)
+				}
 			}
 			return nil
 		})

@@ -3,11 +3,13 @@ package writeback
 import (
 	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
 )
 
@@ -47,5 +49,47 @@ func TestH19OnlyARetryIsARetry(t *testing.T) {
 		got := 0
 		require.NoError(t, Records(first.Bytes(), 0, func(r Record) error { got += len(x.Find(r)); return nil }))
 		require.Equal(t, c.want, got, name)
+	}
+}
+
+func TestH19ARetryThatIsOnItsWayIsWaitedFor(t *testing.T) {
+	first := memlog.Batch{Records: []memlog.Record{{Key: "k", Value: "v"}}, Time: 1000, Idempotent: true, Producer: 7, Sequence: 5}
+	visitor := (&producers.Stop{}).Visitor
+	for name, c := range map[string]struct {
+		moved  time.Duration       // ago
+		change func(*memlog.Batch) // what arrives after 10 s
+		waits  time.Duration
+		found  int
+	}{
+		"it arrives":                        {time.Second, func(*memlog.Batch) {}, 10 * time.Second, 1},
+		"its producer goes on without it":   {time.Second, func(b *memlog.Batch) { b.Sequence = 6 }, 10 * time.Second, 0},
+		"its producer begins a new epoch":   {time.Second, func(b *memlog.Batch) { b.Epoch, b.Sequence = 1, 0 }, 10 * time.Second, 0},
+		"only an earlier record arrives":    {time.Minute, func(b *memlog.Batch) { b.Sequence = 4 }, time.Minute, 0},
+		"only another producer writes":      {time.Minute, func(b *memlog.Batch) { b.Producer = visitor(8) }, time.Minute, 0},
+		"the failover was too long ago now": {time.Hour, func(*memlog.Batch) {}, 0, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakeclock.Test(t, func(t *testing.T) {
+				var x Retries
+				var here memlog.Log
+				require.NoError(t, Records(first.Bytes(), 0, func(r Record) error { x.Want(r); return nil }))
+				wait, searches := &Wait{Began: time.Now()}, 0
+				require.NoError(t, wait.For(t.Context(), &x, wait.Began.Add(-c.moved), func() error {
+					searches++
+					if searches == 10 {
+						next := first
+						next.Producer = visitor(7)
+						c.change(&next)
+						here.Append(next.Bytes())
+					}
+					return x.Search(t.Context(), &here, nil)
+				}))
+				require.Equal(t, c.waits, time.Since(wait.Began))
+				require.NoError(t, Records(first.Bytes(), 0, func(r Record) error {
+					require.Len(t, x.Find(r), c.found)
+					return nil
+				}))
+			})
+		})
 	}
 }

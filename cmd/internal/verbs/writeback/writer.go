@@ -2,7 +2,7 @@
 // `lockstep late append` and `lockstep diverged import`.
 //
 // [Written] knows what earlier runs have done, [Retries] what producers have sent again by themselves, and [Units] what
-// belongs into one transaction.
+// belongs into one transaction. [Wait] lets the retries arrive that are still on their way.
 package writeback
 
 import (
