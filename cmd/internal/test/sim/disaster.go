@@ -91,6 +91,7 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 		backoff.Sleep(ctx, time.Second) // the balancer drops the other site's instances
 		line = "lockstep switch --mirror " + mirrorName + " --json --lost --to " + to.name
 	}
+	r.truth.giveUp(ctx, r.other(to))
 	var rep report
 	if err := plot.Poll(ctx, 2*time.Second, func() error {
 		if rep = r.trySwitch(ctx, to.instances[0], line); rep.Outcome != "switched" {
@@ -135,11 +136,14 @@ func (r *run) empty(ctx context.Context, s plot.Step) error {
 	for _, i := range r.old.instances {
 		i.kill()
 	}
-	r.wipeDisks(r.old)
+	r.truth.change(ctx, func() { r.truth.emptied = r.old })
+	defer r.truth.change(ctx, func() { r.truth.emptied = nil })
+	r.wipeDisks(ctx, r.old)
 	if err := errors.Join(r.old.cluster.CreateTopic("fresh", 1, nil), r.mend(ctx, s)); err != nil {
 		return err
 	}
-	backoff.Sleep(ctx, 40*time.Second) // the mirror lists the source's topics twice a minute
+	backoff.Sleep(ctx, 40*time.Second) // the mirror compares the topics at least twice a minute
+	r.truth.giveUp(ctx, r.old)
 	err := plot.Poll(ctx, 5*time.Second, func() error {
 		v, err := r.verdictAt(ctx, r.new.instances[0])
 		if err != nil {
@@ -189,7 +193,7 @@ func (r *run) fetchLate(ctx context.Context, s plot.Step) error {
 	}
 	backoff.Sleep(ctx, 4*time.Second)
 	r.awaitRetries(ctx)
-	_ = r.late(ctx) // it may fail beside a cut; settle then fetches the rest
+	_ = r.writingBack(ctx, func() error { return r.late(ctx) }) // it may fail beside a cut; settle then fetches the rest
 	return nil
 }
 
@@ -216,13 +220,24 @@ func (r *run) salvage(ctx context.Context) error {
 		return nil
 	}
 	r.losses[len(r.losses)-1].until = time.Now()
+	r.truth.salvaged(ctx)
 	r.awaitRetries(ctx)
 	return r.fetchBack(ctx)
 }
 
+// writingBack lets the operators take turns at the commands that write records back.
+func (r *run) writingBack(ctx context.Context, f func() error) error {
+	err := r.writeBack.Take(ctx)
+	if err != nil {
+		return err
+	}
+	defer r.writeBack.End()
+	return f()
+}
+
 // fetchBack exports what only the old cluster has, and appends it to the new one.
 func (r *run) fetchBack(ctx context.Context) error {
-	err := plot.Poll(ctx, 10*time.Second, func() error {
+	fetch := func() error {
 		if !r.goesBack() {
 			return r.late(ctx)
 		}
@@ -234,7 +249,8 @@ func (r *run) fetchBack(ctx context.Context) error {
 			return plot.Final(plot.Faultf("cut records can't be imported", "%v", out))
 		}
 		return nil
-	})
+	}
+	err := plot.Poll(ctx, 10*time.Second, func() error { return r.writingBack(ctx, fetch) })
 	backoff.Sleep(ctx, time.Second) // so that no later loss takes these copies with it unnoticed
 	return err
 }
@@ -252,13 +268,21 @@ func (r *run) export(ctx context.Context, at *instance, verb string) (file strin
 	r.journal.mu.Lock()
 	defer r.journal.mu.Unlock()
 	for line := range strings.Lines(string(text)) {
-		var record struct{ Value []byte }
+		var record struct {
+			Topic string
+			Value []byte
+		}
 		if err := json.Unmarshal([]byte(line), &record); err != nil {
 			return "", err
 		}
 		value := string(record.Value)
-		if w := r.journal.writes[value]; w == nil || w.fate == aborted {
+		switch w := r.journal.writes[value]; {
+		case strings.Contains(record.Topic, "-aside-"): // the step that has made the topic judges it
+			continue
+		case w == nil || w.fate == aborted:
 			return "", plot.Final(plot.Faultf("an export has a record that nobody has committed", "`%s export` has %q: %v", verb, value, w))
+		case r.lastLoss.Load() == nil && !strings.HasPrefix(value, strayPrefix):
+			return "", plot.Final(plot.Faultf("an export has a record that the cluster in use has", "`%s export` has %v, and no cluster was lost", verb, w))
 		}
 		r.exported[value] = true
 		r.Count(plot.Events, "`"+verb+" export` has a record", 1)

@@ -16,6 +16,8 @@
 //	waves    with sites: the readers, the application and the transactional producers are each a wave
 //	same     same_offsets, so that topics are filled and can be detached
 //
+// With the word rash, a hasty operator runs each command the moment that Lockstep suggests it.
+//
 // These say how the producers differ:
 //
 //	acks1    another one writes with acks=1, and never retries
@@ -42,6 +44,7 @@
 //     zombie stays fenced, and its successor fences it.
 //
 // On the way, each command that Lockstep suggests must work at the first try, and so must a switch that it has called ready.
+// Each bound that a verdict shows must hold at that moment, and no export may have a record that the cluster in use has.
 // The clusters are alike, so no verdict may say that one of them refuses clients.
 // A record that came past the fronts during a planned switch is there afterwards, or the report names it and gives no assurance.
 //
@@ -75,6 +78,8 @@
 //	waves.go                       what differs with waves
 //	zeroloss.go, transactions.go   what differs with zero_loss
 //	operator.go, advice.go         the operator, who holds Lockstep to its word
+//	hasty.go                       the operator who can't wait
+//	bounds.go                      the rule for the verdict's figures
 //	offsets.go                     clients that watch offsets, and their rule
 //	losses.go, weather.go          which loss or fault explains what
 //	audit.go                       the rules

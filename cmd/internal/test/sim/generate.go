@@ -26,7 +26,20 @@ func generate(seed uint64) plot.History {
 		a.meddling()
 	}
 	a.Set("kip848", a.Has("sites") && a.IntN(3) == 0)
+	if a.IntN(5) == 0 {
+		a.creation()
+	}
+	a.Set("rash", a.IntN(2) == 0)
 	return a.History
+}
+
+// creation makes a topic after the first failover, or else at the end.
+func (a *author) creation() {
+	at := slices.IndexFunc(a.Steps, func(s plot.Step) bool { return slices.Contains([]string{"lose", "sever", "collapse", "die"}, s.Verb) })
+	if at < 0 {
+		at = len(a.Steps) - 1
+	}
+	a.Steps = slices.Insert(a.Steps, at+1, plot.NewStep("create", 1+a.IntN([]int{1000, 10000, 30000}[a.IntN(3)])))
 }
 
 // meddling lets somebody go past the fronts in one of the planned switches, or in one more at the end.

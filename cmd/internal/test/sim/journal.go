@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -87,6 +88,7 @@ func (l *loss) covers(topic string, t time.Time) bool {
 type journal struct {
 	mu         sync.Mutex
 	writes     map[string]*write
+	told       []write // the acknowledged ones, in the order of their answers
 	deliveries []delivery
 	shared     []delivery // to the share group
 	fault      error      // the first that a client has met
@@ -109,7 +111,41 @@ func (j *journal) tell(f fate, records ...*kgo.Record) {
 	for _, r := range records {
 		w := j.writes[string(r.Value)]
 		w.fate, w.told, w.offset = f, time.Now(), r.Offset
+		if f == acknowledged {
+			j.told = append(j.told, *w)
+		}
 	}
+}
+
+// acknowledgedAfter returns the acknowledged records but for the first n.
+func (j *journal) acknowledgedAfter(n int) []write {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.Clone(j.told[n:])
+}
+
+// behindTransaction reports whether a transaction that began before a record was acknowledged may have been open in its partition at
+// a time. The mirror then keeps the record in memory or in the spool, and a failover takes it from there.
+func (j *journal) behindTransaction(w write, at time.Time) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, other := range j.writes {
+		hangs := strings.HasPrefix(other.value, hangingPrefix)
+		if other.log() != w.log() || other.sent.After(w.told) || other.topic == eventsTopic && !hangs {
+			continue
+		}
+		ended := other.told
+		switch {
+		case hangs:
+			ended = other.sent.Add(2 * hangTimeout) // the coordinator looks for such transactions only now and then
+		case other.fate == unknown, other.fate == denied:
+			ended = other.sent.Add(transactionTimeout + hangTimeout)
+		}
+		if ended.After(at) {
+			return true
+		}
+	}
+	return false
 }
 
 // retries reports whether the idempotent producer still tries to write a record that it has sent before a time.

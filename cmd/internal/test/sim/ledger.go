@@ -43,9 +43,10 @@ func (r *run) moveLedger(ctx context.Context, s plot.Step) error {
 func (r *run) deleteLedger(ctx context.Context) error {
 	r.crowd.hurry(200 * time.Millisecond)
 	name := ledgerTopic
-	if r.new.unmoved {
-		name, r.new.unmoved = formerLedgerTopic, false
+	if r.new.cluster.TopicInfo(ledgerTopic) == nil { // no operator has moved it yet
+		name = formerLedgerTopic
 	}
+	r.new.unmoved = false
 	err := r.new.cluster.DeleteTopic(name)
 	backoff.Sleep(ctx, 5*time.Second)
 	return err

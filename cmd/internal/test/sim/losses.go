@@ -1,7 +1,7 @@
 package sim
 
 import (
-	"math"
+	"context"
 	"slices"
 	"time"
 
@@ -26,14 +26,7 @@ type traces struct {
 func (r *run) trace(l *loss) {
 	l.lingers = r.Steps[r.step-1].Verb == "sever"
 	for p := range int32(partitions) {
-		l.carried[p] = math.MaxInt64
-		for _, s := range []*site{r.old, r.new} {
-			var at int64
-			if g := s.cluster.GroupInfo(applicationGroup); g != nil {
-				at = g.Commits[eventsTopic][p].Offset
-			}
-			l.carried[p] = min(l.carried[p], at)
-		}
+		l.carried[p] = min(r.old.committed()[p], r.new.committed()[p])
 		for _, topic := range []string{eventsTopic, ordersTopic} {
 			if r.other(r.home(readersWave)).cluster.ShareStart(shareGroup, topic, p) < 0 {
 				l.unstarted = append(l.unstarted, place{topic, p, 0}.log())
@@ -44,7 +37,7 @@ func (r *run) trace(l *loss) {
 }
 
 // wipeDisks empties the cluster of the losses that have not been salvaged.
-func (r *run) wipeDisks(s *site) {
+func (r *run) wipeDisks(ctx context.Context, s *site) {
 	disks := map[string]bool{}
 	for _, topic := range topics() {
 		for p := range int32(partitions) {
@@ -58,7 +51,7 @@ func (r *run) wipeDisks(s *site) {
 			l.disks = disks
 		}
 	}
-	s.cluster.Wipe()
+	r.truth.wipe(ctx, s)
 }
 
 // kept is the last of a partition's records that a cluster had acknowledged before its loss, and that have survived it.

@@ -22,9 +22,14 @@ type (
 		At          time.Time
 		State, Text string
 		Command     string
-		LossSeconds float64    `json:"loss_seconds"`
-		ZeroLoss    protection `json:"zero_loss"`
-		Troubles    []struct {
+		Next        struct{ Text, Command string }
+		figures
+		Mirrors []struct {
+			Name string
+			figures
+		}
+		ZeroLoss protection `json:"zero_loss"`
+		Troubles []struct {
 			Kind, Title, Cause, Remedy, Command string
 			Blocks                              bool
 			Where                               []string
@@ -44,7 +49,10 @@ type (
 
 // copied returns the time up to which a green verdict promises a copy.
 func (v verdict) copied() time.Time {
-	return v.At.Add(-time.Duration(v.LossSeconds * float64(time.Second)))
+	if v.LossSeconds < 0 {
+		return time.Time{}
+	}
+	return v.ago(v.LossSeconds)
 }
 
 // output is what a command has printed.
@@ -72,6 +80,9 @@ func (r *run) operate(ctx context.Context, at *instance, line string) output {
 
 func (r *run) verdictAt(ctx context.Context, i *instance) (v verdict, err error) {
 	err = i.get(ctx, r.terminal, 10*time.Second, "/v1/verdict", &v)
+	if err == nil {
+		r.holdBounds(ctx, i, v)
+	}
 	for _, t := range v.Troubles {
 		if t.Kind == needs.KindRefused || t.Kind == needs.KindUnmet { // the operator would otherwise wait until it has passed
 			r.journal.fail(plot.Faultf("a false alarm about the clients", "%s says: %s", i.name, t.Cause))
@@ -193,6 +204,7 @@ func (r *run) trySwitch(ctx context.Context, at *instance, line string) (rep rep
 	}
 	r.Note("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
 	r.Count(plot.Commands, strings.Replace(strings.TrimPrefix(line, "lockstep "), " --mirror "+mirrorName+" --json", "", 1)+": "+rep.Outcome, 1)
+	r.hasty.hears(at, rep, out.stdout)
 	return rep
 }
 

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -66,6 +67,7 @@ func verbs() map[string]verb {
 		"wipe":           {"", (*run).wipe},           // a lost site will come back empty
 		"late":           {"", (*run).fetchLate},      // mends, and appends late records before anything cuts them
 		"probe":          {"", (*run).probe},          // somebody writes to the cluster that the clients don't use
+		"create":         {"N", (*run).create},        // mends, and somebody makes a topic twice at the brokers; each lives for N
 		"empty":          {"", stirred((*run).empty)}, // the old cluster comes back empty under its clients
 		"drop-ledger":    {"", (*run).dropLedger},     // somebody deletes the new cluster's ledger, and the operator imports it
 		"rebuild-ledger": {"", (*run).rebuildLedger},  // the same, but no instance is left to export it
@@ -222,7 +224,7 @@ func (r *run) mend(context.Context, plot.Step) (err error) {
 	return err
 }
 
-func (r *run) wipe(context.Context, plot.Step) error {
+func (r *run) wipe(ctx context.Context, _ plot.Step) error {
 	left := r.other(r.inUse())
 	if !left.lost {
 		return errIdle
@@ -230,9 +232,12 @@ func (r *run) wipe(context.Context, plot.Step) error {
 	for _, i := range left.instances {
 		i.kill()
 	}
-	r.wipeDisks(left)
+	r.wipeDisks(ctx, left)
 	return nil
 }
+
+// strayPrefix begins the value of a record that was written to the cluster which the clients don't use.
+const strayPrefix = "probe "
 
 func (r *run) probe(ctx context.Context, s plot.Step) error {
 	if err := r.awaitAttempt(ctx); err != nil {
@@ -242,7 +247,7 @@ func (r *run) probe(ctx context.Context, s plot.Step) error {
 	if idle.awake() == nil {
 		return errIdle
 	}
-	value := plot.NewStep("probe", r.step).String()
+	value := fmt.Sprint(strayPrefix, r.step)
 	if !r.crowd.probe(ctx, idle, value) || r.unsalvaged() || r.Has("sites") {
 		return nil
 	}

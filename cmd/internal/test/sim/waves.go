@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
@@ -25,6 +26,9 @@ const wavesKey = `waves: [{name: ` + readersWave + `, clients: {ids: ["reader-.*
 func waveNames() []string { return []string{readersWave, appWave, shopWave, mirrorName} }
 
 func waveOf(topic string) string {
+	if wave, _, aside := strings.Cut(topic, "-aside-"); aside {
+		return wave
+	}
 	return map[string]string{eventsTopic: mirrorName, ordersTopic: shopWave, outputTopic: appWave}[topic]
 }
 

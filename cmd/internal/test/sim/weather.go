@@ -11,8 +11,11 @@ import (
 // recovery is how long clients may feel a fault after its end. It outlasts their sessions, and Lockstep's leases.
 const recovery = 30 * time.Second
 
-// hangTimeout is that of the transaction which the step hang leaves open.
-const hangTimeout = 10 * time.Second
+// These describe the transaction that the step hang leaves open.
+const (
+	hangTimeout   = 10 * time.Second
+	hangingPrefix = "hanging-" // of its id and its values
+)
 
 // spell is a time in which something may disturb the clients.
 type spell struct {
@@ -32,7 +35,7 @@ type weather struct {
 func (w *weather) step(s plot.Step) (end func(idle bool)) {
 	during, after := &spell{cause: s.Verb, from: time.Now(), fault: true}, time.Duration(0)
 	switch s.Verb {
-	case "", "wait", "lull", "pointed", "mend", "settle", "late", "probe", "wipe", "drill", "verify", "aim", "fence", "haunt":
+	case "", "wait", "lull", "pointed", "mend", "settle", "late", "probe", "wipe", "drill", "verify", "aim", "fence", "haunt", "create":
 		return func(bool) {}
 	case "switch", "begin-switch", "move", "divide", "detach", "lift":
 		during.fault = false

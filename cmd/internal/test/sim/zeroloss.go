@@ -129,7 +129,7 @@ func (r *run) outlast(ctx context.Context, s plot.Step) error {
 
 // hang leaves a transaction open in front of the idempotent producer's records, which only the spool can make safe then.
 func (r *run) hang(ctx context.Context, _ plot.Step) error {
-	name := fmt.Sprint("hanging-", r.step)
+	name := fmt.Sprint(hangingPrefix, r.step)
 	cl := r.crowd.client(name, kgo.TransactionalID(name), kgo.TransactionTimeout(hangTimeout))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)

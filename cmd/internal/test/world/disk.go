@@ -41,6 +41,12 @@ func shareGroups(fake reflect.Value) reflect.Value {
 // Stored returns the records on a partition's disk at the brokers' own offsets, also aborted ones and those that Lockstep hides.
 func (c *Cluster) Stored(topic string, partition int32) []*kgo.Record {
 	c.w.Helper()
+	return c.StoredFrom(topic, partition, 0)
+}
+
+// StoredFrom is [Cluster.Stored] from one of the brokers' offsets on.
+func (c *Cluster) StoredFrom(topic string, partition int32, from int64) []*kgo.Record {
+	c.w.Helper()
 	var batches []byte
 	var start int64
 	c.inspect(func(fake reflect.Value) {
@@ -48,7 +54,7 @@ func (c *Cluster) Stored(topic string, partition int32) []*kgo.Record {
 		if !log.IsValid() {
 			return
 		}
-		start = field(log, "logStartOffset").Int()
+		start = max(from, field(log, "logStartOffset").Int())
 		dir := filepath.Join(field(fake, "storageDir").String(), "partitions", fmt.Sprintf("%s-%d", url.PathEscape(topic), partition))
 		files := field(field(fake, "fs").Elem(), "files")
 		for _, segment := range field(log, "segments").Seq2() {
