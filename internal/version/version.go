@@ -12,7 +12,7 @@ import (
 var Version string
 
 // follows is the newest release that this code includes. docs/changelog.md lists them all.
-const follows = "0.5"
+const follows = "0.6"
 
 // String names the build, as instances tell it to each other.
 func String() string {

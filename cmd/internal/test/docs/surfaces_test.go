@@ -194,6 +194,7 @@ func (s *surfaces) observed() {
 		"set --mirror dc1 --max-bytes-per-second config --json", `POST /v1/settings {"mirror":"dc1","max_bytes_per_second":"config"}`)
 	s.since(e2e.Release04, "waves --json", "GET /v1/waves")
 	s.since(e2e.Release05, "lift --json", `POST /v1/lift {"end":true}`)
+	s.since(e2e.Release06, `POST /v1/switch/logins {"mirror":"dc1"}`)
 	s.ask("list --json", "status --json", "describe --json", "describe --groups --json", "instances --json", "acls --mirror dc1 --json",
 		"verify --mirror dc1 --caught-up --json", "describe --topic missing --json", "stop", "resume --all --json", "forget nobody",
 		"GET /livez", "GET /readyz", "GET /metrics", "GET /v1/status", "GET /v1/mirrors", "GET /v1/partitions", "GET /v1/topics",

@@ -17,6 +17,7 @@ const (
 	Release03 = "75dc3f8d"
 	Release04 = "998b3c7c"
 	Release05 = "959c0bd5"
+	Release06 = "c15d51fd"
 )
 
 // Release is a row of the table in docs/changelog.md.
@@ -24,7 +25,7 @@ type Release struct{ Name, Commit string }
 
 // Releases returns all releases, the oldest first.
 func Releases() []Release {
-	return []Release{{"0.1", Release01}, {"0.2", Release02}, {"0.3", Release03}, {"0.4", Release04}, {"0.5", Release05}}
+	return []Release{{"0.1", Release01}, {"0.2", Release02}, {"0.3", Release03}, {"0.4", Release04}, {"0.5", Release05}, {"0.6", Release06}}
 }
 
 // BinaryAt builds cmd/lockstep as it was at a commit of the repository's history. A commit never changes, so the
