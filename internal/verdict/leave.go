@@ -75,7 +75,7 @@ func (res *Result) leave(f *Facts) {
 		say("Lockstep still has "+plural.Of(len(c.Clients), "client"), "Move the clients below to the brokers.")
 		res.Troubles = append(res.Troubles, Trouble{
 			Kind: KindClients, Title: plural.Of(len(c.Clients), "client") + " still here", Cause: clientList(c.Clients), Count: len(c.Clients),
-			Remedy: "Restart them with the brokers' address" + login + ". This names what those that store offsets must wait for:", Command: problem.Run("detach --check"),
+			Remedy: "Restart them with the brokers' address" + login + ". First see which of them must wait:", Command: problem.Run("detach --check"),
 		})
 	case len(c.Silent) > 0 || c.Left.IsZero():
 		say("it is not known yet who comes through Lockstep", "Look again when all instances are running.")

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -25,6 +26,9 @@ offset that is stored outside of groups would not hold yet.
 Any other topic has other offsets at the brokers, so this translates those of all consumer groups. Stop its consumers
 first, and start them at the brokers afterwards: Lockstep then refuses their reads and commits.
 
+With either kind, a group is named if its commits have metadata that may count from an offset which the detach moves.
+Such a group could skip records at the brokers, until --check no longer names it.
+
 The command reads the brokers and the ledger directly, with the configuration's credentials. It finishes the topics
 that are ready, and names the others. If it is interrupted, run it again or undo it.
 
@@ -37,7 +41,8 @@ type detachFlags struct {
 	partitionFlags
 	options             detach.Options
 	check, undo, asJSON bool
-	swapped             bool // set by session: Lockstep verifies clients of the cluster that gets the topics
+	swapped             bool   // set by session: Lockstep verifies clients of the cluster that gets the topics
+	brokers             string // set by session: that cluster's bootstrap addresses
 }
 
 func detachCommand() *cobra.Command {
@@ -90,6 +95,7 @@ func (d *detachFlags) session(cmd *cobra.Command, f func(context.Context, *cobra
 		return err
 	}
 	d.swapped = swapsAtDestination(c)
+	d.brokers = strings.Join(c.Destination.Bootstrap, ",")
 	return detach.With(cmd.Context(), d.options, func(ctx context.Context, s *detach.Session) error {
 		parts, err := d.choose(s.Partitions())
 		if err != nil {

@@ -28,6 +28,12 @@ func TestFillerIsNobodysRecords(t *testing.T) { leave(t, leaving.FillerIsBack) }
 
 func TestH26LagDoesNotCountTheJump(t *testing.T) { leave(t, leaving.LagAfterTheJump) }
 
+func TestGroupsWithMetadataWaitForTheLevel(t *testing.T) { leave(t, leaving.MetadataAtTheLevel) }
+
+func TestGroupsWithMetadataWaitAfterATranslation(t *testing.T) {
+	leave(t, leaving.MetadataInATranslation)
+}
+
 func TestARewriteRestoresBothPolicies(t *testing.T) { leave(t, leaving.BothPolicies) }
 
 func TestRecopyBringsTheOffsetsBack(t *testing.T) { leave(t, leaving.OffsetsComeBack) }

@@ -20,7 +20,9 @@ import (
 // detachSummary sorts the reports of one command.
 type detachSummary struct {
 	kept, translated, left []string // topics
+	jumping                []string // those of kept whose older records have other offsets at the brokers
 	waits                  int      // partitions
+	groups                 []string // that could skip records at the brokers
 	detached, unfinished   bool     // all topics are, and any is
 }
 
@@ -32,13 +34,33 @@ func summariseDetach(reports []*detach.Report) detachSummary {
 			s.left = append(s.left, r.Topic)
 		case r.Keeps:
 			s.kept = append(s.kept, r.Topic)
+			if r.Jumps {
+				s.jumping = append(s.jumping, r.Topic)
+			}
 		default:
 			s.translated = append(s.translated, r.Topic)
 		}
 		s.waits += len(r.Waits)
+		for _, w := range r.GroupWaits {
+			s.groups = append(s.groups, w.Group)
+		}
 		s.detached, s.unfinished = s.detached && r.State == ledger.Detached && !r.Unfinished, s.unfinished || r.Unfinished
 	}
+	s.groups = slices.Compact(slices.Sorted(slices.Values(s.groups)))
 	return s
+}
+
+// offsets says which of the topics that no client has to stop for keep their old offsets.
+func (s detachSummary) offsets() string {
+	same := len(s.kept) - len(s.jumping)
+	jump := "The older records of " + someOf(s.jumping) + " have other offsets at the brokers"
+	switch {
+	case len(s.jumping) == 0:
+		return "The offsets of " + plural.Of(same, "topic") + " stay the same."
+	case same == 0:
+		return jump + "."
+	}
+	return jump + ", and the offsets of " + plural.Of(same, "topic") + " stay the same."
 }
 
 const loginsEndText = "The clients' logins work only through Lockstep, because this cluster has client_logins: swap. " +
@@ -54,7 +76,11 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 		return printJSON(cmd.OutOrStdout(), result)
 	}
 	s := summariseDetach(reports)
-	a := newAnswer(cmd, "%s", d.result(s))
+	result := d.result(s)
+	if len(s.groups) > 0 {
+		result += " " + plural.Of(len(s.groups), "group") + " could skip records at the brokers."
+	}
+	a := newAnswer(cmd, "%s", result)
 	var obstacles, warnings alike
 	for _, r := range reports {
 		for _, text := range r.Obstacles {
@@ -71,6 +97,7 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 		}
 	}
 	a.listAlike(markBad, obstacles)
+	d.addGroupWaits(a, reports)
 	a.listAlike(markWarning, warnings)
 	if loginsEnd {
 		a.entry(markWarning, loginsEndText)
@@ -103,24 +130,29 @@ func (d *detachFlags) result(s detachSummary) string {
 	case s.detached && len(s.translated) > 0:
 		return "Detached: " + plural.Of(done, "topic") + "."
 	case s.detached && s.waits > 0:
-		return fmt.Sprintf("Detached: %s. Offsets that are stored outside of groups may not hold yet in %s.", plural.Of(done, "topic"), plural.Of(s.waits, "partition"))
+		return fmt.Sprintf("Detached: %s. %s Offsets that are stored outside of groups may not hold yet in %s.", plural.Of(done, "topic"), s.offsets(), plural.Of(s.waits, "partition"))
 	case s.detached:
-		return "Detached: " + plural.Of(done, "topic") + ", with the same offsets at the brokers."
+		return "Detached: " + plural.Of(done, "topic") + ". " + s.offsets()
 	case len(s.translated) == 0:
-		return "Ready to detach: yes. The offsets of " + plural.Of(done, "topic") + " stay the same, and no client has to stop."
+		return "Ready to detach: yes. No client has to stop. " + s.offsets()
 	}
 	return "Ready to detach: yes. The offsets of " + someOf(s.translated) + " change, so keep their consumers stopped."
 }
 
 func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
+	groups, consumers := "groups", "the consumers"
+	if len(s.groups) > 0 {
+		groups, consumers = "the groups that are not named above", "the consumers of the groups that are not named above"
+	}
 	switch {
 	case s.unfinished:
 		a.say("%s", d.unfinished())
 		return
 	case d.undo, d.check && !s.detached:
 		return
-	case len(s.kept) > 0 && s.waits > 0:
-		a.say("Producers and groups can move to the brokers' address now, one restart at a time. Move Kafka Streams, Connect, Flink and others that store offsets when this names no partition of theirs:")
+	case len(s.kept) > 0 && s.waits+len(s.groups) > 0:
+		a.say("Producers and %s can move to the brokers' address now, one restart at a time. "+
+			"Move Kafka Streams, Connect, Flink and others that store offsets when this names no partition of theirs:", groups)
 		a.command(d.suggest("detach --check"))
 	case len(s.kept) > 0:
 		a.say("Restart the clients with the brokers' address, one by one. Let one that stores offsets itself take a checkpoint first. This shows who is left:")
@@ -129,7 +161,8 @@ func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
 	if len(s.translated) == 0 {
 		return
 	}
-	a.say("The offsets of %s have changed. Start the consumers at the brokers' address. Before that, delete the state directories of Kafka Streams, and translate offsets that are stored outside of groups:", someOf(s.translated))
+	a.say("The offsets of %s have changed. Start %s at the brokers' address. "+
+		"Before that, delete the state directories of Kafka Streams, and translate offsets that are stored outside of groups:", someOf(s.translated), consumers)
 	a.command(d.suggest("detach table"))
 	if d.options.Rewrite && !d.check {
 		a.say("Look-ups by time find nothing until the brokers have removed the old segments, by default within 5 minutes.")

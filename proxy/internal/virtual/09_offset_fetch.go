@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -43,9 +44,13 @@ func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline
 
 // keepsState reports whether an offset goes to an application that may compare it with old offsets in its own state.
 // Kafka Streams restores a table from its source topic up to the group's offset, and would go too far with the brokers'.
-// Such an application commits metadata and asks for stable offsets, which tools that measure a lag don't (H26).
+// Such an application commits metadata and asks for stable offsets, which tools that measure a lag don't (H26). Unknown
+// metadata may count from the old offset, so every client gets that.
 func keepsState(q *kmsg.OffsetFetchRequest, metadata *string) bool {
-	return q.RequireStable && metadata != nil && *metadata != ""
+	if metadata == nil || *metadata == "" {
+		return false
+	}
+	return q.RequireStable || !translate.HoldsAtAnyOffset(*metadata)
 }
 
 // fetchedOffsets lists an answer's entries. A refusal concerns the whole group, because clients retry no error of a

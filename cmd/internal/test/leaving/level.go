@@ -87,7 +87,8 @@ func SameOffsets(t testing.TB, on Stage) {
 
 	said, code := s.l.CLI(ctx, "detach", "--check", "--regex", "same-.*")
 	require.Zero(t, code)
-	require.True(t, strings.HasPrefix(said, "Ready to detach: yes. The offsets of 3 topics stay the same"), said)
+	const whichKeep = "The older records of " + compacted + ", " + txn + " have other offsets at the brokers, and the offsets of 1 topic stay the same."
+	require.True(t, strings.HasPrefix(said, "Ready to detach: yes. No client has to stop. "+whichKeep+"\n"), said)
 	require.LessOrEqual(t, strings.Count(said, "\n"), 4)
 	reports := s.detach(ctx, 0, "--regex", "same-.*")
 	require.Equal(t, []int64{0, 0}, reports[1].SameFrom)
@@ -104,6 +105,9 @@ func SameOffsets(t testing.TB, on Stage) {
 		return w[0].Partition == 0 && slices.Equal(w[0].Readers, []string{"reader"})
 	})
 	require.Empty(t, waits(plain))
+	said, _ = s.l.CLI(ctx, "detach", "--check", "--regex", "same-.*")
+	require.True(t, strings.HasPrefix(said, "Detached: 3 topics. "+whichKeep), said)
+	require.NotContains(t, said, "could skip", "neither franz-go's metadata nor that of Streams depends on the offset")
 	require.True(t, waits(compacted)[0].Record)
 	require.NoError(t, on.elect(txn)) // the member validates its position below the level
 	abort(kgo.TryAbort)
@@ -115,7 +119,7 @@ func SameOffsets(t testing.TB, on Stage) {
 	require.NoError(t, err)
 	require.Equal(t, reports[0].SameFrom[0], stored[compacted][0].At)
 	stored.Each(func(o kadm.OffsetResponse) { require.EqualValues(t, -1, o.LeaderEpoch, o.Topic) })
-	require.Equal(t, "kept", s.committed(ctx, "same-late", txn).Metadata)
+	require.Equal(t, streamsTime, s.committed(ctx, "same-late", txn).Metadata)
 	require.Contains(t, s.detach(ctx, 1, "--undo", "--topic", txn)[0].Obstacles[0], `group "same-late" stands at an offset of the brokers`)
 
 	// A group that is far behind changes sides after every few records.

@@ -75,12 +75,12 @@ func TestRefusals(t *testing.T) {
 	require.Contains(t, said, "the topic is detached")
 	require.NoError(t, kadm.NewClient(s.client(s.source)).CommitAllOffsets(ctx, group, offsetAt(topic, 1008, 0)))
 	s.l.CLI(ctx, "groups", "sync", "--topic", topic, "--force", "--timeout", "3s")
-	require.Equal(t, kadm.Offset{At: 11, LeaderEpoch: -1, Metadata: "kept"}, s.committed(ctx, group, topic))
+	require.Equal(t, kadm.Offset{At: 11, LeaderEpoch: -1, Metadata: streamsTime}, s.committed(ctx, group, topic))
 
 	s.commit(ctx, "newcomer", topic, 3, 0)
 	s.refused(ctx, `"newcomer" has committed at the brokers`, "--topic", topic, "--undo")
 	s.detach(ctx, 0, "--topic", topic, "--undo", "--skip-group", "newcomer")
-	require.Equal(t, kadm.Offset{At: 1010, Metadata: "kept"}, s.committed(ctx, group, topic))
+	require.Equal(t, kadm.Offset{At: 1010, Metadata: streamsTime}, s.committed(ctx, group, topic))
 	require.Empty(t, oracle.Diff(shown, s.dump(ctx, s.proxy, topic)))
 }
 

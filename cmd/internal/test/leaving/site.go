@@ -126,8 +126,11 @@ func from(recs []oracle.Rec, offset int64) []oracle.Rec {
 	return recs[i:]
 }
 
+// streamsTime is the metadata of a commit of Kafka Streams.
+const streamsTime = "AgAAAZ8AAAAA"
+
 func offsetAt(topic string, at int64, epoch int32) kadm.Offsets {
-	return kadm.Offsets{topic: {0: {Topic: topic, At: at, LeaderEpoch: epoch, Metadata: "kept"}}}
+	return kadm.Offsets{topic: {0: {Topic: topic, At: at, LeaderEpoch: epoch, Metadata: streamsTime}}}
 }
 
 func (s *site) commit(ctx context.Context, group, topic string, at int64, epoch int32) {

@@ -33,8 +33,12 @@ type Report struct {
 	// SameFrom holds, by partition, the offset from which a detached topic that keeps its offsets has the same ones at
 	// the brokers. It is 0 if all are the same.
 	SameFrom []int64 `json:"same_from,omitempty"`
+	// Jumps says that such a topic's records from before the detach have other offsets at the brokers, in some partition.
+	Jumps bool `json:"offsets_jump,omitempty"`
 	// Waits name the partitions of such a topic in which an offset that is stored outside of groups may not hold yet.
 	Waits []Wait `json:"waits,omitempty"`
+	// GroupWaits name the groups that could skip records at the brokers, after either kind of detach.
+	GroupWaits []GroupWait `json:"group_waits,omitempty"`
 	// Same says whether readers at the brokers get exactly the records that Lockstep shows. It is nil if the log was
 	// not read.
 	Same        *bool        `json:"same"`
@@ -129,6 +133,9 @@ func (s *Session) look(r *Report) {
 	d := s.view.Detachment(r.Topic)
 	r.State, r.Unfinished, r.SameFrom = s.state(r.Topic), d.Unfinished(), d.Same
 	r.Keeps = d.Keeps() || d.Step == "" && s.view.Prepared(r.Topic) && !s.o.Translate && !s.o.Rewrite
+	if d.Same != nil {
+		r.Jumps = slices.ContainsFunc(d.Same, func(level int64) bool { return level > 0 })
+	}
 }
 
 func (s *Session) state(topic string) ledger.DetachStep {
@@ -141,7 +148,7 @@ func (s *Session) Check(ctx context.Context, topics ...string) ([]*Report, error
 }
 
 func (s *Session) checkAll(ctx context.Context, topics []string, rewrite bool) ([]*Report, error) {
-	reports, err := s.reports(ctx, topics, func(r *Report) bool { return r.State != ledger.Detached })
+	reports, err := s.reports(ctx, topics, func(r *Report) bool { return r.State != ledger.Detached || !r.Keeps || r.Jumps })
 	if err != nil {
 		return nil, err
 	}
@@ -167,11 +174,15 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 		return s.checkLevel(ctx, r, parts, conf)
 	}
 	begun := len(r.Groups) > 0 || r.State == ledger.Detached
-	offsets := r.plan(groups)
+	var offsets map[int32][]*Offset
+	if r.State != ledger.Detached { // a group without a move has begun at the brokers
+		offsets = r.plan(groups)
+	}
 	if err := s.surveyAll(ctx, r, parts, offsets, conf); err != nil {
 		return err
 	}
 	rewrite = rewrite && !*r.Same
+	r.findGroupWaitsInMoves(rewrite)
 	if r.State == ledger.Reattaching || rewrite && begun {
 		r.object("its groups were translated for the log as it is: run %s first", problem.Hint("detach --undo --topic", topic))
 	}

@@ -12,5 +12,5 @@
 //  4. Commit the new offsets, and read them back (groups.go).
 //
 // log.go reads a partition as the proxy would, survey.go compares that with what the brokers show, and check.go decides
-// whether a topic may leave.
+// whether a topic may leave. metadata.go names the groups whose commits may not hold at the brokers.
 package detach

@@ -48,6 +48,8 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 	if err := s.surveyAll(ctx, r, parts, r.plan(r.groups), conf); err != nil {
 		return err
 	}
+	r.Jumps = slices.ContainsFunc(r.surveys, (*survey).differsBelowLevel)
+	r.findGroupWaits(func(_ string, partition int32, _ int64) bool { return r.surveys[partition].differsBelowLevel() })
 	s.checkInstances(r)
 	s.checkOffsets(r)
 	if err := s.checkFronts(ctx, r); err != nil {
@@ -74,6 +76,7 @@ func (s *Session) checkMoved(ctx context.Context, r *Report) error {
 // findWaits looks at the partitions that have other offsets below their level. An application stores the offset after the
 // last record that it has read or written, so it is past the level only after a record.
 func (s *Session) findWaits(ctx context.Context, r *Report) error {
+	r.findGroupWaitsAtLevel()
 	census := clientnote.All(s.view, time.Now())
 	waits := make([]Wait, len(r.SameFrom))
 	err := inParallel(ctx, r.SameFrom, func(ctx context.Context, i int, same int64) error {

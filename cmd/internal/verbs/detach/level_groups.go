@@ -33,6 +33,7 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 	}
 	commits, notes := map[string]pendingCommit{}, map[string]*ledger.Note{}
 	for _, r := range h.reports {
+		r.groups = groups[r.Topic] // they may have committed since the check
 		stored, err := s.moves(r.Topic)
 		if err != nil {
 			return nil, err
