@@ -40,7 +40,11 @@ func generate(root string) (map[string]string, error) {
 		return nil, err
 	}
 	files := map[string]string{filepath.Join(root, "internal/cost/figures.json"): string(stored) + "\n"}
-	ratios, err := report.Readme(r.runs)
+	others, err := loadAll(filepath.Join(root, "bench/results/other-machines"))
+	if err != nil {
+		return nil, err
+	}
+	ratios, err := report.Readme(r.runs, others...)
 	if err != nil {
 		return nil, err
 	}

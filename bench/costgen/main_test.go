@@ -24,6 +24,29 @@ func TestFiguresAreCurrent(t *testing.T) {
 	}
 }
 
+func TestTheReadmeHasTheWorseOfTwoMachines(t *testing.T) {
+	here, err := load("../results")
+	require.NoError(t, err)
+	plain, err := report.Readme(here.runs)
+	require.NoError(t, err)
+	withSpeed := func(factor float64) string {
+		other, err := report.Load("../results/distance.json")
+		require.NoError(t, err)
+		for _, s := range other.Scenarios {
+			for _, x := range s.Samples {
+				if x.Peer == report.Subject && x.Values != nil {
+					x.Values["mb_s"] *= factor
+				}
+			}
+		}
+		table, err := report.Readme(here.runs, other)
+		require.NoError(t, err)
+		return table
+	}
+	require.Equal(t, plain, withSpeed(2))
+	require.Contains(t, withSpeed(1e-6), "from a stock source 100 ms away | **0.00")
+}
+
 func TestNewestRunCounts(t *testing.T) {
 	dir := t.TempDir()
 	for i, name := range []string{"full.json", "core.json", "quick.json"} {

@@ -34,6 +34,22 @@ func load(dir string) (*results, error) {
 	return r, nil
 }
 
+// loadAll returns every run in a folder.
+func loadAll(dir string) (runs []*report.Run, _ error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		run, err := report.Load(filepath.Join(dir, e.Name()))
+		if err != nil {
+			return nil, err
+		}
+		runs = append(runs, run)
+	}
+	return runs, nil
+}
+
 func (r *results) find(scenario string) (*report.Run, *report.Scenario) {
 	for _, run := range r.runs {
 		for _, s := range run.Scenarios {
