@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -31,7 +32,11 @@ func RequirePrograms(t testing.TB, programs ...string) {
 	if len(lacking) == 0 {
 		return
 	}
-	lacks(t, strings.Join(lacking, ", ")+". On Debian or Ubuntu, run: sudo .ci/install-tools tests")
+	tier := "tests"
+	if slices.ContainsFunc(lacking, func(p string) bool { return slices.Contains([]string{"chromium", "python3", "node", "npm"}, p) }) {
+		tier = "stories" // make test runs none of these
+	}
+	lacks(t, strings.Join(lacking, ", ")+". On Debian or Ubuntu, run: sudo .ci/install-tools "+tier)
 }
 
 // RequireCommit is like RequirePrograms, for a commit of the repository's history.

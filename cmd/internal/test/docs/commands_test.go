@@ -315,7 +315,7 @@ func (w *workshop) run(t *testing.T, line string) {
 		w.output(t, exec.CommandContext(t.Context(), "make", "--no-print-directory", "-C", root, "help"))
 	case "demo":
 		require.Contains(t, dry, "-o bin/lockstep ./cmd/lockstep\n")
-		require.True(t, strings.HasSuffix(dry, "exec bin/lockstep demo\n"), dry)
+		require.Contains(t, dry, "\nDEMO_SECONDS=60 bin/lockstep demo\n", "without a duration it never ends")
 		cmd := exec.CommandContext(t.Context(), w.bin, "demo", "--port", strconv.Itoa(freePorts(t, 16)+1))
 		cmd.Env = env("DEMO_SECONDS=2")
 		require.Contains(t, w.output(t, cmd), "Equal: offset, leader epoch, timestamp, key, value and headers of every record.")
