@@ -71,7 +71,7 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 	if refused > 0 {
 		out.Effects = append(out.Effects, "A failback is refused for "+plural.Of(refused, "partition")+", because the source mirrors from here or is read past its proxy.")
 	}
-	out.Effects = append(out.Effects, "Lockstep then mirrors "+which+" again, and refuses clients' writes to them.")
+	out.Effects = append(out.Effects, "Lockstep then mirrors "+which+" again. The copy is read-only, and the source goes on taking the clients' writes.")
 	if len(out.Cuts) > 0 && s.o.Left != nil {
 		out.Effects = append(out.Effects, "The clients stay on the source. Afterwards, "+problem.Hint("diverged export --all --output cut.jsonl")+" saves what was cut.")
 	} else if len(out.Cuts) > 0 {

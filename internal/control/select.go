@@ -257,5 +257,14 @@ func (s *Service) stale() error {
 	case s.o.View.Gone():
 		return &Error{Kind: Unavailable, Cause: "the ledger was deleted", Remedy: "keep this instance running, and save its copy with `lockstep ledger export --output ledger.json`"}
 	}
+	const bringBack = "bring it back, and run this again; if it is running, `lockstep check` tests this instance's way there"
+	read := s.o.View.FreshAt()
+	silence := time.Since(read)
+	switch {
+	case read.IsZero():
+		return &Error{Kind: Unavailable, Cause: "the destination has not answered since this instance started, and this needs its ledger", Remedy: bringBack}
+	case silence > timing.ReportLife:
+		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the destination is down or cut off: it has not answered for %v, and this needs its ledger", silence.Round(time.Second)), Remedy: bringBack}
+	}
 	return &Error{Kind: Unavailable, Cause: "this instance has not read the ledger to its end within the last seconds, so its answer could be out of date", Remedy: "look at /readyz, then run it again, or ask another instance"}
 }

@@ -202,8 +202,7 @@ func (res *Result) Place(s *Sites) {
 
 // explains reports whether a trouble only says that the cluster which was given up as lost does not follow yet.
 func (s *Sites) explains(t Trouble) bool {
-	awaitsFailback := t.Kind == KindTopicFailed && t.Command.Ours() && t.Command[1] == "failback"
-	return s.FailedOver && (awaitsFailback || t.Kind == KindLedger && !s.Read && s.FromReadable || t.Kind == KindWaiting || t.Kind == KindDisputed && !s.Disputed)
+	return s.FailedOver && (AwaitsFailback(t) || t.Kind == KindLedger && !s.Read && s.FromReadable || t.Kind == KindWaiting || t.Kind == KindDisputed && !s.Disputed)
 }
 
 func (v *Verdict) place(s *Sites, all []Trouble) {

@@ -52,6 +52,11 @@ func OfClusterInUse(t Trouble) bool {
 	return slices.Contains([]string{KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, needs.KindRefused}, t.Kind)
 }
 
+// AwaitsFailback reports whether a trouble is about topics that are mirrored only after a failback.
+func AwaitsFailback(t Trouble) bool {
+	return t.Kind == KindTopicFailed && t.Command.Ours() && t.Command[1] == "failback"
+}
+
 // Trouble is a problem that a verdict names. One that blocks keeps the verdict from being Ready.
 type Trouble = problem.Problem
 

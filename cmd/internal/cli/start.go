@@ -12,7 +12,7 @@ import (
 )
 
 func startCommand() *cobra.Command {
-	v := &verb{done: "Mirroring again: Lockstep copies %s from the source, and refuses clients' writes.", details: addCut}
+	v := &verb{done: "Mirroring again: Lockstep copies %s from the source, which goes on taking the clients' writes. The copy is read-only.", details: addCut}
 	cmd := v.command(control.Start, "Mirror from the source again, and cut what it lacks",
 		`Make this cluster follow its source again. Run it on the side that is to follow, not on the side where clients write.
 

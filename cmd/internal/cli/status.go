@@ -26,7 +26,7 @@ func statusCommand() *cobra.Command {
 		Long: `The first line is the verdict on all instances: where you are, and what a failover would lose. The next step follows,
 and then what needs attention, each with its cause and a command.
 
-With --wide, or if the output is no terminal, the checks of a switch and tables follow: the instances, the mirrors, the
+With --wide, the checks of a switch and tables follow: the instances, the mirrors, the
 topics that can't be mirrored, and the partitions that need attention.
 
 Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failover, 4 not ready, 5 the source is unreachable,
@@ -47,7 +47,7 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			if err != nil {
 				return err
 			}
-			wide := isWide(cmd) || full || !isTerminal(cmd.OutOrStdout())
+			wide := isWide(cmd) || full
 			if !asJSON {
 				err = firstScreen(cmd, o, wide).print()
 			} else if check {
@@ -62,6 +62,8 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 				if asJSON { // the tables are the lost cluster's
 					return printJSON(cmd.OutOrStdout(), fullStatus{Verdict: o.Verdict, Clusters: o.Clusters, Waves: o.Waves})
 				}
+				return nil
+			case !asJSON && !wide && healthy(o.Verdict):
 				return nil
 			case !asJSON && !wide && o.Verdict.State != verdict.Unknown:
 				// A table of 5,000 partitions would push the verdict off the screen.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -55,11 +57,20 @@ func getOverview(ctx context.Context, c *admin.Client) (*monitor.Overview, error
 	return &o, nil
 }
 
+// healthy reports whether a verdict needs no more than its first lines.
+func healthy(v *verdict.Result) bool { return v.State == verdict.Ready && len(v.Troubles) == 0 }
+
+// passes reports whether a check has nothing to say but yes.
+func passes(c switchover.Check) bool {
+	return c.Ready && !slices.ContainsFunc(c.Gates, func(g switchover.Gate) bool { return g.Level != switchover.OK })
+}
+
 // firstScreen returns the verdict, what to do, and what needs attention.
 func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	v := o.Verdict
 	a := newAnswer(cmd, "%s", v.Text)
-	a.wide = wide
+	a.wide = wide || !isTerminal(cmd.OutOrStdout()) // a file has room for all that needs attention
+	brief := !wide && healthy(v)
 	a.say("%s", v.Next.Text)
 	a.command(v.Next.Command)
 	// Below good news, a command would read as an order. An earlier release names no next step.
@@ -91,7 +102,7 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 		a.say("  %s", t.Remedy)
 		a.command(t.Command)
 	})
-	if len(o.Switches)+len(o.Drills) > 0 {
+	if len(o.Switches)+len(o.Drills) > 0 && !brief {
 		a.gap()
 	}
 	if s := o.Clusters; s != nil && !s.Disputed && len(s.Apart) > 0 {
@@ -110,12 +121,14 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 		}
 	}
 	for _, c := range o.Switches {
-		if !inWaves(o, c.Mirror) {
+		if !inWaves(o, c.Mirror) && (!brief || !passes(c)) {
 			a.say("Clients of %s: %s", c.Mirror, c.Verdict)
 		}
 	}
 	for _, d := range o.Drills {
-		a.say("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text)
+		if !brief { // one that has failed is a trouble
+			a.say("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text)
+		}
 	}
 	addWaves(a, o.Waves)
 	return a

@@ -50,7 +50,8 @@ difference, which it prints. The two cleaners of a compacted topic run at differ
 must be equal there. If a partition is cut during the comparison, it shows as different or not compared; run the command again.
 
 Records that the destination has deleted while the source still has them are a difference, unless they are past the
-source's own retention too.
+source's own retention too. A new topic or partition that the mirror has not begun yet counts as not compared, and with
+--caught-up as different.
 
 With --resume, a file records how far the partitions were equal, and the next run goes on from there. Compacted topics, and
 partitions that were cut since, are compared from their start.

@@ -61,6 +61,7 @@ func (m *Monitor) Overview() *Overview {
 			o.Drills = append(o.Drills, d)
 		}
 	}
+	o.withdrawBeforeFailback()
 	if m.o.Way() != (sites.Way{}) {
 		m.name(o)
 	}
@@ -134,10 +135,15 @@ func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.T
 	})
 	for i := range checks {
 		if c := &checks[i]; c.Mirror == m.Name && c.Ready && (halted && !c.Back || m.State == verdict.SourceGone || m.State == verdict.Unknown) {
-			c.Waits = switchover.Waits{}
-			c.Ready, c.Gates, c.PauseMillis, c.Verdict = false, []switchover.Gate{}, 0, "Ready to switch: not known until it is checked again"
+			forget(c)
 		}
 	}
+}
+
+// forget replaces a check that is out of date.
+func forget(c *switchover.Check) {
+	c.Waits = switchover.Waits{}
+	c.Ready, c.Gates, c.PauseMillis, c.Verdict = false, []switchover.Gate{}, 0, "Ready to switch: not known until it is checked again"
 }
 
 // Routes returns the monitor's part of the admin API.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -29,6 +30,11 @@ const (
 	eventPeriod = 30 * time.Second
 	// failurePeriod keeps the retries of a FAILED partition from pushing all other events out.
 	failurePeriod = 10 * time.Minute
+	// failbackPeriod is how old the command of a failback may be when it gives a partition its first record. An import of
+	// the ledger brings older ones.
+	failbackPeriod = 5 * time.Minute
+
+	sourceUnreachable = "The source became unreachable"
 )
 
 // journal finds events by comparing each look with the one before. Every instance sees the same ledger, and so keeps
@@ -104,7 +110,7 @@ func (j *journal) observe(l *look, view *ledger.View) {
 	j.live = live
 	takers := map[string]map[int32]string{}
 	for i := range l.Mirrors {
-		takers[l.Mirrors[i].Name] = j.observeMirror(&l.Mirrors[i], view, l.At)
+		takers[l.Mirrors[i].Name] = j.observeMirror(l, &l.Mirrors[i], view)
 	}
 	for _, p := range l.entries {
 		if p.Record == nil || ledger.DrillTopic(p.Topic) {
@@ -116,6 +122,9 @@ func (j *journal) observe(l *look, view *ledger.View) {
 		s := j.partitions[p.Live]
 		if s == nil {
 			s = &seen{record: p.Record}
+			if j.looks > 1 && failsBack(p, l.At) { // the cluster that had the clients first has no record until then
+				s.record = &ledger.Record{State: epoch.StateStopped}
+			}
 			j.partitions[p.Live] = s
 		}
 		if s.record != p.Record {
@@ -131,11 +140,41 @@ func (j *journal) observe(l *look, view *ledger.View) {
 	}
 }
 
+func failsBack(p *ledger.Partition, now time.Time) bool {
+	c := p.Command
+	return c != nil && c.By.Verb == string(control.Start) && now.Sub(c.At) < failbackPeriod
+}
+
+// leftUnreachable reports whether the last word about a mirror's source is that it was lost.
+func (j *journal) leftUnreachable(mirror string) bool {
+	i := slices.IndexFunc(j.events, func(e Event) bool { return e.Kind == "source" && e.Mirror == mirror })
+	return i >= 0 && j.events[i].Text == sourceUnreachable
+}
+
+// switchText words a settled state that follows another. It is empty for a state that is no news.
+func switchText(was epoch.Switch, sw ledger.Switch) string {
+	copied, moved := sw.Leader != "", sw.Side != was.Side
+	switch {
+	case sw.Attempt == 0:
+		return ""
+	case sw.Why != "":
+		return fmt.Sprintf("A switch was given up: %.200s", sw.Why)
+	case sw.Claim > was.Claim && !moved:
+		return "The other cluster was declared lost, and the clients stay on the " + sw.Side.String()
+	case sw.Claim > was.Claim:
+		return "Clients were failed over to the destination, and the source was declared lost"
+	case copied && (!moved || sw.Unfenced && sw.Side == epoch.SideSource): // a ledger that is back learns what happened without it
+		return ""
+	}
+	return "Clients were switched to the " + sw.Side.String()
+}
+
 // observeMirror returns the words for the ledger partitions that have changed hands.
-func (j *journal) observeMirror(m *verdict.Mirror, view *ledger.View, now time.Time) map[int32]string {
+func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) map[int32]string {
+	now := l.At
 	s, known := j.mirrors[m.Name]
 	if !known {
-		s = &seenMirror{}
+		s = &seenMirror{gone: j.leftUnreachable(m.Name)}
 		j.mirrors[m.Name] = s
 	}
 	add := func(at time.Time, kind, text string) {
@@ -144,22 +183,19 @@ func (j *journal) observeMirror(m *verdict.Mirror, view *ledger.View, now time.T
 		}
 	}
 	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
-	if m.State == verdict.SourceGone && !s.gone {
+	gone, answers := m.State == verdict.SourceGone, l.otherAnswers || unheard >= 0 && unheard < 2*time.Second
+	if gone && !s.gone {
 		s.gone = true
-		add(now.Add(-max(unheard, 0)), "source", "The source became unreachable")
-	} else if s.gone && unheard >= 0 && unheard < 2*time.Second {
+		add(now.Add(-max(unheard, 0)), "source", sourceUnreachable)
+	} else if s.gone && !gone && answers && known {
 		s.gone = false
 		add(now, "source", "The source answers again")
 	}
-	if sw := view.Switch(m.Name); sw.Seq != s.sw.Seq && sw.Settled() {
-		switch {
-		case sw.Attempt == 0:
-		case sw.Why != "":
-			add(sw.At, "switch", fmt.Sprintf("A switch was given up: %.200s", sw.Why))
-		case sw.Claim > s.sw.Claim && sw.Side == s.sw.Side:
-			add(sw.At, "switch", "The other cluster was declared lost, and the clients stay on the "+sw.Side.String())
-		default:
-			add(sw.At, "switch", "Clients were switched to the "+sw.Side.String())
+	sw := view.Switch(m.Name)
+	if sw.Seq != s.sw.Seq && sw.Settled() {
+		text := switchText(s.sw, sw)
+		if text != "" {
+			add(sw.At, "switch", text)
 		}
 		s.sw = sw.Switch
 	}
@@ -184,11 +220,17 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	}
 	by := " by " + p.Command.Requester()
 	stopped := r.Left != nil && (was.Left == nil || !r.Left.At.Equal(was.Left.At))
-	if stopped {
+	bySwitch := p.Command != nil && p.Command.By.Verb == ledger.VerbSwitch
+	switch {
+	case stopped && bySwitch: // its own event says whether it was planned
+		add(r.Left.At, "switch", "A switch opened the copy on the destination for writes")
+	case stopped:
 		add(r.Left.At, "failover", "Failed over"+by)
 	}
 	started := (stopped || was.State == epoch.StateStopped) && r.State != epoch.StateStopped && r.State != epoch.StateStopping
 	switch {
+	case started && bySwitch:
+		add(now, "start", "The destination follows the source again after a switch")
 	case started:
 		add(now, "start", "Mirroring began again after a failback"+by)
 	case r.State == epoch.StateFailed:

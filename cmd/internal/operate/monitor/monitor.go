@@ -4,6 +4,7 @@
 // remembers the last hour (history.go) and what has happened lately (events.go). tables.go lists topics, partitions and
 // groups, and progress.go notices what stands still. pair.go joins the verdicts of two sites. waves.go sums up each wave,
 // refused.go shares who was refused, and unwritable.go finds topics that clients who have moved can't write.
+// failback.go leaves out the advice that a failback has just outdated.
 // No request waits for a broker, so the answers come at once even when both clusters are gone.
 package monitor
 
@@ -97,6 +98,8 @@ type look struct {
 	own       *verdict.Report
 	others    []*verdict.Report
 	still     map[string]time.Duration // of the partitions that are between two states
+	// otherAnswers says that the source's ledger is being read. After a failover, nothing else asks that cluster.
+	otherAnswers bool
 }
 
 // current reports whether the ledger was up to date.
@@ -125,13 +128,24 @@ func (m *Monitor) look() *look {
 		l.samples = mirrors.Measure(l.entries)
 	}
 	l.now = time.Now()
-	l.Result = verdict.Judge(m.facts(l, mirrors))
+	l.Result = m.judge(l, mirrors)
+	l.otherAnswers = m.otherAnswers()
 	m.history.add(l.Result)
 	if l.current() {
 		m.journal.observe(l, m.o.View)
 	}
 	return l
 }
+
+// judge gathers the facts, and returns the verdict on them. mu is held.
+func (m *Monitor) judge(l *look, mirrors Mirrors) *verdict.Result {
+	f := m.facts(l, mirrors)
+	f.Reports = m.withoutDoneFailbacks(f.Reports)
+	return verdict.Judge(f)
+}
+
+// otherAnswers reports whether there is another half, and its ledger is being read.
+func (m *Monitor) otherAnswers() bool { return m.pair != nil && !m.pair.Other.silent(time.Now()) }
 
 // glance is a look that doesn't go over all partitions, and takes the ledger's census from the last look. Its verdict
 // serves only the charts. It returns nil if a look is needed.
@@ -145,7 +159,8 @@ func (m *Monitor) glance(ledgerChanged bool) *look {
 		}
 	}
 	l.now = time.Now()
-	if l.Result = verdict.Judge(m.facts(l, mirrors)); !ledgerChanged {
+	l.Result = m.judge(l, mirrors)
+	if !ledgerChanged {
 		m.history.add(l.Result)
 	}
 	return l
@@ -194,6 +209,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 		var l *look
 		switch {
 		case whole == nil, whole.older(steadyEach, steadyMost), changed && whole.older(changedEach, changedMost):
+		case whole.otherAnswers != m.otherAnswers():
 		case !slices.Equal(live, liveIDs(whole.instances, whole.now)), shared && len(whole.own.Shares) > 0 && time.Now().After(out.details):
 		default:
 			if l = m.glance(changed); l != nil && !changed && outlineOf(l) != outlineOf(whole) {
@@ -202,7 +218,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 		}
 		if l == nil {
 			l, changed = m.look(), false
-			whole = &look{Result: l.Result, now: l.now, entries: l.entries, instances: l.instances, own: l.own}
+			whole = &look{Result: l.Result, now: l.now, entries: l.entries, instances: l.instances, own: l.own, otherAnswers: l.otherAnswers}
 		}
 		if last = l.now; l.current() {
 			out.publish(ctx, l, shared)

@@ -94,7 +94,7 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	}
 	if p.absences(m, l, s, at); at.Follows {
 		z, troubles := p.ZeroLoss()
-		res.ZeroLoss, at.Troubles = z, slices.Concat(at.Troubles, p.othersTroubles(s), troubles)
+		res.ZeroLoss, at.Troubles = z, slices.Concat(at.Troubles, p.othersTroubles(m, s), troubles)
 	}
 	if at.FailedOver && !at.Read && other.Readable && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
 		t := &res.Troubles[0]
@@ -183,7 +183,7 @@ func toOpen(s switchover.Sites) (string, problem.Command) {
 }
 
 // othersTroubles returns what is wrong with the cluster that has the clients.
-func (p *Pair) othersTroubles(s switchover.Sites) (found []verdict.Trouble) {
+func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.Trouble) {
 	l := p.Other.look()
 	if !l.current() && !p.Other.o.View.Gone() {
 		return nil // this half says that its source is unreachable
@@ -191,6 +191,9 @@ func (p *Pair) othersTroubles(s switchover.Sites) (found []verdict.Trouble) {
 	w := p.Other.o.Way().Wording()
 	for _, t := range l.Troubles {
 		if !verdict.OfClusterInUse(t) {
+			continue
+		}
+		if t.Kind == verdict.KindLate && m.o.View.Fresh() && !p.hasLateRecords(m) {
 			continue
 		}
 		if t = w.Problem(t); t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach && t.Kind != needs.KindRefused {

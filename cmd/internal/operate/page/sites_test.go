@@ -173,7 +173,7 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 	o.Shows(roles, "^Has no clients\nprimary\nCan’t be read\nHas the clients\nstandby$")
 	o.Await(metrics, `lockstep_cluster_readable{cluster="primary"} 0`)
 	o.Shows(buttons, "^$")
-	o.Shows("#events", "Clients were switched to cluster standby.*Cluster primary became unreachable")
+	o.Shows("#events", "Clients were failed over to cluster standby.*Cluster primary became unreachable")
 	o.Shows(".mirror h3", "can't read the ledger of cluster primary")
 	o.Shows(".verdict.warn h1, .advice", "^Failed over to standby: .*\nNext: Bring primary back")
 	o.saysNoRole()

@@ -31,7 +31,7 @@ func waitsFor(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic, state, 
 		return len(ps) == 1 && ps[0].State == state && len(ps[0].WaitingFor) == 1 && ps[0].WaitingFor[0] == instance
 	}
 	until(ctx, t, state+" that waits for "+instance, waiting)
-	out, code := l.CLI(ctx, "status")
+	out, code := l.CLI(ctx, "status", "--wide")
 	require.Zero(t, code)
 	require.Contains(t, out, "waits for instance "+instance)
 	var got struct {

@@ -320,7 +320,7 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 		t.Logf("mirrored again after %v", time.Since(began))
 		require.Len(t, l.CompareRaw(ctx, topic, 0), 3+i)
 		require.Equal(t, i+1, strings.Count(l.Log(), "the destination became another cluster"))
-		out, _ := l.CLI(ctx, "status")
+		out, _ := l.CLI(ctx, "status", "--wide")
 		require.Contains(t, out, "cluster standby became another cluster")
 	}
 }

@@ -111,7 +111,7 @@ func TestMoveBetweenClustersThatDiffer(t *testing.T) {
 	work("monday", 0)
 	const limits = `client "sink".*transaction.max.timeout.ms=900000(?s:.*)client "shop".*auto.create.topics.enable=false.*logs-monday`
 	h.say(check, `Ready to switch: no(?s:.*)`+limits)
-	h.say("lockstep status", limits)
+	h.say("lockstep status --wide", limits)
 	h.say("lockstep check", limits)
 	h.say("lockstep drill", `failed.*`+limits)
 	h.say(check+" --try-logins", `refused the login of user "app"`)

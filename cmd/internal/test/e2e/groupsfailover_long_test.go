@@ -328,7 +328,7 @@ func (s *groupSite) rights() {
 	require.Regexp(t, "✗ .*"+text, out)
 	s.shows(l, "/metrics", `lockstep_groups_source_denied{mirror="dc1"} 1`)
 	s.shows(l, "/v1/status", text)
-	out, _ = l.CLI(s.ctx, "status")
+	out, _ = l.CLI(s.ctx, "status", "--wide")
 	require.Contains(t, out, text)
 
 	grant()

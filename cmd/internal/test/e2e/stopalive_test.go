@@ -258,7 +258,7 @@ func stopDeadSource(t *testing.T, s stopSite) {
 	_, body, err := s.Get(s.ctx, "/v1/status")
 	require.NoError(t, err)
 	require.NotContains(t, body, `"lag": 0`)
-	all, _ := s.says("status")
+	all, _ := s.says("status", "--wide")
 	require.Regexp(t, `s-dead .*│ unknown +│ MIRRORING`, all)
 
 	began := time.Now()

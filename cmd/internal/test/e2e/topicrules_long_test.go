@@ -153,7 +153,7 @@ func (c *ruleCase) inherited(ctx context.Context) {
 	c.create(ctx, "inherited-expired", 1, map[string]string{"retention.ms": "86400000"})
 	c.write(ctx, "inherited-expired", 0, 7, lastMonth, "v")
 	c.shows(ctx, "/metrics", `lockstep_mirror_retention_deleted_offsets{mirror="inherited",on_source="expired",topic="inherited-expired"} 7`+"\n")
-	out, _ := c.CLI(ctx, "status")
+	out, _ := c.CLI(ctx, "status", "--wide")
 	require.NotContains(t, out, "! topic ")
 
 	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, topic, 0), 100)
@@ -192,9 +192,9 @@ func (c *ruleCase) excluded(ctx context.Context) {
 	c.Up()
 	c.shows(ctx, "/metrics", metric+"100\n")
 	require.Contains(t, c.findings(ctx, 0), "warn [excluded]: "+warning)
-	for _, verb := range []string{"status", "describe"} {
-		c.prints(ctx, 0, warning, verb)
-		c.prints(ctx, 0, "has deleted 100 offsets that the source still keeps, in 1 partition (partition 0: 10 to 109)", verb)
+	for _, verb := range [][]string{{"status", "--wide"}, {"describe"}} {
+		c.prints(ctx, 0, warning, verb...)
+		c.prints(ctx, 0, "has deleted 100 offsets that the source still keeps, in 1 partition (partition 0: 10 to 109)", verb...)
 	}
 	c.prints(ctx, 1, "it lacks offsets 10 to 109, which the source still keeps", "verify")
 

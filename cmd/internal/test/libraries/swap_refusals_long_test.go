@@ -214,7 +214,7 @@ func TestSwapNamesTheSiteWithAStaleFile(t *testing.T) {
 	key.Password += "-2"
 	r.setSCRAM(ctx, at[1], key)
 	rigs[1].password(key)
-	for _, line := range []string{"switch --to standby --check --try-logins", "status"} {
+	for _, line := range []string{"switch --to standby --check --try-logins", "status --wide"} {
 		says(ctx, t, l, `on instance primary, the login that Lockstep makes for user "app" fails at cluster standby`, line)
 	}
 	rigs[0].password(key)

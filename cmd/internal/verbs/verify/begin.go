@@ -62,6 +62,29 @@ func (r *run) begun(ctx context.Context, names []string, topics *ask.Picture) []
 	})
 }
 
+// lacks reports a topic or a partition that only the source has. If the mirror has yet to begin it, the destination only
+// lags, which is no difference unless CaughtUp is set.
+func (r *run) lacks(ctx context.Context, d Difference) {
+	const young = "it is not mirrored yet: Lockstep finds what is new on the source within metadata_refresh, so wait and run this again; " +
+		"if it stays so, `lockstep describe` says why"
+	view, _ := r.ledger(ctx) // without it, nothing excuses the lack
+	unbegun := view != nil && view.Partition(d.Topic, max(d.Partition, 0)) == nil && !failedOver(view, d.Topic)
+	if unbegun && !r.o.CaughtUp {
+		r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Failed, Error: young})
+		return
+	}
+	if unbegun {
+		d.Detail = young
+	}
+	r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Different, Difference: &d})
+}
+
+// failedOver reports whether the mirror has left a topic, so that it will begin none of its new partitions.
+func failedOver(view *ledger.View, topic string) bool {
+	p := view.Partition(topic, 0)
+	return p != nil && p.Record != nil && p.Stopped()
+}
+
 // notBegun says why a topic has a partition without a log. It returns "" if there is none, or if that is a matter of moments.
 func notBegun(view *ledger.View, topic string) (why string) {
 	view.EachOf(topic, func(p *ledger.Partition) {

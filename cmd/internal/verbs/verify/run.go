@@ -138,9 +138,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 			r.add(PartitionReport{Topic: n, Partition: -1, Outcome: Failed, Error: fmt.Sprintf("the destination: %v", d.Err)})
 			continue
 		case d.Err != nil || len(d.Partitions) == 0:
-			r.add(PartitionReport{Topic: n, Partition: -1, Outcome: Different, Difference: &Difference{
-				Kind: KindTopic, Topic: n, Partition: -1, Detail: fmt.Sprintf("the destination: %v", orMissing(d.Err)),
-			}})
+			r.lacks(ctx, Difference{Kind: KindTopic, Topic: n, Partition: -1, Detail: fmt.Sprintf("the destination: %v", orMissing(d.Err))})
 			continue
 		}
 		both = append(both, n)
@@ -173,10 +171,14 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 		for _, id := range union(s.Partitions, d.Partitions) {
 			at := partkey.Of(n, id)
 			_, onS := s.Partitions[id]
-			if _, onD := d.Partitions[id]; !onS || !onD {
-				where := map[bool]string{true: "source", false: "destination"}[onS]
+			_, onD := d.Partitions[id]
+			if !onD {
+				r.lacks(ctx, Difference{Kind: KindPartition, Topic: n, Partition: id, Detail: "it is on the source only"})
+				continue
+			}
+			if !onS {
 				r.add(PartitionReport{Topic: n, Partition: id, Outcome: Different, Difference: &Difference{
-					Kind: KindPartition, Topic: n, Partition: id, Detail: "it is on the " + where + " only",
+					Kind: KindPartition, Topic: n, Partition: id, Detail: "it is on the destination only",
 				}})
 				continue
 			}
