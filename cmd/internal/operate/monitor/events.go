@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
@@ -68,8 +69,16 @@ func (m *Monitor) events() (events []Event, version int) {
 	return append([]Event{}, m.journal.events...), m.journal.version
 }
 
+// repeats reports whether two observers have noted the same thing.
+func (e Event) repeats(o Event) bool {
+	return o.Text == e.Text && o.Mirror == e.Mirror && o.At.Sub(e.At).Abs() < timing.ReportLife
+}
+
 // add notes an event, which concerns one partition unless p is nil.
 func (j *journal) add(e Event, p *ledger.Partition) {
+	if e.Kind == "instance" && slices.ContainsFunc(j.events, e.repeats) {
+		return
+	}
 	j.version++
 	i := slices.IndexFunc(j.events, func(o Event) bool {
 		return p != nil && o.counted != nil && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventPeriod
@@ -90,15 +99,13 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 	j.events = j.events[:min(len(j.events), maxEvents)]
 }
 
-func (j *journal) observe(l *look, view *ledger.View) {
-	live := liveIDs(l.instances, l.now)
-	if !slices.Contains(live, l.own.Instance) { // its renewal has not been read back yet
-		live = append(live, l.own.Instance)
-	}
-	if j.looks++; j.looks == 1 {
-		j.partitions, j.mirrors = map[*ledger.Live]*seen{}, map[string]*seenMirror{}
-		j.live = slices.DeleteFunc(slices.Clone(live), func(id string) bool { return id == l.own.Instance })
+// observe compares a look with the one before. live are the running instances, and born is when this one has started.
+func (j *journal) observe(l *look, view *ledger.View, live []string, born time.Time) {
+	j.looks++
+	if j.looks == 1 {
+		j.partitions, j.mirrors, j.live = map[*ledger.Live]*seen{}, map[string]*seenMirror{}, live
 		j.events, _ = eventsNote.Value(view, eventsID) // the journal then begins anew
+		j.add(Event{At: born.UTC(), Kind: "instance", Text: "Instance " + l.own.Instance + " joined"}, nil)
 	}
 	for _, id := range slices.Concat(live, j.live) {
 		if !slices.Contains(j.live, id) {

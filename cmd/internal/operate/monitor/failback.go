@@ -12,10 +12,13 @@ import (
 // The ledger knows of a failback at once. The instances' reports, the count of late records and the stored check of a switch
 // take some seconds, in which they would ask for what has just been done. This file leaves such advice out.
 
-// follows reports whether a partition's log has been brought in step with the other cluster's. p may be nil.
+// follows reports whether a partition's log is in step with the other cluster's, or is being brought there. p may be nil.
 func follows(p *ledger.Partition) bool {
 	if p == nil || p.Record == nil || p.Record.State == epoch.StateStopped {
 		return false
+	}
+	if p.Record.State == epoch.StateLogAlignment && p.Record.Error == "" {
+		return true
 	}
 	open := p.Record.Log.Open()
 	return open != nil && open.Kind == epoch.Mirrored
@@ -40,7 +43,7 @@ func (m *Monitor) withoutDoneFailbacks(reports []*verdict.Report) []*verdict.Rep
 	return out
 }
 
-// hasLateRecords reports whether m's cluster still has records that the other half counts as late. A failback has cut those
+// hasLateRecords reports whether m's cluster still has records that the other half counts as late. A failback cuts those
 // of a partition that follows.
 func (p *Pair) hasLateRecords(m *Monitor) (has bool) {
 	p.Other.o.View.Each(func(there *ledger.Partition) {

@@ -132,7 +132,7 @@ func (m *Monitor) look() *look {
 	l.otherAnswers = m.otherAnswers()
 	m.history.add(l.Result)
 	if l.current() {
-		m.journal.observe(l, m.o.View)
+		m.journal.observe(l, m.o.View, m.running(l), m.born)
 	}
 	return l
 }
@@ -142,6 +142,15 @@ func (m *Monitor) judge(l *look, mirrors Mirrors) *verdict.Result {
 	f := m.facts(l, mirrors)
 	f.Reports = m.withoutDoneFailbacks(f.Reports)
 	return verdict.Judge(f)
+}
+
+// running returns the instances that are live in any ledger. One that registers with a cluster that is back has not joined then.
+func (m *Monitor) running(l *look) []string {
+	ids := append(liveIDs(l.instances, l.now), m.o.ID) // its renewal may not have been read back yet
+	if m.pair != nil {
+		ids = append(ids, liveIDs(m.pair.Other.o.View.Instances(), l.now)...)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(ids)))
 }
 
 // otherAnswers reports whether there is another half, and its ledger is being read.

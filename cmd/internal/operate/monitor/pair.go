@@ -11,7 +11,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
@@ -213,7 +212,7 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 func (p *Pair) events(own []Event) []Event {
 	others, _ := p.Other.events()
 	all := append(own, slices.DeleteFunc(worded(others, p.Other.o.Way()), func(e Event) bool { // both note instances and switches
-		return slices.ContainsFunc(own, func(o Event) bool { return o.Text == e.Text && o.At.Sub(e.At).Abs() < timing.ReportLife })
+		return slices.ContainsFunc(own, e.repeats)
 	})...)
 	slices.SortStableFunc(all, func(a, b Event) int { return b.At.Compare(a.At) })
 	return all[:min(len(all), maxEvents)]

@@ -46,8 +46,7 @@ func TestNothingAsksForAFailbackThatIsDone(t *testing.T) {
 		require.Regexp(s, "^Mirroring again: .* from cluster standby, which goes on taking the clients' writes", s.run(standby, "failback --all"))
 		for range 50 {
 			for _, site := range []string{standby, primary} {
-				said := s.run(site, "status")
-				require.NotRegexp(s, "failback|late records|serious", said, site)
+				require.NotRegexp(s, "failback|late records|serious", s.run(site, "status"), site)
 			}
 			time.Sleep(150 * time.Millisecond)
 		}
@@ -57,6 +56,9 @@ func TestNothingAsksForAFailbackThatIsDone(t *testing.T) {
 func TestTheEventsOfAStandbysDay(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		s.loseARecordWithThePrimary()
+		time.Sleep(20 * time.Second)
+		require.NoError(s, s.instances[standby].Stop(time.Minute))
+		s.start(standby)
 		time.Sleep(time.Minute)
 		back := time.Now()
 		s.bringPrimaryBack()
@@ -75,6 +77,9 @@ func TestTheEventsOfAStandbysDay(t *testing.T) {
 				}
 				if strings.HasSuffix(e.Text, "answers again") {
 					require.WithinRange(s, e.At, back, back.Add(10*time.Second), site)
+				}
+				if e.Text == "Instance at-standby joined" {
+					require.Less(s, e.At, back, "it has run since before the primary came back")
 				}
 				require.NotEqual(s, "failover", e.Kind, "a switch has one event that says whether it was planned")
 			}

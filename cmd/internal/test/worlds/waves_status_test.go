@@ -32,7 +32,7 @@ func TestStatusHasOneLineForEachWave(t *testing.T) {
 			`middle +new +[\d.]+ s[^\n]* - +yes, back to old\n`+
 			`dc1 \(the rest\) +old +[\d.]+ s[^\n]* - +yes, to new\n`)
 		require.NotContains(s, out, "Clients of")
-		require.Regexp(s, `middle +│ a wave of dc1 .* 2 MIRRORING`, out, "the half that copies its topics speaks for it")
+		require.Regexp(s, `middle +│ a wave of dc1 .* 2 MIRRORING`, s.Says("status --wide", 0, ""), "the half that copies its topics speaks for it")
 		s.Says("list", 0, "^Lockstep has 1 mirror and 2 waves,")
 		c.End()
 
