@@ -122,10 +122,12 @@ func (fs *Findings) join(f Finding) *Finding {
 		if to.Kind != f.Kind || to.Title != f.Title || to.Mirror != f.Mirror {
 			continue
 		}
-		if causes++; causes < maxCauses && to.Cause != f.Cause && to.gist() != f.gist() {
+		causes++
+		passing := to.passing && f.passing // the steps of what ends by itself need no entry each
+		if causes < maxCauses && !passing && to.Cause != f.Cause && to.gist() != f.gist() {
 			continue
 		}
-		to.Blocks, to.passing = to.Blocks || f.Blocks, to.passing && f.passing
+		to.Blocks, to.passing = to.Blocks || f.Blocks, passing
 		if len(f.Where) > 0 && slices.Contains(to.Where, f.Where[0]) { // every instance reports the same topics
 			to.Count = max(to.Count, f.Count)
 			return to

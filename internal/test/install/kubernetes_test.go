@@ -66,7 +66,9 @@ kubectl apply --server-side -f `+file)+" --warnings-as-errors; "+rolledOut)
 	})
 	write(t, filepath.Join(n.pod("lockstep-0").root, "etc/hosts"), "127.0.0.1 "+service+"\n") // check connects to that name
 	n.pod("lockstep-0").lockstep(t, "check")
-	eventually(t, func(c *assert.CollectT) { require.Contains(c, n.pod("lockstep-0").lockstep(c, "status", "--wide"), "dc1") })
+	eventually(t, func(c *assert.CollectT) {
+		require.Contains(c, n.pod("lockstep-0").lockstep(c, "status", "--wide"), "dc1")
+	})
 	k.until(t, "kubectl get pdb lockstep -o jsonpath='{.status.currentHealthy} {.status.disruptionsAllowed}'", "3 1")
 	k.remove(t, "kubectl delete -f "+file+"; kubectl delete secret lockstep-admin")
 }

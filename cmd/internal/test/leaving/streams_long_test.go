@@ -56,7 +56,7 @@ func TestStreamsAndConnectGoOn(t *testing.T) {
 		groups, err := s.adm.ListGroups(ctx)
 		return err == nil && groups["app-count"].State == "Empty"
 	})
-	s.detach(ctx, 0, "--regex", "app-.*", "--rewrite")
+	require.Empty(t, s.named(ctx, "--regex", "app-.*", "--rewrite"), "the metadata of Kafka Streams holds no offsets")
 	s.l.Stop()
 	s.write(ctx, s.broker, "app-in", 1020, 1025)
 	a.work(ctx, s.broker, 1025, func() {})
