@@ -51,7 +51,7 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster: // another wave's figures cover it
 			continue
 		case first.Record.Mirror != s.o.Name, fate.Orphan(view, name) != nil, s.topics.Displaces(name):
-		case first.Record.State == epoch.StateStopped && fronted && !view.Held(first):
+		case fronted && first.Stopped() && first.Mark() == 0: // an operator has failed it over, and no switch
 			u.trouble = judged.LeftOnSource(name)
 		case first.Record.State == epoch.StateStopped: // its clients have left the source, or its partitions make the bound unknown
 			continue
@@ -71,9 +71,10 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		s.measured.covered = list
 	}
 	slices.SortFunc(all, func(a, b uncopied) int { return cmp.Compare(a.topic, b.topic) })
+	x.Uncopied = make(map[string]int32, len(all))
 	for _, u := range all {
 		x.Coverage.Add(u.topic, u.since)
-		x.Uncopied = append(x.Uncopied, u.topic)
+		x.Uncopied[u.topic] = list.topics[u.topic].partitions
 	}
 	return all
 }

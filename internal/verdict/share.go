@@ -83,7 +83,7 @@ type Sample struct {
 	Findings                      Findings // about whole topics and the mirror
 	Empty                         bool     // the source was looked at, and has no topic that can be mirrored
 	Coverage                      Coverage
-	Uncopied                      []string // all topics that Coverage counts, sorted
+	Uncopied                      map[string]int32 // all topics that Coverage counts, with their partitions on the source
 
 	gain float64 // of all partitions, which take turns
 }

@@ -104,7 +104,7 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 // outlineOf changes whenever a successor would be misled by the report before.
 func outlineOf(l *look) (s string) {
 	for _, m := range l.Mirrors {
-		s += fmt.Sprint(m.Name, m.State, l.own.Shares[m.Name].Homes)
+		s += fmt.Sprint(m.Name, m.State, l.own.Shares[m.Name].Homes, m.Coverage.Uncopied)
 	}
 	return s
 }

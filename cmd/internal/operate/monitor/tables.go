@@ -199,7 +199,28 @@ func (m *Monitor) ownTables() *Tables {
 		}
 		t.Partitions = append(t.Partitions, row)
 	}
+	if lacking := m.uncopiedRows(l); len(lacking) > 0 {
+		t.Partitions = append(t.Partitions, lacking...)
+		slices.SortStableFunc(t.Partitions, func(a, b PartitionRow) int { return strings.Compare(a.Topic, b.Topic) })
+	}
 	return t
+}
+
+// uncopiedRows returns the source's selected partitions that the ledger lacks. Without them, a table of only the others would
+// look as if all were well.
+func (m *Monitor) uncopiedRows(l *look) (rows []PartitionRow) {
+	for _, s := range l.samples {
+		for topic, partitions := range s.Uncopied {
+			for p := range partitions {
+				if m.o.View.Partition(topic, p) == nil {
+					rows = append(rows, PartitionRow{
+						Mirror: s.Mirror, Topic: topic, Partition: p, State: "NOT_COPIED", LossSeconds: -1, LossRecords: -1, BytesPerSecond: -1,
+					})
+				}
+			}
+		}
+	}
+	return rows
 }
 
 // groupRows adds up what the instances know of each group.

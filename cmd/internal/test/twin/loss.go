@@ -50,7 +50,7 @@ func (r *run) lose(ctx context.Context, s plot.Step) error {
 	const when = "after a lost source"
 	unseen, strayed := maps.Clone(r.unseen), r.strayed
 	for topic := range r.stopped {
-		unseen[topic] = change{} // the verdict doesn't speak for it
+		unseen[topic] = change{} // its copy has ended
 	}
 	for _, w := range r.waves {
 		if !w.onNew {
@@ -101,18 +101,36 @@ func (v verdict) ago(seconds float64) time.Time {
 	return v.At.Add(-time.Duration(seconds * float64(time.Second)))
 }
 
-// covers reports whether the verdict's bounds hold for a partition.
+// covers reports whether the mirror must have seen a partition, and copies it.
 func covers(unseen map[string]change, topic string, partition int32) bool {
 	c, ok := unseen[topic]
 	return !ok || int(partition) < c.intact
 }
 
-const uncovered = "a lost source takes more of a partition that is new or stopped"
+// namesUncopied reports whether a report says that its time doesn't hold for a topic.
+func (rep report) namesUncopied(topic string) bool {
+	return regexp.MustCompile(`Nothing has copied (topic [^.]*\b` + topic + `\b|\d+ topics, such as)`).MatchString(rep.Data)
+}
+
+// judgeLost checks that neither verdict nor report has promised a record that a partition lacks.
+func (r *run) judgeLost(c *comparison, promises map[string]time.Time, topic string, partition int32, lost oracle.Rec, v verdict, rep report) {
+	for who, until := range promises {
+		then := r.since(until)[0]
+		switch {
+		case then.topics[topic].id != c.want.topics[topic].id, lost.Offset >= then.partition(topic, partition).end:
+		case who == "the report" && rep.namesUncopied(topic):
+			r.excuse("a report names a topic that nothing has copied")
+		default:
+			c.differ("more is lost than "+who+" says", "%s-%d has lost %v, which was acknowledged %v before the time that %s gives\n%s\n%s",
+				topic, partition, lost, until.Sub(then.since), who, v.Text, rep.Data)
+		}
+	}
+}
 
 // judgeRecords checks that the front has a prefix of each log, which is as long as verdict and report promise.
 func (r *run) judgeRecords(c *comparison, unseen map[string]change, v verdict, rep report) {
 	promises := map[string]time.Time{}
-	if v.State == "ready" {
+	if v.LossSeconds >= 0 {
 		promises["the verdict"] = v.ago(v.LossSeconds)
 	}
 	if m := regexp.MustCompile(`acknowledged after (.* UTC) may be missing`).FindStringSubmatch(rep.Data); m != nil {
@@ -124,7 +142,9 @@ func (r *run) judgeRecords(c *comparison, unseen map[string]change, v verdict, r
 		for i, want := range t.partitions {
 			covered := covers(unseen, name, int32(i))
 			if !covered && !r.isCurrent(c.got, name) {
-				r.excuse(uncovered)
+				if len(want.records) > 0 {
+					r.judgeLost(c, promises, name, int32(i), want.records[0], v, rep)
+				}
 				continue
 			}
 			where := fmt.Sprintf("%s-%d", name, i)
@@ -140,17 +160,7 @@ func (r *run) judgeRecords(c *comparison, unseen map[string]change, v verdict, r
 				}
 				continue
 			}
-			if !covered {
-				r.excuse(uncovered)
-				continue
-			}
-			for who, until := range promises {
-				then, lost := r.since(until)[0], want.records[kept]
-				if then.topics[name].id == t.id && lost.Offset < then.partition(name, int32(i)).end {
-					c.differ("more is lost than "+who+" says", "%s has lost %v, which was acknowledged %v before the time that %s gives\n%s\n%s",
-						where, lost, until.Sub(then.since), who, v.Text, rep.Data)
-				}
-			}
+			r.judgeLost(c, promises, name, int32(i), want.records[kept], v, rep)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
@@ -53,6 +54,10 @@ func TestTheLossIsUnknownBesideATopicThatWaitsForAFailback(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Equal(s, 1, s.verdictAt(standby).Partitions, "the idle topic follows")
 		s.requireUnknownLoss()
+		var tables monitor.Tables
+		require.NoError(s, s.get(standby, "/v1/tables", &tables))
+		require.Len(s, tables.Partitions, 2)
+		require.Equal(s, monitor.PartitionRow{Mirror: "dc1", Topic: "t", State: "NOT_COPIED", LossSeconds: -1, LossRecords: -1, BytesPerSecond: -1}, tables.Partitions[1])
 
 		s.lose(standby)
 		report := s.run(primary, "switch --to primary --lost")

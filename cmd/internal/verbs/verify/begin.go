@@ -65,7 +65,7 @@ func (r *run) begun(ctx context.Context, names []string, topics *ask.Picture) []
 // lacks reports a topic or a partition that only the source has. If the mirror has yet to begin it, the destination only
 // lags, which is no difference unless CaughtUp is set.
 func (r *run) lacks(ctx context.Context, d Difference) {
-	const young = "it is not mirrored yet: Lockstep finds what is new on the source within metadata_refresh, so wait and run this again; " +
+	const young = "it is not mirrored yet: Lockstep finds what is new on the source within seconds, so wait and run this again; " +
 		"if it stays so, `lockstep describe` says why"
 	view, _ := r.ledger(ctx) // without it, nothing excuses the lack
 	unbegun := view != nil && view.Partition(d.Topic, max(d.Partition, 0)) == nil && !failedOver(view, d.Topic)
