@@ -254,3 +254,11 @@ func (c *untilRestart) Read(b []byte) (int, error) {
 	}
 	return c.Conn.Read(b)
 }
+
+func TestATopicMayBeNamedTwice(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		ends, err := Offsets(t.Context(), newRig(t).cl, logread.HighWatermark, "a", "b", "a")
+		require.NoError(t, err)
+		require.EqualValues(t, 2, ends.Of("a", 0).Offset)
+	})
+}

@@ -166,7 +166,7 @@ func lists(ctx context.Context, cl *kgo.Client, topics []string, marks ...logrea
 	if err != nil {
 		p.fail(topics, err)
 	}
-	keys := p.Keys(topics...)
+	keys := p.Keys(slices.Compact(slices.Sorted(slices.Values(topics)))...) // brokers refuse a request that names a partition twice
 	for i, m := range marks {
 		out[i] = p.Offsets(ctx, m, keys)
 		out[i].follow(ctx, p, m)
