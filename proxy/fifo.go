@@ -40,6 +40,8 @@ type fifo struct {
 	first int
 	n     int
 
+	popped uint64 // how many entries have left
+
 	unproven bool // the newest request has no answer
 }
 
@@ -101,5 +103,6 @@ func (f *fifo) pop() awaited {
 	f.ring[f.first] = awaited{}
 	f.first = (f.first + 1) & (len(f.ring) - 1)
 	f.n--
+	f.popped++
 	return a
 }

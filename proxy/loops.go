@@ -24,6 +24,7 @@ type loop struct {
 	sessions map[*session]struct{}
 	watches  map[*writeWatch]struct{}
 	orphans  map[eventloop.Conn]*Front // broker connections that have writes under way and no client
+	passed   [2]passedCounts           // by side
 	frames   [][]byte                  // free frame buffers
 	large    sync.Pool                 // free frame buffers above frameKeep, as *[]byte
 	whole    atomic.Int64              // the part of Held that is in frames with a grant from the budget
@@ -48,6 +49,7 @@ func newEngine(on network.Net, n int, log *slog.Logger) (*engine, error) {
 func newLoop(l *eventloop.Loop) *loop {
 	return &loop{
 		Loop: l, sessions: map[*session]struct{}{}, watches: map[*writeWatch]struct{}{}, orphans: map[eventloop.Conn]*Front{}, holding: map[*session]struct{}{},
+		passed: [2]passedCounts{newPassedCounts(), newPassedCounts()},
 	}
 }
 

@@ -61,18 +61,19 @@ type session struct {
 	aged         bool    // see age.go
 	ageShare     float64 // of limits.MaxAge
 
-	asked   holding // room for requests that have to be whole
-	answers holding // and for answers
-	pending []byte  // client bytes that can't be consumed yet
-	req     requestParser
-	resp    responseParser
-	fifo    fifo
-	touched ledger.Touched // by the requests since the broker had last handled all
-	held    heldAnswers
-	waiting *exchange // a whole handled request, until its turn comes
-	x       *exchange // the exchange that runs
-	state   virtual.ConnState
-	known   *versions // the broker's answer to ApiVersions, or nil
+	asked    holding // room for requests that have to be whole
+	answers  holding // and for answers
+	pending  []byte  // client bytes that can't be consumed yet
+	req      requestParser
+	resp     responseParser
+	fifo     fifo
+	touched  ledger.Touched   // by the requests since the broker had last handled all
+	writesTo ledger.TopicHash // the topic of a Produce that is being read
+	held     heldAnswers
+	waiting  *exchange // a whole handled request, until its turn comes
+	x        *exchange // the exchange that runs
+	state    virtual.ConnState
+	known    *versions // the broker's answer to ApiVersions, or nil
 
 	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (sasl.go)
 	emptyToken bool     // the next bytes of the broker may be an empty SASL token

@@ -78,6 +78,7 @@ func (s *session) touchTrimmed(x *exchange) {
 // Writes implements [guard.Writer].
 func (s *session) Writes(topic []byte) {
 	hash := ledger.HashTopic(topic)
+	s.writesTo = hash
 	s.touch(ledger.Touched{Topics: []ledger.TopicHash{hash}})
 	if h := s.visit.hearing; h != nil {
 		h.Writes(topic, hash)

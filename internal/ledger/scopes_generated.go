@@ -49,6 +49,10 @@ func (n *Note) Scope() Scope {
 		return PerMirror
 	case n.matches("seats.*"):
 		return PerTask
+	case n.matches("passed.*"):
+		return PerInstance
+	case n.matches("passed-asked.*"):
+		return PerInstance
 	case n.matches("member.*"):
 		return PerInstance
 	case n.matches("heard.*"):

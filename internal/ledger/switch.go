@@ -80,6 +80,9 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 		s.applyMember(k.id, id, n)
 		s.announce()
 	}
+	if isAboutPassed(k.subject) {
+		s.announce()
+	}
 	rest, ok := partOf(switchNote.name, k.subject)
 	if !ok {
 		return
@@ -143,7 +146,7 @@ func (s *switches) state(mirror string) Switch {
 // Switch returns the state of a mirror's switch. It takes no lock.
 func (v *View) Switch(mirror string) Switch { return v.switches.state(mirror) }
 
-// SwitchChanged is [View.Changed] for the states and members of switches only.
+// SwitchChanged is [View.Changed] for the states and members of switches, and for the notes about [Passed].
 func (v *View) SwitchChanged() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -258,6 +261,7 @@ func (w *Writer) PutMember(ctx context.Context, mirror, instance string, m Membe
 
 // memberships returns tombstones for an instance's acknowledgements.
 func (v *View) memberships(instance string) (es []entry) {
+	es = v.passedOf(instance)
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for mirror, members := range v.switches.members {

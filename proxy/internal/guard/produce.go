@@ -21,7 +21,7 @@ type Produce struct {
 	// Door is asked about each topic that is not Closed. Either may be nil.
 	Door   Door
 	Closed *waves.Rules
-	// Writer, which may be nil, is told each topic that is not refused, before the broker can act on it.
+	// Writer, which may be nil, is told each topic that is not refused and its records, before the broker can act on them.
 	Writer Writer
 	// Heard is told the same for one request. Begin sets it to nil.
 	Heard func(byID bool, topic []byte)
@@ -48,7 +48,7 @@ type Produce struct {
 	topics, partitions, tags int   // still to come
 	afterTags                field // what follows the tagged fields being read
 
-	text      [maxName]byte // the start of the name being read
+	text      [maxName]byte // the start of the name or the batch being read
 	have, all int           // how many of its bytes have come, and its length
 
 	whole   *refusal // of the transactional id
@@ -61,6 +61,8 @@ type Produce struct {
 type Writer interface {
 	// Writes takes a topic's name or id, which it must not keep.
 	Writes(topic []byte)
+	// Sends takes the records for one of that topic's partitions.
+	Sends(ledger.Count)
 }
 
 type refusedTopic struct {
@@ -92,6 +94,7 @@ const (
 	atPartitionCount
 	atPartition
 	atRecordsSize
+	atBatchHeader
 	// These have no bytes, and only choose the next field.
 	afterHeader
 	afterPartition
@@ -128,9 +131,12 @@ func (p *Produce) Feed(b []byte) error {
 			return nil
 		}
 		b, p.skip = b[p.skip:], 0
-		if p.field == atTransaction || p.field == atTopic {
+		switch p.field {
+		case atTransaction, atTopic:
 			b = p.readText(b)
-		} else {
+		case atBatchHeader:
+			b = p.readBatchHeader(b)
+		default:
 			b = p.readNumber(b)
 		}
 		if p.entries > maxRefused {
@@ -208,9 +214,39 @@ func (p *Produce) take(n int) {
 		}
 		p.field = atRecordsSize
 	case atRecordsSize:
-		p.skip = size
-		p.tagsThen(afterPartition)
+		p.beginRecords(size)
 	}
+}
+
+func (p *Produce) beginRecords(size int) {
+	switch {
+	case p.Writer == nil || p.current != nil || size == 0:
+	case p.version < withTransaction:
+		p.Writer.Sends(ledger.Count{Uncounted: 1})
+	case size >= protocol.BatchHeaderSize: // brokers take exactly one batch
+		p.expect(atBatchHeader, size)
+		return
+	}
+	p.skip = size
+	p.tagsThen(afterPartition)
+}
+
+// readBatchHeader reads as much of it as b has.
+func (p *Produce) readBatchHeader(b []byte) (rest []byte) {
+	n := copy(p.text[p.have:protocol.BatchHeaderSize], b)
+	p.have += n
+	if p.have < protocol.BatchHeaderSize {
+		return nil
+	}
+	batch := protocol.Batch(p.text[:protocol.BatchHeaderSize])
+	offsets := max(int64(batch.NumRecords()), 0)
+	if batch.IsTransactional() {
+		offsets++
+	}
+	p.Writer.Sends(ledger.Count{Offsets: offsets})
+	p.skip = p.all - protocol.BatchHeaderSize
+	p.tagsThen(afterPartition)
+	return b[n:]
 }
 
 func (p *Produce) tagsThen(next field) {

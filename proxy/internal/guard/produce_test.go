@@ -72,6 +72,31 @@ func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 	}
 }
 
+type counter struct{ ledger.Count }
+
+func (*counter) Writes([]byte)          {}
+func (c *counter) Sends(n ledger.Count) { c.Count = c.Plus(n) }
+
+func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
+	batch := func(records int32, attributes int16) kmsg.ProduceRequestTopicPartition {
+		b := kmsg.RecordBatch{Magic: 2, Attributes: attributes, NumRecords: records, Records: make([]byte, 100)}
+		return kmsg.ProduceRequestTopicPartition{Records: b.AppendTo(nil)}
+	}
+	const transactional = 0x10
+	for version, want := range map[int16]ledger.Count{2: {Uncounted: 5}, 3: {Offsets: 13}, 12: {Offsets: 13}} {
+		q := kmsg.ProduceRequest{Version: version, Topics: []kmsg.ProduceRequestTopic{
+			{Topic: "a", Partitions: []kmsg.ProduceRequestTopicPartition{batch(3, 0), {}, {Records: []byte("short")}, batch(-9, 0), batch(5, transactional)}},
+			{Topic: ledger.Topic, Partitions: []kmsg.ProduceRequestTopicPartition{batch(100, 0)}},
+			{Topic: "b", Partitions: []kmsg.ProduceRequestTopicPartition{batch(4, 0)}},
+		}}
+		for _, chunk := range []int{1, 7, 60, 1 << 20} {
+			got, frame := new(counter), q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, nil))
+			require.NoError(t, watch(&Produce{Writer: got}, version, new(IDs), frame, func() int { return chunk }))
+			require.Equal(t, want, got.Count, "version %d in chunks of %d", version, chunk)
+		}
+	}
+}
+
 func TestProduceBoundsItsRefusals(t *testing.T) {
 	q := kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Topic: ledger.Topic, Partitions: make([]kmsg.ProduceRequestTopicPartition, maxRefused)}}}
 	frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, 9, 1, nil))
@@ -113,7 +138,7 @@ func BenchmarkGuardProduce(b *testing.B) {
 		frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, []byte("client")))
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
-			var p Produce
+			p := Produce{Writer: new(counter)}
 			for b.Loop() {
 				p.Begin(version, ids, 8)
 				if err := p.Feed(frame); err != nil {
