@@ -27,6 +27,8 @@ type TopicStatus struct {
 	Text          string
 	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
 	Replaced bool
+	// Passing says that the cause ends by itself, as a broker's restart does. The mirror soon tries again.
+	Passing bool
 }
 
 // maxTopicRows bounds how many of them are listed.

@@ -11,6 +11,8 @@ type Topic struct {
 	Text   string `json:"text"`
 	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
 	Replaced bool `json:"-"`
+	// Passing says that the cause ends by itself, as a broker's restart does. The mirror soon tries again.
+	Passing bool `json:"-"`
 }
 
 // Topics returns the selected topics that this instance knows not to be mirrored, failed ones first. left counts

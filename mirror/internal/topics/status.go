@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -35,6 +36,8 @@ type Status struct {
 	Text          string
 	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
 	Replaced bool
+	// Passing says that the cause ends by itself, as a broker's restart does. The mirror soon tries again.
+	Passing bool
 }
 
 // Trouble is what the verdict says of a topic that has failed. apart says that it is of a wave whose mirror is on the other cluster.
@@ -60,6 +63,7 @@ func (s *Syncer) Failed() (rows []Status) {
 			continue
 		}
 		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error(), Replaced: errors.Is(t.Err, errReplaced)}
+		row.Passing = passing(t.Err)
 		if row.Reason == fault.Recreated && (fate.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}
@@ -215,8 +219,26 @@ func (s *Syncer) Unready(topic string, since time.Time) (why string, sure bool) 
 // unreachable broker or a timeout.
 func finding(err error) bool {
 	var t *topicError
-	var k *kerr.Error
-	return errors.As(err, &t) && (!errors.As(err, &k) || !k.Retriable)
+	return errors.As(err, &t) && !passing(err)
+}
+
+// passing reports whether a sync's error comes from a broker that was away, slow or busy with an election.
+func passing(err error) bool {
+	refused, answered := errors.AsType[*kerr.Error](err)
+	if answered {
+		return refused.Retriable
+	}
+	return err != nil && slices.Contains([]string{"refused", "unreachable", "timeout", "closed"}, kconn.Name(err))
+}
+
+// interrupted reports whether such an error has kept the newest sync from a topic.
+func (s *Syncer) interrupted() bool {
+	for _, t := range s.State().Topics {
+		if passing(t.Err) {
+			return true
+		}
+	}
+	return false
 }
 
 // Displaced reports whether the source has a selected topic that is not mirrored, because a failed-over one of another

@@ -293,3 +293,30 @@ func TestStartIsHeldWhenItsTopicCantBeLookedAt(t *testing.T) {
 		}
 	}
 }
+
+// The destination's brokers restart during a sync. The next regular one is an hour away.
+func TestABrokenConnectionIsSoonOffTheRecord(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		r.begun()
+		var answers atomic.Bool
+		r.here.ControlKey(int16(kmsg.Metadata), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			r.here.KeepControl()
+			topics := q.(*kmsg.MetadataRequest).Topics
+			if answers.Load() || len(topics) != 1 || *topics[0].Topic != "t" {
+				return nil, nil, false
+			}
+			return nil, errors.New("the connection breaks"), true
+		})
+		r.o.RetryMin = time.Second
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		running.Go(func() { r.LookAhead(t.Context()) })
+		running.Go(func() { r.Run(t.Context()) })
+		eventually(t, "a sync", func() bool { return r.First() == nil })
+		require.Len(t, r.Failed(), 1)
+		require.True(t, r.Failed()[0].Passing, r.Failed()[0].Text)
+		answers.Store(true)
+		eventually(t, "the error is gone", func() bool { return len(r.Failed()) == 0 })
+	})
+}

@@ -246,13 +246,13 @@ func (s *Syncer) Run(ctx context.Context) {
 			if now := s.State(); before.Err != nil || before.look != now.look || !maps.Equal(before.Topics, now.Topics) {
 				s.host.Synced(nil, 0)
 			}
-			unnoted := s.State().unnoted
-			if !unnoted {
+			unfinished := s.State().unnoted || s.interrupted()
+			if !unfinished {
 				pauses.Reset()
 			}
 			if pending = s.Pending(); pending {
 				again = time.After(PendingPause)
-			} else if unnoted {
+			} else if unfinished {
 				again = time.After(pauses.Next())
 			}
 		}
