@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,14 +17,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -41,6 +44,8 @@ type retentionWatch struct {
 	fronts map[partkey.Key]logFront
 	losses map[partkey.Key]retentionLoss // an entry stays while a cluster can't be asked
 	shown  map[string]topicLoss
+	starts map[partkey.Key]sourceStart
+	oldest atomic.Pointer[oldestRecords]
 
 	sweeper sweeper // needs the same log starts
 }
@@ -59,11 +64,11 @@ type frontKey struct {
 	gen     int16
 }
 
-// retentionLoss is the range [from, to) of offsets that only the source still
-// has. Those below kept are past the source's own retention too. That part is
-// normal, because brokers delete whole segments and the two logs roll at
-// different offsets.
-type retentionLoss struct{ from, kept, to int64 }
+// sourceStart is a log start that the source has told for the log of a lineage.
+type sourceStart struct {
+	lineage string
+	offset  int64
+}
 
 // topicLoss sums up a topic's partitions.
 type topicLoss struct {
@@ -74,7 +79,7 @@ type topicLoss struct {
 
 func (s *source) watchRetention(ctx context.Context) error {
 	w := &retentionWatch{s: s, wake: make(jobs.Wake, 1), fronts: map[partkey.Key]logFront{}, losses: map[partkey.Key]retentionLoss{}}
-	w.sweeper.s = s
+	w.sweeper.s, w.starts = s, map[partkey.Key]sourceStart{}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name:        "lockstep_mirror_retention_deleted_offsets",
 		Help:        "Offsets that the destination has deleted while the source still has them. on_source is kept, or expired if they are past the source's own retention too.",
@@ -132,73 +137,99 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 			parts[partkey.Of(e.Topic, e.Partition)], synced[e.Topic] = e, t
 		}
 	})
-	for k := range w.fronts {
-		if parts[k] == nil {
-			delete(w.fronts, k)
-			delete(w.losses, k)
-		}
-	}
+	maps.DeleteFunc(w.fronts, func(k partkey.Key, _ logFront) bool { return parts[k] == nil })
+	maps.DeleteFunc(w.losses, func(k partkey.Key, _ retentionLoss) bool { return parts[k] == nil })
+	maps.DeleteFunc(w.starts, func(k partkey.Key, _ sourceStart) bool { return parts[k] == nil })
 	return parts, synced
 }
 
 // compare looks at the destination first, so that records which both sides
 // delete in the meantime are not counted.
 func (w *retentionWatch) compare(ctx context.Context) error {
+	result := &oldestRecords{at: time.Now(), of: map[partkey.Key]proof.Oldest{}}
+	defer w.oldest.Store(result)
 	parts, synced := w.watched()
 	if len(parts) == 0 {
 		return nil
 	}
-	ahead, here, err := w.readFronts(ctx, parts, sortedKeys(synced))
+	read, here, err := w.readFronts(ctx, parts, sortedKeys(synced))
 	err = errors.Join(err, w.pinEmptied(ctx, parts, here), w.sweeper.round(ctx, parts, here))
-	// Topics with the same retention share their requests to the source.
-	byAge := map[int64][]string{}
-	for name := range ahead {
-		age := synced[name].Configs.Retention().Millis
-		byAge[age] = append(byAge[age], name)
+	var late []lateStart
+	for _, k := range read {
+		e, t := parts[k], synced[k.Topic]
+		x := lateStart{Key: k, front: w.fronts[k], from: beginnote.Of(w.s.m.opts.View, e.Record), src: t.Configs.Retention(), dst: t.Dest.Configs.Retention()}
+		if x.front.deleted < e.Log.Start { // a failback may have taken over a log that began later than the source's
+			x.front = logFront{deleted: e.Log.Start}
+		}
+		if told := w.starts[k]; told.lineage == e.Record.Lineage {
+			x.from = max(x.from, told.offset)
+		}
+		if x.front.deleted > x.from {
+			late = append(late, x)
+			continue
+		}
+		delete(w.losses, k)
+		result.of[k] = proof.OldestKept
+	}
+	losses, unanswered := w.compareWithSource(ctx, parts, late)
+	for k, l := range losses {
+		w.losses[k], result.of[k] = l, l.oldest()
+		if l.from == l.to {
+			delete(w.losses, k)
+		}
+	}
+	return errors.Join(err, unanswered)
+}
+
+// compareWithSource returns a loss, which may be empty, for each partition about which the source has answered.
+func (w *retentionWatch) compareWithSource(ctx context.Context, parts map[partkey.Key]*ledger.Partition, late []lateStart) (map[partkey.Key]retentionLoss, error) {
+	if len(late) == 0 {
+		return nil, nil
 	}
 	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
-	for age, names := range byAge {
-		starts, _ := ask.Offsets(ctx, w.s.forChores(), logread.Start, names...)
-		young := starts
-		if since := time.Now().UnixMilli() - age; since > 0 {
-			young, _ = ask.Offsets(ctx, w.s.forChores(), logread.After(since), names...)
+	var names []string
+	for _, x := range late {
+		names = append(names, x.Topic)
+	}
+	starts, _ := ask.Offsets(ctx, w.s.forChores(), logread.Start, names...) // each partition has its own error
+	losses := map[partkey.Key]retentionLoss{}
+	var still []lateStart
+	names = nil
+	for _, x := range late {
+		start := starts.Of(x.Topic, x.Partition)
+		if start.Err != nil {
+			continue
 		}
-		err = errors.Join(err, cmp.Or(starts.Unanswered(), young.Unanswered()))
-		for _, name := range names {
-			src, dst := synced[name].Configs.Retention(), synced[name].Dest.Configs.Retention()
-			for _, k := range ahead[name] {
-				if start, kept := starts.Of(k.Topic, k.Partition).Offset, young.Of(k.Topic, k.Partition).Offset; start >= 0 && kept >= 0 {
-					w.losses[k] = lossOf(w.fronts[k], start, kept, src, dst)
-				}
-			}
+		w.starts[x.Key] = sourceStart{parts[x.Key].Record.Lineage, start.Offset}
+		x.from = max(x.from, start.Offset)
+		if x.front.deleted > x.from {
+			still, names = append(still, x), append(names, x.Topic)
+		} else {
+			losses[x.Key] = retentionLoss{}
 		}
 	}
-	return err
-}
-
-// lossOf compares a log's front with the source's log start. young is the
-// source's first offset that is within its retention.ms.
-func lossOf(f logFront, start, young int64, src, dst topicrules.Retention) retentionLoss {
-	to := max(f.deleted, start)
-	// Timestamps prove nothing where the size limit may have applied, or where
-	// young may lie in a hole. The configs decide then.
-	unproven := src.Bytes != topicrules.Unlimited || !f.exact && src.Millis != topicrules.Unlimited
-	if unproven && !dst.Below(src) {
-		young = to
+	if len(still) == 0 {
+		return losses, starts.Unanswered()
 	}
-	return retentionLoss{from: start, kept: min(max(young, start), to), to: to}
+	source, err := ask.Topics(ctx, w.s.forChores(), names...)
+	if err != nil {
+		return losses, err
+	}
+	judged, err := w.judgeStarts(ctx, source, still)
+	maps.Copy(losses, judged)
+	return losses, cmp.Or(starts.Unanswered(), err)
 }
 
-// readFronts updates w.fronts. It returns, by topic, the partitions that begin
-// above the source's last known log start, and the destination's log starts.
-func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, names []string) (map[string][]partkey.Key, ask.Listed, error) {
+// readFronts updates w.fronts. It returns the partitions for which that has
+// worked, and the destination's log starts.
+func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, names []string) ([]partkey.Key, ask.Listed, error) {
 	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	starts, _ := ask.Offsets(ctx, w.s.m.client, logread.Start, names...)
 	failed := starts.Unanswered()
 	var meta *engine.Cluster
-	ahead := map[string][]partkey.Key{}
+	var read []partkey.Key
 	for k, e := range parts {
 		key := frontKey{starts.Of(k.Topic, k.Partition).Offset, e.Record.Lineage, e.Log.LastGen}
 		switch {
@@ -214,7 +245,7 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 			var err error
 			if meta == nil {
 				if meta, err = metadata(ctx, w.s.m.client, names); err != nil {
-					return ahead, starts, err
+					return read, starts, err
 				}
 			}
 			f, err := w.readFront(ctx, e, meta.Leader(k.Topic, k.Partition), key)
@@ -225,13 +256,9 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 			f.deleted = w.trimmed(e, key.start, f.deleted)
 			w.fronts[k] = f
 		}
-		if w.fronts[k].deleted > e.Log.Start {
-			ahead[k.Topic] = append(ahead[k.Topic], k)
-		} else {
-			delete(w.losses, k)
-		}
+		read = append(read, k)
 	}
-	return ahead, starts, failed
+	return read, starts, failed
 }
 
 // trimmed returns the offset below which a log was deleted, from the one at which its records begin. A deletion that ended in a hole
@@ -286,6 +313,9 @@ func (w *retentionWatch) publish() {
 	sums := map[string]topicLoss{}
 	for k, l := range w.losses {
 		sum := sums[k.Topic]
+		if l.unproven { // it is probably normal, so only a switch's report speaks of it
+			l.kept = l.to
+		}
 		sum.expired += l.kept - l.from
 		if l.to > l.kept {
 			if sum.partitions == 0 || k.Partition < sum.first {

@@ -9,29 +9,63 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
+// The source begins at 10 and the destination at 100.
 func TestRetentionLoss(t *testing.T) {
-	const none = topicrules.Unlimited
+	const none, kept, lost, unknown = topicrules.Unlimited, proof.OldestKept, proof.OldestLost, proof.OldestUnknown
 	keeps := func(ms, bytes int64) topicrules.Retention { return topicrules.Retention{Millis: ms, Bytes: bytes} }
+	records := func(int64, int64) (bool, error) { return true, nil }
+	hole := func(int64, int64) (bool, error) { return false, nil }
+	unread := func(int64, int64) (bool, error) { return false, errLongHole }
 	for name, x := range map[string]struct {
-		exact       bool
 		src, dst    topicrules.Retention
-		young, kept int64 // the source begins at 10 and the destination at 100
+		young, size int64                            // a size of 0 is not known
+		source      func(int64, int64) (bool, error) // nil if the copy's beginning is exact
+		kept        int64
+		want        proof.Oldest
 	}{
-		"source keeps all":          {true, keeps(none, none), keeps(7, none), 10, 10},
-		"source keeps the newer":    {true, keeps(20, none), keeps(7, none), 60, 60},
-		"expired on both sides":     {true, keeps(7, none), keeps(7, none), 150, 100},
-		"config corrected too late": {true, keeps(20, none), keeps(20, none), 60, 60},
-		"perhaps only a hole":       {false, keeps(7, none), keeps(7, none), 60, 100},
-		"equal size limits":         {true, keeps(none, 9), keeps(none, 9), 10, 100},
-		"lower size limit":          {true, keeps(none, 9), keeps(none, 5), 10, 10},
+		"source keeps all":           {keeps(none, none), keeps(7, none), 10, 0, nil, 10, lost},
+		"source keeps the newer":     {keeps(20, none), keeps(7, none), 60, 0, nil, 60, lost},
+		"expired on both sides":      {keeps(7, none), keeps(7, none), 150, 0, nil, 100, kept},
+		"config corrected too late":  {keeps(20, none), keeps(20, none), 60, 0, nil, 60, lost},
+		"only a hole":                {keeps(7, none), keeps(7, none), 60, 0, hole, 100, kept},
+		"records before the hole":    {keeps(7, none), keeps(7, none), 60, 0, records, 60, lost},
+		"perhaps only a hole":        {keeps(7, none), keeps(7, none), 60, 0, unread, 60, unknown},
+		"as large as the limit":      {keeps(none, 9), keeps(none, 9), 10, 9, nil, 100, kept},
+		"smaller than the limit":     {keeps(none, 9), keeps(none, 9), 10, 8, nil, 10, lost},
+		"nothing but an equal limit": {keeps(none, 9), keeps(none, 9), 10, 0, nil, 10, unknown},
+		"lower size limit":           {keeps(none, 9), keeps(none, 5), 10, 0, nil, 10, lost},
 	} {
-		require.Equal(t, retentionLoss{10, x.kept, 100}, lossOf(logFront{deleted: 100, exact: x.exact}, 10, x.young, x.src, x.dst), name)
+		l := lateStart{front: logFront{deleted: 100, exact: x.source == nil}, from: 10, src: x.src, dst: x.dst}.loss(x.young, x.size, x.size > 0, x.source)
+		require.Equal(t, []any{x.kept, x.want}, []any{l.kept, l.oldest()}, name)
 	}
+}
+
+func TestHasRecordsSkipsAbortedTransactions(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		src := fakeCluster(t, kfake.SeedTopics(1, "t"))
+		cl := fakekafka.Client(t, src, kgo.TransactionalID("app"))
+		for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
+			require.NoError(t, cl.BeginTransaction())
+			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
+			require.NoError(t, cl.EndTransaction(t.Context(), end))
+		}
+		source, err := ask.Topics(t.Context(), cl, "t")
+		require.NoError(t, err)
+		for to, want := range map[int64]bool{2: false, 3: true} {
+			found, err := hasRecords(t.Context(), source, partkey.Of("t", 0), 0, to)
+			require.NoError(t, err)
+			require.Equal(t, want, found, "below offset %d", to)
+		}
+	})
 }
 
 // A stop learns of a deletion that is newer than the last periodic comparison.

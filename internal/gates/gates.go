@@ -78,6 +78,7 @@ type survey struct {
 	entries  map[string]*ledger.Partition // the same, by name
 	refused  map[string]string            // why the mirror refuses a topic
 	retired  map[string]bool              // those among them that were deleted here after a failover
+	retried  map[string]bool              // the topics that the mirror could not look at for a reason that passes
 }
 
 // Run returns the gates in a fixed order. If a cluster does not answer, it returns

@@ -24,10 +24,16 @@ import (
 
 func (s *survey) index() {
 	s.entries, s.refused, s.retired = map[string]*ledger.Partition{}, map[string]string{}, map[string]bool{}
+	s.retried = map[string]bool{}
 	for _, p := range s.parts {
 		s.entries[partitionName(p.Topic, p.Partition)] = p
 	}
 	for _, t := range s.Topics {
+		// Such an error may be over, and stops no partition that runs. Each partition's own state says how it fares.
+		if t.Mirror == s.Mirror && t.Passing {
+			s.retried[t.Topic] = true
+			continue
+		}
 		// A deletion is judged by its note, for which a switch waits. Any instance refuses a replaced topic at once, but only its
 		// owner writes the note, so that refusal must not count here.
 		if t.Mirror == s.Mirror && t.State == string(epoch.StateFailed) && !t.Replaced {
@@ -44,7 +50,7 @@ func (s *survey) index() {
 func (s *survey) arriving(topic string, partition int32) bool {
 	p := s.entries[partitionName(topic, partition)]
 	if s.refused[topic] != "" || p == nil {
-		return s.refused[topic] == "" && !s.undecided(topic)
+		return s.refused[topic] == "" && !s.retried[topic] && !s.undecided(topic)
 	}
 	r := p.Record
 	return r != nil && r.State == epoch.StateLogAlignment && r.Lineage != "" && r.Error == "" && p.Command == nil
@@ -102,7 +108,7 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 				t = trouble{state: "not mirrored since the failed-over copy was deleted", verb: "failback", bad: true}
 			} else if unconsented[p.Topic] {
 				t = trouble{state: awaitsFailback, bad: true}
-			} else if s.undecided(p.Topic) {
+			} else if s.retried[p.Topic] || s.undecided(p.Topic) {
 				t = trouble{state: "being set up", passes: true}
 			}
 			note(p.Topic, p.Partition, t)
@@ -228,16 +234,20 @@ func (s *survey) lag(ctx context.Context, f *findings) {
 		return
 	}
 	var total int64
-	var far []string
-	keepsUp, basis := true, ""
+	var far, unknown []string
+	keepsUp, basis := true, tail
 	for _, p := range s.parts {
 		end := ends.Of(p.Topic, p.Partition)
 		if end.Err != nil || p.Record == nil {
 			continue
 		}
-		n, live := behind(p, end.Offset)
-		if !live {
-			basis = ", going by its checkpoints"
+		if aligning(p) {
+			unknown = append(unknown, partitionName(p.Topic, p.Partition))
+			continue
+		}
+		n, by := behind(p, end.Offset)
+		if n > 0 || by == checkpoint { // a bound of 0 is exact
+			basis = max(basis, by)
 		}
 		if total += n; n > nearOffsets {
 			far = append(far, partitionName(p.Topic, p.Partition))
@@ -252,24 +262,63 @@ func (s *survey) lag(ctx context.Context, f *findings) {
 		}
 	}
 	f.Behind = total
-	f.well = "the mirror is " + plural.Of(total, "offset") + " behind" + basis
+	f.well = basis.words(total)
+	if len(unknown) > 0 {
+		f.notYet("it is not known yet how far the mirror is behind on "+some("partition", unknown), waitFor(&s.progress, unknown))
+		return
+	}
 	s.backlog(f, far, keepsUp)
 }
 
-// behind returns a partition's distance from the source's end, and whether this instance knows its position first hand.
-func behind(p *ledger.Partition, end int64) (offsets int64, live bool) {
+// aligning reports whether a partition has a log of its own, and has yet to find out how much of it equals the source's.
+func aligning(p *ledger.Partition) bool {
+	open := p.Record.Log.Open()
+	return p.Record.State == epoch.StateLogAlignment && open != nil && open.Kind == epoch.Native
+}
+
+// lagBasis says where a partition's position comes from, the most exact first.
+type lagBasis uint8
+
+const (
+	tail lagBasis = iota // this instance copies it
+	checkpoint
+	spanStart // its owner has stored no checkpoint since it began to copy
+)
+
+func (b lagBasis) words(offsets int64) string {
+	amount := plural.Of(offsets, "offset")
+	switch b {
+	case tail:
+		return "the mirror is " + amount + " behind"
+	case checkpoint:
+		return "the mirror is " + amount + " behind, going by its checkpoints"
+	}
+	return "the mirror is at most " + amount + " behind, going by where its copying began"
+}
+
+// behind returns a partition's distance from the source's end.
+func behind(p *ledger.Partition, end int64) (offsets int64, _ lagBasis) {
 	if t := p.Tail(); t.Known {
-		return max(end-t.Position, 0), true
+		return max(end-t.Position, 0), tail
 	}
-	position := p.Record.Log.Start
-	if cp := p.Checkpoint; cp != nil && cp.Lineage == p.Record.Lineage && cp.StateEpoch >= p.Record.CutAt {
-		position = cp.Position
-		// An old position and a new end would make every busy partition look late.
-		if cp.SourceEnd >= 0 && p.Record.State == epoch.StateMirroring && time.Since(cp.At) < checkpointLife {
-			end = min(end, cp.SourceEnd)
-		}
+	cp := p.Checkpoint
+	if cp == nil || cp.Lineage != p.Record.Lineage || cp.StateEpoch < p.Record.CutAt {
+		return max(end-copiedAtLeast(&p.Record.Log), 0), spanStart
 	}
-	return max(end-position, 0), false
+	// An old position and a new end would make every busy partition look late.
+	if cp.SourceEnd >= 0 && p.Record.State == epoch.StateMirroring && time.Since(cp.At) < checkpointLife {
+		end = min(end, cp.SourceEnd)
+	}
+	return max(end-cp.Position, 0), checkpoint
+}
+
+// copiedAtLeast counts the records that a log has kept from before the mirror took it over, as after a switch.
+func copiedAtLeast(l *epoch.Log) int64 {
+	open := l.Open()
+	if open == nil {
+		return l.Start
+	}
+	return max(l.Start, open.VStart)
 }
 
 // otherTopics is about those that the switch doesn't move. It only warns of the ones that no mirror selects, because a source may serve
@@ -278,11 +327,18 @@ func (s *survey) otherTopics(ctx context.Context, f *findings) {
 	f.well = "the mirror selects every topic that the source shows to Lockstep, except those of Kafka, its vendors and Lockstep"
 	found := s.Others(ctx, s.src.meta.Topics)
 	for _, x := range found.Findings() {
-		if x.Kind == proof.Unread {
+		switch x.Kind {
+		case proof.Unread:
 			f.notYet(x.Cause, askCheck)
-		} else {
+		case proof.Denied:
+			f.warn(x.Cause, "grant that user Describe, DescribeConfigs and Read on it, or list it in topics.exclude if no client of the front needs it")
+		default:
 			f.no(x.Cause, x.Before+", or add --force to leave them behind")
 		}
+	}
+	if len(found.Of(proof.Unseen)) > 0 {
+		f.warn("it is not known whether the source hides topics from Lockstep's user, because not all its brokers have listed their log directories",
+			"grant that user Describe on the source cluster, and check again when all brokers run")
 	}
 	if left := found.Topics(proof.LeftOut); len(left) > 0 {
 		f.warn("the switch leaves "+some("topic", left)+" behind on the source", "select every topic that clients of the front use with topics.include and topics.exclude")

@@ -9,9 +9,9 @@ import (
 
 var (
 	// passedAskedNote holds an instance's question of what the others have passed on. Its subject is passed-asked.INSTANCE.
-	passedAskedNote = Declare[PassedAsked]("passed-asked.*", PerInstance, "c15d51fd")
+	passedAskedNote = Declare[PassedAsked]("passed-asked.*", PerInstance, "94692f31")
 	// passedNote holds how many records an instance has passed on for each topic. Its subject is passed.INSTANCE.
-	passedNote = Declare[PassedAnswer]("passed.*", PerInstance, "c15d51fd")
+	passedNote = Declare[PassedAnswer]("passed.*", PerInstance, "94692f31")
 )
 
 // Passed counts what the clients of one process have sent to a cluster.

@@ -15,7 +15,7 @@ type Evidence struct {
 	// Listed says that Topics has all that the cluster has just listed.
 	Listed bool
 	Topics []Topic
-	// Partly says that Lockstep's user may not describe every name, so the cluster may have more topics than it lists.
+	// Partly says that the brokers have not proved the list, so they may hide further topics from Lockstep's user.
 	Partly bool
 	// Hidden counts the topics that clients have written to, and that the cluster doesn't list for Lockstep's user.
 	Hidden int
@@ -39,6 +39,7 @@ type Topic struct {
 	Place      Place
 	Partitions []Partition // by number; none if the cluster could not describe the topic
 	Gone       bool        // it has a copy, but the cluster doesn't list it
+	Denied     bool        // it is in the brokers' log directories, but Lockstep's user may not describe it
 	New        bool        // it was created while the clients were held back
 	// Replaced says that the copy is of an earlier topic of this name, and Foretold that the operator has been warned of that.
 	Replaced, Foretold bool
@@ -56,13 +57,23 @@ type Partition struct {
 
 // Copy is what the other cluster has of a partition.
 type Copy struct {
-	Exists  bool
-	End     int64 // the first offset that it lacks
-	Torn    bool  // it may lack a part of a transaction, or values of keys
-	Open    bool  // transactions without a marker were left out
-	Trimmed bool  // its retention has deleted records that the original keeps
-	Begun   bool  // it was told to leave out the oldest records
+	Exists bool
+	End    int64 // the first offset that it lacks
+	Torn   bool  // it may lack a part of a transaction, or values of keys
+	Open   bool  // transactions without a marker were left out
+	Oldest Oldest
+	Begun  bool // it was told to leave out the oldest records
 }
+
+// Oldest says whether a copy has the oldest records that its original keeps.
+type Oldest uint8
+
+// These are the answers.
+const (
+	OldestUnknown Oldest = iota // the comparison has failed, or nothing but a setting would explain the difference
+	OldestKept                  // it lacks none, or only records that are proved to be past the original's retention
+	OldestLost
+)
 
 // Kind says why a topic or a partition is not proved whole.
 type Kind uint8
@@ -82,8 +93,10 @@ const (
 
 	// A later attempt would do no better with these, or they cost no record.
 	Waived
-	Outlived // Replaced and Foretold
-	Trimmed
+	Denied     // see [Topic]
+	Outlived   // Replaced and Foretold
+	Trimmed    // see [OldestLost]
+	Uncompared // see [OldestUnknown]
 	Hidden
 	Gone
 	Empty // a New topic without records and without a copy
@@ -146,6 +159,8 @@ func (t Topic) judge() (_ Kind, settled bool) {
 		return whole, true
 	case t.Place == Unselected:
 		return LeftOut, true
+	case t.Denied:
+		return Denied, true
 	case t.Gone:
 		return Gone, true
 	case t.Replaced && t.Foretold:
@@ -176,8 +191,10 @@ func (p Partition) judge() Kind {
 		return Written
 	case c.Torn:
 		return Torn
-	case c.Trimmed:
+	case c.Oldest == OldestLost:
 		return Trimmed
+	case c.Oldest == OldestUnknown:
+		return Uncompared
 	case c.Open:
 		return Open
 	case c.Begun:

@@ -93,6 +93,11 @@ func (r Result) words(k Kind) (cause, before, after string) {
 		return "it is not known whether every topic has a copy, because the cluster that the clients leave did not list its topics", "try again", watch
 	case Waived:
 		return "partition " + parts + " may lack records, and may take no writes", "", "`lockstep describe` shows its state, and `lockstep late list` the records"
+	case Denied:
+		return "topic " + topics + " is not mirrored, because Lockstep's user may not describe it", "", byHand
+	case Uncompared:
+		return "it is not known whether the copy of " + parts + " has the oldest records that its original keeps", "",
+			"compare the first offsets on both clusters, and " + byHand + " if you need them"
 	case Outlived:
 		return "topic " + topics + " was deleted and created again", "", "clients get the old one, and the new one's records stay behind"
 	case Trimmed:

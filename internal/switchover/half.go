@@ -10,9 +10,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -68,6 +70,9 @@ type Copier interface {
 	AwaitsSource(mirror, topic string, partition int32) bool
 	// ReadAhead opens the connections that a mirror's switch will need, and finds its quiet topics.
 	ReadAhead(ctx context.Context, mirror string)
+	// Oldest says whether the copies have their originals' oldest records, by the newest comparison. CompareRetention makes a new one.
+	Oldest(mirror string) map[partkey.Key]proof.Oldest
+	CompareRetention(ctx context.Context, mirror string)
 	// SettleGroups returns when the mirrors have ended their commits for groups that are behind a sibling's fence.
 	SettleGroups(context.Context) error
 }

@@ -164,6 +164,7 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			if x.End = told[topic][n]; has != nil {
 				x.Copy = proof.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
 			}
+			x.Copy.Oldest = proof.OldestKept // a copy that is known to lack them is not Kept
 			switch t := j.of(&p); {
 			case !s.Covers(topic):
 				unknown = Topic{Cause: NotBegun}

@@ -49,7 +49,9 @@ func (a *app) newSwitch(c *config.Config) {
 		return fronts
 	}})
 	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":") // systemd's name, which may hold a list
-	a.attempts = attempt.New(halves, front.Options{Logger: a.log, Dir: dir, StayRegistered: second.registrar.Stay, WatchWrites: a.proxy.WatchWrites})
+	a.attempts = attempt.New(halves, front.Options{
+		Logger: a.log, Dir: dir, StayRegistered: second.registrar.Stay, WatchWrites: a.proxy.WatchWrites, Passed: a.proxy.Passed,
+	})
 	a.fronts = a.attempts.Fronts
 	a.reg.MustRegister(a.attempts)
 	for _, h := range a.halves {

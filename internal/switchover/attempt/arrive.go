@@ -68,6 +68,7 @@ type arrival struct {
 	// A planned switch has these for its comparisons.
 	foretold  []string                       // see [order]
 	orphans   map[string]bool                // see [leader.orphans]
+	oldest    map[partkey.Key]proof.Oldest   // as the mirror had compared them before the fence
 	last      ends.Cluster                   // the source's, just before the decision
 	moving    map[string][]*ledger.Partition // by topic, as they were then
 	found     proof.Result
@@ -78,6 +79,7 @@ type arrival struct {
 // arrive mirrors up to the source's ends and no further. The partitions take no writes until the switch is pointed.
 func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Switch, o order, first *finalEnds, p *progress) (*arrival, error) {
 	a := &arrival{s: s, m: m, st: st, force: o.Force || st.Lost, foretold: o.Foretold, first: first, without: first.without, given: map[partkey.Key]ledger.ID{}}
+	a.oldest = s.Copier().Oldest(m.Mirror)
 	for _, x := range []struct {
 		name        string
 		run         func(context.Context) error

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -84,11 +85,28 @@ func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *pla
 		cancel()
 		gates = append(gates, s.frontGate(r, p.st), s.instancesGate(r.Mirror, true), p.other.lostGate(p, silent == nil))
 	default:
-		found := append(s.Gates(r.Move, m), p.other.gates(ctx, r, p)...) // they take seconds, in which an instance may come or go
+		found := s.examine(ctx, r, p) // they take seconds, in which an instance may come or go
 		gates = append(append(gates, s.frontGate(r, p.st), s.instancesNow(r.Mirror)), found...)
 	}
 	p.check = s.judge(r, m, p.st, gates)
 	return p
+}
+
+// examine runs the gates that ask the clusters.
+func (s *leader) examine(ctx context.Context, r request, p *plan) []switchover.Gate {
+	looking, stop := context.WithCancel(ctx)
+	defer stop()
+	var writers []switchover.Gate
+	var wg sync.WaitGroup
+	wg.Go(func() { writers = s.writersGate(looking, r, p.m, p.st) })
+	gates := append(s.Gates(r.Move, p.m), p.other.gates(ctx, r, p)...)
+	if switchover.Obstacle(gates, true) != nil { // a cluster may be away, and one gate says that
+		stop()
+		wg.Wait()
+		return gates
+	}
+	wg.Wait()
+	return append(gates, writers...)
 }
 
 // judge needs m only if no gate says no.

@@ -3,15 +3,11 @@ package attempt
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -31,11 +27,12 @@ import (
 // comparison is what one of them has read of the source.
 type comparison struct {
 	all    *ask.Picture
-	listed bool          // all is not left over from the comparison before
-	partly bool          // the source hides some names from Lockstep's user
+	listed bool // all is not left over from the comparison before
+	hidden hiddenTopics
 	topics []proof.Topic // those of all; the ones that move lack their partitions
 	echoes map[string]bool
 	end    func(partkey.Key) (offset int64, known bool)
+	oldest func(partkey.Key) proof.Oldest
 }
 
 // atFence returns where a log ended when the fronts had passed their last write on, or nil.
@@ -87,6 +84,7 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 		}
 		return 0, false
 	}}
+	c.oldest = func(partkey.Key) proof.Oldest { return proof.OldestKept } // that stops no attempt, so it is left to the report
 	// The fronts have closed the topics that moved before, and the check has just looked at them.
 	c.topics = putOff(a.s.places(a.m, c.all.Topics), proof.Moved)
 	if c.echoes, err = a.echoes(ctx, c.all); err != nil {
@@ -150,14 +148,15 @@ func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 
 // judge adds the copies to a comparison, and keeps what package proof makes of it.
 func (a *arrival) judge(ctx context.Context, c comparison) {
-	e, grown := proof.Evidence{Listed: c.listed, Partly: c.partly, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
+	e, grown := proof.Evidence{Listed: c.listed, Partly: !c.hidden.all, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
 	for i := range e.Topics {
 		if t := &e.Topics[i]; t.Place == proof.Moves || a.moving[t.Name] != nil {
 			*t = a.evidence(t.Name, c, grown)
 		}
 	}
+	e.Topics = append(e.Topics, a.s.placeHidden(a.m, c.hidden, c.all.Topics)...)
 	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(a.moving)), maps.Keys(a.orphans)) {
-		if _, listed := c.all.Topics[name]; !listed {
+		if !c.all.Topics.Has(name) && !slices.Contains(c.hidden.names, name) {
 			e.Topics = append(e.Topics, proof.Topic{Name: name, Gone: true})
 		}
 	}
@@ -175,7 +174,7 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 	for _, was := range a.moving[name] {
 		p := a.newest(was)
 		if t.Replaced = t.Replaced || !copies(p.Record, there); int(p.Partition) < len(t.Partitions) {
-			t.Partitions[p.Partition].Copy = copyOf(a.s.View, p)
+			t.Partitions[p.Partition].Copy = copyOf(a.s.View, p, c.oldest(keyOf(p)))
 		}
 	}
 	for n := range t.Partitions {
@@ -191,10 +190,15 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 }
 
 // copyOf describes a partition that is STOPPED or complete.
-func copyOf(view *ledger.View, p *ledger.Partition) proof.Copy {
-	c := proof.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Begun: beginnote.Of(view, p.Record) > 0}
-	if left := p.Record.Left; left != nil && p.Stopped() {
-		c.Torn, c.Open, c.Trimmed = c.Torn || left.Part, len(left.Open) > 0, left.Trimmed
+func copyOf(view *ledger.View, p *ledger.Partition, oldest proof.Oldest) proof.Copy {
+	c := proof.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Oldest: oldest, Begun: beginnote.Of(view, p.Record) > 0}
+	left := p.Record.Left
+	if left == nil || !p.Stopped() {
+		return c
+	}
+	c.Torn, c.Open = c.Torn || left.Part, len(left.Open) > 0
+	if left.Trimmed { // its owner may have compared later than this instance
+		c.Oldest = proof.OldestLost
 	}
 	return c
 }
@@ -207,16 +211,15 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	var reading sync.WaitGroup
 	reading.Go(func() { offsets = a.endsAfterDecision(ctx) })
 	c := comparison{all: a.last.Topics}
+	reading.Go(func() { c.oldest = a.oldestAfterDecision(ctx) })
 	_ = ask.Persist(ctx, func() error { // the report says that the list is missing
 		all, err := ask.All(ctx, a.m.Source)
-		if err == nil {
-			c.partly, err = hidesTopics(ctx, a.m.Source)
-		}
 		if err == nil {
 			c.all, c.listed = all, true
 		}
 		return err
 	})
+	reading.Go(func() { c.hidden = findHidden(ctx, a.m, c.all.Topics, func(string) bool { return true }) })
 	c.topics = a.s.places(a.m, c.all.Topics)
 	a.s.readMoved(ctx, a.m, c.all.Topics, c.topics)
 	var uncopied []string
@@ -231,14 +234,6 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	maps.Insert(offsets, others.Known())
 	c.end = func(k partkey.Key) (int64, bool) { end, known := offsets[k]; return end, known }
 	return c
-}
-
-// hidesTopics reports whether a cluster's list of all topics may lack some. Brokers silently leave out those that the user may not
-// describe, but they refuse a question about such a name whether or not the topic exists.
-func hidesTopics(ctx context.Context, cl *kgo.Client) (bool, error) {
-	const anyName = "lockstep-probe"
-	p, err := ask.Topics(ctx, cl, anyName)
-	return errors.Is(p.Topic(anyName).Err, kerr.TopicAuthorizationFailed), err
 }
 
 // endsAfterDecision leaves out the logs whose ends it can't find out. The way back may begin at any moment. It cuts what has come past

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -26,7 +27,14 @@ func (s *leader) gates(ctx context.Context, m *switchover.Mirror) []switchover.G
 	c.Others = func(ctx context.Context, all kadm.TopicDetails) proof.Result {
 		topics := s.places(m, all)
 		s.readMoved(ctx, m, all, topics)
-		return proof.Judge(proof.Evidence{Listed: true, Topics: putOff(topics, proof.Moves)})
+		hidden := s.hiddenForCheck(ctx, m, all)
+		topics = append(putOff(topics, proof.Moves), s.placeHidden(m, hidden, all)...)
+		return proof.Judge(proof.Evidence{Listed: true, Partly: !hidden.all, Topics: topics})
+	}
+	var comparing sync.WaitGroup
+	defer comparing.Wait()
+	if !m.Regular { // an attempt may follow, and must not keep clients waiting for this
+		comparing.Go(func() { s.Copier().CompareRetention(ctx, m.Mirror) })
 	}
 	return m.Gates(ctx, c)
 }
@@ -59,7 +67,7 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []proof.Top
 		case s.Where(of).Side != s.Cluster.Side():
 			return proof.Later
 		}
-		if f := fate.Of(s.View, t.Topic); f.Over() && f.Cause == fate.Retired && f.Source == ledger.ID(t.ID) {
+		if retired(fate.Of(s.View, t.Topic), t) {
 			return proof.Unwanted
 		}
 		return proof.Moved
@@ -69,6 +77,12 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []proof.Top
 		topics = append(topics, proof.Topic{Name: name, Place: place(t)})
 	}
 	return topics
+}
+
+// retired reports whether clients have deleted the copy of this very topic. Without ids, it may be a later one of that name.
+func retired(f *fate.Fate, t kadm.TopicDetail) bool {
+	id := ledger.ID(t.ID)
+	return f.Over() && f.Cause == fate.Retired && !id.IsZero() && f.Source == id
 }
 
 // siblingWith returns the one that has a topic, or "".

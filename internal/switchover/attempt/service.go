@@ -1,13 +1,14 @@
 // Package attempt takes a switch through its states, on the instance that took the command.
 //
 //   - routes.go translates the requests. check.go says whether a switch would work, with package gates. undone.go
-//     names what a way back without a peer would undo, and status.go keeps the newest check.
+//     names what a way back without a peer would undo, writers.go looks for writers past the fronts, and status.go keeps the newest check.
 //   - attempt.go goes through the states. acks.go judges the instances and waits for them, and watch.go reads the clusters before the fence.
 //   - way.go says what each cluster does in an attempt. otherhalf.go, peer.go and absent.go have the three kinds of other
 //     side, and follow.go carries out the orders there.
 //   - arrive.go makes the cluster that clients go to complete, and prepare.go lets its stops follow the decision. quiet.go leaves
 //     out the topics that nobody has touched. leave.go checks the cluster that they leave.
-//   - compare.go and evidence.go hold all topics of that cluster against their copies, and describe.go tells the result.
+//   - compare.go and evidence.go hold all topics of that cluster against their copies. hidden.go adds those that it doesn't list,
+//     oldest.go looks at where the copies begin, and describe.go tells the result.
 //   - producers.go and transactions.go carry the transactional producers over, and escort.go what the clients read of other mirrors.
 //   - members.go has the members of groups move along, and members_check.go names the groups whose members can't.
 //   - upkeep.go runs on every instance. It finishes what a dead one has left, and starts the mirror on the side that clients have left.
@@ -21,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/bypass"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
 )
@@ -41,10 +43,13 @@ type leader struct {
 	fronts    *front.Service
 	otherSide func(*switchover.Mirror) otherSide // without a mirror, it knows of no peer
 	attempts  chan *attempt                      // to run, which owns their goroutines
+	counter   *bypass.Counter                    // of this half's ledger; nil if nothing counts the clients' records
 
-	mu     sync.Mutex
-	driven map[string]*attempt // the newest attempt that this instance has begun, by mirror
-	checks map[string]checked
+	mu       sync.Mutex
+	driven   map[string]*attempt // the newest attempt that this instance has begun, by mirror
+	checks   map[string]checked
+	lookouts map[string]*lookout     // by mirror
+	hidden   map[string]hiddenTopics // by whole mirror
 	// following is the newest arrival that a peer has ordered, until the peer has decided.
 	following atomic.Pointer[arrival]
 	surveyed  atomic.Pointer[survey] // for the next such arrival
@@ -63,7 +68,14 @@ type request struct {
 func New(halves [2]*wave.Service, o front.Options) *Service {
 	s := &Service{Pair: halves[sites.Second].Pair}
 	lead := func(h *wave.Service) *leader {
-		return &leader{Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt), driven: map[string]*attempt{}, checks: map[string]checked{}}
+		l := &leader{
+			Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt),
+			driven: map[string]*attempt{}, checks: map[string]checked{}, lookouts: map[string]*lookout{}, hidden: map[string]hiddenTopics{},
+		}
+		if o.Passed != nil {
+			l.counter = bypass.NewCounter(h.Half, o.Passed)
+		}
+		return l
 	}
 	if halves[sites.First] != nil {
 		s.Fronts = front.WithTwoLedgers(halves, o)
@@ -107,6 +119,9 @@ func (s *leader) lead(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { s.serveWanted(ctx) })
 	wg.Go(func() { s.keepSeatsTidy(ctx) })
+	if s.counter != nil {
+		wg.Go(func() { s.counter.Answer(ctx) })
+	}
 	inherited, kept := map[string]int64{}, map[string]bool{}
 	for _, mirror := range s.View.Switched() {
 		inherited[mirror] = s.State(mirror).Seq

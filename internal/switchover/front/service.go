@@ -28,6 +28,8 @@ type Options struct {
 	StayRegistered func()
 	// WatchWrites collects what this instance's clients change on a side, until its result is called. It may be nil.
 	WatchWrites func(epoch.Side) func() ledger.Touched
+	// Passed counts what this instance's clients have sent to a side. Without it, no check looks for writers past the fronts.
+	Passed func(context.Context, epoch.Side) (ledger.Passed, error)
 }
 
 // rules is what differs between one ledger and two.

@@ -135,7 +135,7 @@ func (m *migration) passGates() {
 	m.await("switch --mirror dc1 --check", `^Ready to switch: yes.*\n! way back: .*\n--wide`)
 }
 
-// findWriter has a forgotten producer write to the old cluster during a switch.
+// findWriter has a forgotten producer write to the old cluster, which the switch's check finds.
 func (m *migration) findWriter() {
 	direct := groupClient(m.t, m.old.Cluster.Bootstrap(), kgo.ProducerLinger(0))
 	write := func() { assert.NoError(m.t, direct.ProduceSync(m.ctx, &kgo.Record{Topic: "audit"}).FirstErr()) }
@@ -144,7 +144,7 @@ func (m *migration) findWriter() {
 	out, code := m.try("switch --mirror dc1")
 	stop()
 	require.Equal(m.t, 1, code)
-	require.Regexp(m.t, `(?s)^Given up: .*stay on the source.*Topic audit grew by .* past the front`, out)
+	require.Regexp(m.t, `(?s)^Refused: somebody writes to topic audit past the front.*Nothing was changed`, out)
 	m.order()
 	require.Equal(m.t, m.next, end(m.ctx, m.t, m.old.Cluster.Bootstrap(), "orders"))
 }

@@ -270,18 +270,36 @@ func TestGates(t *testing.T) {
 			r.create("orders2")
 			r.Topics = []control.Topic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "it has records here"}}
 		}},
+		{"partitions", ok, "every partition is MIRRORING", func(r *rig) {
+			r.Topics = []control.Topic{{Mirror: "dc1", Topic: "orders", State: "FAILED", Text: "connection refused", Passing: true}}
+		}},
+		{"partitions", no, "orders2-0 is being set up: wait", func(r *rig) {
+			r.create("orders2")
+			r.Topics = []control.Topic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "connection refused", Passing: true}}
+		}},
+		{"other topics", warning, "topic orders2 is not mirrored, because Lockstep's user may not describe it", func(r *rig) {
+			r.others = []proof.Topic{{Name: "orders2", Denied: true}}
+		}},
 		{"partitions", ok, "takes in 1 new partition", func(r *rig) { r.create("orders2") }},
 		{"partitions", ok, "takes in 1 new partition;", func(r *rig) { r.parts[1].Record.State, r.parts[1].Record.Lineage = epoch.StateLogAlignment, "l" }},
 		{"partitions", no, "in LOG_ALIGNMENT", func(r *rig) { r.parts[1].Record.State = epoch.StateLogAlignment }},
 		{"partitions", no, "`lockstep failback --topic orders --mirror dc1`", func(r *rig) { r.parts[1].Record.State = epoch.StateStopped }},
 		{"lag", no, "has yet to catch up on partition orders-0", func(r *rig) { r.src.produce(nearOffsets + 1); r.parts = r.parts[1:] }},
-		{"lag", no, "10050 offsets behind", lagging(nil)},
+		{"lag", no, "at most 10050 offsets behind", lagging(nil)},
+		{"lag", ok, "at most 3 offsets behind", func(r *rig) {
+			lagging(nil)(r)
+			r.parts[0].Record.Log.Spans = []epoch.Span{{Kind: epoch.Native}, {Kind: epoch.Mirrored, VStart: 10_047, PEnd: -1}}
+		}},
+		{"lag", no, "not known yet how far the mirror is behind on partition orders-0", func(r *rig) {
+			lagging(nil)(r)
+			r.parts[0].Record.State, r.parts[0].Record.Log.Spans = epoch.StateLogAlignment, []epoch.Span{{Kind: epoch.Native, PEnd: -1}}
+		}},
 		{"lag", no, "10040 offsets behind", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 12, At: time.Unix(1, 0)})},
 		{"lag", warning, "10010 offsets behind", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 10_020})},
 		{"lag", ok, "2 offsets behind, going by its checkpoints", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 12})},
 		{"lag", warning, "(37 MB, or about 185 s at 200 KB/s), so clients would wait for partition orders-1: the cause: mend it (`how`)", backlog(verdict.Backlog{Bytes: 37e6, Rate: 2e5, Seconds: 185})},
 		{"lag", no, "gets nowhere on partition orders-1: the cause", backlog(verdict.Backlog{Bytes: 10, Seconds: -1})},
-		{"lag", ok, "behind, going by its checkpoints (3 KB)", backlog(verdict.Backlog{Bytes: 3000, Seconds: 0.001})},
+		{"lag", ok, "0 offsets behind (3 KB)", backlog(verdict.Backlog{Bytes: 3000, Seconds: 0.001})},
 		{"partitions", no, "in LOG_ALIGNMENT: wait", aligning(time.Second)},
 		{"partitions", no, "in LOG_ALIGNMENT: nothing has moved for 60 s", aligning(time.Minute)},
 		{"other topics", warning, "leaves topic audit behind", func(r *rig) { r.others = []proof.Topic{{Name: "audit", Place: proof.Unselected}} }},

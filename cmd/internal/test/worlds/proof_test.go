@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -105,21 +106,104 @@ func TestW39TheWayBackOvertakesTheLastReading(t *testing.T) {
 	}
 }
 
-func TestW39TheAssuranceNamesWhatLockstepMayNotSee(t *testing.T) {
-	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
-		s.Source.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
-			s.Source.KeepControl()
-			q := req.(*kmsg.MetadataRequest)
-			if len(q.Topics) != 1 || q.Topics[0].Topic == nil || *q.Topics[0].Topic != "lockstep-probe" {
-				return nil, nil, false
+// hide makes a cluster treat a topic as one that nobody may describe. Any other name stays open.
+func hide(c *world.Cluster, topic string, all func() []string) {
+	c.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		c.KeepControl()
+		q := req.(*kmsg.MetadataRequest)
+		if q.Topics == nil {
+			for _, name := range all() {
+				q.Topics = append(q.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 			}
-			answer := q.ResponseKind().(*kmsg.MetadataResponse)
-			answer.Topics = []kmsg.MetadataResponseTopic{{Topic: q.Topics[0].Topic, ErrorCode: kerr.TopicAuthorizationFailed.Code}}
-			return answer, nil, true
-		})
-		s.ComesTo("switch --to new --check", 0, "Ready to switch: yes")
+		}
+		if len(q.Topics) != 1 || q.Topics[0].Topic == nil || *q.Topics[0].Topic != topic {
+			return nil, nil, false
+		}
+		answer := q.ResponseKind().(*kmsg.MetadataResponse)
+		answer.Topics = []kmsg.MetadataResponseTopic{{Topic: &topic, ErrorCode: kerr.TopicAuthorizationFailed.Code}}
+		return answer, nil, true
+	})
+}
+
+func TestW39AHiddenTopicIsNamed(t *testing.T) {
+	onTopics(t, world.Alone, estate.WithWaves(), func(s *estate.Site) {
+		hide(s.Source, "payments", func() []string { return []string{"alpha"} })
+		require.NoError(s, s.Source.CreateTopic("payments", 1, nil))
+		const named = "topic payments is not mirrored, because Lockstep's user may not describe it"
+		s.ComesTo("switch --mirror dc1 --check", 0, "(?s)Ready to switch: yes.*"+named)
+		require.NotContains(s, s.Says("switch --mirror dc1 --json", 0, `"warnings".*`+named), "Nothing is missing")
+	}, "alpha")
+}
+
+func TestW39WithoutLogDirectoriesTheAssuranceHasAReservation(t *testing.T) {
+	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+		refuse(s.Source, &kmsg.DescribeLogDirsResponse{ErrorCode: kerr.ClusterAuthorizationFailed.Code})
+		s.ComesTo("switch --to new --check", 0, "(?s)Ready to switch: yes.*not known whether cluster old hides topics")
 		s.Says("switch --to new --json", 0, "Nothing is missing but what the mirror leaves out: any topic that Lockstep's user may not describe")
 	}, "alpha")
+}
+
+// refuse gives the same answer to every request of its kind.
+func refuse(c *world.Cluster, answer kmsg.Response) {
+	c.ControlKey(answer.Key(), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		c.KeepControl()
+		own := req.ResponseKind()
+		answer.SetVersion(req.GetVersion())
+		return own, own.ReadFrom(answer.AppendTo(nil)), true
+	})
+}
+
+// The copy's first records are deleted a moment before the switch, and both topics have the same retention.
+func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
+	t.Parallel()
+	const lost, unknown = "retention has deleted old records from the copy of logs", "not known whether the copy of logs-0 has the oldest records"
+	noTimestamps := func(s *estate.Site) {
+		s.Source.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			s.Source.KeepControl()
+			q := req.(*kmsg.ListOffsetsRequest)
+			if len(q.Topics) == 0 || q.Topics[0].Partitions[0].Timestamp < 0 {
+				return nil, nil, false
+			}
+			answer := q.ResponseKind().(*kmsg.ListOffsetsResponse)
+			answer.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "logs", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{ErrorCode: kerr.UnknownServerError.Code}}}}
+			return answer, nil, true
+		})
+	}
+	noSizes := func(s *estate.Site) {
+		refuse(s.Destination, &kmsg.DescribeLogDirsResponse{ErrorCode: kerr.ClusterAuthorizationFailed.Code})
+	}
+	for name, c := range map[string]struct {
+		bytes string
+		age   time.Duration // of the deleted records
+		spoil func(*estate.Site)
+		says  string
+	}{
+		"young":                    {bytes: "-1", says: lost},
+		"expired":                  {bytes: "-1", age: 2 * time.Hour, says: assured},
+		"expired, without a proof": {bytes: "-1", age: 2 * time.Hour, spoil: noTimestamps, says: unknown},
+		"far below the size limit": {bytes: "1000000000", says: lost},
+		"without a size":           {bytes: "1000000000", spoil: noSizes, says: unknown},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+				require.NoError(s, s.Source.CreateTopic("logs", 1, map[string]string{"retention.ms": "3600000", "retention.bytes": c.bytes}))
+				writer := s.Connect("writer", s.Front("dc1"))
+				for _, age := range []time.Duration{c.age, c.age, 0} {
+					require.NoError(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: "logs", Timestamp: time.Now().Add(-age)}).FirstErr())
+				}
+				s.ComesTo("status --check", 0, "of 2 topics")
+				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
+				time.Sleep(checkpointed)
+				if c.spoil != nil {
+					c.spoil(s)
+				}
+				_, err := s.Admin(s.Destination).DeleteRecords(s.Context(), kadm.Offsets{"logs": {0: {Topic: "logs", At: 2}}})
+				require.NoError(s, err)
+				out := s.Says("switch --to new --json", 0, c.says)
+				require.Equal(s, c.says == assured, strings.Contains(out, "Nothing is missing"), out)
+			}, "alpha")
+		})
+	}
 }
 
 func TestW39ADetachedWaveDoesNotHoldUpTheNextSwitch(t *testing.T) {

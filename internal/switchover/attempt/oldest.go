@@ -1,0 +1,66 @@
+package attempt
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+)
+
+// oldestAfterDecision completes the mirror's comparison, which lacks new partitions and those that it could not read. Such a copy has
+// its oldest records if it began no later than its original, and the destination has deleted nothing of it.
+func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) proof.Oldest {
+	var topics, begunLate []string
+	uncompared := map[partkey.Key]*ledger.Record{}
+	for name, parts := range a.moving {
+		for _, p := range parts {
+			if a.oldest[keyOf(p)] != proof.OldestUnknown {
+				continue
+			}
+			topics, uncompared[keyOf(p)] = append(topics, name), p.Record
+			if p.Record.Log.Start > 0 {
+				begunLate = append(begunLate, name)
+			}
+		}
+	}
+	there := logStarts(ctx, a.m.Source, begunLate)
+	here := logStarts(ctx, a.m.Destination, topics)
+	return func(k partkey.Key) proof.Oldest {
+		r := uncompared[k]
+		if r == nil {
+			return a.oldest[k]
+		}
+		physical := here.Of(k.Topic, k.Partition)
+		due := max(there.Of(k.Topic, k.Partition).Offset, beginnote.Of(a.s.View, r))
+		if physical.Err == nil && physical.Offset <= firstPhysical(&r.Log) && r.Log.Start <= due {
+			return proof.OldestKept
+		}
+		return proof.OldestUnknown
+	}
+}
+
+func logStarts(ctx context.Context, cl *kgo.Client, topics []string) (starts ask.Listed) {
+	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	defer cancel()
+	_ = ask.Persist(ctx, func() (err error) { // each partition has its own error
+		starts, err = ask.Offsets(ctx, cl, logread.Start, topics...)
+		return err
+	})
+	return starts
+}
+
+// firstPhysical returns the broker's offset at which a log begins.
+func firstPhysical(l *epoch.Log) int64 {
+	if len(l.Spans) == 0 {
+		return 0
+	}
+	return l.Spans[0].PStart
+}

@@ -1,0 +1,81 @@
+package bypass
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// GateName names the gate.
+const GateName = "writers"
+
+// These are the reasons for a doubt.
+const (
+	noEnd         = "a leader has not told the end of its log"
+	oldFormat     = "a client writes in a format from before Kafka 0.11, whose records the front can't count"
+	slowBrokers   = "the brokers are slow to take the writes that the front has passed on"
+	unreadRecords = "more was written than the front has passed on, and Lockstep could not read enough of it to rule out transactions' markers"
+)
+
+func untold(instances []string) string {
+	return "instance " + switchover.Some(instances) + " has not told what it has passed on, which release 0.6 and older can't"
+}
+
+const (
+	useTheFront = "give that producer the front's address"
+	checkAgain  = "check again, or make sure that all producers have the front's address"
+)
+
+func unknownGate(err error) switchover.Gate {
+	return switchover.Warn(GateName, fmt.Sprintf("it is not known whether somebody writes past the front (%v)", err), checkAgain)
+}
+
+// gateOf says no only to a writer that is still at work. found has all recent ones.
+func gateOf(c comparison, atWork []string, found map[string]time.Time) switchover.Gate {
+	var problems []problem.Problem
+	if len(atWork) > 0 {
+		problems = append(problems, problem.Problem{
+			Kind: GateName, Blocks: true,
+			Cause:  "somebody writes to " + topics(atWork) + " past the front",
+			Remedy: useTheFront + ", or add --force to leave its further records behind",
+		})
+	}
+	var paused []string
+	var latest time.Time
+	for topic, at := range found {
+		if slices.Contains(atWork, topic) {
+			continue
+		}
+		paused = append(paused, topic)
+		if at.After(latest) {
+			latest = at
+		}
+	}
+	if len(paused) > 0 {
+		problems = append(problems, problem.Problem{
+			Kind:   GateName,
+			Cause:  "somebody has written to " + topics(paused) + " past the front, as Lockstep last found " + duration(time.Since(latest)) + " ago",
+			Remedy: "unless it has moved or ended, " + useTheFront + ", because what it writes after the switch stays behind",
+		})
+	}
+	for _, reason := range slices.Sorted(maps.Keys(c.doubts)) {
+		problems = append(problems, problem.Problem{
+			Kind:   GateName,
+			Cause:  "it is not known whether somebody writes to " + topics(c.doubts[reason]) + " past the front, because " + reason,
+			Remedy: checkAgain,
+		})
+	}
+	if len(problems) > 0 {
+		return switchover.GateOf(problems...)
+	}
+	return switchover.Gate{Name: GateName, Level: switchover.OK, Text: "in " + duration(c.window) + ", no topic has got more records than the front has passed on"}
+}
+
+func topics(names []string) string { return problem.Counted("topic", names, 3) }
+
+func duration(d time.Duration) string { return verdict.Duration(d.Seconds()) }
