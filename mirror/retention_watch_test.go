@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
@@ -87,5 +88,29 @@ func TestRetentionIsComparedOnDemand(t *testing.T) {
 		ws := slices.DeleteFunc(x.m.Warnings(), func(w Warning) bool { return w.Kind != "retention" })
 		require.Len(t, ws, 1)
 		require.Contains(t, ws[0].Text, "3 offsets that the source still keeps, in 1 partition (partition 0: 0 to 2)")
+	})
+}
+
+func TestOnlyItsNoteExcusesACopyThatBeginsLate(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newBeginRig(t)
+		r.create("late", "delete")
+		_, err := kadm.NewClient(r.cl).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("-1")}}, "late")
+		require.NoError(t, err)
+		x := r.start(hour(1), "late")
+		r.begins("late", 0, 2)
+		name := x.m.sources[0].o.Name
+		oldest := func() proof.Oldest {
+			x.m.CompareRetention(t.Context(), name)
+			return x.m.Oldest(name)[partkey.Of("late", 0)]
+		}
+		require.Equal(t, proof.OldestKept, oldest())
+
+		require.NoError(t, x.m.opts.Writer.PutNotes(t.Context(), beginnote.Here.Tombstone("late")))
+		require.Equal(t, proof.OldestLost, oldest())
+
+		_, err = kadm.NewClient(r.cl).DeleteRecords(t.Context(), kadm.Offsets{"late": {0: {Topic: "late", At: 2}}})
+		require.NoError(t, err)
+		require.Equal(t, proof.OldestKept, oldest(), "the source lacks them too")
 	})
 }

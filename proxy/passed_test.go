@@ -50,7 +50,7 @@ func TestPassedNamesTheWritesThatTheBrokerHasNotHandled(t *testing.T) {
 }
 
 func TestCountingAllocatesNothingAndIsBounded(t *testing.T) {
-	s := &session{l: newLoop(nil), route: &route{}}
+	s := &session{l: newLoop(nil), route: &route{cluster: &cluster{}}}
 	require.Zero(t, testing.AllocsPerRun(100, func() { s.Sends(ledger.Count{Offsets: 1}) }))
 	counts := &s.l.passed[s.route.side]
 	run := counts.run
