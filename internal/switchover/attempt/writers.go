@@ -28,7 +28,7 @@ const (
 // writersGate looks for writers past the fronts on the cluster that the clients are to leave. It returns no gate without a front.
 func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirror, st ledger.Switch) []switchover.Gate {
 	fronts := s.obeyed()
-	if fronts.counter == nil || !fronts.HasFront(m.Mirror) {
+	if fronts.counter == nil || !s.HasFront(m.Mirror) {
 		return nil
 	}
 	leaving := r.To.Other().Side()

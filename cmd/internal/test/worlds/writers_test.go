@@ -45,7 +45,10 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 			onTopics(t, shape, estate.WithWaves(), func(s *estate.Site) {
 				front := s.Front("dc1")
 				keepWriting(s, s.Connect("plain", front), "alpha")
-				keepWriting(s, s.Connect("careless", front, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()), "alpha")
+				withoutAcks := func() (stop func()) {
+					return keepWriting(s, s.Connect("careless", front, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()), "alpha")
+				}
+				stopWithoutAcks := withoutAcks()
 				keepWriting(s, s.Connect("careful", front, kgo.TransactionalID("careful")), "beta")
 				staysClean := func(check string) {
 					s.ComesTo(check, 0, "every partition is MIRRORING")
@@ -71,6 +74,9 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 					return
 				}
 
+				// A fake broker that doesn't lead a partition drops such records without closing the connection, so it needs a new client.
+				stopWithoutAcks()
+				withoutAcks()
 				back := there + " --back"
 				stop = keepWriting(s, s.Connect("import", s.Destination.Addr(0), kgo.TransactionalID(ledger.TransactionalIDPrefix+"late")), "beta")
 				staysClean(back)
