@@ -88,6 +88,8 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 		weight = math.Inf(1)
 	case r.Pace == 0 && r.Still < s.Quiet && !throttled: // it has only just begun
 		b.quick.bytes += bytes
+	case r.Safe.IsZero() && bytes <= oneFetch && r.Still < s.Quiet && !throttled: // its pace so far is that of its producers
+		b.quick.bytes += bytes
 	default:
 		b.slow = load{b.slow.bytes + max(bytes, 1), b.slow.rate + r.Pace}
 	}

@@ -22,12 +22,13 @@ func TestBacklog(t *testing.T) {
 		cause   string
 		change  func(*world, *Reading)
 	}{
-		"keeping up":  {0, "", func(*world, *Reading) {}},
-		"a quota":     {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); w.a.SourceQuota = true }},
-		"a young one": {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); r.Safe, w.a.SourceQuota = ago(2), true }},
-		"no rate yet": {-1, "the destination throttles", func(w *world, r *Reading) { lagging(r, 0); w.a.DestinationQuota = true }},
-		"a burst":     {1.85, "", func(_ *world, r *Reading) { lagging(r, 0); r.Safe = ago(1) }},
-		"the limit":   {1.85, "max_bytes_per_second", func(_ *world, r *Reading) { lagging(r, 1000); r.Limited = true }},
+		"keeping up":          {0, "", func(*world, *Reading) {}},
+		"a quota":             {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); w.a.SourceQuota = true }},
+		"a young one":         {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); r.Safe, w.a.SourceQuota = ago(2), true }},
+		"no rate yet":         {-1, "the destination throttles", func(w *world, r *Reading) { lagging(r, 0); w.a.DestinationQuota = true }},
+		"a burst":             {1.85, "", func(_ *world, r *Reading) { lagging(r, 0); r.Safe = ago(1) }},
+		"just after a switch": {0, "", func(_ *world, r *Reading) { lagging(r, 100); r.Safe, r.Records, r.Bytes = time.Time{}, 3, 158 }},
+		"the limit":           {1.85, "max_bytes_per_second", func(_ *world, r *Reading) { lagging(r, 1000); r.Limited = true }},
 		"small batches": {37, "can't merge them because each has its own LogAppendTime", func(_ *world, r *Reading) {
 			lagging(r, 1e6)
 			r.Queued, r.Singly = true, "each has its own LogAppendTime"
