@@ -41,9 +41,10 @@ func (l retentionLoss) oldest() proof.Oldest {
 // lateStart is a copy that begins above the offset from which it should have the source's records.
 type lateStart struct {
 	partkey.Key
-	front    logFront
-	from     int64
-	src, dst topicrules.Retention
+	front     logFront
+	from, end int64
+	tiered    bool // on either side, so the brokers' disks have only a part
+	src, dst  topicrules.Retention
 }
 
 // judgeStarts returns the losses. A partition has none if the source has not told its timestamps.
@@ -66,8 +67,8 @@ func (w *retentionWatch) judgeStarts(ctx context.Context, source *ask.Picture, l
 		maps.Insert(young, told.Known())
 		failed = errors.Join(failed, told.Unanswered())
 	}
-	sizes := w.copySizes(ctx, slices.DeleteFunc(slices.Clone(late), func(x lateStart) bool {
-		return x.src.Bytes == topicrules.Unlimited || young[x.Key] >= x.front.deleted
+	sizes := w.copySizes(ctx, source, slices.DeleteFunc(slices.Clone(late), func(x lateStart) bool {
+		return x.src.Bytes == topicrules.Unlimited || x.tiered || young[x.Key] >= x.front.deleted
 	}))
 	losses := map[partkey.Key]retentionLoss{}
 	for _, x := range late {
@@ -103,7 +104,8 @@ func (x lateStart) loss(young, size int64, sized bool, hasRecords func(from, to 
 	return l
 }
 
-func (w *retentionWatch) copySizes(ctx context.Context, late []lateStart) map[partkey.Key]int64 {
+// copySizes returns how many bytes of records the copies hold, as far as both clusters tell that.
+func (w *retentionWatch) copySizes(ctx context.Context, source *ask.Picture, late []lateStart) map[partkey.Key]int64 {
 	if len(late) == 0 {
 		return nil
 	}
@@ -116,7 +118,26 @@ func (w *retentionWatch) copySizes(ctx context.Context, late []lateStart) map[pa
 	if err != nil {
 		return nil
 	}
-	return here.Sizes(ctx, keys)
+	copies, originals := here.Sizes(ctx, keys), source.Sizes(ctx, keys)
+	sizes := map[partkey.Key]int64{}
+	for _, x := range late {
+		onDisk, toldHere := copies[x.Key]
+		original, toldThere := originals[x.Key]
+		if toldHere && toldThere && x.end > x.from {
+			sizes[x.Key] = x.holds(onDisk, original)
+		}
+	}
+	return sizes
+}
+
+// unevenRecords is by how much the records of a copy may be larger than the average of its original.
+const unevenRecords = 2
+
+// holds corrects the size of a copy's files. After DeleteRecords, its first segment still has the deleted records. So the copy counts
+// for no more than the share of the original that its offsets can have.
+func (x lateStart) holds(onDisk, original int64) int64 {
+	share := float64(x.end-x.front.deleted) / float64(x.end-x.from)
+	return min(onDisk, int64(unevenRecords*share*float64(original)))
 }
 
 // These bound the search for a record among markers and aborted transactions.

@@ -157,7 +157,10 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 	var late []lateStart
 	for _, k := range read {
 		e, t := parts[k], synced[k.Topic]
-		x := lateStart{Key: k, front: w.fronts[k], from: beginnote.Of(w.s.m.opts.View, e.Record), src: t.Configs.Retention(), dst: t.Dest.Configs.Retention()}
+		x := lateStart{
+			Key: k, front: w.fronts[k], from: beginnote.Of(w.s.m.opts.View, e.Record), end: topics.MirroredEnd(e),
+			src: t.Configs.Retention(), dst: t.Dest.Configs.Retention(), tiered: t.Configs.Tiered() || t.Dest.Configs.Tiered(),
+		}
 		if x.front.deleted < e.Log.Start { // a failback may have taken over a log that began later than the source's
 			x.front = logFront{deleted: e.Log.Start}
 		}

@@ -50,6 +50,12 @@ func TestRetentionLoss(t *testing.T) {
 	}
 }
 
+func TestDeletedRecordsInASegmentAreNoPartOfACopy(t *testing.T) {
+	copyFrom := func(offset int64) lateStart { return lateStart{front: logFront{deleted: offset}, end: 100} }
+	require.EqualValues(t, 750, copyFrom(25).holds(750, 1000))
+	require.EqualValues(t, 500, copyFrom(75).holds(1000, 1000))
+}
+
 func TestHasRecordsSkipsAbortedTransactions(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		src := fakeCluster(t, kfake.SeedTopics(1, "t"))
