@@ -35,18 +35,20 @@ func groupErrors(s Stops, hdr protocol.RequestHeader, r *kbin.Reader) Edit {
 			return code
 		})
 	case protocol.KeyOffsetCommit:
-		epoch := r.Int32()
+		member := r.Int32() > 0 // tools and consumers without a subscription commit with the epoch -1
 		return decoded(hdr, func(a *kmsg.OffsetCommitResponse) {
 			for _, t := range a.Topics {
 				for i, p := range t.Partitions {
-					t.Partitions[i].ErrorCode = classicCode(s, memberCode(s, epoch, p.ErrorCode))
+					t.Partitions[i].ErrorCode = classicCode(s, memberCode(s, member, p.ErrorCode))
 				}
 			}
 		})
 	}
 	r.CompactBytes() // the member id
-	epoch := r.Int32()
-	return leadingCode(func(code int16) int16 { return memberCode(s, epoch, code) })
+	// Only a join has the epoch 0. A member that leaves sends -1, or -2 if it is static, and may well live on: Kafka Streams leaves
+	// after a failed commit in order to join again.
+	member := r.Int32() != 0
+	return leadingCode(func(code int16) int16 { return memberCode(s, member, code) })
 }
 
 // retryOffsetFetch is for a member that got partitions just before it moved. Java's poll would throw UNKNOWN_MEMBER_ID
@@ -74,12 +76,13 @@ func classicCode(s Stops, code int16) int16 {
 
 // memberCode is for the protocols in which the broker assigns (KIP-848). Java takes
 // all three errors for fatal (ConsumerHeartbeatRequestManager and its base class).
-func memberCode(s Stops, epoch int32, code int16) int16 {
+// member says that the client has joined, which may have been on the other cluster.
+func memberCode(s Stops, member bool, code int16) int16 {
 	switch {
-	case epoch > 0 && code == kerr.GroupIDNotFound.Code:
+	case member && code == kerr.GroupIDNotFound.Code:
 		// The group is only committed offsets here. A join makes it a group.
 		return kerr.UnknownMemberID.Code
-	case epoch > 0 && code == kerr.FencedInstanceID.Code && s.StoppedWithin(usualSession):
+	case member && code == kerr.FencedInstanceID.Code && s.StoppedWithin(usualSession):
 		return kerr.UnknownMemberID.Code
 	case code == kerr.UnreleasedInstanceID.Code && s.StoppedWithin(usualSession):
 		return kerr.CoordinatorLoadInProgress.Code

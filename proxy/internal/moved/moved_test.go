@@ -136,3 +136,23 @@ func FuzzRequests(f *testing.F) {
 		}
 	})
 }
+
+func TestAMemberThatLeavesAfterAMoveGetsNoFatalError(t *testing.T) {
+	for _, epoch := range []int32{-1, -2} {
+		for _, q := range []kmsg.Request{
+			&kmsg.ConsumerGroupHeartbeatRequest{Group: "g", MemberID: "m", MemberEpoch: epoch},
+			&kmsg.StreamsGroupHeartbeatRequest{Group: "g", MemberID: "m", MemberEpoch: epoch},
+			&kmsg.ShareGroupHeartbeatRequest{GroupID: "g", MemberID: "m", MemberEpoch: epoch},
+		} {
+			heard := func(ago time.Duration, broker *kerr.Error) error {
+				r := q.ResponseKind()
+				codeOf(r).SetInt(int64(broker.Code))
+				apply(t, Errors(stoppedAgo(ago), nil, protocol.RequestHeader{Key: q.Key()}, q.AppendTo(nil)), r)
+				return kerr.ErrorForCode(int16(codeOf(r).Int()))
+			}
+			require.Equal(t, kerr.UnknownMemberID, heard(time.Hour, kerr.GroupIDNotFound), "%T with epoch %d", q, epoch)
+			require.Equal(t, kerr.UnknownMemberID, heard(time.Second, kerr.FencedInstanceID), "%T with epoch %d", q, epoch)
+			require.Equal(t, kerr.FencedInstanceID, heard(time.Hour, kerr.FencedInstanceID), "so late, it has a rival")
+		}
+	}
+}
