@@ -140,7 +140,7 @@ func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
 	}{
 		{7, true, accepted},
 		{9, false, accepted},
-		{7, false, kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.NotCoordinator.Code}},
+		{7, false, kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.NotCoordinator.Code, ErrorMessage: &kerr.NotCoordinator.Description}},
 		{6, false, kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.FencedMemberEpoch.Code}},
 	} {
 		beat := fullBeat(Name{"a", x.epoch})

@@ -1,7 +1,6 @@
 package seats
 
 import (
-	"encoding/binary"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kbin"
@@ -41,10 +40,12 @@ func (q *Request) answerHeartbeat(body []byte) ([]byte, *Sighting) {
 	switch {
 	case !r.Ok():
 		return body, nil
+	case q.repeat && code == kerr.FencedMemberEpoch.Code:
+		// Clients log the message, and the coordinator's says that the member must abandon its partitions, which it doesn't.
+		out := kbin.AppendInt16(slices.Clone(body[:codeAt]), kerr.NotCoordinator.Code)
+		out = kbin.AppendCompactString(out, kerr.NotCoordinator.Description)
+		return append(out, body[idAt:]...), nil
 	case code != 0:
-		if q.repeat && code == kerr.FencedMemberEpoch.Code {
-			binary.BigEndian.PutUint16(body[codeAt:], uint16(kerr.NotCoordinator.Code))
-		}
 		return body, nil
 	}
 	var s *Sighting
