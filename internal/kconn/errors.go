@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
 )
 
 // These errors classify a connection's failure, for errors.Is. The error that wraps one says what to do, and Name
@@ -108,17 +109,42 @@ func classify(err error) error {
 	return err
 }
 
+// errInHandshake tells [OfClient] how far a connection had come, because kgo wraps the errors of a dialer like its own.
+var errInHandshake = errors.New("during the TLS handshake")
+
+// OfHandshake is for the error of a TLS handshake in a kgo client's dialer.
+func OfHandshake(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
+		return fmt.Errorf("%w %w", err, errInHandshake)
+	}
+	return err
+}
+
 // OfClient rewords kgo's errors for a connection that was reset, or closed before its first answer, as a proxy does whose
-// brokers are down. For the latter, kgo names no address and guesses that TLS or SASL is missing. Other errors stay as they are.
+// brokers are down. For the latter, kgo names no address, and guesses at a cause that the client's settings may rule out. Other
+// errors stay as they are.
 func OfClient(cl *kgo.Client, err error) error {
 	const away = "its brokers are away if a proxy listens there"
-	_, first := errors.AsType[*kgo.ErrFirstReadEOF](err)
+	early, closed := errors.AsType[*kgo.ErrFirstReadEOF](err)
+	seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
+	logins, _ := cl.OptValue(kgo.SASL).([]sasl.Mechanism)
+	by := strings.Join(seeds, ", ")
 	switch {
-	case first:
-		seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
-		return fmt.Errorf("%w at once, by %s: %s, or it wants TLS or SASL: %w", ErrClosed, strings.Join(seeds, ", "), away, io.EOF)
+	case errors.Is(err, errInHandshake):
+		return fmt.Errorf("%w %w, by %s: that port speaks no TLS, so set tls.enabled to false or name a port with TLS, or %s: %w", ErrClosed, errInHandshake, by, away, io.EOF)
+	case err != nil && strings.Contains(err.Error(), "tls alert record"): // kgo has no type for it
+		return fmt.Errorf("%w: the port of %s wants TLS, so set tls.enabled to true or name a port without TLS", ErrTLSMismatch, by)
+	case closed && !toldVersions(early):
+		return fmt.Errorf("%w at once, by %s: %s, or it wants TLS and tls.enabled is not set: %w", ErrClosed, by, away, io.EOF)
+	case closed && len(logins) == 0:
+		return fmt.Errorf("%w at once, by %s: it wants a SASL login, so set sasl, or %s: %w", ErrClosed, by, away, io.EOF)
+	case closed:
+		return fmt.Errorf("%w at once, by %s: %s: %w", ErrClosed, by, away, io.EOF)
 	case errors.Is(err, syscall.ECONNRESET):
 		return fmt.Errorf("%w: %s", err, away)
 	}
 	return err
 }
+
+// toldVersions reports whether the broker had answered ApiVersions, so that both sides agree about TLS. Only kgo's text tells that.
+func toldVersions(e *kgo.ErrFirstReadEOF) bool { return strings.Contains(e.Error(), "SASL") }
