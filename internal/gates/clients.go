@@ -86,7 +86,7 @@ func (s *survey) judgeClients(gates []*findings) {
 		f := gates[slices.IndexFunc(gates, func(f *findings) bool { return f.name == found.Gate })]
 		switch {
 		case !found.Blocks:
-			f.warn(found.Cause, found.ToDo())
+			f.notKnown(found.Unknown, found.Cause, found.ToDo())
 		case found.Passing, found.Gate == needs.GateRights && f.passing > 0: // or the mirror is about to copy ACLs
 			f.notYet(found.Cause, found.ToDo())
 		default:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Parity compares what a mirror copies besides records and offsets, as `lockstep check` does. That takes package mirror, which
@@ -23,6 +24,11 @@ type Parity interface {
 	GrantGroups(role string, groups []string, operations ...string) string
 }
 
+// notKnown is warn with the Unknown of a [problem.Problem], which the first line of a yes names.
+func (f *findings) notKnown(unknown, cause, remedy string) {
+	f.warnings = append(f.warnings, problem.Problem{Unknown: unknown, Cause: cause, Remedy: remedy})
+}
+
 // take adds a comparison's result. what ends the sentence "it is not known".
 func (f *findings) take(what string, r needs.Comparison, err error) {
 	f.well = r.Well
@@ -30,7 +36,7 @@ func (f *findings) take(what string, r needs.Comparison, err error) {
 		if p.Blocks {
 			f.no(p.Cause, p.Remedy)
 		} else {
-			f.warn(p.Cause, p.Remedy)
+			f.notKnown(p.Unknown, p.Cause, p.Remedy)
 		}
 	}
 	if err != nil {
@@ -44,7 +50,7 @@ func (s *survey) users(ctx context.Context, f *findings) {
 	switch f.take("whether the destination has the source's users", r, err); {
 	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0 || !s.known.Ways.Pass():
 	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
-		f.warn("it is not known whether the destination accepts the clients' logins, because no front has seen one", "run the clients through the front before the switch")
+		f.notKnown(needs.UnknownLogins, "it is not known whether the destination accepts the clients' logins, because no front has seen one", "run the clients through the front before the switch")
 	default:
 		f.well += ", and lets Lockstep in without SASL"
 	}

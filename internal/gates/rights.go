@@ -51,7 +51,7 @@ func (s *survey) rights(ctx context.Context, f *findings) {
 	case here == nil:
 		f.warn("the destination has no authorizer, so every client may do everything there", "set authorizer.class.name on its brokers")
 	case there == nil:
-		f.warn("only the destination checks rights, so it is not known whether clients that no front has seen have theirs", "make sure that its ACLs cover every client")
+		f.notKnown(needs.UnknownRights, "only the destination checks rights, so it is not known whether clients that no front has seen have theirs", "make sure that its ACLs cover every client")
 	default:
 		err = s.missingRules(ctx, f, here)
 	}

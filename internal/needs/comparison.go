@@ -8,6 +8,11 @@ type Comparison struct {
 	Found []problem.Problem
 }
 
+// NotKnown adds a question that could not be answered. what ends the sentence "it is not known".
+func (c *Comparison) NotKnown(what, why, remedy string) {
+	c.Found = append(c.Found, problem.Problem{Unknown: what, Cause: "it is not known " + what + ", because " + why, Remedy: remedy})
+}
+
 // Warn adds a difference that blocks nothing.
 func (c *Comparison) Warn(cause, remedy string) {
 	c.Found = append(c.Found, problem.Problem{Cause: cause, Remedy: remedy})

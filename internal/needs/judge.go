@@ -37,6 +37,15 @@ func IsGate(name string) bool {
 	return slices.Contains([]string{GateUsers, GateVersions, GateMembers, GateSettings, GateRights, GateTopics, GateSafety}, name)
 }
 
+// These are the unknowns of findings.
+const (
+	UnknownLogins = "whether the destination accepts the clients' logins"
+	UnknownRights = "whether the clients have their rights on the destination"
+	unknownLimits = "whether the settings of the destination allow what the clients do"
+	unknownNeeds  = "what some clients rely on"
+	unknownOffer  = "what the destination offers to clients"
+)
+
 // atWork is how long a client counts as running after it was last seen.
 const atWork = 10 * time.Minute
 
@@ -60,6 +69,20 @@ func Troubles(found []Finding, now time.Time) (troubles []problem.Problem) {
 		}
 	}
 	return troubles
+}
+
+// Unknowns returns what could stop the clients, although no finding says no to it. Unlike a trouble it raises no alert, so it may
+// be something that Lockstep can never find out.
+func Unknowns(c Case, found []Finding) (unknowns []string) {
+	if len(c.Seen.Rows) > 0 && !c.read() {
+		unknowns = append(unknowns, unknownOffer)
+	}
+	for _, f := range found {
+		if f.Unknown != "" {
+			unknowns = append(unknowns, f.Unknown)
+		}
+	}
+	return unknowns
 }
 
 // Case is all that a judgement rests on.
@@ -105,7 +128,7 @@ func Judge(c Case) []Finding {
 	j.prepared()
 	j.unserved()
 	j.gaps()
-	if len(c.Source.APIs) > 0 && len(c.Destination.APIs) > 0 {
+	if c.read() {
 		j.versions()
 		j.protocols()
 		j.settings()
@@ -144,13 +167,18 @@ func (j *judge) warn(gate, cause, remedy string, command problem.Command) {
 	j.found = append(j.found, Finding{Gate: gate, Problem: problem.Problem{Cause: cause, Remedy: remedy, Command: command}})
 }
 
+// notKnown is warn for something that could not be found out, and that could stop clients.
+func (j *judge) notKnown(gate, unknown, cause, remedy string, command problem.Command) {
+	j.found = append(j.found, Finding{Gate: gate, Problem: problem.Problem{Unknown: unknown, Cause: cause, Remedy: remedy, Command: command}})
+}
+
 // gaps says what the fronts have not told.
 func (j *judge) gaps() {
 	if len(j.Seen.Silent) > 0 {
-		j.warn(GateSettings, "it is not known what the clients of "+some("instance", j.Seen.Silent)+" rely on", "Run the newest release on all instances.", nil)
+		j.notKnown(GateSettings, unknownNeeds, "it is not known what the clients of "+some("instance", j.Seen.Silent)+" rely on", "Run the newest release on all instances.", nil)
 	}
 	if j.Now.Sub(j.Seen.Missed) <= waves.Recent {
-		j.warn(GateSettings, "the clients use more topics, groups or logins than an instance notes, so only some were compared", "Look at `lockstep status` right after the switch.", nil)
+		j.notKnown(GateSettings, unknownNeeds, "the clients use more topics, groups or logins than an instance notes, so only some were compared", "Look at `lockstep status` right after the switch.", nil)
 	}
 }
 

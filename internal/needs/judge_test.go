@@ -153,7 +153,7 @@ func TestJudge(t *testing.T) {
 		}},
 
 		"equal ACLs":           {nothing, func(s *scene) { s.Source.Rights, s.Destination.Rights = checked(allow), checked(allow); s.uses(writes) }},
-		"a super user":         {nothing, func(s *scene) { s.Source.Rights, s.Destination.Rights = checked(), checked(); s.uses(writes) }},
+		"a super user":         {`^warning: the destination may refuse .*"User:app" Write.*super user`, func(s *scene) { s.Source.Rights, s.Destination.Rights = checked(), checked(); s.uses(writes) }},
 		"hidden ways to allow": {`^warning: the destination may refuse`, func(s *scene) { s.Destination.Rights = checked(); s.uses(writes) }},
 		"a further DENY": {`^no: .*"User:app" Write on topic "orders"`, func(s *scene) {
 			s.Source.Rights, s.Destination.Rights = checked(allow), checked(allow, acl("o", kmsg.ACLPermissionTypeDeny))

@@ -169,7 +169,7 @@ func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
 		return
 	}
 	f := Finding{Gate: GateUsers, Problem: problem.Problem{
-		Kind: KindUnproven, Title: "logins not proven on the destination", Remedy: "Try each login on the destination yourself.",
+		Kind: KindUnproven, Unknown: UnknownLogins, Title: "logins not proven on the destination", Remedy: "Try each login on the destination yourself.",
 		Cause: "it is not known whether the destination accepts the login of " + usersOf(rows) + ", as used by " + who(rows),
 	}}
 	if slices.ContainsFunc(rows, func(r Row) bool { return j.there.withheld[r.Gist()] }) {

@@ -56,6 +56,9 @@ type Keeping struct {
 // Offers are those of a mirror's two clusters.
 type Offers struct{ Source, Destination Offer }
 
+// read reports whether both clusters have answered at some time.
+func (o *Offers) read() bool { return len(o.Source.APIs) > 0 && len(o.Destination.APIs) > 0 }
+
 // Complete fills in what could not be read this time, so that a slow answer does not turn a no into a yes.
 func (o *Offer) Complete(earlier Offer) {
 	if o.Settings == nil {

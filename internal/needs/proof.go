@@ -250,12 +250,15 @@ func (r Result) explain(users, cluster string) (cause, remedy string) {
 	case r.State == Failed:
 		return what + " fails at " + cluster + aside(r.Why), "Give both client.password_file and that cluster the password that the clients have."
 	case r.State == Partly:
-		return cluster + " accepts only one of the two passwords that the users file has for " + users, "Make sure that all clients have that one, and remove the other from client.password_file."
+		return cluster + " accepts only one of the two passwords that the users file has for " + users, finishChange
 	case r.State == Unsafe:
 		return what + " is not tried at " + cluster, "Try it yourself, because Lockstep sends it only to brokers whose certificate it verifies."
 	}
 	return what + " is not proven at " + cluster + " yet" + aside(r.Why), awaitTrial
 }
+
+// finishChange fits whichever of the two passwords the cluster has.
+const finishChange = "Finish the change of password: set the new one at that cluster, give it to all clients, and then remove the old one from client.password_file."
 
 const awaitTrial = "Wait for the next trial, or run `lockstep check` on that machine."
 

@@ -61,14 +61,19 @@ func (r *Rights) index() aclsByPrincipal {
 	return by
 }
 
+// covers reports whether an ACL is about the resource of a use.
+func covers(a kadm.DescribedACL, r Row) bool {
+	named := a.Name == r.Name || a.Pattern == kadm.ACLPatternLiteral && a.Name == "*" || a.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(r.Name, a.Name)
+	return named && a.Type == rightFor(r.Kind).resource
+}
+
 // allow gives a rule for one host the benefit of the doubt, because it is not known which address of Lockstep the brokers see.
 func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	need := rightFor(r.Kind)
 	for _, principal := range []string{user, "User:*"} {
 		for _, a := range by[principal] {
-			covers := a.Name == r.Name || a.Pattern == kadm.ACLPatternLiteral && a.Name == "*" || a.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(r.Name, a.Name)
 			switch {
-			case !covers || a.Type != need.resource || a.Operation != need.operation && a.Operation != kadm.OpAll:
+			case !covers(a, r) || a.Operation != need.operation && a.Operation != kadm.OpAll:
 			case a.Permission == kmsg.ACLPermissionTypeAllow:
 				allowed = true
 			case a.Host == "*":
@@ -79,38 +84,126 @@ func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	return allowed
 }
 
-// rights says no where the source's ACLs allow a use and the destination's don't. A client that the source allows without an ACL
-// is a super user, or has another principal than it seems. If only the destination has an authorizer, a no needs a plain user name,
-// and brokers that show their configs and don't allow everyone.
-func (j *judge) rights() {
-	from, to := j.Source.Rights, j.Destination.Rights
-	if from == nil || to == nil || !to.Checked {
-		return
+// guarded reports whether any ACL is about the resource of a use, whomever it names. [AllowEveryone] opens only the other resources.
+func (by aclsByPrincipal) guarded(r Row) bool {
+	for _, acls := range by {
+		if slices.ContainsFunc(acls, func(a kadm.DescribedACL) bool { return covers(a, r) }) {
+			return true
+		}
 	}
-	here, there := from.index(), to.index()
-	rows := where(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool {
-		was, will := j.principal(r.Login, j.To.Other()), j.principal(r.Login, j.To)
-		return will != "" && !strings.HasPrefix(r.Name, ByID) && (!from.Checked || was == "" || here.allow(r, was)) && !there.allow(r, will)
-	})
-	if len(rows) == 0 {
-		return
-	}
-	var lacking []string
-	for _, r := range rows {
-		need := rightFor(r.Kind)
-		lacking = append(lacking, quoted(j.principal(r.Login, j.To))+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
-	}
-	why := "the ACLs there don't give " + problem.Some(sorted(lacking), examples)
-	first, need := rows[0], rightFor(rows[0].Kind)
-	grant := j.Destination.tool("kafka-acls.sh", "--add", "--allow-principal", j.principal(first.Login, j.To), "--operation", need.verb, "--"+need.flag, first.Name)
-	settings := j.Destination.Settings
-	plain := !slices.ContainsFunc(rows, func(r Row) bool { return !r.SCRAM() && r.Mechanism != "PLAIN" && !j.way(r.Login, j.To).Swap })
+	return false
+}
+
+// mayBeOpen reports whether the brokers list [AllowEveryone]. Kafka hides its value, but a file seldom repeats the default.
+func (o *Offer) mayBeOpen() bool {
+	return slices.ContainsFunc(o.Settings[AllowEveryone].Values, func(v string) bool { return v != "false" })
+}
+
+// knownClosed reports whether the brokers show the configs of their file, and don't have [AllowEveryone] among them.
+func (o *Offer) knownClosed() bool {
+	return o.Settings["principal.builder.class"].Values != nil && !o.mayBeOpen()
+}
+
+// access is what is known of a use at the destination. The gravest comes first.
+type access int
+
+const (
+	granted    access = iota
+	notCopied         // an ACL of the source allows it
+	wasOpen           // the source allows it because its resource has no ACL
+	wasOutside        // the source has no authorizer
+	notProven         // it may be a super user's, or the principal may be another than it seems
+)
+
+// accessTo takes only an ACL of the destination for a proof. Without one, it looks for the reason why the source allows a use. A no needs
+// evidence that this reason does not hold at the destination.
+func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
+	was, will := j.principal(r.Login, j.To.Other()), j.principal(r.Login, j.To)
+	from := j.Source.Rights
+	named := will != "" && (r.SCRAM() || r.Mechanism == "PLAIN" || j.way(r.Login, j.To).Swap) // brokers may map the names of other logins
 	switch {
-	case from.Checked:
-		j.unmet(GateRights, "clients that lack rights", rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
-	case plain && settings["principal.builder.class"].Values != nil && settings[AllowEveryone].Values == nil:
-		j.unmet(GateRights, "clients that lack rights", rows, why, "Grant each right, also to a super user, whom Lockstep can't recognise.", grant)
-	default:
-		j.warn(GateRights, "the destination may refuse "+who(rows)+", because "+why, "Grant each right, unless its brokers allow that in another way.", grant)
+	case there.allow(r, will):
+		return granted
+	case from == nil:
+		return notProven
+	case from.Checked && will != "" && (was == "" || here.allow(r, was)):
+		return notCopied
+	case from.Checked && (!j.Source.mayBeOpen() || here.guarded(r)):
+		return notProven
+	case !from.Checked && !named:
+		return notProven
 	}
+	closed := j.Destination.knownClosed()
+	if there.guarded(r) {
+		closed = named // or else one of those ACLs may be the client's
+	}
+	switch {
+	case !closed:
+		return notProven
+	case from.Checked:
+		return wasOpen
+	}
+	return wasOutside
+}
+
+// rights names each use that no ACL of the destination allows.
+func (j *judge) rights() {
+	uses := where(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool { return !strings.HasPrefix(r.Name, ByID) })
+	to := j.Destination.Rights
+	if to == nil {
+		j.unreadRights(where(uses, j.current))
+		return
+	}
+	if !to.Checked {
+		return
+	}
+	here, there := cmp.Or(j.Source.Rights, &Rights{}).index(), to.index()
+	each(uses, func(r Row) access { return j.accessTo(r, here, there) }, func(a access, rows []Row) {
+		const what, grantEach = "clients that lack rights", "Grant each right, also to a super user, whom Lockstep can't recognise."
+		why, grant := "the ACLs there don't give "+j.lacking(rows), j.grant(rows[0])
+		switch a {
+		case notCopied:
+			j.unmet(GateRights, what, rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
+		case wasOpen:
+			j.unmet(GateRights, what, rows, why+", which only the source allows without an ACL ("+AllowEveryone+")", grantEach, grant)
+		case wasOutside:
+			j.unmet(GateRights, what, rows, why, grantEach, grant)
+		default:
+			cause, remedy := "the destination may refuse "+who(rows)+", because "+why, "Grant each right, unless its brokers allow that in another way, as for a super user."
+			if slices.ContainsFunc(rows, j.current) {
+				j.notKnown(GateRights, UnknownRights, cause, remedy, grant)
+			} else {
+				j.warn(GateRights, cause, remedy, grant)
+			}
+		}
+	})
+}
+
+func (j *judge) unreadRights(rows []Row) {
+	if len(rows) > 0 {
+		j.notKnown(GateRights, UnknownRights, "the destination may refuse "+who(rows)+", because its ACLs could not be read", "Make sure that they cover every client.", nil)
+	}
+}
+
+// lacking names the first few rights that some uses need.
+func (j *judge) lacking(rows []Row) string {
+	var all []string
+	for _, r := range rows {
+		holder := "the user of a login with " + r.Mechanism
+		if p := j.principal(r.Login, j.To); p != "" {
+			holder = quoted(p)
+		}
+		need := rightFor(r.Kind)
+		all = append(all, holder+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
+	}
+	return problem.Some(sorted(all), examples)
+}
+
+// grant returns the command that allows a use, or nil if its principal is not known.
+func (j *judge) grant(r Row) problem.Command {
+	principal, need := j.principal(r.Login, j.To), rightFor(r.Kind)
+	if principal == "" {
+		return nil
+	}
+	return j.Destination.tool("kafka-acls.sh", "--add", "--allow-principal", principal, "--operation", need.verb, "--"+need.flag, r.Name)
 }

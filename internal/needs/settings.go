@@ -100,11 +100,14 @@ func (j *judge) settings() {
 	var hidden []string
 	differences := map[string][]string{} // by gate
 	for _, r := range rules() {
+		if r.aboutLogins() && j.Ways.Swap() {
+			continue // the clusters are meant to differ in these, and the trials of the logins tell whether that works
+		}
 		here, known := j.Source.worst(r)
 		there, shown := to.worst(r)
 		if !shown {
 			if rows, does, _ := j.refusedBy(r, r.usual); len(rows) > 0 {
-				j.warn(GateSettings, "it is not known whether the destination allows "+does+", as used by "+who(rows)+", because its brokers hide "+r.key, "Ask whoever runs it.", nil)
+				j.notKnown(GateSettings, unknownLimits, "it is not known whether the destination allows "+does+", as used by "+who(rows)+", because its brokers hide "+r.key, "Ask whoever runs it.", nil)
 			} else if known && to.Settings != nil {
 				hidden = append(hidden, r.key)
 			}

@@ -24,6 +24,12 @@ type rule struct {
 	does  string // what those clients need; %s is their value
 }
 
+// aboutLogins reports whether a config says how clients log in, or how a login becomes a principal.
+func (r rule) aboutLogins() bool {
+	family, _, _ := strings.Cut(r.key, ".")
+	return slices.Contains([]string{"sasl", "ssl", "principal"}, family)
+}
+
 const autoCreate = "auto.create.topics.enable"
 
 func rules() []rule {

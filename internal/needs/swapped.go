@@ -126,7 +126,7 @@ func (j *judge) lacks(p problem.Problem, passing bool) {
 }
 
 func (j *judge) awaits(d shared[doubt]) {
-	j.lacks(problem.Problem{Kind: KindUnproven, Blocks: true, Title: "logins not proven yet", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}, true)
+	j.lacks(problem.Problem{Kind: KindUnproven, Unknown: UnknownLogins, Blocks: true, Title: "logins not proven yet", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}, true)
 }
 
 // swapped judges the clients that the users file must know.
@@ -138,16 +138,19 @@ func (j *judge) swapped() {
 	asked := where(rows, func(r Row) bool { return r.Mechanism != "" && !j.way(r.Login, j.To.Other()).Swap })
 	for _, d := range slices.Concat(j.doubts(rows, j.To), j.doubts(asked, j.To.Other())) {
 		switch w := d.what; {
-		case w.Side != j.To && (w.State == Missing || w.State == Partly):
+		case w.Side != j.To && w.State == Missing:
 		case w.State == Failed:
 			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, andTry(w.remedy), j.try())
 		case w.State == Missing && w.Swap:
 			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, w.remedy, nil)
 		case !slices.ContainsFunc(d.rows, j.current):
+		case w.State == Partly && w.Side != j.To:
+			cause := d.on() + w.cause + ", so it refuses clients that log in with the other"
+			j.lacks(problem.Problem{Kind: KindConfig, Title: "a change of password is not finished", Cause: cause, Remedy: w.remedy}, false)
 		case w.State == Partly:
-			j.lacks(problem.Problem{Kind: KindUnproven, Title: "logins not proven on the destination", Cause: d.on() + w.cause, Remedy: w.remedy}, false)
+			j.lacks(problem.Problem{Kind: KindUnproven, Unknown: UnknownLogins, Title: "logins not proven on the destination", Cause: d.on() + w.cause, Remedy: w.remedy}, false)
 		case w.State == Missing, w.State == Unsafe:
-			j.warn(GateUsers, d.on()+w.cause, w.remedy, nil)
+			j.notKnown(GateUsers, UnknownLogins, d.on()+w.cause, w.remedy, nil)
 		default:
 			j.awaits(d)
 		}

@@ -94,8 +94,8 @@ func TestJudgeWithWays(t *testing.T) {
 			s.tells(&s.b, app, Result{Side: to, State: Failed, Seen: true})
 		}},
 		"another password":               {no, `instance b, the password .* fails at the source`, func(s *swapScene) { s.proves(login, Failed, Accepted) }},
-		"one of two passwords":           {"", "", func(s *swapScene) { s.proves(login, Partly, Accepted) }},
-		"that on the way back":           {warns, `only one of the two`, func(s *swapScene) { back(s); s.proves(login, Accepted, Partly) }},
+		"one of two passwords":           {warns, `the source accepts only one .* refuses clients .*: finish the change`, func(s *swapScene) { s.proves(login, Partly, Accepted) }},
+		"that on the way back":           {warns, `only one of the two .*: finish the change`, func(s *swapScene) { back(s); s.proves(login, Accepted, Partly) }},
 		"refused on the way back":        {no, `the password .* fails at the destination`, func(s *swapScene) { back(s); s.proves(login, Accepted, Failed) }},
 		"leaving a cluster that refuses": {"", "", func(s *swapScene) { back(s); s.proves(login, Failed, Accepted) }},
 		"no entry":                       {no, `instance b, .* no entry for user "app"`, func(s *swapScene) { s.proves(login, Missing, Missing) }},
@@ -127,6 +127,9 @@ func TestJudgeWithWays(t *testing.T) {
 		"before its trial":           {hints, `not known .* ANONYMOUS`, func(s *swapScene) { port(s); s.uses(nobody) }},
 		"a port with SASL":           {no, `listeners\[0\].at`, func(s *swapScene) { port(s); s.uses(nobody); s.tried(nobody, "a no") }},
 		"a closed port":              {no, `instance b, port 9500`, func(s *swapScene) { port(s); s.b.Ports = []Port{{Side: to, Number: 9500, State: Failed}} }},
+		"other mechanisms":           {"", "", func(s *swapScene) { s.set("sasl.enabled.mechanisms", "SCRAM-SHA-512", "PLAIN") }},
+		"those without a swap":       {hints, `sasl.enabled.mechanisms is PLAIN`, func(s *swapScene) { port(s); s.set("sasl.enabled.mechanisms", "SCRAM-SHA-512", "PLAIN") }},
+		"another limit":              {hints, `max.connections is 1 `, func(s *swapScene) { s.set("max.connections", "2", "1") }},
 		"a port without TLS":         {hints, `without TLS`, func(s *swapScene) { s.leads(Way{TLS: true}, Way{Port: 9500}) }},
 	} {
 		t.Run(name, func(t *testing.T) {

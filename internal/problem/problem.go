@@ -21,6 +21,9 @@ type Problem struct {
 	Command Command  `json:"command,omitempty"` // carries out the remedy, or tells more
 	Count   int      `json:"count,omitempty"`
 	Where   []string `json:"where,omitempty"` // the first few of Count partitions or topics
+	// Unknown is set for a warning about something that could not be found out, and that could stop clients. It ends the sentence
+	// "it is not known" in a few words. The first line of a yes names it.
+	Unknown string `json:"-"`
 }
 
 // ToDo returns the remedy and its command as the end of a sentence.

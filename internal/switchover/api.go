@@ -83,7 +83,7 @@ type Check struct {
 	// PauseMillis estimates how long the fronts would be shut. It is absent unless Ready is set.
 	PauseMillis int64  `json:"pause_ms,omitempty"`
 	Waits       Waits  `json:"waits,omitzero"` // absent unless Ready is set
-	Verdict     string `json:"verdict"`        // "Ready to switch: yes, to …" or "Ready to switch: no, because …"
+	Verdict     string `json:"verdict"`        // it begins with [Yes], or with "Ready to switch: no, because …"
 }
 
 // Outcome says how an attempt has ended.

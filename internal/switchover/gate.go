@@ -1,6 +1,7 @@
 package switchover
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -33,6 +34,8 @@ type Gate struct {
 	Broken []string `json:"broken,omitempty"`
 	// Replaced are the topics of which it warns that the source has created them again. Any other such topic ends an attempt.
 	Replaced []string `json:"replaced,omitempty"`
+	// Unknowns are those of its problems. Text and the check's Verdict tell them.
+	Unknowns []string `json:"-"`
 	Measures
 }
 
@@ -58,6 +61,7 @@ func GateOf(found ...problem.Problem) Gate {
 		causes, remedies = append(causes, p.Cause), append(remedies, p.ToDo())
 	}
 	g := Gate{Name: found[0].Kind, Level: Warning, Text: strings.Join(causes, "; "), Remedy: strings.Join(slices.Compact(remedies), "; ")}
+	g.Unknowns = problem.Unknowns(found)
 	if found[0].Blocks {
 		g.Level = No
 	}
@@ -67,6 +71,21 @@ func GateOf(found ...problem.Problem) Gate {
 // Warn returns a gate that lets a switch pass.
 func Warn(name, cause, remedy string) Gate {
 	return GateOf(problem.Problem{Kind: name, Cause: cause, Remedy: remedy})
+}
+
+// NotKnown returns the gate for a question that got no answer. It lets a switch pass. what ends the sentence "it is not known".
+func NotKnown(name, what string, err error, remedy string) Gate {
+	return GateOf(problem.Problem{Kind: name, Unknown: what, Cause: fmt.Sprintf("it is not known %s (%v)", what, err), Remedy: remedy})
+}
+
+// Unproven returns the gates of a failover, which asks no cluster about the clients, for what was unknown until then.
+func Unproven(unknowns []string) []Gate {
+	if len(unknowns) == 0 {
+		return nil
+	}
+	g := Warn("clients", problem.NotKnown(unknowns), "look at `lockstep status` after the switch, which names the clients that are refused")
+	g.Unknowns = unknowns
+	return []Gate{g}
 }
 
 // Object returns a gate that only --force passes.
@@ -89,6 +108,19 @@ func Obstacle(gates []Gate, force bool) *Gate {
 		}
 	}
 	return nil
+}
+
+// Unknowns returns all that the gates could not find out.
+func Unknowns(gates []Gate) (unknowns []string) {
+	for _, g := range gates {
+		unknowns = append(unknowns, g.Unknowns...)
+	}
+	return problem.Distinct(unknowns)
+}
+
+// Yes returns the first sentence of a check whose gates let the clients move to a cluster.
+func Yes(to string, gates []Gate) string {
+	return "Ready to switch: yes, to " + to + problem.But(Unknowns(gates)) + "."
 }
 
 // Passing reports whether a switch is refused only for states that pass by themselves. c may be nil.

@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/check"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 func checkCommand() *cobra.Command {
@@ -64,15 +65,19 @@ are missing on this machine are then warnings.`,
 
 func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) error {
 	var rows []table.Row
+	var unknowns []string
 	texts := map[check.Level][]string{}
 	for _, f := range findings {
 		if f.What == "stamp" { // JSON keeps the released name
 			f.What = "test batch"
 		}
+		if f.Unknown != "" {
+			unknowns = append(unknowns, f.Unknown)
+		}
 		rows = append(rows, table.Row{f.Level, f.Where, f.What, f.Detail})
 		texts[f.Level] = append(texts[f.Level], fmt.Sprintf("%s, %s: %s", f.Where, f.What, f.Brief))
 	}
-	result := "Ready to serve: the configuration fits the clusters"
+	result := "Ready to serve: the configuration fits the clusters" + problem.But(unknowns)
 	switch failed := len(texts[check.Fail]); {
 	case failed > 0:
 		result = "Not ready to serve: " + plural.Of(failed, "thing") + " must be changed first"

@@ -46,7 +46,13 @@ type Service struct {
 	offers   map[string]needs.Offers // by mirror
 	judged   time.Time               // of the next two
 	all      needs.Seen
-	troubles map[judgement][]problem.Problem
+	troubles map[judgement]judged
+}
+
+// judged is what the verdict takes from a judgement.
+type judged struct {
+	troubles []problem.Problem
+	unknowns []string
 }
 
 type judgement struct {
@@ -104,20 +110,27 @@ func (s *Service) Keep(mirror string, o needs.Offers) {
 const judgeEach = time.Millisecond
 
 // Troubles returns a mirror's findings for the verdict. It does not block.
-func (s *Service) Troubles(mirror string) []problem.Problem {
+func (s *Service) Troubles(mirror string) []problem.Problem { return s.judge(mirror).troubles }
+
+// Unknowns returns what could stop a mirror's clients if they came to the ledger's cluster. It does not block.
+func (s *Service) Unknowns(mirror string) []string { return s.judge(mirror).unknowns }
+
+func (s *Service) judge(mirror string) judged {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, where := time.Now(), s.o.View.Clients(mirror)
 	if now.Sub(s.judged) >= judgeEach*time.Duration(len(s.all.Rows)) {
-		s.judged, s.all, s.troubles = now, s.seen(now), map[judgement][]problem.Problem{}
+		s.judged, s.all, s.troubles = now, s.seen(now), map[judgement]judged{}
 	}
 	k := judgement{mirror, where.Here}
 	if _, known := s.troubles[k]; !known {
 		c := s.caseOf(mirror, s.all, now)
-		if c.Source.Keeping = nil; where.Here { // only a check shows what all topics' configs would be compared for
-			s.troubles[k] = needs.Troubles(needs.Arrived(c, where.Since), now)
+		c.Source.Keeping = nil // only a check shows what all topics' configs would be compared for
+		if where.Here {
+			s.troubles[k] = judged{troubles: needs.Troubles(needs.Arrived(c, where.Since), now)}
 		} else {
-			s.troubles[k] = needs.Troubles(needs.Judge(c), now)
+			found := needs.Judge(c)
+			s.troubles[k] = judged{needs.Troubles(found, now), needs.Unknowns(c, found)}
 		}
 	}
 	return s.troubles[k]

@@ -46,6 +46,7 @@ type Options struct {
 	Own         func() verdict.Findings               // the troubles of this instance itself; must not block
 	Refusals    func() []waves.Refusal                // of this instance's fronts; must not block
 	Clients     func(mirror string) []verdict.Trouble // what stands between its clients and this cluster; must not block
+	Unknowns    func(mirror string) []string          // what could stop its clients at this cluster; must not block
 	Way         func() sites.Way                      // empty unless the clusters have names
 	First       bool                                  // the ledger is that of the first of two sites
 	Swapped     bool                                  // a listener swaps logins at its cluster
@@ -110,13 +111,26 @@ func (l *look) current() bool {
 // Verdict measures and judges now. A stored verdict could still say "ready" after the command that has ended that.
 func (m *Monitor) Verdict() *verdict.Result {
 	if m.pair != nil {
-		return m.pair.verdict(m)
+		res := m.pair.verdict(m)
+		res.Qualify(func(mirror string) []string { // the half whose cluster has the clients adds none
+			return slices.Concat(m.unknowns(mirror), m.pair.Other.unknowns(mirror))
+		})
+		return res
 	}
 	res := m.look().Result
 	if way := m.o.Way(); way != (sites.Way{}) {
 		res.Word(way.Wording())
 	}
+	res.Qualify(m.unknowns)
 	return res
+}
+
+// unknowns returns those of a mirror's clients in the clusters' names.
+func (m *Monitor) unknowns(mirror string) (worded []string) {
+	for _, unknown := range m.o.Unknowns(mirror) {
+		worded = append(worded, m.o.Way().Wording().Text(unknown))
+	}
+	return worded
 }
 
 func (m *Monitor) look() *look {

@@ -27,9 +27,11 @@ type Wave struct {
 	LossRecords int64   `json:"loss_records"`
 	AtLeast     bool    `json:"at_least"`
 	// CanMove is what the newest check of a planned switch has found, and Why is its first obstacle.
-	CanMove Answer          `json:"can_move"`
-	Why     string          `json:"why,omitempty"`
-	Refused []waves.Refusal `json:"refused"` // the newest first
+	CanMove Answer `json:"can_move"`
+	Why     string `json:"why,omitempty"`
+	// Unknowns go with a yes. Each ends the sentence "it is not known".
+	Unknowns []string        `json:"unknowns,omitempty"`
+	Refused  []waves.Refusal `json:"refused"` // the newest first
 }
 
 // Copy says what becomes of a wave's topics.
@@ -127,5 +129,8 @@ func (w *Wave) judge(c *switchover.Check, now time.Time) {
 		w.CanMove, w.Why = No, g.Text
 	case c.Ready && w.To != "":
 		w.CanMove = Yes
+		for _, unknown := range switchover.Unknowns(c.Gates) {
+			w.Unknowns = append(w.Unknowns, c.Wording().Text(unknown))
+		}
 	}
 }

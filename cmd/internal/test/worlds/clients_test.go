@@ -129,7 +129,14 @@ func TestAnEqualPasswordIsProven(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		cl := s.shop(appLogin(mechanism))
 		s.tells("status", 0, "--try-logins")
-		require.Contains(s, s.run(standby, "switch --to standby --check --try-logins --wide"), "has accepted the 1 login")
+		// The client is a super user, so no ACL proves its rights.
+		const untried = `[^\n]*it is not known ((whether cluster standby accepts the clients' logins|whether the clients have their rights on cluster standby)(, nor )?){2}`
+		s.tells("status --check", 0, "^Ready to fail over"+untried)
+		s.tells("check", 0, "^Ready to serve"+untried)
+		s.tells("switch --to standby --check", 0, "^Ready to switch: yes"+untried)
+		s.tells("switch --to standby --check --lost", 0, "^Ready to switch: yes"+untried)
+		require.Regexp(s, `^(Waiting.*\n)?Ready to switch: yes, to cluster standby, but it is not known whether the clients have their rights on cluster standby\. (?s:.*)has accepted the 1 login`,
+			s.run(standby, "switch --to standby --check --try-logins --wide"))
 		require.NotContains(s, s.run(standby, "switch --to standby"), "login")
 		s.write(cl, "moved")
 		s.awaitCheck(standby, primary)

@@ -235,8 +235,7 @@ func TestTheUsersFileMustHaveTheClientsPassword(t *testing.T) {
 	runSwapping(t, standby, func(s *swapping) {
 		cl := s.open()
 		s.put("app", "next\n"+appPassword, primary, standby)
-		time.Sleep(10 * time.Second)
-		s.calm()
+		s.tells("status --check", 0, "cluster primary accepts only one of the two passwords .*, so it refuses clients that log in with the other")
 		s.put("app", "next", primary)
 		s.tells(checkStandby, 1, `on instance at-primary, the password that the users file has for user "app" fails at cluster primary`)
 		s.run(standby, "switch --to standby --force")
@@ -283,7 +282,7 @@ func TestAFailoverNeedsNoProofFromTheLostCluster(t *testing.T) {
 		said, _ := s.try(standby, "status")
 		require.Contains(s, said, `user "app" is not proven at cluster primary yet`)
 		require.NotRegexp(s, "would refuse|fails at", said)
-		require.NotContains(s, s.run(standby, "switch --to standby --lost"), "login")
+		require.Regexp(s, `(?ms)^Switched.*^! clients: it is not known [^\n]*whether cluster standby accepts the clients' logins`, s.run(standby, "switch --to standby --lost"))
 		s.write(s.client(standby, appLogin("SCRAM-SHA-256")), "after the loss")
 	})
 }

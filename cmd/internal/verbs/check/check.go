@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
@@ -44,7 +45,9 @@ type Finding struct {
 	What   string `json:"what"`
 	Detail string `json:"detail"`
 	Brief  string `json:"-"` // Detail with only the first names of each long list
-	urgent bool
+	// Unknown is that of a [problem.Problem].
+	Unknown string `json:"-"`
+	urgent  bool
 }
 
 // Failed reports whether any finding has the level Fail.
@@ -126,6 +129,12 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 	k.findings = append(k.findings, Finding{Level: l, Where: where, What: what, Detail: k.inNames(format, args), Brief: k.inNames(format, short)})
 }
 
+// notKnown adds a warning that the first line of a yes names, unless unknown is empty.
+func (k *checker) notKnown(unknown, where, what, format string, args ...any) {
+	k.add(Warn, where, what, format, args...)
+	k.findings[len(k.findings)-1].Unknown = k.inNames("%v", []any{errors.New(unknown)})
+}
+
 // side is a cluster that could be reached.
 type side struct {
 	cl    *kgo.Client
@@ -172,6 +181,9 @@ func explain(err error) error {
 	}
 	if errors.Is(err, io.EOF) {
 		return fmt.Errorf("%w (the broker closed the connection: are the credentials right, does the port speak TLS?)", err)
+	}
+	if errors.Is(err, kerr.IllegalSaslState) {
+		return fmt.Errorf("%w (that port takes no SASL login: remove sasl, or name a port that does)", err)
 	}
 	switch kconn.Name(err) {
 	case "certificate":

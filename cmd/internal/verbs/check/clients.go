@@ -61,7 +61,7 @@ func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, 
 			err = errors.New("the brokers hide that from Lockstep's user: " + both.GrantSettings(role))
 		}
 		if err != nil {
-			k.add(Warn, both.Config.Name, needs.GateSettings, "it is not known "+what+": %v", err)
+			k.notKnown(what, both.Config.Name, needs.GateSettings, "it is not known "+what+": %v", err)
 		}
 	}
 	all, err := ask.All(ctx, s.cl)

@@ -56,7 +56,8 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 	}
 	switch hidden, err := grouprights.Probe(ctx, src.cl, m.Groups.Include); {
 	case err != nil:
-		k.add(Warn, m.Name, "groups", "it is not known whether the source's user may describe groups: %v", err)
+		const what = "whether the source's user may describe groups"
+		k.notKnown(what, m.Name, "groups", "it is not known "+what+": %v", err)
 	case len(hidden) > 0 && all == 0:
 		k.add(Fail, m.Name, "groups", "%s", hidden.Explain(all))
 	case len(hidden) > 0:

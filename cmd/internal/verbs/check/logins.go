@@ -62,6 +62,9 @@ func (k *checker) proven(proof *needs.Proof, side epoch.Side, name string) {
 			p.Remedy = "Check again when the brokers answer."
 		}
 		k.add(level, name, "logins", "%v", errors.New("on this machine, "+p.Cause+": "+p.ToDo()))
+		if state != needs.Failed {
+			k.findings[len(k.findings)-1].Unknown = "whether cluster " + name + " accepts all logins"
+		}
 	}
 	for _, p := range proof.Ports {
 		switch {

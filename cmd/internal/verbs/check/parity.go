@@ -73,11 +73,11 @@ func (k *checker) quotasAndPrincipals(ctx context.Context, c parity.Clusters) {
 
 func (k *checker) report(mirror, what string, r needs.Comparison, err error) {
 	for _, p := range r.Found {
-		k.add(Warn, mirror, what, "%v", errors.New(p.Cause+": "+p.Remedy))
+		k.notKnown(p.Unknown, mirror, what, "%v", errors.New(p.Cause+": "+p.Remedy))
 		k.findings[len(k.findings)-1].urgent = p.Blocks
 	}
 	if err != nil {
-		k.add(Warn, mirror, what, "they can't be compared: %v", err)
+		k.notKnown("how the clusters' "+what+" compare", mirror, what, "they can't be compared: %v", err)
 	} else if len(r.Found) == 0 {
 		k.add(OK, mirror, what, "%v", errors.New(r.Well))
 	}

@@ -105,12 +105,12 @@ func withoutEntry(names []string, seen map[needs.Login]bool, instances int) need
 
 // unlisted turns a lasting error into a warning, and returns any other.
 func (c Clusters) unlisted(r *needs.Comparison, role string, err error) error {
-	const unknown = "it is not known whether the destination has the source's users, because "
+	const what = "whether the destination has the source's users"
 	switch {
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		r.Warn(unknown+"Lockstep's user may not list them on the "+role, c.Grant(role, rights.Users()))
+		r.NotKnown(what, "Lockstep's user may not list them on the "+role, c.Grant(role, rights.Users()))
 	case errors.Is(err, errNoSCRAM):
-		r.Warn(unknown+"the "+role+" has no API for that", "compare them yourself")
+		r.NotKnown(what, "the "+role+" has no API for that", "compare them yourself")
 	default:
 		return fmt.Errorf("list the users of the %s: %w", role, err)
 	}
