@@ -9,8 +9,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
@@ -21,6 +23,16 @@ func Start(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 	c, err := kfake.NewCluster(append([]kfake.Opt{kfake.ListenFn(network.Of(t.Context()).Listen)}, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
+	return c
+}
+
+// WithoutAuthorizer lets a cluster say that it checks no rights. kfake lists ACLs although it enforces none, so each of its clients
+// would pass for a super user, whose rights no check can prove.
+func WithoutAuthorizer(c *kfake.Cluster) *kfake.Cluster {
+	c.ControlKey(kmsg.DescribeACLs.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
+		c.KeepControl()
+		return &kmsg.DescribeACLsResponse{Version: q.GetVersion(), ErrorCode: kerr.SecurityDisabled.Code}, nil, true
+	})
 	return c
 }
 

@@ -71,6 +71,7 @@ func (c *Cluster) start() {
 	upgradeGroups(c.Cluster)
 	answerEpochs(c.Cluster)
 	raiseShareStarts(c.Cluster)
+	c.w.hideAuthorizer(c.Cluster)
 }
 
 // Crash kills a broker at its worst moment: for a while it has carried requests out, and none of its answers has left.

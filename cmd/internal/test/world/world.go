@@ -10,6 +10,7 @@ package world
 import (
 	"context"
 	"io"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -32,7 +33,8 @@ type Options struct {
 // World is one bubble of testing/synctest.
 type World struct {
 	*bubble.T
-	main func(ctx context.Context, args []string, stdout, stderr io.Writer) int
+	main    func(ctx context.Context, args []string, stdout, stderr io.Writer) int
+	hasACLs atomic.Bool // see hideAuthorizer
 }
 
 // Require leaves a test out if it was built without the tag synctests.

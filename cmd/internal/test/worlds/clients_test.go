@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -129,7 +130,9 @@ func TestAnEqualPasswordIsProven(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		cl := s.shop(appLogin(mechanism))
 		s.tells("status", 0, "--try-logins")
-		// The client is a super user, so no ACL proves its rights.
+		// Now the clusters check rights. The client is a super user, so no ACL proves its own.
+		_, err := kadm.NewClient(cl).CreateACLs(s.Context(), kadm.NewACLs().Topics("__other").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:x").Operations(kadm.OpRead))
+		require.NoError(s, err)
 		const untried = `[^\n]*it is not known ((whether cluster standby accepts the clients' logins|whether the clients have their rights on cluster standby)(, nor )?){2}`
 		s.tells("status --check", 0, "^Ready to fail over"+untried)
 		s.tells("check", 0, "^Ready to serve"+untried)

@@ -13,8 +13,10 @@ import (
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -74,6 +76,7 @@ func (s *site) start(ctx context.Context) (err error) {
 		if s.clusters[c], err = kfake.NewCluster(quiet, kfake.NumBrokers(brokers), kfake.ClusterID("demo-"+clusterName(c))); err != nil {
 			return fmt.Errorf("start the %s: %w", clusterName(c), err)
 		}
+		withoutAuthorizer(s.clusters[c])
 	}
 	if err := s.writePast(ctx); err != nil {
 		return fmt.Errorf("write the primary's past: %w", err)
@@ -94,6 +97,14 @@ func (s *site) start(ctx context.Context) (err error) {
 		s.looks[c], s.endLooks = opts, append(s.endLooks, end)
 	}
 	return nil
+}
+
+// withoutAuthorizer lets a cluster say that it checks no rights. kfake would list its ACLs, and no ACL proves the clients' rights.
+func withoutAuthorizer(c *kfake.Cluster) {
+	c.ControlKey(kmsg.DescribeACLs.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
+		c.KeepControl()
+		return &kmsg.DescribeACLsResponse{Version: q.GetVersion(), ErrorCode: kerr.SecurityDisabled.Code}, nil, true
+	})
 }
 
 // file is the installation's configuration. The ports differ between the instances only because they share a machine.
