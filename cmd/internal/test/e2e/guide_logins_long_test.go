@@ -47,7 +47,7 @@ func newStrangers(h *firstHour) strangers {
 	start := func(name, mechanism, module, own string) (*testkafka.Cluster, string) {
 		c, address := saslKafka(t, ca, t.TempDir(), name, map[string]string{
 			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS;User:" + own,
-			"broker.session.timeout.ms": "30000", "listener.name.secure.sasl.enabled.mechanisms": mechanism,
+			"broker.session.timeout.ms": "30000", "sasl.enabled.mechanisms": mechanism, "listener.name.secure.sasl.enabled.mechanisms": mechanism,
 			"listener.name.secure.plain.sasl.jaas.config":                                       common + `plain.PlainLoginModule required user_KEY1="c4nary-KEY1" user_KEY17="c4nary-KEY17";`,
 			"listener.name.secure." + strings.ToLower(mechanism) + ".connections.max.reauth.ms": "0",
 		})
@@ -105,7 +105,7 @@ func followLogins(t *testing.T, marked string) {
 	h.save("users/users.yaml", users)
 	h.save("users/key17", "c4nary-KEY17\n")
 	h.save("users/billing", "c4nary-billing\n")
-	h.once(line("lockstep check"), "^Ready to serve")
+	require.NotContains(t, h.once(line("lockstep check")+" --wide", "^Ready to serve"), "sasl.enabled.mechanisms", "they are meant to differ")
 	instance := h.serve(line("lockstep serve"))
 	h.say("lockstep status", "^The copy is ready")
 
@@ -114,12 +114,18 @@ func followLogins(t *testing.T, marked string) {
 	h.say(line("lockstep verify --mirror dc1"), "are equal: 1 record")
 	h.once("lockstep drill", "passed") // like verify, it has only Lockstep's own logins, which have no entry
 	toNew := func() {
-		h.say(line("lockstep switch --to new --check")+" --max-pause 60s", "^Ready to switch: yes")
+		h.say(line("lockstep switch --to new --check --try-logins")+" --max-pause 60s", `(?m)^Ready to switch: yes, to cluster new\.`)
 		h.switchWith(line("lockstep switch --to new"))
 		g.order()
 		h.say("lockstep list", " 1 MIRRORING")
 	}
+	if marked == "new" { // the old cluster's SCRAM passwords can be changed while it runs
+		s.changePassword(h, g, front, "c4nary-billing", "c4nary-second")
+	}
 	toNew()
+	if marked == "new" {
+		s.changePassword(h, g, front, "c4nary-second", "c4nary-third")
+	}
 	h.once("lockstep check", "^Ready to serve")
 	h.switchWith(line("lockstep switch --to old"))
 	g.order()
@@ -162,6 +168,37 @@ func followLogins(t *testing.T, marked string) {
 	g.connect(s.nextAddress, s.trust, key)
 	g.order()
 	g.finish()
+}
+
+// changePassword follows the page's four steps for the user billing, whose login the old cluster verifies itself.
+func (s strangers) changePassword(h *firstHour, g *guide, front, was, next string) {
+	const halfway = `accepts only one of the two passwords(?s:.*)inish the change of password`
+	login := kgo.SASL(scram.Auth{User: "billing", Pass: next}.AsSha512Mechanism())
+	h.save("users/billing", was+"\n"+next+"\n")
+	h.say("lockstep status", halfway)
+	g.order()
+
+	made, err := adminOf(h.T, s.old).AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{{User: "billing", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: next}})
+	require.NoError(h, err)
+	require.NoError(h, made.Error())
+	until(h.ctx, h.T, "the new password works", func() bool {
+		cl := groupClient(h.T, front, s.trust, login)
+		defer cl.Close()
+		return cl.Ping(h.ctx) == nil
+	})
+
+	g.producer.Close()
+	g.consumer.Close()
+	g.connect(front, s.trust, login)
+	g.order()
+	h.say("lockstep status", halfway)
+
+	h.save("users/billing", next+"\n")
+	until(h.ctx, h.T, "the status has nothing to say about passwords", func() bool {
+		said := string(h.await("lockstep status"))
+		return !strings.Contains(said, "password") && !strings.Contains(said, "login")
+	})
+	g.order()
 }
 
 func principalsOfOrders(h *firstHour, c *testkafka.Cluster) (principals []string) {

@@ -24,6 +24,7 @@ func TestMigrationRunbook(t *testing.T) {
 	line := migrationLines(c, g)
 	toNew := func() {
 		l1.say(line("lockstep switch --to new --check")+" --max-pause 60s", "^Ready to switch: yes")
+		l1.say(line("lockstep switch --to new --check --try-logins")+" --max-pause 60s", `(?m)^Ready to switch: yes, to cluster new\.`)
 		l1.switchWith(line("lockstep switch --to new"))
 		g.order()
 		w.goesOn()

@@ -16,7 +16,7 @@ import (
 func TestStandbyRunbook(t *testing.T) {
 	t.Parallel() // the guides mostly wait for groups and leases
 	c, g := newCountry(t, "primary", "standby", false), newGuide(t, "standby.md")
-	require.LessOrEqual(t, len(g.ran), 11, "the guide stays short")
+	require.LessOrEqual(t, len(g.ran), 12, "the guide stays short")
 	g.ctx = c.ctx
 	w := newWorkload(c)
 	primary, standby := c.sites[0], c.sites[1]
@@ -48,6 +48,7 @@ func TestStandbyRunbook(t *testing.T) {
 	s2.await("lockstep groups sync --mirror dc1 --all")
 	w.start(c.address())
 	w.commits()
+	p1.say(line("lockstep switch --to standby --check --try-logins")+" --max-pause 60s", `(?m)^Ready to switch: yes, to cluster standby\.`)
 	p1.once(line("lockstep ledger export --output ledger.json"), "Exported the ledger")
 
 	c.link.Cut()
