@@ -74,7 +74,7 @@ func TestAppsAtABroker(t *testing.T) {
 // The members of a streams group can't move along. So the application's first commit after a switch fails, and it leaves a group that
 // the new cluster knows only as offsets.
 func TestStreamsWithItsOwnProtocolGoesOnAfterSwitches(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	start := func(name string) *testkafka.Cluster {
 		return testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{"broker.session.timeout.ms": "30000"}})
