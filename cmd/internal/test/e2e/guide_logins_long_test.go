@@ -194,9 +194,9 @@ func (s strangers) changePassword(h *firstHour, g *guide, front, was, next strin
 	h.say("lockstep status", halfway)
 
 	h.save("users/billing", next+"\n")
-	until(h.ctx, h.T, "the status has nothing to say about passwords", func() bool {
+	until(h.ctx, h.T, "the status has no warning about the logins", func() bool {
 		said := string(h.await("lockstep status"))
-		return !strings.Contains(said, "password") && !strings.Contains(said, "login")
+		return !strings.Contains(said, "password") && !strings.Contains(said, "not proven")
 	})
 	g.order()
 }
