@@ -156,7 +156,7 @@ func (s *survey) rebalance(ctx context.Context, f *findings) {
 	for _, v := range values {
 		ms, err := strconv.Atoi(v)
 		if err != nil {
-			f.warn("it is not known "+what+", because its brokers don't tell", remedy)
+			f.notKnown(what, "it is not known "+what+", because its brokers don't tell", remedy)
 			return
 		}
 		longest = max(longest, ms)

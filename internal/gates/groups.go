@@ -83,7 +83,7 @@ func (s *survey) hiddenGroups(ctx context.Context, f *findings, visible int) {
 	case len(hidden) > 0 && visible == 0:
 		f.no("the source hides its groups from Lockstep, so consumers would lose their offsets", remedy)
 	case len(hidden) > 0:
-		f.warn("the source may hide some groups from Lockstep, whose consumers would lose their offsets", remedy)
+		f.notKnown("whether Lockstep sees all groups", "the source may hide some groups from Lockstep, whose consumers would lose their offsets", remedy)
 	}
 }
 

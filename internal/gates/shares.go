@@ -95,7 +95,7 @@ func (s *survey) unread(f *findings, c *cluster, failed map[string]error, what s
 	}
 	about := func(names []string) string { return strings.Replace(what, "%s", some("share group", names), 1) }
 	if len(denied) > 0 {
-		f.warn("it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.Parity.GrantGroups(c.name, groups, operations...))
+		f.notKnown(about(denied), "it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.Parity.GrantGroups(c.name, groups, operations...))
 	}
 	if len(others) > 0 {
 		f.unknown(about(others), cause, askCheck)

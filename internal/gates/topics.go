@@ -337,7 +337,8 @@ func (s *survey) otherTopics(ctx context.Context, f *findings) {
 		}
 	}
 	if len(found.Of(proof.Unseen)) > 0 {
-		f.warn("it is not known whether the source hides topics from Lockstep's user, because not all its brokers have listed their log directories",
+		const what = "whether the source hides topics from Lockstep's user"
+		f.notKnown(what, "it is not known "+what+", because not all its brokers have listed their log directories",
 			"grant that user Describe on the source cluster, and check again when all brokers run")
 	}
 	if left := found.Topics(proof.LeftOut); len(left) > 0 {

@@ -40,6 +40,8 @@ type Mirror struct {
 	Gates func(context.Context, Clusters) []Gate
 	// TryLogins has the fronts try their clients' logins at the destination.
 	TryLogins func(context.Context) error
+	// Unknowns returns what could stop the clients at the destination, without asking a cluster. It may be nil.
+	Unknowns func() []string
 	// RenewProofs has the instances try the logins that they make for clients. It may be nil.
 	RenewProofs func(context.Context) error
 	// Arrival returns the [Report]'s Refused and Awaited for clients that have moved to the destination. It may be nil.

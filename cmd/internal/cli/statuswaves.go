@@ -97,9 +97,9 @@ func whoWasRefused(all []waves.Refusal) string {
 func couldMove(w monitor.Wave) string {
 	switch {
 	case w.CanMove == monitor.Yes && w.Moved:
-		return "yes, back to " + w.To
+		return "yes, back to " + w.To + problem.But(w.Unknowns)
 	case w.CanMove == monitor.Yes:
-		return "yes, to " + w.To
+		return "yes, to " + w.To + problem.But(w.Unknowns)
 	case w.CanMove == monitor.No:
 		return "no: " + w.Why
 	}

@@ -84,6 +84,9 @@ func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *pla
 		_, silent := clusterID(brief, m.Source)
 		cancel()
 		gates = append(gates, s.frontGate(r, p.st), s.instancesGate(r.Mirror, true), p.other.lostGate(p, silent == nil))
+		if m.Unknowns != nil {
+			gates = append(gates, switchover.Unproven(m.Unknowns())...)
+		}
 	default:
 		found := s.examine(ctx, r, p) // they take seconds, in which an instance may come or go
 		gates = append(append(gates, s.frontGate(r, p.st), s.instancesNow(r.Mirror)), found...)
@@ -126,7 +129,7 @@ func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates 
 		return c
 	}
 	e := s.estimate(m, gates)
-	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, "Ready to switch: yes, to "+s.called(r.To)+". "+e.String()
+	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, switchover.Yes(s.called(r.To), gates)+" "+e.String()
 	if e.pause > r.MaxPause && !r.Lost {
 		c.Gates = append(c.Gates, switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.shut(), r.MaxPause),
 			cmp.Or(longerPause(e.pause), "make the backlog or the mirror smaller, because no pause may be that long")))

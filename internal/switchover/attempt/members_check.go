@@ -2,7 +2,6 @@ package attempt
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -45,7 +44,7 @@ func (s *leader) consumers(ctx context.Context, p *plan) switchover.Gate {
 	defer cancel()
 	f, err := s.seatSource(p.m).Forecast(ctx, s.seatCluster(), s.Forward().Moves(p.m.Mirror))
 	if err != nil {
-		return switchover.Warn(consumersGate, fmt.Sprintf("it is not known whether the running groups can take their members along (%v)", err), "check again; the switch itself does so too")
+		return switchover.NotKnown(consumersGate, "whether the running groups can take their members along", err, "check again; the switch itself does so too")
 	}
 	p.forecast = &f
 	found := seats.Tell(f.Evictions)

@@ -106,7 +106,7 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		here, err = listTopics(ctx, m.Destination, m)
 	}
 	if err != nil {
-		return []switchover.Gate{switchover.Warn("changed topics", fmt.Sprintf("it is not known whether both clusters have the same topics (%v)", err), "check again")}
+		return []switchover.Gate{switchover.NotKnown("changed topics", "whether both clusters have the same topics", err, "check again")}
 	}
 	var deleted, created, grown []string
 	for _, f := range fate.All(s.View) {

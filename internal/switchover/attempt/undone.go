@@ -24,7 +24,7 @@ func (s *leader) changesGate(ctx context.Context, m *switchover.Mirror) switchov
 	here, errHere := readShapes(ctx, m.Destination, s.Concerns(m))
 	there, err := readShapes(ctx, m.Source, s.Concerns(m))
 	if err = cmp.Or(errHere, err); err != nil {
-		return switchover.Warn(name, "it is not known whether topics were changed here: "+err.Error(), "compare the topics of both clusters")
+		return switchover.NotKnown(name, "whether topics were changed here", err, "compare the topics of both clusters")
 	}
 	undone := map[string][]string{}
 	note := func(topic, what string) { undone[what] = append(undone[what], topic) }

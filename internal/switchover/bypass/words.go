@@ -1,7 +1,6 @@
 package bypass
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -31,8 +30,10 @@ const (
 	checkAgain  = "check again, or make sure that all producers have the front's address"
 )
 
+const unknownWriters = "whether somebody writes past the front"
+
 func unknownGate(err error) switchover.Gate {
-	return switchover.Warn(GateName, fmt.Sprintf("it is not known whether somebody writes past the front (%v)", err), checkAgain)
+	return switchover.NotKnown(GateName, unknownWriters, err, checkAgain)
 }
 
 // gateOf says no only to a writer that is still at work. found has all recent ones.
@@ -65,9 +66,10 @@ func gateOf(c comparison, atWork []string, found map[string]time.Time) switchove
 	}
 	for _, reason := range slices.Sorted(maps.Keys(c.doubts)) {
 		problems = append(problems, problem.Problem{
-			Kind:   GateName,
-			Cause:  "it is not known whether somebody writes to " + topics(c.doubts[reason]) + " past the front, because " + reason,
-			Remedy: checkAgain,
+			Kind:    GateName,
+			Unknown: unknownWriters,
+			Cause:   "it is not known whether somebody writes to " + topics(c.doubts[reason]) + " past the front, because " + reason,
+			Remedy:  checkAgain,
 		})
 	}
 	if len(problems) > 0 {

@@ -43,7 +43,7 @@ func newSite(t *testing.T, topics int, front bool, waves ...string) *site {
 		s.topics = append(s.topics, fmt.Sprintf("shop%02d.%s", i/len(kinds), kinds[i%len(kinds)]))
 	}
 	cluster := func(opts ...kfake.Opt) *kfake.Cluster {
-		return fakekafka.Start(t, append(opts, kfake.NumBrokers(1))...)
+		return fakekafka.WithoutAuthorizer(fakekafka.Start(t, append(opts, kfake.NumBrokers(1))...))
 	}
 	s.source = cluster(kfake.ClusterID("source"), kfake.SeedTopics(25, s.topics...))
 	s.destination = cluster(kfake.ClusterID("destination")).ListenAddrs()[0]

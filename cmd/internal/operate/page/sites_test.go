@@ -62,8 +62,8 @@ func twoSites(t *testing.T, keys string, prepare ...func(primaryBroker string, l
 
 func twoBrokers(t *testing.T) [2]string {
 	return [2]string{
-		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("a"), kfake.SeedTopics(3, "orders")).ListenAddrs()[0],
-		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("b")).ListenAddrs()[0],
+		fakekafka.WithoutAuthorizer(fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("a"), kfake.SeedTopics(3, "orders"))).ListenAddrs()[0],
+		fakekafka.WithoutAuthorizer(fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("b"))).ListenAddrs()[0],
 	}
 }
 

@@ -132,7 +132,8 @@ func (m *migration) passGates() {
 	addUser(m.new)
 	m.new.ReplaceConfig("acls: {enabled: true}", "acls: {enabled: true, writes_at_once: true}")
 	m.new.Reload()
-	m.await("switch --mirror dc1 --check", `^Ready to switch: yes.*\n! way back: .*\n--wide`)
+	// The clients are super users, so no ACL proves their rights.
+	m.await("switch --mirror dc1 --check", `^Ready to switch: yes.*not known whether the clients have their rights.*\n! rights: .*\n! way back: .*\n--wide`)
 }
 
 // findWriter has a forgotten producer write to the old cluster, which the switch's check finds.

@@ -22,6 +22,10 @@ function lag(w) {
 }
 
 function couldMove(w) {
+  if (w.can_move === 'yes' && w.unknowns) {
+    const but = `but it is not known ${w.unknowns.join(', nor ')}`;
+    return [badge('warn', w.moved ? 'Yes, back' : 'Yes'), h('span.note', { title: but }, but)];
+  }
   if (w.can_move === 'yes') return badge('good', w.moved ? 'Yes, back' : 'Yes');
   return w.can_move === 'no' ? [badge('warn', 'No'), h('span.note', { title: w.why }, w.why)] : badge('unknown', 'Not known');
 }
