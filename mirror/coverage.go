@@ -34,11 +34,11 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		return nil
 	}
 	view := s.m.opts.View
-	left := view.Clients(s.o.Name).Here
+	left := !s.hasClients()
 	fronted := view.Fronted(s.o.Name, now) && !left
 	var all []uncopied
 	for name, t := range list.topics {
-		if ledger.DrillTopic(name) || !s.topics.Selects(name, t.internal) {
+		if !s.selects(name, t.internal) {
 			continue
 		}
 		u := uncopied{topic: name}
@@ -66,6 +66,11 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 			continue
 		}
 		all = append(all, u)
+	}
+	for _, name := range s.sourceTopics.unlisted(list) {
+		if !left && s.selects(name, false) && entry(name, 0) == nil {
+			all = append(all, uncopied{topic: name, trouble: judged.HiddenTopic()})
+		}
 	}
 	if len(all) == 0 {
 		s.measured.covered = list

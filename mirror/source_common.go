@@ -103,6 +103,7 @@ func (c *common) run(ctx context.Context) {
 	wg.Go(func() { first.engine.WatchDirect(ctx, first.o.Refresh, beside...) })
 	wg.Go(func() { c.poll.run(ctx) })
 	wg.Go(func() { c.watchTopics(ctx) })
+	wg.Go(func() { c.watchHidden(ctx, first.o.Refresh) })
 	wg.Go(func() { c.followLimits(ctx) })
 	if len(beside) > 0 { // the waves' look-ups don't take turns, so their start leaves many connections in the pools
 		wg.Go(func() {

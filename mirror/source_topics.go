@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
@@ -25,6 +26,7 @@ const (
 type sourceTopics struct {
 	mu     sync.Mutex
 	newest *listedTopics
+	hidden []string // the selected topics that brokers leave out of it, because the user may not describe them
 }
 
 // listedTopics is one list. Nothing in it changes.
@@ -64,6 +66,16 @@ func (s *sourceTopics) get() *listedTopics {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.newest
+}
+
+// unlisted returns the hidden topics that a list lacks. The user may have got the right to describe the others since.
+func (s *sourceTopics) unlisted(list *listedTopics) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(s.hidden), func(topic string) bool {
+		_, listed := list.topics[topic]
+		return listed
+	})
 }
 
 // createdAfter is [listedTopic.createdAfter] in the newest list.
@@ -126,4 +138,40 @@ func (c *common) watchTopics(ctx context.Context) {
 		}
 		pause = min(max(time.Duration(c.sourceTopics.get().partitions)*listPauseEach, listPauseLeast), listPauseMost)
 	}
+}
+
+// watchHidden looks for selected topics that the lists leave out, until ctx ends.
+func (c *common) watchHidden(ctx context.Context, every time.Duration) {
+	for pause := listPauseLeast; backoff.Sleep(ctx, pause); pause = every {
+		if !slices.ContainsFunc(c.parts, (*source).hasClients) {
+			continue
+		}
+		hidden, err := c.findHidden(ctx)
+		if err != nil && len(hidden) == 0 {
+			continue // the brokers may be away, or the user may not read their log directories
+		}
+		c.sourceTopics.mu.Lock()
+		c.sourceTopics.hidden = hidden
+		c.sourceTopics.mu.Unlock()
+	}
+}
+
+func (c *common) findHidden(ctx context.Context) ([]string, error) {
+	ctx, cancel := transit.WithTimeout(ctx, metadataLimit, c.chores)
+	defer cancel()
+	all, err := askMetadata(ctx, c.chores, nil)
+	if err != nil {
+		return nil, err
+	}
+	return ask.Hidden(ctx, c.chores, all.Topics, func(topic string) bool {
+		return slices.ContainsFunc(c.parts, func(s *source) bool { return s.selects(topic, systopic.Is(topic, false)) })
+	})
+}
+
+// hasClients reports whether the mirror's clients have not left the source.
+func (s *source) hasClients() bool { return !s.m.opts.View.Clients(s.o.Name).Here }
+
+// selects reports whether a bound on the loss has to cover a topic of the source.
+func (s *source) selects(topic string, internal bool) bool {
+	return !ledger.DrillTopic(topic) && s.topics.Selects(topic, internal)
 }

@@ -40,6 +40,8 @@ type Mirror struct {
 	Gates func(context.Context, Clusters) []Gate
 	// TryLogins has the fronts try their clients' logins at the destination.
 	TryLogins func(context.Context) error
+	// Coverage says which of the source's topics nothing copies, without asking a cluster. It may be nil.
+	Coverage func() verdict.Coverage
 	// Unknowns returns what could stop the clients at the destination, without asking a cluster. It may be nil.
 	Unknowns func() []string
 	// RenewProofs has the instances try the logins that they make for clients. It may be nil.

@@ -96,3 +96,11 @@ func LeftOnSource(topic string) Trouble {
 		Remedy: "List it in topics.exclude, or mirror it again.", Command: problem.Run("failback --topic", topic),
 	}
 }
+
+// HiddenTopic describes a selected topic that only the source's log directories name.
+func HiddenTopic() Trouble {
+	return Trouble{
+		Kind: KindSelection, Blocks: true, Title: "hidden from Lockstep", Cause: "Lockstep's user may not describe them on the source, so nothing copies them",
+		Remedy: "Grant that user Describe, DescribeConfigs and Read on them, or list them in topics.exclude.",
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/attempt"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/proxy"
@@ -84,6 +85,7 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 		},
 	}
 	out.TryLogins = func(ctx context.Context) error { return h.clients.TryLogins(ctx, m.Name) }
+	out.Coverage = func() verdict.Coverage { return h.monitor.Coverage(m.Name) }
 	out.Unknowns = func() []string { return h.clients.Unknowns(m.Name) }
 	out.RenewProofs = func(ctx context.Context) error { return h.clients.RenewProofs(ctx, m.Name) }
 	out.Arrival = func(since time.Time) ([]problem.Problem, int) { return h.clients.Arrival(m.Name, since) }

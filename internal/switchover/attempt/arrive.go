@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -59,6 +60,7 @@ type arrival struct {
 	commands []ledger.Command
 	given    map[partkey.Key]ledger.ID // for each command, the id that the destination's topic had then
 	groups   *control.GroupReport
+	coverage *verdict.Coverage // of a lost source; nil if nothing measures it
 
 	drained  *completenote.Drained // nil unless stops are prepared
 	answers  completenote.Answers

@@ -1,6 +1,7 @@
 package attempt
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -20,8 +21,8 @@ const (
 	sinceClientsLeft = unknownLoss + " Go by the time at which the clients last left the destination."
 )
 
-// loss says what may be missing after a stop without the source.
-func loss(parts []*ledger.Partition) (text string) {
+// loss says what may be missing after a stop without the source. No time in it is later than listed, unless that is zero.
+func loss(parts []*ledger.Partition, listed time.Time) (text string) {
 	var heard []time.Time
 	var unheard []*ledger.Partition
 	var missing int64
@@ -33,6 +34,9 @@ func loss(parts []*ledger.Partition) (text string) {
 			heard = append(heard, left.Heard)
 		}
 		missing += max(left.SourceEnd-left.Offset, 0)
+	}
+	if len(heard) > 0 && !listed.IsZero() {
+		heard = append(heard, listed)
 	}
 	switch {
 	case len(parts) == 0:
@@ -80,8 +84,11 @@ func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.000 
 // wavesLimit is how long a report waits for the stops of the other waves. It is about all, because a transaction may span them.
 const wavesLimit = 30 * time.Second
 
-// judgeLoss must follow the stop.
+// judgeLoss must follow the stop, and come before the decision.
 func (a *arrival) judgeLoss(ctx context.Context) {
+	if a.st.Lost && a.m.Coverage != nil {
+		a.coverage = new(a.m.Coverage())
+	}
 	if a.st.Lost && a.m.Judge != nil {
 		a.s.awaitLostInputs(ctx, a.m, wavesLimit)
 		a.zeroLoss, a.zeroLossText = a.m.Judge(ctx, a.st.Switch)
@@ -91,7 +98,7 @@ func (a *arrival) judgeLoss(ctx context.Context) {
 // loss says what may be missing after a stop without the source.
 func (a *arrival) loss(parts []*ledger.Partition) string {
 	if a.zeroLoss == nil || len(a.zeroLoss.Whole) == 0 {
-		return a.besideZeroLoss(loss(parts))
+		return a.besideZeroLoss(loss(parts, a.listed()))
 	}
 	others := slices.DeleteFunc(slices.Clone(parts), func(p *ledger.Partition) bool {
 		_, whole := slices.BinarySearch(a.zeroLoss.Whole, p.Topic)
@@ -100,7 +107,28 @@ func (a *arrival) loss(parts []*ledger.Partition) string {
 	if len(others) == 0 {
 		return a.zeroLossText
 	}
-	return a.besideZeroLoss(loss(others))
+	return a.besideZeroLoss(loss(others, a.listed()))
+}
+
+// listed returns a time at which the source had no topic but those that have failed over, and those that [arrival.uncopied] names.
+func (a *arrival) listed() time.Time {
+	if a.coverage == nil {
+		return time.Time{}
+	}
+	return cmp.Or(a.coverage.Until(), a.coverage.Listed)
+}
+
+// uncopied returns a sentence, behind a space, about the source's topics for which no time holds.
+func (a *arrival) uncopied() string {
+	switch c := a.coverage; {
+	case c == nil:
+		return ""
+	case c.Listed.IsZero():
+		return " It is not known whether the source had further topics."
+	case c.Until().IsZero():
+		return " Nothing has copied " + c.Topics() + ", so records of any age may be missing there."
+	}
+	return ""
 }
 
 // besideZeroLoss joins what is known of the protected topics with a text about the topics that are not whole.

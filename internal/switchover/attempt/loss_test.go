@@ -27,6 +27,13 @@ func TestALossHasATimeOrSaysWhatToGoBy(t *testing.T) {
 		for i := range lefts {
 			parts = append(parts, &ledger.Partition{Topic: "t", Partition: int32(i), Record: &ledger.Record{Left: &lefts[i]}})
 		}
-		require.Equal(t, want, loss(parts))
+		require.Equal(t, want, loss(parts, time.Unix(10, 0)))
 	}
+}
+
+// A topic that was created after the source's last list is missing altogether.
+func TestALossBeginsNoLaterThanTheLastListOfTopics(t *testing.T) {
+	t.Parallel()
+	parts := []*ledger.Partition{{Topic: "t", Record: &ledger.Record{Left: &ledger.Left{Heard: time.Unix(9, 0)}}}}
+	require.Equal(t, "Records that the source acknowledged after 1970-01-01 00:00:07.000 UTC may be missing.", loss(parts, time.Unix(7, 0)))
 }

@@ -50,6 +50,12 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 	return f
 }
 
+// Coverage compares a mirror's partitions with the newest list of the source's topics that any instance has.
+func (m *Monitor) Coverage(mirror string) verdict.Coverage {
+	l := m.look()
+	return verdict.CoverageOf(append(l.others, l.own), mirror, l.now)
+}
+
 // silent reports whether the ledger's cluster has ceased to answer. Only the headline rests on that.
 func (m *Monitor) silent(now time.Time) bool {
 	return now.Sub(m.o.View.FreshAt()) >= verdict.SilentAfter

@@ -131,6 +131,7 @@ func TestW39AHiddenTopicIsNamed(t *testing.T) {
 		require.NoError(s, s.Source.CreateTopic("payments", 1, nil))
 		const named = "topic payments is not mirrored, because Lockstep's user may not describe it"
 		s.ComesTo("switch --mirror dc1 --check", 0, "(?s)Ready to switch: yes.*"+named)
+		s.ComesTo("status --check", 4, "Not ready to fail over: 1 topic hidden from Lockstep; the loss is unknown")
 		require.NotContains(s, s.Says("switch --mirror dc1 --json", 0, `"warnings".*`+named), "Nothing is missing")
 	}, "alpha")
 }
