@@ -144,7 +144,7 @@ func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, entry entr
 			topic, unselected = e.Topic, s.topics.Unselected(e.Record) || fate.Orphan(s.m.opts.View, e.Topic) != nil
 		}
 		r, omits := &x.Partitions[i], false
-		*r = judged.Reading{Entry: e, Unselected: unselected, Records: -1, Bytes: -1, Rate: -1}
+		*r = judged.Reading{Entry: e, Unselected: unselected, Taken: now, Records: -1, Bytes: -1, Rate: -1}
 		p := s.engine.Partition(e.Topic, e.Partition)
 		if p != nil {
 			p.Measure(r, now)

@@ -19,7 +19,7 @@ import (
 // The pause between two lists grows with the source's partitions. The longest keeps the bound below the ten seconds of the alert.
 const (
 	listPauseLeast, listPauseMost = 500 * time.Millisecond, 5 * time.Second
-	listPauseEach                 = 500 * time.Microsecond
+	listPauseEach                 = 2 * time.Millisecond
 )
 
 // sourceTopics remembers the newest list of all topics of a source. It is safe for concurrent use.

@@ -80,3 +80,12 @@ func TestTheBoundOnGroupsCoversACopyThatHasJustBegun(t *testing.T) {
 		require.InDelta(t, want, Judge(w.facts()).GroupsBackSeconds, 0.01)
 	}
 }
+
+func TestTheBoundOnGroupsCoversAPartitionThatHasJustChangedItsOwner(t *testing.T) {
+	w := newWorld()
+	w.a.Groups.Safe = ago(8)
+	w.earlier = w.facts().Reports
+	w.a.Groups.Safe = ago(0.9) // of its other partitions
+	w.a.Partitions[0].Taken = ago(0.5)
+	require.InDelta(t, 8, Judge(w.facts()).GroupsBackSeconds, 0.01)
+}

@@ -43,14 +43,15 @@ type Reading struct {
 	// Direct is when records were last found that somebody had written past the proxy. Removed is when the source was
 	// last found to have deleted records that were not mirrored yet.
 	Direct, Removed time.Time
-	// Aligned is when this process began the copy, or cut it for a failback. Created is a time at which the source did not have
-	// the partition yet.
-	Aligned, Created time.Time
+	// Taken is when this process took the partition on, or now if it doesn't run yet. Aligned is when this process began the copy,
+	// or cut it for a failback. Created is a time at which the source did not have the partition yet.
+	Taken, Aligned, Created time.Time
 }
 
-// AwaitsGroups reports whether the copy has begun since the groups were last found in step. Its offsets may be missing then, as
-// after a recopy, whatever was known before.
-func (r *Reading) AwaitsGroups(g Groups) bool { return !g.Off && r.Aligned.After(g.Safe) }
+// AwaitsGroups reports whether the groups were last found in step without this partition, or with an earlier copy of it.
+func (r *Reading) AwaitsGroups(g Groups) bool {
+	return !g.Off && latest(r.Taken, r.Aligned).After(g.Safe)
+}
 
 // Groups says how far the offsets of a mirror's groups are carried over.
 type Groups struct {
@@ -187,8 +188,12 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			r.Safe, r.Stored, sh.Heard = before.Stored, before.Stored, latest(sh.Heard, before.Heard)
 			sh.Groups.Safe = earliest(sh.Groups.Safe, before.Groups.Safe)
 		}
-		if r.AwaitsGroups(groups) {
+		switch {
+		case !r.AwaitsGroups(groups):
+		case r.Aligned.After(groups.Safe): // a recopy deletes the offsets with the topic, whatever was known before
 			sh.Groups.Safe = earliest(sh.Groups.Safe, r.Created)
+		default:
+			sh.Groups.Safe = earliest(sh.Groups.Safe, bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home]).Groups.Safe)
 		}
 		sh.Mirrored++
 		sh.Safe, sh.Stored, sh.Heard = earliest(sh.Safe, r.Safe), earliest(sh.Stored, r.Stored), latest(sh.Heard, r.Heard)

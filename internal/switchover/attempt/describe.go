@@ -69,7 +69,7 @@ func (a *arrival) describeLoss() {
 			a.Warnings = append(a.Warnings, plural.Of(n, "partition")+" could not fail over or had mirrored nothing; `lockstep describe` shows which")
 		}
 	}
-	a.Data += a.uncopied() + a.rest(parts)
+	a.Data += a.uncopied(parts) + a.rest(parts)
 	a.Facts = a.Data
 	kept := proof.Evidence{Listed: true} // by the mirror, before the source was lost
 	for name, again := range a.s.orphans(a.m.Mirror) {

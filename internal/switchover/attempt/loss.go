@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // Operators restore their jobs from before the time that a failover's report names. So each text here has a time, or says
@@ -118,17 +120,35 @@ func (a *arrival) listed() time.Time {
 	return cmp.Or(a.coverage.Until(), a.coverage.Listed)
 }
 
-// uncopied returns a sentence, behind a space, about the source's topics for which no time holds.
-func (a *arrival) uncopied() string {
+// uncopied returns sentences, each behind a space, about the source's topics for which no time holds. stopped are the partitions
+// that have failed over.
+func (a *arrival) uncopied(stopped []*ledger.Partition) (text string) {
+	var lacking verdict.Coverage
 	switch c := a.coverage; {
 	case c == nil:
-		return ""
 	case c.Listed.IsZero():
-		return " It is not known whether the source had further topics."
+		text = " It is not known whether the source had further topics."
 	case c.Until().IsZero():
-		return " Nothing has copied " + c.Topics() + ", so records of any age may be missing there."
+		lacking = *c
+		lacking.Names = slices.Clone(c.Names)
 	}
-	return ""
+	left := maps.Clone(a.given)
+	for _, p := range stopped {
+		delete(left, keyOf(p))
+	}
+	topics := map[string]bool{}
+	for k := range left {
+		topics[k.Topic] = true
+	}
+	for _, topic := range slices.Sorted(maps.Keys(topics)) {
+		if !slices.Contains(lacking.Names, topic) {
+			lacking.Add(topic, time.Time{})
+		}
+	}
+	if lacking.Uncopied == 0 {
+		return text
+	}
+	return " Records of any age may be missing in what was not copied or could not fail over: " + lacking.Topics() + "." + text
 }
 
 // besideZeroLoss joins what is known of the protected topics with a text about the topics that are not whole.

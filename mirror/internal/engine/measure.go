@@ -17,6 +17,7 @@ func (p *Partition) Measure(r *judged.Reading, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	r.Direct, r.Removed = p.past.times()
+	r.Taken = p.taken
 	r.Aligned = p.aligned
 	p.look() // blame depends on the state
 	p.pipe.Measure(func(s pipeline.Snapshot, meter *exposure.Meter) { p.measureAt(r, s, meter, now) })

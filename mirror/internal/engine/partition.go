@@ -68,6 +68,7 @@ type Partition struct {
 	overtaken time.Time    // since when the source's log start lies above the position
 	probe     sourceProbe  // what a stop or a lag check heard from the source
 
+	taken      time.Time // when this process took the partition on
 	aligned    time.Time // when this process last began or cut the log; zero if it has not
 	everRan    bool      // the pipeline's tail is the end of the log
 	lastTS     int64     // the largest timestamp of the last live batch in ms, or -1
@@ -82,6 +83,7 @@ func newPartition(e *Engine, s Spec) *Partition {
 		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, keepTombs: s.KeepsTombs, idleOnly: s.Idle,
 		dest:  e.Reader(s.Topic, s.Partition, s.Compacted),
 		met:   e.countersOf(s.Topic),
+		taken: time.Now(),
 		state: &idle{}, src: conns.NoLeader(), dst: conns.NoLeader(), lastTS: -1, saved: ledger.Checkpoint{Position: -1},
 	}
 	p.slog = slog.New(partitionLog{p})

@@ -80,7 +80,8 @@ func (c *counted) end(w *World, partition int32) int64 {
 	return resp.Topics[0].Partitions[0].Offset
 }
 
-// An idle mirror has no goroutine for a partition, and names each to the brokers only in its looks of once a minute.
+// An idle mirror has no goroutine for a partition, and names each to the brokers only in its looks of once a minute. Beyond
+// that, the source lists its topics every 4 s at this size, because no bound on the loss can be younger than that list.
 func TestQuietPartitionsCostLittle(t *testing.T) {
 	const partitions = 2000
 	Run(t, Options{}, func(w *World) {
@@ -107,7 +108,8 @@ func TestQuietPartitionsCostLittle(t *testing.T) {
 		time.Sleep(time.Minute)
 		for name, c := range map[string]*counted{"source": src, "destination": dst} {
 			named := c.take()
-			require.LessOrEqual(w, named["Metadata"], 10*partitions, name) // a poll every 3 s would make 20
+			lists := map[string]int{"source": 15}[name]
+			require.LessOrEqual(w, named["Metadata"], (10+lists)*partitions, name) // a poll every 3 s would make 20 more
 			require.LessOrEqual(w, named["ListOffsets"], 2*partitions, name)
 			require.LessOrEqual(w, named["Fetch"], 2*partitions, name)
 		}

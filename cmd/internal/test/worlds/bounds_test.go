@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -61,7 +63,8 @@ func TestTheLossIsUnknownBesideATopicThatWaitsForAFailback(t *testing.T) {
 
 		s.lose(standby)
 		report := s.run(primary, "switch --to primary --lost")
-		require.Contains(s, report, "Nothing has copied topic t")
+		require.Contains(s, report, "topic t has not followed cluster standby")
+		require.NotContains(s, report, "acknowledged after")
 	})
 }
 
@@ -76,6 +79,20 @@ func TestTheLossIsUnknownBesideATopicThatWasCreatedAgain(t *testing.T) {
 		s.run(standby, "delete --topic t")
 		s.awaitCheck(primary, standby)
 		require.Positive(s, s.verdictAt(standby).LossSeconds)
+	})
+}
+
+func TestAFailoverNamesATopicThatNothingHasCopied(t *testing.T) {
+	runTwoSites(t, func(s *twoSites) {
+		s.begin()
+		refuse(s.clusters[standby], &kmsg.CreateTopicsResponse{Topics: []kmsg.CreateTopicsResponseTopic{{Topic: "new", ErrorCode: kerr.PolicyViolation.Code}}})
+		require.NoError(s, s.clusters[primary].CreateTopic("new", 1, nil))
+		s.writeTo(primary, "new", "never copied")
+		time.Sleep(20 * time.Second)
+		s.requireUnknownLoss()
+		s.lose(primary)
+		report := s.run(standby, "switch --to standby --lost")
+		require.Contains(s, report, "Records of any age may be missing in what was not copied or could not fail over: topic new.")
 	})
 }
 

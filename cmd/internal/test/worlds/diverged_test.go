@@ -105,7 +105,7 @@ func TestNoRecordIsLateOnTheClusterInUse(t *testing.T) {
 		s.write(clients[primary], "an ordinary record")
 		said, code := s.try(primary, "late export --all --cluster standby")
 		require.Equal(s, 1, code, said)
-		require.Contains(s, said, "the clients use the source")
+		require.Contains(s, said, "the clients use cluster primary")
 		require.NotContains(s, said, `"origin"`)
 	})
 }
