@@ -50,7 +50,7 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		case first.Record == nil: // its entry is unreadable, or was lost with a ledger
 		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster: // another wave's figures cover it
 			continue
-		case s.m.local.Leaving(name): // its copy is gone, as in a recopy
+		case s.m.local.Leaving(name), fate.Recopied(view, first.Record, now): // its copy is gone
 		case first.Record.Mirror != s.o.Name, fate.Orphan(view, name) != nil, s.topics.Displaces(name):
 		case fronted && first.Stopped() && first.Mark() == 0: // an operator has failed it over, and no switch
 			u.trouble = judged.LeftOnSource(name)

@@ -5,7 +5,7 @@ package ledger
 // Scope returns the scope with which the note's subject is declared.
 func (n *Note) Scope() Scope {
 	switch n.Subject {
-	case "begin", "begin-there", "detached", "groups-sync", "late-gained", "source-configs", "topic-id", "wave-unwritten":
+	case "begin", "begin-there", "detached", "groups-sync", "late-gained", "recopy", "source-configs", "topic-id", "wave-unwritten":
 		return PerTopic
 	case "fill", "groups", "groups-copies", "late", "late-appended", "producers", "producers-saved", "rewrite-first", "rewritten", "trim":
 		return PerPartition

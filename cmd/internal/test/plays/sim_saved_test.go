@@ -28,6 +28,14 @@ func TestSimWithZeroLoss(t *testing.T) {
 // Each of these histories has found a fault. They are kept as text, because a seed changes its meaning with the generator.
 func found() []string {
 	return []string{
+		// An import wrote a record whose producer was about to send it again (H19).
+		"sites peer far zero packed rash: lull 1892; switch; wait 49; freeze peer-1 6219; wait 23; kill peer-1; wait 2588; lose; restart front-1; wait 483",
+		// The bounds left out the topics that waited for a failback, a new one, and one that was created again (H37).
+		"sites peer: lose; create 9000",
+		// They vouched for a copy that a recopy had just deleted, and for its groups.
+		"brokers same rash: elect new; wait 11555",
+		// At two sites, the check's command for an old ledger lacked --cluster.
+		"sites peer rash: move-ledger 19947",
 		// A wave moved before the fronts had seen a heartbeat of its share group, which stayed behind.
 		"sites peer far zero waves packed @1: divide; wait 216; move shop",
 		// A source that was lost right after the way back killed the idempotent producer (W22).

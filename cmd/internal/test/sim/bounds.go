@@ -231,6 +231,7 @@ func (r *run) holdGroups(v verdict) error {
 	for p, offset := range then.offsets {
 		switch least := min(here[p], there[p]); {
 		case least >= offset:
+		case offset <= t.commits[0].offsets[p]: // it may be from before a loss, and only on the cluster that was given up
 		case r.weather.since(then.at.Add(-time.Second), causedBy("elect", "crash")):
 			// The offset waits at the copy's end until the batches under the new leader epoch are written again, as a failover would (H31).
 			r.Count(plot.Excuses, "a bound counts on an offset that waits for records which an election has hidden", 1)

@@ -108,7 +108,8 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 	r.noteAssurance(l, rep)
 	l.untimed = map[string]time.Time{}
 	for _, topic := range topics() {
-		if regexp.MustCompile(`For partition [^.]*` + topic + `-[^.]*, it is not known from what time`).MatchString(rep.Data) {
+		untimed := regexp.MustCompile(`For partition [^.]*` + topic + `-[^.]*, it is not known from what time|topic [a-z, ]*` + topic + `[a-z, ]* has not followed`)
+		if untimed.MatchString(rep.Data + strings.Join(rep.Warnings, "; ")) {
 			l.untimed[topic] = l.since
 		}
 	}

@@ -102,7 +102,14 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 	if _, err := s.mirrored(r.Topic); err != nil {
 		return err
 	}
+	err = s.writer.PutNotes(ctx, fate.AnnounceRecopy(parts[0].Record, time.Now()))
+	if err != nil {
+		return fmt.Errorf("note the recopy in the ledger: %w", err)
+	}
 	answer, err := s.adm.DeleteTopic(ctx, r.Topic)
+	if answer.Err != nil { // without an answer, the copy may be gone all the same
+		_ = s.writer.PutNotes(ctx, fate.CallOffRecopy(r.Topic)) // otherwise the note expires
+	}
 	if err != nil {
 		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.Explained(err, answer.ErrMessage))
 	}
