@@ -7,7 +7,7 @@ import (
 )
 
 // recopyNote holds that a command is about to delete a topic's copy, so that it is mirrored again.
-var recopyNote = ledger.Declare[recopy]("recopy", ledger.PerTopic, "c15d51f")
+var recopyNote = ledger.Declare[recopy]("recopy", ledger.PerTopic, "aa49c1f2")
 
 // recopy names the copy by the destination's topic id.
 type recopy struct {
