@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 	"github.com/lockstep-kafka/lockstep/internal/version"
@@ -21,32 +22,63 @@ func ledgerMoveCommand() *cobra.Command {
 		Use: "move", Short: "Rename a ledger that an earlier release has made, before the brokers claim its name", Args: cobra.NoArgs,
 		Long: `Move the ledger from the topic __mirror_state, whose name Kafka plans to use itself, to __lockstep_ledger. Instances of
 this release may run. Clients of mirror topics then get retriable errors for about 20 s. Earlier releases can't use the
-ledger afterwards, neither here nor from the other cluster. If the command is interrupted, run it again.
+ledger afterwards, neither here nor from the other cluster. If the command is interrupted, run it again. At two sites, it
+takes the ledgers of both clusters in turn, unless --cluster names one.
 
 Exit codes: 0 done or nothing to do, 1 failed, 2 wrong usage.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, dest, err := (&partitionFlags{config: path, role: named}).load(cmd.Context())
+			clusters, err := clustersOfMove(cmd, path)
 			if err != nil {
 				return err
 			}
-			m := rescue.Mover{
-				Destination: dest, Replicas: c.Destination.LedgerReplicationFactor, Release: version.String(), Patience: movePatience,
-				Progress: func(step string) { fmt.Fprintln(cmd.ErrOrStderr(), step) },
+			anyMoved := false
+			for _, cluster := range clusters {
+				sittingOf(cmd.Context()).cluster = cluster
+				moved, err := moveLedger(cmd, path)
+				anyMoved = anyMoved || moved
+				switch {
+				case err != nil:
+					return err
+				case asJSON:
+				case moved:
+					fmt.Fprintf(cmd.OutOrStdout(), "The ledger is now the topic %s.\n", ledger.Topic)
+				default:
+					fmt.Fprintf(cmd.OutOrStdout(), "Nothing to move: the destination has no ledger named %s.\n", ledger.FormerTopic)
+				}
 			}
-			moved, err := m.Move(cmd.Context())
-			switch {
-			case err != nil:
-			case asJSON:
-				err = printJSON(cmd.OutOrStdout(), map[string]bool{"moved": moved})
-			case moved:
-				fmt.Fprintf(cmd.OutOrStdout(), "The ledger is now the topic %s.\n", ledger.Topic)
-			default:
-				fmt.Fprintf(cmd.OutOrStdout(), "Nothing to move: the destination has no ledger named %s.\n", ledger.FormerTopic)
+			if asJSON {
+				return printJSON(cmd.OutOrStdout(), map[string]bool{"moved": anyMoved})
 			}
-			return err
+			return nil
 		},
 	}
 	configFlag(cmd, &path)
 	jsonFlag(cmd, &asJSON)
 	return cmd
+}
+
+// clustersOfMove returns a value of --cluster for each ledger to move. The error that asks for a move may be about either cluster.
+func clustersOfMove(cmd *cobra.Command, path string) ([]string, error) {
+	c, err := config.Load(path)
+	if err != nil {
+		return nil, err
+	}
+	given := sittingOf(cmd.Context()).cluster
+	if given != "" || !c.Paired() {
+		return []string{given}, nil
+	}
+	names := c.Names()
+	return names[:], nil
+}
+
+func moveLedger(cmd *cobra.Command, path string) (moved bool, _ error) {
+	c, dest, err := (&partitionFlags{config: path, role: named}).load(cmd.Context())
+	if err != nil {
+		return false, err
+	}
+	m := rescue.Mover{
+		Destination: dest, Replicas: c.Destination.LedgerReplicationFactor, Release: version.String(), Patience: movePatience,
+		Progress: func(step string) { fmt.Fprintln(cmd.ErrOrStderr(), step) },
+	}
+	return m.Move(cmd.Context())
 }

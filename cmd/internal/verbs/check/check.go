@@ -126,7 +126,22 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 			short[i] = "[" + problem.Some(names, mostNames) + "]"
 		}
 	}
-	k.findings = append(k.findings, Finding{Level: l, Where: where, What: what, Detail: k.inNames(format, args), Brief: k.inNames(format, short)})
+	detail := k.withCluster(where, k.inNames(format, args))
+	brief := k.withCluster(where, k.inNames(format, short))
+	k.findings = append(k.findings, Finding{Level: l, Where: where, What: what, Detail: detail, Brief: brief})
+}
+
+// withCluster completes the commands for a ledger in a text about one of two clusters, each of which has its own.
+func (k *checker) withCluster(where, text string) string {
+	if where != k.name || !k.c.Paired() || !strings.Contains(text, "lockstep ledger") {
+		return text
+	}
+	return problem.Wording{Command: func(c problem.Command) problem.Command {
+		if c.Ours() && c[1] == "ledger" && !slices.Contains(c, "--cluster") {
+			return c.With("--cluster", where)
+		}
+		return c
+	}}.Text(text)
 }
 
 // notKnown adds a warning that the first line of a yes names, unless unknown is empty.
