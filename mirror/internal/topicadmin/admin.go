@@ -227,6 +227,7 @@ func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 	}
 	for _, r := range rs {
 		switch {
+		case errors.Is(r.Err, kerr.InvalidPartitions) && a.grown(ctx, topic, n): // another instance was quicker
 		case errors.Is(r.Err, kerr.InvalidReplicationFactor): // while a broker is down, as in create
 			return fmt.Errorf("add partitions to topic %s on the destination: %w (%q)", topic, r.Err, r.ErrMessage)
 		case r.Err != nil:
@@ -234,6 +235,24 @@ func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 		}
 	}
 	return nil
+}
+
+// grownLimit is how long metadata may take to show the partitions that another instance has added.
+const grownLimit = 3 * time.Second
+
+// grown reports whether the topic has n partitions. A service can refuse a count with the same error code.
+func (a *Admin) grown(ctx context.Context, topic string, n int) bool {
+	ctx, cancel := context.WithTimeout(ctx, grownLimit)
+	defer cancel()
+	for pauses := backoff.New(10*time.Millisecond, time.Second); ; {
+		t, err := ask.Topic(ctx, a.to, topic)
+		if err == nil && len(t.Partitions) >= n {
+			return true
+		}
+		if !pauses.Sleep(ctx) {
+			return false
+		}
+	}
 }
 
 func (a *Admin) alter(ctx context.Context, topic string, plan topicrules.Plan) error {
