@@ -67,7 +67,8 @@ func (s *Syncer) Failed() (rows []Status) {
 		if row.Reason == fault.Recreated && (fate.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}
-		if c := s.local.View.Clients(s.o.Name); row.Reason == fault.Loop && c.Unfenced && s.State().At.Before(c.Since) {
+		c := s.local.View.Clients(s.o.Name)
+		if row.Reason == fault.Loop && c.Unfenced && (s.State().At.Before(c.Since) || !s.KnownEcho(name)) {
 			continue // the source has failed over since that sync, so it may no longer mirror the topic from here
 		}
 		if Elsewhere(t.Err) {
