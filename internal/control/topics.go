@@ -42,6 +42,6 @@ func (s *Service) notMirrored(topic, mirror string) *Error {
 	}
 	return &Error{
 		Kind: NotFound, Cause: fmt.Sprintf("topic %s is not mirrored%s", topic, by(mirror)),
-		Remedy: "if it is new, wait for the mirror's next look at the source (metadata_refresh); otherwise check its name and topics.include",
+		Remedy: "if it is new, wait a few seconds; otherwise check its name and topics.include",
 	}
 }
