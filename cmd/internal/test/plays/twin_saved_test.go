@@ -215,5 +215,9 @@ func savedTwinHistories() []string {
 		"peer sites waves: create alpha 1; create beta 1; as tools; grow alpha; write alpha 1 1; write beta 0 4; switch; as tools; commit queue alpha 1 8",
 		// A verdict can't know of a deletion just before it, however long the switch then takes to be refused.
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
+		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.
+		"peer sites: create gamma 2; write gamma 0 8; kill peer; transact beta 0 1; pause gamma; stall; commit queue gamma 0 4; stray-delete-group queue; settle; lose; commit queue gamma 0 9; grow gamma; write gamma 2 3; check; switch; create beta 1; write beta 0 9; switch; commit billing beta 0 1; switch",
+		// The slower of two instances that added the same partitions took the brokers' answer for a refusal.
+		"peer sites slow: create gamma 2; write gamma 0 2; restart first; commit readers gamma 1 5; create alpha 2; delete-group queue; config alpha retention.ms=3600000; pause alpha; write alpha 1 6; settle; config gamma cleanup.policy=; config beta cleanup.policy=compact,delete; switch; write gamma 0 7; grow gamma; write gamma 2 1; write alpha 1 2; grow gamma; write gamma 3 1; switch",
 	}
 }

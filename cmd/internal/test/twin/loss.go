@@ -109,7 +109,7 @@ func covers(unseen map[string]change, topic string, partition int32) bool {
 
 // namesUncopied reports whether a report says that its time doesn't hold for a topic.
 func (rep report) namesUncopied(topic string) bool {
-	return regexp.MustCompile(`of any age may be missing[^:]*: (topic [^.]*\b` + topic + `\b|\d+ topics, such as)`).MatchString(rep.Data)
+	return regexp.MustCompile(`of any age may be missing[^:]*: (topic [^.]*\b` + topic + `\b|\d+ topics, such as)|For partition [^.]*\b` + topic + `-`).MatchString(rep.Data)
 }
 
 // judgeLost checks that neither verdict nor report has promised a record that a partition lacks.
