@@ -164,7 +164,8 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 		if x.front.deleted < e.Log.Start { // a failback may have taken over a log that began later than the source's
 			x.front = logFront{deleted: e.Log.Start}
 		}
-		if told := w.starts[k]; told.lineage == e.Record.Lineage {
+		told := w.starts[k]
+		if told.lineage == e.Record.Lineage {
 			x.from = max(x.from, told.offset)
 		}
 		if x.front.deleted > x.from {

@@ -190,7 +190,8 @@ func (j *judge) lacking(rows []Row) string {
 	var all []string
 	for _, r := range rows {
 		holder := "the user of a login with " + r.Mechanism
-		if p := j.principal(r.Login, j.To); p != "" {
+		p := j.principal(r.Login, j.To)
+		if p != "" {
 			holder = quoted(p)
 		}
 		need := rightFor(r.Kind)

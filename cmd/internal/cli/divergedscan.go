@@ -95,7 +95,8 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 			if err != nil {
 				return err
 			}
-			if why := s.Unjudged(); why != nil {
+			why := s.Unjudged()
+			if why != nil {
 				open = append(open, unjudged{p.Topic, p.Partition, why.Error()})
 			}
 		}

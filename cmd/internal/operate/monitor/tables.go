@@ -199,7 +199,8 @@ func (m *Monitor) ownTables() *Tables {
 		}
 		t.Partitions = append(t.Partitions, row)
 	}
-	if lacking := m.uncopiedRows(l); len(lacking) > 0 {
+	lacking := m.uncopiedRows(l)
+	if len(lacking) > 0 {
 		t.Partitions = append(t.Partitions, lacking...)
 		slices.SortStableFunc(t.Partitions, func(a, b PartitionRow) int { return strings.Compare(a.Topic, b.Topic) })
 	}

@@ -26,7 +26,8 @@ const wavesKey = `waves: [{name: ` + readersWave + `, clients: {ids: ["reader-.*
 func waveNames() []string { return []string{readersWave, appWave, shopWave, mirrorName} }
 
 func waveOf(topic string) string {
-	if wave, _, aside := strings.Cut(topic, "-aside-"); aside {
+	wave, _, aside := strings.Cut(topic, "-aside-")
+	if aside {
 		return wave
 	}
 	return map[string]string{eventsTopic: mirrorName, ordersTopic: shopWave, outputTopic: appWave}[topic]

@@ -235,7 +235,8 @@ func (im *Import) searchHere(ctx context.Context, x *writeback.Retries, stop *le
 }
 
 func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger.Record) error {
-	if err := im.searchHere(ctx, x, stop); err != nil {
+	err := im.searchHere(ctx, x, stop)
+	if err != nil {
 		return err
 	}
 	source := im.sources[stop.Mirror]

@@ -61,7 +61,8 @@ func (l *lookup) shows(ctx context.Context, k partkey.Key, virtual *epoch.Log, w
 
 // keep replaces a partition's window. The others stay while there is room, because a file may mix its partitions.
 func (l *lookup) keep(k partkey.Key, w *window) {
-	if before := l.windows[k]; before != nil {
+	before := l.windows[k]
+	if before != nil {
 		l.records -= len(before.records)
 	}
 	if l.records+len(w.records) > mostRecords {

@@ -163,7 +163,8 @@ func (s *Source) searchRetries(ctx context.Context, g *Range) error {
 	if p := s.View.Partition(g.Topic, g.Partition); p != nil && p.Record != nil {
 		l = &p.Record.Log
 	}
-	if err := g.found.retries.Search(ctx, g.found.here, l); err != nil {
+	err := g.found.retries.Search(ctx, g.found.here, l)
+	if err != nil {
 		return fmt.Errorf("look here for records that were sent again: %w", err)
 	}
 	return nil
