@@ -33,6 +33,6 @@ func TestDescribeDoesNotBlameTheSelectionForANewTopic(t *testing.T) {
 		s.start()
 		s.ready(1)
 		s.src.create("t-new", 3)
-		s.says("describe --topic t-new", exitFailed, `topic t-new is not mirrored.*if it is new, wait .*metadata_refresh`)
+		s.says("describe --topic t-new", exitFailed, `topic t-new is not mirrored.*if it is new, wait a few seconds`)
 	})
 }

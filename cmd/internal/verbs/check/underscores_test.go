@@ -21,7 +21,7 @@ func TestWhatUnderscoresCostIsNamed(t *testing.T) {
 		for _, name := range []string{"orders", "__beat", "__tmp", "__strimzi_canary"} {
 			all[name] = kadm.TopicDetail{Topic: name}
 		}
-		k := &checker{}
+		k := &checker{c: &config.Config{}}
 		k.underscores(&m, filter, all)
 		return fmt.Sprint(k.findings)
 	}
