@@ -173,7 +173,7 @@ func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 		name, err = NameIn(ctx, r.cl, md)
 	}
 	switch {
-	case Twice(err) && v.name != "" && v.opts.Guard != nil:
+	case Twice(err) && v.opts.Guard != nil:
 		v.sawTwo(err)
 		return nil, errTwice
 	case err != nil:

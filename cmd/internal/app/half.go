@@ -129,7 +129,8 @@ const (
 // ensureBackoff is the longest pause between two tries. Tries slow down because brokers count each failed login.
 const ensureBackoff = 30 * time.Second
 
-// ensureLedger creates the ledger's topic. While the destination is unreachable, it logs that and retries.
+// ensureLedger creates the ledger's topic. While the destination is unreachable or the ledger is being moved, it logs
+// that and retries.
 func (h *half) ensureLedger(ctx context.Context) error {
 	limit := ensureFirst
 	for pauses := backoff.New(time.Second, ensureBackoff); ; {
@@ -144,7 +145,7 @@ func (h *half) ensureLedger(ctx context.Context) error {
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if errors.As(err, &wrong) {
+		if errors.As(err, &wrong) && !ledger.Twice(err) {
 			return h.despitePolicy(ctx, err)
 		}
 		wait := pauses.Next()

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -29,5 +30,29 @@ func TestLedgerMovesUnderARunningInstance(t *testing.T) {
 		s.comesTo("failback --topic t-one", 0, "Mirroring again")
 		s.ready(2)
 		s.says("ledger move", 0, "^Nothing to move")
+	})
+}
+
+// An instance that starts in the middle of a move waits for its end, as the running instances do.
+func TestAnInstanceStartsDuringAMoveOfTheLedger(t *testing.T) {
+	onSite(t, func(t *world.World, s *site) {
+		compacted := map[string]string{"cleanup.policy": "compact"}
+		require.NoError(t, s.dst.CreateTopic(ledger.Topic, ledger.Partitions, compacted))
+		s.src.create("t-one", 3)
+		s.start()
+		s.ready(1)
+		s.end()
+		require.NoError(t, s.dst.CreateTopic(ledger.FormerTopic, ledger.Partitions, compacted))
+
+		i, err := t.Serve("D", s.path, s.log)
+		require.NoError(t, err)
+		require.Error(t, i.AwaitReady(10*time.Second))
+		require.Contains(t, s.logged(), "`lockstep ledger move` finishes a move")
+
+		require.NoError(t, s.dst.DeleteTopic(ledger.FormerTopic))
+		require.NoError(t, i.AwaitReady(time.Minute))
+		s.ready(1)
+		require.NoError(t, i.Stop(time.Minute))
+		require.NoError(t, i.Err())
 	})
 }

@@ -36,6 +36,8 @@ func found() []string {
 		"brokers same rash: elect new; wait 11555",
 		// At two sites, the check's command for an old ledger lacked --cluster.
 		"sites peer rash: move-ledger 19947",
+		// An instance that started while the ledger was being moved ended with an error.
+		"pair brokers same rash: crash old 1; wait 34; lose; crash old 1; wait 4022; kill front-2; wait 449; wipe; move-ledger 22267",
 		// A wave moved before the fronts had seen a heartbeat of its share group, which stayed behind.
 		"sites peer far zero waves packed @1: divide; wait 216; move shop",
 		// A source that was lost right after the way back killed the idempotent producer (W22).
