@@ -210,6 +210,9 @@ func (m *Monitor) ownTables() *Tables {
 // uncopiedRows returns the source's selected partitions that the ledger lacks. Without them, a table of only the others would
 // look as if all were well.
 func (m *Monitor) uncopiedRows(l *look) (rows []PartitionRow) {
+	if !m.o.View.Ready() { // an unread ledger seems to lack everything
+		return nil
+	}
 	for _, s := range l.samples {
 		for topic, partitions := range s.Uncopied {
 			for p := range partitions {
