@@ -127,6 +127,12 @@ func (h *hastyOperator) carryOut(at *instance, line string) {
 	if strings.HasPrefix(line, "lockstep ledger move") { // clients wait meanwhile, as in the step
 		defer h.weather.step(plot.NewStep("move-ledger"))(false)
 	}
+	if strings.HasPrefix(line, "lockstep late append") { // the audit learns from an export which records come back at other offsets
+		h.withRecords(ctx, func() error {
+			_, err := h.export(ctx, at, "late")
+			return err
+		})
+	}
 	out := h.operate(ctx, at, line)
 	h.Count(plot.Events, "the hasty operator runs a command", 1)
 	if out.code == 2 {
