@@ -84,7 +84,21 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 // than for any other partition that is stuck.
 func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 	view, theirs := s.m.opts.View, cmp.Or(s.o.SourceLedger, s.followed())
-	if c := view.Clients(s.o.Name); theirs == nil || c.Here || c.Unfenced || time.Since(c.Since) > groups.StuckLimit {
+	c := view.Clients(s.o.Name)
+	if c.Here || c.Unfenced || time.Since(c.Since) > groups.StuckLimit {
+		return
+	}
+	unread := theirs == nil || !theirs.Ready()
+	if unread && c.Attempt > 0 {
+		// An instance that has just started would take these partitions for first copies, and the gate would excuse them for good.
+		for k, r := range reach {
+			if r.Stored < 0 && r.Stop == 0 {
+				r.Switched = true
+				reach[k] = r
+			}
+		}
+	}
+	if theirs == nil {
 		return
 	}
 	self := s.m.self()
