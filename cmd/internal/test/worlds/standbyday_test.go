@@ -76,7 +76,8 @@ func TestTheEventsOfAStandbysDay(t *testing.T) {
 					told = append(told, e.Text)
 				}
 				if strings.HasSuffix(e.Text, "answers again") {
-					require.WithinRange(s, e.At, back, back.Add(10*time.Second), site)
+					// The next try to reach it comes after a random pause. A wrong date would be a minute off.
+					require.WithinRange(s, e.At, back, back.Add(45*time.Second), site)
 				}
 				if e.Text == "Instance at-standby joined" {
 					require.Less(s, e.At, back, "it has run since before the primary came back")
