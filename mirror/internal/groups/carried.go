@@ -23,15 +23,14 @@ func (s *Sync) Carried() verdict.Groups {
 
 // vouch advances that time after a cycle. before is up to when commits had been read when the cycle began.
 func (s *Sync) vouch(before time.Time, cycleErr error) {
-	for _, r := range s.gate.rounds {
+	unwritten := s.gate.rounds
+	if s.gate.early != nil {
+		unwritten = append([]*round{s.gate.early}, unwritten...)
+		s.gate.early = nil
+	}
+	for _, r := range unwritten {
 		if r.after == nil {
-			r.after = &before
-			for _, held := range r.offsets {
-				// A partition's first sweep finds commits of any age, and after a recopy none of them is here.
-				if slices.ContainsFunc(held, func(h heldOffset) bool { return h.part.began > s.vouched && !ledger.DrillTopic(h.part.Topic) }) {
-					r.after = new(time.Time)
-				}
-			}
+			r.after = new(s.committedAfter(r, before))
 		}
 	}
 	s.vouched = s.plan.done
@@ -59,11 +58,23 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	}
 	switch {
 	case cycleErr != nil || c.Why != "" || unread:
-	case len(s.gate.rounds) > 0:
-		c.Safe, c.Why = *s.gate.rounds[0].after, "offsets wait until the records that their groups may have written are here"
+	case len(unwritten) > 0:
+		c.Safe, c.Why = *unwritten[0].after, "offsets wait until the records that their groups may have written are here"
 	default:
 		c.Safe = s.contact.heard
 	}
+}
+
+// committedAfter returns a time before the commits of a round that the last cycle has begun, or zero if there is none.
+func (s *Sync) committedAfter(r *round, before time.Time) time.Time {
+	// A partition's first sweep finds commits of any age, and after a recopy none of them is here.
+	firstSweep := func(h heldOffset) bool { return h.part.began > s.vouched && !ledger.DrillTopic(h.part.Topic) }
+	for _, held := range r.offsets {
+		if slices.ContainsFunc(held, firstSweep) {
+			return time.Time{}
+		}
+	}
+	return before
 }
 
 // uncopied reports whether a group may have an offset in a partition that no cycle has found ready yet. The verdict names such

@@ -154,6 +154,7 @@ type offsetGate struct {
 	recovering bool                      // the source's ends could change who is excused: one is moving, or another is stalled
 	running    bool                      // some partition of the mirror is not stopped
 	ends       map[partkey.Key]sourceEnd // from the newest answer
+	early      *round                    // see Sync.letThrough
 	passedOver []partkey.Key             // excused partitions that were behind then
 
 	sourceStarts map[partkey.Key]sourceEnd // see findOvertaken
@@ -306,6 +307,9 @@ func (s *Sync) passRounds(reach map[partkey.Key]Reach, x pass) (worst Motion) {
 }
 
 // letThrough releases the offsets of the n oldest rounds.
+//
+// A cycle looks at the partitions' ends before it reads the commits and waits for their records. An offset beyond such an end
+// is cut down to it, and only the next cycle writes it whole. The oldest round with such an offset is noted for [Sync.vouch].
 func (s *Sync) letThrough(n int, x pass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -315,6 +319,9 @@ func (s *Sync) letThrough(n int, x pass) {
 			for _, h := range offsets {
 				if e := g.entry(h.part); e != nil && e.held && x.follows(h.part) {
 					e.release(h.commit)
+				}
+				if s.gate.early == nil && h.At > h.part.bounds.Position {
+					s.gate.early = r
 				}
 			}
 			s.touch(g)

@@ -54,6 +54,33 @@ func TestANewGroupIsNotVouchedForUnlisted(t *testing.T) {
 	})
 }
 
+// The records of a commit may arrive after the cycle has looked at the partition's end.
+func TestAnOffsetThatWasCutToAnOldEndIsNotVouchedFor(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.commit(r.a, "g", "t", 0, 1000, 0)
+		r.turn(0)
+		r.turn(time.Second)
+		require.False(t, r.turn(time.Second).IsZero())
+
+		committed := r.clock
+		r.commit(r.a, "g", "t", 0, 1003, 0)
+		safe := r.turn(time.Second)
+		require.EqualValues(t, 1000, r.state("g", "t", 0).DestinationOffset)
+		require.False(t, safe.After(committed))
+
+		r.bounds("t", 0, func(b *Bounds) { b.End, b.Position = 1003, 1003 })
+		safe = r.turn(time.Second)
+		require.EqualValues(t, 1003, r.state("g", "t", 0).DestinationOffset)
+		require.True(t, safe.After(committed))
+
+		committed = r.clock
+		r.commit(r.a, "g", "t", 0, 5000, 0)
+		r.turn(time.Second)
+		require.True(t, r.turn(time.Second).After(committed), "a commit beyond the source's end holds the time for one cycle only")
+	})
+}
+
 func TestAGapIsNotVouchedForUntilItsSweepEnds(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
