@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
@@ -22,6 +23,12 @@ type uncopied struct {
 	trouble judged.Trouble
 }
 
+// covered is a list in which a comparison has found no uncopied topic, and the time up to which that holds.
+type covered struct {
+	list  *listedTopics
+	until time.Time
+}
+
 // cover compares the newest list of the source's topics with the ledger. It puts the result into a sample, and returns the
 // uncopied topics, sorted. The lock of measured is held.
 func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []uncopied {
@@ -30,11 +37,22 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		return nil
 	}
 	x.Coverage.Listed = list.asked
-	if s.topics.Deleted() || s.measured.covered == list {
+	if s.topics.Deleted() {
+		return nil
+	}
+	if s.measured.covered.list == list {
+		x.Coverage.Listed = s.measured.covered.until
 		return nil
 	}
 	view := s.m.opts.View
 	left := !s.hasClients()
+	theirs := cmp.Or(s.o.SourceLedger, s.followed())
+	// A failover to the source needs no word from this ledger. So the clients are known to be here only up to the last reading of
+	// the source's. The time is taken first, because the view goes on reading during the loop.
+	mayReturn := left && theirs != nil
+	if mayReturn {
+		x.Coverage.Listed = slices.MinFunc([]time.Time{list.asked, theirs.FreshAt()}, time.Time.Compare)
+	}
 	fronted := view.Fronted(s.o.Name, now) && !left
 	var all []uncopied
 	for name, t := range list.topics {
@@ -42,6 +60,10 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 			continue
 		}
 		u := uncopied{topic: name}
+		if mayReturn && s.returned(theirs, name) {
+			all = append(all, u)
+			continue
+		}
 		switch first := entry(name, 0); {
 		case first == nil && s.topics.KnownEcho(name): // this cluster has the original
 			continue
@@ -74,7 +96,7 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		}
 	}
 	if len(all) == 0 {
-		s.measured.covered = list
+		s.measured.covered = covered{list: list, until: x.Coverage.Listed}
 	}
 	slices.SortFunc(all, func(a, b uncopied) int { return cmp.Compare(a.topic, b.topic) })
 	x.Uncopied = make(map[string]int32, len(all))
@@ -83,6 +105,19 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		x.Uncopied[u.topic] = list.topics[u.topic].partitions
 	}
 	return all
+}
+
+// returned reports whether the source's ledger has taken a topic's clients back, by a state that this ledger has yet to follow.
+func (s *source) returned(theirs *ledger.View, topic string) bool {
+	p := theirs.Partition(topic, 0)
+	if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.self() {
+		return false
+	}
+	states := sites.States{
+		sites.First:  theirs.Switch(p.Record.Mirror).Switch,
+		sites.Second: s.m.opts.View.Switch(s.o.Name).Switch,
+	}
+	return states.MayHave(sites.First)
 }
 
 // notBegun describes a topic for which the ledger lacks partitions, which were created after a time.

@@ -26,7 +26,7 @@ type measured struct {
 	elsewhere bool                   // other instances had partitions
 	roster    active.Cursor
 	seen      active.Cursor
-	covered   *listedTopics        // the list in which the last comparison found no uncopied topic, or nil
+	covered   covered              // zero if the last comparison has found an uncopied topic
 	single    map[partkey.Key]bool // those that a glance measures even if they have not changed
 }
 
@@ -48,7 +48,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 		last := &s.measured
 		last.mu.Lock()
 		last.entries, last.mine, last.homes, last.single = entries, mine, [ledger.Partitions]int{}, map[partkey.Key]bool{}
-		last.covered = nil
+		last.covered = covered{}
 		last.roster, last.seen = s.engine.Roster(), s.engine.Now()
 		own := make([]*ledger.Partition, 0, len(entries)/len(m.sources))
 		last.elsewhere = false

@@ -63,6 +63,12 @@ func (s States) Later() (c Cluster, ok bool) {
 	return 0, false
 }
 
+// MayHave reports whether c's ledger has the clients on c, and the other ledger is not known to be the later one.
+func (s States) MayHave(c Cluster) bool {
+	later, ordered := s.Later()
+	return s[c].Seq > 0 && s.Says(c) == c && (!ordered || later == c)
+}
+
 // Covers reports whether the mirror's state in one ledger also stands for a wave that is cut out only in the other ledger. mirror
 // and wave are the states there. If they are apart, the wave has moved by itself, and the first ledger has lost that. But a claim
 // takes all waves along, and the other ledger copies it for the mirror and for the wave one after the other.

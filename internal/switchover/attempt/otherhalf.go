@@ -120,9 +120,7 @@ func (o otherHalf) arm(ctx context.Context, a *attempt, p *plan) error {
 
 // mayHaveLeft reports whether clients may have gone to the other cluster, although this ledger still has them here.
 func (s *leader) mayHaveLeft(p *plan) bool {
-	other := s.Cluster.Other()
-	later, ordered := p.states.Later()
-	return p.st.Step == epoch.SwitchHeld || p.states[other].Seq > 0 && p.states.Says(other) == other && (!ordered || later == other)
+	return p.st.Step == epoch.SwitchHeld || p.states.MayHave(s.Cluster.Other())
 }
 
 // takeBack prepares for such clients. Their claim is settled at once, so it has no fence behind which to do that. was is the state before it.

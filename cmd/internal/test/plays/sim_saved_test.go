@@ -92,6 +92,10 @@ func found() []string {
 		"sites peer far waves hasty: mute new old; wait 2138; mute clients new; wait 369; divide; wait 20; lull 22; move readers; wait 2846; aim dc1; empty",
 		// A killed owner's checkpoint said that it had caught up, although records behind an open transaction were only in its memory.
 		"sites peer brokers far waves acks1 packed: lull 51; move readers; wait 2589; aim dc1; meddle complete create none 0; slow new old 409; wait 2182; kill front-1; wait 27; mend; move app; move readers; wait 230; aim shop; kill front-1; wait 10332; freeze peer-1 11377; wait 102; fence old writing; die old; haunt",
+		// The lost side copied a new topic before its ledger had heard of the failover, and its bound left the other topics out.
+		"peer: begin-switch 218; switch; lose; create 7729",
+		// An offset was cut to the end from before its records had arrived, and the bound counted it as carried.
+		"peer brokers far acks1 packed hasty rash: kill peer-1; wait 123; kill peer-1; wait 42; rebuild-ledger; settle; begin-switch 28; cut peer-1 new; wait 23; crash new 0; wait 39; probe; freeze peer-1 5391; wait 217; kill front-1; wait 24; mend; meddle pointed none offsets 44",
 	}
 }
 
