@@ -107,7 +107,9 @@ func (s *Sync) stuck() (why string, lost bool) {
 		for i := 0; g != nil && i < len(g.entries); i++ {
 			e := &g.entries[i]
 			switch r := e.reason; {
-			case e.part.reason != 0, r == Synced, r == Active, r == Moved, ledger.DrillTopic(e.part.Topic):
+			case e.part.reason != 0, r == Synced, r == Moved, ledger.DrillTopic(e.part.Topic):
+			// Members alone don't show that the group has moved. A switch or a failover may have left them behind.
+			case r == Active && (e.usedHere || e.dst.At > e.src.At):
 			case e.src.At < 0 && (!e.follows || e.untold()), e.dst.At == e.src.At && !e.unsure:
 			case r == EndBehind && e.src.At <= e.part.bounds.Position: // only markers lie between the two
 			default:

@@ -31,6 +31,7 @@ func (e *entry) claim(sources bool) {
 		e.part.unsettle()
 	}
 	e.follows = sources
+	e.usedHere = e.usedHere && !sources
 }
 
 // recall takes up what the ledger says about the partitions that are new to this process. It watches the groups that it

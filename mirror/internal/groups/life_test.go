@@ -247,6 +247,32 @@ func TestClientsOwnOffsetsStay(t *testing.T) {
 	}
 }
 
+// Members that a switch has left behind keep the source's offsets from being written, until their sessions end.
+func TestMembersHereDoNotShowThatAGroupHasMoved(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		member := fakeClient(t, r.dst, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"), kgo.DisableAutoCommit())
+		eventually(t, "a member", func() bool {
+			_, generation := member.GroupMetadata()
+			return generation > 0
+		})
+		r.turn(time.Second)
+		committed := r.clock
+		r.commit(r.a, "g", "in", 0, 20, 0)
+		for range 3 {
+			require.False(t, r.turn(time.Second).After(committed))
+		}
+		require.Equal(t, Active, r.state("g", "in", 0).Reason)
+		require.Contains(t, r.s.Carried().Why, "active_here")
+
+		require.NoError(t, member.CommitRecords(t.Context(), &kgo.Record{Topic: "in", Offset: 14}))
+		for range 3 {
+			r.turn(time.Second)
+		}
+		require.True(t, r.s.Carried().Safe.After(committed), "a group that commits here has moved")
+	})
+}
+
 func TestGroupDeletedHereIsWrittenAgain(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)

@@ -42,6 +42,7 @@ type entry struct {
 	absent   bool // its newest answer left the partition out
 	news     bool // the source's offset has moved, and no comparison has taken that in
 	follows  bool // dst is the source's to change: see [Sources]
+	usedHere bool // a client has been seen to commit here since the source last had the last word
 	unsure   bool // the newest try to read dst has failed
 	held     bool // read waits at the gate
 	compared bool // dst has been read
@@ -121,6 +122,7 @@ func (e *entry) see(dst Offset, members bool) {
 		e.claim(true)
 	case moved:
 		e.claim(false)
+		e.usedHere = true
 	}
 	if e.news = e.news && e.held && !members; moved {
 		e.skips = 0
