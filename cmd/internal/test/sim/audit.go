@@ -54,6 +54,7 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 	if err := r.writable(ctx); err != nil {
 		return err
 	}
+	r.restartAfterRebuild(ctx)
 	backoff.Sleep(ctx, time.Second)
 	// Consumers may need a session timeout to get going again. A record that is lost stays so, but asking again is cheap.
 	var excuses map[string]int

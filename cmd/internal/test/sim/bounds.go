@@ -47,8 +47,9 @@ type diskLog struct {
 
 // disk has the values that were read from a partition, up to the brokers' offset next.
 type disk struct {
-	values map[string]bool
-	next   int64
+	values        map[string]bool
+	next          int64
+	transactional bool // some of them were written in a transaction
 }
 
 // givenUp is a cluster that the clients have left without its last records. until is zero while it may take more.
@@ -104,6 +105,27 @@ func (t *truth) wipe(ctx context.Context, s *site) {
 
 // has reports whether a cluster has a record.
 func (t *truth) has(at *site, w write) bool {
+	d := t.disk(at, w)
+	for _, from := range []int64{d.next, 0} { // a topic that was created again begins anew
+		if d.values[w.value] {
+			break
+		}
+		d.take(at.cluster.StoredFrom(w.topic, w.partition, from))
+	}
+	return d.values[w.value]
+}
+
+// hasTransactions reports whether a transaction has written to a record's partition. An import does that to any topic.
+func (t *truth) hasTransactions(at *site, w write) bool {
+	d := t.disk(at, w)
+	if !d.transactional {
+		d.take(at.cluster.StoredFrom(w.topic, w.partition, d.next))
+	}
+	return d.transactional
+}
+
+// disk returns what has been read from a record's partition on a cluster.
+func (t *truth) disk(at *site, w write) *disk {
 	k := diskLog{at, w.log()}
 	if t.disks == nil {
 		t.disks = map[diskLog]*disk{}
@@ -111,17 +133,15 @@ func (t *truth) has(at *site, w write) bool {
 	if t.disks[k] == nil {
 		t.disks[k] = &disk{values: map[string]bool{}}
 	}
-	d := t.disks[k]
-	for _, from := range []int64{d.next, 0} { // a topic that was created again begins anew
-		if d.values[w.value] {
-			break
-		}
-		for _, record := range at.cluster.StoredFrom(w.topic, w.partition, from) {
-			d.values[string(record.Value)] = true
-			d.next = record.Offset + 1
-		}
+	return t.disks[k]
+}
+
+func (d *disk) take(records []*kgo.Record) {
+	for _, record := range records {
+		d.values[string(record.Value)] = true
+		d.next = record.Offset + 1
+		d.transactional = d.transactional || record.Attrs.IsTransactional()
 	}
-	return d.values[w.value]
 }
 
 // leftBehind reports whether a cluster was given up while it had a record.
@@ -177,7 +197,7 @@ func (r *run) holdLoss(v verdict, f figures, wave string) error {
 		case r.journal.behindTransaction(w, bound):
 			r.Count(plot.Excuses, "a bound counts on a record that waits behind an open transaction", 1)
 			still = append(still, w)
-		case r.onItsWay(w):
+		case r.onItsWay(on, w):
 			r.Count(plot.Excuses, "a bound counts on a record that is on its way from the window to the copy", 1)
 			still = append(still, w)
 		default:
@@ -193,12 +213,11 @@ const windowDrains = 3 * time.Second
 
 // onItsWay reports whether a bound has only just begun to count on a record of a partition with transactions. The mirror may have
 // it in memory, from where a failover would append it.
-func (r *run) onItsWay(w write) bool {
-	hung := w.topic == eventsTopic && r.weather.since(time.Time{}, causedBy("hang"))
-	if w.topic != ordersTopic && w.topic != outputTopic && !hung {
+func (r *run) onItsWay(source *site, w write) bool {
+	t := &r.truth
+	if !t.hasTransactions(source, w) {
 		return false
 	}
-	t := &r.truth
 	if t.counted == nil {
 		t.counted = map[string]time.Time{}
 	}

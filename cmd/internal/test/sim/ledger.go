@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
@@ -102,6 +103,27 @@ func (r *run) rebuildLedger(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	return r.settle(ctx, s)
+}
+
+// restartAfterRebuild ends the transactions that finished producers have left open with a longer timeout than their own. A rebuilt
+// ledger lacks the timeouts, so its command tells the operator to restart the clients. The history's clients go on instead.
+func (r *run) restartAfterRebuild(ctx context.Context) {
+	rebuilt := slices.ContainsFunc(r.Steps, func(s plot.Step) bool { return s.Verb == "rebuild-ledger" })
+	if !rebuilt {
+		return
+	}
+	cl := r.crowd.client("administrator", kgo.SeedBrokers(r.inUse().cluster.Addrs()...))
+	defer cl.Close()
+	described, _ := kadm.NewClient(cl).DescribeTransactions(ctx, "old-protocol", "new-protocol") // the audit finds what stays open
+	for _, txn := range described.Sorted() {
+		if txn.State != "Ongoing" || millis(int(txn.TimeoutMillis)) <= transactionTimeout {
+			continue
+		}
+		r.Count(plot.Excuses, "a transaction outlasts its timeout, because a rebuilt ledger lacks that", 1)
+		successor := r.crowd.transactional(txn.TxnID, "new")
+		_, _, _ = successor.ProducerID(ctx)
+		successor.Close()
+	}
 }
 
 // dropLedger deletes the ledger, and brings it back from an instance's memory, as the manual says.
