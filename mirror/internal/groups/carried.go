@@ -97,29 +97,55 @@ func (s *Sync) uncopied() bool {
 }
 
 // stuck names a group that has a released offset or deletion which is not on the destination. lost reports that an offset
-// has vanished there, so that no time bounds how far its group goes back. A group that has moved there doesn't count,
-// because a failover takes it nowhere. Nor does a partition that is not mirrored, which the verdict names itself. mu
-// is held.
+// has vanished there, so that no time bounds how far its group goes back. mu is held.
 func (s *Sync) stuck() (why string, lost bool) {
 	first := ""
 	for name := range s.open {
 		g := s.groups[name]
 		for i := 0; g != nil && i < len(g.entries); i++ {
 			e := &g.entries[i]
-			switch r := e.reason; {
-			case e.part.reason != 0, r == Synced, r == Moved, ledger.DrillTopic(e.part.Topic):
-			// Members alone don't show that the group has moved. A switch or a failover may have left them behind.
-			case r == Active && (e.usedHere || e.dst.At > e.src.At):
-			case e.src.At < 0 && (!e.follows || e.untold()), e.dst.At == e.src.At && !e.unsure:
-			case r == EndBehind && e.src.At <= e.part.bounds.Position: // only markers lie between the two
-			default:
-				if lost = lost || e.dst.At < 0 && e.ours; why == "" || name < first {
-					first, why = name, strings.TrimSpace(fmt.Sprintf("an offset of group %s can't be written here (%s) %s", quote(name), cmp.Or(r, NotReady), g.err))
-				}
+			if !e.unwritten() {
+				continue
 			}
+			lost = lost || e.dst.At < 0 && e.ours
+			if why != "" && name >= first {
+				continue
+			}
+			reason := cmp.Or(e.part.reason, e.reason)
+			if reason == 0 || reason == Synced { // it has not been compared yet
+				reason = NotReady
+			}
+			first = name
+			why = strings.TrimSpace(fmt.Sprintf("an offset of group %s can't be written here (%s) %s", quote(name), reason, g.err))
 		}
 	}
 	return why, lost
+}
+
+// unwritten reports whether the destination lacks what the gate has released, so that a failover would set the group back.
+func (e *entry) unwritten() bool {
+	p := e.part
+	switch {
+	case ledger.DrillTopic(p.Topic):
+		return false
+	case p.reason == Stopped, p.reason != 0 && p.stopped: // the source's commits no longer count
+		return false
+	case p.reason != 0 && p.seen == nil: // see [Sync.uncopied]
+		return false
+	case e.reason == Synced && e.last.src == e.src:
+		// An offset that was cut down to the log's end is written only while that end is known to be the same.
+		return e.dst.At < e.src.At && (p.reason != 0 || p.moved > e.looked)
+	case e.reason == Moved: // a failover takes the group nowhere
+		return false
+	case e.reason == Active && (e.usedHere || e.dst.At > e.src.At):
+		// The group has moved. Members alone don't show that, because a switch or a failover may have left them behind.
+		return false
+	case e.src.At < 0 && (!e.follows || e.untold()): // there is nothing to write or to delete
+		return false
+	case e.reason == EndBehind && e.src.At <= p.bounds.Position: // only markers lie between the two
+		return false
+	}
+	return e.dst.At != e.src.At || e.unsure
 }
 
 // Sums sums up each group's offsets.

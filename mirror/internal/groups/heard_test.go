@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
@@ -78,6 +79,33 @@ func TestAnOffsetThatWasCutToAnOldEndIsNotVouchedFor(t *testing.T) {
 		r.commit(r.a, "g", "t", 0, 5000, 0)
 		r.turn(time.Second)
 		require.True(t, r.turn(time.Second).After(committed), "a commit beyond the source's end holds the time for one cycle only")
+	})
+}
+
+// The verdict doesn't name a partition that is recovering, so the time must not pass its offsets.
+func TestAnOffsetOfARecoveringPartitionIsNotVouchedFor(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 2, "t")
+		r.commit(r.a, "g", "t", 0, 5, 0)
+		r.turn(0)
+		r.turn(time.Second)
+		require.False(t, r.turn(time.Second).IsZero())
+
+		k := partkey.Of("t", 0)
+		ready := r.looks[k]
+		r.looks[k] = Scope{Why: NotReady}
+		idle := r.clock
+		require.True(t, r.turn(time.Second).After(idle), "nothing waits for the partition")
+
+		committed := r.clock
+		r.commit(r.a, "g", "t", 0, 7, 0)
+		for range 3 {
+			require.False(t, r.turn(time.Second).After(committed))
+		}
+
+		r.looks[k] = ready
+		require.True(t, r.turn(time.Second).After(committed))
+		require.EqualValues(t, 7, r.state("g", "t", 0).DestinationOffset)
 	})
 }
 

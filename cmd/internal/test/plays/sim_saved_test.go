@@ -161,6 +161,8 @@ func withZeroLoss() []string {
 		"sites peer far zero waves acks1: fence old silent; move readers; move readers; wait 13; aim readers; elect new; wait 5435; lose; haunt",
 		// New waves were cut out in the lost cluster's ledger before it knew of the failover, and stayed there.
 		"sites peer far zero waves acks1 hasty: kill peer-1; wait 468; kill front-1; wait 6479; divide; wait 2579; hang; wait 447; lose; settle; elect new; wait 1993; collapse",
+		// An offset was released while its partition was recovering, and the bound on the groups passed it.
+		"sites peer zero kip848 rash: mute old clients; mute new clients; wait 223; kill front-1; collapse; create 8518; settle; switch; wait 13027; slow front-1 new 235; wait 4814; elect new; wait 12492; fence new silent; lose; wipe; haunt",
 		// An instance that started on the first way back took the output for a first copy, and let offsets pass it (R9).
 		"sites peer brokers far zero packed kip848 rash: lull 17; switch; wait 27; restart peer-1; wait 40; kill front-1; wait 4789; lose; wipe",
 	}
