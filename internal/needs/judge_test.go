@@ -210,6 +210,14 @@ func TestArrived(t *testing.T) {
 		"long ago":               {nothing, func(s *scene) { s.there(login, "FAILED"); s.pass(2 * time.Hour) }},
 		"a broker restarts":      {nothing, func(s *scene) { s.there(login, Closed) }},
 		"a broker always closes": {Closed, func(s *scene) { s.there(login, Closed); s.there(login, Closed); s.there(login, Closed) }},
+		"a broker dies under many connections": {nothing, func(s *scene) {
+			s.pass(time.Second)
+			for range 10 * closesThatCount {
+				k := Key{Need: login, Side: s.To, Refusal: Closed}
+				k.Front = "m"
+				s.table.Note(k, Sighting{Client: waves.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, nil)
+			}
+		}},
 		"a cluster is down": {nothing, func(s *scene) {
 			for range closesThatCount {
 				s.there(login, Closed)

@@ -32,7 +32,8 @@ type Version struct {
 
 type entry struct {
 	Row
-	open int // the connections that hold it
+	open    int       // the connections that hold it
+	counted time.Time // when Times last rose
 }
 
 // Held is the needs of one connection.
@@ -87,13 +88,25 @@ func (t *Table) Note(k Key, c Sighting, held Held) {
 		if stale {
 			e.Times = 0
 		}
-		e.Times, t.refused = e.Times+1, c.At
+		e.count(c.At)
+		t.refused = c.At
 	} else if _, has := held[e]; !has && held != nil && k.Kind.held() {
 		if held[e], e.open = struct{}{}, e.open+1; e.open == 1 {
 			t.changed(false)
 		}
 	}
 	e.join(Row{Last: c.At, Clients: []Sighting{c}})
+}
+
+// closesApart is the least time between two closed connections that both count. A broker that dies closes all its connections at once.
+const closesApart = 200 * time.Millisecond
+
+func (e *entry) count(refused time.Time) {
+	if e.Refusal == Closed && refused.Sub(e.counted) < closesApart {
+		return
+	}
+	e.Times++
+	e.counted = refused
 }
 
 // cameBack reports whether a need was last shown at the other cluster. The report of a switch waits to hear of such logins.
