@@ -239,6 +239,9 @@ func (r Request) needed(p *ledger.Partition) bool {
 	if p.Record == nil {
 		return c == nil || c.By.Verb != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
 	}
+	if p.Pending() && r.Verb == Recover && c.Desired != "" { // a partition has one command, and the other one's goal would be lost
+		return false
+	}
 	if p.Pending() {
 		return c.By.Verb != string(r.Verb) || c.DiscardLocal != r.discards(p) || r.Now && c.CatchUp
 	}

@@ -292,6 +292,34 @@ func TestFailedAndRecover(t *testing.T) {
 	})
 }
 
+func TestRecoverKeepsACommandThatWaits(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.partition("a", 0, epoch.StateMirroring)
+		stop := ledger.Command{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, CatchUp: true, By: ledger.Marked(3)}
+		require.NoError(t, s.svc.store(t.Context(), []ledger.Command{stop}))
+		res, err := s.do(Request{Verb: Recover})
+		require.NoError(t, err)
+		require.True(t, res.Done)
+		require.Equal(t, epoch.StateStopped, s.view.Command("a", 0).Desired)
+	})
+}
+
+func TestRecoverIsRefusedOnlyDuringAFailover(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.partition("a", 0, epoch.StateMirroring)
+		planned := epoch.Switch{}.Next()
+		require.NoError(t, s.writer.Propose(t.Context(), "dc1", ledger.Switch{Switch: planned}))
+		_, err := s.do(Request{Verb: Recover})
+		require.NoError(t, err)
+
+		require.NoError(t, s.writer.Propose(t.Context(), "dc1", ledger.Switch{Switch: planned.SourceLost()}))
+		_, err = s.do(Request{Verb: Recover})
+		require.ErrorContains(t, err, "the failover of mirror dc1 is under way")
+	})
+}
+
 // Delete keeps the partition records; a start takes the deletion back.
 func TestDeleteKeepsRecords(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {

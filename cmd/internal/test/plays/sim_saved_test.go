@@ -163,6 +163,10 @@ func withZeroLoss() []string {
 		"sites peer far zero waves acks1 hasty: kill peer-1; wait 468; kill front-1; wait 6479; divide; wait 2579; hang; wait 447; lose; settle; elect new; wait 1993; collapse",
 		// An offset was released while its partition was recovering, and the bound on the groups passed it.
 		"sites peer zero kip848 rash: mute old clients; mute new clients; wait 223; kill front-1; collapse; create 8518; settle; switch; wait 13027; slow front-1 new 235; wait 4814; elect new; wait 12492; fence new silent; lose; wipe; haunt",
+		// The operator ran recover as the verdict said. It replaced the failover's stops, and the failover never ended.
+		"sites peer far zero goon packed rash: switch; wait 143; lose; create 902; elect new; wait 11; mend; wait 2607; slow clients new 315; wait 290; mute peer-1 old; wait 1265; settle; lose; kill front-1; wait 3934",
+		// The cluster died just after a switch, and the connections that it closed at once counted as a refusal of the clients.
+		"sites peer far zero acks1 packed kip848 rash: settle; begin-switch 0; pointed; kill front-1; wait 37; blackout new; wait 5693; settle; restart front-1; wait 441; blackout old; wait 335; sever; probe; mute old front-1; wait 2535",
 		// An instance that started on the first way back took the output for a first copy, and let offsets pass it (R9).
 		"sites peer brokers far zero packed kip848 rash: lull 17; switch; wait 27; restart peer-1; wait 40; kill front-1; wait 4789; lose; wipe",
 	}
