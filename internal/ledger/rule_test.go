@@ -39,7 +39,7 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 	}{
 		"wait with View.Sync or View.Since; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
 			"cmd/internal/app/status.go", "cmd/internal/operate/monitor/facts.go", "internal/zeroloss/keeper", "internal/ledger/rescue/move.go",
-			"internal/control/select.go",
+			"internal/control/select.go", "mirror/coverage.go",
 		}},
 		"compare times with View.Since": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
 		"ask View.Role or View.Clients, and add a column to the table in internal/sites if need be": {`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
