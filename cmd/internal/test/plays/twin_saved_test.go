@@ -213,6 +213,8 @@ func savedTwinHistories() []string {
 		"waves: create alpha 1; create beta 2; switch; as tools; commit odd alpha 0 7; switch; back; commit odd alpha 0 7",
 		// A share group's start was silently lowered to the end of a copy that lagged.
 		"peer sites waves: create alpha 1; create beta 1; as tools; grow alpha; write alpha 1 1; write beta 0 4; switch; as tools; commit queue alpha 1 8",
+		// The verdict is ready before the fronts have watched long enough to let a wave move.
+		"peer sites waves follow: create beta 2; write beta 0 5; create gamma 2; settle; check",
 		// A verdict can't know of a deletion just before it, however long the switch then takes to be refused.
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
 		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.

@@ -34,6 +34,7 @@ type run struct {
 	waves   []*wave
 	plain   *client
 	began   time.Time
+	served  time.Time // when the processes were first up
 	step    int
 	excused map[string]int   // the last step at which each excuse was used
 	adopted map[string]*wave // the topics and groups that no wave names, and that a moved client has created; no two have one name
@@ -101,6 +102,7 @@ func (r *run) takeAll(t testing.TB) (err error) {
 	if err := r.take(ctx, (*run).begin, plot.Step{}); err != nil {
 		return err
 	}
+	r.served = time.Now()
 	all := verbs()
 	for _, s := range r.Steps {
 		r.step++

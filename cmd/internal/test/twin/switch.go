@@ -86,9 +86,14 @@ func (r *run) promise(ctx context.Context, firstTry bool) string {
 	return ""
 }
 
+// firstWatch is how long after the first start a wave may have to wait for the fronts to see every group. They watch for 6 s, and
+// begin a moment after the start.
+const firstWatch = 8 * time.Second
+
 // explained reports whether a refusal names a topic for which no verdict speaks. An operator has stopped it, or somebody has
 // changed it or a group at the other cluster's brokers since Lockstep has certainly looked. Or it was deleted so shortly before
-// the promise that only the switch's own look at the source could know.
+// the promise that only the switch's own look at the source could know. No verdict speaks for the order of waves either,
+// which is unknown at first.
 func (r *run) explained(g gates, why string, promised time.Time) bool {
 	for _, one := range g.Gates {
 		if one.Level == "no" {
@@ -103,6 +108,8 @@ func (r *run) explained(g gates, why string, promised time.Time) bool {
 		r.excuse("ready, but refused for a topic or a group that somebody has just changed at the other cluster's brokers")
 	case slices.ContainsFunc(slices.Collect(maps.Keys(r.deleted)), func(topic string) bool { return names(topic) && promised.Sub(r.unseen[topic].at) < 2*time.Second }):
 		r.excuse("ready, but refused for a topic that a client has deleted less than 2 s before")
+	case strings.Contains(why, "have only just begun to watch") && promised.Sub(r.served) < firstWatch:
+		r.excuse("ready, but a wave is refused in the first seconds, in which the fronts watch their clients")
 	default:
 		return false
 	}
