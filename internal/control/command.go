@@ -141,12 +141,13 @@ func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledge
 		if s.taker(r, topic) == "" {
 			return nil, nil
 		}
-		if gone := s.retired(Selection{Mirror: r.Mirror, Topics: []string{topic}}); len(gone) > 0 && !r.DiscardLocal {
-			return gone, nil
-		}
 		n, err := s.o.PartitionCount(ctx, topic)
 		if err != nil {
 			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("topic %s can't be looked up on the destination: %v", topic, err), Remedy: "run it again"}
+		}
+		// The note of a deletion counts only while the topic is absent. A later topic of that name may have other partitions.
+		if n == 0 && !r.DiscardLocal {
+			return s.retired(Selection{Mirror: r.Mirror, Topics: []string{topic}}), nil
 		}
 		var out []*ledger.Partition
 		for p := range n {

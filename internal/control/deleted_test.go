@@ -1,6 +1,7 @@
 package control
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
+
+func TestAFailbackTakesTheTopicThatHasADeletedOnesName(t *testing.T) {
+	for name, c := range map[string]struct{ now, started int32 }{
+		"nobody has created it again": {now: 0, started: 2},
+		"it has fewer partitions":     {now: 1, started: 1},
+		"it has more partitions":      {now: 3, started: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *bubble.T) {
+				s := newStand(t)
+				s.svc.o.PartitionCount = func(context.Context, string) (int32, error) { return c.now, nil }
+				deleted := fate.Fate{Topic: "a", Mirror: "dc1", Step: fate.Ended, Cause: fate.Retired, Partitions: 2}
+				require.NoError(t, deleted.Put(t.Context(), s.writer))
+				require.True(t, s.view.Until(t.Context(), func() bool { return fate.Of(s.view, "a") != nil }))
+
+				res, err := s.svc.Command(t.Context(), Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"a"}}})
+				require.NoError(t, err)
+				require.Len(t, res.Partitions, int(c.started))
+				for p := range c.started {
+					require.NotNil(t, s.view.Command("a", p), "partition %d", p)
+				}
+			})
+		})
+	}
+}
 
 func TestADeletedTopicIsToldOnceWhicheverOwnerHasAnswered(t *testing.T) {
 	for _, cause := range []fate.Cause{fate.ByClient, fate.Disaster} {
