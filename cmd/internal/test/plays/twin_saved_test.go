@@ -215,6 +215,12 @@ func savedTwinHistories() []string {
 		"peer sites waves: create alpha 1; create beta 1; as tools; grow alpha; write alpha 1 1; write beta 0 4; switch; as tools; commit queue alpha 1 8",
 		// The verdict is ready before the fronts have watched long enough to let a wave move.
 		"peer sites waves follow: create beta 2; write beta 0 5; create gamma 2; settle; check",
+		// A failback never ended, because it started only as many partitions as a deleted topic of the same name had had.
+		"peer sites: create alpha 1; switch; switch; direct-delete alpha; create alpha 2; write alpha 1 8; settle; lose; switch",
+		// A share group can start behind aborted records, although the copy has no offset for them.
+		"waves: create alpha 2; switch; abort alpha 1 3; as tools; reset queue alpha 1 3; write alpha 1 2; look tools",
+		// A verdict can be older than a deletion also if the mirror follows deletions.
+		"peer sites follow: create beta 1; switch; write beta 0 2; kill first; commit odd beta 0 7; delete beta; direct-create beta 2; check",
 		// A verdict can't know of a deletion just before it, however long the switch then takes to be refused.
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
 		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.

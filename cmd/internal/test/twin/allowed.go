@@ -170,6 +170,8 @@ func (c *comparison) groups() {
 		case got > highest:
 			c.differ("a group skips", "%v is at %d instead of %d", k, got, want)
 		case got < want && c.copy && !p.hasRecords(got, want): // it waits below the markers at the copy's end until the stop
+		case got < want && isShare(k.group) && !p.hasRecords(got, p.end):
+			c.excuse("a share group's start in a hole at the log's end is shown below that hole")
 		case got < want:
 			c.differ("a group goes back", "%v is at %d instead of %d", k, got, want)
 		case got > want && !c.copy:

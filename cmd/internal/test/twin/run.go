@@ -54,6 +54,8 @@ type run struct {
 	shown   map[[16]byte]topicView
 	stopped map[string][16]byte // the topics that an operator has stopped, with the ids that they had on the plain cluster
 	strays
+
+	deletedAt map[string]time.Time // when each topic was last deleted
 }
 
 // change is what has happened to a topic.
@@ -85,6 +87,7 @@ func (g rig) play(t testing.TB, h plot.History) plot.Outcome {
 		unseen: map[string]change{}, deleted: map[string]bool{}, gone: map[string]bool{}, hid: map[string]bool{}, shown: map[[16]byte]topicView{}, stopped: map[string][16]byte{},
 	}
 	r.late, r.adopted = map[string][]string{}, map[string]*wave{}
+	r.deletedAt = map[string]time.Time{}
 	r.makeWaves()
 	for _, w := range r.waves {
 		defer w.front.close()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -33,6 +34,7 @@ func (r *run) administer(ctx context.Context, s plot.Step) error {
 		if r.changed(topic, intact); !r.now().has(topic, 0) {
 			delete(r.late, topic)
 			delete(r.hid, topic)
+			r.deletedAt[topic] = time.Now()
 		}
 		// While Lockstep is down, clients use the brokers. No front has then seen that the deletion was meant.
 		if !r.now().has(topic, 0) && (!r.Has(follow) || strings.HasPrefix(s.Verb, "direct-") || r.front.address == r.Old) {

@@ -101,12 +101,13 @@ func (r *run) explained(g gates, why string, promised time.Time) bool {
 		}
 	}
 	names := func(topic string) bool { return strings.Contains(why, topic) }
+	justDeleted := func(topic string) bool { return names(topic) && promised.Sub(r.deletedAt[topic]) < 2*time.Second }
 	switch {
 	case slices.ContainsFunc(slices.Collect(maps.Keys(r.stopped)), names):
 		r.excuse("ready, but refused for a topic that an operator has stopped")
 	case slices.ContainsFunc(r.touched, names):
 		r.excuse("ready, but refused for a topic or a group that somebody has just changed at the other cluster's brokers")
-	case slices.ContainsFunc(slices.Collect(maps.Keys(r.deleted)), func(topic string) bool { return names(topic) && promised.Sub(r.unseen[topic].at) < 2*time.Second }):
+	case slices.ContainsFunc(slices.Collect(maps.Keys(r.deletedAt)), justDeleted):
 		r.excuse("ready, but refused for a topic that a client has deleted less than 2 s before")
 	case strings.Contains(why, "have only just begun to watch") && promised.Sub(r.served) < firstWatch:
 		r.excuse("ready, but a wave is refused in the first seconds, in which the fronts watch their clients")
