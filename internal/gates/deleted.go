@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -25,17 +26,31 @@ func (s *survey) setOrphansAside() {
 	s.Topic = func(topic string) bool { return selected(topic) && s.orphans[topic] == nil }
 }
 
+// createdAgain reports whether the source lists another topic under a deleted one's name. The mirror notes that at its next sync.
+func (s *survey) createdAgain(deleted *fate.Fate) bool {
+	id := ledger.ID(s.src.meta.Topics[deleted.Topic].ID)
+	return !id.IsZero() && !deleted.Source.IsZero() && id != deleted.Source
+}
+
 // deletedTopics names the topics that the source has deleted, and says no if a new one would stay behind. The other gates leave those out.
 func (s *survey) deletedTopics(f *findings) {
 	type kind struct{ again, follows, lost bool }
 	by := map[kind][]string{}
+	var unnoted []string
 	for topic, o := range s.orphans {
+		if !o.Again && s.createdAgain(o) {
+			unnoted = append(unnoted, topic)
+			continue
+		}
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Again, lost: o.Cause == fate.Disaster}
 		k.follows = after > 0 && !k.lost && (o.Cause == fate.ByClient || time.Since(o.At) >= after)
 		if by[k] = append(by[k], topic); o.Again {
 			f.replaced = append(f.replaced, topic)
 		}
+	}
+	if len(unnoted) > 0 { // the switch would find that out only behind its fence
+		f.notYet("the source has just created "+some("topic", unnoted)+" again", "check again in a moment")
 	}
 	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {
 		topics := by[k]

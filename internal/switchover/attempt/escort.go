@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
@@ -205,6 +206,10 @@ func (a *escort) awaitInputs(ctx context.Context, c *wave.Company, offsets regro
 		if cancel(); copied() {
 			break
 		}
+		err := a.failedInput(c, needs)
+		if err != nil {
+			return err
+		}
 		if now, err := inputs.Read(ctx); err == nil {
 			last = now
 		}
@@ -217,6 +222,18 @@ func (a *escort) awaitInputs(ctx context.Context, c *wave.Company, offsets regro
 	}
 	if slices.Sort(skipped); len(skipped) > 0 {
 		got.Warnings = append(got.Warnings, "the copy of "+switchover.Some(skipped)+" is behind its readers, which may reset")
+	}
+	return nil
+}
+
+// failedInput names a copy that is waited for although it has failed. The check refuses a switch for that, so clients don't wait
+// for a failure that came after the check either.
+func (a *escort) failedInput(c *wave.Company, needs map[partkey.Key]int64) error {
+	for _, k := range slices.SortedFunc(maps.Keys(needs), partkey.Compare) {
+		p := a.s.View.Partition(k.Topic, k.Partition)
+		if p != nil && p.Record != nil && p.Record.State == epoch.StateFailed {
+			return fmt.Errorf("the clients read %v of mirror %s, whose copy has just failed: %s", k, a.stayingWith(c, k.Topic), p.Record.Error)
+		}
 	}
 	return nil
 }

@@ -221,6 +221,10 @@ func savedTwinHistories() []string {
 		"waves: create alpha 2; switch; abort alpha 1 3; as tools; reset queue alpha 1 3; write alpha 1 2; look tools",
 		// A verdict can be older than a deletion also if the mirror follows deletions.
 		"peer sites follow: create beta 1; switch; write beta 0 2; kill first; commit odd beta 0 7; delete beta; direct-create beta 2; check",
+		// A wave's clients waited for the whole of --max-pause for the copy of an input that had failed.
+		"waves: create alpha 1; write alpha 0 5; look tools; check; reset readers alpha 0 7; delete alpha; direct-create alpha 2; switch",
+		// The check said ready, because the note about a deletion did not know yet that the name was in use again.
+		"peer slow: create beta 2; write beta 0 9; write beta 0 9; config beta retention.bytes=1000000000; delete beta; commit queue beta 1 8; switch; start gamma; create beta 2; write beta 0 1; switch",
 		// A verdict can't know of a deletion just before it, however long the switch then takes to be refused.
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
 		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.
