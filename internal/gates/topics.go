@@ -53,6 +53,9 @@ func (s *survey) arriving(topic string, partition int32) bool {
 		return s.refused[topic] == "" && !s.retried[topic] && !s.undecided(topic)
 	}
 	r := p.Record
+	if s.outlived(r) { // the switch would take in the earlier topic of that name
+		return false
+	}
 	return r != nil && r.State == epoch.StateLogAlignment && r.Lineage != "" && r.Error == "" && p.Command == nil
 }
 

@@ -225,6 +225,8 @@ func savedTwinHistories() []string {
 		"waves: create alpha 1; write alpha 0 5; look tools; check; reset readers alpha 0 7; delete alpha; direct-create alpha 2; switch",
 		// The check said ready, because the note about a deletion did not know yet that the name was in use again.
 		"peer slow: create beta 2; write beta 0 9; write beta 0 9; config beta retention.bytes=1000000000; delete beta; commit queue beta 1 8; switch; start gamma; create beta 2; write beta 0 1; switch",
+		// So it did while the earlier topic's copy was still being set up.
+		"peer slow @8: create beta 2; write beta 0 9; write beta 0 9; config beta retention.bytes=1000000000; delete beta; commit queue beta 1 8; switch; start gamma; create beta 2; write beta 0 1; switch",
 		// A verdict can't know of a deletion just before it, however long the switch then takes to be refused.
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
 		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.
