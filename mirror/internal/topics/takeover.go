@@ -138,7 +138,9 @@ func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 	parts := []*ledger.Partition{theirs.Partition(topic, 0)}
 	if parts[0] == nil { // their copy may just have been deleted, so the other topics tell whose source this cluster is
 		parts = theirs.All()
-		if ours && s.o.Kin != nil { // this wave's fronts show the source, wherever the other waves are
+		// A peer has no front of its own, so only the source's ledger says where the wave is.
+		moved := theirs.Fronted(s.o.Name, now) && theirs.Clients(s.o.Name).Here
+		if (ours || moved) && s.o.Kin != nil { // this wave's fronts show the source, wherever the other waves are
 			parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool {
 				return p.Record != nil && p.Record.Mirror != s.o.Name && s.o.Kin(p.Record.Mirror)
 			})

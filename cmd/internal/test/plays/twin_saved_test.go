@@ -227,6 +227,8 @@ func savedTwinHistories() []string {
 		"peer slow: create beta 2; write beta 0 9; write beta 0 9; config beta retention.bytes=1000000000; delete beta; commit queue beta 1 8; switch; start gamma; create beta 2; write beta 0 1; switch",
 		// So it did while the earlier topic's copy was still being set up.
 		"peer slow @8: create beta 2; write beta 0 9; write beta 0 9; config beta retention.bytes=1000000000; delete beta; commit queue beta 1 8; switch; start gamma; create beta 2; write beta 0 1; switch",
+		// A peer that was killed while it created a moved wave's new topic left it alone for ever, because another wave had not moved.
+		"peer waves: create beta 2; create alpha 1; write alpha 0 4; transact beta 1 1; switch; switch; delete-offset billing-queue alpha 0; create gamma 1; kill peer; as billing; write alpha 0 9; write alpha 0 1; trim beta 1 3; check; write beta 1 8; back; as tools; write beta 0 1; as tools; direct-delete beta; switch",
 		// A verdict can't know of a deletion just before it, however long the switch then takes to be refused.
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
 		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.
