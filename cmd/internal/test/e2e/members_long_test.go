@@ -7,12 +7,14 @@ package e2e_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -43,7 +45,7 @@ func newRunningGroups(t *testing.T, address string) *runningGroups {
 
 // join starts a member of a group that reads the topic "in". With byHand it commits after each poll.
 func (g *runningGroups) join(ctx context.Context, group string, byHand bool, opts ...kgo.Opt) *kgo.Client {
-	cl := groupClient(g.t, g.address, append(opts, kgo.ConsumerGroup(group), kgo.ConsumeTopics("in"),
+	cl := groupClient(g.t, g.address, append(opts, kgo.ConsumerGroup(group), kgo.ConsumeTopics("in"), kgo.Dialer(dialUntilItListens),
 		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { g.assigned.Add(1) }))...)
 	g.polling.Go(func() {
 		for fetches := cl.PollFetches(ctx); !fetches.IsClientClosed() && ctx.Err() == nil; fetches = cl.PollFetches(ctx) {
@@ -58,6 +60,19 @@ func (g *runningGroups) join(ctx context.Context, group string, byHand bool, opt
 		}
 	})
 	return cl
+}
+
+// dialUntilItListens bridges the restart of the only instance. franz-go would join again after about a second in which it reaches
+// no address, as it does when a cluster's only broker restarts.
+func dialUntilItListens(ctx context.Context, kind, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	for {
+		conn, err := new(net.Dialer).DialContext(ctx, kind, address)
+		if !errors.Is(err, syscall.ECONNREFUSED) || !backoff.Sleep(ctx, 50*time.Millisecond) {
+			return conn, err
+		}
+	}
 }
 
 // upgradable is a program that can be replaced at the same address.
