@@ -330,7 +330,7 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 		}
 	}
 	if len(skips) > 0 {
-		a.Warnings = append(a.Warnings, skipWarning(a.m.Mirror, skips))
+		a.Warnings = append(a.Warnings, skipWarning(a.m.Mirror, a.s.Way().To, skips))
 	}
 	if len(apart) > 0 {
 		a.Warnings = append(a.Warnings, "the offsets of group "+switchover.Some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
@@ -344,15 +344,20 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// skipWarning names the groups that stand ahead here, by the number of records that each would skip.
-func skipWarning(mirror string, skips map[string]int64) string {
+// skipWarning names the groups that stand ahead here, by the number of records that each would skip. cluster is this one's name, if
+// it has one. The command needs that, because at two sites it would act on the cluster that the clients have left.
+func skipWarning(mirror, cluster string, skips map[string]int64) string {
 	groups, records := slices.Sorted(maps.Keys(skips)), int64(0)
 	names := make([]string, len(groups))
 	for i, group := range groups {
 		names[i], records = problem.Name(group, 200), records+skips[group]
 	}
+	rewind := groupreport.RewindCommand(mirror, groups)
+	if cluster != "" {
+		rewind = rewind.With("--cluster", cluster)
+	}
 	return fmt.Sprintf("group %s %s, because clients had committed further on this side; until its consumers have joined, %s sets it back",
-		switchover.Some(names), groupreport.WouldSkip(records), groupreport.RewindCommand(mirror, groups).Hint())
+		switchover.Some(names), groupreport.WouldSkip(records), rewind.Hint())
 }
 
 // takenOrComplete returns the partitions that will take the clients' writes.
