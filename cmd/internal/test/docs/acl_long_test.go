@@ -125,7 +125,9 @@ func TestASwitchWithTheLeastRightsExceptsHiddenTopics(t *testing.T) {
 	t.Cleanup(binary.Remove)
 	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Front: true, Source: src, Destination: dst, Include: []string{".*"}, Mirror: []string{"groups: {include: [rights-group]}"}})
 	l.WaitCaughtUp(ctx, "rights", 1)
-	require.Contains(t, l.Switch(ctx, "--json"), "Nothing is missing but what the mirror leaves out: any topic that Lockstep's user may not describe.")
+	report := l.Switch(ctx, "--json")
+	require.Contains(t, report, "topic hidden is not mirrored, because Lockstep's user may not describe it")
+	require.NotContains(t, report, "Nothing is missing")
 }
 
 // authorizing starts two clusters that are open until they get an ACL.
