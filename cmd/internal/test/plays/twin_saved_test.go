@@ -229,6 +229,10 @@ func savedTwinHistories() []string {
 		"peer slow @8: create beta 2; write beta 0 9; write beta 0 9; config beta retention.bytes=1000000000; delete beta; commit queue beta 1 8; switch; start gamma; create beta 2; write beta 0 1; switch",
 		// A peer that was killed while it created a moved wave's new topic left it alone for ever, because another wave had not moved.
 		"peer waves: create beta 2; create alpha 1; write alpha 0 4; transact beta 1 1; switch; switch; delete-offset billing-queue alpha 0; create gamma 1; kill peer; as billing; write alpha 0 9; write alpha 0 1; trim beta 1 3; check; write beta 1 8; back; as tools; write beta 0 1; as tools; direct-delete beta; switch",
+		// At two sites, the rewind that a switch suggests went to the cluster that the clients had left, and said that all was in step.
+		"peer sites: create alpha 1; write alpha 0 7; crash-switch peer 0; reset odd alpha 0 5; settle; stray-commit odd alpha 0 10; switch",
+		// After a loss, a share group's start at a marker is shown behind it.
+		": create beta 1; transact beta 0 3; commit queue beta 0 3; settle; lose",
 		// A verdict can't know of a deletion just before it, however long the switch then takes to be refused.
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
 		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.

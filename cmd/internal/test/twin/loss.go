@@ -175,7 +175,12 @@ func (r *run) judgeGroups(c *comparison, unseen map[string]change, v verdict) {
 			was, had := m.offsets[k]
 			// The copy lacks the markers at its end, and an offset waits below them until the stop.
 			next := slices.IndexFunc(p.records, func(r oracle.Rec) bool { return r.Offset >= got })
-			return had == has && (!had || got <= max(was, p.start) && (next < 0 || p.records[next].Offset >= was))
+			highest := max(was, p.start)
+			// A share group's start in a hole is shown at the next record.
+			if isShare(k.group) && got <= p.end && !p.hasRecords(highest, got) {
+				highest = max(highest, got)
+			}
+			return had == has && (!had || got <= highest && (next < 0 || p.records[next].Offset >= was))
 		}) {
 			c.differ("a group is outside the verdict", "%v is at %d (has an offset: %t), and should be at %d\n%s", k, got, has, c.want.offsets[k], v.Text)
 		}
