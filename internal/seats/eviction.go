@@ -20,6 +20,9 @@ const (
 	// Lockstep invents no offset for it. The log's end would skip a slow reader's backlog, and the position of its last Fetch
 	// would skip its buffer. Either would also change where a reader with `earliest` begins after a restart.
 	Skips Fate = iota
+	// Rewinds is for such a group of Kafka Streams. It commits no offset for a partition that has never had a record, whatever
+	// its operator does, and by default it begins at the earliest record.
+	Rewinds
 	Repeats
 	Redelivers // a share group
 	Rejoins    // a group that reads no partitions, such as Connect's workers
@@ -28,6 +31,7 @@ const (
 func (f Fate) String() string {
 	return [...]string{
 		Skips:      "join again, and may skip records in the partitions for which they have committed no offset",
+		Rewinds:    "join again, and read again what they have not committed; with auto.offset.reset=latest, they may skip records in idle partitions",
 		Repeats:    "join again, and read again what they have not committed",
 		Redelivers: "join again, and may get records again",
 		Rejoins:    "join again",
@@ -55,6 +59,9 @@ func RejoinsByHabit(g Group) bool {
 		return strings.Contains(m.ClientID, "segmentio/kafka-go")
 	})
 }
+
+// OfStreams recognises a classic group of Kafka Streams by its assignor.
+func OfStreams(g Group) bool { return g.Protocol == "stream" }
 
 // SkipRemedy keeps a group from skipping.
 const SkipRemedy = "let them commit an offset for each of their partitions"

@@ -70,18 +70,23 @@ func (s Source) fates(ctx context.Context, groups []regroup.Group) (map[string]s
 	})
 	fates := map[string]seats.Fate{}
 	for _, g := range groups {
-		switch {
-		case g.Kind == regroup.Share:
-			fates[g.Name] = seats.Redelivers
-		case !g.Consumes():
-			fates[g.Name] = seats.Rejoins
-		case lacking[g.Name]:
-			fates[g.Name] = seats.Skips
-		default:
-			fates[g.Name] = seats.Repeats
-		}
+		fates[g.Name] = fateOf(g, lacking[g.Name])
 	}
 	return fates, err
+}
+
+func fateOf(g regroup.Group, lacksOffset bool) seats.Fate {
+	switch {
+	case g.Kind == regroup.Share:
+		return seats.Redelivers
+	case !g.Consumes():
+		return seats.Rejoins
+	case !lacksOffset:
+		return seats.Repeats
+	case g.Kind == regroup.Streams, seats.OfStreams(g.Classic):
+		return seats.Rewinds
+	}
+	return seats.Skips
 }
 
 // Forecast says what a switch would do to the running groups.
