@@ -19,7 +19,7 @@ func (n *Note) Scope() Scope {
 		return PerMirror
 	case "clients", "needs", "status-details", "status-refused", "status-report", "uses", "zero-loss-bound", "zero-loss-overdue":
 		return PerInstance
-	case "client-deleted", "drill", "drill-end", "seats-doubt", "seats-vacant", "stop-order", "stop-progress", "stop-topics":
+	case "client-deleted", "drill", "drill-end", "group-timeouts", "seats-doubt", "seats-vacant", "stop-order", "stop-progress", "stop-topics":
 		return PerTask
 	case "status-events", "try-logins":
 		return PerCluster

@@ -4,7 +4,7 @@
 // planned switch, Lockstep joins the group there once for each member, and gives each such seat that member's assignment. From then
 // on, proxies put the seat's id and generation into the member's requests. A classic member learns that id at its next rebalance.
 //
-//   - roll.go keeps what fronts hear of the members, because DescribeGroups tells too little.
+//   - roll.go keeps what fronts hear of the members, because DescribeGroups tells too little. timeouts.go picks what of that is stored.
 //   - plan.go decides which seats a classic group needs, and consumer.go does so for the consumer protocol (KIP-848).
 //   - chart.go says which seat a request is for, and request.go changes the request. heartbeat.go adds what that protocol needs.
 //   - eviction.go tells what happens to a group that gets no seats.

@@ -97,7 +97,7 @@ func Unfit(g ConsumerGroup) string {
 var ErrRevoking = errors.New("it is rebalancing, and it is not known who still reads some of its partitions")
 
 // NewConsumerPlan is like [NewPlan], for a group that is not [Unfit].
-func NewConsumerPlan(g ConsumerGroup, heard Heard, came *Chart, earlier *Plan) (*Plan, error) {
+func NewConsumerPlan(g ConsumerGroup, heard Heard, stored Timeouts, came *Chart, earlier *Plan) (*Plan, error) {
 	if !slices.ContainsFunc(g.Members, func(m consumer) bool {
 		_, sighted := heard[memberKey{g.Group, m.MemberID}]
 		return sighted || came.Seat(m.MemberID) != nil
@@ -131,7 +131,7 @@ func NewConsumerPlan(g ConsumerGroup, heard Heard, came *Chart, earlier *Plan) (
 			Metadata: (&kmsg.ConsumerMemberMetadata{Topics: u.members[i].topics}).AppendTo(nil), Assignment: holds[i].assignment(),
 		})
 	}
-	p.fillTerms()
+	p.fillTerms(stored)
 	return p, nil
 }
 

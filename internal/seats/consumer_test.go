@@ -28,7 +28,7 @@ func heardOfA() Heard { return Heard{{"g", "a"}: {}} }
 
 func planFor(t *testing.T, g ConsumerGroup, came *Chart, earlier *Plan) *Plan {
 	t.Helper()
-	p, err := NewConsumerPlan(g, heardOfA(), came, earlier)
+	p, err := NewConsumerPlan(g, heardOfA(), Timeouts{}, came, earlier)
 	require.NoError(t, err)
 	return p
 }
@@ -45,7 +45,7 @@ func TestW45ASeatHasWhatItsClientMayStillRead(t *testing.T) {
 			planFor(t, groupAt("Stable", 3, consumerOf("a", 3, "01", "01")), nil, nil),
 			planFor(t, groupAt("Reconciling", 4, consumerOf("a", 4, "01", "012")), nil, nil),
 		} {
-			_, err := NewConsumerPlan(g, heardOfA(), nil, earlier)
+			_, err := NewConsumerPlan(g, heardOfA(), Timeouts{}, nil, earlier)
 			require.ErrorIs(t, err, ErrRevoking)
 		}
 	}
@@ -83,7 +83,7 @@ func TestASettledMemberKeepsItsTimeoutAndGetsNoError(t *testing.T) {
 	_, s := q.Answer((&kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 7}).AppendTo(nil), false)
 	heard := Heard{}
 	heard.Add(*s)
-	p, err := NewConsumerPlan(groupAt("Stable", 7, consumerOf("a", 7, "0", "0")), heard, nil, nil)
+	p, err := NewConsumerPlan(groupAt("Stable", 7, consumerOf("a", 7, "0", "0")), heard, Timeouts{}, nil, nil)
 	require.NoError(t, err)
 	c := p.Chart([]string{"x"}, 2)
 	for _, plan := range []*Plan{p, planFor(t, groupAt("Stable", 2, consumerOf("x", 2, "0", "0")), &c, nil)} {

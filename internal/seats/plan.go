@@ -43,9 +43,6 @@ var (
 	ErrUnsettled = errors.New("it is rebalancing, and no front has seen its members join")
 )
 
-// These are the defaults of Java and librdkafka. A seat has them until its client joins again, if no front has seen a JoinGroup.
-const usualSessionMillis, usualRebalanceMillis = 45_000, 300_000
-
 // marker begins the name of a made-up protocol, which each seat lists last. A coordinator rebalances if a member joins with other
 // protocols than before. So a client's JoinGroup is never answered with its seat's generation, whether or not that seat leads.
 const marker = "lockstep-"
@@ -53,7 +50,7 @@ const marker = "lockstep-"
 // NewPlan gives each member a seat. So does a new coordinator after an election, at which a dead member gets another session too.
 //
 // came has the seats that the group has got on its present cluster, and earlier is its previous plan. Both may be nil.
-func NewPlan(g Group, heard Heard, came *Chart, earlier *Plan) (*Plan, error) {
+func NewPlan(g Group, heard Heard, stored Timeouts, came *Chart, earlier *Plan) (*Plan, error) {
 	p := &Plan{Group: g.Group, Type: g.ProtocolType, Protocol: g.Protocol, Rebalancing: !Stable(g)}
 	members := slices.SortedFunc(slices.Values(g.Members), func(a, b kmsg.DescribeGroupsResponseGroupMember) int { return cmp.Compare(a.MemberID, b.MemberID) })
 	leaders := map[string]int32{} // the newest generation that each is known to have led
@@ -77,7 +74,7 @@ func NewPlan(g Group, heard Heard, came *Chart, earlier *Plan) (*Plan, error) {
 	for _, m := range members {
 		p.Members = append(p.Members, p.member(m, heard, came))
 	}
-	p.fillTerms()
+	p.fillTerms(stored)
 	if p.Rebalancing {
 		if err := p.fillHidden(earlier); err != nil {
 			return nil, err
@@ -112,14 +109,17 @@ func (p *Plan) member(d kmsg.DescribeGroupsResponseGroupMember, heard Heard, cam
 	return m
 }
 
-// fillTerms gives the members whose JoinGroup is not known the terms of another, because most groups run one program.
-func (p *Plan) fillTerms() {
+// fillTerms gives the members whose JoinGroup is not known the terms of another, because most groups run one program. Their
+// timeouts are at least the group's stored ones.
+func (p *Plan) fillTerms(stored Timeouts) {
 	usual := Terms{SessionMillis: usualSessionMillis, RebalanceMillis: usualRebalanceMillis}
 	if i := slices.IndexFunc(p.Members, func(m Member) bool { return m.Protocols != nil }); i >= 0 {
 		usual = p.Members[i].Terms
 	} else if p.Protocol != "" {
 		usual.Protocols = []string{p.Protocol}
 	}
+	usual.SessionMillis = max(usual.SessionMillis, stored.SessionMillis)
+	usual.RebalanceMillis = max(usual.RebalanceMillis, stored.RebalanceMillis)
 	for i := range p.Members {
 		if p.Members[i].Protocols == nil {
 			p.Members[i].Terms = usual

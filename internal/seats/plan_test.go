@@ -33,29 +33,29 @@ func heardOf(all ...Sighting) Heard {
 func TestSeatsAreLikeTheirMembers(t *testing.T) {
 	terms := Terms{10_000, 60_000, []string{"range", "sticky"}}
 	heard := heardOf(Sighting{Name: Name{"a", 6}}, Sighting{Name: Name{"a", 5}, Terms: terms, Leader: "b"}, Sighting{Name: Name{"gone", 90}})
-	p, err := NewPlan(groupOf("Stable", "a", "b"), heard, nil, nil)
+	p, err := NewPlan(groupOf("Stable", "a", "b"), heard, Timeouts{}, nil, nil)
 	require.NoError(t, err)
 	require.Equal(t, Chart{Generation: 3, Seats: []Seat{{"B", []Name{{"b", 6}}, terms}, {"A", []Name{{"a", 6}}, terms}}}, p.Chart([]string{"B", "A"}, 3))
 	wish := []byte("wish of a")
 	require.Equal(t, []kmsg.JoinGroupRequestProtocol{{Name: "sticky", Metadata: wish}, {Name: "range", Metadata: wish}, {Name: "lockstep-0"}}, p.Join(1, "", 0).Protocols)
 	require.Equal(t, kmsg.SyncGroupRequestGroupAssignment{MemberID: "A", MemberAssignment: []byte("lot of a")}, p.Sync(0, []string{"B", "A"}, 3).GroupAssignment[1])
-	again, err := NewPlan(groupOf("Stable", "b", "a"), heard, nil, p)
+	again, err := NewPlan(groupOf("Stable", "b", "a"), heard, Timeouts{}, nil, p)
 	require.NoError(t, err)
 	require.True(t, p.Equal(again))
 }
 
 func TestPlansAfterARestartOfTheFronts(t *testing.T) {
-	_, err := NewPlan(groupOf("Stable", "a", "b"), Heard{}, nil, nil)
+	_, err := NewPlan(groupOf("Stable", "a", "b"), Heard{}, Timeouts{}, nil, nil)
 	require.ErrorIs(t, err, ErrUnheard)
 	beat := heardOf(Sighting{Name: Name{"b", 6}})
-	_, err = NewPlan(groupOf("PreparingRebalance", "a", "b"), beat, nil, nil)
+	_, err = NewPlan(groupOf("PreparingRebalance", "a", "b"), beat, Timeouts{}, nil, nil)
 	require.ErrorIs(t, err, ErrUnsettled)
-	p, err := NewPlan(groupOf("Stable", "a", "b"), beat, nil, nil)
+	p, err := NewPlan(groupOf("Stable", "a", "b"), beat, Timeouts{}, nil, nil)
 	require.NoError(t, err)
 	require.True(t, p.Leaderless)
 	require.EqualValues(t, usualSessionMillis, p.Join(0, "", 0).SessionTimeoutMillis)
 
-	p, err = NewPlan(groupOf("PreparingRebalance", "a", "b", "c"), beat, nil, p)
+	p, err = NewPlan(groupOf("PreparingRebalance", "a", "b", "c"), beat, Timeouts{}, nil, p)
 	require.NoError(t, err)
 	require.Len(t, p.Members, 4)
 	require.Len(t, p.Chart([]string{"A", "B", "C", "extra"}, 2).Seats, 3)
@@ -66,7 +66,7 @@ func TestAClientKeepsItsFirstNameThroughManySwitches(t *testing.T) {
 	var came *Chart
 	ids, heard := []string{"a", "b"}, heardOf(Sighting{Name: Name{"a", 50}, Terms: Terms{Protocols: []string{"sticky"}}, Leader: "a"})
 	move := func(n int32) {
-		p, err := NewPlan(groupOf("Stable", ids...), heard, came, nil)
+		p, err := NewPlan(groupOf("Stable", ids...), heard, Timeouts{}, came, nil)
 		require.NoError(t, err)
 		ids, heard = []string{fmt.Sprint("z", n), fmt.Sprint("y", n)}, Heard{}
 		came = new(p.Chart(ids, n))

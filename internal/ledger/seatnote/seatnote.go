@@ -45,9 +45,12 @@ type Group struct {
 }
 
 // Of returns the subject of a group's notes.
-func Of(group string) ledger.Subject[Group] {
-	digest := sha256.Sum256([]byte(group))
-	return GroupNote.With(hex.EncodeToString(digest[:16]))
+func Of(group string) ledger.Subject[Group] { return GroupNote.With(digest(group)) }
+
+// digest stands for a group in a note's key, because its name may be of any length.
+func digest(group string) string {
+	sum := sha256.Sum256([]byte(group))
+	return hex.EncodeToString(sum[:16])
 }
 
 // Note makes the note.

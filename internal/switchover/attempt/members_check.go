@@ -103,8 +103,34 @@ func (s *leader) keepSeatsTidy(ctx context.Context) {
 		if s.clearSeats(ctx); time.Since(swept) >= sweepEvery {
 			try, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 			_ = s.seatCluster().Sweep(try) // a note that stays does no harm
+			_ = s.seatCluster().SweepTimeouts(try)
 			cancel()
 			swept = time.Now()
+		}
+	}
+}
+
+// keepTimeouts stores the long timeouts with which members join through this instance. It also looks again without news, because
+// another instance may have overwritten or removed a note meanwhile.
+func (s *leader) keepTimeouts(ctx context.Context) {
+	var version int64
+	var looked time.Time
+	for backoff.Sleep(ctx, switchover.RetryPause) {
+		front := s.Front(s.Whole)
+		if front == nil || !s.View.Fresh() {
+			continue
+		}
+		roll := front.Members(s.Cluster.Side())
+		news := roll.Version()
+		if news == version && time.Since(looked) < sweepEvery {
+			continue
+		}
+		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+		err := s.seatCluster().StoreTimeouts(try, roll.Timeouts(time.Now()))
+		cancel()
+		if err == nil { // otherwise the next round tries again
+			version = news
+			looked = time.Now()
 		}
 	}
 }

@@ -119,6 +119,9 @@ func (s *leader) lead(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { s.serveWanted(ctx) })
 	wg.Go(func() { s.keepSeatsTidy(ctx) })
+	if s.obeyed() != s { // only an installation at two sites makes seats
+		wg.Go(func() { s.keepTimeouts(ctx) })
+	}
 	if s.counter != nil {
 		wg.Go(func() { s.counter.Answer(ctx) })
 	}

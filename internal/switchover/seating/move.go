@@ -4,6 +4,7 @@
 //     vacant.go keeps them alive and commits through them. upgrade.go gives them the consumer protocol, where their clients have it.
 //   - forecast.go finds the groups that would move without their members.
 //   - clear.go removes seats and notes that nobody needs any more.
+//   - timeouts.go stores the groups' long timeouts, which their seats need after a restart of all instances.
 package seating
 
 import (
@@ -189,10 +190,12 @@ func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats
 }
 
 func (m *Move) planOf(g regroup.Group, earlier *seats.Plan) (*seats.Plan, error) {
+	stored := m.From.Book.Timeouts(g.Name)
+	came := m.From.Book.Chart(g.Name)
 	if g.Kind == regroup.Consumer {
-		return seats.NewConsumerPlan(g.Consumer, m.heard, m.From.Book.Chart(g.Name), earlier)
+		return seats.NewConsumerPlan(g.Consumer, m.heard, stored, came, earlier)
 	}
-	return seats.NewPlan(g.Classic, m.heard, m.From.Book.Chart(g.Name), earlier)
+	return seats.NewPlan(g.Classic, m.heard, stored, came, earlier)
 }
 
 // pass says how the seats follow the plans.

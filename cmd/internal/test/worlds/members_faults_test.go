@@ -118,12 +118,15 @@ func TestAnAttemptThatIsGivenUpLeavesNoSeats(t *testing.T) {
 }
 
 // seatNotes returns the keys of a ledger's notes about seats.
-func (a *audience) seatNotes(c *world.Cluster) map[string]bool {
+func (a *audience) seatNotes(c *world.Cluster) map[string]bool { return a.notesOf(c, "seats") }
+
+// notesOf returns the keys of the notes in a cluster's ledger whose subject begins with a word.
+func (a *audience) notesOf(c *world.Cluster, subject string) map[string]bool {
 	cl, keys := a.Connect("auditor", c.Addr(0), kgo.ConsumeTopics(ledger.Topic)), map[string]bool{}
 	defer cl.Close()
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		for r := range cl.PollFetches(a.ctx).RecordsAll() {
-			if delete(keys, string(r.Key)); r.Value != nil && strings.HasPrefix(string(r.Key), "n//seats") {
+			if delete(keys, string(r.Key)); r.Value != nil && strings.HasPrefix(string(r.Key), "n//"+subject) {
 				keys[string(r.Key)] = true
 			}
 		}

@@ -353,3 +353,20 @@ func TestASeatWaitsForAClientWithAShortSession(t *testing.T) {
 		require.Zero(a, a.members(a.Destination, "g"), "the seat of a client that never comes must expire")
 	})
 }
+
+func TestSeatsHaveLongTimeoutsAfterARestartOfEveryInstance(t *testing.T) {
+	withAudience(t, estate.WithWaves(), func(a *audience) {
+		a.join("usual", "a")
+		a.join("patient", "a", kgo.SessionTimeout(5*time.Minute), kgo.HeartbeatInterval(2*time.Minute))
+		time.Sleep(10 * time.Second)
+		a.join("patient", "b", kgo.SessionTimeout(5*time.Minute))
+		time.Sleep(5 * time.Minute) // the slow member hears of the other, and hands a partition over
+		require.Len(a, a.notesOf(a.Source, "group-timeouts"), 1, "a group with the usual timeouts needs no note")
+		a.unnoticed(func() {
+			a.restartAll()
+			a.moveTo("new")
+			time.Sleep(3 * time.Minute)
+		})
+		require.Empty(a, a.notesOf(a.Source, "group-timeouts"), "the group has no members there")
+	})
+}
