@@ -16,7 +16,8 @@
 //     a front behind the same listeners, and front_refused.go keeps who was on the wrong cluster.
 //     front_throttle.go keeps the requests of a client that is over its quota. touched.go tells a switch which topics were written.
 //     front_needs.go notes what its clients rely on, and front_trials.go tries their logins at the other cluster.
-//   - members.go translates the members of groups that have moved, and notes who is a member.
+//   - members.go translates the members of groups that have moved, and notes who is a member. members_failover.go
+//     spares those that a failover has evicted.
 //   - held.go keeps answers back until the other cluster has what they tell of. internal/held reads them, and
 //     held_request.go has what that needs of their requests.
 //   - wake.go closes an idle connection of a librdkafka producer that hangs.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
@@ -36,6 +37,8 @@ type visit struct {
 	beats, works bool
 	// restless says that a timer runs, and impatient that it has run out. See nextRoute.
 	restless, impatient bool
+	evicted             seats.Connection
+	toldDropped         bool // the log says that its commits are dropped
 	departure
 }
 

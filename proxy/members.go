@@ -38,7 +38,15 @@ func (s *session) movesMembers() bool { return s.front != nil && s.front.twin !=
 
 // needsMember reports whether a request must be buffered for seatMember.
 func (s *session) needsMember(h requestHead) bool {
-	return !s.visit.beatHeld.IsZero() || seats.NamesMember(h.key, h.version) && s.listener.inner == nil && (s.movesMembers() && seats.KeepsMember(h.key) || s.route.seats.Any())
+	switch {
+	case !s.visit.beatHeld.IsZero():
+		return true
+	case !seats.NamesMember(h.key, h.version), s.listener.inner != nil:
+		return false
+	case s.movesMembers() && seats.KeepsMember(h.key):
+		return true
+	}
+	return s.route.seats.Any() || s.expectsEvicted()
 }
 
 // seatMember puts a member's seat into a whole request, and notes what the answer tells of the member.
@@ -55,16 +63,17 @@ func (s *session) seatMember(x *exchange) {
 	if translated := q.Translate(r.seats.Chart(q.Group), body); translated != nil {
 		x.replace(translated)
 	}
-	if !q.NeedsAnswer() {
-		return
+	if q.NeedsAnswer() {
+		x.amend = x.amend.Then(func(answer []byte) ([]byte, error) {
+			answer, heard := q.Answer(answer, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
+			if heard != nil {
+				r.roll.Note(*heard, time.Now())
+				s.visit.evicted.Accepted(heard)
+			}
+			return answer, nil
+		})
 	}
-	x.amend = x.amend.Then(func(answer []byte) ([]byte, error) {
-		answer, heard := q.Answer(answer, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
-		if heard != nil {
-			r.roll.Note(*heard, time.Now())
-		}
-		return answer, nil
-	})
+	s.spareEvicted(x, q, body)
 }
 
 // readSeats lets the members on a new route wait until its ledger has been read to the end. The seats lie in another ledger

@@ -11,13 +11,14 @@ import (
 // metrics are the numbers of the proxy. No label comes from a client: topics
 // are mirror topics, and the rest is fixed.
 type metrics struct {
-	closed       [numReasons]prometheus.Counter
-	clientIn     prometheus.Counter
-	clientOut    prometheus.Counter
-	upstreamIn   prometheus.Counter
-	upstreamOut  prometheus.Counter
-	dialFailures prometheus.Counter
-	handlers     virtual.Counters
+	closed         [numReasons]prometheus.Counter
+	clientIn       prometheus.Counter
+	clientOut      prometheus.Counter
+	upstreamIn     prometheus.Counter
+	upstreamOut    prometheus.Counter
+	dialFailures   prometheus.Counter
+	droppedCommits prometheus.Counter
+	handlers       virtual.Counters
 }
 
 // newMetrics registers with reg unless it is nil.
@@ -41,6 +42,10 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	m.dialFailures = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "lockstep_broker_dial_failures_total",
 		Help: "Failed attempts to connect a client to a broker.",
+	})
+	m.droppedCommits = prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "lockstep_dropped_commits_total",
+		Help: "Commits of members that a failover has evicted, which were acknowledged and not stored.",
 	})
 	hidden := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_hidden_batches_total",
@@ -101,7 +106,7 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	if reg == nil {
 		return m, nil
 	}
-	for _, c := range []prometheus.Collector{closed, bytes, m.dialFailures, hidden, alarms, refused, unsound, deadDup, blind, open, buffered, waiting, readable} {
+	for _, c := range []prometheus.Collector{closed, bytes, m.dialFailures, m.droppedCommits, hidden, alarms, refused, unsound, deadDup, blind, open, buffered, waiting, readable} {
 		if err := reg.Register(c); err != nil {
 			return nil, fmt.Errorf("register the proxy's metrics: %w", err)
 		}

@@ -144,6 +144,7 @@ type Proxy struct {
 	spawn    sync.Mutex     // orders background and end
 	open     atomic.Int64   // client connections
 	visitors visitors
+	dropped  [2]droppedCommits // by side
 	uses     waves.Table
 	needs    *needs.Table
 	users    *users.Files

@@ -15,7 +15,7 @@ func (n *Note) Scope() Scope {
 		return PerOriginal
 	case "fate":
 		return AfterTopic
-	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "groups-skipping", "rate-limit", "rate-use", "return-ends", "source-loss", "switch-along", "switch-drained", "switch-ends", "switch-report", "switch-stayed", "txn-latest", "watch", "wave", "zero-loss", "zero-loss-lasting", "zero-loss-lift":
+	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "groups-skipping", "rate-limit", "rate-use", "return-ends", "source-loss", "switch-along", "switch-drained", "switch-ends", "switch-failover", "switch-report", "switch-stayed", "txn-latest", "watch", "wave", "zero-loss", "zero-loss-lasting", "zero-loss-lift":
 		return PerMirror
 	case "clients", "needs", "status-details", "status-refused", "status-report", "uses", "zero-loss-bound", "zero-loss-overdue":
 		return PerInstance

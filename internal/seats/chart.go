@@ -8,6 +8,7 @@
 //   - plan.go decides which seats a classic group needs, and consumer.go does so for the consumer protocol (KIP-848).
 //   - chart.go says which seat a request is for, and request.go changes the request. heartbeat.go adds what that protocol needs.
 //   - eviction.go tells what happens to a group that gets no seats.
+//   - failover.go has the rules for the members that a failover evicts, and library.go says to which clients they apply.
 package seats
 
 import (
@@ -67,25 +68,35 @@ func (c *Chart) Replaces(id string) bool {
 	return c != nil && slices.ContainsFunc(c.Seats, func(s Seat) bool { return len(s.Names) > 0 && s.Names[0].ID == id })
 }
 
+// standing compares a client's generation with the one for which its seat was made.
+type standing uint8
+
+const (
+	level standing = iota
+	behind
+	// A client may be ahead of its seat, because a JoinGroup that has passed before the fence can be answered at any time. It is no
+	// zombie then, so it may commit. But the seat lacks the assignment of that generation.
+	ahead
+)
+
 // translate returns the name under which the coordinator knows a client.
-//
-// A client may be ahead of its seat, because a JoinGroup that has passed before the fence can be answered at any time. It is no
-// zombie then, so it may commit. But the seat lacks the assignment of that generation.
-func (c *Chart) translate(client Name) (seat Name, ahead bool) {
+func (c *Chart) translate(client Name) (Name, standing) {
 	for i := range c.Seats {
 		for _, known := range c.Seats[i].Names {
 			switch {
 			case known.ID != client.ID:
 			case c.Base > 0 && client.Generation <= joinEpoch:
-				return Name{c.Seats[i].ID, client.Generation}, false
+				return Name{c.Seats[i].ID, client.Generation}, level
 			case c.Base > 0 && client.Generation > c.Base:
-				return Name{c.Seats[i].ID, client.Generation - c.Base}, false
+				return Name{c.Seats[i].ID, client.Generation - c.Base}, level
 			case client.Generation < known.Generation:
-				return Name{c.Seats[i].ID, fenced}, false
+				return Name{c.Seats[i].ID, fenced}, behind
+			case client.Generation > known.Generation:
+				return Name{c.Seats[i].ID, c.Generation}, ahead
 			default:
-				return Name{c.Seats[i].ID, c.Generation}, client.Generation > known.Generation
+				return Name{c.Seats[i].ID, c.Generation}, level
 			}
 		}
 	}
-	return client, false
+	return client, level
 }

@@ -6,6 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // consumerOf makes a member that has some partitions of the topic t, and is to get others. Each digit is one.
@@ -120,6 +122,9 @@ func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
 			for i, q := range consumerRequestsOf(Name{"a", client}) {
 				eachVersion(q, func(v int16) {
 					want := consumerRequestsOf(Name{c.Seats[0].ID, seat})[i]
+					if seat == fenced && q.Key() != protocol.KeyTxnOffsetCommit { // the client has only missed an answer
+						want = consumerRequestsOf(Name{c.Seats[0].ID, c.Generation})[i]
+					}
 					want.SetVersion(v)
 					_, got := pass(c, q)
 					require.Equal(t, want.AppendTo(nil), got, "%T v%d with epoch %d", q, v, client)
@@ -130,19 +135,23 @@ func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
 }
 
 func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
-	c := &Chart{Generation: 2, Base: 7, Unsettled: true, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
+	c := &Chart{Generation: 2, Base: 7, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
 	assigned := &kmsg.ConsumerGroupHeartbeatResponseAssignment{Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{{Partitions: []int32{1}}}}
 	accepted := kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 9, Assignment: assigned}
+	again := kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.NotCoordinator.Code, ErrorMessage: &kerr.NotCoordinator.Description}
 	for _, x := range []struct {
-		epoch int32
-		full  bool
-		want  kmsg.ConsumerGroupHeartbeatResponse
+		epoch           int32
+		full, unsettled bool
+		want            kmsg.ConsumerGroupHeartbeatResponse
 	}{
-		{7, true, accepted},
-		{9, false, accepted},
-		{7, false, kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.NotCoordinator.Code, ErrorMessage: &kerr.NotCoordinator.Description}},
-		{6, false, kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.FencedMemberEpoch.Code}},
+		{7, true, true, accepted},
+		{9, false, true, accepted},
+		{7, false, true, again},
+		{7, false, false, accepted},
+		{6, false, false, again}, // it has missed the answer that raised its epoch
+		{6, true, false, accepted},
 	} {
+		c.Unsettled = x.unsettled
 		beat := fullBeat(Name{"a", x.epoch})
 		if !x.full {
 			beat.Topics = nil

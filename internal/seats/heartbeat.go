@@ -24,7 +24,9 @@ func (q *Request) readHeartbeat(r *reader) {
 	}
 	regex := q.version >= 1 && r.CompactNullableBytes() != nil
 	r.text() // the assignor
-	if q.partial = timeout == -1 || topics < 0 && !regex || r.CompactArrayLen() < 0; timeout > 0 {
+	q.owned = r.CompactArrayLen()
+	q.partial = timeout == -1 || topics < 0 && !regex || q.owned < 0
+	if timeout > 0 {
 		q.terms = Terms{SessionMillis: usualSessionMillis, RebalanceMillis: timeout, Protocols: []string{beforeUpgrade}}
 	}
 }

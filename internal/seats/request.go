@@ -48,6 +48,7 @@ type Request struct {
 	static       bool
 	partial      bool              // it is a ConsumerGroupHeartbeat that leaves something out
 	repeat       bool              // the client must send a full one instead
+	owned        int32             // the topics in which such a heartbeat names partitions, or -1 if it leaves that out
 	base         int32             // see [Chart]
 	seat         Name              // as the coordinator gets it
 	rejoin       bool              // the client must not get its seat's assignment
@@ -97,7 +98,9 @@ func Read(key, version int16, body []byte) *Request {
 	if q.generationLast() {
 		q.Client.Generation = r.Int32()
 	}
-	switch q.to, q.seat = len(body)-len(r.Src), q.Client; key {
+	q.to = len(body) - len(r.Src)
+	q.seat = q.Client
+	switch key {
 	case protocol.KeyJoinGroup:
 		q.readProtocols(r)
 	case protocol.KeyConsumerGroupHeartbeat:
@@ -146,12 +149,29 @@ func (q *Request) Translate(c *Chart, body []byte) []byte {
 	if q.listsMembers() {
 		return q.translateLeaving(c, body)
 	}
-	if q.seat, q.rejoin = c.translate(q.Client); q.seat == q.Client {
+	var at standing
+	q.seat, at = c.translate(q.Client)
+	if q.seat == q.Client {
 		return q.findLeader(c, body)
 	}
-	if q.base = c.Base; c.Unsettled && q.partial && q.Client.Generation <= c.Base && q.seat.Generation == c.Generation {
-		q.seat.Generation, q.repeat = fenced, true
+	q.rejoin = at == ahead
+	q.base = c.Base
+	// In the consumer protocol, an id has only one client. One that is behind has missed an answer, which coordinators allow for.
+	// But a transaction may bring the epoch of a partition that the client has given up since.
+	missedAnswer := at == behind && c.Base > 0 && q.key != protocol.KeyTxnOffsetCommit
+	if missedAnswer {
+		q.seat.Generation = c.Generation
 	}
+	justCome := q.Client.Generation <= c.Base && q.seat.Generation == c.Generation
+	if q.partial && justCome && (c.Unsettled || missedAnswer) {
+		q.seat.Generation = fenced
+		q.repeat = true
+	}
+	return q.rewrite(body)
+}
+
+// rewrite returns the body with the name that the coordinator is to get.
+func (q *Request) rewrite(body []byte) []byte {
 	out := slices.Clone(body[:q.from])
 	if q.generationFirst() {
 		out = kbin.AppendInt32(out, q.seat.Generation)
@@ -218,8 +238,8 @@ func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
 		return q.answerHeartbeat(body)
 	}
 	r := &reader{kbin.Reader{Src: body}, q.flexible}
-	if q.version >= 2 || q.version == 1 && q.key != protocol.KeyJoinGroup {
-		r.Int32() // the throttle time
+	if q.hasThrottleTime() {
+		r.Int32()
 	}
 	codeAt := r.Src
 	switch code := r.Int16(); {
@@ -240,6 +260,17 @@ func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
 		}
 	}
 	return body, nil
+}
+
+// hasThrottleTime reports whether the answer to a request that [KeepsMember] begins with one.
+func (q *Request) hasThrottleTime() bool {
+	switch q.key {
+	case protocol.KeyConsumerGroupHeartbeat:
+		return true
+	case protocol.KeyJoinGroup:
+		return q.version >= 2
+	}
+	return q.version >= 1
 }
 
 func (q *Request) joined(r *reader) *Sighting {

@@ -158,8 +158,10 @@ func FuzzRequest(f *testing.F) {
 			require.NotNil(t, again)
 			require.Equal(t, fmt.Sprint(q.Group, q.seat.ID), fmt.Sprint(again.Group, again.Client.ID))
 		}
+		evicted, _, _ := q.Evict(Java, &Connection{}, body)
 		if q.NeedsAnswer() {
-			q.Answer(answer, true)
+			answer, _ = q.Answer(answer, true)
 		}
+		evicted.Answer(answer)
 	})
 }

@@ -125,6 +125,14 @@ func (r *Roll) Has(group, id string) bool {
 	return r.members[memberKey{group, id}] != nil
 }
 
+// HeardSince reports whether the cluster has accepted a member after some time.
+func (r *Roll) HeardSince(group, id string, since time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	m := r.members[memberKey{group, id}]
+	return m != nil && !m.heard.Before(since)
+}
+
 // News is what a roll has heard since some version.
 type News struct {
 	Sightings []Sighting // sorted

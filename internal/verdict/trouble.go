@@ -49,7 +49,7 @@ const (
 
 // OfClusterInUse reports whether a trouble matters in the half whose cluster has the clients. That its mirror stands still does not.
 func OfClusterInUse(t Trouble) bool {
-	return slices.Contains([]string{KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, needs.KindRefused}, t.Kind)
+	return slices.Contains([]string{KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused}, t.Kind)
 }
 
 // AwaitsFailback reports whether a trouble is about topics that are mirrored only after a failback.

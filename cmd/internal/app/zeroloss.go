@@ -52,10 +52,13 @@ func (h *half) protect(set *mirrors) {
 
 // ownFindings returns the troubles that only this instance can see.
 func (h *half) ownFindings() verdict.Findings {
+	var dropped verdict.Findings
+	count, last := h.proxy.DroppedCommits(h.cluster().Side())
+	dropped.AddDroppedCommits(count, last, time.Now())
 	if h.keeper == nil {
-		return slices.Concat(h.self.findings(), h.clients.Alone())
+		return slices.Concat(h.self.findings(), h.clients.Alone(), dropped)
 	}
-	return slices.Concat(h.self.findings(), h.keeper.Stalls())
+	return slices.Concat(h.self.findings(), h.keeper.Stalls(), dropped)
 }
 
 // lift is for both halves, because the clients may be on either cluster.

@@ -102,6 +102,10 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	if err := a.other.arm(ctx, a, p); err != nil {
 		return nil, switchover.Unavailable(err)
 	}
+	err = a.noteFailover(ctx)
+	if err != nil {
+		return nil, switchover.Unavailable(err)
+	}
 	a.report.Attempt, a.report.Outcome = a.st.Attempt, switchover.Running
 	if err := s.Store(ctx, r.Mirror, a.st); err != nil {
 		return nil, switchover.Unavailable(err)

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
@@ -26,6 +27,18 @@ const (
 	// heartbeat every 3 to 5 s.
 	hearLimit = 10 * time.Second
 )
+
+// noteFailover tells the fronts whether the attempt evicts the groups' members. It comes before the first state is stored.
+func (a *attempt) noteFailover(ctx context.Context) error {
+	mirror := a.m.Mirror
+	switch {
+	case a.req.Lost && a.staying == nil:
+		return a.s.Writer.PutNotes(ctx, seatnote.FailoverNote.New(mirror, seatnote.Failover{At: time.Now().UTC()}))
+	case !a.req.Lost && seatnote.FailoverNote.Find(a.s.View, mirror) != nil:
+		return a.s.Writer.PutNotes(ctx, seatnote.FailoverNote.Tombstone(mirror))
+	}
+	return nil
+}
 
 // keepSeats keeps them alive for as long as the attempt is undecided. Then it lets them wait for their clients, if those have moved.
 func (a *attempt) keepSeats(ctx, undecided context.Context) {

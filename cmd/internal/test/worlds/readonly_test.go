@@ -93,6 +93,7 @@ func TestAReadOnlyClusterIsLost(t *testing.T) {
 		s.inNames("switch --to standby --lost", "^Switched: the clients of dc1 are on standby")
 		s.write(cl, "afterwards")
 		require.Equal(s, s.written, s.read(standby))
+		require.NoError(s, s.commitAs(standby, javaClient, "evicted", 7), "members are spared without a second ledger too")
 	})
 }
 

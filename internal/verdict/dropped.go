@@ -1,0 +1,18 @@
+package verdict
+
+import "time"
+
+// KindDroppedCommits is the kind of the warning that fronts have acknowledged commits without storing them.
+const KindDroppedCommits = "dropped_commits"
+
+// AddDroppedCommits counts those of one instance, for as long as they are recent. last is when the newest came.
+func (fs *Findings) AddDroppedCommits(count int, last, now time.Time) {
+	if count == 0 || now.Sub(last) >= IncidentLife {
+		return
+	}
+	fs.join(Finding{Noun: "commit", Trouble: Trouble{
+		Kind: KindDroppedCommits, Count: count, Title: "acknowledged and not stored",
+		Cause:  "consumers sent them after the failover, before they had joined their groups again. They then went back to the copied offsets",
+		Remedy: "Nothing needs doing if these applications can process a record twice. The instances' logs name the groups.",
+	}})
+}
