@@ -7,7 +7,7 @@ import (
 )
 
 // FailoverNote holds when the failover began that has last brought a mirror's clients here. The next planned switch removes it.
-var FailoverNote = ledger.Declare[Failover]("switch-failover", ledger.PerMirror, "69d2c041").Loose()
+var FailoverNote = ledger.Declare[Failover]("switch-failover", ledger.PerMirror, "699c58e9").Loose()
 
 // Failover is stored before the attempt's first state, and in the same ledger partition. So no front opens without knowing it.
 type Failover struct {

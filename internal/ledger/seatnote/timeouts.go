@@ -7,7 +7,7 @@ import (
 
 // TimeoutsNote holds the timeouts of a group whose members have joined with long ones, until it has no members. Its id is a digest
 // of the group's name.
-var TimeoutsNote = ledger.Declare[GroupTimeouts]("group-timeouts", ledger.PerTask, "69d2c041").Loose()
+var TimeoutsNote = ledger.Declare[GroupTimeouts]("group-timeouts", ledger.PerTask, "b7fabf3c").Loose()
 
 // GroupTimeouts lies in the ledger of the cluster on which the members have joined.
 type GroupTimeouts struct {
