@@ -7,6 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
@@ -38,8 +39,7 @@ func (s *session) spareEvicted(x *exchange, q *seats.Request, body []byte) {
 	if r.roll.HeardSince(q.Group, q.SeatID(), r.moved) {
 		return
 	}
-	library := q.Library(s.software(), moved.IsStreams(x.hdr))
-	evicted, changed, applies := q.Evict(library, &s.visit.evicted, body)
+	evicted, changed, applies := q.Evict(s.library(x.hdr), &s.visit.evicted, body)
 	if !applies {
 		return
 	}
@@ -55,12 +55,11 @@ func (s *session) spareEvicted(x *exchange, q *seats.Request, body []byte) {
 	})
 }
 
-// software returns the name and version of the client's library, or "" if it has given none.
-func (s *session) software() string {
-	if s.visit.hearing == nil {
-		return ""
+func (s *session) library(hdr protocol.RequestHeader) seats.Library {
+	if s.visit.hearing == nil { // nothing has read its ApiVersions
+		return seats.Other
 	}
-	return s.visit.hearing.Library
+	return seats.LibraryOf(s.visit.hearing.Library, moved.IsStreams(hdr))
 }
 
 func (s *session) noteDropped(r *route, group string) {

@@ -60,8 +60,15 @@ func RejoinsByHabit(g Group) bool {
 	})
 }
 
-// OfStreams recognises a classic group of Kafka Streams by its assignor.
-func OfStreams(g Group) bool { return g.Protocol == "stream" }
+// StreamsClient is the word that Kafka Streams adds to any client id that it is given.
+const StreamsClient = "-StreamThread-"
+
+// OfStreams recognises a classic group of Kafka Streams. It goes by the client ids, because a rebalancing group names no assignor.
+func OfStreams(g Group) bool {
+	return slices.ContainsFunc(g.Members, func(m kmsg.DescribeGroupsResponseGroupMember) bool {
+		return strings.Contains(m.ClientID, StreamsClient)
+	})
+}
 
 // SkipRemedy keeps a group from skipping.
 const SkipRemedy = "let them commit an offset for each of their partitions"

@@ -58,7 +58,7 @@ func (q *Request) Evict(library Library, c *Connection, body []byte) (e Evicted,
 	if q.Client.ID == "" {
 		return e, nil, false
 	}
-	if !library.spared() || len(body) > mostDecoded {
+	if !library.rebalances() || len(body) > mostDecoded {
 		return e, nil, true
 	}
 	switch q.key {
@@ -155,7 +155,7 @@ func (e Evicted) Answer(body []byte) (_ []byte, dropped bool) {
 	}
 	e.noteRefusal()
 	switch {
-	case !e.library.spared():
+	case !e.library.rebalances():
 		return body, false
 	case e.q.key == protocol.KeyHeartbeat:
 		// After UNKNOWN_MEMBER_ID, the library would fail each commit without sending it.
@@ -242,7 +242,7 @@ func (e Evicted) answerCommit(body []byte) (_ []byte, dropped bool) {
 		return body, false
 	}
 	e.noteRefusal()
-	if !e.library.spared() {
+	if !e.library.dropsCommits() {
 		return body, false
 	}
 	return a.AppendTo(nil), true

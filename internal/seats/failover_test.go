@@ -47,23 +47,20 @@ func (c *evictedClient) commit(as Name, refusal int16) (generation int32, code i
 }
 
 func TestLibrariesAreKnownByTheirNames(t *testing.T) {
-	beat := &Request{key: protocol.KeyHeartbeat, version: 4}
 	for software, want := range map[string]Library{
 		"apache-kafka-java 4.3.1": Java, "apache-kafka-javascript 1": Other, "kgo 1.22.3": FranzGo, "kafka-python 3.0.12": KafkaPython,
 		"librdkafka 2.0.2": Librdkafka, "confluent-kafka-go 2.3.0": Librdkafka, "confluent-kafka-python 2.0.2-rdkafka-2.0.2": Librdkafka,
-		"sarama 1.61.1": Other, "": Other,
+		"sarama 1.61.1": Other, "": Unnamed,
 	} {
-		require.Equal(t, want, beat.Library(software, false), software)
+		require.Equal(t, want, LibraryOf(software, false), software)
 	}
-	require.Equal(t, Streams, beat.Library("apache-kafka-java 4.3.1", true))
-	require.Equal(t, KafkaJS, (&Request{key: protocol.KeyOffsetCommit, version: 5}).Library("", false))
-	require.Equal(t, Other, (&Request{key: protocol.KeyOffsetCommit, version: 2}).Library("", false))
+	require.Equal(t, Streams, LibraryOf("apache-kafka-java 4.3.1", true))
 }
 
 func TestAnEvictedMembersHeartbeatMakesItJoinAgain(t *testing.T) {
 	beat := requestsOf(Name{"old", 7})[0]
 	eachVersion(beat, func(int16) {
-		for library, want := range map[Library]*kerr.Error{Java: kerr.RebalanceInProgress, Streams: kerr.UnknownMemberID, Other: kerr.UnknownMemberID} {
+		for library, want := range map[Library]*kerr.Error{Java: kerr.RebalanceInProgress, Streams: kerr.UnknownMemberID, Unnamed: kerr.UnknownMemberID} {
 			answer := &kmsg.HeartbeatResponse{ErrorCode: kerr.UnknownMemberID.Code}
 			(&evictedClient{t: t, library: library}).send(beat, answer)
 			require.Equal(t, want.Code, answer.ErrorCode)
@@ -76,9 +73,9 @@ func TestAnEvictedMembersCommitIsDroppedOnlyIfItIsAuthorised(t *testing.T) {
 		kerr.UnknownMemberID: true, kerr.IllegalGeneration: true, kerr.GroupIDNotFound: true, kerr.StaleMemberEpoch: true,
 		kerr.GroupAuthorizationFailed: false, kerr.TopicAuthorizationFailed: false, kerr.NotCoordinator: false, kerr.FencedInstanceID: false,
 	} {
-		for _, library := range []Library{Java, Streams, Other} {
+		for _, library := range []Library{Java, Unnamed, Streams, Other} {
 			_, code := (&evictedClient{t: t, library: library}).commit(Name{"old", 7}, refusal.Code)
-			require.Equal(t, dropped && library == Java, code == 0, "%v for library %d", refusal, library)
+			require.Equal(t, dropped && (library == Java || library == Unnamed), code == 0, "%v for library %d", refusal, library)
 		}
 	}
 }

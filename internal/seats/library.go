@@ -1,10 +1,6 @@
 package seats
 
-import (
-	"strings"
-
-	"github.com/lockstep-kafka/lockstep/protocol"
-)
+import "strings"
 
 // Library says which of the rules for a failover apply to a client. A library is spared the coordinator's refusals only if
 // TestAFailoverIsNoWorseThanAnOutage has shown that its pipelines need that, and lose no output by it.
@@ -20,20 +16,19 @@ const (
 	FranzGo
 	// KafkaPython keeps its positions while it joins, even with an eager assignor.
 	KafkaPython
-	// KafkaJS joins again by itself after any refusal, so only its commits are acknowledged.
-	KafkaJS
+	// Unnamed stands for aiokafka, kafka-go and kafkajs, which give no name. They join again by themselves after any refusal.
+	Unnamed
 )
 
-// kafkaJSCommit is the version of kafkajs's commits. It gives no name, but neither do aiokafka and kafka-go, which send other versions.
-const kafkaJSCommit = 5
-
-// Library takes the name and the version that a client has given in ApiVersions, with a space between them. streams says that
+// LibraryOf takes the name and the version that a client has given in ApiVersions, with a space between them. streams says that
 // its client id is one of Kafka Streams.
-func (q *Request) Library(software string, streams bool) Library {
+func LibraryOf(software string, streams bool) Library {
 	name, _, _ := strings.Cut(software, " ")
 	switch {
 	case streams:
 		return Streams
+	case name == "":
+		return Unnamed
 	case name == "apache-kafka-java":
 		return Java
 	case strings.Contains(software, "rdkafka"), strings.HasPrefix(name, "confluent-kafka-"): // each binding gives its own name
@@ -42,10 +37,12 @@ func (q *Request) Library(software string, streams bool) Library {
 		return FranzGo
 	case name == "kafka-python":
 		return KafkaPython
-	case software == "" && q.key == protocol.KeyOffsetCommit && q.version == kafkaJSCommit:
-		return KafkaJS
 	}
 	return Other
 }
 
-func (l Library) spared() bool { return l != Other && l != Streams }
+// dropsCommits reports whether an evicted member's commits are acknowledged.
+func (l Library) dropsCommits() bool { return l != Other && l != Streams }
+
+// rebalances reports whether an evicted member is taken through a rebalance.
+func (l Library) rebalances() bool { return l.dropsCommits() && l != Unnamed }

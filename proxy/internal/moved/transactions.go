@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -33,9 +34,9 @@ func ReplacesProducer(hdr protocol.RequestHeader) bool {
 	return IsStreams(hdr) || first && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python"))
 }
 
-// IsStreams tells whether a client belongs to Kafka Streams, which adds this word to any client id that it is given.
+// IsStreams tells whether a client belongs to Kafka Streams.
 func IsStreams(hdr protocol.RequestHeader) bool {
-	return bytes.Contains(hdr.ClientID, []byte("-StreamThread-"))
+	return bytes.Contains(hdr.ClientID, []byte(seats.StreamsClient))
 }
 
 // TransactionErrors replaces INVALID_PRODUCER_ID_MAPPING, which the coordinator
