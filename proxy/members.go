@@ -41,6 +41,8 @@ func (s *session) needsMember(h requestHead) bool {
 	switch {
 	case !s.visit.beatHeld.IsZero():
 		return true
+	case h.key == protocol.KeyStreamsGroupHeartbeat:
+		return s.expectsEvictedStreams()
 	case !seats.NamesMember(h.key, h.version), s.listener.inner != nil:
 		return false
 	case s.movesMembers() && seats.KeepsMember(h.key):
@@ -56,6 +58,10 @@ func (s *session) seatMember(x *exchange) {
 		x.amend = x.amend.Then(func([]byte) ([]byte, error) { return switched.Resigned(x.hdr.Key, x.hdr.Version), nil })
 	}
 	s.visit.beatHeld = time.Time{}
+	if x.hdr.Key == protocol.KeyStreamsGroupHeartbeat {
+		s.spareStreams(x, body)
+		return
+	}
 	q := seats.Read(x.hdr.Key, x.hdr.Version, body)
 	if q == nil || s.listener.inner != nil {
 		return

@@ -55,6 +55,21 @@ func (s *session) spareEvicted(x *exchange, q *seats.Request, body []byte) {
 	})
 }
 
+// expectsEvictedStreams is for groups with group.protocol=streams, whose members a planned switch evicts too.
+func (s *session) expectsEvictedStreams() bool {
+	return s.expectsEvicted() || s.front != nil && time.Since(s.route.moved) < evictedFor
+}
+
+func (s *session) spareStreams(x *exchange, body []byte) {
+	if !s.expectsEvictedStreams() {
+		return
+	}
+	heartbeat, joined := seats.ReadStreamsHeartbeat(&s.visit.evicted, x.hdr.Version, body)
+	if joined {
+		x.amend = x.amend.Then(func(answer []byte) ([]byte, error) { return heartbeat.Answer(answer), nil })
+	}
+}
+
 func (s *session) library(hdr protocol.RequestHeader) seats.Library {
 	if s.visit.hearing == nil { // nothing has read its ApiVersions
 		return seats.Other

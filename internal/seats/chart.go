@@ -9,6 +9,7 @@
 //   - chart.go says which seat a request is for, and request.go changes the request. heartbeat.go adds what that protocol needs.
 //   - eviction.go tells what happens to a group that gets no seats.
 //   - failover.go has the rules for the members that a failover evicts, and library.go says to which clients they apply.
+//     streams.go has one for Kafka Streams, whose members every move evicts.
 package seats
 
 import (

@@ -20,7 +20,7 @@ import (
 // Connection is what the rules must remember of a client's connection. Its zero value is that of a new one.
 type Connection struct {
 	group string // in which the coordinator has refused an evicted member, and accepted none since
-	// revoking says that this member has the consumer protocol, and has been told to give up its partitions.
+	// revoking says that this member has been sent an empty assignment in a heartbeat's answer.
 	revoking bool
 }
 
@@ -174,12 +174,16 @@ func (e Evicted) noteRefusal() {
 	}
 }
 
-// errorCode returns that of an answer which has only one, or 0 if it is cut short.
+// errorCode returns that of an answer which has only one.
 func (e Evicted) errorCode(body []byte) int16 {
-	at := 0
 	if e.q.hasThrottleTime() {
-		at = 4
+		return codeAt(body, 4)
 	}
+	return codeAt(body, 0)
+}
+
+// codeAt returns 0 for a body that is cut short.
+func codeAt(body []byte, at int) int16 {
 	if len(body) < at+2 {
 		return 0
 	}
@@ -195,31 +199,53 @@ func unknownMember(code int16) bool {
 	return false
 }
 
+// step is what a refused heartbeat is answered with, in the protocols in which the coordinator assigns.
+type step uint8
+
+const (
+	askWhatItOwns step = iota // NOT_COORDINATOR, after which a client sends a full heartbeat
+	revoke                    // an empty assignment
+	refuse                    // the coordinator's error
+)
+
 // revokingHeartbeatMillis is the interval that a member is given while it gives up its partitions.
 const revokingHeartbeatMillis = 1000
+
+// nextStep takes the length of a heartbeat's list of what the member owns, or -1 if it leaves that list out.
+func (c *Connection) nextStep(owned int) step {
+	switch {
+	case owned == 0:
+		c.revoking = false
+		return refuse
+	case owned < 0 && !c.revoking: // a member that owned nothing would never confirm an empty assignment
+		return askWhatItOwns
+	}
+	c.revoking = true
+	return revoke
+}
 
 // answerHeartbeat lets a member of the consumer protocol hear that it is unknown only when it owns no partitions. Java would otherwise
 // join in the background, and its application could commit its old position with the new epoch, also in a transaction. But it gives
 // partitions up only during a poll.
 func (e Evicted) answerHeartbeat(refusal []byte) []byte {
 	q := e.q
-	if q.Client.Generation <= joinEpoch || q.owned == 0 {
-		e.connection.revoking = false
+	if q.Client.Generation <= joinEpoch {
 		return refusal
 	}
 	a := kmsg.NewPtrConsumerGroupHeartbeatResponse()
 	a.Version = q.version
-	// A member that owned nothing would never confirm an empty assignment, so it must first say what it owns.
-	if q.owned < 0 && !e.connection.revoking {
+	switch e.connection.nextStep(int(q.owned)) {
+	case refuse:
+		return refusal
+	case askWhatItOwns:
 		a.ErrorCode = kerr.NotCoordinator.Code
 		a.ErrorMessage = &kerr.NotCoordinator.Description
-		return a.AppendTo(nil)
+	case revoke:
+		a.MemberID = &q.Client.ID
+		a.MemberEpoch = q.Client.Generation
+		a.HeartbeatIntervalMillis = revokingHeartbeatMillis
+		a.Assignment = &kmsg.ConsumerGroupHeartbeatResponseAssignment{}
 	}
-	e.connection.revoking = true
-	a.MemberID = &q.Client.ID
-	a.MemberEpoch = q.Client.Generation
-	a.HeartbeatIntervalMillis = revokingHeartbeatMillis
-	a.Assignment = &kmsg.ConsumerGroupHeartbeatResponseAssignment{}
 	return a.AppendTo(nil)
 }
 

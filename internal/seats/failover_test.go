@@ -172,3 +172,32 @@ func TestAnEvictedMemberCanReadItsOffsets(t *testing.T) {
 	require.EqualValues(t, -1, fetch.Groups[0].MemberEpoch)
 	require.True(t, fetch.RequireStable)
 }
+
+func TestAMemberOfAStreamsGroupIsRefusedOnlyWhenItHasNoTasks(t *testing.T) {
+	var connection Connection
+	some := []kmsg.TaskIDs{{SubtopologyID: "0", Partitions: []int32{0}}}
+	for i, step := range []struct {
+		epoch int32
+		tasks []kmsg.TaskIDs
+		want  error
+	}{
+		{7, nil, kerr.NotCoordinator},
+		{7, some, nil},
+		{7, nil, nil},
+		{leaveEpoch, nil, kerr.UnknownMemberID},
+		{7, nil, kerr.NotCoordinator},
+		{7, some[:0], kerr.UnknownMemberID},
+	} {
+		request := kmsg.StreamsGroupHeartbeatRequest{Group: "g", MemberID: "m", MemberEpoch: step.epoch, ActiveTasks: step.tasks}
+		answer := kmsg.StreamsGroupHeartbeatResponse{ErrorCode: kerr.UnknownMemberID.Code}
+		heartbeat, joined := ReadStreamsHeartbeat(&connection, 0, request.AppendTo(nil))
+		if joined {
+			require.NoError(t, answer.ReadFrom(heartbeat.Answer(answer.AppendTo(nil))))
+		}
+		require.Equal(t, step.want, kerr.ErrorForCode(answer.ErrorCode), i)
+		if step.want == nil {
+			require.EqualValues(t, 7, answer.MemberEpoch)
+			require.Equal(t, []kmsg.TaskIDs{}, answer.ActiveTasks, "null would leave its tasks as they are")
+		}
+	}
+}
