@@ -71,7 +71,7 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 		}
 		r.journal.mu.Lock()
 		if err = a.records(); err == nil { // the other rules count on a write for each record
-			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(), a.repeats(), a.shares(), a.outputs(), a.offsets())
+			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(), a.repeats(), a.shares(), a.outputs(), a.pipelines(), a.offsets())
 		}
 		r.journal.mu.Unlock()
 		if excuses = a.excuses; err != nil {
@@ -172,7 +172,8 @@ func (a *auditor) records() error {
 // retryForgotten reports whether a record was under way when a source was lost, shortly after an instance was killed
 // that may have been the only one to know its batch. docs/how-to/two-parts.md names this limit, which zero_loss removes.
 func (a *auditor) retryForgotten(w *write) bool {
-	return !a.Has("zero") && w.topic == eventsTopic && slices.ContainsFunc(a.losses, func(l *loss) bool {
+	unprotected := w.topic == eventsTopic && !a.Has("zero") || ofPipeline(w.value) && !a.Has("txn")
+	return unprotected && slices.ContainsFunc(a.losses, func(l *loss) bool {
 		justBefore := func(killed time.Time) bool {
 			return killed.Before(l.began) && l.began.Sub(killed) < 10*time.Second
 		}

@@ -92,6 +92,10 @@ func (c *crowd) start(ctx context.Context) {
 	c.consumers.Go(func() { c.share(ctx, "sharer-1", rnd(4)) })
 	c.consumers.Go(func() { c.share(ctx, "sharer-2", rnd(5)) })
 	c.consumers.Go(func() { c.transform(ctx) })
+	if c.Has("pipes") {
+		c.consumers.Go(func() { c.pipe(ctx, classicPipeline, rnd(7)) })
+		c.consumers.Go(func() { c.pipe(ctx, consumerPipeline, rnd(8)) })
+	}
 	c.consumers.Go(func() { c.watch(ctx, "reader-1", rnd(101), highWatermark, stableOffset) })
 	c.consumers.Go(func() { c.watch(ctx, applicationGroup, rnd(102), ownOffset) })
 }

@@ -16,7 +16,8 @@
 //	waves    with sites: the readers, the application and the transactional producers are each a wave
 //	same     same_offsets, so that topics are filled and can be detached
 //
-// With the word rash, a hasty operator runs each command the moment that Lockstep suggests it.
+// With the word rash, a hasty operator runs each command the moment that Lockstep suggests it. With the word pipes, two
+// pipelines copy the events without transactions, one with each group protocol.
 //
 // These say how the producers differ:
 //
@@ -42,6 +43,7 @@
 //  7. No end, committed offset or position has gone back for a client, except by what a loss has taken.
 //  8. At two sites, the readers have got no record twice without a fault. A static member outlasts each planned switch, its
 //     zombie stays fenced, and its successor fences it.
+//  9. Each pipeline has an output for every input. Neither a failover nor a planned switch has made it hear that it is no member.
 //
 // On the way, each command that Lockstep suggests must work at the first try, and so must a switch that it has called ready.
 // Each bound that a verdict shows must hold at that moment, and no export may have a record that the cluster in use has.
@@ -71,6 +73,7 @@
 //	clients.go, journal.go         the clients, and what they were told
 //	producers.go, zombies.go       how producers differ, and those that are fenced
 //	shares.go                      the share group, and its rules
+//	pipelines.go                   the pipelines, and their rules
 //	members.go                     the rules for members of groups
 //	steps.go, disaster.go          what breaks
 //	meddle.go                      who goes past the fronts during a switch

@@ -30,6 +30,7 @@ func generate(seed uint64) plot.History {
 		a.creation()
 	}
 	a.Set("rash", a.IntN(2) == 0)
+	a.Set("pipes", a.Has("sites") && a.IntN(2) == 0)
 	return a.History
 }
 

@@ -131,7 +131,7 @@ func (j *journal) behindTransaction(w write, at time.Time) bool {
 	defer j.mu.Unlock()
 	for _, other := range j.writes {
 		hangs := strings.HasPrefix(other.value, hangingPrefix)
-		if other.log() != w.log() || other.sent.After(w.told) || other.topic == eventsTopic && !hangs {
+		if other.log() != w.log() || other.sent.After(w.told) || other.topic == eventsTopic && !hangs || ofPipeline(other.value) {
 			continue
 		}
 		ended := other.told

@@ -14,12 +14,12 @@ import (
 // The waves. The mirror itself keeps the topic events and its producers.
 const (
 	readersWave = "readers" // both groups, which write nothing
-	appWave     = "app"     // the application, and its output
+	appWave     = "app"     // the application and the pipelines, with their output
 	shopWave    = "shop"    // the transactional producers, and their orders
 )
 
 const wavesKey = `waves: [{name: ` + readersWave + `, clients: {ids: ["reader-.*", "sharer-.*", auditor]}}, ` +
-	`{name: ` + appWave + `, clients: {ids: [application]}, topics: [` + outputTopic + `, ` + appWave + `-aside-.*]}, ` +
+	`{name: ` + appWave + `, clients: {ids: [application, "pipeline-.*"]}, topics: [` + outputTopic + `, ` + appWave + `-aside-.*]}, ` +
 	`{name: ` + shopWave + `, clients: {ids: [".*-protocol", "heir-.*", probe]}, topics: [` + ordersTopic + `, ` + shopWave + `-aside-.*]}]`
 
 // waveNames returns the waves and the mirror, in an order in which they can move to the new cluster.

@@ -210,7 +210,7 @@ func (a *auditor) vouched(l *loss, at place, told time.Time) bool {
 
 // uncommitted reports whether a write may be absent although zero_loss covers it. Only its commit was acknowledged without a hold.
 func (a *auditor) uncommitted(l *loss, w *write) bool {
-	return w.topic != eventsTopic && !strings.HasPrefix(w.value, "probe") &&
+	return w.topic != eventsTopic && !strings.HasPrefix(w.value, "probe") && !ofPipeline(w.value) &&
 		(slices.Contains(l.assured.Undecided, w.topic) || !slices.Contains(l.assured.Whole, w.topic))
 }
 
