@@ -12,7 +12,7 @@ func (fs *Findings) AddDroppedCommits(count int, last, now time.Time) {
 	}
 	fs.join(Finding{Noun: "commit", Trouble: Trouble{
 		Kind: KindDroppedCommits, Count: count, Title: "acknowledged and not stored",
-		Cause:  "consumers sent them after the failover, before they had joined their groups again. They then went back to the copied offsets",
+		Cause:  "consumers sent them after the failover, before they had joined their groups again. They then go back to the copied offsets",
 		Remedy: "Nothing needs doing if these applications can process a record twice. The instances' logs name the groups.",
 	}})
 }
