@@ -24,6 +24,8 @@ const (
 	// PythonOld has an old librdkafka.
 	PythonOld Driver = "python-old"
 	Node      Driver = "node"
+	// JavaFrameworks has only steady clients.
+	JavaFrameworks Driver = "java-frameworks"
 )
 
 // Tools are the programs that a driver needs beside those of every real-Kafka test.

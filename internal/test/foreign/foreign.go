@@ -65,6 +65,12 @@ type Client struct {
 	Long bool
 }
 
+// Title is the library with its version, for a table's row.
+func (c Client) Title() string {
+	name, _, _ := strings.Cut(strings.Replace(c.Library, ", Kafka Streams and tools", "", 1), " (")
+	return name
+}
+
 // Has says whether the client goes through a case.
 func (c Client) Has(k Case) bool {
 	for _, x := range c.Cases {

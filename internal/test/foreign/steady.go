@@ -19,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
-// SteadyInput is the topic that all steady clients read. Its values are numbers. Only the role Plain can read several partitions.
+// SteadyInput is the topic that all steady clients read. Its values are numbers. Only Plain and Pipeline can read several partitions.
 const SteadyInput = "in"
 
 // Role is what a steady client does until it is stopped.
@@ -39,6 +39,10 @@ const (
 	// "hand", by "timer" or "never". In Java and librdkafka, "cooperative" and "static" are variants of "timer".
 	// The prefix "kip848-" sets group.protocol=consumer.
 	Plain Role = "plain"
+	// Pipeline is a Plain that writes each number to its Topic, and commits when that is acknowledged. Its ERROR would have ended an
+	// application. Words combine in its Option, as in "cooperative-hand". Java's has no rebalance listener, and two more ways to
+	// commit: "offsets" names them, and "transaction" aborts and goes back to the committed offsets after an error.
+	Pipeline Role = "pipeline"
 	// Sharer reads the input in a share group.
 	Sharer Role = "share"
 	// Asker asks once for the input's latest offset.
@@ -94,12 +98,20 @@ func SteadyClients() []Client {
 
 const oldFranz = "franz-go-old"
 
+// Frameworks are the libraries on top of kafka-clients 4.3.1. They know only the role Pipeline.
+func Frameworks() []Client {
+	return []Client{
+		{Name: "reactor-kafka", Library: "reactor-kafka 1.3.25", Driver: JavaFrameworks},
+		{Name: "spring", Library: "Spring for Apache Kafka 4.2.0", Driver: JavaFrameworks},
+	}
+}
+
 // Steady runs clients that work slowly for as long as a story lasts, in one process for each library. A process gets its
 // library and the input as arguments, and reads these orders:
 //
 //	start NAME ROLE BOOTSTRAP TOPIC GROUP OPTION MECHANISM USER PASSWORD AUTHORITY
 //	stop NAME
-//	close  actors wait at their gates: a Producer before it sends, and a Transformer before it sends its offsets
+//	close  actors wait at their gates: a Producer or Pipeline before it sends, and a Transformer before it sends its offsets
 //	open
 type Steady struct {
 	dir     string
@@ -166,6 +178,8 @@ func steadyCommand(ctx context.Context, c Client, dir string) ([]string, error) 
 		return []string{binary}, testkafka.Run(ctx, src, "go", "build", "-modfile=old.mod", "-tags=old", "-o", binary, "./steady")
 	case Node:
 		return NodeProgram(ctx, text("node/steady.js"))
+	case JavaFrameworks:
+		return frameworksCommand(ctx, filepath.Join(dir, c.Name))
 	}
 	driver, err := c.Driver.command(ctx, filepath.Join(dir, c.Name))
 	if err != nil {
@@ -180,6 +194,19 @@ func steadyCommand(ctx context.Context, c Client, dir string) ([]string, error) 
 	}
 	classes, err := clients.Compile(ctx, cp, texts(sources...))
 	return append(driver[:len(driver)-2], cp+string(os.PathListSeparator)+classes, "Steady"), err
+}
+
+func frameworksCommand(ctx context.Context, tmp string) ([]string, error) {
+	jars, err := mavenJars(ctx, "foreign-frameworks", "java/pom-frameworks.xml")
+	if err != nil {
+		return nil, err
+	}
+	args, err := smallJVM(tmp)
+	if err != nil {
+		return nil, err
+	}
+	classes, err := clients.Compile(ctx, jars, texts("java/Steady.java", "java/SteadyFramework.java"))
+	return append(args, jars+string(os.PathListSeparator)+classes, "SteadyFramework"), err
 }
 
 func (s *Steady) note(line string) {

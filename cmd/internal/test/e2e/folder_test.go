@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
@@ -26,14 +27,16 @@ type firstHour struct {
 }
 
 // newFolder has only lockstep in it.
-func newFolder(t *testing.T) *firstHour {
+func newFolder(t *testing.T) *firstHour { return newFolderWith(t, &binary) }
+
+func newFolderWith(t *testing.T, b *e2e.Binary) *firstHour {
 	h := &firstHour{T: t, ctx: withTimeout(t, 8*time.Minute), dir: t.TempDir()}
 	// The file has more ports than a block, so the block only stands for a loopback address that no other test has.
 	ports, err := testkafka.ReservePorts(1)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	h.host = fmt.Sprintf("127.%d.%d.1", ports.First>>8, ports.First&255)
-	require.NoError(t, os.Symlink(binary.Path(t), filepath.Join(h.dir, "lockstep")))
+	require.NoError(t, os.Symlink(b.Path(t), filepath.Join(h.dir, "lockstep")))
 	return h
 }
 

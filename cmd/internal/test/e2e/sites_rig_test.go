@@ -5,17 +5,20 @@ package e2e_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testhaproxy"
@@ -80,7 +83,11 @@ func (c *country) other(p *place) *place {
 // newCountry starts the brokers, and saves a client's properties under each cluster's name. The first cluster gets the
 // topics orders and audit.
 func newCountry(t *testing.T, first, second string, secure bool) *country {
-	c := &country{firstHour: newFolder(t), link: relay.Link{Delay: 10 * time.Millisecond}}
+	return newCountryWith(t, &binary, first, second, secure)
+}
+
+func newCountryWith(t *testing.T, b *e2e.Binary, first, second string, secure bool) *country {
+	c := &country{firstHour: newFolderWith(t, b), link: relay.Link{Delay: 10 * time.Millisecond}}
 	haproxy := testhaproxy.Path(t)
 	if secure {
 		c.ca = tlstest.NewCA(t)
@@ -88,21 +95,21 @@ func newCountry(t *testing.T, first, second string, secure bool) *country {
 		c.ca.Files(t, c.dir, "front", "front", c.host)
 	}
 	for i, name := range []string{first, second} {
-		p := &place{name: name, n: 10 * (i + 1), balancer: newFolder(t)}
+		p := &place{name: name, n: 10 * (i + 1), balancer: newFolderWith(t, b)}
 		require.NoError(t, os.Symlink(haproxy, filepath.Join(p.balancer.dir, "haproxy")))
 		c.sites[i], p.balancer.host = p, c.ip(p.n)
 		c.startKafka(p)
 		for j := range p.machines {
-			p.machines[j] = newFolder(t)
+			p.machines[j] = newFolderWith(t, b)
 			p.machines[j].host = c.ip(p.n + 1 + j)
 			for _, port := range []string{frontPort, brokerPort, healthPort} {
 				c.bridge(p.n+1+j, port)
 			}
 		}
 	}
-	// This serves the clients that have no c.dial. Unlike a name, it turns a balancer's reset into an orderly close.
+	// This serves the clients that have no c.dial.
 	for _, port := range []string{frontPort, brokerPort} {
-		_, err := (&relay.Relay{Via: c.dial}).Listen(t, c.host+port, c.host+port)
+		_, err := (&relay.Relay{Via: c.dial, Carry: carryResets}).Listen(t, c.host+port, c.host+port)
 		require.NoError(t, err)
 	}
 	t.Cleanup(c.link.Mend)
@@ -110,6 +117,22 @@ func newCountry(t *testing.T, first, second string, secure bool) *country {
 		require.NoError(t, content.CreateTopic(c.ctx, c.sites[0].kafka.Bootstrap(), topic, 1, kept()))
 	}
 	return c
+}
+
+// carryResets passes a balancer's reset on. franz-go would take an orderly close before the first response for a wrong configuration.
+func carryResets(client, server net.Conn) {
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	sending.Go(func() {
+		_, _ = io.Copy(server, client) // either side has ended
+		_ = server.Close()
+	})
+	_, err := io.Copy(client, server)
+	socket, isSocket := client.(*net.TCPConn)
+	if err != nil && isSocket {
+		_ = socket.SetLinger(0)
+	}
+	_ = client.Close()
 }
 
 // dial is how clients at neither site connect. For them, the name leads to the first balancer that takes a connection.

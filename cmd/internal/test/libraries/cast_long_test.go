@@ -110,17 +110,12 @@ func idempotentByDefault(library string) bool {
 func (c *cast) part(l foreign.Client, role foreign.Role, option, title string) part {
 	name := strings.TrimSuffix(fmt.Sprintf("%s.%s.%s-%s", c.prefix, l.Name, role, option), "-")
 	p := part{Actor: foreign.Actor{Name: name, Library: l.Name, Role: role, Bootstrap: c.address, Option: option}, title: title}
-	p.library = shortName(l)
+	p.library = l.Title()
 	if role == foreign.Producer || role == foreign.Transactor || role == foreign.Transformer {
 		p.Topic = name
 	}
 	p.Group = groupOn(name, map[bool]int{true: 1}[role == foreign.Transformer])
 	return p
-}
-
-func shortName(l foreign.Client) string {
-	name, _, _ := strings.Cut(strings.Replace(l.Library, ", Kafka Streams and tools", "", 1), " (")
-	return name
 }
 
 // groupOn returns a group whose offsets are in the given one of two partitions.
@@ -429,19 +424,4 @@ func adminOf(t *testing.T, address string) (*kadm.Client, *kgo.Client) {
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
 	return kadm.NewClient(cl), cl
-}
-
-// publish writes a test's result between two comments of a page, if UPDATE_GOLDEN is set and the test has passed.
-func publish(t *testing.T, page, story, result string) {
-	t.Log("\n" + result)
-	path := "../../../../docs/internals/" + page
-	text, err := os.ReadFile(path)
-	require.NoError(t, err)
-	begin, end := "<!-- the test of "+story+" writes from here -->\n", "<!-- to here -->"
-	before, rest, found := strings.Cut(string(text), begin)
-	_, after, ends := strings.Cut(rest, end)
-	require.True(t, found && ends, "%s lacks %s", page, begin)
-	if os.Getenv("UPDATE_GOLDEN") != "" && !t.Failed() {
-		require.NoError(t, os.WriteFile(path, []byte(before+begin+"\n"+result+"\n"+end+after), 0o644))
-	}
 }

@@ -92,7 +92,7 @@ func TestAHoldIsASlowFollower(t *testing.T) {
 		stories = append(stories, st)
 	}
 	both(func(s *side) { s.end(ctx) })
-	publish(t, "holds.md", "the holds", compare(t, sides[0], sides[1], stories))
+	e2e.Publish(t, "internals/holds.md", "the holds", compare(t, sides[0], sides[1], stories))
 }
 
 // withFollower starts a cluster whose broker 1 leads every partition and can't go on without broker 2. Only the groups that

@@ -41,18 +41,31 @@ type audience struct {
 	t       *testing.T
 	steady  *foreign.Steady
 	groups  []plainGroup
-	streams string       // its log
+	streams []string     // the logs of the applications, in the order of streamsProtocols
 	written atomic.Int64 // all numbers up to this one
 	end     func()
 }
 
+func streamsProtocols() []string { return []string{"classic", "streams"} }
+
+// startStreams returns the function that ends the application.
+func (a *audience) startStreams(ctx context.Context, id, address, protocol string) (end func()) {
+	log := a.steady.Log(id)
+	a.streams = append(a.streams, log)
+	app := foreign.App{Framework: foreign.KafkaStreams, ID: id, In: foreign.SteadyInput, Out: "out", Dir: a.t.TempDir(), Client: map[string]string{
+		"num.stream.threads": "2", "replication.factor": "2", "group.protocol": protocol,
+	}}
+	process, err := app.Start(ctx, address, log)
+	require.NoError(a.t, err)
+	return func() { assert.NoError(a.t, process.Stop(time.Minute)) }
+}
+
 func newAudience(ctx context.Context, t *testing.T, prefix, address string) *audience {
 	a := &audience{t: t, steady: startSteady(t)}
-	a.streams = a.steady.Log(prefix + "-streams")
-	streams, err := foreign.App{Framework: foreign.KafkaStreams, ID: prefix, In: foreign.SteadyInput, Out: "out", Dir: t.TempDir(), Client: map[string]string{
-		"num.stream.threads": "2", "replication.factor": "2",
-	}}.Start(ctx, address, a.streams)
-	require.NoError(t, err)
+	var endStreams []func()
+	for _, protocol := range streamsProtocols() {
+		endStreams = append(endStreams, a.startStreams(ctx, prefix+"-"+protocol, address, protocol))
+	}
 	producer, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(address, ",")...), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.MetadataMinAge(time.Second))
 	require.NoError(t, err)
 	var feeding sync.WaitGroup
@@ -66,7 +79,9 @@ func newAudience(ctx context.Context, t *testing.T, prefix, address string) *aud
 		producer.Close()
 		feeding.Wait()
 		a.steady.Close()
-		assert.NoError(t, streams.Stop(time.Minute))
+		for _, end := range endStreams {
+			end()
+		}
 	})
 	t.Cleanup(a.end)
 	for _, l := range foreign.Clients() {
@@ -78,7 +93,7 @@ func newAudience(ctx context.Context, t *testing.T, prefix, address string) *aud
 			ways = append(ways, "kip848-hand", "kip848-timer", "kip848-never")
 		}
 		for _, way := range ways {
-			g, name := plainGroup{library: shortName(l), commits: way}, prefix+"."+l.Name+"."+way
+			g, name := plainGroup{library: l.Title(), commits: way}, prefix+"."+l.Name+"."+way
 			for i := range g.members {
 				g.members[i] = foreign.Actor{Name: fmt.Sprint(name, ".", i), Library: l.Name, Role: foreign.Plain, Bootstrap: address, Group: name, Option: way}
 				require.NoError(t, a.steady.Start(g.members[i]))
@@ -118,15 +133,22 @@ func (a *audience) settle(ctx context.Context) {
 				}
 			}
 		}
-		log := a.streamsLog()
-		return await.Unless(strings.LastIndex(log, "streams RUNNING") > strings.LastIndex(log, "streams REBALANCING"), "Kafka Streams does not run")
+		for i, log := range a.streamsLogs() {
+			if strings.LastIndex(log, "streams RUNNING") <= strings.LastIndex(log, "streams REBALANCING") {
+				return fmt.Errorf("%s does not run", a.streams[i])
+			}
+		}
+		return nil
 	}))
 }
 
-func (a *audience) streamsLog() string {
-	log, err := os.ReadFile(filepath.Clean(a.streams))
-	require.NoError(a.t, err)
-	return string(log)
+func (a *audience) streamsLogs() (logs []string) {
+	for _, path := range a.streams {
+		log, err := os.ReadFile(filepath.Clean(path))
+		require.NoError(a.t, err)
+		logs = append(logs, string(log))
+	}
+	return logs
 }
 
 // harm is what a group has noticed.
@@ -144,9 +166,9 @@ func (h harm) String() string {
 	return cmp.Or(strings.Join(words, ", "), "nothing")
 }
 
-// through returns what each group has noticed of f, and last what Kafka Streams has.
+// through returns what each group has noticed of f, and last what the applications of Kafka Streams have.
 func (a *audience) through(ctx context.Context, title string, f func()) (all []harm) {
-	began, first, logged := time.Now(), int(a.written.Load())-calmRecords/2, len(a.streamsLog())
+	began, first, logged := time.Now(), int(a.written.Load())-calmRecords/2, a.streamsLogs()
 	f()
 	a.settle(ctx)
 	for _, g := range a.groups {
@@ -174,8 +196,11 @@ func (a *audience) through(ctx context.Context, title string, f func()) (all []h
 		}
 		all = append(all, h)
 	}
-	log := a.streamsLog()[logged:]
-	return append(all, harm{errors: strings.Count(log, "streams DIED"), callbacks: strings.Count(log, "streams REBALANCING"), restored: strings.Count(log, "streams RESTORED")})
+	for i, log := range a.streamsLogs() {
+		log = log[len(logged[i]):]
+		all = append(all, harm{errors: strings.Count(log, "streams DIED"), callbacks: strings.Count(log, "streams REBALANCING"), restored: strings.Count(log, "streams RESTORED")})
+	}
+	return all
 }
 
 func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
@@ -218,7 +243,8 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 	switches = append(switches, a.through(ctx, "two that close connections", thereAndBack))
 
 	table := "| library | consumer | two rolling restarts | two switches | two that close connections, as with logins |\n|---|---|---|---|---|\n"
-	groups := append(slices.Clone(a.groups), plainGroup{library: "Kafka Streams 4.3.1", commits: "exactly once"})
+	const ownProtocol = "exactly once, `group.protocol=streams`"
+	groups := slices.Concat(a.groups, []plainGroup{{library: "Kafka Streams 4.3.1", commits: "exactly once"}, {library: "Kafka Streams 4.3.1", commits: ownProtocol}})
 	cells := func(i int) string { return fmt.Sprintf("%v | %v | %v", restart[i], switches[0][i], switches[1][i]) }
 	// How much a library that joins again reads twice or skips depends on the moment. So it may only not meet a new kind of harm.
 	known := map[string]map[int]bool{}
@@ -233,6 +259,10 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 	var alike []string
 	for i, g := range groups {
 		for _, moved := range switches {
+			if g.commits == ownProtocol { // its members get no seats, so they join again and may restore their state
+				assert.Zero(t, moved[i].errors, "%s, %s: %s", g.library, g.commits, cells(i))
+				continue
+			}
 			for kind, n := range moved[i].counts() {
 				assert.True(t, n == 0 || rejoins(g.members[0].Library) && known[g.library][kind], "%s, %s: %s", g.library, g.commits, cells(i))
 			}
@@ -241,7 +271,7 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 			table, alike = table+fmt.Sprintf("| %s | %s | %s |\n", g.library, strings.Join(alike, ", "), cells(i)), nil
 		}
 	}
-	publish(t, "../reference/clients.md", "a rolling restart", table)
+	e2e.Publish(t, "reference/clients.md", "a rolling restart", table)
 }
 
 // awaitReplicas waits until all replicas are in sync, as an operator does between two brokers.

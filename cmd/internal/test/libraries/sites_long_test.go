@@ -127,7 +127,7 @@ func TestLibrariesThroughASwitchAndALostSite(t *testing.T) {
 	s.planned(ctx, "planned switch", "--to standby")
 	s.lose(ctx, lostSite, "Moved to standby: a failover now loses")
 	s.end(ctx)
-	publish(t, "clients-moving.md", "a switch and a lost site", s.judge())
+	e2e.Publish(t, "internals/clients-moving.md", "a switch and a lost site", s.judge())
 }
 
 // Every library moves in a wave, ahead of its input, which then follows.
@@ -139,7 +139,7 @@ func TestLibrariesThroughAWave(t *testing.T) {
 	s.planned(ctx, "their wave's switch", "--to standby --mirror apps")
 	s.planned(ctx, "their input's switch", "--to standby")
 	s.end(ctx)
-	publish(t, "clients-moving.md", "a wave", s.judge())
+	e2e.Publish(t, "internals/clients-moving.md", "a wave", s.judge())
 }
 
 func TestLibrariesLoseNothingWithTheirSite(t *testing.T) {
@@ -150,7 +150,7 @@ func TestLibrariesLoseNothingWithTheirSite(t *testing.T) {
 	begin(ctx, s.cast)
 	s.lose(ctx, lostProtected, "Transactions are protected")
 	s.end(ctx)
-	publish(t, "clients-moving.md", "a lost site with zero loss", s.judge())
+	e2e.Publish(t, "internals/clients-moving.md", "a lost site with zero loss", s.judge())
 }
 
 // judge fails the test for whatever the manual doesn't allow, and returns a table of what the libraries have met.

@@ -7,8 +7,10 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
+import java.util.concurrent.ExecutionException;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.CooperativeStickyAssignor;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
@@ -29,14 +31,22 @@ public class Steady extends Thread {
     int next;
     KafkaProducer<String, String> producer;
 
+    interface Maker {
+        Steady make(String role) throws Exception;
+    }
+
     public static void main(String[] args) throws Exception {
+        obey(args, role -> role.equals("share") ? (Steady) Class.forName("SteadyShare").getConstructor().newInstance() : new Steady());
+    }
+
+    static void obey(String[] args, Maker maker) throws Exception {
         input = new TopicPartition(args[1], 0);
         Map<String, Steady> clients = new HashMap<>();
         BufferedReader orders = new BufferedReader(new InputStreamReader(System.in));
         for (String line; (line = orders.readLine()) != null; ) {
             String[] w = line.split(" ");
             if (w[0].equals("start")) {
-                Steady c = w[2].equals("share") ? (Steady) Class.forName("SteadyShare").getConstructor().newInstance() : new Steady();
+                Steady c = maker.make(w[2]);
                 c.name = w[1];
                 c.role = w[2];
                 c.bootstrap = w[3];
@@ -71,7 +81,12 @@ public class Steady extends Thread {
     }
 
     void gate(String step) {
-        if (open || !step.equals(role.equals("transact") ? option : role.equals("produce") ? "send" : "offsets")) return;
+        String own = switch (role) {
+            case "transact" -> option;
+            case "produce", "pipeline" -> "send";
+            default -> "offsets";
+        };
+        if (open || !step.equals(own)) return;
         say("WAITS");
         while (!open) pause(50);
     }
@@ -96,6 +111,7 @@ public class Steady extends Thread {
             case "transform" -> transform();
             case "read" -> read();
             case "plain" -> plain();
+            case "pipeline" -> pipeline();
             default -> latest();
         }
     }
@@ -119,10 +135,11 @@ public class Steady extends Thread {
         Properties p = settings();
         if (option.equals("all")) p.put("acks", "all");
         if (option.equals("idempotent")) p.put("enable.idempotence", "true");
-        if (!role.equals("produce")) p.put("transactional.id", name);
+        boolean transactional = role.startsWith("trans") || option.endsWith("transaction");
+        if (transactional) p.put("transactional.id", name);
         KafkaProducer<String, String> made = new KafkaProducer<>(p, new StringSerializer(), new StringSerializer());
         try {
-            if (!role.equals("produce")) made.initTransactions();
+            if (transactional) made.initTransactions();
             producer = made;
         } finally {
             if (producer == null) made.close(Duration.ZERO);
@@ -207,14 +224,20 @@ public class Steady extends Thread {
         }
     }
 
-    void plain() {
+    Properties plainSettings() {
         Properties p = settings();
         p.put("group.id", group);
+        p.put("key.deserializer", StringDeserializer.class);
+        p.put("value.deserializer", StringDeserializer.class);
         if (option.startsWith("kip848-")) p.put("group.protocol", "consumer");
-        if (option.endsWith("hand") || option.endsWith("never")) p.put("enable.auto.commit", "false");
-        if (option.equals("cooperative")) p.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
-        if (option.endsWith("static")) p.put("group.instance.id", name);
-        try (KafkaConsumer<String, String> c = new KafkaConsumer<>(p, new StringDeserializer(), new StringDeserializer())) {
+        if (option.matches(".*(hand|never|offsets|transaction)")) p.put("enable.auto.commit", "false");
+        if (option.contains("cooperative")) p.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
+        if (option.contains("static")) p.put("group.instance.id", name);
+        return p;
+    }
+
+    void plain() {
+        try (KafkaConsumer<String, String> c = new KafkaConsumer<>(plainSettings())) {
             c.subscribe(List.of(input.topic()), new ConsumerRebalanceListener() {
                 public void onPartitionsRevoked(Collection<TopicPartition> partitions) {}
 
@@ -226,6 +249,60 @@ public class Steady extends Thread {
                 for (ConsumerRecord<String, String> r : c.poll(Duration.ofSeconds(1))) say("GOT " + r.value());
                 if (option.endsWith("hand")) c.commitSync();
             }
+        }
+    }
+
+    /** Takes a pipeline's record, and returns when its output is acknowledged. */
+    void copy(ConsumerRecord<String, String> r) {
+        say("GOT " + r.value());
+        gate("send");
+        try {
+            producer.send(new ProducerRecord<>(topic, r.value())).get();
+        } catch (InterruptedException | ExecutionException e) {
+            throw new KafkaException(e);
+        }
+    }
+
+    void pipeline() {
+        connect();
+        try (KafkaConsumer<String, String> c = new KafkaConsumer<>(plainSettings())) {
+            c.subscribe(List.of(input.topic()));
+            while (!stopped) {
+                ConsumerRecords<String, String> records = c.poll(Duration.ofSeconds(1));
+                if (option.endsWith("transaction")) {
+                    copyInTransaction(c, records);
+                    continue;
+                }
+                records.forEach(this::copy);
+                if (option.endsWith("hand")) c.commitSync();
+                if (option.endsWith("offsets")) c.commitSync(behind(records));
+            }
+        } finally {
+            producer.close(Duration.ZERO);
+            producer = null;
+        }
+    }
+
+    static Map<TopicPartition, OffsetAndMetadata> behind(ConsumerRecords<String, String> records) {
+        Map<TopicPartition, OffsetAndMetadata> next = new HashMap<>();
+        for (ConsumerRecord<String, String> r : records) {
+            next.put(new TopicPartition(r.topic(), r.partition()), new OffsetAndMetadata(r.offset() + 1));
+        }
+        return next;
+    }
+
+    void copyInTransaction(KafkaConsumer<String, String> c, ConsumerRecords<String, String> records) {
+        if (records.isEmpty()) return;
+        try {
+            producer.beginTransaction();
+            records.forEach(this::copy);
+            producer.sendOffsetsToTransaction(behind(records), c.groupMetadata());
+            producer.commitTransaction();
+        } catch (KafkaException e) {
+            producer.abortTransaction();
+            c.committed(c.assignment()).forEach((partition, offset) -> {
+                if (offset != null) c.seek(partition, offset);
+            });
         }
     }
 

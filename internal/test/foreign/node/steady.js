@@ -2,6 +2,18 @@
 const [library, , input] = process.argv.slice(1)
 const { Kafka, Partitioners, logLevel } = require(library)
 
+// kafkajs keeps half a response when its socket breaks, and takes the next socket's bytes for the rest. That can crash the process
+// after any broker is killed, and it would end all clients here.
+const Connection = require(library + '/src/network/connection')
+const connect = Connection.prototype.connect
+Connection.prototype.connect = function () {
+  if (!this.isConnected() && this.bytesBuffered > 0) {
+    console.error(this.clientId, 'has half a response from a broken socket')
+    Object.assign(this, { chunks: [], bytesBuffered: 0, bytesNeeded: 4 })
+  }
+  return connect.call(this)
+}
+
 const sleep = seconds => new Promise(resolve => setTimeout(resolve, 1000 * seconds))
 let open = true
 
@@ -19,7 +31,7 @@ class Client {
   }
 
   async gate(step) {
-    if (open || step !== { produce: 'send', transact: this.option, transform: 'offsets' }[this.role]) return
+    if (open || step !== { produce: 'send', pipeline: 'send', transact: this.option, transform: 'offsets' }[this.role]) return
     this.say('WAITS')
     while (!open) await sleep(0.05)
   }
@@ -101,10 +113,10 @@ class Client {
     const consumer = this.kafka.consumer({ groupId: this.group })
     let goesOn = true
     consumer.on(consumer.events.CRASH, ({ payload }) => {
-      this.say('ERROR', payload.error.message)
+      if (this.role !== 'pipeline' || !payload.restart) this.say('ERROR', payload.error.message)
       goesOn &&= payload.restart
     })
-    const plain = this.role === 'plain'
+    const plain = this.role === 'plain' || this.role === 'pipeline'
     if (plain) consumer.on(consumer.events.GROUP_JOIN, () => this.say('ASSIGNED'))
     try {
       await consumer.connect()
@@ -137,9 +149,18 @@ class Client {
   plain() {
     return this.consume(this.option === 'timer', async (messages, partition, consumer) => {
       messages.forEach(m => this.say('GOT', m.value))
+      if (this.role === 'pipeline') {
+        await this.gate('send')
+        await this.producer.send({ topic: this.topic, messages: messages.map(({ value }) => ({ value })) })
+      }
       if (this.option === 'hand') await consumer.commitOffsets([{ topic: input, partition, offset: String(Number(messages.at(-1).offset) + 1) }])
       return true
     })
+  }
+
+  async pipeline() {
+    await this.connect()
+    await this.plain()
   }
 
   async latest() {

@@ -16,6 +16,8 @@ class Client:
     """The roles. A subclass has the calls in which the libraries differ."""
 
     open_plain: Callable[[bool], None]
+    open_producer: Callable[[bool], None]
+    write: Callable[[bytes], object]
     poll: Callable[[], list[tuple[int, bytes]]]
     commit_position: Callable[[], object]
     close_consumer: Callable[[], object]
@@ -34,7 +36,7 @@ class Client:
         os.write(1, (" ".join(map(str, (self.name, *words))).replace("\n", " ")[:1000] + "\n").encode())
 
     def gate(self, step):
-        if step == (self.option if self.role == "transact" else "send" if self.role == "produce" else "offsets") and not gates.is_set():
+        if step == (self.option if self.role == "transact" else "send" if self.role in ("produce", "pipeline") else "offsets") and not gates.is_set():
             self.say("WAITS")
             gates.wait()
 
@@ -129,10 +131,17 @@ class Client:
             while not self.stopped:
                 for _, value in (records := self.poll()):
                     self.say("GOT", int(value))
+                    if self.role == "pipeline":
+                        self.gate("send")
+                        self.write(value)
                 if records and self.option.endswith("hand"):
                     self.commit_position()
         finally:
             self.close_consumer()
+
+    def pipeline(self) -> None:
+        self.open_producer(False)
+        self.plain()
 
     def latest(self):
         self.stopped = True
@@ -174,12 +183,24 @@ class Librdkafka(Client):
 
     def open_plain(self, by_timer: bool) -> None:
         way = self.option.removeprefix("kip848-")
-        more = {"cooperative": {"partition.assignment.strategy": "cooperative-sticky"}, "static": {"group.instance.id": self.name}}.get(way, {})
+        more = {}
+        if "cooperative" in way:
+            more["partition.assignment.strategy"] = "cooperative-sticky"
+        if "static" in way:
+            more["group.instance.id"] = self.name
         if way != self.option:
             more["group.protocol"] = "consumer"
         self.c = library.Consumer(self.settings({"group.id": self.group, "enable.auto.commit": by_timer, **more}))
         self.c.subscribe([INPUT], on_assign=lambda *_: self.say("ASSIGNED"))
-        self.close_consumer, self.commit_position = self.c.close, lambda: self.c.commit(asynchronous=False)
+        self.close_consumer, self.commit_position = self.c.close, self.commit_stored
+
+    def commit_stored(self) -> None:
+        try:
+            self.c.commit(asynchronous=False)
+        except library.KafkaException as e:
+            # librdkafka's manual says that this is not an error. Release 2.0 gives it after a log's truncation.
+            if self.role != "pipeline" or e.args[0].code() != library.KafkaError._NO_OFFSET:
+                raise
 
     def poll(self):
         records, wait = [], 1
@@ -188,6 +209,8 @@ class Librdkafka(Client):
                 self.say("ERROR", m.error())
             else:
                 records.append((m.offset(), m.value()))
+            if records and self.role == "pipeline":  # a further poll could revoke the partition before the commit
+                break
             wait = 0
         return records
 

@@ -67,7 +67,7 @@ func (c *client) run(ctx context.Context, name string) {
 		}
 		return
 	}
-	play := map[string]func(context.Context) error{"produce": lib.produce, "transact": lib.transact, "transform": lib.transform, "read": lib.read, "share": lib.read, "plain": lib.plain}[c.role]
+	play := map[string]func(context.Context) error{"produce": lib.produce, "transact": lib.transact, "transform": lib.transform, "read": lib.read, "share": lib.read, "plain": lib.plain, "pipeline": lib.plain}[c.role]
 	for ctx.Err() == nil {
 		if err := play(ctx); err != nil && ctx.Err() == nil {
 			c.say("ERROR", err)
@@ -81,7 +81,7 @@ func (c *client) say(words ...any) {
 }
 
 func (c *client) gate(step string) {
-	if !c.closed.Load() || step != map[string]string{"produce": "send", "transact": c.option, "transform": "offsets"}[c.role] {
+	if !c.closed.Load() || step != map[string]string{"produce": "send", "pipeline": "send", "transact": c.option, "transform": "offsets"}[c.role] {
 		return
 	}
 	for c.say("WAITS"); c.closed.Load(); {

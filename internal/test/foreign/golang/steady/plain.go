@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -10,7 +11,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// This file has the role "plain" of each library.
+// This file has the roles "plain" and "pipeline" of each library.
+
+// got takes a record that has been read. A pipeline then calls write.
+func (c *client) got(number []byte, write func() error) error {
+	c.say("GOT", string(number))
+	if c.role != "pipeline" {
+		return nil
+	}
+	c.gate("send")
+	return write()
+}
 
 func (f franz) plain(ctx context.Context) error {
 	opts := f.options(kgo.ConsumerGroup(f.group), kgo.ConsumeTopics(f.input), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()),
@@ -30,8 +41,18 @@ func (f franz) plain(ctx context.Context) error {
 	defer cl.Close()
 	for err == nil {
 		fetches := cl.PollFetches(ctx)
-		fetches.EachRecord(func(r *kgo.Record) { f.say("GOT", string(r.Value)) })
-		if err = fetches.Err(); err == nil && way == "hand" {
+		for _, r := range fetches.Records() {
+			err = f.got(r.Value, func() error { return cl.ProduceSync(ctx, kgo.SliceRecord(r.Value)).FirstErr() })
+			if err != nil {
+				return err
+			}
+		}
+		err = fetches.Err()
+		_, truncated := errors.AsType[*kgo.ErrDataLoss](err)
+		if truncated && f.role == "pipeline" { // franz-go's manual says that this is no reason to end
+			err = nil
+		}
+		if err == nil && way == "hand" {
 			err = cl.CommitUncommittedOffsets(ctx)
 		}
 	}
@@ -41,25 +62,38 @@ func (f franz) plain(ctx context.Context) error {
 func (s *saramaClient) plain(ctx context.Context) error {
 	c := s.login.sarama()
 	c.ClientID, c.Consumer.Offsets.AutoCommit.Enable = s.name, s.option == "timer"
+	if s.role == "pipeline" {
+		err := s.connect()
+		if err != nil {
+			return err
+		}
+	}
 	group, err := sarama.NewConsumerGroup(strings.Split(s.bootstrap, ","), s.group, c)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = group.Close() }() // the error of Consume counts
 	for err == nil && ctx.Err() == nil {
-		err = group.Consume(ctx, []string{s.input}, plainHandler{s.client})
+		err = group.Consume(ctx, []string{s.input}, plainHandler{s})
 	}
 	return err
 }
 
-type plainHandler struct{ *client }
+type plainHandler struct{ *saramaClient }
 
 func (h plainHandler) Setup(sarama.ConsumerGroupSession) error { h.say("ASSIGNED"); return nil }
 func (plainHandler) Cleanup(sarama.ConsumerGroupSession) error { return nil }
 
 func (h plainHandler) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
 	for m := range claim.Messages() {
-		if h.say("GOT", string(m.Value)); h.option != "never" {
+		err := h.got(m.Value, func() error {
+			_, _, err := h.producer.SendMessage(h.message(string(m.Value)))
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if h.option != "never" {
 			session.MarkMessage(m, "")
 		}
 		if h.option == "hand" {
@@ -81,12 +115,19 @@ func (s segmentio) plain(ctx context.Context) error {
 	}
 	r := kafka.NewReader(c)
 	defer func() { _ = r.Close() }() // the error below counts
+	// By default, a writer waits a second for a full batch, and asks for no acknowledgement.
+	w := &kafka.Writer{Addr: kafka.TCP(c.Brokers...), Topic: s.topic, BatchSize: 1, RequiredAcks: kafka.RequireAll, Transport: &kafka.Transport{ClientID: s.name}}
+	defer func() { _ = w.Close() }() // it has nothing left to write
 	for {
 		m, err := r.FetchMessage(ctx)
 		if err != nil {
 			return err
 		}
-		if s.say("GOT", string(m.Value)); s.option != "never" {
+		err = s.got(m.Value, func() error { return w.WriteMessages(ctx, kafka.Message{Value: m.Value}) })
+		if err != nil {
+			return err
+		}
+		if s.option != "never" {
 			if err := r.CommitMessages(ctx, m); err != nil {
 				return err
 			}

@@ -9,7 +9,7 @@ import (
 
 type saramaClient struct {
 	*client
-	producer sarama.SyncProducer // of transactions
+	producer sarama.SyncProducer // of transactions, or of a pipeline
 	handle   func(sarama.ConsumerGroupSession, []*sarama.ConsumerMessage) bool
 	leave    context.CancelFunc
 }

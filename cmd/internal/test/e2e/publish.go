@@ -1,0 +1,29 @@
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+)
+
+// Publish writes a test's result between two comments of a page in docs, if UPDATE_GOLDEN is set and the test has passed.
+func Publish(t *testing.T, page, story, result string) {
+	t.Log("\n" + result)
+	root, err := testkafka.Repository()
+	require.NoError(t, err)
+	path := filepath.Join(root, "docs", page)
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	begin, end := "<!-- the test of "+story+" writes from here -->\n", "<!-- to here -->"
+	before, rest, found := strings.Cut(string(text), begin)
+	_, after, ends := strings.Cut(rest, end)
+	require.True(t, found && ends, "%s lacks %s", page, begin)
+	if os.Getenv("UPDATE_GOLDEN") != "" && !t.Failed() {
+		require.NoError(t, os.WriteFile(path, []byte(before+begin+"\n"+result+"\n"+end+after), 0o644))
+	}
+}
