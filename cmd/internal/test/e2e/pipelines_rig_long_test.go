@@ -1,7 +1,5 @@
 //go:build long
 
-//test:part pipelines
-
 package e2e_test
 
 import (

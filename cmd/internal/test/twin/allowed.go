@@ -35,6 +35,8 @@ func Allowed() []string {
 		// run.lose
 		"When the source is lost, its last changes are lost too. `lockstep status` shows how many seconds of changes you could lose. Topics with `zero_loss` keep every record that was " +
 			"acknowledged or read, within [their own limits](../how-to/zero-loss.md#limits).",
+		// The twin's commits have no member, so the simulation's pipelines check this.
+		"After a failover, a consumer's commits are [acknowledged and not stored](clients.md#through-a-failover) until it has joined its group again.",
 	}
 }
 
