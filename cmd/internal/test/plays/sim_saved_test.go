@@ -20,13 +20,13 @@ func TestSimPastTheFront(t *testing.T) {
 	s.Run(t, s.Parsed(t, "sites peer: switch; meddle pointed write offsets 2000", "peer pair: switch; meddle held grow none 0"))
 }
 
-// The output is paused, so that the pipelines must write it again (W46).
+// The pipelines get the time to commit. Then their output is paused, so that they must write it again (W46).
 func TestSimPipelines(t *testing.T) {
 	s := simulation(t)
 	s.Run(t, s.Parsed(t,
-		"sites peer pipes: pause output; wait 5000; lose",
-		"sites peer pair pipes: pause output; wait 5000; sever; wait 3000; mend; switch",
-		"sites peer waves kip848 pipes: switch; pause output; wait 5000; lose",
+		"sites peer pipes: wait 15000; pause output; wait 5000; lose",
+		"sites peer pair pipes: wait 15000; pause output; wait 5000; sever; wait 3000; mend; switch",
+		"sites peer waves kip848 pipes: wait 15000; switch; pause output; wait 5000; lose",
 	))
 }
 

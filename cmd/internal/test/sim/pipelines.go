@@ -68,7 +68,8 @@ func (c *crowd) judgePipeline(name string, err error) {
 		return
 	}
 	isFailover := causedBy("lose", "sever", "collapse", "die")
-	otherFault := func(s spell) bool { return s.fault && !isFailover(s) }
+	isPause := causedBy("pause") // of the mirror, which no client notices
+	otherFault := func(s spell) bool { return s.fault && !isFailover(s) && !isPause(s) }
 	if c.weather.since(time.Now().Add(-recovery), otherFault) {
 		c.Count(plot.Excuses, "a pipeline is refused after a fault", 1)
 		return
