@@ -25,6 +25,7 @@ func (m *Manager) groupSyncOf(s *source) {
 		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
 	o.Fenced, o.Gone, o.SourceNotes, o.MirroredBack = s.behindFence, s.gone, s.sourceNotes, s.mirroredBack
+	o.FailedBack = s.failedBack
 	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.reachOf(true) }
 	o.Left, o.Seats = s.goneGroups, seatnote.Book{View: m.opts.View}
 	o.Warn = func(found []groups.Warning) {
@@ -73,6 +74,16 @@ func (s *source) sourceNotes(ctx context.Context) (ledger.Notes, error) {
 
 // mirroredBack tells the partitions that the source mirrors from here, or is about to.
 func (s *source) mirroredBack(ctx context.Context) (func(partkey.Key) bool, error) {
+	return s.wayBack(ctx, func(ledger.Clients) bool { return true })
+}
+
+// failedBack tells those of them whose clients have left the source without a fence.
+func (s *source) failedBack(ctx context.Context) (func(partkey.Key) bool, error) {
+	return s.wayBack(ctx, func(there ledger.Clients) bool { return !there.Known || there.Here || there.Unfenced })
+}
+
+// wayBack picks among them by what the source's ledger says about their clients.
+func (s *source) wayBack(ctx context.Context, pick func(there ledger.Clients) bool) (func(partkey.Key) bool, error) {
 	since := time.Now()
 	v, bare, err := s.sourceView(ctx, since)
 	if err == nil && v != nil {
@@ -83,7 +94,10 @@ func (s *source) mirroredBack(ctx context.Context) (func(partkey.Key) bool, erro
 			return bare[k.Topic]
 		}
 		p := v.Partition(k.Topic, k.Partition)
-		return p != nil && p.Record != nil && p.Record.SourceCluster == s.m.self() && v.Role(p).Follows()
+		if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.self() {
+			return false
+		}
+		return v.Role(p).Follows() && pick(v.Clients(p.Record.Mirror))
 	}, err
 }
 

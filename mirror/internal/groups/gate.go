@@ -226,6 +226,7 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 	if ctx.Err() != nil || len(ends) == 0 && len(keys) > 0 {
 		return
 	}
+	s.dropCutEnds(ctx, ends, x)
 	t.ends, t.passedOver = ends, nil
 	if x.fenced {
 		t.observeSome(reach)

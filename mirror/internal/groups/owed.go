@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -155,6 +156,22 @@ func (s *Sync) findEchoes(ctx context.Context, x pass) error {
 		p.echoes = back(p.Key)
 	}
 	return nil
+}
+
+// dropCutEnds makes those of the source's ends unknown that a failback may have lowered. It cuts the output that a failover has lost,
+// and the source's commits would then seem to have all their output here. It must follow the reading of the ends, or a cut could come
+// in between.
+func (s *Sync) dropCutEnds(ctx context.Context, ends map[partkey.Key]sourceEnd, x pass) {
+	if s.o.FailedBack == nil || x.fenced {
+		return
+	}
+	if !s.anyPart(func(p *Part) bool { return p.local() && x.scope(p) }) { // a failback comes only after the stop
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, readLimit)
+	defer cancel()
+	cut, err := s.o.FailedBack(ctx)
+	maps.DeleteFunc(ends, func(k partkey.Key, _ sourceEnd) bool { return err != nil || cut(k) })
 }
 
 // declineAfter is for how many seconds a partition may be unready before a request goes on without it.

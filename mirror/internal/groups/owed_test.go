@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -37,6 +38,24 @@ func (r *groupRig) stop() *groupreport.Report {
 
 func (r *groupRig) request(seq int64, force bool) {
 	r.put(groupreport.RequestNote.New("in", groupreport.Request{Seq: seq, Until: r.clock.Add(time.Minute), Force: force}))
+}
+
+// The source's log ends where the copy's does, because a failback has cut the output of the group's last commit.
+func TestR9OutputThatAFailbackHasCutIsStillMissing(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.stop()
+		r.reach[output] = Reach{Motion: Ended, Stop: 1}
+		r.restart()
+		r.s.o.FailedBack = func(context.Context) (func(partkey.Key) bool, error) {
+			return func(k partkey.Key) bool { return k == output }, nil
+		}
+		r.commit(r.a, "g", "in", 0, 20, 0)
+		r.request(1, false)
+		r.after(time.Second, 10)
+		r.request(2, true)
+		r.after(time.Second, 20)
+	})
 }
 
 func TestR9OutputArrivesAfterTheStop(t *testing.T) {

@@ -17,8 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Seats, Versions, SourceNotes and MirroredBack are
-// required. The Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
+// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Seats, Versions, SourceNotes,
+// MirroredBack and FailedBack are required. The Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
 type Options struct {
 	Mirror   string
 	Match    func(group string) bool
@@ -55,6 +55,8 @@ type Options struct {
 	SourceNotes func(context.Context) (ledger.Notes, error)
 	// MirroredBack asks the source which partitions it mirrors from here.
 	MirroredBack func(context.Context) (func(partkey.Key) bool, error)
+	// FailedBack is MirroredBack without the partitions that a planned switch has handed over whole.
+	FailedBack func(context.Context) (func(partkey.Key) bool, error)
 	// Warn replaces the warnings that status shows.
 	Warn func([]Warning)
 	// Fenced reports whether a switch keeps clients from committing on a live source.

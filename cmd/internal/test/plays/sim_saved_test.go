@@ -108,6 +108,8 @@ func found() []string {
 		"peer brokers far acks1 packed hasty rash: kill peer-1; wait 123; kill peer-1; wait 42; rebuild-ledger; settle; begin-switch 28; cut peer-1 new; wait 23; crash new 0; wait 39; probe; freeze peer-1 5391; wait 217; kill front-1; wait 24; mend; meddle pointed none offsets 44",
 		// A killed driver left members behind. They kept offsets from being written, and the bound took their group for one that had moved.
 		"sites peer far zero txn hasty rash: settle; begin-switch 0; pointed; kill front-1; wait 30; settle; settle; lull 854; begin-switch 350; kill front-1; wait 22; slow new old 211; wait 11469; probe",
+		// A sync of the groups came just after a failback, whose cut made the source's commits look complete (R9).
+		"sites peer far acks1 rash pipes: kill front-1; wait 2506; slow new old 43; wait 3610; lose; late",
 	}
 }
 
