@@ -4,6 +4,7 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -26,7 +28,7 @@ type guide struct {
 	producer, consumer *kgo.Client
 	next               int64 // the offset of the next order
 
-	refused string // the last record whose commit failed, which may come once more
+	refused string // the last record whose commit was not stored, which may come once more
 }
 
 func newGuide(t *testing.T, name string) *guide {
@@ -73,8 +75,8 @@ func (g *guide) order() {
 	g.receive(string(r.Value))
 }
 
-// receive reads the next record and commits it. A consumer that has yet to rejoin can't commit. franz-go then reads the
-// record again if a heartbeat told it first, and keeps its position if the commit did.
+// receive reads the next record, and commits it until the group has that offset. The commits of a consumer that has yet to rejoin are
+// refused, or after a failover not stored, and it may then read the record again.
 func (g *guide) receive(value string) {
 	g.t.Helper()
 	var got *kgo.Record
@@ -90,7 +92,7 @@ func (g *guide) receive(value string) {
 		if got == nil {
 			return false
 		}
-		err := g.consumer.CommitRecords(g.ctx, got)
+		err := g.commit(got)
 		if err != nil {
 			g.t.Logf("the commit of offset %d: %v", g.next, err)
 			g.refused = fmt.Sprint(g.next, " ", value)
@@ -98,4 +100,21 @@ func (g *guide) receive(value string) {
 		return err == nil
 	})
 	g.next++
+}
+
+// commit fails unless the group has the offset afterwards.
+func (g *guide) commit(r *kgo.Record) error {
+	err := g.consumer.CommitRecords(g.ctx, r)
+	if err != nil {
+		return err
+	}
+	offsets, err := kadm.NewClient(g.producer).FetchOffsets(g.ctx, "shop")
+	if err != nil {
+		return err
+	}
+	stored, _ := offsets.Lookup(r.Topic, r.Partition)
+	if stored.At != r.Offset+1 {
+		return errors.New("it was acknowledged and not stored")
+	}
+	return nil
 }

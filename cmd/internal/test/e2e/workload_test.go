@@ -49,14 +49,18 @@ type workload struct {
 	failed []error // of the producers
 
 	committed map[int32]int64
-	rewound   []spot // what the group has read although it had committed more
+	rewound   []spot               // what the group has read although it had committed more
+	rejoined  map[*kgo.Client]bool // the consumers that have been given partitions since the last failover
 
 	stranded map[spot]string // the log of a site that was lost, as it came back
 }
 
 func newWorkload(c *country) *workload {
 	require.NoError(c, content.CreateTopic(c.ctx, c.sites[0].kafka.Bootstrap(), workloadTopic, workloadPartitions, nil))
-	return &workload{t: c.T, ctx: c.ctx, dialer: kgo.Dialer(c.dial), acked: map[string]spot{}, read: map[spot][]string{}, committed: map[int32]int64{}}
+	return &workload{
+		t: c.T, ctx: c.ctx, dialer: kgo.Dialer(c.dial),
+		acked: map[string]spot{}, read: map[spot][]string{}, committed: map[int32]int64{}, rejoined: map[*kgo.Client]bool{},
+	}
 }
 
 // start runs the clients at an address.
@@ -71,7 +75,9 @@ func (w *workload) start(address string) {
 		return cl
 	}
 	for id := range w.next {
-		producer, consumer := client(), client(kgo.ConsumerGroup("billing"), kgo.ConsumeTopics(workloadTopic), kgo.AutoCommitCallback(w.noteCommit))
+		producer := client()
+		consumer := client(kgo.ConsumerGroup("billing"), kgo.ConsumeTopics(workloadTopic),
+			kgo.AutoCommitCallback(w.noteCommit), kgo.OnPartitionsAssigned(w.noteAssignment))
 		producers.Go(func() { w.produce(writing, producer, id) })
 		consumers.Go(func() { w.consume(consumer) })
 	}
@@ -127,12 +133,24 @@ func (w *workload) consume(cl *kgo.Client) {
 	}
 }
 
-func (w *workload) noteCommit(_ *kgo.Client, req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, err error) {
+func (w *workload) noteAssignment(_ context.Context, cl *kgo.Client, added map[string][]int32) {
+	if len(added[workloadTopic]) == 0 {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.rejoined[cl] = true
+}
+
+func (w *workload) noteCommit(cl *kgo.Client, req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, err error) {
 	if err != nil || len(resp.Topics) == 0 {
 		return
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if !w.rejoined[cl] {
+		return
+	}
 	for _, asked := range req.Topics[0].Partitions {
 		if slices.ContainsFunc(resp.Topics[0].Partitions, func(p kmsg.OffsetCommitResponseTopicPartition) bool {
 			return p.Partition == asked.Partition && p.ErrorCode == 0
@@ -142,11 +160,13 @@ func (w *workload) noteCommit(_ *kgo.Client, req *kmsg.OffsetCommitRequest, resp
 	}
 }
 
-// forgetCommits is for the loss of a site, which takes the group's last commits along.
+// forgetCommits is for the loss of a site, which takes the group's last commits along. Nor are a consumer's next ones stored, until it has
+// rejoined.
 func (w *workload) forgetCommits() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	clear(w.committed)
+	clear(w.rejoined)
 }
 
 // await holds the lock while it asks.
