@@ -70,6 +70,7 @@ func (c *Cluster) start() {
 	coordinate(c.Cluster)
 	upgradeGroups(c.Cluster)
 	answerEpochs(c.Cluster)
+	listAborted(c.Cluster)
 	raiseShareStarts(c.Cluster)
 	c.w.hideAuthorizer(c.Cluster)
 }
