@@ -187,6 +187,7 @@ func (r *run) settle(ctx context.Context, s plot.Step) error {
 	if err != nil {
 		return err
 	}
+	r.other(r.inUse()).shunned.Store(false) // its status may have told of the failover too briefly to be seen
 	return r.salvage(ctx)
 }
 

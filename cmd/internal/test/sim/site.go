@@ -38,7 +38,7 @@ type site struct {
 	topicKeys string // what the operator has added to the key topics
 	lost      bool
 	unmoved   bool        // its ledger has the former name
-	shunned   atomic.Bool // the operator has taken its instances out of the clients' address
+	shunned   atomic.Bool // the operator has taken its instances out of the clients' address, until they know of the failover
 }
 
 // instance is a `lockstep serve`, whether it runs or not.
@@ -141,6 +141,9 @@ func (s *site) awake() *instance {
 func (i *instance) balance(ctx context.Context, from *simnet.Host) {
 	for was := false; ; {
 		began := time.Now()
+		if i.site.shunned.Load() && i.knowsOfFailover(ctx, from) {
+			i.site.shunned.Store(false)
+		}
 		ready := i.get(ctx, from, time.Second, "/readyz", nil) == nil && !i.site.shunned.Load()
 		if ready == was {
 			i.site.balancer.SetUp(i.ip, ready)
@@ -149,6 +152,13 @@ func (i *instance) balance(ctx context.Context, from *simnet.Host) {
 			return
 		}
 	}
+}
+
+// knowsOfFailover reports whether the instance's status says so. Until then, it would serve clients from the cluster that was left.
+func (i *instance) knowsOfFailover(ctx context.Context, from *simnet.Host) bool {
+	var v struct{ Situation string }
+	err := i.get(ctx, from, time.Second, "/v1/verdict", &v)
+	return err == nil && v.Situation == "failed_over"
 }
 
 // get asks the admin API.

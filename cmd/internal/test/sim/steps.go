@@ -216,7 +216,6 @@ func (r *run) mend(context.Context, plot.Step) (err error) {
 	for _, s := range []*site{r.old, r.new} {
 		s.cluster.Up()
 		s.lost = false
-		s.shunned.Store(false)
 		for _, i := range s.instances {
 			err = errors.Join(err, r.start(i))
 		}
