@@ -74,7 +74,7 @@ func (s *session) library(hdr protocol.RequestHeader) seats.Library {
 	if s.visit.hearing == nil { // nothing has read its ApiVersions
 		return seats.Other
 	}
-	return seats.LibraryOf(s.visit.hearing.Library, moved.IsStreams(hdr))
+	return seats.LibraryOf(s.visit.hearing.Library, hdr, moved.IsStreams(hdr))
 }
 
 func (s *session) noteDropped(r *route, group string) {

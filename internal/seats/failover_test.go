@@ -47,14 +47,26 @@ func (c *evictedClient) commit(as Name, refusal int16) (generation int32, code i
 }
 
 func TestLibrariesAreKnownByTheirNames(t *testing.T) {
+	beat := protocol.RequestHeader{Key: protocol.KeyHeartbeat, Version: 3}
 	for software, want := range map[string]Library{
 		"apache-kafka-java 4.3.1": Java, "apache-kafka-javascript 1": Other, "kgo 1.22.3": FranzGo, "kafka-python 3.0.12": KafkaPython,
 		"librdkafka 2.0.2": Librdkafka, "confluent-kafka-go 2.3.0": Librdkafka, "confluent-kafka-python 2.0.2-rdkafka-2.0.2": Librdkafka,
 		"sarama 1.61.1": Other, "": Unnamed,
 	} {
-		require.Equal(t, want, LibraryOf(software, false), software)
+		require.Equal(t, want, LibraryOf(software, beat, false), software)
 	}
-	require.Equal(t, Streams, LibraryOf("apache-kafka-java 4.3.1", true))
+	require.Equal(t, Streams, LibraryOf("apache-kafka-java 4.3.1", beat, true))
+}
+
+func TestFranzGoIsKnownWhenItHasFallenBackToApiVersionsWithoutAName(t *testing.T) {
+	for _, request := range []protocol.RequestHeader{
+		{Key: protocol.KeyHeartbeat, Version: 4},
+		{Key: protocol.KeyJoinGroup, Version: 9},
+		{Key: protocol.KeyConsumerGroupHeartbeat, Version: 1},
+	} {
+		require.Equal(t, FranzGo, LibraryOf("", request, false), request.Name())
+		require.Equal(t, Other, LibraryOf("sarama 1.61.1", request, false), request.Name())
+	}
 }
 
 func TestAnEvictedMembersHeartbeatMakesItJoinAgain(t *testing.T) {

@@ -1,6 +1,10 @@
 package seats
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
 
 // Library says which of the rules for a failover apply to a client. A library is spared the coordinator's refusals only if
 // TestAFailoverIsNoWorseThanAnOutage has shown that its pipelines need that, and lose no output by it.
@@ -20,13 +24,19 @@ const (
 	Unnamed
 )
 
-// LibraryOf takes the name and the version that a client has given in ApiVersions, with a space between them. streams says that
-// its client id is one of Kafka Streams.
-func LibraryOf(software string, streams bool) Library {
+// LibraryOf takes the name and the version that a client has given in ApiVersions, with a space between them, and the header of
+// its request. streams says that its client id is one of Kafka Streams.
+func LibraryOf(software string, request protocol.RequestHeader, streams bool) Library {
 	name, _, _ := strings.Cut(software, " ")
+	api, known := protocol.LookupAPI(request.Key)
+	flexible := known && api.Flexible(request.Version)
 	switch {
 	case streams:
 		return Streams
+	case name == "" && flexible:
+		// When its ApiVersions is reset twice, as while a cluster dies, franz-go falls back to version 0, which has no name.
+		// The libraries that never give one send a member's requests in older versions.
+		return FranzGo
 	case name == "":
 		return Unnamed
 	case name == "apache-kafka-java":

@@ -110,6 +110,8 @@ func found() []string {
 		"sites peer far zero txn hasty rash: settle; begin-switch 0; pointed; kill front-1; wait 30; settle; settle; lull 854; begin-switch 350; kill front-1; wait 22; slow new old 211; wait 11469; probe",
 		// A sync of the groups came just after a failback, whose cut made the source's commits look complete (R9).
 		"sites peer far acks1 rash pipes: kill front-1; wait 2506; slow new old 43; wait 3610; lose; late",
+		// franz-go gave no name after two connections were reset, and heard that it was no member. About one schedule in ten shows it.
+		"sites peer zero txn waves packed pipes: move dc1; lull 2358; move shop; wait 477; aim app; wait 4000; restart peer-1; wait 476; freeze peer-1 11657; wait 47; sever; probe; settle; move app; lull 35; move app; wait 1313; aim shop; settle; lull 77; begin-switch 3; die old",
 	}
 }
 
