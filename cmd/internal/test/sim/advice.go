@@ -50,6 +50,10 @@ func (r *run) follow(ctx context.Context, before advice, complaints []complaint)
 					return plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out)
 				}
 				return nil
+			case strings.Contains(t.out.stderr, "has not answered since this instance started"):
+				// Another instance has given the advice, and this one says to run the command again. The caller's limit ends that.
+				r.Count(plot.Excuses, "advice is run at an instance that has only just started", 1)
+				delete(before, key)
 			case t.out.code != 0 && time.Since(t.at) > staleAdvice:
 				return plot.Faultf("advice fails", "%s\n`%s`: %v", c.text, line, t.out)
 			case time.Since(t.at) > slowAdvice:

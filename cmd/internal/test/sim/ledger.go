@@ -40,6 +40,21 @@ func (r *run) moveLedger(ctx context.Context, s plot.Step) error {
 	return r.restore(ctx, "lockstep ledger move")
 }
 
+// ledgerMovedAround reports whether the hasty operator has moved the ledger since a switch began, or just before. Each instance
+// starts over then, a moment after the command has ended.
+func (r *run) ledgerMovedAround(began time.Time) bool {
+	const noticed = 3 * time.Second
+	return r.Has("rash") && r.weather.since(began.Add(-noticed), causedBy("move-ledger"))
+}
+
+// awaitDisturbedSwitch finds out where such a switch has left the clients.
+func (r *run) awaitDisturbedSwitch(ctx context.Context) error {
+	r.Count(plot.Excuses, "a switch that was ready meets a move of the ledger", 1)
+	r.attempted = true
+	r.attemptOf = r.next()
+	return r.awaitAttempt(ctx)
+}
+
 // deleteLedger deletes the ledger at the brokers, and gives the instances time to notice.
 func (r *run) deleteLedger(ctx context.Context) error {
 	r.crowd.hurry(200 * time.Millisecond)

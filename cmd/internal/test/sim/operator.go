@@ -223,7 +223,12 @@ func (r *run) switchOver(ctx context.Context, s plot.Step) error {
 	if r.onNew && !r.goesBack() {
 		return errIdle
 	}
-	if err := r.withStaticMember(ctx, func() error { return r.switchAsPromised(ctx, r.new.instances[0], r.switchLine()) }); err != nil {
+	began := time.Now()
+	err := r.withStaticMember(ctx, func() error { return r.switchAsPromised(ctx, r.new.instances[0], r.switchLine()) })
+	if err != nil && r.ledgerMovedAround(began) {
+		return r.awaitDisturbedSwitch(ctx)
+	}
+	if err != nil {
 		return err
 	}
 	r.arrived(r.next())
