@@ -77,11 +77,17 @@ func (s *Sync) committedAfter(r *round, before time.Time) time.Time {
 	return before
 }
 
-// uncopied reports whether a group may have an offset in a partition that no cycle has found ready yet. The verdict names such
-// a partition only until it is mirrored, which is up to a cycle before the offset is here. mu is held.
+// uncopied reports whether a group may have an offset in a partition that no cycle has found ready yet, or since its stop. The
+// verdict names such a partition only until it is mirrored, which is up to a cycle before the offset is here. mu is held.
 func (s *Sync) uncopied() bool {
 	for _, p := range s.unsettled() {
-		if p.reason != NotReady || p.seen != nil || p.stopped || ledger.DrillTopic(p.Topic) {
+		if p.reason != NotReady || ledger.DrillTopic(p.Topic) {
+			continue
+		}
+		if p.stopped && len(s.plan.watched) > 0 { // it is about to be mirrored again, and no commit was followed since its stop
+			return true
+		}
+		if p.seen != nil || p.stopped {
 			continue
 		}
 		if p.began > s.plan.done && len(s.plan.watched) > 0 { // nobody has asked the groups about it

@@ -109,6 +109,34 @@ func TestAnOffsetOfARecoveringPartitionIsNotVouchedFor(t *testing.T) {
 	})
 }
 
+// After a switch, the way back takes up its partitions one by one.
+func TestAnOffsetOfAPartitionThatIsMirroredAgainIsNotVouchedFor(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 2, "t")
+		r.commit(r.a, "g", "t", 0, 5, 0)
+		r.turn(0)
+		r.turn(time.Second)
+
+		k := partkey.Of("t", 0)
+		ready := r.looks[k]
+		r.looks[k] = Scope{Bounds: Local(ready.Bounds.Log, ready.Bounds.End), Why: Stopped}
+		r.turn(time.Second)
+		committed := r.clock
+		r.commit(r.a, "g", "t", 0, 7, 0)
+		require.True(t, r.turn(time.Second).After(committed), "the source's commits don't count for a stopped partition")
+
+		r.looks[k] = Scope{Why: NotReady}
+		for range 3 {
+			require.False(t, r.turn(time.Second).After(committed))
+		}
+
+		r.looks[k] = ready
+		r.turn(time.Second)
+		require.True(t, r.turn(time.Second).After(committed))
+		require.EqualValues(t, 7, r.state("g", "t", 0).DestinationOffset)
+	})
+}
+
 func TestAGapIsNotVouchedForUntilItsSweepEnds(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")

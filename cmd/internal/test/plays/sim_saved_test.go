@@ -112,6 +112,8 @@ func found() []string {
 		"sites peer far acks1 rash pipes: kill front-1; wait 2506; slow new old 43; wait 3610; lose; late",
 		// franz-go gave no name after two connections were reset, and heard that it was no member. About one schedule in ten shows it.
 		"sites peer zero txn waves packed pipes: move dc1; lull 2358; move shop; wait 477; aim app; wait 4000; restart peer-1; wait 476; freeze peer-1 11657; wait 47; sever; probe; settle; move app; lull 35; move app; wait 1313; aim shop; settle; lull 77; begin-switch 3; die old",
+		// The bound on the groups passed over a partition that the way back had only just aligned.
+		"sites peer far zero goon packed hasty rash: settle; begin-switch 0; pointed; cut old new; wait 468; freeze front-1 15115; wait 387; settle; hang; wait 168; lose; settle; kill peer-1; wait 28; cut new clients; wait 1340; fence new silent; switch; haunt",
 	}
 }
 
