@@ -89,18 +89,14 @@ func (r *reader) add(u *User, e config.User) (err error) {
 		if c.Name == "" {
 			continue
 		}
-		at, name := e.At[c.Name], u.String()
-		if c.ClientLogins == config.LoginsSwap && name != "" {
-			if name = u.Subject; at.SASL.Mechanism != "" {
-				name = at.SASL.ShortName()
-			}
+		at := e.At[c.Name]
+		swapped := c.ClientLogins == config.LoginsSwap && u.ID != (ID{})
+		if swapped {
 			if u.Accounts[side], err = r.account(at.SASL, was.Accounts[side]); err == nil {
 				err = r.claimLogin(u, side, identityOf(c.SASL))
 			}
 		}
-		if u.Principals[side] = at.Principal; at.Principal == "" && name != "" {
-			u.Principals[side] = "User:" + name
-		}
+		name := u.setPrincipal(side, e.Client, at, swapped)
 		if err = cmp.Or(err, r.claimPrincipal(u, side, name)); err != nil {
 			return fmt.Errorf("at.%s: %w", c.Name, err)
 		}

@@ -1,7 +1,7 @@
 // Package users holds the users for whom Lockstep swaps logins: how their clients prove who they are, and what each cluster knows
 // them by. No secret leaves it, other than in a login at a broker.
 //
-//   - table.go finds a user, and renames principals.
+//   - table.go finds a user, and renames principals. principal.go says what brokers call a user.
 //   - files.go follows the files, and read.go makes a table of them.
 //   - proof.go verifies a client's SASL login, and guesses.go bounds the rate of wrong ones.
 //   - account.go logs in at a broker.
@@ -34,6 +34,7 @@ type User struct {
 	Place string // its file and line, for messages
 	// Principals has its name in each side's ACLs, or "" where that is not known.
 	Principals [2]string
+	Bases      [2]Basis // of those names
 	// Accounts has its login at each side that swaps, and is nil at the others.
 	Accounts [2]*Account
 

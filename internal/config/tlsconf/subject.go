@@ -36,33 +36,83 @@ func Subject(c *x509.Certificate) string {
 
 // ParseSubject returns what [Subject] does for a certificate whose subject somebody has typed, with or without "User:" in front.
 func ParseSubject(text string) (string, error) {
-	var levels [][]string
+	levels, err := parseSubject(text)
+	if err != nil {
+		return "", err
+	}
+	return joinLevels(spell(levels, func(a typedAttribute) string { return attributeText(a.oid, a.value) })), nil
+}
+
+// Principal returns the name that brokers without mapping rules give to a subject that [ParseSubject] accepts. They write the encoded
+// bytes of a rare attribute, and several attributes of one level in the certificate's order. A typed subject can't prove either, so
+// the name keeps what was typed, and is not certain.
+func Principal(text string) (name string, certain bool) {
+	levels, _ := parseSubject(text) // without levels, the name is empty
+	certain = len(levels) > 0
+	spelled := spell(levels, func(a typedAttribute) string {
+		if javaKeyword(a.oid) != "" {
+			return attributeText(a.oid, a.value)
+		}
+		certain = certain && a.oid == keywords["EMAILADDRESS"] // it has only one encoding
+		if a.digits != "" {
+			return a.oid + "=#" + strings.ToLower(a.digits)
+		}
+		return attributeText(a.oid, a.value)
+	})
+	var texts []string
+	for _, set := range spelled {
+		certain = certain && len(set) == 1
+		texts = append(texts, strings.Join(set, "+"))
+	}
+	return strings.Join(texts, ","), certain
+}
+
+// typedAttribute is an attribute of a subject that somebody has typed.
+type typedAttribute struct {
+	oid, value string
+	digits     string // of the encoded value, if it was typed like that
+}
+
+func spell(levels [][]typedAttribute, text func(typedAttribute) string) [][]string {
+	spelled := make([][]string, len(levels))
+	for i, set := range levels {
+		for _, a := range set {
+			spelled[i] = append(spelled[i], text(a))
+		}
+	}
+	return spelled
+}
+
+func parseSubject(text string) ([][]typedAttribute, error) {
+	var levels [][]typedAttribute
 	for rest, goesOn := strings.TrimPrefix(strings.TrimLeft(text, " "), "User:"), false; rest != "" || levels == nil; {
 		m := attributeRE.FindStringSubmatch(rest)
 		if m == nil {
-			return "", fmt.Errorf("%q is no subject: write it as in CN=billing,O=Example", text)
+			return nil, fmt.Errorf("%q is no subject: write it as in CN=billing,O=Example", text)
 		}
 		oid, err := oidOf(m[1])
 		if err != nil {
-			return "", fmt.Errorf("%q: %w", text, err)
+			return nil, fmt.Errorf("%q: %w", text, err)
 		}
 		plain := strings.TrimRight(m[3], " ")
 		if slashes := len(plain) - len(strings.TrimRight(plain, `\`)); slashes%2 == 1 { // that space was escaped
 			plain += " "
 		}
-		value := unescape(m[2] + plain)
-		if digits, ok := strings.CutPrefix(plain, "#"); ok {
-			if err := decodeValue(m[1], digits, &value); err != nil {
-				return "", fmt.Errorf("%q: %w", text, err)
+		a := typedAttribute{oid: oid, value: unescape(m[2] + plain)}
+		if strings.HasPrefix(plain, "#") {
+			a.digits = plain[1:]
+			err := decodeValue(m[1], a.digits, &a.value)
+			if err != nil {
+				return nil, fmt.Errorf("%q: %w", text, err)
 			}
 		}
 		if !goesOn {
 			levels = append(levels, nil)
 		}
-		levels[len(levels)-1] = append(levels[len(levels)-1], attributeText(oid, value))
+		levels[len(levels)-1] = append(levels[len(levels)-1], a)
 		rest, goesOn = rest[len(m[0]):], strings.HasSuffix(m[0], "+")
 	}
-	return joinLevels(levels), nil
+	return levels, nil
 }
 
 func joinLevels(levels [][]string) string {
@@ -76,10 +126,8 @@ func joinLevels(levels [][]string) string {
 // attributeText writes an attribute as a broker does by default (X500Principal.getName). Java has no keyword for the rarer ones, and
 // writes the bytes of their values. Those are given their usual encoding here, so that equal texts are equal.
 func attributeText(oid, value string) string {
-	for _, keyword := range []string{"CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "UID"} {
-		if keywords[keyword] != oid {
-			continue
-		}
+	keyword := javaKeyword(oid)
+	if keyword != "" {
 		text := []byte(keyword + "=")
 		for i, b := range []byte(value) {
 			switch {
@@ -99,4 +147,14 @@ func attributeText(oid, value string) string {
 	}
 	der, _ := asn1.Marshal(asn1.RawValue{Tag: tag, Bytes: []byte(value)}) // any bytes can be
 	return oid + "=#" + hex.EncodeToString(der)
+}
+
+// javaKeyword returns the keyword that a broker writes for an attribute, or "" if it writes the attribute's number.
+func javaKeyword(oid string) string {
+	for _, keyword := range []string{"CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "UID"} {
+		if keywords[keyword] == oid {
+			return keyword
+		}
+	}
+	return ""
 }

@@ -45,3 +45,21 @@ func FuzzSubject(f *testing.F) {
 		}
 	})
 }
+
+func TestThePrincipalOfASubjectKeepsWhatWasTyped(t *testing.T) {
+	for _, c := range []struct {
+		typed, want string
+		certain     bool
+	}{
+		{"User:cn = Ann , O=Example", "CN=Ann,O=Example", true},
+		{"emailAddress=a@b,CN=ann", "1.2.840.113549.1.9.1=#1603614062,CN=ann", true},
+		{"2.5.4.5=#130431323334,CN=ann", "2.5.4.5=#130431323334,CN=ann", false},
+		{"serialNumber=1234,CN=ann", "2.5.4.5=#0c0431323334,CN=ann", false},
+		{"OU=b+CN=a", "OU=b+CN=a", false},
+		{"ann", "", false},
+	} {
+		got, certain := Principal(c.typed)
+		require.Equal(t, c.want, got)
+		require.Equal(t, c.certain, certain, c.typed)
+	}
+}
