@@ -23,6 +23,7 @@ const (
 	KeyAddOffsetsToTxn         int16 = 25
 	KeyEndTxn                  int16 = 26
 	KeyTxnOffsetCommit         int16 = 28
+	KeyDeleteACLs              int16 = 31
 	KeyAlterConfigs            int16 = 33
 	KeySaslAuthenticate        int16 = 36
 	KeyCreatePartitions        int16 = 37
@@ -184,7 +185,7 @@ var table = [...]API{
 	{28, "TxnOffsetCommit", 0, 6, 3, TouchHandled, "topic ids and members with a seat are translated; a transaction that began at the source is aborted (W5)", "virtual already, pass; for a detached topic translated if it keeps its offsets, else refused", ApartUse},
 	{29, "DescribeAcls", 0, 3, 2, 0, "", none, ApartOwn},
 	{30, "CreateAcls", 0, 3, 2, 0, "", none, ApartOwn},
-	{31, "DeleteAcls", 0, 3, 2, 0, "", none, ApartOwn},
+	{31, "DeleteAcls", 0, 3, 2, 0, "a front notes the deleted ACLs, so that their copies go too (M27)", none, ApartOwn},
 	{32, "DescribeConfigs", 0, 4, 4, 0, "shows the broker's own advertised.listeners; documented", none, ApartEach},
 	{33, "AlterConfigs", 0, 2, 2, TouchHandled | TouchRefused, "refused on mirror topics unless STOPPED: it resets what it doesn't name; compact never with dead records in front (M17)", none, ApartChange},
 	{34, "AlterReplicaLogDirs", 0, 2, 2, 0, "", none, ApartOwn},

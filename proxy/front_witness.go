@@ -19,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// witness notes in the ledger which topics and records a front's clients delete. Only such a deletion is surely meant.
+// witness notes in the ledger which topics, records and ACLs a front's clients delete. Only such a deletion is surely meant.
 // The client's answer waits for the note, and a fence waits for that answer, so no switch misses one. If the note can't be
 // stored, the deletion counts like one that was made past the front, and its copy is kept.
 type witness struct {
@@ -46,7 +46,7 @@ const (
 )
 
 func deletes(key int16) bool {
-	return key == protocol.KeyDeleteTopics || key == protocol.KeyDeleteRecords
+	return key == protocol.KeyDeleteTopics || key == protocol.KeyDeleteRecords || key == protocol.KeyDeleteACLs
 }
 
 func (w *witness) notesTaking(key int16) bool {
@@ -90,6 +90,10 @@ func (w *witness) Handle(x virtual.Exchange) {
 		return
 	}
 	d, q := &deletion{exchange: own, w: w, ids: map[string]ledger.ID{}}, kmsg.NewPtrDeleteTopicsRequest()
+	if hdr.Key == protocol.KeyDeleteACLs { // no other handler takes it
+		d.Forward()
+		return
+	}
 	if hdr.Key == protocol.KeyDeleteRecords || protocol.DecodeBody(hdr.Version, x.Frame()[hdr.HeaderLen:], q) != nil {
 		w.requestHandler.Handle(d)
 		return
@@ -134,7 +138,7 @@ func (w *witness) copied(topic string) bool {
 	return w.side == epoch.SideDestination || w.view.Topic(topic)
 }
 
-// deletion is the exchange of one DeleteTopics or DeleteRecords. It sees the answer, whether a handler or the broker makes it.
+// deletion is the exchange of one DeleteTopics, DeleteRecords or DeleteAcls. It sees the answer, whether a handler or the broker makes it.
 type deletion struct {
 	*exchange
 	w   *witness
@@ -158,11 +162,14 @@ func (d *deletion) Forward() {
 func (d *deletion) Reply(body [][]byte) {
 	answer := bytes.Join(body, nil)
 	reply := sync.OnceFunc(func() { d.exchange.Reply([][]byte{answer}) })
-	notes := d.topicNotes
-	if d.hdr.Key == protocol.KeyDeleteRecords {
-		notes = d.recordNotes
+	switch d.hdr.Key {
+	case protocol.KeyDeleteRecords:
+		d.store(d.recordNotes(answer), reply)
+	case protocol.KeyDeleteACLs:
+		d.store(d.aclNotes(answer), reply)
+	default:
+		d.store(d.topicNotes(answer), reply)
 	}
-	d.store(notes(answer), reply)
 }
 
 // store calls reply, on the loop, when the notes are in the ledger or the client has waited long enough.
@@ -171,7 +178,7 @@ func (d *deletion) store(notes []*ledger.Note, reply func()) {
 		ctx, cancel := context.WithTimeout(ctx, trimWait)
 		defer cancel()
 		if err := d.w.writer.PutNotes(ctx, notes...); err != nil {
-			d.w.p.log.Warn("the ledger does not know that a client has deleted topics or records, so their copies may be kept", "err", err)
+			d.w.p.log.Warn("the ledger does not know that a client has deleted topics, records or ACLs, so their copies may be kept", "err", err)
 		}
 		d.Post(reply)
 	})
@@ -214,6 +221,27 @@ func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
 			continue
 		}
 		notes = append(notes, fate.Trim(t.Topic, time.Now()))
+	}
+	return notes
+}
+
+// aclNotes does the same for ACLs. The answer lists each one that a filter of the request has matched.
+func (d *deletion) aclNotes(answer []byte) (notes []*ledger.Note) {
+	resp := kmsg.DeleteACLsResponse{Version: d.hdr.Version}
+	if resp.ReadFrom(answer) != nil {
+		return nil
+	}
+	for _, filter := range resp.Results {
+		for _, a := range filter.MatchingACLs {
+			if a.ErrorCode != 0 {
+				continue
+			}
+			rule := ledger.ACL{
+				Resource: a.ResourceType.String(), Name: a.ResourceName, Pattern: a.ResourcePatternType.String(),
+				Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.PermissionType.String(),
+			}
+			notes = append(notes, fate.Revocation(rule, time.Now()))
+		}
 	}
 	return notes
 }
