@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
 )
 
 // ACLOptions are a mirror's settings for copying the source's ACLs and quotas.
@@ -31,6 +32,8 @@ type ACLOptions struct {
 	Quotas QuotaOptions
 	// Renaming applies to ACLs and quotas.
 	Renaming Renaming
+	// Tool is kafka-acls.sh with the flags that reach the destination, for the commands that messages suggest. It may be nil.
+	Tool problem.Command
 }
 
 func (o *ACLOptions) rules() *acls.ACLOptions {
@@ -50,7 +53,8 @@ type ACLDiff struct {
 	Create, Remove, Held  []ledger.ACL
 	SourceError           string // why the source can't be asked; its last known rules are used then
 	InStep, NotUnderstood int    // rules that need nothing; rules of kinds this release doesn't know
-	// Unnamed are the source's rules whose principal has no name at the destination. Problems says what follows from that.
+	// Unnamed are the source's rules whose principal has no name at the destination. Problems says what follows from that, and
+	// what users would gain by moving to the destination.
 	Unnamed  []ledger.ACL
 	Problems []problem.Problem
 }
@@ -64,11 +68,16 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 	if s == nil {
 		return nil, fmt.Errorf("mirror %q: %w", mirror, ErrNoMirror)
 	}
-	p, d, err := s.whole().planACLs(ctx)
+	s = s.whole()
+	p, err := s.planACLs(ctx)
 	if err != nil {
 		return nil, err
 	}
+	d := p.diff
 	d.Create, d.Remove, d.Held = p.Create, p.Remove, p.Held
+	if d.SourceError == "" {
+		d.Problems = append(d.Problems, s.gains(p, s.rereadACLBrokers(ctx))...)
+	}
 	return d, nil
 }
 
@@ -170,10 +179,11 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 		*watch = aclWatch{}
 		return s.noteKeptACLs(ctx, nil)
 	}
-	p, d, err := s.planACLs(ctx)
+	p, err := s.planACLs(ctx)
 	if err != nil {
 		return err
 	}
+	d := p.diff
 	for kind, n := range map[string]int{"in_step": p.InStep(), "to_add": len(p.Create), "to_remove": len(p.Remove), "held_back": len(p.Held)} {
 		s.m.metrics.aclRules.WithLabelValues(s.o.Name, kind).Set(float64(n))
 	}
@@ -183,7 +193,7 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 		}
 		return nil
 	}
-	watch.see(p)
+	watch.see(p.Plan)
 	watch.forbids = d.forbids()
 	if err := s.rememberACLs(ctx, p.Memory); err != nil {
 		return err
@@ -209,61 +219,63 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 // failover.
 const sourceACLWait = 10 * time.Second
 
-func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
+// aclPlan is a plan together with what it was made from.
+type aclPlan struct {
+	acls.Plan
+	diff                    *ACLDiff
+	names                   principals.Names
+	atSource, atDestination []ledger.ACL
+}
+
+func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 	d := &ACLDiff{Mirror: s.o.Name, Enabled: s.o.ACLs.Enabled, DryRun: s.o.ACLs.DryRun}
 	memory, err := s.m.opts.View.ACLs(s.o.Name)
 	if err != nil {
-		return acls.Plan{}, nil, err
+		return nil, err
 	}
 	names := s.o.ACLs.Renaming.now()
 	// The opposite mirror may make or forget a copy while the source answers, so its memory is read before and after that.
 	before, err := s.oppositeACLs(nil)
 	if err != nil {
-		return acls.Plan{}, nil, err
+		return nil, err
 	}
-	selects := s.o.ACLs.selects(names, s.filter)
 	have, n, err := acls.List(ctx, s.m.client)
 	if errors.Is(err, kerr.SecurityDisabled) {
-		return acls.Plan{}, nil, fmt.Errorf("the destination has no authorizer, so it keeps no ACLs and lets everybody do everything: set authorizer.class.name on its brokers, or leave acls.enabled off (%w)", err)
+		return nil, fmt.Errorf("the destination has no authorizer, so it keeps no ACLs and lets everybody do everything: set authorizer.class.name on its brokers, or leave acls.enabled off (%w)", err)
 	}
 	if err != nil {
-		return acls.Plan{}, nil, fmt.Errorf("list the destination's ACLs (needs Describe on the cluster there): %w", err)
+		return nil, fmt.Errorf("list the destination's ACLs (needs Describe on the cluster there): %w", err)
 	}
 	d.NotUnderstood = n
 	all, n, theirs, err := s.sourceACLs(ctx)
 	d.NotUnderstood += n
+	remembered := s.o.ACLs.copied(acls.Remembered(memory), names, s.filter)
 	var want, kept []ledger.ACL
 	switch {
 	case err == nil:
-		for _, r := range all {
-			if selects(r) {
-				want = append(want, r)
-			}
-		}
-		kept = s.keptACLs(want, memory, selects)
-		want = append(want, kept...)
+		kept = s.keptACLs(ctx, acls.Without(remembered, all), len(remembered))
+		want = s.o.ACLs.copied(slices.Concat(all, kept), names, s.filter)
 	case errors.Is(err, kerr.SecurityDisabled):
-		return acls.Plan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", errors.Unwrap(err))
+		return nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", errors.Unwrap(err))
 	default:
 		// The source may be gone at a failover, so the ledger supplies the rules that were
 		// held back.
 		d.SourceError = err.Error()
-		for _, r := range memory {
-			if r.Wanted && (!names.Differ() || selects(r)) {
-				want = append(want, r)
-			}
+		want = acls.Remembered(memory)
+		if names.Differ() {
+			want = remembered
 		}
 	}
 	after, err := s.oppositeACLs(theirs)
 	if err != nil {
-		return acls.Plan{}, nil, err
+		return nil, err
 	}
 	want = acls.WithoutStale(names, acls.WithoutStale(names, want, before), after)
 	mirrored := s.mirrored()
 	p := acls.NewRenamedPlan(names, want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
 	d.InStep, p.Kept = p.InStep(), kept
 	d.Unnamed, d.Problems = p.Unnamed, acls.Problems(names, p.Unnamed)
-	return p, d, nil
+	return &aclPlan{Plan: p, diff: d, names: names, atSource: all, atDestination: have}, nil
 }
 
 // rememberACLs writes the shards of the memory that differ.

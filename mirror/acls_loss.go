@@ -5,7 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
@@ -14,13 +16,29 @@ import (
 // A source that has lost its metadata has no ACLs. Without their copies, every client would be refused after the
 // failover that this calls for. So they stay until an operator decides.
 
-// keptACLs returns the selected rules that the source had, lacks now, and that stay nevertheless.
-func (s *source) keptACLs(want, memory []ledger.ACL, selects func(ledger.ACL) bool) []ledger.ACL {
-	gone, all := acls.Gone(want, memory, selects)
-	if !lossnote.Holds(s.m.opts.View, s.o.Name, lossnote.ACLs, len(gone), all) {
+// keptACLs returns those of the source's vanished rules that stay. all is how many it had. A rule that a client has deleted through a
+// front is no loss, however many go at once.
+func (s *source) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []ledger.ACL {
+	view := s.m.opts.View
+	lost := s.unwitnessedACLs(gone)
+	if lossnote.Of(view, s.o.Name, lossnote.ACLs) == nil && lossnote.Several(len(lost), all) {
+		// The source deletes the rules before its answer passes the front, so the front's notes may still be on their way.
+		backoff.Sleep(ctx, fate.WitnessLag)
+		s.topics.AwaitWitnesses(ctx)
+		lost = s.unwitnessedACLs(lost)
+	}
+	if !lossnote.Holds(view, s.o.Name, lossnote.ACLs, len(lost), all) {
 		return nil
 	}
-	return gone
+	return lost
+}
+
+// unwitnessedACLs leaves out the rules that a client has deleted through a front, of this Lockstep or of the source's.
+func (s *source) unwitnessedACLs(gone []ledger.ACL) []ledger.ACL {
+	theirs, _ := topicsHost{s}.Followed()
+	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {
+		return fate.Revoked(s.m.opts.View, r) || theirs != nil && fate.Revoked(theirs, r)
+	})
 }
 
 // noteKeptACLs makes the ledger say whether rules are kept.

@@ -31,7 +31,7 @@ func (w *aclWatch) see(p acls.Plan) {
 	if w.there, w.seen = p.Standing(), time.Now(); len(gone) > 0 {
 		w.undone = time.Now()
 		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %q. Lockstep adds them again, and until then clients are refused. "+
-			"Strimzi's User Operator does that to users without a KafkaUser: give each user one with these ACLs, "+
+			"To revoke a right, delete the ACL on the source. Strimzi's User Operator deletes the ACLs of users without a KafkaUser: give each user one with these ACLs, "+
 			"or list the users in the operator's STRIMZI_IGNORED_USERS_PATTERN", plural.Of(len(gone), "ACL"), gone[0].String())
 	}
 }

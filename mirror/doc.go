@@ -28,7 +28,7 @@
 //   - topic: connects internal/topics, which makes the destination's topics match the
 //     source's, and has the public types about topics.
 //   - retention: compares where both logs begin, and deletes what the source has deleted.
-//   - groups, acls: connect internal/groups and internal/acls.
+//   - groups, acls: connect internal/groups and internal/acls. acls_gains asks whether a switch would give anybody more rights.
 //   - entities: connects internal/entities, which mirrors groups' configs and quotas.
 //   - renaming: makes ACLs and quotas follow users whose principals differ between the clusters.
 //   - txn: looks up open transactions, ends local ones, and creates the spool topics.

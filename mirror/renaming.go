@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -23,23 +22,30 @@ type Renaming struct {
 	To    epoch.Side // the mirror's destination
 	// Unlisted says that some listener lets clients without an entry into both clusters.
 	Unlisted bool
+	// Certificates are those that the listeners show to the brokers. With nil, each user's own reaches them.
+	Certificates *users.Certificates
 }
 
 // now takes the table for one sync, which a reload must not change halfway.
 func (r Renaming) now() principals.Names {
-	return principals.Names{Table: r.Users.Table(), To: r.To, Unlisted: r.Unlisted}
+	return principals.Names{Table: r.Users.Table(), To: r.To, Unlisted: r.Unlisted, Certificates: r.Certificates}
 }
 
-// selects returns the test for the source's rules that a mirror is to copy.
-func (o *ACLOptions) selects(n principals.Names, topics *TopicFilter) func(ledger.ACL) bool {
+// copied returns those of the source's rules that a mirror is to copy.
+func (o *ACLOptions) copied(all []ledger.ACL, n principals.Names, topics *TopicFilter) []ledger.ACL {
 	rules, filter, own := o.rules(), topics.rules(), principals.User+o.Quotas.SourceUser
-	return func(r ledger.ACL) bool {
+	leftOut := func(principal string) bool {
 		// Lockstep's own user can have no entry, so nobody is asked for one.
-		if n.Differ() && (r.Principal == own && own != principals.Anonymous || n.Excluded(o.Users, r.Principal)) {
-			return false
-		}
-		return acls.Selects(rules, r, filter)
+		isOwn := n.Differ() && principal == own && own != principals.Anonymous
+		return isOwn || n.Excluded(o.Users, principal)
 	}
+	selected := func(r ledger.ACL) bool { return !leftOut(r.Principal) && acls.Selects(rules, r, filter) }
+	// A DENY for everybody or for Lockstep could lock it out of its ledger, and the destination's other users out of their own topics.
+	// So only the operator adds one that is not selected, and a switch is refused until then.
+	mayFollow := func(r ledger.ACL) bool {
+		return !leftOut(r.Principal) && r.Principal != users.Everybody && r.Principal != own && r.Principal != principals.User+o.Quotas.User
+	}
+	return acls.Select(all, selected, mayFollow)
 }
 
 // UnnamedACLs reports the selected rules of the source whose principals have no name at the destination.
@@ -49,8 +55,7 @@ func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *Topic
 		return nil, listFailed(err)
 	}
 	names := c.Renaming.now()
-	selects := o.selects(names, topics)
-	_, unnamed := acls.Rename(names, slices.DeleteFunc(all, func(r ledger.ACL) bool { return !selects(r) }))
+	_, unnamed := acls.Rename(names, o.copied(all, names, topics))
 	return acls.Problems(names, unnamed), nil
 }
 
@@ -101,7 +106,7 @@ func listFailed(err error) error {
 func (d *ACLDiff) forbids() error {
 	for _, p := range d.Problems {
 		if p.Blocks {
-			return errors.New(p.Cause + ": " + p.Remedy)
+			return errors.New(p.Cause + ": " + p.ToDo())
 		}
 	}
 	return nil

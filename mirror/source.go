@@ -39,6 +39,8 @@ type source struct {
 	entries   atomic.Uint64                  // counts the changes of records and commands in the ledger
 	measured  measured
 
+	aclBrokers atomic.Pointer[aclBrokers] // the last reading, or nil
+
 	mu    sync.Mutex
 	rules []uncleanRule
 }

@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -140,19 +139,23 @@ func (s *source) carryACLs(ctx context.Context) error {
 	}
 	var asked time.Time
 	for pauses := backoff.New(aclPoll, time.Second); ; {
-		p, d, err := s.planACLs(ctx)
+		p, err := s.planACLs(ctx)
 		switch {
 		case errors.Is(err, kerr.SecurityDisabled): // no attempt could do better, and the log says so at each sync
 			return nil
 		case err != nil:
 			return err
-		case d.SourceError != "":
-			return errors.New(d.SourceError)
+		case p.diff.SourceError != "":
+			return errors.New(p.diff.SourceError)
 		}
 		// Rules that are held back count as carried once the ledger has them.
 		memory, err := s.m.opts.View.ACLs(s.o.Name)
-		if err != nil || p.Settled(memory) {
-			return cmp.Or(err, d.forbids())
+		if err != nil {
+			return err
+		}
+		if p.Settled(memory) {
+			p.diff.Problems = append(p.diff.Problems, s.gains(p, s.knownACLBrokers(ctx))...)
+			return p.diff.forbids()
 		}
 		if asked.IsZero() {
 			asked = time.Now()

@@ -14,6 +14,7 @@ import (
 // Parity compares what a mirror copies besides records and offsets, as `lockstep check` does. That takes package mirror, which
 // the gates may not import. A role is "source" or "destination".
 type Parity interface {
+	Gains(ctx context.Context, topics []string) ([]problem.Problem, error)
 	Offer(role string, meta kadm.Metadata, apis []*kmsg.ApiVersionsResponse) needs.Offer
 	Users(ctx context.Context, into *needs.Offers, known needs.Case) (needs.Comparison, error)
 	GroupConfigs(context.Context) (needs.Comparison, error)

@@ -13,6 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/offer"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
 const (
@@ -49,7 +51,7 @@ func (s *survey) rights(ctx context.Context, f *findings) {
 	case here == nil && there == nil:
 		f.well = "neither cluster checks rights"
 	case here == nil:
-		f.warn("the destination has no authorizer, so every client may do everything there", "set authorizer.class.name on its brokers")
+		err = s.withoutAuthorizer(ctx, f)
 	case there == nil:
 		f.notKnown(needs.UnknownRights, "only the destination checks rights, so it is not known whether clients that no front has seen have theirs", "make sure that its ACLs cover every client")
 	default:
@@ -58,6 +60,48 @@ func (s *survey) rights(ctx context.Context, f *findings) {
 	if err != nil {
 		f.unknown("whether the destination has the source's ACLs", err, grantDescribe)
 	}
+}
+
+// withoutAuthorizer only warns if the source refuses nothing that the mirror selects.
+func (s *survey) withoutAuthorizer(ctx context.Context, f *findings) error {
+	gains, err := s.Parity.Gains(ctx, topicsOf(s.parts))
+	f.addRights(gains)
+	if len(f.noes) == 0 {
+		f.warn("the destination has no authorizer, so every client may do everything there", "set authorizer.class.name on its brokers")
+	}
+	return err
+}
+
+func topicsOf(parts []*ledger.Partition) (topics []string) {
+	for _, p := range parts {
+		if p.Partition == 0 {
+			topics = append(topics, p.Topic)
+		}
+	}
+	return topics
+}
+
+func (f *findings) addRights(found []problem.Problem) {
+	for _, p := range found {
+		if p.Blocks {
+			f.noes = append(f.noes, p)
+		} else {
+			f.warnings = append(f.warnings, p)
+		}
+	}
+}
+
+// RightsOnReturn is the gate of a way back that no mirror has prepared. gains compares the clusters for the mirrored topics.
+func RightsOnReturn(ctx context.Context, parts []*ledger.Partition, gains func(context.Context, []string) ([]problem.Problem, error)) switchover.Gate {
+	look := func(ctx context.Context, f *findings) {
+		f.well = "the source allows no more than the destination"
+		found, err := gains(ctx, topicsOf(parts))
+		f.addRights(found)
+		if err != nil {
+			f.unknown("whether the source allows more than the destination", err, grantDescribe)
+		}
+	}
+	return together(ctx, []check{{needs.GateRights, look}})[0].gate()
 }
 
 // missingRules also counts the rules that are held back until a stop. They would arrive after the first producers, for
@@ -73,7 +117,8 @@ func (s *survey) missingRules(ctx context.Context, f *findings, here map[string]
 			missing = append(missing, quoted(rule))
 		}
 	}
-	f.take("", needs.Comparison{Well: "the destination has all of the source's ACLs that the mirror selects", Found: diff.Problems}, nil)
+	f.well = "the destination has all of the source's ACLs that the mirror selects, and allows no more"
+	f.addRights(diff.Problems)
 	if len(missing) > 0 {
 		no, remedy := f.no, "set acls.enabled and acls.writes_at_once to true"+orExclude
 		if c := s.Config.ACLs; c.DryRun {

@@ -153,7 +153,7 @@ func (j *judge) logins() {
 			j.unmet(GateUsers, what, rows, "delegation tokens are valid only on the source", "Give those clients a login of their own, or end them for the switch.", nil)
 		case absent:
 			j.unmet(GateUsers, what, rows, "the brokers there lack "+usersOf(rows), "Create each user there with the same password.",
-				j.Destination.tool("kafka-configs.sh", "--alter", "--entity-type", "users", "--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
+				j.Destination.Tool("kafka-configs.sh", "--alter", "--entity-type", "users", "--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
 		case strictNonce:
 			j.unmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts", "Upgrade the library, in the case of librdkafka to 2.6.1 or later.", nil)
 		case rejected:

@@ -170,6 +170,9 @@ func (j *judge) rights() {
 			j.unmet(GateRights, what, rows, why, grantEach, grant)
 		default:
 			cause, remedy := "the destination may refuse "+who(rows)+", because "+why, "Grant each right, unless its brokers allow that in another way, as for a super user."
+			if j.Source.Rights != nil && j.Source.Rights.Checked {
+				remedy += " Grant it on the source too, because the destination may not allow more."
+			}
 			if slices.ContainsFunc(rows, j.current) {
 				j.notKnown(GateRights, UnknownRights, cause, remedy, grant)
 			} else {
@@ -206,5 +209,5 @@ func (j *judge) grant(r Row) problem.Command {
 	if principal == "" {
 		return nil
 	}
-	return j.Destination.tool("kafka-acls.sh", "--add", "--allow-principal", principal, "--operation", need.verb, "--"+need.flag, r.Name)
+	return j.Destination.Tool("kafka-acls.sh", "--add", "--allow-principal", principal, "--operation", need.verb, "--"+need.flag, r.Name)
 }

@@ -76,6 +76,6 @@ func (j *judge) safety() {
 			continue
 		}
 		j.warn(GateSafety, cause, "Give each topic the source's value.",
-			to.tool("kafka-configs.sh", "--alter", "--entity-type", "topics", "--entity-name", t, "--add-config", r.key+"="+from.inForce(t, r.key)))
+			to.Tool("kafka-configs.sh", "--alter", "--entity-type", "topics", "--entity-name", t, "--add-config", r.key+"="+from.inForce(t, r.key)))
 	}
 }

@@ -117,7 +117,7 @@ func (j *judge) settings() {
 			remedy, command := "Set "+r.key+"="+show(wanted)+" on those brokers and restart them, or change the clients.", problem.Command(nil)
 			if to.Settings[r.key].Dynamic {
 				remedy = "Change the clients, or the setting."
-				command = to.tool("kafka-configs.sh", "--alter", "--entity-type", "brokers", "--entity-default", "--add-config", r.key+"=["+wanted+"]")
+				command = to.Tool("kafka-configs.sh", "--alter", "--entity-type", "brokers", "--entity-default", "--add-config", r.key+"=["+wanted+"]")
 			}
 			j.unmet(GateSettings, "clients because of "+r.key, rows, "the brokers there have "+r.key+"="+show(there)+", which rules out "+does, remedy, command)
 		} else if known && r.worse(there, here) {

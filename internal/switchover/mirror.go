@@ -38,6 +38,8 @@ type Mirror struct {
 	Judge         Judge            // nil if no topic can be protected
 	// Gates examines whether clients can move from the source to the destination.
 	Gates func(context.Context, Clusters) []Gate
+	// RightsOnReturn examines whether users would gain a right by a way back that no mirror has prepared. It may be nil.
+	RightsOnReturn func(context.Context, Clusters, []*ledger.Partition) Gate
 	// TryLogins has the fronts try their clients' logins at the destination.
 	TryLogins func(context.Context) error
 	// Coverage says which of the source's topics nothing copies, without asking a cluster. It may be nil.

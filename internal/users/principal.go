@@ -1,6 +1,9 @@
 package users
 
 import (
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
@@ -57,4 +60,25 @@ func (u *User) setPrincipal(side int, client config.Client, at config.Account, s
 		u.Principals[side] = "User:" + name
 	}
 	return name
+}
+
+// Certificate is the one that a listener shows to a cluster's brokers on its clients' behalf.
+type Certificate struct {
+	OfClient bool   // it has the subject of the client's own certificate
+	Subject  string // or else this one; it is "" if the brokers see no certificate
+	// FromCertificates says that the listener asks its clients for certificates.
+	FromCertificates bool
+}
+
+// Certificates has one for each listener that verifies logins, by side.
+type Certificates [2][]Certificate
+
+// Shown returns those that a side's brokers may see for a user. With nil, that is the user's own if it has one, or else none.
+func (c *Certificates) Shown(u *User, side epoch.Side) []Certificate {
+	if c == nil {
+		return []Certificate{{OfClient: u.Subject != ""}}
+	}
+	return slices.DeleteFunc(slices.Clone(c[side]), func(shown Certificate) bool {
+		return u.Subject != "" && !shown.FromCertificates
+	})
 }

@@ -8,7 +8,10 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/gates"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -83,6 +86,10 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 		Gates: func(ctx context.Context, both switchover.Clusters) []switchover.Gate {
 			return h.switchGates(ctx, c, both)
 		},
+	}
+	out.RightsOnReturn = func(ctx context.Context, both switchover.Clusters, parts []*ledger.Partition) switchover.Gate {
+		clusters := parity.Clusters{Config: m, Login: c.Destination, Source: both.Source, Destination: both.Destination}
+		return gates.RightsOnReturn(ctx, parts, clusters.GainsOnReturn)
 	}
 	out.TryLogins = func(ctx context.Context) error { return h.clients.TryLogins(ctx, m.Name) }
 	out.Coverage = func() verdict.Coverage { return h.monitor.Coverage(m.Name) }

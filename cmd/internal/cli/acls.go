@@ -19,7 +19,8 @@ func aclsCommand() *cobra.Command {
 		Use:   "acls",
 		Short: "Show the ACLs that a mirror would add or remove",
 		Long: `Compare the source's ACLs that mirrors[].acls selects with the destination's. The command lists the rules that Lockstep
-would add, remove, or hold back until a failover. It changes nothing, and also works while acls.enabled is false.
+would add, remove, or hold back until a failover, and the rights that users would gain by a switch. It changes nothing, and also works
+while acls.enabled is false.
 
 ` + exitCodes,
 		Args: cobra.NoArgs,
@@ -64,7 +65,7 @@ would add, remove, or hold back until a failover. It changes nothing, and also w
 				if p.Blocks {
 					mark = markBad
 				}
-				a.entry(mark, p.Title+": "+p.Cause+": "+p.Remedy)
+				a.entry(mark, p.Title+": "+p.Cause+": "+p.ToDo())
 			}
 			if got.NotUnderstood > 0 {
 				a.entry(markWarning, "This release doesn't know the kind of "+plural.Of(got.NotUnderstood, "rule")+", and skips that")

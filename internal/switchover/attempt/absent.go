@@ -107,6 +107,9 @@ func (s *leader) atOnceGates(ctx context.Context, r request, m *switchover.Mirro
 	if len(l.own) > 0 {
 		gates = append(gates, switchover.Object("topics", "the records of topic "+switchover.Some(l.own)+" exist only here", "add --force if the front's clients don't need them"))
 	}
+	if m.RightsOnReturn != nil {
+		gates = append(gates, m.RightsOnReturn(ctx, m.Clusters, s.Partitions(m.Mirror)))
+	}
 	return append(gates, s.changesGate(ctx, m))
 }
 

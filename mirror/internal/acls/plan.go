@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -49,6 +50,36 @@ func Selects(o *ACLOptions, r ledger.ACL, f *topicrules.TopicFilter) bool {
 	return true
 }
 
+// Select returns the rules that are copied: the selected ones, and each other DENY that takes something from a selected ALLOW.
+// mayFollow says which DENY may be copied although it is not selected.
+func Select(rules []ledger.ACL, selected, mayFollow func(ledger.ACL) bool) []ledger.ACL {
+	var copied, others []ledger.ACL
+	allowed := map[string][]pattern{}
+	for _, r := range rules {
+		switch {
+		case selected(r):
+			copied = append(copied, r)
+		case denies(r) && mayFollow(r):
+			others = append(others, r)
+		}
+	}
+	for _, r := range copied {
+		if !denies(r) {
+			allowed[r.Principal] = append(allowed[r.Principal], patternOf(r))
+		}
+	}
+	for _, deny := range others {
+		overlaps := func(p pattern) bool {
+			_, ok := p.shared(patternOf(deny))
+			return ok
+		}
+		if slices.ContainsFunc(allowed[deny.Principal], overlaps) || slices.ContainsFunc(allowed[users.Everybody], overlaps) {
+			copied = append(copied, deny)
+		}
+	}
+	return copied
+}
+
 // changes reports whether a rule lets somebody change a topic.
 func changes(r ledger.ACL) bool {
 	if r.Resource != "TOPIC" || r.Permission != "ALLOW" {
@@ -81,8 +112,7 @@ type Plan struct {
 	Kept                 []ledger.ACL // those that count as the source's although it has lost them; the caller sets it
 	Unnamed              []ledger.ACL // the source's rules whose principal has no name at the destination
 
-	inStep  int
-	careful bool // see [Plan.Apply]
+	inStep int
 }
 
 // NewPlan compares the source's selected rules (want) with all of the
@@ -150,22 +180,45 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 	return p
 }
 
-// Gone returns the rules that the source had at the last sync and lacks now, and how many it had. Rules that are no longer
-// selected don't count.
-func Gone(want, memory []ledger.ACL, selected func(ledger.ACL) bool) (gone []ledger.ACL, all int) {
-	wanted := map[ledger.ACL]bool{}
-	for _, r := range want {
-		wanted[bare(r)] = true
-	}
+// Remembered returns the rules that the source had at the last sync.
+func Remembered(memory []ledger.ACL) (rules []ledger.ACL) {
 	for _, r := range memory {
-		if !r.Wanted || !selected(r) {
-			continue
-		}
-		if all++; !wanted[bare(r)] {
-			gone = append(gone, r)
+		if r.Wanted {
+			rules = append(rules, bare(r))
 		}
 	}
-	return gone, all
+	return rules
+}
+
+// Set returns some rules without the ledger's flags.
+func Set(rules []ledger.ACL) map[ledger.ACL]bool {
+	set := map[ledger.ACL]bool{}
+	for _, r := range rules {
+		set[bare(r)] = true
+	}
+	return set
+}
+
+// Without returns those of some rules that the others lack.
+func Without(rules, others []ledger.ACL) []ledger.ACL {
+	set := Set(others)
+	return slices.DeleteFunc(slices.Clone(rules), func(r ledger.ACL) bool { return set[bare(r)] })
+}
+
+// Outcome returns the destination's rules when the plan has been applied, and nothing is held back any more.
+func (p *Plan) Outcome(have []ledger.ACL) []ledger.ACL {
+	return slices.Concat(Without(have, p.Remove), p.Create, p.Held)
+}
+
+// Copies returns the rules that Lockstep has added, or is about to.
+func (p *Plan) Copies() map[ledger.ACL]bool {
+	out := map[ledger.ACL]bool{}
+	for _, r := range p.Memory {
+		if r.Added {
+			out[bare(r)] = true
+		}
+	}
+	return out
 }
 
 // InStep is how many rules are as they should be.
@@ -173,12 +226,7 @@ func (p *Plan) InStep() int { return p.inStep }
 
 // Standing returns the rules that Lockstep has added, and that the plan found there and keeps.
 func (p *Plan) Standing() map[ledger.ACL]bool {
-	out := map[ledger.ACL]bool{}
-	for _, r := range p.Memory {
-		if r.Added {
-			out[bare(r)] = true
-		}
-	}
+	out := p.Copies()
 	for _, r := range slices.Concat(p.Create, p.Remove) {
 		delete(out, r)
 	}

@@ -38,7 +38,7 @@ func NewRenamedPlan(n principals.Names, want, have, memory []ledger.ACL, held fu
 	}
 	renamed, unnamed := Rename(n, want)
 	p := NewPlan(renamed, have, memory, held)
-	p.Unnamed, p.careful = unnamed, true
+	p.Unnamed = unnamed
 
 	noted, denied := map[ledger.ACL]ledger.ACL{}, map[ledger.ACL]bool{}
 	for _, r := range want {

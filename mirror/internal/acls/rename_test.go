@@ -52,9 +52,8 @@ func TestCopiesFollowTheTable(t *testing.T) {
 		names, _ := principalstest.Names(t, strings.Fields(step.table)...)
 		dst.follow(names, reads(step.source))
 		require.ElementsMatch(t, reads(step.want+own), dst.rules, step.why)
-		gone, all := Gone(reads(step.source), dst.memory, func(ledger.ACL) bool { return true })
-		require.Empty(t, gone, "the memory has the source's names")
-		require.Len(t, reads(step.source), all)
+		require.ElementsMatch(t, reads(step.source), Remembered(dst.memory), "the memory has the source's names")
+		all := len(reads(step.source))
 
 		memory := dst.memory
 		p := dst.follow(names, reads(step.source))

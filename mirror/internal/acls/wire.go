@@ -71,15 +71,15 @@ func parseACL(r ledger.ACL) (c kmsg.CreateACLsRequestCreation, err error) {
 // large ones.
 const aclChunk = 500
 
-// Apply adds rules, and then removes rules. A changed table moves all rules of a user at once. So where principals are renamed, a DENY
-// comes before any ALLOW and goes after them, and a sync that fails halfway allows nothing that it forbids.
+// Apply adds rules, and then removes rules. A DENY comes before any ALLOW and goes after them, so a sync that fails halfway allows
+// nothing that was forbidden both before and after it.
 func (p *Plan) Apply(ctx context.Context, cl *kgo.Client) error {
 	for _, step := range []struct {
 		do      func(context.Context, *kgo.Client, []ledger.ACL) error
 		rules   []ledger.ACL
 		denials bool
 	}{{Create, p.Create, true}, {Create, p.Create, false}, {Delete, p.Remove, false}, {Delete, p.Remove, true}} {
-		rules := slices.DeleteFunc(slices.Clone(step.rules), func(r ledger.ACL) bool { return (p.careful && denies(r)) != step.denials })
+		rules := slices.DeleteFunc(slices.Clone(step.rules), func(r ledger.ACL) bool { return denies(r) != step.denials })
 		if err := step.do(ctx, cl, rules); err != nil {
 			return err
 		}

@@ -25,7 +25,8 @@ type Names struct {
 	Table *users.Table
 	To    epoch.Side // the destination
 	// Unlisted says that some listener lets clients without an entry into both clusters.
-	Unlisted bool
+	Unlisted     bool
+	Certificates *users.Certificates
 }
 
 // Differ reports whether principals are renamed.
@@ -51,14 +52,14 @@ func (n Names) Excluded(list []*regexp.Regexp, principal string) bool {
 // MayMove reports whether a switch may bring clients of a principal of the source to the destination. Some authorizers have
 // other types than User, such as Group, and any user may belong to such a principal.
 func (n Names) MayMove(principal string) bool {
-	from := n.To.Other()
-	return n.Unlisted || !strings.HasPrefix(principal, User) || slices.ContainsFunc(n.Table.All(), func(u *users.User) bool {
-		switch a := u.Accounts[from]; {
-		case u.Principals[from] != "":
-			return u.Principals[from] == principal
-		case a != nil && a.Mechanism() == "":
-			return principal == Anonymous
-		}
-		return true // a token may stand for any name
+	if n.Unlisted || !strings.HasPrefix(principal, User) {
+		return true
+	}
+	// Only the brokers could say that they have no rules for subjects, and this answer must do without them.
+	brokers := DefaultNaming()
+	brokers.subjectRules = nil
+	return slices.ContainsFunc(n.Table.All(), func(u *users.User) bool {
+		possible, certain := n.Possible(u, n.To.Other(), brokers)
+		return !certain || slices.Contains(possible, principal)
 	})
 }

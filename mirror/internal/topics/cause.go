@@ -35,9 +35,9 @@ func (s *Syncer) witnessed(l life) bool {
 	return time.Since(at) < s.o.Refresh+SyncLimit
 }
 
-// awaitWitnesses waits until both ledgers show what the fronts have stored by now. It may give up soon, because only a
+// AwaitWitnesses waits until both ledgers show what the fronts have stored by now. It may give up soon, because only a
 // witness that is present lets a copy go sooner.
-func (s *Syncer) awaitWitnesses(ctx context.Context) {
+func (s *Syncer) AwaitWitnesses(ctx context.Context) {
 	now := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, 2*fate.WitnessLag)
 	defer cancel()
@@ -72,7 +72,7 @@ func (s *Syncer) disaster(ctx context.Context, r review) bool {
 	// meanwhile, and a note that comes later still counts at the next sync.
 	if !r.fenced {
 		backoff.Sleep(ctx, fate.WitnessLag/4)
-		s.awaitWitnesses(ctx)
+		s.AwaitWitnesses(ctx)
 	}
 	return s.lostMuch(r)
 }

@@ -317,7 +317,7 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 	}
 	r := review{found: found, listed: time.Now(), means: match, fenced: o.AtFence()}
 	if r.fenced && s.o.DeleteAfter > 0 {
-		s.awaitWitnesses(ctx)
+		s.AwaitWitnesses(ctx)
 	}
 	if s.keepOriginals(ctx, r); !r.fenced {
 		_, _, err = s.review(ctx, r)
@@ -329,7 +329,7 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 	maps.Copy(kept, s.dropOriginals(ctx, r))
 	drop, _, err := s.review(ctx, r) // it comes second, because a regular sync may just have given records to an original
 	if len(drop) > 0 {
-		now, unread := s.current(ctx, r.listed) // awaitWitnesses has usually read that far
+		now, unread := s.current(ctx, r.listed) // AwaitWitnesses has usually read that far
 		if unread != nil {
 			return kept, errors.Join(err, unread)
 		}

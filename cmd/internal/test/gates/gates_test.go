@@ -384,7 +384,11 @@ func TestGates(t *testing.T) {
 			_, err := r.dst.adm.CreateACLs(r.t.Context(), kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").Operations(kadm.OpAll))
 			require.NoError(r.t, err)
 		}},
-		{"rights", warning, "no authorizer", func(r *rig) { r.dst.always(&kmsg.DescribeACLsResponse{ErrorCode: kerr.SecurityDisabled.Code}) }},
+		{"rights", no, "no authorizer", func(r *rig) { r.dst.always(&kmsg.DescribeACLsResponse{ErrorCode: kerr.SecurityDisabled.Code}) }},
+		{"rights", warning, "every client may do everything", func(r *rig) {
+			r.dst.always(&kmsg.DescribeACLsResponse{ErrorCode: kerr.SecurityDisabled.Code})
+			r.Config.ACLs.ExcludePrincipals = []string{".*"}
+		}},
 		{"rights", warning, "not known", func(r *rig) { r.src.always(&kmsg.DescribeACLsResponse{ErrorCode: denied}) }},
 		{"users", no, `lacks user "b" with SCRAM-SHA-256`, func(r *rig) { r.src.user("a"); r.src.user("b"); r.dst.user("a") }},
 		{"users", ok, "SCRAM users", func(r *rig) { r.src.user("a"); r.Config.ACLs.ExcludePrincipals = []string{"User:a"} }},

@@ -22,7 +22,8 @@ func Names(t testing.TB, entries ...string) (forth, back principals.Names) {
 	t.Helper()
 	var list []string
 	for _, e := range entries {
-		if a, b, short := strings.Cut(e, "="); short {
+		a, b, short := strings.Cut(e, "=")
+		if short && !strings.HasPrefix(e, "{") {
 			e = fmt.Sprintf(`{at: {old: {principal: "User:%s"}, new: {principal: "User:%s"}}}`, a, b)
 		}
 		list = append(list, e)
