@@ -25,6 +25,7 @@ type drawnUsers struct {
 	real       []realUser
 	from, to   []string // the principals that each cluster's ACLs may name
 	fromNaming principals.Naming
+	toNaming   principals.Naming
 	certain    bool // each principal has an entry that tells the truth
 }
 
@@ -50,22 +51,24 @@ func usersFiles(t *testing.T) []drawnUsers {
 		return forth
 	}
 	const account = "at: {new: {sasl: {mechanism: PLAIN, username: q, password_file: secret}}}}"
-	certificate := table("a=p", `{client: {subject: 'CN=b'}, `+account)
+	certificate, toCertificate := principalstest.Names(t, "a=p", `{client: {subject: 'CN=b'}, `+account)
 	token := table("a=p", "{client: {username: b, password_file: secret}, at: {new: {sasl: {mechanism: OAUTHBEARER, oauth: {token_file: secret}}}}}")
 	passing := table("a=p")
 	passing.Unlisted = true
 	usual, mapping := principals.DefaultNaming(), principals.DefaultNaming()
 	mapping.Take("listener.name.secure.ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/")
 	return []drawnUsers{
-		{principals.Names{}, realUsers("a>a b>b c>c"), usersOf("a b *"), usersOf("a b *"), usual, true},
-		{table("a=p", "b=q"), realUsers("a>p b>q"), usersOf("a b *"), usersOf("p q a *"), usual, true},
-		{table("a=b", "b=a"), realUsers("a>b b>a"), usersOf("a b *"), usersOf("a b *"), usual, true},
-		{table("a=p"), realUsers("a>p"), usersOf("a b *"), usersOf("p b *"), usual, false},
-		{passing, realUsers("a>p b>b c>c"), usersOf("a b *"), usersOf("p b *"), usual, false},
-		{certificate, realUsers("a>p CN=b>q"), usersOf("a CN=b *"), usersOf("p q *"), usual, true},
-		{certificate, realUsers("a>p b>q"), usersOf("a CN=b b *"), usersOf("p q *"), mapping, false},
-		{token, realUsers("a>p b>q"), usersOf("a b *"), usersOf("p q *"), usual, false},
-		{principals.Names{}, realUsers("a>a b>CN=b"), usersOf("a b *"), usersOf("a b *"), mapping, false},
+		{principals.Names{}, realUsers("a>a b>b c>c"), usersOf("a b *"), usersOf("a b *"), usual, usual, true},
+		{table("a=p", "b=q"), realUsers("a>p b>q"), usersOf("a b *"), usersOf("p q a *"), usual, usual, true},
+		{table("a=b", "b=a"), realUsers("a>b b>a"), usersOf("a b *"), usersOf("a b *"), usual, usual, true},
+		{table("a=p"), realUsers("a>p"), usersOf("a b *"), usersOf("p b *"), usual, usual, false},
+		{passing, realUsers("a>p b>b c>c"), usersOf("a b *"), usersOf("p b *"), usual, usual, false},
+		{certificate, realUsers("a>p CN=b>q"), usersOf("a CN=b *"), usersOf("p q *"), usual, usual, true},
+		{certificate, realUsers("a>p b>q"), usersOf("a CN=b b *"), usersOf("p q *"), mapping, usual, false},
+		{toCertificate, realUsers("p>a q>CN=b"), usersOf("p q *"), usersOf("a CN=b *"), usual, usual, true},
+		{toCertificate, realUsers("p>a q>b"), usersOf("p q *"), usersOf("a CN=b b *"), usual, mapping, false},
+		{token, realUsers("a>p b>q"), usersOf("a b *"), usersOf("p q *"), usual, usual, false},
+		{principals.Names{}, realUsers("a>a b>CN=b"), usersOf("a b *"), usersOf("a b *"), mapping, usual, false},
 	}
 }
 
@@ -138,7 +141,7 @@ func drawMove(t *rapid.T, files []drawnUsers) move {
 
 	brokers := &aclBrokers{
 		source:      acls.Brokers{Open: rapid.IntRange(0, 3).Draw(t, "source is open") == 3, Naming: m.users.fromNaming},
-		destination: acls.Brokers{Open: rapid.IntRange(0, 5).Draw(t, "destination is open") == 5, Naming: principals.DefaultNaming()},
+		destination: acls.Brokers{Open: rapid.IntRange(0, 5).Draw(t, "destination is open") == 5, Naming: m.users.toNaming},
 	}
 	m.Clusters = m.options.clusters(m.users.names, filter, brokers)
 	m.Topics = []string{"x", "xy"}
