@@ -53,10 +53,11 @@ type ACLDiff struct {
 	Create, Remove, Held  []ledger.ACL
 	SourceError           string // why the source can't be asked; its last known rules are used then
 	InStep, NotUnderstood int    // rules that need nothing; rules of kinds this release doesn't know
-	// Unnamed are the source's rules whose principal has no name at the destination. Problems says what follows from that, and
-	// what users would gain by moving to the destination.
-	Unnamed  []ledger.ACL
-	Problems []problem.Problem
+	// Unnamed are the source's rules whose principal has no name at the destination.
+	Unnamed []ledger.ACL
+	// Gains are the rules by which users would gain a right at the destination: its ALLOW rules, and the source's DENY rules.
+	Gains    []ledger.ACL
+	Problems []problem.Problem // what follows from both
 }
 
 // ErrNoMirror means that this instance's configuration has no such mirror.
@@ -76,7 +77,7 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 	d := p.diff
 	d.Create, d.Remove, d.Held = p.Create, p.Remove, p.Held
 	if d.SourceError == "" {
-		d.Problems = append(d.Problems, s.gains(p, s.rereadACLBrokers(ctx))...)
+		s.addGains(p, s.rereadACLBrokers(ctx))
 	}
 	return d, nil
 }

@@ -72,8 +72,8 @@ func (o *ACLOptions) clusters(names principals.Names, topics *TopicFilter, broke
 	}
 }
 
-// gains returns the problems with what users would gain at the destination, once the mirror has done all that it is going to.
-func (s *source) gains(plan *aclPlan, brokers *aclBrokers) []problem.Problem {
+// addGains adds to a plan's diff what users would gain at the destination, once the mirror has done all that it is going to.
+func (s *source) addGains(plan *aclPlan, brokers *aclBrokers) {
 	o := &s.o.ACLs
 	c := o.clusters(plan.names, s.filter, brokers)
 	c.Source, c.Destination, c.Copies = plan.atSource, plan.atDestination, plan.Copies()
@@ -83,12 +83,19 @@ func (s *source) gains(plan *aclPlan, brokers *aclBrokers) []problem.Problem {
 	c.Topics = slices.DeleteFunc(slices.Sorted(maps.Keys(s.mirrored())), func(topic string) bool { return !s.filter.Match(topic) })
 
 	gains := c.Gains()
-	if plan.diff.forbids() != nil { // a problem tells of the DENY rules that are not copied already
+	d := plan.diff
+	if d.forbids() != nil { // a problem tells of the DENY rules that are not copied already
 		told := acls.Set(plan.Unnamed)
 		gains = slices.DeleteFunc(gains, func(g acls.Gain) bool { return told[g.Rule] })
 	}
 	kept, _ := acls.Rename(plan.names, plan.Kept)
-	return append(acls.Wording{Mirror: s.o.Name, Kept: acls.Set(kept), Tool: o.Tool}.Problems(gains), brokers.unknown()...)
+	words := acls.Wording{Mirror: s.o.Name, Kept: acls.Set(kept), Tool: o.Tool}
+	d.Problems = slices.Concat(d.Problems, words.Problems(gains), brokers.unknown())
+	for _, g := range gains {
+		if g.Guess == nil && g.Rule != (ledger.ACL{}) {
+			d.Gains = append(d.Gains, g.Rule)
+		}
+	}
 }
 
 // unknown returns a warning if a cluster has not shown its configs.

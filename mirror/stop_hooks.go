@@ -154,7 +154,7 @@ func (s *source) carryACLs(ctx context.Context) error {
 			return err
 		}
 		if p.Settled(memory) {
-			p.diff.Problems = append(p.diff.Problems, s.gains(p, s.knownACLBrokers(ctx))...)
+			s.addGains(p, s.knownACLBrokers(ctx))
 			return p.diff.forbids()
 		}
 		if asked.IsZero() {

@@ -21,10 +21,11 @@ type ACLs struct {
 	// NotUnderstood is how many rules are of kinds this release doesn't know.
 	NotUnderstood int    `json:"not_understood"`
 	SourceError   string `json:"source_error,omitempty"` // if set, the comparison used the source's last known rules
-	// NotCopied are the source's rules whose principal the users file does not rename. Problems says what follows from that,
-	// and what users would gain by a switch.
-	NotCopied []string          `json:"not_copied,omitempty"`
-	Problems  []problem.Problem `json:"problems,omitempty"`
+	// NotCopied are the source's rules whose principal the users file does not rename.
+	NotCopied []string `json:"not_copied,omitempty"`
+	// Gains are the rules by which users would gain a right at the destination: its ALLOW rules, and the source's DENY rules.
+	Gains    []string          `json:"gains,omitempty"`
+	Problems []problem.Problem `json:"problems,omitempty"` // what follows from both
 }
 
 // ACLs compares a mirror's ACLs on both clusters without changing any.

@@ -57,8 +57,10 @@ func (s *survey) rights(ctx context.Context, f *findings) {
 	default:
 		err = s.missingRules(ctx, f, here)
 	}
+	s.offers.Gains = slices.DeleteFunc(slices.Clone(f.noes), func(p problem.Problem) bool { return p.Kind != needs.KindGain })
 	if err != nil {
 		f.unknown("whether the destination has the source's ACLs", err, grantDescribe)
+		s.offers.Gains = s.known.Gains // a slow answer must not end a warning
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 // These are the kinds of findings in the verdict.
 const (
 	KindUnmet    = "clients_unmet"    // the other cluster would refuse them
+	KindGain     = "clients_gain"     // the destination would allow users what the source refuses them
 	KindUnproven = "clients_unproven" // a trial of logins would tell
 	KindUnserved = "clients_unserved" // the front refuses them
 	KindRefused  = "clients_refused"  // the cluster that they have moved to refuses them

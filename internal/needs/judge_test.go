@@ -34,7 +34,7 @@ func newScene() *scene {
 		}
 	}
 	return &scene{id: "shop", Case: Case{
-		Now: time.Unix(1e9, 0), Mirror: "m", To: epoch.SideDestination, Offers: Offers{offer("old"), offer("new")}, Copied: func(t string) bool { return t == "orders" },
+		Now: time.Unix(1e9, 0), Mirror: "m", To: epoch.SideDestination, Offers: Offers{Source: offer("old"), Destination: offer("new")}, Copied: func(t string) bool { return t == "orders" },
 	}}
 }
 

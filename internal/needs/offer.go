@@ -54,7 +54,11 @@ type Keeping struct {
 }
 
 // Offers are those of a mirror's two clusters.
-type Offers struct{ Source, Destination Offer }
+type Offers struct {
+	Source, Destination Offer
+	// Gains are the problems of [KindGain] that the last comparison of their ACLs has found.
+	Gains []problem.Problem
+}
 
 // read reports whether both clusters have answered at some time.
 func (o *Offers) read() bool { return len(o.Source.APIs) > 0 && len(o.Destination.APIs) > 0 }

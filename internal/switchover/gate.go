@@ -88,6 +88,16 @@ func Unproven(unknowns []string) []Gate {
 	return []Gate{g}
 }
 
+// Gained returns the gates of a failover for the rights that users would gain, as far as that was known before.
+func Gained(gains []problem.Problem) []Gate {
+	if len(gains) == 0 {
+		return nil
+	}
+	g := GateOf(gains...)
+	g.Name = "rights"
+	return []Gate{g}
+}
+
 // Object returns a gate that only --force passes.
 func Object(name, cause, remedy string) Gate {
 	return GateOf(problem.Problem{Kind: name, Blocks: true, Cause: cause, Remedy: remedy})

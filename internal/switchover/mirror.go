@@ -46,6 +46,8 @@ type Mirror struct {
 	Coverage func() verdict.Coverage
 	// Unknowns returns what could stop the clients at the destination, without asking a cluster. It may be nil.
 	Unknowns func() []string
+	// Gains returns warnings about the rights that users would gain at the destination, without asking a cluster. It may be nil.
+	Gains func() []problem.Problem
 	// RenewProofs has the instances try the logins that they make for clients. It may be nil.
 	RenewProofs func(context.Context) error
 	// Arrival returns the [Report]'s Refused and Awaited for clients that have moved to the destination. It may be nil.

@@ -55,6 +55,7 @@ func (h *half) acls(ctx context.Context, name string) (*control.ACLs, error) {
 	return &control.ACLs{
 		Mirror: d.Mirror, Enabled: d.Enabled, DryRun: d.DryRun, Add: texts(d.Create), Remove: texts(d.Remove), HeldBack: texts(d.Held),
 		SourceError: d.SourceError, InStep: d.InStep, NotUnderstood: d.NotUnderstood, NotCopied: texts(d.Unnamed), Problems: d.Problems,
+		Gains: texts(d.Gains),
 	}, nil
 }
 

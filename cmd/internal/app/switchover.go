@@ -94,6 +94,7 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 	out.TryLogins = func(ctx context.Context) error { return h.clients.TryLogins(ctx, m.Name) }
 	out.Coverage = func() verdict.Coverage { return h.monitor.Coverage(m.Name) }
 	out.Unknowns = func() []string { return h.clients.Unknowns(m.Name) }
+	out.Gains = func() []problem.Problem { return h.clients.Gains(m.Name) }
 	out.RenewProofs = func(ctx context.Context) error { return h.clients.RenewProofs(ctx, m.Name) }
 	out.Arrival = func(since time.Time) ([]problem.Problem, int) { return h.clients.Arrival(m.Name, since) }
 	if h.keeper != nil {

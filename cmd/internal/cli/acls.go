@@ -43,7 +43,7 @@ while acls.enabled is false.
 			for _, x := range []struct {
 				what  string
 				rules []string
-			}{{"add", got.Add}, {"remove", got.Remove}, {"held back", got.HeldBack}, {"not copied", got.NotCopied}} {
+			}{{"add", got.Add}, {"remove", got.Remove}, {"held back", got.HeldBack}, {"not copied", got.NotCopied}, {"gain", got.Gains}} {
 				for _, r := range x.rules {
 					rows = append(rows, table.Row{x.what, r})
 				}

@@ -87,6 +87,9 @@ func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *pla
 		if m.Unknowns != nil {
 			gates = append(gates, switchover.Unproven(m.Unknowns())...)
 		}
+		if m.Gains != nil {
+			gates = append(gates, switchover.Gained(m.Gains())...)
+		}
 	default:
 		found := s.examine(ctx, r, p) // they take seconds, in which an instance may come or go
 		gates = append(append(gates, s.frontGate(r, p.st), s.instancesNow(r.Mirror)), found...)

@@ -72,7 +72,7 @@ func (p pattern) sample() string {
 // NewAuthorizer takes all of a cluster's ACLs. open says that everybody may use a resource without any.
 func NewAuthorizer(rules []ledger.ACL, open bool) *Authorizer {
 	a := &Authorizer{open: open, byPattern: map[pattern]map[string][]ledger.ACL{}, byPrincipal: map[string][]ledger.ACL{}}
-	for _, r := range rules {
+	for _, r := range slices.SortedFunc(slices.Values(rules), Compare) { // so that messages keep their examples
 		r = bare(r)
 		p := patternOf(r)
 		if a.byPattern[p] == nil {

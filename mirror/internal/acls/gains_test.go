@@ -46,7 +46,7 @@ func TestWhatASwitchIsRefusedFor(t *testing.T) {
 		want                string
 	}{
 		"in step": {"*+* a-t", "*+* a-t", nil, ""},
-		"a revoked right": {"b+t", "a+t b+t", nil, `"User:a" would gain READ on topic "t", which the source refuses, because only the destination has ` +
+		"a revoked right": {"b+t", "a+t b+t", nil, `"User:a" would gain READ on topic "t": only the destination has ` +
 			`the ACL "User:a ALLOW READ TOPIC t from *"`},
 		"a right that the source gives in another way": {"*+*", "*+* a+t", nil, ""},
 		"a DENY that is not selected":                  {"*+* a-other", "*+*", nil, `lacks the source's ACL "User:a DENY READ TOPIC other from *"`},

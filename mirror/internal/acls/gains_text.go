@@ -10,9 +10,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/users"
 )
 
-// KindGain is that of each problem about a [Gain].
-const KindGain = "destination_allows_more"
-
 // Wording holds what the problems about gains need to know.
 type Wording struct {
 	Mirror string
@@ -69,7 +66,7 @@ func (w Wording) reasonOf(g Gain) reason {
 
 // Problems returns one for each reason among some gains. Each forbids a switch.
 func (w Wording) Problems(gains []Gain) (found []problem.Problem) {
-	from, _ := w.roles()
+	_, to := w.roles()
 	var grouped [reasons][]Gain
 	for _, g := range gains {
 		why := w.reasonOf(g)
@@ -80,8 +77,10 @@ func (w Wording) Problems(gains []Gain) (found []problem.Problem) {
 			continue
 		}
 		p := w.problem(reason(why), alike)
-		p.Kind, p.Title, p.Blocks = KindGain, "No switch", true
-		p.Cause = alike[0].gained() + ", which " + from + " refuses, because " + p.Cause
+		p.Kind = needs.KindGain
+		p.Blocks = true
+		p.Title = "more rights on " + to
+		p.Cause = alike[0].gained() + ": " + p.Cause
 		found = append(found, p)
 	}
 	return found
@@ -100,41 +99,41 @@ func (w Wording) problem(why reason, gains []Gain) problem.Problem {
 	case noAuthorizer:
 		return problem.Problem{
 			Cause:  to + " has no authorizer" + first.byRule(),
-			Remedy: "set authorizer.class.name on its brokers, or add '.*' to acls.exclude_principals if it is meant to allow everything",
+			Remedy: "Set authorizer.class.name on its brokers, or add '.*' to acls.exclude_principals if it is meant to allow everything.",
 		}
 	case denyLost:
 		return problem.Problem{
 			Cause:   to + " lacks " + from + "'s " + acls,
-			Remedy:  "add each DENY on " + to,
+			Remedy:  "Add each DENY on " + to + ".",
 			Command: w.command(addFlags, of(first.principalOf(), first.Rule)),
 		}
 	case denyForHost:
 		return problem.Problem{
 			Cause:  to + " may see a client under another address than the one in the " + acls,
-			Remedy: "deny the principal on all hosts instead, or remove each such ACL",
+			Remedy: "Deny the principal on all hosts instead, or remove each such ACL.",
 		}
 	case allowKept:
 		return problem.Problem{
 			Cause:   "Lockstep keeps what the source has lost at once: the " + acls,
-			Remedy:  "add --force if the source has lost them by accident, and otherwise remove the copies",
+			Remedy:  "If that was an accident, restore them or switch with --force. Otherwise remove the copies.",
 			Command: problem.Run("recover --mirror", w.Mirror, "--all", "--discard-local"),
 		}
 	case resourceOpen:
 		return problem.Problem{
 			Cause:  to + " has no ACL for that resource, and sets " + needs.AllowEveryone,
-			Remedy: "remove that key from its brokers' files, or give any principal an ACL for the name * of each type of resource there",
+			Remedy: "Remove that key from its brokers' files, or give any principal an ACL for the name * of each type of resource there.",
 		}
 	case principalGuessed:
-		return problem.Problem{Cause: guessedUsers(gains, examples) + first.byRule(), Remedy: "write each user's principal at both clusters into its entry"}
+		return problem.Problem{Cause: guessedUsers(gains, examples) + first.byRule(), Remedy: "Write each user's principal at both clusters into its entry."}
 	case namingDiffers:
 		return problem.Problem{
 			Cause:  "the clusters differ in " + first.Guess.Key + ", so one login may have two principals" + first.byRule(),
-			Remedy: "give the brokers of both clusters the same value",
+			Remedy: "Give the brokers of both clusters the same value.",
 		}
 	}
 	return problem.Problem{
 		Cause:   "only " + to + " has the " + acls,
-		Remedy:  "add each on " + from + " too, or list principals that don't move in acls.exclude_principals, or remove each on " + to,
+		Remedy:  "Add each such ACL on " + from + " too, or list principals that don't move in acls.exclude_principals, or remove each on " + to + ".",
 		Command: w.command(removeFlags, first.Rule),
 	}
 }

@@ -8,6 +8,7 @@ package clients
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -130,10 +131,26 @@ func (s *Service) judge(mirror string) judged {
 			s.troubles[k] = judged{troubles: needs.Troubles(needs.Arrived(c, where.Since), now)}
 		} else {
 			found := needs.Judge(c)
-			s.troubles[k] = judged{needs.Troubles(found, now), needs.Unknowns(c, found)}
+			s.troubles[k] = judged{append(needs.Troubles(found, now), warnings(c.Gains)...), needs.Unknowns(c, found)}
 		}
 	}
 	return s.troubles[k]
+}
+
+// Gains returns what users would gain on the ledger's cluster, by the last check that could compare the ACLs. It does not block.
+func (s *Service) Gains(mirror string) []problem.Problem {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return warnings(s.offers[mirror].Gains)
+}
+
+// warnings is for gains. They forbid a planned switch, but a failover is still better than none.
+func warnings(gains []problem.Problem) []problem.Problem {
+	gains = slices.Clone(gains)
+	for i := range gains {
+		gains[i].Blocks = false
+	}
+	return gains
 }
 
 // Alone returns the findings of an instance that has no front, but swaps logins or has ports of its own.

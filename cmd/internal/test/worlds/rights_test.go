@@ -90,6 +90,21 @@ func TestARightThatIsRevokedAfterASwitchForbidsTheWayBack(t *testing.T) {
 	})
 }
 
+func TestStatusAndAFailoverWarnOfAGain(t *testing.T) {
+	runWithRules(t, "a+x", func(r renamed) {
+		const gain = `"User:a" would gain READ on group "y"`
+		require.NotContains(r, r.run(standby, "status"), "gain")
+		r.add(standby, "a+y")
+		time.Sleep(30 * time.Second)
+		require.Regexp(r, `(?s)^Ready to fail over.*! more rights on cluster standby\s+Cause: `+gain, r.run(standby, "status"))
+		require.Regexp(r, `gain\W+User:a ALLOW READ GROUP y`, r.run(standby, "acls --mirror dc1"))
+
+		r.lose(primary)
+		time.Sleep(time.Minute)
+		require.Contains(r, r.run(standby, "switch --to standby --lost"), gain)
+	})
+}
+
 func TestARightThatIsRevokedAfterTheChecksEndsTheSwitch(t *testing.T) {
 	runWithRules(t, "a+x b+x", func(r renamed) {
 		r.switchTo(primary, standby)
