@@ -325,6 +325,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 		}
 	}
 	p.wg.Go(func() { p.destination.topology.run(p.ctx) })
+	p.wg.Go(p.followUsers)
 	arriving, refuse := context.WithCancel(p.ctx)
 	defer refuse()
 	var accepting sync.WaitGroup

@@ -24,7 +24,7 @@ import (
 type swap struct {
 	*swapClient
 	table *users.Table // in which user was last found
-	left  error        // not nil: its entry is gone, and the session drains
+	left  error        // not nil: its credential is gone, and the session drains
 
 	sasl      saslserver.Server
 	verifying context.CancelFunc // not nil: a goroutine has sasl
@@ -36,8 +36,8 @@ type swap struct {
 
 // swapClient is the part that a second session shares with the first, which may run on another loop (dialThrough).
 type swapClient struct {
-	user  atomic.Pointer[users.User] // nil until the client has proven who it is
-	front atomic.Pointer[Front]      // that of the first session
+	user  atomic.Pointer[users.Client] // nil until the client has proven who it is
+	front atomic.Pointer[Front]        // that of the first session
 }
 
 func (s *session) newSwap() *swap {
@@ -155,6 +155,7 @@ func (s *session) verify(key int16, frame []byte) {
 				return
 			}
 			w.user.Store(r.User)
+			s.followUser() // The table may have changed during the proof.
 		})
 	})
 }
@@ -209,24 +210,6 @@ func (s *session) limitLogin() {
 				s.limitLogin()
 			}
 		})
-	}
-}
-
-// followUser drains a session whose user has been removed, or is somebody else at this cluster now.
-func (s *session) followUser() {
-	if !s.swaps() || s.listener.inner != nil {
-		return
-	}
-	w := s.swap
-	u, table := w.user.Load(), s.p.users.Table()
-	if u == nil || table == w.table {
-		return
-	}
-	w.table = table
-	if now := u.Stays(table, s.route.side); now != nil {
-		w.user.Store(now)
-	} else {
-		s.draining, w.left = true, fmt.Errorf("the entry of user %q has been removed or changed", u.ID)
 	}
 }
 

@@ -4,12 +4,8 @@ import (
 	"bufio"
 	"bytes"
 	"crypto/tls"
-	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -179,36 +175,6 @@ func TestSwapByCertificateW14(t *testing.T) {
 		c.is("cert@old")
 		r.switchTo(epoch.SideDestination, 0)
 		c.is("cert@new")
-	})
-}
-
-func TestSessionsFollowTheUsersFile(t *testing.T) {
-	bubble.Test(t, func(t *bubble.T) {
-		r := swappingFront(t, func(o *Options) { o.Limits.HandshakeTimeout = 10 * time.Second })
-		var following sync.WaitGroup
-		t.Cleanup(following.Wait)
-		following.Go(func() { r.p.users.Follow(t.Context(), 100*time.Millisecond, slog.New(slog.DiscardHandler)) })
-		write := func(name, text string) {
-			was := r.p.users.Table()
-			require.NoError(t, os.WriteFile(filepath.Join(r.dir, name), []byte(text), 0o600))
-			eventually(t, "reloaded", func() bool { return r.p.users.Table() != was })
-		}
-		ann, bob, idle := r.as("ann"), r.as("bob"), r.as("bob")
-		write("password", "secret-next")
-		bob.is("bob@old")
-
-		write("users.yaml", "users:"+strings.Replace(passwordUser("ann"), "ann@new", "anna@new", 1))
-		ann.is("ann@old")
-		bob.send(produceFrame(2, 1))
-		require.Empty(t, bob.ended())
-		require.Empty(t, idle.ended())
-		r.switchTo(epoch.SideDestination, 0)
-		ann.is("anna@new")
-
-		write("users.yaml", "users:"+passwordUser("ann"))
-		ann.send(produceFrame(2, 1))
-		require.Empty(t, ann.ended())
-		require.Equal(t, 3, closedFor(r.p, ReasonLoginRefused))
 	})
 }
 

@@ -40,7 +40,7 @@ func TestSwapOutlastsTheOldCluster(t *testing.T) {
 		require.NoError(t, err)
 		sides := c.Take(c).Sides()
 		require.Equal(t, []bool{false, true, false}, []bool{c.Listeners[0].Swaps(sides[0]), c.Listeners[0].Swaps(sides[1]), c.Listeners[1].Swaps(sides[1])})
-		_, err = c.parseUsers([]byte("users: [{client: {subject: CN=a}, at: {old: {principal: 'User:a'}, new: {}}}]"), "")
+		_, err = c.ParseUsers([]byte("users: [{client: {subject: CN=a}, at: {old: {principal: 'User:a'}, new: {}}}]"), "")
 		require.NoError(t, err)
 
 		written, err := c.YAML()
@@ -58,7 +58,7 @@ func FuzzUsersFile(f *testing.F) {
 	c, err := Parse([]byte(swapping))
 	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, text string) {
-		users, err := c.parseUsers([]byte(text), "dir")
+		users, err := c.ParseUsers([]byte(text), "dir")
 		if err != nil {
 			require.Regexp(t, `^line \d+`, err.Error())
 		}

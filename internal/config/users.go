@@ -41,24 +41,25 @@ type Account struct {
 	SASL      SASL   `yaml:"sasl" doc:"The login that Lockstep uses for it, at a cluster with swap. Default: none."`
 }
 
-// ReadUsers reads one file of users, and checks each entry by itself. File names in it are relative to its folder, so that it can
-// be mounted anywhere together with its secrets.
-func (c *Config) ReadUsers(path string) ([]User, error) {
-	b, err := ReadFile(path)
+// UsersError returns an error of [ReadFile] with the remedy for a users file.
+func UsersError(err error) error {
 	if errors.Is(err, errTooLarge) {
-		return nil, fmt.Errorf("it is larger than %s: %s", Bytes(maxFileBytes), usersEntries().remedy)
-	} else if err != nil {
-		return nil, err
+		return fmt.Errorf("it is larger than %s: %s", Bytes(maxFileBytes), usersEntries().remedy)
 	}
-	return c.parseUsers(b, filepath.Dir(path))
+	return err
 }
 
-var errNoUsers = errors.New("line 1: the file lists no users: it must begin with the key users, or be users: []")
+var errNoUsers = errors.New("line 1: this is no users file, which begins with the key users")
 
-func (c *Config) parseUsers(b []byte, dir string) ([]User, error) {
+// ParseUsers parses one file of users, and checks each entry by itself. File names in it are relative to its folder dir, so that it
+// can be mounted anywhere together with its secrets. An empty file has no users.
+func (c *Config) ParseUsers(b []byte, dir string) ([]User, error) {
 	text, err := plainText(b, usersEntries())
 	if err != nil {
 		return nil, err
+	}
+	if !hasContent(text) {
+		return nil, nil
 	}
 	if !strings.Contains(text, "users") { // a pattern may have matched a secret, which no error may quote
 		return nil, errNoUsers
@@ -68,10 +69,7 @@ func (c *Config) parseUsers(b []byte, dir string) ([]User, error) {
 	if err == nil {
 		err = decode(f, &file)
 	}
-	switch {
-	case errors.Is(err, errEmpty), err == nil && file.Users == nil:
-		return nil, errNoUsers
-	case err != nil:
+	if err != nil && !errors.Is(err, errEmpty) {
 		return nil, explain(err)
 	}
 	for i := range file.Users {
@@ -84,6 +82,17 @@ func (c *Config) parseUsers(b []byte, dir string) ([]User, error) {
 		}
 	}
 	return file.Users, nil
+}
+
+// hasContent reports whether a text has more than comments and what editors and generators write for nothing.
+func hasContent(text string) bool {
+	for line := range strings.Lines(text) {
+		line, _, _ = strings.Cut(line, "#")
+		if !slices.Contains([]string{"", "---", "...", "{}", "null"}, strings.TrimSpace(line)) {
+			return true
+		}
+	}
+	return false
 }
 
 func (c *Config) checkUser(u *User, dir string, bad report) {

@@ -221,7 +221,7 @@ func (n Need) beyondEntries() (why, remedy string) {
 	return "", ""
 }
 
-// files names the instances whose users file is broken.
+// files names the instances whose users file is broken. That is serious, because a user may be revoked only in the file.
 func (j *judge) files() {
 	var broken []shared[string]
 	for _, p := range j.Seen.Proofs {
@@ -230,10 +230,10 @@ func (j *judge) files() {
 		}
 	}
 	for _, b := range broken {
-		j.lacks(problem.Problem{
-			Kind: KindConfig, Title: "the users file is broken", Cause: b.on() + "the last change of the users is not taken (" + b.what + ")",
-			Remedy: "Mend the file, because Lockstep can't start with it.",
-		}, false)
+		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
+			Kind: KindConfig, Blocks: true, Title: "a users file is broken", Cause: b.on() + "the users may not be those that the files list (" + b.what + ")",
+			Remedy: "Mend the file. Until then, a user that was removed from it may still log in, and Lockstep can't start.",
+		}})
 	}
 }
 

@@ -118,7 +118,7 @@ func TestJudgeWithWays(t *testing.T) {
 		"a new instance":             {waits, `instance b, nothing`, func(s *swapScene) { s.b = Proof{Instance: "b", Untold: true} }},
 		"one that does not swap":     {no, `not on instance b`, func(s *swapScene) { s.proves(login, Pending, Pending); s.b.Ways = nil }},
 		"a file that none has taken": {hints, `in this file but not on 2 instances`, func(s *swapScene) { s.a.Ways, s.b.Ways = nil, nil }},
-		"a broken file":              {warns, `instance b, .*line 2`, func(s *swapScene) { s.b.Broken = "line 2" }},
+		"a broken file":              {no, `instance b, .*line 2`, func(s *swapScene) { s.b.Broken = "line 2" }},
 		"a rollout":                  {"", "", differ},
 		"one that is stuck":          {warns, `instance a and instance b`, func(s *swapScene) { differ(s); s.pass(rollout + 1) }},
 		"renamed rights":             {"", "", func(s *swapScene) { writes(s, "User:sa-17") }},

@@ -22,6 +22,7 @@ type Account struct {
 	who       identity
 	password  string
 	mechanism sasl.Mechanism // nil: the brokers ask for no login
+	unusable  error          // not nil: its password is gone
 	last      atomic.Pointer[Outcome]
 	brokeOff  atomic.Pointer[time.Time]
 }
@@ -35,6 +36,10 @@ type Outcome struct {
 func newAccount(s config.SASL, password string) (*Account, error) {
 	m, err := login.ForUser(s, password)
 	return &Account{settings: s, who: identityOf(s), password: password, mechanism: m}, err
+}
+
+func unusableAccount(s config.SASL, why error) *Account {
+	return &Account{settings: s, who: identityOf(s), unusable: why}
 }
 
 // Mechanism returns that of SASL, or "" if the account needs no login.
@@ -56,6 +61,10 @@ func (a *Account) BrokeOffSince(t time.Time) bool {
 
 // LogIn logs in on a connection, or renews its session. It returns how long that lasts, or 0 if it has no end.
 func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration, err error) {
+	if a.unusable != nil {
+		a.last.Store(&Outcome{At: time.Now(), Err: a.unusable})
+		return 0, a.unusable
+	}
 	if a.mechanism == nil {
 		return 0, nil
 	}

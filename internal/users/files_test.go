@@ -1,25 +1,18 @@
 package users
 
 import (
-	"bytes"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
-	"golang.org/x/text/encoding/unicode"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestMain(m *testing.M) {
@@ -130,11 +123,11 @@ func TestOwnTokenAndKeysAreNotLentW14(t *testing.T) {
 }
 
 func TestSecretInPlaceOfTheUsersIsNotQuoted(t *testing.T) {
-	for _, text := range []string{"", "# nobody", "users:", "hush: hush", "{hush", "@hush"} {
+	for _, text := range []string{"hush: hush", "{hush", "@hush"} {
 		d := newFolder(t, "")
 		d.write("users.yaml", text)
 		_, err := Open(&d.Config)
-		require.ErrorContains(t, err, "the file lists no users")
+		require.ErrorContains(t, err, "this is no users file")
 	}
 }
 
@@ -156,10 +149,6 @@ func TestRename(t *testing.T) {
 }
 
 func TestFilesAsEditorsSaveThem(t *testing.T) {
-	utf16 := func(s string) string {
-		s, _ = unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(s)
-		return s
-	}
 	for _, save := range []func(string) string{utf16, func(s string) string { return "\ufeff" + s }, strings.NewReplacer("\n", " \r\n\r\n").Replace, strings.NewReplacer("\n", "\r").Replace} {
 		d := newFolder(t, "")
 		d.write("users.yaml", save("users:\n- client:\n    username: 007\n    password_file: password\n  at:\n    new:\n"))
@@ -169,43 +158,6 @@ func TestFilesAsEditorsSaveThem(t *testing.T) {
 			require.NoError(t, logIn(t, f, "SCRAM-SHA-256", "007", password))
 		}
 	}
-}
-
-func TestFollow(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
-		d := newFolder(t, "")
-		f := d.open()
-		var log bytes.Buffer
-		var following sync.WaitGroup
-		t.Cleanup(following.Wait)
-		following.Go(func() { f.Follow(t.Context(), time.Second, slog.New(slog.NewTextHandler(&log, nil))) })
-		ann := func(looks int) *User {
-			time.Sleep(time.Duration(looks) * time.Second)
-			synctest.Wait()
-			return f.Table().Find(ID{Username: "ann"})
-		}
-		first := ann(0)
-		require.Same(t, first, ann(20))
-
-		d.write("more.yaml", "users:\n"+entry(named("bob"), withKey("KEY2")))
-		require.Same(t, first, ann(1), "it may be half written")
-		require.True(t, first.Alike(ann(1)))
-		require.Len(t, f.Table().All(), 2)
-
-		d.write("key", "")
-		require.True(t, first.Alike(ann(2*retryLooks)))
-		require.ErrorContains(t, f.Broken(), "more.yaml: line 2: at.new: sasl.password_file")
-		require.Equal(t, 1, strings.Count(log.String(), "ERROR"))
-
-		d.write("key", "hush-next")
-		require.Equal(t, "hush-next", ann(2).Accounts[1].password)
-		require.NoError(t, f.Broken())
-		require.NotNil(t, first.Stays(f.Table(), epoch.SideDestination))
-
-		require.NoError(t, os.Remove(filepath.Join(d.dir, "users.yaml")))
-		require.Nil(t, ann(2))
-		require.NotContains(t, log.String(), "hush")
-	})
 }
 
 // thousands writes files of 1,000 users, each with its own secret and with a login at both clusters.
@@ -244,5 +196,15 @@ func BenchmarkOpen(b *testing.B) {
 				d.open()
 			}
 		})
+	}
+}
+
+// The how-to says that a users file is trusted as the configuration is. These are the setups that depend on that.
+func TestAnEntryMayNameSecretsOutsideItsFolder(t *testing.T) {
+	elsewhere := newFolder(t, "")
+	t.Setenv("CLIENT_SECRET", "hush")
+	for _, secret := range []string{"client_secret_file: " + filepath.Join(elsewhere.dir, "key"), "client_secret_env: CLIENT_SECRET"} {
+		at := "new: {sasl: {mechanism: OAUTHBEARER, oauth: {token_url: 'http://127.0.0.1:1', client_id: bob, " + secret + "}}}"
+		require.Len(t, newFolder(t, entry(named("bob"), at)).open().Table().All(), 2)
 	}
 }

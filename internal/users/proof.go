@@ -5,12 +5,12 @@ import (
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/xdg-go/scram"
@@ -38,11 +38,6 @@ var (
 	errNonce     = errors.New("the client's SCRAM nonce is wrong, as that of librdkafka before 2.6.1 is: upgrade the library, or use PLAIN")
 )
 
-type password struct {
-	text string
-	keys sync.Map // scram.StoredCredentials by mechanism, from the first login that needs them
-}
-
 // Proof verifies one SASL login of a client. One goroutine at a time may use it.
 type Proof struct {
 	files     *Files
@@ -62,9 +57,9 @@ func (f *Files) NewProof(mechanism string, from netip.Addr) *Proof {
 	return &Proof{files: f, mechanism: mechanism, from: from}
 }
 
-// Step takes the client's next message and returns the answer. It returns the user only with the last one, and after that or an error
+// Step takes the client's next message and returns the answer. It returns the client only with the last one, and after that or an error
 // it refuses everything. It may block until ctx ends.
-func (p *Proof) Step(ctx context.Context, message string) (answer string, proven *User, err error) {
+func (p *Proof) Step(ctx context.Context, message string) (answer string, proven *Client, err error) {
 	began := time.Now()
 	switch {
 	case p.over:
@@ -95,7 +90,7 @@ func (p *Proof) Refusal(err error) string {
 }
 
 // plain follows RFC 4616.
-func (p *Proof) plain(ctx context.Context, message string) (*User, error) {
+func (p *Proof) plain(ctx context.Context, message string) (*Client, error) {
 	parts := strings.SplitN(message, "\x00", 4)
 	if len(parts) != 3 {
 		return nil, errMalformed
@@ -103,7 +98,8 @@ func (p *Proof) plain(ctx context.Context, message string) (*User, error) {
 	if p.name = parts[1]; parts[0] != "" && parts[0] != p.name {
 		return nil, errForeign
 	}
-	return p.judge(ctx, p.claimed(), func(known *password) bool {
+	mark := binary.BigEndian.Uint64(p.hash("mark", message))
+	return p.judge(ctx, p.claimed(), mark, func(known *password) bool {
 		return hmac.Equal(p.hash("password", known.text), p.hash("password", parts[2]))
 	})
 }
@@ -124,25 +120,25 @@ func (p *Proof) scramFirst(message string) (string, error) {
 	return challenge, nil
 }
 
-func (p *Proof) scramFinal(ctx context.Context, message string) (answer string, _ *User, err error) {
+func (p *Proof) scramFinal(ctx context.Context, message string) (answer string, proven *Client, err error) {
 	if nonce, _, _ := strings.Cut(p.challenge, ","); !strings.Contains(message, ","+nonce+",") {
 		return "", nil, errNonce
 	}
 	u, keys := p.claimed(), map[*password]scram.StoredCredentials{}
-	for _, known := range u.passwords {
+	for _, known := range slices.Concat(u.passwords, u.former) {
 		if keys[known], err = p.derive(ctx, known); err != nil {
 			return "", nil, err
 		}
 	}
 	// A conversation verifies one password, so it is repeated from its start for each.
-	u, err = p.judge(ctx, u, func(known *password) bool {
+	proven, err = p.judge(ctx, u, 0, func(known *password) bool {
 		talk, _, err := p.converse(keys[known])
 		if err == nil {
 			answer, err = talk.Step(message)
 		}
 		return err == nil && talk.Valid()
 	})
-	return answer, u, err
+	return answer, proven, err
 }
 
 // converse returns a conversation that has answered the client's first message.
@@ -200,16 +196,22 @@ func (p *Proof) claimed() *User {
 	return &User{}
 }
 
-// judge returns u if one of its passwords fits.
-func (p *Proof) judge(ctx context.Context, u *User, fits func(*password) bool) (*User, error) {
-	right, err := p.files.guesses.judge(ctx, p.hash("guess", p.from.String()+" "+p.name), func() bool { return slices.ContainsFunc(u.passwords, fits) })
+// judge returns a client of u if one of its passwords fits. See [verdict] for mark.
+func (p *Proof) judge(ctx context.Context, u *User, mark uint64, fits func(*password) bool) (*Client, error) {
+	known, fitting := slices.Concat(u.passwords, u.former), -1
+	err := p.files.guesses.judge(ctx, p.hash("guess", p.from.String()+" "+p.name), func() verdict {
+		fitting = slices.IndexFunc(known, fits)
+		return verdict{free: fitting >= 0, mark: mark}
+	})
 	switch {
 	case err != nil:
 		return nil, err
-	case right:
-		return u, nil
 	case u.Username == "":
 		return nil, errUnknown
+	case fitting < 0:
+		return nil, fmt.Errorf("the client's password is not that of user %q (%s)", u.Username, u.Place)
+	case fitting >= len(u.passwords):
+		return nil, fmt.Errorf("the client still has a password that was removed from user %q (%s)", u.Username, u.Place)
 	}
-	return nil, fmt.Errorf("the client's password is not that of user %q (%s)", u.Username, u.Place)
+	return &Client{User: u, password: known[fitting], mechanism: p.mechanism}, nil
 }

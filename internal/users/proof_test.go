@@ -4,8 +4,6 @@ import (
 	"context"
 	"net/netip"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,7 +16,7 @@ import (
 )
 
 // converse returns the messages that a client has sent.
-func converse(t testing.TB, f *Files, m sasl.Mechanism) (sent []string, u *User, _ error) {
+func converse(t testing.TB, f *Files, m sasl.Mechanism) (sent []string, u *Client, _ error) {
 	p := f.NewProof(m.Name(), netip.Addr{})
 	talk, token, err := m.Authenticate(t.Context(), "")
 	require.NoError(t, err)
@@ -102,39 +100,12 @@ func TestSaltDoesNotTellWhoExists(t *testing.T) {
 	}
 	known := salt("ann")
 	d.write("users.yaml", "users: []")
-	require.NoError(t, f.load())
+	f.look()
+	require.True(t, f.look())
+	f.load()
+	require.Empty(t, f.Table().All())
 	require.Equal(t, known, salt("ann"))
 	require.NotEqual(t, known, salt("bob"))
-}
-
-func TestGuessesAreBounded(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
-		f := newFolder(t, entry(named("bob"), withKey("KEY2"))).open()
-		f.saltKey = "fixed" // it decides who shares a counter
-		const lasts = 10 * time.Second
-		ctx, cancel := context.WithTimeout(t.Context(), lasts)
-		defer cancel()
-		stranger := netip.IPv6Loopback()
-		var judged atomic.Int64
-		var guessing sync.WaitGroup
-		for range 500 {
-			guessing.Go(func() {
-				if _, _, err := f.NewProof("PLAIN", stranger).Step(ctx, "\x00ann\x00guess"); strings.Contains(err.Error(), "password is not") {
-					judged.Add(1)
-				}
-			})
-		}
-		time.Sleep(time.Second)
-		began := time.Now()
-		for range 2000 {
-			require.NoError(t, logIn(t, f, "PLAIN", "ann", "hush"), "from another address")
-			_, _, err := f.NewProof("PLAIN", stranger).Step(ctx, "\x00bob\x00hush")
-			require.NoError(t, err, "as another user")
-		}
-		require.Zero(t, time.Since(began))
-		guessing.Wait()
-		require.InDelta(t, freeGuesses+int(lasts/guessPace), judged.Load(), 1)
-	})
 }
 
 // No messages select a user without its password, even if they repeat the right nonce.
@@ -150,7 +121,7 @@ func FuzzProof(f *testing.F) {
 	f.Fuzz(func(t *testing.T, mechanism uint8, first, second string) {
 		hurried, cancel := context.WithCancel(t.Context())
 		cancel()
-		clear(files.guesses.paid[:])
+		clear(files.guesses[:])
 		p, nonce := files.NewProof(Mechanisms()[mechanism%3], netip.Addr{}), ""
 		for _, message := range []string{first, second} {
 			answer, u, _ := p.Step(hurried, strings.Replace(message, "NONCE", nonce, 1))

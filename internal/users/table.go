@@ -2,14 +2,17 @@
 // them by. No secret leaves it, other than in a login at a broker.
 //
 //   - table.go finds a user, and renames principals. principal.go says what brokers call a user.
-//   - files.go follows the files, and read.go makes a table of them.
+//   - files.go follows the files. pattern.go finds them, and watch.go says when a change is whole.
+//   - read.go makes a table of them, and passwords.go reads a client's password file.
 //   - proof.go verifies a client's SASL login, and guesses.go bounds the rate of wrong ones.
+//   - client.go says how long a proof holds.
 //   - account.go logs in at a broker.
 package users
 
 import (
 	"cmp"
 	"crypto/x509"
+	"errors"
 	"slices"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -38,7 +41,9 @@ type User struct {
 	// Accounts has its login at each side that swaps, and is nil at the others.
 	Accounts [2]*Account
 
+	entry     fileEntry
 	passwords []*password // of its clients
+	former    []*password // Clients that still have one of these are refused, but are no guessers.
 }
 
 // Table is the content of the files at one time. It is immutable. A nil Table belongs to an installation that swaps no logins.
@@ -46,6 +51,16 @@ type Table struct {
 	all         []*User
 	byID        map[ID]*User
 	byPrincipal [2]map[string]*User
+	broken      error
+	replaced    chan struct{}
+}
+
+// Replaced is closed when [Files.Table] returns a later table.
+func (t *Table) Replaced() <-chan struct{} {
+	if t == nil {
+		return nil
+	}
+	return t.replaced
 }
 
 // All returns the entries in the order of the files. The caller must not change the slice.
@@ -64,12 +79,16 @@ func (t *Table) Find(id ID) *User {
 	return t.byID[id]
 }
 
-// OfCertificate returns the user of a certificate that TLS has verified, or nil. c may be nil.
-func (t *Table) OfCertificate(c *x509.Certificate) *User {
+// OfCertificate returns the client of a certificate that TLS has verified, or nil. c may be nil.
+func (t *Table) OfCertificate(c *x509.Certificate) *Client {
 	if c == nil {
 		return nil
 	}
-	return t.Find(ID{Subject: tlsconf.Subject(c)})
+	u := t.Find(ID{Subject: tlsconf.Subject(c)})
+	if u == nil {
+		return nil
+	}
+	return &Client{User: u}
 }
 
 // Rename returns what a principal of the other side is called at the side to. ok is false if no entry tells. Nothing of such a
@@ -84,15 +103,22 @@ func (t *Table) Rename(principal string, to epoch.Side) (renamed string, ok bool
 	return renamed, renamed != ""
 }
 
-// AsClient returns, for each password of the user's clients, the login that they make with PLAIN or SCRAM. A check tries these at
-// a cluster where logins pass.
-func (u *User) AsClient(mechanism string) (logins []*Account, _ error) {
-	for _, p := range u.passwords {
-		a, err := newAccount(config.SASL{Mechanism: mechanism, Username: u.Username}, p.text)
-		if err != nil {
-			return nil, err
+// AsClient returns, for each password of the user's clients, the logins that they may make with PLAIN or SCRAM: one for each spelling.
+// A check tries these at a cluster where logins pass.
+func (u *User) AsClient(mechanism string) (logins [][]*Account, _ error) {
+	if len(u.passwords) == 0 {
+		return nil, errors.New("client.password_file has no password")
+	}
+	for _, line := range byLine(u.passwords) {
+		var spelled []*Account
+		for _, p := range line {
+			a, err := newAccount(config.SASL{Mechanism: mechanism, Username: u.Username}, p.text)
+			if err != nil {
+				return nil, err
+			}
+			spelled = append(spelled, a)
 		}
-		logins = append(logins, a)
+		logins = append(logins, spelled)
 	}
 	return logins, nil
 }
@@ -100,14 +126,4 @@ func (u *User) AsClient(mechanism string) (logins []*Account, _ error) {
 // Alike reports whether a reload has left a user's entry and all its passwords as they were.
 func (u *User) Alike(o *User) bool {
 	return o != nil && u.ID == o.ID && u.Principals == o.Principals && u.Accounts == o.Accounts && slices.Equal(u.passwords, o.passwords)
-}
-
-// Stays returns the user's entry in a later table, if a connection on which it has logged in at a side may stay open. It may if
-// only secrets have changed, as at a broker. Otherwise Stays returns nil.
-func (u *User) Stays(later *Table, at epoch.Side) *User {
-	now := later.Find(u.ID)
-	if now == nil || now.Principals[at] != u.Principals[at] || now.Accounts[at].who != u.Accounts[at].who || now.Accounts[at].Mechanism() != u.Accounts[at].Mechanism() {
-		return nil
-	}
-	return now
 }

@@ -43,7 +43,7 @@ func (s *Server) Bare() bool { return s.bare }
 type Result struct {
 	Frame []byte      // the answer with its size, or nil
 	Body  []byte      // the part of it behind the header
-	User  *users.User // not nil: the login is complete
+	User  *users.Client // not nil: the login is complete
 	Err   error       // not nil: the connection must close after the answer; it quotes nothing that may be a secret
 }
 
@@ -99,7 +99,7 @@ func (s *Server) handshake(version int16, body []byte) (kmsg.Response, error) {
 }
 
 // authenticate tells the client no lifetime, so it never logs in again.
-func (s *Server) authenticate(ctx context.Context, version int16, body []byte) (kmsg.Response, *users.User, error) {
+func (s *Server) authenticate(ctx context.Context, version int16, body []byte) (kmsg.Response, *users.Client, error) {
 	var q kmsg.SASLAuthenticateRequest
 	if protocol.DecodeBody(version, body, &q) != nil {
 		return nil, nil, errMalformed

@@ -98,6 +98,17 @@ func (w *way) logIn(ctx context.Context, a *users.Account) result {
 	return failed(err)
 }
 
+// logInWithAny ends at the first login that the broker does not refuse.
+func (w *way) logInWithAny(ctx context.Context, logins []*users.Account) (r result) {
+	for _, l := range logins {
+		r = w.logIn(ctx, l)
+		if r.state != needs.Failed {
+			break
+		}
+	}
+	return r
+}
+
 // attempt is one way to log in for a user.
 type attempt struct {
 	*way
@@ -117,8 +128,8 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 		return failed(err)
 	}
 	var results []result
-	for _, l := range logins {
-		results = append(results, a.logIn(ctx, l))
+	for _, spellings := range logins {
+		results = append(results, a.logInWithAny(ctx, spellings))
 	}
 	worst := firstOf(results, needs.Pending, needs.Failed, unoffered, needs.Accepted)
 	if worst.state == needs.Failed && slices.Contains(results, result{state: needs.Accepted}) {

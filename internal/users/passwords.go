@@ -1,0 +1,130 @@
+package users
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"unicode"
+	"unicode/utf8"
+)
+
+// password is one that a user's clients may log in with. A reload keeps it, with its keys, while its file has it.
+type password struct {
+	text string
+	line string   // text may be another spelling of this
+	keys sync.Map // scram.StoredCredentials by mechanism, from the first login that needs them
+}
+
+func (p *password) same(o *password) bool { return p.text == o.text }
+
+// mostFormer is how many removed passwords of a user are remembered.
+const mostFormer = 4
+
+// takePasswords gives a user the passwords in the text of its client.password_file. If the text has a mistake, the user gets no new
+// password, and keeps those that the text still has.
+func (u *User) takePasswords(text string, was *User) error {
+	found, err := parsePasswords(text, slices.Concat(was.passwords, was.former))
+	for _, p := range found {
+		i := slices.IndexFunc(was.passwords, p.same)
+		switch {
+		case i >= 0 && was.passwords[i].line == p.line:
+			u.passwords = append(u.passwords, was.passwords[i])
+		case i >= 0, err == nil:
+			u.passwords = append(u.passwords, p)
+		}
+	}
+	for _, p := range slices.Concat(was.passwords, was.former) {
+		if len(u.former) < mostFormer && !slices.ContainsFunc(u.passwords, p.same) {
+			u.former = append(u.former, p)
+		}
+	}
+	return err
+}
+
+// parsePasswords returns all that may be meant as a password, even together with an error. The error continues a sentence that begins
+// with the file's name, and quotes nothing. known are the passwords that the user has had.
+func parsePasswords(text string, known []*password) (all []*password, mistake error) {
+	note := func(err error) {
+		if mistake == nil {
+			mistake = err
+		}
+	}
+	text = strings.TrimSuffix(text, "\x1a") // `copy a+b` on Windows appends Ctrl-Z.
+	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
+	hashed := 0 // a line that could be a comment or a password
+	for i, joined := range strings.Split(text, "\n") {
+		// A byte order mark shows where a second file began, even if the first lacked its last line end.
+		for written := range strings.SplitSeq(joined, "\ufeff") {
+			line := strings.TrimSpace(written)
+			switch {
+			case line == "", isComment(line):
+				continue
+			case !utf8.ValidString(line), strings.ContainsAny(line, "\x00\ufffd"):
+				note(fmt.Errorf("is not UTF-8 in line %d: save it as UTF-8", i+1))
+			case strings.ContainsFunc(line, invisible):
+				note(fmt.Errorf("has an invisible character in line %d, such as a zero-width space: type the password again", i+1))
+			case line[0] == '#':
+				hashed = i + 1
+			}
+			for _, text := range spellings(written) {
+				p := &password{text: text, line: line}
+				if !slices.ContainsFunc(all, p.same) {
+					all = append(all, p)
+				}
+			}
+			if len(byLine(all)) > mostLines {
+				return nil, errTooMany
+			}
+		}
+	}
+	lines := len(byLine(all))
+	switch {
+	case lines == 0:
+		note(errors.New("has only comments, and no password"))
+	case hashed > 0 && (lines > 1 || commentedOut(all[0], known)):
+		note(fmt.Errorf(`has a # at the start of line %d: put a blank behind it if that is a comment, or write \# if it is a password`, hashed))
+	case lines > 2:
+		note(errTooMany)
+	}
+	return all, mistake
+}
+
+// mostLines bounds the work for a file that is no password file.
+const mostLines = 100
+
+var errTooMany = errors.New("has more than two lines: it holds a password, or the old and the new one")
+
+// isComment is false for a single word, because a generated password may begin with any character.
+func isComment(line string) bool {
+	marked := strings.HasPrefix(line, "#") || strings.HasPrefix(line, "//") || strings.HasPrefix(line, ";")
+	return marked && (strings.ContainsAny(line, " \t") || strings.Trim(line, "#/;") == "")
+}
+
+func commentedOut(p *password, known []*password) bool {
+	return slices.ContainsFunc(known, func(k *password) bool { return k.line == strings.TrimLeft(p.line, "#") })
+}
+
+func invisible(r rune) bool { return r != '\t' && unicode.In(r, unicode.Cc, unicode.Cf) }
+
+// spellings returns the passwords that a line stands for. Nothing tells whether white space around it is a slip or a part of the
+// password, and whoever knows one spelling could guess the other.
+func spellings(written string) []string {
+	line := strings.TrimSpace(written)
+	if strings.HasPrefix(line, `\#`) {
+		return []string{line[1:], line, written}
+	}
+	return []string{line, written}
+}
+
+// byLine groups the spellings of each line.
+func byLine(all []*password) (lines [][]*password) {
+	for i, p := range all {
+		if i == 0 || p.line != all[i-1].line {
+			lines = append(lines, nil)
+		}
+		lines[len(lines)-1] = append(lines[len(lines)-1], p)
+	}
+	return lines
+}

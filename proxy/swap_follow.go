@@ -1,0 +1,69 @@
+package proxy
+
+import (
+	"github.com/lockstep-kafka/lockstep/internal/users"
+)
+
+// A connection ends when the credential that has proven it is gone. It takes no further request, and closes in order when the open
+// ones are answered. So a client that has the new password hears no error and repeats no write.
+
+// followUsers shows each new table to all sessions, because an idle one would not look.
+func (p *Proxy) followUsers() {
+	for p.users != nil {
+		replaced := p.users.Table().Replaced()
+		for _, l := range p.engine.loops {
+			l.Post(l.followUsers)
+		}
+		select {
+		case <-replaced:
+		case <-p.ctx.Done():
+			return
+		}
+	}
+}
+
+func (l *loop) followUsers() {
+	for s := range l.sessions {
+		if s.swap != nil {
+			s.usersChanged()
+		}
+	}
+}
+
+func (s *session) usersChanged() {
+	s.enter()
+	defer s.leave()
+	s.followUser()
+}
+
+// followUser drains a session whose credential is gone, or whose user is somebody else at this cluster now.
+func (s *session) followUser() {
+	w := s.swap
+	if w == nil || s.listener.inner != nil || w.left != nil {
+		return
+	}
+	if s.upstream != nil && !s.swaps() { // The brokers decide about a certificate that has moved to them.
+		return
+	}
+	was, table := w.user.Load(), s.p.users.Table()
+	if was == nil || table == w.table {
+		return
+	}
+	now, err := s.userIn(table, was)
+	if err == nil {
+		w.table = table
+		w.user.Store(now)
+		return
+	}
+	s.draining, w.left = true, err
+	// The client could keep a request open, such as a Fetch that waits for hours.
+	s.l.AfterFunc(s.p.limits().DrainTimeout, func() { s.close(ReasonLoginRefused, err) })
+}
+
+func (s *session) userIn(table *users.Table, was *users.Client) (*users.Client, error) {
+	now, err := was.In(table)
+	if err != nil || s.upstream == nil {
+		return now, err
+	}
+	return now, was.KeepsAccount(now.User, s.route.side)
+}
