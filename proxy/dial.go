@@ -142,6 +142,7 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 	s.upstream = up
 	s.beginHearing()
 	s.limitLogin()
+	s.beginScreening()
 	if f := s.front; f != nil {
 		f.tally.routed.Add(1)
 	}

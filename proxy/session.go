@@ -170,6 +170,7 @@ func (s *session) pump() {
 		case len(s.pending) > 0 && s.upstream != nil && !s.blocked() && (s.req.midFrame() || !s.waits(s.pending)):
 			s.dropPending(s.consume(s.pending))
 		case len(s.pending) > 0 && s.unproven() && s.takeUnproven():
+		case len(s.pending) > 0 && s.screened() && s.screen():
 		default:
 			s.settle()
 			return
@@ -193,7 +194,7 @@ func (s *session) dropPending(n int) {
 // blocked reports whether the client's next frame has to wait.
 func (s *session) blocked() bool {
 	return s.upstream == nil || s.waiting != nil || s.x != nil || s.asked.claim != nil || s.draining || s.fifo.len()+len(s.held.list) >= s.p.limits().MaxInFlight ||
-		s.awaitsSASL() || s.unproven() || s.muted() || s.paced()
+		s.awaitsSASL() || s.unproven() || s.screened() || s.muted() || s.paced()
 }
 
 // settle runs when pump has nothing to start. It dials the broker, closes a session that is done, or updates which
@@ -266,7 +267,7 @@ func (s *session) updateReading() {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
 		// A fence looks at what comes behind the request that it holds, and a login is taken from pending.
-		clientOn = clientOn || (s.visit.held || s.unproven()) && len(s.pending) < prebufferBytes
+		clientOn = clientOn || (s.visit.held || s.unproven() || s.screened()) && len(s.pending) < prebufferBytes
 		clientOn = clientOn && !s.overMark(&s.upstreamFull, s.upstream)
 		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil && !s.holdsMuch())
 	}

@@ -82,7 +82,7 @@ func (s *session) logIn() {
 	if u == nil {
 		return
 	}
-	account := u.Accounts[s.route.side]
+	account := s.account(u)
 	// The second session logs in, because only it knows the broker's host and when its own requests are due.
 	if b.done = account.Mechanism() == "" || s.route.through != nil; b.done {
 		return

@@ -28,7 +28,8 @@ type swap struct {
 
 	sasl      saslserver.Server
 	verifying context.CancelFunc // not nil: a goroutine has sasl
-	passing   bool               // an ApiVersions is on its way through consume
+	passing   bool               // a frame from before the login is on its way through consume
+	screening bool               // see swap_change.go
 	unlimit   func()             // cancels the timer of limitLogin
 
 	broker brokerLogin
@@ -38,6 +39,8 @@ type swap struct {
 type swapClient struct {
 	user  atomic.Pointer[users.Client] // nil until the client has proven who it is
 	front atomic.Pointer[Front]        // that of the first session
+	// takenOver says that the proxy verifies this client although its listener passes logins at that cluster (swap_change.go).
+	takenOver atomic.Bool
 }
 
 func (s *session) newSwap() *swap {
@@ -54,7 +57,7 @@ func (s *session) newSwap() *swap {
 
 // swaps reports whether the session has a broker at which it must log in for its client.
 func (s *session) swaps() bool {
-	return s.swap != nil && s.upstream != nil && s.listener.At[s.route.side].Swap
+	return s.swap != nil && s.upstream != nil && (s.listener.At[s.route.side].Swap || s.swap.takenOver.Load())
 }
 
 // unproven reports whether the client has yet to show the proxy who it is.
@@ -154,8 +157,11 @@ func (s *session) verify(key int16, frame []byte) {
 				s.close(ReasonLoginRefused, err)
 				return
 			}
-			w.user.Store(r.User)
-			s.followUser() // The table may have changed during the proof.
+			if r.User != nil {
+				w.user.Store(r.User)
+				s.leaveHalfLogin()
+				s.followUser() // The table may have changed during the proof.
+			}
 		})
 	})
 }

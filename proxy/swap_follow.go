@@ -39,10 +39,11 @@ func (s *session) usersChanged() {
 // followUser drains a session whose credential is gone, or whose user is somebody else at this cluster now.
 func (s *session) followUser() {
 	w := s.swap
-	if w == nil || s.listener.inner != nil || w.left != nil {
+	if w == nil || s.closed || s.listener.inner != nil || w.left != nil {
 		return
 	}
-	if s.upstream != nil && !s.swaps() { // The brokers decide about a certificate that has moved to them.
+	if s.upstream != nil && !s.swaps() { // The brokers decide about this client.
+		s.followPassed()
 		return
 	}
 	was, table := w.user.Load(), s.p.users.Table()
@@ -62,7 +63,7 @@ func (s *session) followUser() {
 
 func (s *session) userIn(table *users.Table, was *users.Client) (*users.Client, error) {
 	now, err := was.In(table)
-	if err != nil || s.upstream == nil {
+	if err != nil || s.upstream == nil || !s.listener.At[s.route.side].Swap {
 		return now, err
 	}
 	return now, was.KeepsAccount(now.User, s.route.side)

@@ -31,7 +31,7 @@ func (u *User) Line() int { return u.line }
 // Client is a login that Lockstep can verify.
 type Client struct {
 	Username     string `yaml:"username" doc:"The name for PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512."`
-	PasswordFile string `yaml:"password_file" doc:"File with its password. A second line may hold another one, while clients change over."`
+	PasswordFile string `yaml:"password_file" doc:"File with its password. A second line may hold another one, while clients [change over](../how-to/logins.md#change-a-clients-password)."`
 	Subject      string `yaml:"subject" doc:"Or the whole subject of its certificate, as in Kafka's ACLs: CN=billing,O=Example."`
 }
 

@@ -144,11 +144,8 @@ func (j *judge) swapped() {
 		case w.State == Missing && w.Swap:
 			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, w.remedy, nil)
 		case !slices.ContainsFunc(d.rows, j.current):
-		case w.State == Partly && w.Side != j.To:
-			cause := d.on() + w.cause + ", so it refuses clients that log in with the other"
-			j.lacks(problem.Problem{Kind: KindConfig, Title: "a change of password is not finished", Cause: cause, Remedy: w.remedy}, false)
 		case w.State == Partly:
-			j.lacks(problem.Problem{Kind: KindUnproven, Unknown: UnknownLogins, Title: "logins not proven on the destination", Cause: d.on() + w.cause, Remedy: w.remedy}, false)
+			j.lacks(problem.Problem{Kind: KindConfig, Title: "a change of password is not finished", Cause: d.on() + w.cause, Remedy: w.remedy}, false)
 		case w.State == Missing, w.State == Unsafe:
 			j.notKnown(GateUsers, UnknownLogins, d.on()+w.cause, w.remedy, nil)
 		default:

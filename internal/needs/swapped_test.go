@@ -94,7 +94,7 @@ func TestJudgeWithWays(t *testing.T) {
 			s.tells(&s.b, app, Result{Side: to, State: Failed, Seen: true})
 		}},
 		"another password":               {no, `instance b, the password .* fails at the source`, func(s *swapScene) { s.proves(login, Failed, Accepted) }},
-		"one of two passwords":           {warns, `the source accepts only one .* refuses clients .*: finish the change`, func(s *swapScene) { s.proves(login, Partly, Accepted) }},
+		"one of two passwords":           {warns, `the source accepts only one .*: finish the change`, func(s *swapScene) { s.proves(login, Partly, Accepted) }},
 		"that on the way back":           {warns, `only one of the two .*: finish the change`, func(s *swapScene) { back(s); s.proves(login, Accepted, Partly) }},
 		"refused on the way back":        {no, `the password .* fails at the destination`, func(s *swapScene) { back(s); s.proves(login, Accepted, Failed) }},
 		"leaving a cluster that refuses": {"", "", func(s *swapScene) { back(s); s.proves(login, Failed, Accepted) }},

@@ -22,7 +22,7 @@ type Account struct {
 	who       identity
 	password  string
 	mechanism sasl.Mechanism // nil: the brokers ask for no login
-	unusable  error          // not nil: its password is gone
+	unusable  error          // not nil: its secret is gone or wrong
 	last      atomic.Pointer[Outcome]
 	brokeOff  atomic.Pointer[time.Time]
 }
@@ -35,7 +35,7 @@ type Outcome struct {
 
 func newAccount(s config.SASL, password string) (*Account, error) {
 	m, err := login.ForUser(s, password)
-	return &Account{settings: s, who: identityOf(s), password: password, mechanism: m}, err
+	return &Account{settings: s, who: identityOf(s), password: password, mechanism: m, unusable: err}, err
 }
 
 func unusableAccount(s config.SASL, why error) *Account {

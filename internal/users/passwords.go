@@ -12,9 +12,10 @@ import (
 
 // password is one that a user's clients may log in with. A reload keeps it, with its keys, while its file has it.
 type password struct {
-	text string
-	line string   // text may be another spelling of this
-	keys sync.Map // scram.StoredCredentials by mechanism, from the first login that needs them
+	text     string
+	line     string   // text may be another spelling of this
+	keys     sync.Map // scram.StoredCredentials by mechanism, from the first login that needs them
+	accounts sync.Map // *Account by mechanism; see [Client.OwnAccount]
 }
 
 func (p *password) same(o *password) bool { return p.text == o.text }

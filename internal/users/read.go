@@ -102,6 +102,7 @@ func (r *reader) readAll(paths []string, before map[string]parsed) map[string]pa
 		r.note("", fmt.Errorf("users file %s: %w", r.config.UsersFile, cmp.Or(errors.Unwrap(err), os.ErrNotExist)))
 	}
 	r.addAll(entries)
+	r.changes = slices.ContainsFunc(r.all, (*User).ChangesPassword)
 	r.broken = r.summary()
 	return files
 }

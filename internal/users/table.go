@@ -5,7 +5,7 @@
 //   - files.go follows the files. pattern.go finds them, and watch.go says when a change is whole.
 //   - read.go makes a table of them, and passwords.go reads a client's password file.
 //   - proof.go verifies a client's SASL login, and guesses.go bounds the rate of wrong ones.
-//   - client.go says how long a proof holds.
+//   - client.go says how long a proof holds, and change.go has the logins of a user with two passwords.
 //   - account.go logs in at a broker.
 package users
 
@@ -51,6 +51,7 @@ type Table struct {
 	all         []*User
 	byID        map[ID]*User
 	byPrincipal [2]map[string]*User
+	changes     bool // some user has two passwords
 	broken      error
 	replaced    chan struct{}
 }

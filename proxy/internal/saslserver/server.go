@@ -39,6 +39,23 @@ func (s *Server) Begun() bool { return s.proof != nil }
 // Bare reports whether the client's frames have no header, as after version 0 of the handshake.
 func (s *Server) Bare() bool { return s.bare }
 
+// ChangesPassword reports whether a frame is the first message of a user that has two passwords. It changes nothing, and doesn't block.
+func (s *Server) ChangesPassword(frame []byte) bool {
+	if !s.Begun() {
+		return false
+	}
+	if s.bare {
+		return s.proof.ChangesPassword(string(frame))
+	}
+	hdr, err := protocol.ParseRequestHeader(frame)
+	if err != nil || hdr.Key != protocol.KeySaslAuthenticate {
+		return false
+	}
+	var q kmsg.SASLAuthenticateRequest
+	err = protocol.DecodeBody(hdr.Version, frame[hdr.HeaderLen:], &q)
+	return err == nil && s.proof.ChangesPassword(string(q.SASLAuthBytes))
+}
+
 // Result is what follows from one frame.
 type Result struct {
 	Frame []byte      // the answer with its size, or nil

@@ -187,6 +187,11 @@ func (s strangers) changePassword(h *firstHour, g *guide, front, was, next strin
 		return cl.Ping(h.ctx) == nil
 	})
 
+	g.order()
+	outdated := groupClient(h.T, front, s.trust, kgo.SASL(scram.Auth{User: "billing", Pass: was}.AsSha512Mechanism()))
+	require.NoError(h, outdated.Ping(h.ctx), "a client that is not restarted yet can still connect")
+	outdated.Close()
+
 	g.producer.Close()
 	g.consumer.Close()
 	g.connect(front, s.trust, login)

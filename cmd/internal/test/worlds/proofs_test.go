@@ -207,7 +207,7 @@ func TestAStaleUsersFileNamesItsInstance(t *testing.T) {
 		s.showsNoSecret()
 
 		s.put("users.yaml", "users:\n  - client: {username: app}\n", primary, standby)
-		s.tells("status --check", 4, `on instance at-primary, the last change.*users.yaml: line 2`)
+		s.tells("status --check", 4, `at-primary.*, the users may not be those that the files list.*users.yaml: line 2`)
 		s.tells("check", 1, "users.yaml: line 2")
 		s.tells("check --offline", 0, "would not start.*users.yaml: line 2")
 		s.enter("KEY2", primary, standby)
@@ -235,7 +235,7 @@ func TestTheUsersFileMustHaveTheClientsPassword(t *testing.T) {
 	runSwapping(t, standby, func(s *swapping) {
 		cl := s.open()
 		s.put("app", "next\n"+appPassword, primary, standby)
-		s.tells("status --check", 0, "cluster primary accepts only one of the two passwords .*, so it refuses clients that log in with the other")
+		s.tells("status --check", 0, "cluster primary accepts only one of the two passwords")
 		s.put("app", "next", primary)
 		s.tells(checkStandby, 1, `on instance at-primary, the password that the users file has for user "app" fails at cluster primary`)
 		s.run(standby, "switch --to standby --force")
