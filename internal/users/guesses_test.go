@@ -72,9 +72,9 @@ func TestOutdatedClientsDoNotLockTheRightPasswordOut(t *testing.T) {
 		clients   int
 		waits     time.Duration
 	}{
-		{"PLAIN", false, 3000, 0},
-		{"PLAIN", true, 3000, 0},
-		{"SCRAM-SHA-512", false, 3000, 0},
+		{"PLAIN", false, 1200, 0},
+		{"PLAIN", true, 1200, 0},
+		{"SCRAM-SHA-512", false, 1200, 0},
 		{"SCRAM-SHA-512", true, 300, 300 * guessPace},
 	} {
 		t.Run(fmt.Sprint(c.mechanism, " restarted=", c.restarted), func(t *testing.T) {

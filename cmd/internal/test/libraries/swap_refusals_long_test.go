@@ -158,15 +158,18 @@ func TestSwapFollowsItsFiles(t *testing.T) {
 		require.True(t, w.logIn(ctx, 1, mechanismOf(l, "")) && w.served(), w.heard)
 		return w
 	}
-	lasting, leaving, control := open(address, app), open(address, leaver), open(at.address, key)
+	outdated, leaving, control := open(address, app), open(address, leaver), open(at.address, key)
 
 	rotated := app
 	rotated.Password += "-2"
 	r.file(app.User, app.Password, rotated.Password)
 	soon().Until(ctx, t, "the new password is accepted", func() bool { return r.serves(ctx, address, rotated) })
 	assert.True(t, r.serves(ctx, address, app), "the old password is still in the file")
+	assert.True(t, outdated.served())
+	lasting := open(address, rotated)
 	r.password(rotated)
 	soon().Until(ctx, t, "the old password is refused", func() bool { return !r.serves(ctx, address, app) })
+	assert.False(t, outdated.served(), "a connection ends with its password")
 	assert.True(t, lasting.served(), "after the rotation of the client's password")
 
 	// The broker's refusal would end an application, whose own password is right.
