@@ -83,6 +83,16 @@ func TestBothPasswordsWorkWhereLoginsPass(t *testing.T) {
 	})
 }
 
+func TestOneAcceptedPasswordSparesAllOtherClientsARefusal(t *testing.T) {
+	changing(t, func(t *bubble.T, r *swapRig, write func(name, text string)) {
+		write("password", "secret-password\nsecret-key")
+		next := dialRaw(t, r.p)
+		require.NoError(t, next.logIn(plain.Auth{User: "ann", Pass: "secret-key"}.AsMechanism()))
+		next.is("ann")
+		r.as("ann").is("ann")
+	})
+}
+
 func TestOnlyAProvenClientGetsTheOtherPasswordW14(t *testing.T) {
 	changing(t, func(t *bubble.T, r *swapRig, write func(name, text string)) {
 		write("password", "secret-password\nsecret-key")

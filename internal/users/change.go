@@ -1,6 +1,7 @@
 package users
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -31,14 +32,16 @@ func (p *Proof) ChangesPassword(message string) bool {
 	return err == nil && peek.claimed().ChangesPassword()
 }
 
-// OwnAccount returns the client's own login, with the user's password that the brokers are most likely to take now. The client must
-// have proven a password.
+// OwnAccount returns the client's own login, with the user's password that the brokers are most likely to take now: the one that
+// they have accepted last, or else an untried one, or else the one whose refusal is older. The client must have proven a password.
 func (c *Client) OwnAccount() *Account {
 	accounts := []*Account{c.password.account(c.mechanism, c.Username)}
 	for _, p := range c.passwords {
 		accounts = append(accounts, p.account(c.mechanism, c.Username))
 	}
-	return slices.MinFunc(accounts, func(a, b *Account) int { return a.failedAt().Compare(b.failedAt()) })
+	return slices.MinFunc(accounts, func(a, b *Account) int {
+		return cmp.Or(a.failedAt().Compare(b.failedAt()), b.Last().At.Compare(a.Last().At))
+	})
 }
 
 // account is shared by all connections, so that one refusal tells them all.

@@ -58,10 +58,10 @@ func (s *Server) ChangesPassword(frame []byte) bool {
 
 // Result is what follows from one frame.
 type Result struct {
-	Frame []byte      // the answer with its size, or nil
-	Body  []byte      // the part of it behind the header
+	Frame []byte        // the answer with its size, or nil
+	Body  []byte        // the part of it behind the header
 	User  *users.Client // not nil: the login is complete
-	Err   error       // not nil: the connection must close after the answer; it quotes nothing that may be a secret
+	Err   error         // not nil: the connection must close after the answer; it quotes nothing that may be a secret
 }
 
 var errMalformed = errors.New("a request of the client's login is malformed")
