@@ -93,7 +93,7 @@ func TestAPasswordIsChangedUnderRunningClients(t *testing.T) {
 				s.switchTo(standby, standby)
 				s.changePassword("second", "third", func() {})
 				s.use("third")
-				s.changePassword("third", "fourth", func() { s.switchTo(standby, primary) })
+				s.changePassword("third", "ends in a space ", func() { s.switchTo(standby, primary) })
 			})
 		})
 	}
