@@ -75,7 +75,7 @@ func TestOutdatedClientsDoNotLockTheRightPasswordOut(t *testing.T) {
 		{"PLAIN", false, 1200, 0},
 		{"PLAIN", true, 1200, 0},
 		{"SCRAM-SHA-512", false, 1200, 0},
-		{"SCRAM-SHA-512", true, 300, 300 * guessPace},
+		{"SCRAM-SHA-512", true, 300, 3 * time.Second},
 	} {
 		t.Run(fmt.Sprint(c.mechanism, " restarted=", c.restarted), func(t *testing.T) {
 			follow(t, func(t *testing.T, d *followed) {
