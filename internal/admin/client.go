@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"time"
 
@@ -49,11 +48,10 @@ func NewClient(on network.Net, base, tokenFile string) (*Client, error) {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	if tokenFile != "" {
-		b, err := os.ReadFile(tokenFile)
+		c.token, err = textfile.ReadLine("the file of the admin token", tokenFile)
 		if err != nil {
-			return nil, fmt.Errorf("read the admin token: %w", err)
+			return nil, err
 		}
-		c.token = strings.TrimSpace(string(textfile.UTF8(b)))
 	}
 	return c, nil
 }

@@ -203,7 +203,10 @@ func (d *decoder) keys(e entry, v reflect.Value) error {
 		v.Set(reflect.MakeMap(v.Type()))
 	}
 	seen, set := map[string]bool{}, map[string]bool{}
-	for _, x := range all {
+	for i, x := range all {
+		if i > 0 && restOfPasted(all[i-1], x, v.Type()) {
+			return all[i-1].bad("its value is followed by a comma and something that is no key: it takes a name, in quotes if that has a comma")
+		}
 		if seen[x.key] {
 			continue
 		}

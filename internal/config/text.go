@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"unicode"
@@ -24,7 +25,7 @@ func plainText(b []byte, limit entryLimit) (string, error) {
 	}
 	text = strings.Join(lines, "\n")
 	tokens := lexer.Tokenize(text)
-	if err := checkShape(tokens, limit); err != nil {
+	if err := cmp.Or(checkShape(tokens, limit), checkPasted(tokens)); err != nil {
 		return "", err
 	}
 	for _, t := range tokens {

@@ -57,6 +57,7 @@ func (t *target) flags(cmd *cobra.Command) {
 	f.StringVarP(&t.config, "config", "c", "lockstep.yaml", "configuration file that names the admin address and token")
 	f.StringVar(&t.admin, "admin", "", "admin address of any running Lockstep, http://host:port; default: the configuration's")
 	f.StringVar(&t.tokenFile, "token-file", "", "file with the admin token; default: the configuration's")
+	cmd.PersistentPreRun = hideMissingTokenFile
 }
 
 // client makes the client; with --admin no configuration is needed.

@@ -41,7 +41,7 @@ mirrors: [{name: dc1, source: {bootstrap: ["%[1]s"], sasl: {mechanism: PLAIN, us
 	require.Len(t, fs, 2)
 	require.Equal(t, "it is valid, with 1 listener and 1 mirror; no cluster was asked", fs[0].Detail)
 	require.Equal(t, check.Warn, fs[1].Level)
-	require.Contains(t, fs[1].Detail, "absent.txt")
+	require.Contains(t, fs[1].Detail, "sasl.password_file: no such file")
 
 	_, err = offline("orders(")
 	require.ErrorContains(t, err, "line 3: mirrors[0].topics.include[0]")

@@ -198,7 +198,7 @@ func (c *Cluster) kerberos(from *credentials, protocol *property) {
 		cache = withoutType(cmp.Or(cache, os.Getenv("KRB5CCNAME"), fmt.Sprint("/tmp/krb5cc_", os.Getuid())))
 		s.Kerberos.TicketCacheFile = from.absolute(protocol, cache)
 		s.Username = cmp.Or(s.Username, holderOf(s.Kerberos.TicketCacheFile))
-		c.note("Lockstep logs in with the tickets in %s, so something must renew them. A keytab needs no such care", cache)
+		c.note("Lockstep logs in with the tickets in sasl.kerberos.ticket_cache_file, so something must renew them. A keytab needs no such care")
 	}
 	if s.Username == "" {
 		from.fail(protocol.bad(`GSSAPI needs a principal: add principal="NAME@REALM" to sasl.jaas.config, or give the flag once more, with your JAAS file`))

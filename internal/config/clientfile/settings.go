@@ -19,6 +19,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
 // settings are properties by key. Several may share a property under different keys.
@@ -207,7 +208,7 @@ func (r *reader) resolveAs(p *property, text string, read func(string) string) s
 			value, err = provide(class, m[2], m[3])
 		}
 		if err != nil {
-			r.fail(p.bad("%s: %v", variable, err))
+			r.fail(p.bad("${%s:…}: %v", m[1], err)) // The rest may be a secret that was pasted there.
 		}
 		return read(value)
 	})
@@ -225,12 +226,13 @@ func provide(class, path, key string) (string, error) {
 		}
 		return "", errors.New("the environment variable is not set")
 	case "dir", "directory":
-		b, err := config.ReadFile(filepath.Join(path, key))
-		return strings.TrimRight(string(b), "\r\n"), err
+		path = filepath.Join(path, key)
+		b, err := config.ReadFile(path)
+		return strings.TrimRight(string(b), "\r\n"), textfile.Unnamed(path, err)
 	case "file":
 		b, err := config.ReadFile(path)
 		if err != nil {
-			return "", err
+			return "", textfile.Unnamed(path, err)
 		}
 		props, err := javaProperties(string(b)) // this provider reads UTF-8
 		for _, p := range slices.Backward(props) {

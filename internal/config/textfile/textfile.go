@@ -1,5 +1,6 @@
 // Package textfile reads text in the encodings that editors and Windows tools
-// write: UTF-8 with or without a byte order mark, and UTF-16.
+// write: UTF-8 with or without a byte order mark, and UTF-16. Every file with a
+// secret is read through secret.go.
 package textfile
 
 import (

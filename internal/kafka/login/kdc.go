@@ -18,6 +18,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/types"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login/krb5conf"
 )
 
@@ -88,9 +89,9 @@ func withUnread(conf *krb5conf.Config, err error) error {
 // keys reads the keytab. The parser's errors are dropped, because they quote the file.
 func (k kdc) keys(me ticket) (*keytab.Keytab, error) {
 	const key = "sasl.kerberos.keytab_file"
-	b, err := os.ReadFile(k.KeytabFile)
+	b, err := textfile.ReadSecret(key, k.KeytabFile)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", key, err)
+		return nil, err
 	}
 	keys := keytab.New()
 	if guarded("it", func() error { return keys.Unmarshal(b) }) != nil {
@@ -107,9 +108,9 @@ func (k kdc) keys(me ticket) (*keytab.Keytab, error) {
 // cached returns the ticket-granting ticket of the ticket cache.
 func (k kdc) cached(me ticket) (ticket, error) {
 	const key = "sasl.kerberos.ticket_cache_file"
-	b, err := os.ReadFile(k.TicketCacheFile)
+	b, err := textfile.ReadSecret(key, k.TicketCacheFile)
 	if err != nil {
-		return me, fmt.Errorf("%s: %w", key, err)
+		return me, err
 	}
 	var cache credentials.CCache
 	if guarded("it", func() error { return cache.Unmarshal(b) }) != nil {

@@ -1,13 +1,12 @@
 package login
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/aws"
@@ -24,7 +23,7 @@ import (
 func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	var m sasl.Mechanism
 	var try func() error
-	password := func() (string, error) { return secret("sasl.password", s.PasswordFile, s.PasswordEnv) }
+	password := (&ownPassword{of: s}).read
 	switch s.Mechanism {
 	case "":
 		return nil, nil
@@ -74,45 +73,48 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	return m, nil
 }
 
-// maxSecret limits the size of a file with a secret.
-const maxSecret = 1 << 20
-
 // ReadSecret returns a file's content without surrounding white space. Its errors never include the content.
-func ReadSecret(key, path string) (string, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", fmt.Errorf("%s: %w", key, err)
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxSecret+1))
-	size := len(b)
-	switch b = bytes.TrimSpace(textfile.UTF8(b)); {
-	case err != nil:
-		return "", fmt.Errorf("%s: %w", key, err)
-	case len(b) == 0:
-		return "", fmt.Errorf("%s: %s is empty", key, path)
-	case size > maxSecret:
-		return "", fmt.Errorf("%s: %s is larger than 1 MiB", key, path)
-	}
-	return string(b), nil
-}
+func ReadSecret(key, path string) (string, error) { return textfile.ReadText(key, path) }
 
 // secret reads a secret from a file or from the environment.
 func secret(key, file, env string) (string, error) {
 	if env == "" {
-		return ReadSecret(key+"_file", file)
+		return textfile.ReadLine(key+"_file", file)
 	}
 	v, ok := os.LookupEnv(env)
-	if !ok || v == "" {
-		return "", fmt.Errorf("%s_env: the environment variable %s is not set, or empty", key, env)
+	if !ok {
+		return "", fmt.Errorf("%s_env: the environment variable is not set (its name is not repeated here, in case it is the secret itself)", key)
+	}
+	if v == "" {
+		return "", fmt.Errorf("%s_env: the environment variable %s is empty", key, env)
 	}
 	return v, nil
+}
+
+// ownPassword is Lockstep's password at a cluster. Only the brokers can revoke it, so the last one stays in use while
+// its file is being written, or is unusable. The instance's check of its own files reports that.
+type ownPassword struct {
+	of   config.SASL
+	last atomic.Pointer[string]
+}
+
+func (p *ownPassword) read() (string, error) {
+	text, err := secret("sasl.password", p.of.PasswordFile, p.of.PasswordEnv)
+	if err == nil {
+		p.last.Store(&text)
+		return text, nil
+	}
+	last := p.last.Load()
+	if last == nil {
+		return "", err
+	}
+	return *last, nil
 }
 
 var errToken = errors.New("is no token: it has characters that none can have")
 
 func tokenFile(path string) (string, error) {
-	t, err := ReadSecret("sasl.oauth.token_file", path)
+	t, err := textfile.ReadLine("sasl.oauth.token_file", path)
 	if err == nil && !isToken(t) {
 		err = fmt.Errorf("sasl.oauth.token_file: what %s holds %w", path, errToken)
 	}

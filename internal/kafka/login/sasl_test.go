@@ -89,9 +89,13 @@ func TestSecretsAreReadAtEachLogin(t *testing.T) {
 			require.Contains(t, msg, "second-one")
 			require.NotContains(t, msg, "first-one")
 			require.NoError(t, os.Remove(p))
-			_, err = first(t, m, "127.0.0.1:9092")
-			require.ErrorContains(t, err, "_file: ")
-			require.ErrorIs(t, err, os.ErrNotExist)
+			msg, err = first(t, m, "127.0.0.1:9092")
+			if x.name == "PLAIN" {
+				require.Contains(t, msg, "second-one", "a password stays in use until its file is mended")
+			} else {
+				require.ErrorContains(t, err, "_file: ")
+				require.ErrorIs(t, err, os.ErrNotExist)
+			}
 			_, err = Mechanism(x.sasl(p))
 			require.ErrorIs(t, err, os.ErrNotExist, "a missing file ends the start")
 		})
@@ -104,7 +108,7 @@ func TestEnvironment(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "SCRAM-SHA-256", m.Name())
 	_, err = Mechanism(config.SASL{Mechanism: "PLAIN", Username: "u", PasswordEnv: "LOCKSTEP_TEST_NO_SUCH"})
-	require.ErrorContains(t, err, "sasl.password_env: the environment variable LOCKSTEP_TEST_NO_SUCH is not set")
+	require.ErrorContains(t, err, "sasl.password_env: the environment variable is not set")
 	t.Setenv("AWS_ACCESS_KEY_ID", "id")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", canary)
 	m, err = Mechanism(config.SASL{Mechanism: "AWS_MSK_IAM"})
@@ -125,8 +129,9 @@ func TestBadSecrets(t *testing.T) {
 		sasl                func(string) config.SASL
 	}{
 		{"empty", " \n", "is empty", token},
-		{"two lines", canary + "\n" + canary, "is no token", token},
-		{"injected", canary + "\x01user=admin", "is no token", token},
+		{"two lines", canary + "\n" + canary, "has several lines", token},
+		{"injected", canary + "\x01user=admin", "has an invisible character", token},
+		{"two words", "Bearer " + canary, "is no token", token},
 		{"huge", canary + strings.Repeat("x", 1<<20), "larger than 1 MiB", token},
 		{"no section", "[a]\naws_secret_access_key=" + canary, "section [default]", func(p string) config.SASL {
 			return config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{CredentialsFile: p}}
