@@ -34,13 +34,14 @@ type Server struct {
 	ln     net.Listener
 	srv    *http.Server
 	mux    *http.ServeMux
-	tokens tokens
+	tokens tokenFiles
 	health *Server // nil without a HealthAddress
 }
 
 // New opens the listener, so that an address in use is an error at start.
 func New(o Options) (*Server, error) {
-	tokens, err := readTokens(&o)
+	tokens := tokenFiles{o.TokenFile, o.ReadTokenFile}
+	_, _, err := tokens.read()
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +50,7 @@ func New(o Options) (*Server, error) {
 	s.Mount(Routes{
 		"GET /metrics": promhttp.HandlerFor(o.Gatherer, promhttp.HandlerOpts{}).ServeHTTP,
 		"GET /v1/access": func(w http.ResponseWriter, r *http.Request) {
-			answer(w, map[string]bool{"may_act": tokens.mayAct(r)}, nil)
+			answer(w, map[string]bool{"may_act": tokens.accessOf(r).act}, nil)
 		},
 	})
 	s.Mount(o.Routes)

@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"crypto/subtle"
 	"errors"
@@ -8,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 
@@ -16,22 +17,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 )
 
-// token is a token's digest, or nil if none is configured.
+// token is a token's digest. No request carries the nil token.
 type token []byte
 
 func readToken(key, file string) (token, error) {
 	if file == "" {
 		return nil, nil
 	}
-	b, err := os.ReadFile(file)
+	text, err := textfile.ReadLine(key, file)
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", key, err)
+		return nil, err
 	}
-	t := strings.TrimSpace(string(textfile.UTF8(b)))
-	if t == "" {
-		return nil, fmt.Errorf("%s %s is empty", key, file)
-	}
-	sum := sha256.Sum256([]byte(t))
+	sum := sha256.Sum256([]byte(text))
 	return sum[:], nil
 }
 
@@ -41,39 +38,62 @@ func (t token) carriedBy(r *http.Request) bool {
 	return subtle.ConstantTimeCompare(sum[:], t) == 1
 }
 
-// tokens decides who may look and who may act. Without tokens, everybody may do both.
-type tokens struct{ act, look token }
+// tokenFiles decide who may look and who may act. Without them, everybody may do both. They are read for each request,
+// as the command line reads them, so a replaced token has no moment in which the two disagree.
+type tokenFiles struct{ act, look string }
 
-func readTokens(o *Options) (t tokens, err error) {
-	if t.act, err = readToken("admin.token_file", o.TokenFile); err != nil {
-		return t, err
-	}
-	if t.look, err = readToken("admin.read_token_file", o.ReadTokenFile); err != nil {
-		return t, err
-	}
-	if t.look != nil && (t.act == nil || subtle.ConstantTimeCompare(t.act, t.look) == 1) {
-		return t, errors.New("whoever has the token of admin.read_token_file could act too: put a different token into admin.token_file")
-	}
-	return t, nil
+// CheckTokens returns what is wrong with the files of admin.token_file and admin.read_token_file, or nil.
+func CheckTokens(tokenFile, readTokenFile string) error {
+	_, _, err := tokenFiles{tokenFile, readTokenFile}.read()
+	return err
 }
 
-func (t tokens) mayAct(r *http.Request) bool { return t.act == nil || t.act.carriedBy(r) }
+var errSameToken = errors.New("whoever has the token of admin.read_token_file could act too: put a different token into admin.token_file")
 
-func (t tokens) guard(h http.Handler) http.Handler {
+// read also returns the token that is usable when the other one is not.
+func (f tokenFiles) read() (act, look token, _ error) {
+	act, actErr := readToken("admin.token_file", f.act)
+	look, lookErr := readToken("admin.read_token_file", f.look)
+	if look != nil && (f.act == "" || bytes.Equal(act, look)) {
+		return nil, look, errSameToken
+	}
+	return act, look, cmp.Or(actErr, lookErr)
+}
+
+// access is what one request may do.
+type access struct {
+	act, look bool
+	unusable  bool // whether a token's file can't be used
+}
+
+func (f tokenFiles) accessOf(r *http.Request) access {
+	if f == (tokenFiles{}) {
+		return access{act: true, look: true}
+	}
+	act, look, err := f.read()
+	acts := act.carriedBy(r)
+	return access{act: acts, look: acts || look.carriedBy(r), unusable: err != nil}
+}
+
+func (f tokenFiles) guard(h http.Handler) http.Handler {
 	sites := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		acts := r.Method != http.MethodGet && r.Method != http.MethodHead
+		may := f.accessOf(r)
 		switch {
-		case !t.mayAct(r) && !t.look.carriedBy(r):
+		case !may.look && may.unusable:
+			// Anybody may read this, so it has no detail.
+			http.Error(w, "a bearer token is needed, and a token's file on this instance is unusable: the instance's log says why", http.StatusUnauthorized)
+		case !may.look:
 			http.Error(w, "a bearer token is needed (admin.token_file)", http.StatusUnauthorized)
-		case acts && !t.mayAct(r):
+		case acts && !may.act:
 			forbid(w, "this token may only look", "use the token of admin.token_file")
 		case sites.Check(r) != nil:
 			forbid(w, "the request comes from another site's page", "use Lockstep's own page or the command line")
-		case t.act == nil && acts && r.Header.Get("Origin") != "" && !localName(r.Host):
+		case f.act == "" && acts && r.Header.Get("Origin") != "" && !localName(r.Host):
 			// A site can point its own name at this address. Its page is then of the same origin, and may send any header.
 			forbid(w, fmt.Sprintf("a page of host %q may not act while no token is configured", r.Host), "use the address of admin.address, or set admin.token_file")
-		case t.act == nil && !acts && !privateName(r.Host):
+		case f.act == "" && !acts && !privateName(r.Host):
 			forbid(w, fmt.Sprintf("a request for host %q is not answered while no token is configured", r.Host), "use the address of admin.address, or set admin.token_file")
 		default:
 			h.ServeHTTP(w, r)

@@ -16,33 +16,38 @@ func TestWhoMayLookAndAct(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, []byte(word+"\n"), 0o600))
 		return path
 	}
-	both, err := readTokens(&Options{TokenFile: file("act"), ReadTokenFile: file("look")})
-	require.NoError(t, err)
+	both := tokenFiles{file("act"), file("look")}
 	for _, c := range []struct {
-		tokens                      tokens
+		tokens                      tokenFiles
 		method, token, host, origin string
 		want                        int
 	}{
 		{both, "GET", "", "lockstep", "", 401},
-		{tokens{act: both.act}, "GET", "", "lockstep", "", 401},
+		{tokenFiles{act: both.act}, "GET", "", "lockstep", "", 401},
 		{both, "GET", "look", "lockstep", "", 200},
+		{tokenFiles{act: file("")}, "GET", "", "localhost", "", 401},
+		{tokenFiles{act: both.act + ".gone"}, "POST", "", "localhost", "", 401},
+		{tokenFiles{file(""), both.look}, "GET", "look", "localhost", "", 200},
+		{tokenFiles{file(""), both.look}, "POST", "look", "localhost", "", 403},
+		{tokenFiles{both.act, file("")}, "POST", "act", "localhost", "", 200},
+		{tokenFiles{both.look, both.look}, "POST", "look", "localhost", "", 403},
 		{both, "POST", "look", "lockstep", "", 403},
 		{both, "POST", "act", "lockstep", "http://lockstep", 200},
 		{both, "POST", "act", "lockstep", "http://other.example", 403},
-		{tokens{}, "POST", "", "127.0.0.1:9644", "http://127.0.0.1:9644", 200},
-		{tokens{}, "POST", "", "127.0.0.1:9644", "http://127.0.0.1:8080", 403},
-		{tokens{}, "GET", "", "other.example:9644", "", 403},
-		{tokens{}, "HEAD", "made up", "localhost.other.example.", "", 403},
-		{tokens{}, "GET", "", "127.0.0.1.other.example", "", 403},
+		{tokenFiles{}, "POST", "", "127.0.0.1:9644", "http://127.0.0.1:9644", 200},
+		{tokenFiles{}, "POST", "", "127.0.0.1:9644", "http://127.0.0.1:8080", 403},
+		{tokenFiles{}, "GET", "", "other.example:9644", "", 403},
+		{tokenFiles{}, "HEAD", "made up", "localhost.other.example.", "", 403},
+		{tokenFiles{}, "GET", "", "127.0.0.1.other.example", "", 403},
 		{both, "GET", "look", "lockstep.example.com", "", 200},
-		{tokens{}, "GET", "", "10.1.2.3:9644", "", 200},
-		{tokens{}, "GET", "", "[::1]:9644", "", 200},
-		{tokens{}, "GET", "", "localhost:9644", "", 200},
-		{tokens{}, "GET", "", "lockstep-admin:9644", "", 200},
-		{tokens{}, "GET", "", "lockstep-admin.kafka.svc:9644", "", 200},
-		{tokens{}, "GET", "", "lockstep-admin.kafka.svc.cluster.local.:9644", "", 200},
-		{tokens{}, "GET", "", "host.docker.internal", "", 200},
-		{tokens{}, "POST", "made up", "other.example:9644", "http://other.example:9644", 403},
+		{tokenFiles{}, "GET", "", "10.1.2.3:9644", "", 200},
+		{tokenFiles{}, "GET", "", "[::1]:9644", "", 200},
+		{tokenFiles{}, "GET", "", "localhost:9644", "", 200},
+		{tokenFiles{}, "GET", "", "lockstep-admin:9644", "", 200},
+		{tokenFiles{}, "GET", "", "lockstep-admin.kafka.svc:9644", "", 200},
+		{tokenFiles{}, "GET", "", "lockstep-admin.kafka.svc.cluster.local.:9644", "", 200},
+		{tokenFiles{}, "GET", "", "host.docker.internal", "", 200},
+		{tokenFiles{}, "POST", "made up", "other.example:9644", "http://other.example:9644", 403},
 	} {
 		r, w := httptest.NewRequestWithContext(t.Context(), c.method, "http://"+c.host+"/", nil), httptest.NewRecorder()
 		r.Header.Set("Authorization", "Bearer "+c.token)
@@ -51,7 +56,6 @@ func TestWhoMayLookAndAct(t *testing.T) {
 		require.Equal(t, c.want, w.Code, "%+v", c)
 	}
 	for _, act := range []string{"", file("look")} {
-		_, err = readTokens(&Options{TokenFile: act, ReadTokenFile: file("look")})
-		require.ErrorContains(t, err, "could act too")
+		require.ErrorContains(t, CheckTokens(act, file("look")), "could act too")
 	}
 }
