@@ -197,7 +197,7 @@ func TestUnits(t *testing.T) {
 
 func TestTLSFileIsMissing(t *testing.T) {
 	_, err := TLS{Enabled: true, CAFile: "nowhere.pem"}.Client("destination")
-	require.ErrorContains(t, err, "nowhere.pem")
+	require.ErrorContains(t, err, "ca_file: no such file")
 }
 
 // Each mistake in credentials is named with its remedy; nothing that might be a secret in the wrong place is repeated.

@@ -9,7 +9,15 @@ import (
 
 // Client loads the TLS settings for Lockstep's own connections, or returns nil if TLS is off. The argument names the
 // cluster in errors and logs.
-func (t TLS) Client(what string) (*tlsconf.Client, error) {
+func (t TLS) Client(what string) (*tlsconf.Client, error) { return t.client(what, nil) }
+
+// ForClients is Client for the connections of a listener's clients. They show its broker_certificate, if it has one, and
+// never the subject of Lockstep's own settings.
+func (t TLS) ForClients(what string, c BrokerCertificate, own *tlsconf.Client) (*tlsconf.Client, error) {
+	return t.WithCertificate(c).client(what, own)
+}
+
+func (t TLS) client(what string, own *tlsconf.Client) (*tlsconf.Client, error) {
 	if !t.Enabled {
 		return nil, nil
 	}
@@ -22,7 +30,7 @@ func (t TLS) Client(what string) (*tlsconf.Client, error) {
 			CAFile: t.CAFile, CertFile: t.CertFile, KeyFile: t.KeyFile, PasswordFile: t.PasswordFile,
 			MinVersion: t.MinVersion.number(), CipherSuites: suites,
 		},
-		ServerName: t.ServerName, SkipHostNameCheck: t.SkipHostNameCheck, InsecureSkipVerify: t.InsecureSkipVerify,
+		ServerName: t.ServerName, SkipHostNameCheck: t.SkipHostNameCheck, InsecureSkipVerify: t.InsecureSkipVerify, Own: own,
 	})
 }
 

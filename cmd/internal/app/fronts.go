@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -31,6 +32,13 @@ func (f *frontSource) Reload() (changed bool, err error) {
 		changed, err = changed || one, errors.Join(err, failed)
 	}
 	return changed, err
+}
+
+func (f *frontSource) Broken() (err error) {
+	for _, c := range *f.files.Load() {
+		err = cmp.Or(err, c.Broken())
+	}
+	return err
 }
 
 // frontSources returns the sources of the mirrors that have a front.
@@ -84,12 +92,9 @@ func (f *frontSource) take(c *config.Config, m *config.Mirror, use func(proxy.So
 			if l.Cutover != m.Name {
 				continue
 			}
-			theirs, err := m.Source.TLS.WithCertificate(l.BrokerCertificate).Client("source, for clients of " + l.Address)
+			theirs, err := m.Source.TLS.ForClients("source, for clients of "+l.Address, l.BrokerCertificate, own.TLS)
 			if err != nil {
 				return err
-			}
-			if own.TLS.SameSubject(theirs) {
-				return errOwnCertificate
 			}
 			files, s.ListenerTLS[l.Address] = append(files, theirs), theirs.Config
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/network"
@@ -23,7 +24,7 @@ func TestFrontNeverLendsLockstepsCertificateW14(t *testing.T) {
 
 	theirs.CertFile, theirs.KeyFile = ca.Files(t, dir, "apps", "lockstep")
 	_, err := a.frontSources(&c)
-	require.ErrorIs(t, err, errOwnCertificate)
+	require.ErrorIs(t, err, tlsconf.ErrOwnCertificate)
 
 	ca.Files(t, dir, "apps", "apps")
 	sources, err := a.frontSources(&c)
@@ -34,6 +35,7 @@ func TestFrontNeverLendsLockstepsCertificateW14(t *testing.T) {
 
 	ca.Files(t, dir, "apps", "renewed")
 	require.Len(t, a.tls, 1)
+	_, _ = a.tls[0].Reload() // A change counts at the second look.
 	_, err = a.tls[0].Reload()
 	require.NoError(t, err)
 	require.Equal(t, "renewed", tls["apps:1"]("broker:9092").Certificates[0].Leaf.Subject.CommonName)

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 
@@ -63,8 +62,6 @@ func (a *app) noteOwnNames(c *config.Config) error {
 	return c.AddOwnNames(&a.own)
 }
 
-var errOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate (destination.tls, or source.tls for a front): its clients would have Lockstep's rights; give them one of another subject")
-
 func newListener(c *config.Config, a *app, l *config.Listener, own login.Security) (proxy.Listener, error) {
 	out := proxy.Listener{
 		Address: l.Address, AdvertisedHost: l.AdvertisedHost, FirstPort: l.BrokerPorts.First, LastPort: l.BrokerPorts.Last,
@@ -98,15 +95,13 @@ func newListener(c *config.Config, a *app, l *config.Listener, own login.Securit
 	if l.BrokerCertificate == (config.BrokerCertificate{}) {
 		return out, nil
 	}
-	broker, err := login.NewSecurity("destination, for clients of "+l.Address, c.Destination.TLS.WithCertificate(l.BrokerCertificate), config.SASL{})
+	var broker login.Security
+	broker.TLS, err = c.Destination.TLS.ForClients("destination, for clients of "+l.Address, l.BrokerCertificate, own.TLS)
 	if err != nil {
 		return out, err
 	}
-	if own.TLS != nil && own.TLS.SameSubject(broker.TLS) {
-		return out, errOwnCertificate
-	}
 	if l.TLS.ClientAuth != config.ClientAuthRequired {
-		subject := "that of " + l.BrokerCertificate.CertFile // only a front's source uses TLS
+		subject := "that of broker_certificate.cert_file" // only a front's source uses TLS
 		if broker.TLS != nil {
 			subject = broker.TLS.Subject()
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 )
@@ -31,7 +32,7 @@ func TestBrokerCertificateIsNotLocksteps(t *testing.T) {
 
 	l.BrokerCertificate.CertFile, l.BrokerCertificate.KeyFile = ca.Files(t, dir, "renewed", "lockstep")
 	_, err = newListener(&c, a, &l, own)
-	require.ErrorIs(t, err, errOwnCertificate)
+	require.ErrorIs(t, err, tlsconf.ErrOwnCertificate)
 
 	l.BrokerCertificate.CertFile, l.BrokerCertificate.KeyFile = ca.Files(t, dir, "apps", "apps")
 	out, err = newListener(&c, a, &l, own)

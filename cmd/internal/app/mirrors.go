@@ -63,6 +63,13 @@ func (s *mirrorSlot) running() *mirror.Manager {
 	return s.now.manager
 }
 
+// tlsFiles returns those of the running mirrors' sources.
+func (s *mirrorSlot) tlsFiles() []tlsconf.Reloader {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.now.tls
+}
+
 // Gather returns the metrics of the running mirrors.
 func (s *mirrorSlot) Gather() ([]*dto.MetricFamily, error) {
 	s.mu.Lock()

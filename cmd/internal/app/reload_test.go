@@ -50,7 +50,7 @@ func TestReload(t *testing.T) {
 		require.Contains(t, said, "limits.max_connections")
 		require.Contains(t, said, "line ")
 		said = r.change(all+"  - {name: c, source: {bootstrap: [\"x:1\"], tls: {enabled: true, ca_file: /nowhere}}, topics: {include: [x]}}\n", "nothing of the changed configuration is taken")
-		require.Contains(t, said, "/nowhere")
+		require.Contains(t, said, "ca_file: no such file")
 		produce(t, two, "b-1", 1)
 		r.mirrored("b-1", 5)
 

@@ -2,9 +2,9 @@ package app
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/check"
+	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -51,7 +52,7 @@ func (s *selfCheck) start(in *stage) {
 }
 
 func (s *selfCheck) findings() (out verdict.Findings) {
-	for _, t := range []*verdict.Trouble{s.file.Load(), s.ports.Load()} {
+	for _, t := range []*verdict.Trouble{cmp.Or(s.file.Load(), s.brokenTLS()), s.ports.Load()} {
 		if t != nil {
 			out.Add("instance", s.h.id, *t)
 		}
@@ -62,6 +63,20 @@ func (s *selfCheck) findings() (out verdict.Findings) {
 	return out
 }
 
+// brokenTLS names TLS files that the instance could not take, although a start might.
+func (s *selfCheck) brokenTLS() *verdict.Trouble {
+	for _, files := range slices.Concat(s.h.tls, s.h.mirrors.tlsFiles()) {
+		err := files.Broken()
+		if err != nil {
+			return &verdict.Trouble{
+				Kind: verdict.KindConfig, Blocks: true, Title: "with a broken configuration", Cause: err.Error(),
+				Remedy: "Correct the file on that machine. The instance then takes it within seconds.",
+			}
+		}
+	}
+	return nil
+}
+
 // followFile judges a file only when two reads agree, as a reload does.
 func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
 	var last, judged []byte
@@ -70,9 +85,20 @@ func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
 		now, _ := config.ReadFile(r.Path) // config.Load names the error
 		if bytes.Equal(now, last) && (!bytes.Equal(now, judged) || time.Now().After(due) || s.file.Load() != nil || s.h.refused.Load() != nil) {
 			judged, due = now, time.Now().Add(filesEvery)
-			s.file.Store(s.judgeFile(r.Path))
+			s.note(s.judgeFile(r.Path))
 		}
 		last = now
+	}
+}
+
+// note also logs a fault that blocks, because an instance without a usable admin token can tell it in no other way.
+func (s *selfCheck) note(t *verdict.Trouble) {
+	was := s.file.Swap(t)
+	if t == nil || !t.Blocks || s.h != s.h.destination() {
+		return
+	}
+	if was == nil || was.Cause != t.Cause {
+		s.h.app.log.Error("the configuration or a file that it names can't be used", "err", t.Cause)
 	}
 }
 
@@ -111,10 +137,9 @@ func unloadable(c *config.Config) string {
 			return f.Where + ": " + f.Detail
 		}
 	}
-	for _, file := range []string{c.Admin.TokenFile, c.Admin.ReadTokenFile} {
-		if _, err := os.ReadFile(file); file != "" && err != nil {
-			return "admin: " + err.Error()
-		}
+	err := admin.CheckTokens(c.Admin.TokenFile, c.Admin.ReadTokenFile)
+	if err != nil {
+		return err.Error()
 	}
 	return ""
 }

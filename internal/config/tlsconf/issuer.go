@@ -59,23 +59,30 @@ func NewIssuer(what string, o IssuerOptions) (*Issuer, error) {
 	if err != nil {
 		return nil, err
 	}
-	f, err := newFiles(what, []string{o.CertFile, o.KeyFile, o.PasswordFile}, func(content map[string][]byte) (*tls.Config, error) {
-		cfg, err := Common{CertFile: o.CertFile, KeyFile: o.KeyFile, PasswordFile: o.PasswordFile}.base(content)
-		if err != nil {
-			return nil, err
-		}
-		if n := len(cfg.Certificates); n > 1 {
-			return nil, fmt.Errorf("%s has %d keys, and must have one: copy the authority's into a store of its own with keytool -importkeystore -srcalias", o.KeyFile, n)
-		}
-		if ca := leaf(cfg); ca == nil || !ca.IsCA || ca.KeyUsage != 0 && ca.KeyUsage&x509.KeyUsageCertSign == 0 {
-			return nil, fmt.Errorf("%s is not the certificate of an authority: it needs CA:TRUE and the key usage keyCertSign", o.CertFile)
-		}
-		return cfg, nil
-	})
+	names := []file{{"ca_cert_file", o.CertFile}, {"ca_key_file", o.KeyFile}, {"tls.password_file", o.PasswordFile}}
+	f, err := newFiles(what, &tls.Config{}, &part{files: names, load: o.load})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
 	return &Issuer{files: f, o: o, key: key, now: time.Now, cache: map[string]*issued{}}, nil
+}
+
+func (o IssuerOptions) load(content contents) (setting, error) {
+	certs, err := Common{CertFile: o.CertFile, KeyFile: o.KeyFile, PasswordFile: o.PasswordFile}.certificates(content)
+	if err != nil {
+		return nil, err
+	}
+	if len(certs) > 1 {
+		return nil, fmt.Errorf("%s has %d keys, and must have one: copy the authority's into a store of its own with keytool -importkeystore -srcalias", o.KeyFile, len(certs))
+	}
+	if len(certs) == 0 || !signs(certs[0].Leaf) {
+		return nil, fmt.Errorf("%s is not the certificate of an authority: it needs CA:TRUE and the key usage keyCertSign", o.CertFile)
+	}
+	return func(cfg *tls.Config) { cfg.Certificates = certs }, nil
+}
+
+func signs(ca *x509.Certificate) bool {
+	return ca.IsCA && (ca.KeyUsage == 0 || ca.KeyUsage&x509.KeyUsageCertSign != 0)
 }
 
 // Expires returns when the authority's certificate ends.

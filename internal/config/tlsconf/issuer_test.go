@@ -66,6 +66,7 @@ func TestIssuedCertificates(t *testing.T) {
 
 	next := tlstest.NewCA(t)
 	next.OwnFiles(t, dir, "issuer")
+	_, _ = i.Reload() // A change counts at the second look.
 	changed, err := i.Reload()
 	require.NoError(t, err)
 	require.True(t, changed)
@@ -74,6 +75,7 @@ func TestIssuedCertificates(t *testing.T) {
 	next.Files(t, dir, "issuer", "no authority")
 	_, err = NewIssuer("test", i.o)
 	require.ErrorContains(t, err, "is not the certificate of an authority")
+	_, _ = i.Reload()
 	changed, _ = i.Reload()
 	require.False(t, changed)
 	issuedBy(t, i, next, client)
@@ -142,6 +144,7 @@ func TestRefusedNames(t *testing.T) {
 	renewed := clientNamed(t, "CN", "renewed")
 	issuedBy(t, i, ca, renewed)
 	ca.Files(t, dir, "own", "renewed")
+	_, _ = i.o.Own.Reload() // A change counts at the second look.
 	_, err = i.o.Own.Reload()
 	require.NoError(t, err)
 	_, err = i.Issue(renewed)

@@ -89,6 +89,9 @@ func (o *Own) has(subject Name) bool {
 // What implements Reloader.
 func (*Own) What() string { return "Lockstep's own names" }
 
+// Broken implements Reloader.
+func (*Own) Broken() error { return nil }
+
 // Reload implements Reloader. It reports nothing, because the connections that use the files do.
 func (o *Own) Reload() (changed bool, err error) {
 	o.mu.Lock()

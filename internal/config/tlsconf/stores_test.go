@@ -64,7 +64,7 @@ func TestEachKeyOfAStoreIsOwn(t *testing.T) {
 		one := load(name+".pem", name+".key")
 		subject, err := subjectOf(leaf(one.current.Load()))
 		require.NoError(t, err)
-		require.Equal(t, []bool{want, want}, []bool{own.has(subject), two.SameSubject(one)}, name)
+		require.Equal(t, []bool{want, want}, []bool{own.has(subject), two.hasSubjectOf(one.current.Load().Certificates)}, name)
 	}
 	_, err := NewIssuer("test", IssuerOptions{CertFile: "testdata/two-issuers.p12", KeyFile: "testdata/two-issuers.p12", PasswordFile: passwordFile(t)})
 	require.ErrorContains(t, err, "has 2 keys, and must have one")

@@ -1,21 +1,18 @@
 // Package tlsconf makes TLS settings from files, and makes them anew when the
 // files change: a Client for connections that Lockstep opens, a Server for those
-// that it accepts. A connection keeps what it was opened with.
+// that it accepts. files.go follows the files.
 package tlsconf
 
 import (
 	"bytes"
-	"crypto/sha256"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/store"
 )
@@ -36,6 +33,8 @@ type ClientOptions struct {
 	ServerName         string // name to ask for and to verify; "": the host dialled
 	SkipHostNameCheck  bool   // the chain is still verified
 	InsecureSkipVerify bool
+	// Own is Lockstep's own TLS at the cluster, if these settings are for clients. Its subject is refused.
+	Own *Client
 }
 
 // ClientAuth is what a server wants of clients' certificates.
@@ -58,122 +57,38 @@ type ServerOptions struct {
 	Issuer *Issuer
 }
 
-// files are settings made of files. The first load must succeed; later, what
-// can't be loaded changes nothing.
-type files struct {
-	what  string // for errors and logs
-	names []string
-	make  func(content map[string][]byte) (*tls.Config, error)
-
-	current atomic.Pointer[tls.Config]
-
-	mu     sync.Mutex // of Reload
-	loaded [sha256.Size]byte
-	failed [sha256.Size]byte // what was seen last, if that could not be loaded
-	told   bool              // the error about failed was returned
-}
-
-func newFiles(what string, names []string, mk func(map[string][]byte) (*tls.Config, error)) (*files, error) {
-	f := &files{what: what, make: mk}
-	for _, n := range names {
-		if n != "" && !slices.Contains(f.names, n) {
-			f.names = append(f.names, n)
-		}
-	}
-	content, err := f.read()
-	if err != nil {
-		return nil, err
-	}
-	cfg, err := mk(content)
-	if err != nil {
-		return nil, err
-	}
-	f.current.Store(cfg)
-	f.loaded = sum(content, f.names)
-	return f, nil
-}
-
-func (f *files) read() (map[string][]byte, error) {
-	content := make(map[string][]byte, len(f.names))
-	var errs error
-	for _, n := range f.names {
-		b, err := os.ReadFile(n)
-		if err != nil {
-			errs = errors.Join(errs, err)
-		}
-		content[n] = b
-	}
-	return content, errs
-}
-
-func sum(content map[string][]byte, names []string) [sha256.Size]byte {
-	h := sha256.New()
-	for _, n := range names {
-		fmt.Fprintf(h, "%d\x00", len(content[n]))
-		h.Write(content[n])
-	}
-	return [sha256.Size]byte(h.Sum(nil))
-}
-
-// What names the settings in logs.
-func (f *files) What() string { return f.what }
-
-// Reload looks at the files, and makes the settings anew if their content
-// changed. What can't be loaded is an error once, when it is seen for the second
-// time: certificate and key are rarely replaced in one moment.
-func (f *files) Reload() (changed bool, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	content, err := f.read()
-	now := sum(content, f.names)
-	if err == nil {
-		if now == f.loaded {
-			f.failed, f.told = [sha256.Size]byte{}, false
-			return false, nil
-		}
-		var cfg *tls.Config
-		if cfg, err = f.make(content); err == nil {
-			f.current.Store(cfg)
-			f.loaded, f.failed, f.told = now, [sha256.Size]byte{}, false
-			return true, nil
-		}
-	}
-	if now != f.failed {
-		f.failed, f.told = now, false
-		return false, nil
-	}
-	if f.told {
-		return false, nil
-	}
-	f.told = true
-	return false, err
-}
-
 // base has what both sides share.
-func (c Common) base(content map[string][]byte) (*tls.Config, error) {
-	cfg := &tls.Config{
-		MinVersion:   c.MinVersion,
+func (c Common) base() *tls.Config {
+	return &tls.Config{
+		MinVersion:   cmp.Or(c.MinVersion, tls.VersionTLS12),
 		CipherSuites: c.CipherSuites,
 		// Small records at the start of a connection help browsers only.
 		DynamicRecordSizingDisabled: true,
 	}
-	if cfg.MinVersion == 0 {
-		cfg.MinVersion = tls.VersionTLS12
-	}
-	if c.CertFile != "" {
-		passwords := store.Passwords(content[c.PasswordFile])
-		chains, err := store.Chains(content[c.CertFile], passwords)
-		if err != nil {
-			return nil, fmt.Errorf("load %s: %w", c.CertFile, err)
-		}
-		if cfg.Certificates, err = store.Pairs(chains, content[c.KeyFile], passwords); err != nil {
-			return nil, fmt.Errorf("load certificate %s with key %s: %w", c.CertFile, c.KeyFile, err)
-		}
-	}
-	return cfg, nil
 }
 
-func (c Common) authorities(content map[string][]byte) (*x509.CertPool, error) {
+// certificateFiles returns the files that certificates reads.
+func (c Common) certificateFiles() []file {
+	return []file{{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"password_file", c.PasswordFile}}
+}
+
+func (c Common) certificates(content contents) ([]tls.Certificate, error) {
+	if c.CertFile == "" {
+		return nil, nil
+	}
+	passwords := store.Passwords(content[c.PasswordFile])
+	chains, err := store.Chains(content[c.CertFile], passwords)
+	if err != nil {
+		return nil, fmt.Errorf("load %s: %w", c.CertFile, err)
+	}
+	pairs, err := store.Pairs(chains, content[c.KeyFile], passwords)
+	if err != nil {
+		return nil, fmt.Errorf("load certificate %s with key %s: %w", c.CertFile, c.KeyFile, err)
+	}
+	return pairs, nil
+}
+
+func (c Common) authorities(content contents) (*x509.CertPool, error) {
 	if c.CAFile == "" {
 		return nil, nil
 	}
@@ -194,26 +109,41 @@ type Client struct {
 	o ClientOptions
 }
 
+// ErrOwnCertificate refuses a certificate for clients' connections that would give them Lockstep's rights.
+var ErrOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate at that cluster: its clients would have Lockstep's rights; give them one of another subject")
+
 // NewClient loads the files.
 func NewClient(what string, o ClientOptions) (*Client, error) {
-	f, err := newFiles(what, []string{o.CAFile, o.CertFile, o.KeyFile, o.PasswordFile}, func(content map[string][]byte) (*tls.Config, error) {
-		cfg, err := o.base(content)
-		if err != nil {
-			return nil, err
-		}
-		cfg.ServerName = o.ServerName
-		if len(cfg.Certificates) > 1 {
-			cfg.GetClientCertificate = chooseKey(o.CertFile, cfg.Certificates)
-		}
-		if cfg.RootCAs, err = o.authorities(content); err != nil {
-			return nil, err
-		}
-		return cfg, nil
-	})
+	base := o.base()
+	base.ServerName = o.ServerName
+	certificate := &part{files: o.certificateFiles(), load: o.loadCertificate}
+	authorities := &part{files: []file{{"ca_file", o.CAFile}}, passwords: o.PasswordFile, load: o.loadAuthorities}
+	f, err := newFiles(what, base, certificate, authorities)
 	if err != nil {
 		return nil, fmt.Errorf("TLS of %s: %w", what, err)
 	}
 	return &Client{f, o}, nil
+}
+
+func (o ClientOptions) loadCertificate(content contents) (setting, error) {
+	certs, err := o.certificates(content)
+	if err != nil {
+		return nil, err
+	}
+	if o.Own != nil && o.Own.hasSubjectOf(certs) {
+		return nil, ErrOwnCertificate
+	}
+	return func(cfg *tls.Config) {
+		cfg.Certificates = certs
+		if len(certs) > 1 {
+			cfg.GetClientCertificate = chooseKey(o.CertFile, certs)
+		}
+	}, nil
+}
+
+func (o ClientOptions) loadAuthorities(content contents) (setting, error) {
+	pool, err := o.authorities(content)
+	return func(cfg *tls.Config) { cfg.RootCAs = pool }, err
 }
 
 // Config returns a copy of the settings as they are now, for a connection to addr (host:port).
@@ -240,66 +170,72 @@ func For(cfg *tls.Config, addr string) *tls.Config {
 	return cfg
 }
 
-// SameSubject tells whether both may present certificates of one subject: to a
-// broker they are the same principal.
-func (c *Client) SameSubject(other *Client) bool {
+// hasSubjectOf reports whether a broker may take c and one of some certificates for the same principal.
+func (c *Client) hasSubjectOf(others []tls.Certificate) bool {
 	return slices.ContainsFunc(c.current.Load().Certificates, func(a tls.Certificate) bool {
-		return slices.ContainsFunc(other.current.Load().Certificates, func(b tls.Certificate) bool { return sameSubject(a, b) })
+		return slices.ContainsFunc(others, func(b tls.Certificate) bool { return sameSubject(a, b) })
 	})
 }
 
 func sameSubject(a, b tls.Certificate) bool { return bytes.Equal(a.Leaf.RawSubject, b.Leaf.RawSubject) }
 
 // Subject names the certificates that may be presented, "" for none.
-func (c *Client) Subject() string {
+func (c *Client) Subject() string { return Subjects(c.current.Load()) }
+
+// Subjects is [Client.Subject] for any settings.
+func Subjects(cfg *tls.Config) string {
 	var subjects []string
-	for _, cert := range c.current.Load().Certificates {
-		subjects = append(subjects, cert.Leaf.Subject.String())
+	for _, cert := range cfg.Certificates {
+		if cert.Leaf != nil {
+			subjects = append(subjects, cert.Leaf.Subject.String())
+		}
 	}
 	slices.Sort(subjects)
 	return strings.Join(slices.Compact(subjects), " or ")
 }
 
-func leaf(cfg *tls.Config) *x509.Certificate {
-	if len(cfg.Certificates) == 0 {
-		return nil
-	}
-	return cfg.Certificates[0].Leaf
-}
+func leaf(cfg *tls.Config) *x509.Certificate { return cfg.Certificates[0].Leaf }
 
 // Server is TLS of connections that Lockstep accepts.
 type Server struct{ *files }
 
 // NewServer loads the files.
 func NewServer(what string, o ServerOptions) (*Server, error) {
-	f, err := newFiles(what, []string{o.CAFile, o.CertFile, o.KeyFile, o.PasswordFile}, func(content map[string][]byte) (*tls.Config, error) {
-		cfg, err := o.base(content)
-		if err != nil {
-			return nil, err
-		}
-		if len(cfg.Certificates) == 0 {
-			return nil, errors.New("a listener needs a certificate")
-		}
-		if cfg.ClientCAs, err = o.authorities(content); err != nil {
-			return nil, err
-		}
-		switch o.ClientAuth {
-		case OptionalClientCert:
-			cfg.ClientAuth = tls.VerifyClientCertIfGiven
-		case RequireClientCert:
-			cfg.ClientAuth = tls.RequireAndVerifyClientCert
-		}
-		if o.ClientAuth != NoClientCert && cfg.ClientCAs == nil {
-			return nil, errors.New("clients' certificates can't be verified without a file of authorities")
-		}
-		cfg.VerifyConnection = verifyClient(o.Issuer)
-		return cfg, nil
-	})
+	base := o.base()
+	base.VerifyConnection = verifyClient(o.Issuer)
+	switch o.ClientAuth {
+	case OptionalClientCert:
+		base.ClientAuth = tls.VerifyClientCertIfGiven
+	case RequireClientCert:
+		base.ClientAuth = tls.RequireAndVerifyClientCert
+	}
+	certificate := &part{files: o.certificateFiles(), load: o.loadCertificate}
+	authorities := &part{files: []file{{"client_ca_file", o.CAFile}}, passwords: o.PasswordFile, load: o.loadAuthorities, emptied: trustNobody}
+	f, err := newFiles(what, base, certificate, authorities)
 	if err != nil {
 		return nil, fmt.Errorf("TLS of %s: %w", what, err)
 	}
 	return &Server{f}, nil
 }
+
+func (o ServerOptions) loadCertificate(content contents) (setting, error) {
+	if o.CertFile == "" {
+		return nil, errors.New("a listener needs a certificate")
+	}
+	certs, err := o.certificates(content)
+	return func(cfg *tls.Config) { cfg.Certificates = certs }, err
+}
+
+func (o ServerOptions) loadAuthorities(content contents) (setting, error) {
+	if o.ClientAuth != NoClientCert && o.CAFile == "" {
+		return nil, errors.New("clients' certificates can't be verified without a file of authorities")
+	}
+	pool, err := o.authorities(content)
+	return func(cfg *tls.Config) { cfg.ClientCAs = pool }, err
+}
+
+// trustNobody sets an empty pool, because nil would stand for the system's authorities.
+func trustNobody(cfg *tls.Config) { cfg.ClientCAs = x509.NewCertPool() }
 
 // Config are the settings now. Not to be changed. Each has session tickets of
 // its own: after a reload nobody gets in with a ticket of before.

@@ -78,6 +78,11 @@ func TestReload(t *testing.T) {
 	}
 	reload := func(r tlsconf.Reloader, want bool) {
 		t.Helper()
+		if want { // A change counts only at the second look.
+			changed, err := r.Reload()
+			require.NoError(t, err)
+			require.False(t, changed)
+		}
 		changed, err := r.Reload()
 		require.NoError(t, err)
 		require.Equal(t, want, changed)
@@ -146,8 +151,7 @@ func TestTicketsEndWithAReload(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, s.DidResume, "the test needs resumption")
 	tlstest.Write(t, caFile, next.PEM)
-	_, err = server.Reload()
-	require.NoError(t, err)
+	require.NoError(t, look(server, 2))
 	_, _, err = handshake(t, server.Config(), client)
 	require.Error(t, err)
 }

@@ -12,6 +12,7 @@ import (
 type Reloader interface {
 	What() string
 	Reload() (changed bool, err error)
+	Broken() error
 }
 
 // Watch reloads all of them until ctx ends.
@@ -28,9 +29,9 @@ func Watch(ctx context.Context, every time.Duration, log *slog.Logger, all ...Re
 		for _, r := range all {
 			switch changed, err := r.Reload(); {
 			case err != nil:
-				log.Error("changed TLS files can't be loaded: new connections go on with the old ones", "of", r.What(), "err", err)
+				log.Error("changed TLS files can't be loaded", "of", r.What(), "err", err)
 			case changed:
-				log.Info("TLS files reloaded; open connections stay as they are", "of", r.What())
+				log.Info("TLS files reloaded", "of", r.What())
 			}
 		}
 	}

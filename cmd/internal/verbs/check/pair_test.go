@@ -71,6 +71,6 @@ func TestTwoClustersOffline(t *testing.T) {
 	c := parsePair(t, "a:1", "b:1")
 	c.Clusters[0].TLS = config.TLS{Enabled: true, CAFile: t.TempDir() + "/missing.pem"}
 	found := Offline(c)
-	find(t, found, Warn, "east", "files", "missing.pem")
+	find(t, found, Warn, "east", "files", "ca_file: no such file")
 	require.Len(t, found, 2)
 }

@@ -16,6 +16,7 @@ import (
 
 var (
 	pemBlock  = regexp.MustCompile(`-----BEGIN ([A-Z0-9 ]+)-----((?:\s*[\w-]+: *[\w,-]+\s)*)([^-]*)-----END [A-Z0-9 ]+-----`)
+	pemEnd    = regexp.MustCompile(`-----END [A-Z0-9 ]+-----`)
 	pemHeader = regexp.MustCompile(`([\w-]+): *([\w,-]+)`)
 )
 
@@ -36,7 +37,26 @@ func Blocks(text string) (out []*pem.Block) {
 	return out
 }
 
+// blank reports whether a file has nothing but white space and comments.
+func blank(file []byte) bool {
+	for line := range strings.Lines(string(textfile.UTF8(file))) {
+		line = strings.TrimSpace(line)
+		if line != "" && !strings.HasPrefix(line, "#") {
+			return false
+		}
+	}
+	return len(Blocks(string(file))) == 0
+}
+
+// CutOff reports whether a file ends within a PEM block, as one does whose writer has not finished.
+func CutOff(file []byte) bool {
+	text := string(textfile.UTF8(file))
+	begin := strings.LastIndex(text, "-----BEGIN ")
+	return begin >= 0 && !pemEnd.MatchString(text[begin:])
+}
+
 func readPEM(file []byte, passwords []string) (c content) {
+	c.text = true
 	for _, b := range Blocks(string(textfile.UTF8(file))) {
 		switch {
 		case b.Type == "CERTIFICATE", b.Type == "X509 CERTIFICATE":

@@ -11,6 +11,7 @@ import (
 	"crypto"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/asn1"
 	"errors"
 	"fmt"
 	"slices"
@@ -21,6 +22,9 @@ import (
 
 // ErrPassword says that something is encrypted with a password that was not given.
 var ErrPassword = errors.New("no password opens it: put its password into a file, on a line of its own, and name that in tls.password_file")
+
+// ErrNoEntry marks a file that holds no authority, although it is neither damaged nor of another kind.
+var ErrNoEntry = errors.New("it is empty")
 
 var errDamaged = errors.New("it is damaged, or is no PEM, JKS or PKCS12 file")
 
@@ -36,6 +40,7 @@ func Passwords(file []byte) []string {
 
 // content is what a file holds. Certificates are in DER.
 type content struct {
+	text    bool // it is no store
 	trusted [][]byte
 	chains  [][][]byte                      // each begins with the certificate of a key
 	keys    []func() (crypto.Signer, error) // they decrypt, which the authorities don't need
@@ -45,11 +50,11 @@ type content struct {
 
 func read(file []byte, passwords []string) (content, error) {
 	switch {
-	case len(file) == 0:
-		return content{}, errors.New("it is empty")
+	case blank(file):
+		return content{}, ErrNoEntry
 	case bytes.HasPrefix(file, []byte(jksMagic)), bytes.HasPrefix(file, []byte(jceksMagic)):
 		return readJKS(file, passwords)
-	case len(file) > 1 && file[0] == 0x30 && file[1] >= 0x80: // the start of a long ASN.1 sequence, and of no text
+	case len(file) > 2 && file[0] == 0x30 && (file[1] >= 0x80 || file[2] == asn1.TagInteger): // the start of an ASN.1 sequence, and of no text
 		if _, err := x509.ParseCertificate(file); err == nil {
 			return content{trusted: [][]byte{file}, chains: [][][]byte{{file}}}, nil
 		}
@@ -86,6 +91,8 @@ func Authorities(file []byte, passwords []string) ([]*x509.Certificate, error) {
 		return out, nil
 	case err != nil:
 		return nil, fmt.Errorf("none of its certificates can be read: %w", err)
+	case !c.text:
+		return nil, fmt.Errorf("%w of trusted entries: add the authority with keytool -importcert, or name its PEM file", ErrNoEntry)
 	}
 	return nil, errors.New("it holds no PEM certificate, and is no store with a trusted entry: add the authority with keytool -importcert, or name its PEM file")
 }

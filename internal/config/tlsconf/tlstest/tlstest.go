@@ -49,6 +49,16 @@ func NewCA(t testing.TB) *CA {
 	return ca
 }
 
+// Renewed returns another certificate for the authority's key and subject, which is valid from now on.
+func (ca *CA) Renewed(t testing.TB) (certPEM []byte) {
+	t.Helper()
+	tmpl := *ca.cert
+	tmpl.SerialNumber, tmpl.NotBefore, tmpl.NotAfter = serial(t), time.Now(), time.Now().Add(48*time.Hour)
+	der, err := x509.CreateCertificate(rand.Reader, &tmpl, &tmpl, &ca.key.PublicKey, ca.key)
+	require.NoError(t, err)
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+}
+
 func serial(t testing.TB) *big.Int {
 	n, err := rand.Int(rand.Reader, big.NewInt(1<<62))
 	require.NoError(t, err)
