@@ -25,6 +25,7 @@ type arrival struct {
 	name     string            // its address in logs; behind a load balancer that of the PROXY header
 	ip       netip.Addr        // the client's address, once admitIP has counted it
 	cert     *x509.Certificate // see listener.verified
+	certs    certificates
 	upstream eventloop.NetConn // to its broker, if that was dialled first
 	own      *transit.Conn     // the client's end, if that is Lockstep itself
 }
@@ -114,9 +115,10 @@ func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.Net
 		}
 		return sc, 0, nil
 	}
-	settings := f.TLS()
+	own := f.TLS()
+	settings := own
 	if f.names != nil {
-		settings = f.names.with(settings)
+		settings = f.names.with(own)
 	}
 	pipe := eventloop.NewTLSPipe(c, early)
 	tc := tls.Server(pipe, settings)
@@ -129,7 +131,7 @@ func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.Net
 	if f.names != nil {
 		a.brokerID, _ = f.names.brokerID(tc.ConnectionState().ServerName) // checked in the handshake
 	}
-	a.cert = f.verified(tc)
+	a.cert, a.certs = f.verified(tc), certificatesOf(tc, own)
 	client, err := eventloop.AdoptTLS(tc, pipe, a.name)
 	if err != nil {
 		return nil, ReasonInternal, err

@@ -44,6 +44,7 @@ const (
 	ReasonLoginTrial                             // an operator has its login tried at the other cluster
 	ReasonLoginRefused                           // Lockstep verifies its login, which is wrong or missing, or whose user has been removed
 	ReasonBrokerLoginFailed                      // Lockstep could not log in at the broker for its user
+	ReasonCertificateRemoved                     // the authority of its certificate is no longer trusted, or broker_certificate has another subject
 	numReasons
 )
 
@@ -52,6 +53,7 @@ var reasonWords = [numReasons]string{
 	"slow_consumer", "idle", "stalled_frame", "handshake_timeout", "connect_failed", "draining", "acks0_refused",
 	"protocol_error", "view_stale", "max_connections", "max_connections_per_ip", "looks_like_plaintext", "tls_handshake",
 	"unknown_sni", "bad_proxy_header", "memory", "max_age", "internal", "switched", "login_trial", "login_refused", "broker_login_failed",
+	"certificate_removed",
 }
 
 func (r CloseReason) String() string {
@@ -121,7 +123,7 @@ func reasonOf(f virtual.Fault) CloseReason {
 // order may mean that the client lacks a login, and the client must hear that as it was said.
 func (r CloseReason) invitesRetry(err error) bool {
 	switch r {
-	case ReasonConnectFailed, ReasonBrokerLoginFailed, ReasonSwitched, ReasonDraining, ReasonViewStale:
+	case ReasonConnectFailed, ReasonBrokerLoginFailed, ReasonSwitched, ReasonDraining, ReasonViewStale, ReasonCertificateRemoved:
 		return true
 	}
 	return r == ReasonBrokerEOF && err != nil

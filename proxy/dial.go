@@ -99,6 +99,7 @@ func (s *session) dial() {
 		return
 	}
 	to, through, id := s.route.cluster, s.route.through, s.brokerID
+	s.certs.shown = s.subjectsShown(to) // before the handshake, so that a change in between is noticed
 	ctx, cancel := context.WithTimeout(s.p.ctx, s.p.limits().HandshakeTimeout)
 	s.dialing = cancel
 	s.p.wg.Go(func() {

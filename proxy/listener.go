@@ -24,7 +24,7 @@ type Listener struct {
 	AdvertisedFirstPort int // and clients are told this port + n; 0: FirstPort
 
 	SNI           *SNI               // brokers by name; needs TLS, and no ports
-	TLS           func() *tls.Config // settings for the next client; nil: plaintext
+	TLS           func() *tls.Config // settings for the next client, whose ClientCAs apply to open connections too; nil: plaintext
 	ProxyProtocol ProxyProtocol
 
 	// BrokerTLS replaces Options.TLS for the clients of this listener.

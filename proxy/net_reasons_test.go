@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/binary"
 	"errors"
 	"log/slog"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -83,6 +85,7 @@ func TestCloseReasons(t *testing.T) {
 		l.SNI = &SNI{BootstrapHost: "lockstep.test", BrokerHost: "broker-%d.lockstep.test"}
 		l.FirstPort, l.LastPort = 0, 0
 	}
+	var trusted atomic.Pointer[x509.CertPool]
 	beat := request(keyHeartbeat, 0, 1, nil, nil)
 	sends := func(b []byte) func(*testing.T, *Proxy) {
 		return func(t *testing.T, p *Proxy) {
@@ -164,6 +167,23 @@ func TestCloseReasons(t *testing.T) {
 		ReasonUnknownSNI: {listen: overTLSByName, run: func(t *testing.T, p *Proxy) {
 			require.Error(t, tls.Client(dialTCP(t, p.Addr().String()), &tls.Config{RootCAs: ca.Pool, ServerName: "broker-x.lockstep.test"}).Handshake())
 		}},
+		ReasonCertificateRemoved: {
+			limits: func(l *Limits) { l.HandshakeTimeout = 2 * time.Second },
+			listen: func(l *Listener) {
+				l.TLS = func() *tls.Config {
+					return &tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: trusted.Load()}
+				}
+			},
+			run: func(t *testing.T, p *Proxy) {
+				trusted.Store(ca.Pool)
+				c := tls.Client(dialTCP(t, p.Addr().String()), &tls.Config{RootCAs: ca.Pool, ServerName: "lockstep.test", Certificates: []tls.Certificate{cert}})
+				_, err := c.Write(beat)
+				require.NoError(t, err)
+				_, err = c.Read(make([]byte, 1))
+				require.NoError(t, err)
+				trusted.Store(tlstest.NewCA(t).Pool)
+			},
+		},
 		ReasonBadProxyHeader: {run: sends(beat), listen: func(l *Listener) { l.ProxyProtocol = ProxyRequired }},
 		ReasonMaxAge:         {run: sends(beat), limits: func(l *Limits) { l.MaxAge = 200 * time.Millisecond }},
 		ReasonInternal:       {run: sends(request(protocol.KeyListOffsets, 1, 1, nil, nil))},

@@ -43,6 +43,7 @@ type session struct {
 	brokerID int32              // -1: bootstrap
 	ip       netip.Addr         // of the client, for limits
 	cert     *x509.Certificate  // see listener.verified; it never changes, so dials may read it
+	certs    certificates
 
 	client   eventloop.Conn
 	upstream eventloop.Conn // nil until it is connected
@@ -97,7 +98,7 @@ const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
-	s := &session{p: p, l: l, client: client, own: a.own, ip: a.ip, cert: a.cert, listener: a.listener, front: a.listener.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
+	s := &session{p: p, l: l, client: client, own: a.own, ip: a.ip, cert: a.cert, certs: a.certs, listener: a.listener, front: a.listener.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
 	s.active, s.visit.wanted, s.swap = s.started, a.brokerID, s.newSwap()
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
@@ -217,7 +218,7 @@ func (s *session) settle() {
 			s.close(ReasonLoginRefused, s.swap.left)
 			return
 		case s.draining:
-			s.close(ReasonDraining, nil)
+			s.close(s.drainReason())
 			return
 		}
 	}
@@ -391,6 +392,7 @@ func (s *session) look() {
 	default:
 		s.followUser()
 		s.lookAtAge(lim, now)
+		s.followCertificates()
 	}
 }
 
