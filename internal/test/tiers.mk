@@ -17,7 +17,7 @@ area.switch        := ./internal/switchover/... ./internal/sites ./internal/seat
 area.ledger        := ./internal/ledger/... ./mirror/internal/ownership
 area.detach        := ./cmd/internal/cli ./cmd/internal/test/leaving
 area.verbs         := ./cmd/internal/cli ./cmd/internal/verbs/... ./internal/admin
-area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./internal/users ./cmd/internal/app/... ./internal/test/logins
+area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./internal/users ./cmd/internal/app/... ./internal/test/logins ./cmd/internal/test/secrets
 area.docs          := ./cmd/internal/test/docs ./internal/gen/...
 
 # The tests with the tag long take hours, so they are cut into parts. Each file names its part below its tag, as in "//test:part groups".

@@ -30,7 +30,7 @@ Names are read exactly as you type them, so the name 007 doesn't become the numb
 - In addresses and host names, ${NAME} stands for an environment variable.
 - A bootstrap list may be written as in bootstrap.servers. SSL:// and SASL_SSL:// switch TLS on.
 - Expressions are RE2, and must match a whole name. Exclude wins over include.
-- Files with secrets and certificates may change without a restart. Certificates and keys are PEM or [Java stores](../how-to/listeners.md#java-stores-and-encrypted-keys).
+- Files with secrets and certificates may [change without a restart](../how-to/secrets.md). Certificates and keys are PEM or [Java stores](../how-to/listeners.md#java-stores-and-encrypted-keys).
 ` + head + t.today.String() + `
 ## The users file
 
