@@ -149,7 +149,7 @@ func ticketCache(t testing.TB, password string) []byte {
 	return b
 }
 
-func ownKerberosKeys(t *testing.T, stated []time.Duration) {
+func (newLogin maker) kerberosKeys(t *testing.T, stated []time.Duration) {
 	for _, key := range []string{"keytab_file", "ticket_cache_file"} {
 		t.Run(key, func(t *testing.T) {
 			first, second := startKDC(t), startKDC(t)
@@ -169,17 +169,14 @@ func ownKerberosKeys(t *testing.T, stated []time.Duration) {
 				if key == "ticket_cache_file" {
 					files.KeytabFile, files.TicketCacheFile = "", r.path("keys")
 				}
-				m := r.mechanism(config.SASL{Mechanism: "GSSAPI", Username: "lockstep", Kerberos: files})
+				m := r.mechanism(newLogin, config.SASL{Mechanism: "GSSAPI", Username: "lockstep", Kerberos: files})
 				require.Contains(r, r.sent(m), "first-key")
 
 				change(second, "second-key")
 				time.Sleep(stated[0]/2 - time.Second)
-				_, _, err := m.Authenticate(r.Context(), "late.test:9092") // This broker's ticket stems from the old key for longest.
-				require.NoError(r, err)
+				require.Contains(r, r.sentTo(m, "late.test:9092"), "first-key") // This broker's ticket stems from the old key for longest.
 				time.Sleep(stated[0]/2 + time.Second)
-				_, late, err := m.Authenticate(r.Context(), "late.test:9092")
-				require.NoError(r, err)
-				require.Contains(r, string(late), "second-key")
+				require.Contains(r, r.sentTo(m, "late.test:9092"), "second-key")
 				require.Contains(r, r.sent(m), "second-key")
 
 				r.remove("keys")

@@ -20,7 +20,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
 // brokersSASL gives the brokers an administrator, and Lockstep a user whose password is "first".
@@ -112,25 +112,35 @@ func brokerCA(t *testing.T, stated []time.Duration) {
 
 // The fake brokers know none of the remaining mechanisms, so their plays read what a login sends.
 
-func (r *rig) mechanism(s config.SASL) sasl.Mechanism {
-	m, err := login.Mechanism(s)
+// maker makes Lockstep's own login, or one for a user.
+type maker func(config.SASL) (sasl.Mechanism, error)
+
+func (r *rig) mechanism(newLogin maker, s config.SASL) sasl.Mechanism {
+	m, err := newLogin(s)
 	require.NoError(r, err)
 	return m
 }
 
-// sent returns the first message of a login, or its error.
+// sent returns the first message of a login, or its error. It connects to nothing.
 func (r *rig) sent(m sasl.Mechanism) string {
-	_, message, err := m.Authenticate(r.Context(), "b-1.test.kafka.eu-west-1.amazonaws.com:9098")
+	return r.sentTo(m, "b-1.test.kafka.eu-west-1.amazonaws.com:9098") // AWS signs the region in this name.
+}
+
+func (r *rig) sentTo(m sasl.Mechanism, broker string) string {
+	session, message, err := m.Authenticate(r.Context(), broker)
 	if err != nil {
 		return "error: " + err.Error()
+	}
+	if throttled, ok := session.(kconn.Failer); ok { // A user's next login would wait for the end of this one.
+		throttled.Failed(io.EOF, false)
 	}
 	return string(message)
 }
 
-func ownToken(t *testing.T, _ []time.Duration) {
+func (newLogin maker) tokenFile(t *testing.T, _ []time.Duration) {
 	run(t, func(r *rig) {
 		r.write("token", "first")
-		m := r.mechanism(config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{TokenFile: r.path("token")}})
+		m := r.mechanism(newLogin, config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{TokenFile: r.path("token")}})
 		require.Contains(r, r.sent(m), "Bearer first")
 		r.write("token", "second")
 		require.Contains(r, r.sent(m), "Bearer second")
@@ -154,7 +164,7 @@ func (r *rig) tokenEndpoint(cert *atomic.Pointer[tls.Certificate]) (url string) 
 	return "https://127.0.3.1/token"
 }
 
-func ownClientSecret(t *testing.T, _ []time.Duration) {
+func (newLogin maker) clientSecret(t *testing.T, _ []time.Duration) {
 	run(t, func(r *rig) {
 		var cert atomic.Pointer[tls.Certificate]
 		change := func(secret string) {
@@ -164,7 +174,7 @@ func ownClientSecret(t *testing.T, _ []time.Duration) {
 			r.write("secret", secret)
 		}
 		change("first")
-		m := r.mechanism(config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{
+		m := r.mechanism(newLogin, config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{
 			TokenURL: r.tokenEndpoint(&cert), ClientID: "lockstep", ClientSecretFile: r.path("secret"), CAFile: r.path("endpoint.pem"),
 		}})
 		require.Contains(r, r.sent(m), "Bearer of-first")
@@ -186,10 +196,10 @@ func awsKeys(id string) string {
 	return "[default]\naws_access_key_id = " + id + "\naws_secret_access_key = key"
 }
 
-func ownAWSKeys(t *testing.T, _ []time.Duration) {
+func (newLogin maker) awsFile(t *testing.T, _ []time.Duration) {
 	run(t, func(r *rig) {
 		r.write("keys", awsKeys("first"))
-		m := r.mechanism(config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{CredentialsFile: r.path("keys")}})
+		m := r.mechanism(newLogin, config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{CredentialsFile: r.path("keys")}})
 		require.Contains(r, r.sent(m), `"first/`)
 		r.write("keys", awsKeys("second"))
 		require.Contains(r, r.sent(m), `"second/`)
@@ -198,12 +208,12 @@ func ownAWSKeys(t *testing.T, _ []time.Duration) {
 	})
 }
 
-func ownAWSProfile(t *testing.T, stated []time.Duration) {
+func (newLogin maker) awsProfile(t *testing.T, stated []time.Duration) {
 	path := filepath.Join(t.TempDir(), "credentials")
 	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", path)
 	run(t, func(r *rig) {
 		tlstest.Write(r, path, []byte(awsKeys("first")))
-		m := r.mechanism(config.SASL{Mechanism: "AWS_MSK_IAM"})
+		m := r.mechanism(newLogin, config.SASL{Mechanism: "AWS_MSK_IAM"})
 		require.Contains(r, r.sent(m), `"first/`)
 		tlstest.Write(r, path, []byte(awsKeys("second")))
 		time.Sleep(stated[0])

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 )
 
@@ -80,21 +81,26 @@ type play struct {
 
 func plays() map[string]play {
 	return map[string]play{
-		"a listener's certificate":               {1, listenerCertificate},
-		"a CA of clients":                        {4, clientCA},
-		"the last CA of clients":                 {2, lastClientCA},
-		"the CA that vouches for clients":        {1, identityCA},
-		"the clients' shared certificate":        {2, brokerCertificate},
-		"an admin token":                         {0, adminTokens},
-		"a peer's admin token":                   {0, peerToken},
-		"Lockstep's password":                    {1, ownPassword},
-		"Lockstep's OAuth token":                 {0, ownToken},
-		"Lockstep's OAuth client secret":         {0, ownClientSecret},
-		"Lockstep's AWS keys":                    {0, ownAWSKeys},
-		"Lockstep's AWS keys in the SDK's files": {1, ownAWSProfile},
-		"Lockstep's Kerberos keys":               {1, ownKerberosKeys},
-		"Lockstep's certificate":                 {1, ownCertificate},
-		"a CA of brokers":                        {1, brokerCA},
+		"a listener's certificate":                     {1, listenerCertificate},
+		"a CA of clients":                              {4, clientCA},
+		"the last CA of clients":                       {2, lastClientCA},
+		"the CA that vouches for clients":              {1, identityCA},
+		"the clients' shared certificate":              {2, brokerCertificate},
+		"a client's password with `swap`":              {4, clientPassword},
+		"a user's entry":                               {4, userEntry},
+		"a certificate's entry":                        {3, certificateEntry},
+		"a user's password at the cluster with `swap`": {2, accountPassword},
+		"a user's other secrets there":                 {0, accountSecrets},
+		"an admin token":                               {0, adminTokens},
+		"a peer's admin token":                         {0, peerToken},
+		"Lockstep's password":                          {1, ownPassword},
+		"Lockstep's OAuth token":                       {0, maker(login.Mechanism).tokenFile},
+		"Lockstep's OAuth client secret":               {0, maker(login.Mechanism).clientSecret},
+		"Lockstep's AWS keys":                          {0, maker(login.Mechanism).awsFile},
+		"Lockstep's AWS keys in the SDK's files":       {1, maker(login.Mechanism).awsProfile},
+		"Lockstep's Kerberos keys":                     {1, maker(login.Mechanism).kerberosKeys},
+		"Lockstep's certificate":                       {1, ownCertificate},
+		"a CA of brokers":                              {1, brokerCA},
 	}
 }
 
