@@ -23,6 +23,7 @@
 //   - wake.go closes an idle connection of a librdkafka producer that hangs.
 //   - inner.go serves Lockstep's own clients, which have no port.
 //   - cluster.go, topology.go, versions.go, brokerlistener.go and dial.go know and reach the brokers.
+//   - certificates.go ends the sessions whose certificates are no longer trusted.
 //   - admission.go, budget.go, stall.go, stale.go, age.go and drain.go enforce the limits and
 //     end connections, and retry.go makes their clients try again.
 //

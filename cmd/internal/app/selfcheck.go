@@ -52,7 +52,7 @@ func (s *selfCheck) start(in *stage) {
 }
 
 func (s *selfCheck) findings() (out verdict.Findings) {
-	for _, t := range []*verdict.Trouble{cmp.Or(s.file.Load(), s.brokenTLS()), s.ports.Load()} {
+	for _, t := range []*verdict.Trouble{cmp.Or(s.brokenTLS(), s.file.Load()), s.ports.Load()} {
 		if t != nil {
 			out.Add("instance", s.h.id, *t)
 		}
@@ -63,14 +63,14 @@ func (s *selfCheck) findings() (out verdict.Findings) {
 	return out
 }
 
-// brokenTLS names TLS files that the instance could not take, although a start might.
+// brokenTLS names TLS files that the instance could not take. It knows more than judgeFile, such as that no client gets in.
 func (s *selfCheck) brokenTLS() *verdict.Trouble {
 	for _, files := range slices.Concat(s.h.tls, s.h.mirrors.tlsFiles()) {
 		err := files.Broken()
 		if err != nil {
 			return &verdict.Trouble{
 				Kind: verdict.KindConfig, Blocks: true, Title: "with a broken configuration", Cause: err.Error(),
-				Remedy: "Correct the file on that machine. The instance then takes it within seconds.",
+				Remedy: "Correct the file on that machine before the instance restarts. It then takes the file within seconds.",
 			}
 		}
 	}

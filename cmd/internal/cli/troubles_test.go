@@ -29,7 +29,7 @@ func TestVerdictNamesABrokenFile(t *testing.T) {
 		out := s.comesTo(status, exitNotNow, `^Not ready to fail over: 1 instance with a broken configuration;.*\(one\).*metadata_refersh`)
 		s.says(s.advice(out, "Cause"), exitFailed, "metadata_refersh")
 		s.save("admin: {", "admin: {token_file: "+s.path+".none, ")
-		s.comesTo(status, exitNotNow, `^Not ready to fail over: 1 instance with a broken configuration;.*none: no such file`)
+		s.comesTo(status, exitNotNow, `^Not ready to fail over: 1 instance with a broken configuration;.*admin.token_file: no such file`)
 		s.save("id: one", "id: two")
 		s.comesTo(status, 0, `^Ready to fail over: [^\n]*; see 1 warning\n.*! 1 instance in need of a restart.*instance.id`)
 		s.save()

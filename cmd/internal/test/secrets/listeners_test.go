@@ -117,7 +117,7 @@ func lastClientCA(t *testing.T, stated []time.Duration) {
 				r.refused(client)
 				at(stated[1])
 				require.True(r, over(polled))
-				require.Contains(r, r.lockstep("status"), "broken configuration")
+				require.Contains(r, r.lockstep("status"), "no client's certificate is accepted any more")
 			})
 		})
 	}
