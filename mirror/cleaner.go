@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -180,7 +181,7 @@ func (t topicCleaner) alter(ctx context.Context, topic string, to map[string]str
 	var errs []error
 	for _, r := range rs {
 		if r.Err != nil {
-			errs = append(errs, fmt.Errorf("the destination refuses %v for topic %s (needs AlterConfigs on it): %w (%q)", to, topic, r.Err, r.ErrMessage))
+			errs = append(errs, fmt.Errorf("the destination refuses %v for topic %s (needs AlterConfigs on it): %w (%s)", to, topic, r.Err, problem.Quoted(r.ErrMessage)))
 		}
 	}
 	return errors.Join(errs...)

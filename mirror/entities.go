@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/entities"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
@@ -207,7 +208,7 @@ func (e *entitySync) round(ctx context.Context, leads bool, told string) (text s
 	var list []Warning
 	for _, g := range gaps {
 		if g.Denied != "" {
-			g.Remedy = "`lockstep check` prints the command that grants the right"
+			g.Remedy = problem.Say("%s prints the command that grants the right", problem.Run("check")).Words
 		}
 		if g.Fault {
 			list = append(list, Warning{Text: g.Cause + ": " + g.Remedy})

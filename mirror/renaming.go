@@ -106,7 +106,7 @@ func listFailed(err error) error {
 func (d *ACLDiff) forbids() error {
 	for _, p := range d.Problems {
 		if p.Blocks {
-			return errors.New(p.Cause + ": " + p.ToDo())
+			return problem.Errorf("%s: %s", p.Cause, p.ToDo())
 		}
 	}
 	return nil

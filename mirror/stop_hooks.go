@@ -3,7 +3,6 @@ package mirror
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -168,7 +168,7 @@ func (s *source) carryACLs(ctx context.Context) error {
 			if s.o.ACLs.Renaming.Users != nil {
 				hint = ", perhaps because the instances have different users files"
 			}
-			return fmt.Errorf("they were not in step within %v%s; `lockstep acls` lists the differences", aclWait, hint)
+			return problem.Errorf("they were not in step within %v%s; %s lists the differences", aclWait, hint, problem.Run("acls"))
 		}
 	}
 }

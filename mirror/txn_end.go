@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
@@ -121,7 +122,7 @@ func (m *Manager) fence(ctx context.Context, id string) error {
 		return nil // it is being ended; the caller looks again
 	}
 	if err != nil {
-		return fmt.Errorf("end the transaction of transactional id %q (needs Write on it): %w", id, err)
+		return fmt.Errorf("end the transaction of transactional id %s (needs Write on it): %w", problem.Quoted(id), err)
 	}
 	return nil
 }

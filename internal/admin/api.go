@@ -150,7 +150,7 @@ func answer(w http.ResponseWriter, v any, err error) {
 	if err != nil {
 		var e *control.Error
 		if !errors.As(err, &e) {
-			e = &control.Error{Kind: control.Failed, Cause: err.Error()}
+			e = control.ErrorOf(control.Failed, err)
 		}
 		code, v = statusOf(e.Kind), e
 	}

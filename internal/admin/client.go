@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 )
 
@@ -75,7 +76,7 @@ func (c *Client) Post(ctx context.Context, path string, body, v any) error {
 }
 
 // ErrUnreachable says that no Lockstep answered.
-var ErrUnreachable = errors.New("no running Lockstep answers there: start `lockstep serve`, or name another with --admin")
+var ErrUnreachable = problem.Errorf("no running Lockstep answers there: start %s, or name another with --admin", problem.Run("serve"))
 
 // ErrNoRoute says that the server doesn't know a path, as when it runs an older release.
 var ErrNoRoute = errors.New("404 Not Found")

@@ -16,6 +16,8 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Load reads and checks a file. Its errors name file, line, key and remedy.
@@ -23,7 +25,7 @@ func Load(path string) (*Config, error) {
 	b, err := ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, fmt.Errorf("config file %s does not exist: name one with --config, or write one with `lockstep init`", path)
+		return nil, problem.Errorf("config file %s does not exist: name one with --config, or write one with %s", path, problem.Run("init"))
 	case err != nil:
 		return nil, fmt.Errorf("read config file %s: %w", path, err)
 	}
@@ -71,7 +73,7 @@ func Parse(b []byte) (*Config, error) {
 		for i := range p {
 			p[i].key = asWritten(f, p[i].key)
 		}
-		slices.SortStableFunc(p, func(a, b problem) int { return lines(a.key) - lines(b.key) })
+		slices.SortStableFunc(p, func(a, b mistake) int { return lines(a.key) - lines(b.key) })
 		errs := make([]error, len(p))
 		for i, x := range p {
 			errs[i] = fmt.Errorf("line %d: %s: %s", lines(x.key), x.key, x.text)
@@ -176,11 +178,11 @@ func nodeLine(n ast.Node) int {
 	return 0
 }
 
-type problem struct{ key, text string }
+type mistake struct{ key, text string }
 
 // problems returns the mistakes that decoding can't detect.
-func (c *Config) problems() (ps []problem) {
-	bad := func(key, format string, args ...any) { ps = append(ps, problem{key, fmt.Sprintf(format, args...)}) }
+func (c *Config) problems() (ps []mistake) {
+	bad := func(key, format string, args ...any) { ps = append(ps, mistake{key, fmt.Sprintf(format, args...)}) }
 	if len(c.Clusters) == 0 {
 		c.checkEndpoints(bad)
 	} else if !c.checkClusters(bad) {

@@ -1,12 +1,13 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"regexp"
 	"strings"
 	"unicode"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // People bring addresses and mechanisms along from Kafka's own files. This file turns them into Lockstep's spelling.
@@ -23,8 +24,8 @@ var (
 	propertyRE = regexp.MustCompile(`(?m)^\s*[\w.>-]*(bootstrap\.servers|security\.protocol|sasl\.mechanism|metadata\.broker\.list)\s*=`)
 )
 
-var errProperties = errors.New("this is a properties file of a Kafka client, and Lockstep's file is YAML: " +
-	"`lockstep init` makes one from it")
+var errProperties = problem.Errorf("this is a properties file of a Kafka client, and Lockstep's file is YAML: "+
+	"%s makes one from it", problem.Run("init"))
 
 func expand(text string) (_ string, err error) {
 	return variableRE.ReplaceAllStringFunc(text, func(v string) string {

@@ -38,7 +38,8 @@ func (s *Service) ACLs(ctx context.Context, mirror string) (*ACLs, error) {
 		declared = declared || m.Name == mirror
 	}
 	if !declared || s.o.ACLs == nil {
-		return nil, &Error{Kind: NotFound, Cause: fmt.Sprintf("this instance's configuration has no mirror %q", mirror), Remedy: "ask an instance that has: `lockstep list` shows the mirrors"}
+		return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("this instance's configuration has no mirror %q", mirror)}.Advise(
+			"ask an instance that has: %s shows the mirrors", problem.Run("list"))
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

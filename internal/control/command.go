@@ -200,23 +200,24 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 		return err
 	}
 	var fits func(ledger.State) bool
-	var remedy string
+	var remedy problem.Text
 	switch r.Verb {
 	case Start:
 		fits = func(st ledger.State) bool { return epoch.CanStart(st) }
-		remedy = "a failback needs every selected partition STOPPED: select less, or run " + r.Command("failover").Hint() + " first; PAUSED ones go on with " + r.Command("resume").Hint()
+		remedy = problem.Say("a failback needs every selected partition STOPPED: select less, or run %s first; PAUSED ones go on with %s", r.Command("failover"), r.Command("resume"))
 	case Pause:
 		fits = func(st ledger.State) bool { return epoch.CanPause(st) }
-		remedy = "pause needs every selected partition MIRRORING: ask `lockstep status` about those on the way, run " + r.Command("recover").Hint() + " for FAILED ones, or select less"
+		remedy = problem.Say("pause needs every selected partition MIRRORING: ask %s about those on the way, run %s for FAILED ones, or select less",
+			problem.Run("status"), r.Command("recover"))
 	case Resume:
 		fits = func(st ledger.State) bool { return epoch.CanResume(st) }
-		remedy = "resume needs every selected partition PAUSED: STOPPED ones take " + r.Command("failback").Hint()
+		remedy = problem.Say("resume needs every selected partition PAUSED: STOPPED ones take %s", r.Command("failback"))
 	case Stop:
 		fits = func(st ledger.State) bool { return st != stateUnreadable && st != epoch.StateUnknown }
-		remedy = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
+		remedy.Words = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
 	default:
 		fits = func(st ledger.State) bool { return st != stateUnreadable }
-		remedy = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
+		remedy.Words = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
 	}
 	var bad []string
 	aside := 0
@@ -228,7 +229,7 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 		}
 	}
 	if len(bad) > aside || aside > 0 && aside == len(found) {
-		return &Error{Kind: Refused, Cause: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it", r.Verb.Name(), len(found), len(bad)), Remedy: remedy, Where: bad}
+		return &Error{Kind: Refused, Cause: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it", r.Verb.Name(), len(found), len(bad)), Remedy: remedy.Words, Named: remedy.Commands, Where: bad}
 	}
 	return nil
 }
@@ -414,7 +415,8 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 		}
 	}
 	if len(bad) > 0 {
-		return nil, &Error{Kind: Refused, Cause: fmt.Sprintf("mirror %s has %s not STOPPED", r.Mirror, plural.Of(len(bad), "partition")), Remedy: problem.Hint("failover --mirror", r.Mirror, "--all") + " first", Where: bad}
+		return nil, Error{Kind: Refused, Cause: fmt.Sprintf("mirror %s has %s not STOPPED", r.Mirror, plural.Of(len(bad), "partition")), Where: bad}.Advise(
+			"%s first", problem.Run("failover --mirror", r.Mirror, "--all"))
 	}
 	for _, p := range s.o.View.All() { // its waves end with it
 		wave := mirrorOf(p)
@@ -422,7 +424,8 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 			continue
 		}
 		if !epoch.CanDelete(stateOf(p)) {
-			return nil, &Error{Kind: Refused, Cause: fmt.Sprintf("wave %s of mirror %s has partitions that are not STOPPED", wave, r.Mirror), Remedy: "switch it first; `lockstep status` shows where each wave is", Where: []string{name(p) + " " + string(stateOf(p))}}
+			return nil, Error{Kind: Refused, Cause: fmt.Sprintf("wave %s of mirror %s has partitions that are not STOPPED", wave, r.Mirror), Where: []string{name(p) + " " + string(stateOf(p))}}.Advise(
+				"switch it first; %s shows where each wave is", problem.Run("status"))
 		}
 		found = append(found, p)
 	}

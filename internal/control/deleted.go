@@ -40,9 +40,9 @@ func (s *Service) orphaned(r Request, topic string) string {
 	if f.Again {
 		why += " and created it again"
 	}
-	why += ": `lockstep failover` keeps its copy and opens it for writes"
+	why += problem.Say(": %s keeps its copy and opens it for writes", problem.Run("failover")).Words
 	if f.Cause != fate.Disaster { // otherwise the copy may be the last
-		why += ", and " + problem.Hint("delete --topic", topic) + " drops it"
+		why += problem.Say(", and %s drops it", problem.Run("delete --topic", topic)).Words
 	}
 	return why
 }

@@ -29,26 +29,42 @@ func (e *Error) Error() string {
 	if more := len(e.Where) - most; more > 0 {
 		s += fmt.Sprintf("\n  … and %d more", more)
 	}
-	return strings.TrimSuffix(s+"\n"+(*problem.Problem)(e).ToDo(), "\n")
+	return strings.TrimSuffix(s+"\n"+(*problem.Problem)(e).ToDo().Words, "\n")
 }
 
-// errorJSON is an error as the admin API has always shown it.
+// Advise returns e with a remedy that names commands. It formats as [problem.Say] does.
+func (e Error) Advise(format string, args ...any) *Error {
+	e.Remedy = e.Named.Sprintf(format, args...)
+	return &e
+}
+
+// Suggested serves [problem.CommandsOf].
+func (e *Error) Suggested() problem.Commands { return (*problem.Problem)(e).Suggested() }
+
+// ErrorOf returns an error of some kind that has err as its cause.
+func ErrorOf(kind string, err error) *Error {
+	return &Error{Kind: kind, Cause: err.Error(), Named: problem.CommandsOf(err)}
+}
+
+// errorJSON is an error as the admin API shows it.
 type errorJSON struct {
 	Kind   string   `json:"kind"`
 	Cause  string   `json:"error"`
 	Remedy string   `json:"remedy"`
 	Where  []string `json:"partitions,omitempty"`
+	// Commands are those that Cause and Remedy name.
+	Commands problem.Commands `json:"commands,omitempty"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (e *Error) MarshalJSON() ([]byte, error) {
-	return json.Marshal(errorJSON{e.Kind, e.Cause, (*problem.Problem)(e).ToDo(), e.Where})
+	return json.Marshal(errorJSON{e.Kind, e.Cause, (*problem.Problem)(e).ToDo().Words, e.Where, e.Suggested()})
 }
 
 // UnmarshalJSON implements [json.Unmarshaler].
 func (e *Error) UnmarshalJSON(b []byte) error {
 	var j errorJSON
 	err := json.Unmarshal(b, &j)
-	*e = Error{Kind: j.Kind, Cause: j.Cause, Remedy: j.Remedy, Where: j.Where}
+	*e = Error{Kind: j.Kind, Cause: j.Cause, Remedy: j.Remedy, Where: j.Where, Named: j.Commands}
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // GroupHooks lets the verbs query the sync of groups.
@@ -204,7 +205,7 @@ func (s *Service) groupReport(parts []*ledger.Partition, only []string, current 
 			if known.Has(g) {
 				named.Add(g)
 			} else {
-				out.Warnings = append(out.Warnings, fmt.Sprintf("no offsets of group %q are known for the selected topics", g))
+				out.Warnings = append(out.Warnings, fmt.Sprintf("no offsets of group %s are known for the selected topics", problem.Quoted(g)))
 			}
 		}
 		known = named

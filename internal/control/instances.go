@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
@@ -70,7 +71,7 @@ func (s *Service) Instances() []Instance {
 // instance that may still serve, because that one would keep showing records that the others have cut.
 func (s *Service) Forget(ctx context.Context, r ForgetRequest) (*Instance, error) {
 	if r.Instance == "" {
-		return nil, &Error{Kind: BadRequest, Cause: "no instance is named", Remedy: "`lockstep instances` lists them"}
+		return nil, Error{Kind: BadRequest, Cause: "no instance is named"}.Advise("%s lists them", problem.Run("instances"))
 	}
 	if err := s.awaitLedger(ctx); err != nil {
 		return nil, err
@@ -87,5 +88,5 @@ func (s *Service) Forget(ctx context.Context, r ForgetRequest) (*Instance, error
 		}
 		return &i, nil
 	}
-	return nil, &Error{Kind: NotFound, Cause: fmt.Sprintf("there is no instance %q", r.Instance), Remedy: "`lockstep instances` lists them"}
+	return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("there is no instance %q", r.Instance)}.Advise("%s lists them", problem.Run("instances"))
 }

@@ -14,6 +14,9 @@ type Preview struct {
 	Partitions int             `json:"partitions"`
 	Effects    []string        `json:"effects"`
 	Command    problem.Command `json:"command"` // does the same
+	// Commands are those that the effects name. Elsewhere is one for the Lockstep in front of the source, and also the last effect.
+	Commands  problem.Commands `json:"commands,omitempty"`
+	Elsewhere problem.Command  `json:"elsewhere,omitempty"`
 	// Cuts are the partitions from which a start would take offsets.
 	Cuts []Cut `json:"cuts,omitempty"`
 }

@@ -73,10 +73,11 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 	}
 	out.Effects = append(out.Effects, "Lockstep then mirrors "+which+" again. The copy is read-only, and the source goes on taking the clients' writes.")
 	if len(out.Cuts) > 0 && s.o.Left != nil {
-		out.Effects = append(out.Effects, "The clients stay on the source. Afterwards, "+problem.Hint("diverged export --all --output cut.jsonl")+" saves what was cut.")
+		out.Effects = append(out.Effects, out.Commands.Sprintf("The clients stay on the source. Afterwards, %s saves what was cut.", problem.Run("diverged export --all --output cut.jsonl")))
 	} else if len(out.Cuts) > 0 {
+		out.Elsewhere = sel.Command("failover")
 		out.Effects = append(out.Effects, "If clients are to take these records back to the source, change nothing here. Let a Lockstep in front of the source "+
-			"mirror from here (docs/how-to/two-parts.md). When it has caught up, run this there:", sel.Command("failover").String())
+			"mirror from here (docs/how-to/two-parts.md). When it has caught up, run this there:", out.Elsewhere.String())
 	}
 }
 

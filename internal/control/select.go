@@ -137,7 +137,7 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		out, seen[p.Topic] = append(out, p), true
 	}
 	if sel.Mirror != "" && !s.known(sel.Mirror) {
-		return nil, &Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror), Remedy: "`lockstep list` shows the mirrors"}
+		return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror)}.Advise("%s shows the mirrors", problem.Run("list"))
 	}
 	for _, t := range slices.DeleteFunc(further, func(t string) bool { return seen[t] || !match(t) }) {
 		ps, err := unknown(t)
@@ -159,7 +159,7 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		}
 	}
 	if len(out) == 0 && change {
-		return nil, &Error{Kind: NotFound, Cause: "no mirrored topic is selected", Remedy: "`lockstep describe` shows the mirrored topics"}
+		return nil, Error{Kind: NotFound, Cause: "no mirrored topic is selected"}.Advise("%s shows the mirrored topics", problem.Run("describe"))
 	}
 	return out, nil
 }
@@ -255,16 +255,17 @@ func (s *Service) stale() error {
 	case s.o.View.Fresh():
 		return nil
 	case s.o.View.Gone():
-		return &Error{Kind: Unavailable, Cause: "the ledger was deleted", Remedy: "keep this instance running, and save its copy with `lockstep ledger export --output ledger.json`"}
+		return Error{Kind: Unavailable, Cause: "the ledger was deleted"}.Advise(
+			"keep this instance running, and save its copy with %s", problem.Run("ledger export --output ledger.json"))
 	}
-	const bringBack = "bring it back, and run this again; if it is running, `lockstep check` tests this instance's way there"
+	bringBack := problem.Say("bring it back, and run this again; if it is running, %s tests this instance's way there", problem.Run("check"))
 	read := s.o.View.FreshAt()
 	silence := time.Since(read)
 	switch {
 	case read.IsZero():
-		return &Error{Kind: Unavailable, Cause: "the destination has not answered since this instance started, and this needs its ledger", Remedy: bringBack}
+		return &Error{Kind: Unavailable, Cause: "the destination has not answered since this instance started, and this needs its ledger", Remedy: bringBack.Words, Named: bringBack.Commands}
 	case silence > timing.ReportLife:
-		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the destination is down or cut off: it has not answered for %v, and this needs its ledger", silence.Round(time.Second)), Remedy: bringBack}
+		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the destination is down or cut off: it has not answered for %v, and this needs its ledger", silence.Round(time.Second)), Remedy: bringBack.Words, Named: bringBack.Commands}
 	}
 	return &Error{Kind: Unavailable, Cause: "this instance has not read the ledger to its end within the last seconds, so its answer could be out of date", Remedy: "look at /readyz, then run it again, or ask another instance"}
 }

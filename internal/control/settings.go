@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/ratenote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // SettingsRequest changes one or both of a mirror's settings. It takes effect on all instances at once, without a
@@ -41,7 +42,7 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 		return nil, err
 	}
 	if !s.known(r.Mirror) {
-		return nil, &Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", r.Mirror), Remedy: "`lockstep list` shows the mirrors"}
+		return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", r.Mirror)}.Advise("%s shows the mirrors", problem.Run("list"))
 	}
 	if len(r.Topics) > maxTopics {
 		return nil, &Error{Kind: BadRequest, Cause: "too many topics", Remedy: "switch the mirror as a whole"}

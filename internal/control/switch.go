@@ -33,25 +33,21 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 			}
 		case r.Verb == Recover: // a planned switch may be waiting for it
 		case clients.Moving:
-			return &Error{
+			return Error{
 				Kind: Refused, Cause: fmt.Sprintf("%s is refused: the switch of mirror %s is under way", r.Verb.Name(), mirror),
-				Remedy: "wait for its end; if the source is lost, run " + problem.Hint("switch --mirror", mirror, "--source-lost"),
-			}
+			}.Advise("wait for its end; if the source is lost, run %s", problem.Run("switch --mirror", mirror, "--source-lost"))
 		case r.Verb == Start && clients.Here:
-			return &Error{
+			return Error{
 				Kind: Refused, Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
-				Remedy: problem.Hint("switch --mirror", mirror, "--back") + " moves them to the source, and mirrors that again",
-			}
+			}.Advise("%s moves them to the source, and mirrors that again", problem.Run("switch --mirror", mirror, "--back"))
 		case r.Verb == Stop && r.All && !clients.Here && s.hasFront(mirror):
-			return &Error{
+			return Error{
 				Kind: Refused, Cause: fmt.Sprintf("failover is refused: the clients of mirror %s would go on writing to the source", mirror),
-				Remedy: "run " + problem.Hint("switch --mirror", mirror) + ", or " + problem.Hint("switch --mirror", mirror, "--source-lost") + " if the source is lost",
-			}
+			}.Advise("run %s, or %s if the source is lost", problem.Run("switch --mirror", mirror), problem.Run("switch --mirror", mirror, "--source-lost"))
 		case r.Verb == Stop && s.o.View.Held(p):
-			return &Error{
+			return Error{
 				Kind: Refused, Cause: fmt.Sprintf("%s is STOPPED already, but takes no writes while the clients of mirror %s are on the source", name(p), mirror),
-				Remedy: problem.Hint("failback --mirror", mirror, "--all") + " mirrors the source again, so that a switch can bring them here",
-			}
+			}.Advise("%s mirrors the source again, so that a switch can bring them here", problem.Run("failback --mirror", mirror, "--all"))
 		}
 	}
 	return nil

@@ -60,7 +60,7 @@ func (s *survey) safety(ctx context.Context, f *findings) {
 	for _, c := range []*cluster{s.src, s.dst} {
 		var err error
 		if c.offer.Keeping, err = offer.Keeping(ctx, c.cl, c.meta.Topics, s.Topic); err != nil {
-			f.unknown("how safely the "+c.name+" keeps its topics", err, askCheck)
+			f.unknown("how safely the "+c.name+" keeps its topics", err, f.askCheck())
 		}
 	}
 }
@@ -86,11 +86,11 @@ func (s *survey) judgeClients(gates []*findings) {
 		f := gates[slices.IndexFunc(gates, func(f *findings) bool { return f.name == found.Gate })]
 		switch {
 		case !found.Blocks:
-			f.notKnown(found.Unknown, found.Cause, found.ToDo())
+			f.notKnown(found.Unknown, found.Cause, f.named.Keep(found.ToDo()))
 		case found.Passing, found.Gate == needs.GateRights && f.passing > 0: // or the mirror is about to copy ACLs
-			f.notYet(found.Cause, found.ToDo())
+			f.notYet(found.Cause, f.named.Keep(found.ToDo()))
 		default:
-			f.no(found.Cause, found.ToDo())
+			f.no(found.Cause, f.named.Keep(found.ToDo()))
 		}
 	}
 }

@@ -36,7 +36,7 @@ type cluster struct {
 
 func (s *survey) source(ctx context.Context, f *findings) {
 	if err := s.greet(ctx, s.src, f); err != nil {
-		f.never(err.Error(), askCheck+"; if the source is gone for good, fail over with "+s.command("switch --source-lost"))
+		f.never(err.Error(), f.askCheck()+"; if the source is gone for good, fail over with "+s.command(f, "switch --source-lost"))
 		return
 	}
 	for _, p := range s.parts {
@@ -49,11 +49,11 @@ func (s *survey) source(ctx context.Context, f *findings) {
 
 func (s *survey) destination(ctx context.Context, f *findings) {
 	if err := s.greet(ctx, s.dst, f); err != nil {
-		f.never(err.Error(), askCheck)
+		f.never(err.Error(), f.askCheck())
 		return
 	}
 	if !s.Ledger.Fresh() {
-		f.never("this instance has not read the ledger lately", askCheck)
+		f.never("this instance has not read the ledger lately", f.askCheck())
 	}
 	var thin []string
 	s.dst.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
@@ -95,7 +95,7 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
 	}
 	f.RoundTripMicros = c.roundTrip(ctx).Microseconds()
 	if len(silent) > 0 {
-		f.no("there is no answer from "+some("broker", silent)+" of the "+c.name, askCheck)
+		f.no("there is no answer from "+some("broker", silent)+" of the "+c.name, f.askCheck())
 	}
 	c.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
 		if p.Leader < 0 && s.Topic(p.Topic) && !s.arriving(p.Topic, p.Partition) {

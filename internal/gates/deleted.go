@@ -58,12 +58,12 @@ func (s *survey) deletedTopics(f *findings) {
 			continue
 		}
 		name, first := some("topic", topics), slices.Min(topics)
-		keep, drop := problem.Hint("failover --topic", first)+" keeps it", problem.Hint("delete --topic", first)
+		keep, drop := f.named.Sprintf("%s keeps it", problem.Run("failover --topic", first)), f.named.Sprintf("%s", problem.Run("delete --topic", first))
 		switch {
 		case k.lost && k.again:
 			f.no("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones", "save the new records if you need them, and then --force goes on with the old ones")
 		case k.lost:
-			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here", "`lockstep status` says more")
+			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here", f.named.Sprintf("%s says more", problem.Run("status")))
 		case k.follows && k.again:
 			f.warn(name+" was deleted and created again on the source, so the switch deletes the copy and makes a new one, while clients wait", keep)
 		case k.follows:

@@ -158,6 +158,7 @@ type findings struct {
 	late           func() bool // whether the time for questions is over
 	well           string      // what the gate says if it finds nothing
 	noes, warnings []problem.Problem
+	named          problem.Commands // those that their sentences may name
 	firm           bool
 	passing        int      // how many of the noes end by themselves
 	bad            []string // the partitions without which a forced switch goes on
@@ -191,7 +192,7 @@ func (f *findings) unknown(what string, err error, remedy string) {
 		return
 	}
 	if kconn.Name(err) != "other" { // a connection has failed
-		remedy = askCheck
+		remedy = f.askCheck()
 	}
 	f.notKnown(what, fmt.Sprintf("it is not known %s (%v)", what, err), remedy)
 }
@@ -204,6 +205,7 @@ func (f *findings) gate() switchover.Gate {
 	}
 	g := switchover.GateOf(found...)
 	g.Name, g.Text, g.Firm, g.Broken, g.Measures = f.name, plain.Cause(g.Text), f.firm, f.bad, f.Measures
+	g.Commands.Add(f.named.In(g.Text + g.Remedy)...)
 	g.Passing, g.Replaced = f.passing > 0 && f.passing == len(f.noes), slices.Sorted(slices.Values(f.replaced))
 	return g
 }
@@ -218,8 +220,10 @@ func partitionName(topic string, partition int32) string {
 }
 
 // command suggests a verb for this mirror.
-func (s *survey) command(verb string, topics ...string) string {
-	return problem.Run(verb).Each("--topic", topics...).With("--mirror", s.Mirror).Hint()
+func (s *survey) command(f *findings, verb string, topics ...string) string {
+	return f.named.Sprintf("%s", problem.Run(verb).Each("--topic", topics...).With("--mirror", s.Mirror))
 }
 
-const askCheck = "run `lockstep check`, which tests addresses, logins and rights"
+func (f *findings) askCheck() string {
+	return f.named.Sprintf("run %s, which tests addresses, logins and rights", problem.Run("check"))
+}

@@ -45,7 +45,7 @@ func namesOf(groups []regroup.Group, keep func(regroup.Group) bool) (names []str
 func (s *survey) groups(ctx context.Context, f *findings) {
 	reading, err := s.occupied(ctx, s.src)
 	if err != nil {
-		f.unknown("which groups read on the source", err, askCheck)
+		f.unknown("which groups read on the source", err, f.askCheck())
 	}
 	left := namesOf(reading, func(g regroup.Group) bool { return !s.carries(g.Name) })
 	startOver := "the consumers of " + some("group", left) + " would lose their offsets"
@@ -61,13 +61,13 @@ func (s *survey) groups(ctx context.Context, f *findings) {
 	}
 	listed, err := s.src.adm.ListGroups(ctx)
 	if err != nil {
-		f.no(fmt.Sprintf("the source does not list its groups (%v)", err), askCheck)
+		f.no(fmt.Sprintf("the source does not list its groups (%v)", err), f.askCheck())
 		return
 	}
 	names := slices.DeleteFunc(listed.Groups(), func(name string) bool { return !s.carries(name) })
 	s.hiddenGroups(ctx, f, len(names))
 	if len(names) > GroupsCompared {
-		f.warn(fmt.Sprintf("only %d of %d groups were compared", GroupsCompared, len(names)), "run "+s.command("groups sync --all")+", which compares all")
+		f.warn(fmt.Sprintf("only %d of %d groups were compared", GroupsCompared, len(names)), "run "+s.command(f, "groups sync --all")+", which compares all")
 		names = names[:GroupsCompared]
 	}
 	compared := func(name string) bool { _, found := slices.BinarySearch(names, name); return found }
@@ -79,7 +79,7 @@ func (s *survey) hiddenGroups(ctx context.Context, f *findings, visible int) {
 	const remedy = "grant the source's user Describe on the groups, or narrow groups.include to what its ACLs cover"
 	switch hidden, err := grouprights.Probe(ctx, s.Source, s.Config.Groups.Include); {
 	case err != nil:
-		f.unknown("whether the source hides groups", err, askCheck)
+		f.unknown("whether the source hides groups", err, f.askCheck())
 	case len(hidden) > 0 && visible == 0:
 		f.no("the source hides its groups from Lockstep, so consumers would lose their offsets", remedy)
 	case len(hidden) > 0:
@@ -111,7 +111,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	here, errHere := regroup.Committed(ctx, s.Destination, group, s.Topic)
 	there, err := regroup.Committed(ctx, s.Source, group, s.Topic)
 	if err = cmp.Or(errHere, err); err != nil {
-		f.no(fmt.Sprintf("the groups can't be compared (%v)", err), askCheck)
+		f.no(fmt.Sprintf("the groups can't be compared (%v)", err), f.askCheck())
 		return
 	}
 	var starts kadm.Offsets // the sync raises an offset to the log's start
@@ -171,7 +171,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			first = "end its members on the destination, and then "
 		}
 		f.no(skipping.String()+", since a client has committed further on the destination",
-			first+"run "+groupreport.RewindCommand(s.Mirror, skipping.groups).Hint()+", or list groups that have moved for good in groups.exclude")
+			f.named.Sprintf("%srun %s, or list groups that have moved for good in groups.exclude", first, groupreport.RewindCommand(s.Mirror, skipping.groups)))
 	}
 	if err != nil {
 		f.no(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err), "ask an instance of the newest release")
@@ -187,7 +187,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 		f.warn(ahead.String()+", but its members on the destination have read them", "list groups that have moved for good in groups.exclude")
 	}
 	if len(absent) > 0 {
-		f.warn("some offsets of "+some("group", absent)+" have not arrived yet", "if that lasts, ask "+s.command("groups sync --all")+" why")
+		f.warn("some offsets of "+some("group", absent)+" have not arrived yet", "if that lasts, ask "+s.command(f, "groups sync --all")+" why")
 	}
 }
 
@@ -199,7 +199,7 @@ func (s *survey) refusedOffsets(f *findings, group func(string) bool) {
 		}
 	}
 	if len(refused) > 0 {
-		f.no("the destination refuses the offsets of "+some("group", refused), "ask "+s.command("describe --groups")+" why")
+		f.no("the destination refuses the offsets of "+some("group", refused), "ask "+s.command(f, "describe --groups")+" why")
 	}
 }
 
@@ -207,7 +207,7 @@ func (s *survey) members(ctx context.Context, f *findings) {
 	here, errHere := s.occupied(ctx, s.dst)
 	there, err := s.occupied(ctx, s.src)
 	if err = cmp.Or(errHere, err); err != nil {
-		f.unknown("which groups have members", err, askCheck)
+		f.unknown("which groups have members", err, f.askCheck())
 	}
 	f.well = "no group has members on both clusters"
 	if both := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && regroup.Among(there, g.Name) }); len(both) > 0 {

@@ -49,10 +49,10 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 			tight = append(tight, p.Topic)
 		}
 	}
-	recopy := func(topics []string) string {
-		return problem.Run("recopy").Each("--topic", slices.Compact(slices.Sorted(slices.Values(topics)))...).Hint()
-	}
 	f := findings{name: "same offsets"}
+	recopy := func(topics []string) string {
+		return f.named.Sprintf("%s", problem.Run("recopy").Each("--topic", slices.Compact(slices.Sorted(slices.Values(topics)))...))
+	}
 	if len(behind) > 0 {
 		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets", recopy(behind)+" makes a new copy with room"+kept)
 	}
@@ -60,7 +60,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		f.notYet("Lockstep has yet to make room for the first holes in "+some("topic", mending), "a switch waits for that; if it lasts, run "+recopy(mending))
 	}
 	if len(filling) > 0 {
-		const progress = "`lockstep status` shows the progress, or why there is none"
+		progress := f.named.Sprintf("%s shows the progress, or why there is none", problem.Run("status"))
 		if text := someThat("topic", filling, "is", "are") + " still being filled"; fill.Usual(fill.AtOnce).Takes(left, most) <= shortFill {
 			f.notYet(text, "a switch waits for that; "+progress)
 		} else {
@@ -69,7 +69,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	}
 	if len(unfilled) > 0 {
 		f.warn(someThat("topic", unfilled, "was", "were")+" mirrored without same_offsets, so a detach would change the offsets",
-			"copy each again, as with "+problem.Hint("recopy --topic", slices.Min(unfilled)))
+			f.named.Sprintf("copy each again, as with %s", problem.Run("recopy --topic", slices.Min(unfilled))))
 	}
 	if len(tight) > 0 {
 		f.warn(someThat("topic", tight, "has", "have")+" little room for holes left", "switch soon, because none is used up afterwards")

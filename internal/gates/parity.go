@@ -41,7 +41,7 @@ func (f *findings) take(what string, r needs.Comparison, err error) {
 		}
 	}
 	if err != nil {
-		f.unknown(what, err, askCheck)
+		f.unknown(what, err, f.askCheck())
 	}
 }
 

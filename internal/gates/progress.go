@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
@@ -16,13 +17,13 @@ func (s *survey) backlog(f *findings, far []string, keepsUp bool) {
 	b := s.progress.Backlog
 	f.BehindBytes, f.BytesPerSecond, f.CatchUpMillis = b.Bytes, int64(math.Ceil(b.Rate)), int64(math.Ceil(1000*max(b.Seconds, 0)))
 	f.Limited = b.Limited
-	text, remedy := f.well, "ask `lockstep status` how it gets on"
+	text, remedy := f.well, f.named.Sprintf("ask %s how it gets on", problem.Run("status"))
 	if amount := b.Amount(); amount != "" {
 		text += " (" + amount + ")"
 	}
 	cause := ""
 	if b.Seconds < 0 || b.Rate > 0 || b.Limited { // otherwise the backlog is too young to have a known cause
-		cause, remedy = ": "+b.Why.Cause, cmp.Or(b.Why.ToDo(), remedy)
+		cause, remedy = ": "+b.Why.Cause, cmp.Or(f.named.Keep(b.Why.ToDo()), remedy)
 	}
 	switch {
 	case b.Seconds < 0:
@@ -39,10 +40,10 @@ func (s *survey) backlog(f *findings, far []string, keepsUp bool) {
 }
 
 // waitFor is the remedy for partitions that get to their state by themselves, as long as they move.
-func waitFor(p *verdict.Progress, partitions []string) string {
+func (f *findings) waitFor(p *verdict.Progress, partitions []string) string {
 	stood := p.StoodStill(partitions)
 	if stood == "" {
-		return "wait; `lockstep status` shows the progress"
+		return f.named.Sprintf("wait; %s shows the progress", problem.Run("status"))
 	}
-	return stood + ", so ask `lockstep status` for the cause"
+	return f.named.Sprintf("%s, so ask %s for the cause", stood, problem.Run("status"))
 }

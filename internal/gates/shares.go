@@ -53,7 +53,7 @@ func (s *survey) shareStarts(ctx context.Context, f *findings, names []string, c
 		own[name] = due
 	}
 	if err := own.Translate(ctx, s.Destination, s.logOf); err != nil {
-		f.unknown("where share groups stand on the destination", err, askCheck)
+		f.unknown("where share groups stand on the destination", err, f.askCheck())
 		return nil, nil
 	}
 	for name, starts := range own {
@@ -98,7 +98,7 @@ func (s *survey) unread(f *findings, c *cluster, failed map[string]error, what s
 		f.notKnown(about(denied), "it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.Parity.GrantGroups(c.name, groups, operations...))
 	}
 	if len(others) > 0 {
-		f.unknown(about(others), cause, askCheck)
+		f.unknown(about(others), cause, f.askCheck())
 	}
 }
 

@@ -124,21 +124,21 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		troubled[trouble{state: "being set up", passes: true}] = arriving
 	}
 	for _, t := range slices.SortedFunc(maps.Keys(troubled), func(a, b trouble) int { return cmp.Compare(a.state, b.state) }) {
-		remedy := waitFor(&s.progress, troubled[t])
+		remedy := f.waitFor(&s.progress, troubled[t])
 		switch {
 		case t.bad && t.verb == "":
-			remedy = "ask " + s.command("describe") + " why"
+			remedy = "ask " + s.command(f, "describe") + " why"
 		case t.verb != "" && !t.bad && len(troubled[t]) == len(s.parts):
-			remedy = "run " + s.command(t.verb+" --all")
+			remedy = "run " + s.command(f, t.verb+" --all")
 		case t.verb != "": // --all is refused while other topics are in another state
 			names := slices.Compact(topics[t])
-			remedy = "run " + s.command(t.verb, names[:min(len(names), 10)]...)
+			remedy = "run " + s.command(f, t.verb, names[:min(len(names), 10)]...)
 		}
 		if t.bad {
 			f.bad, remedy = append(f.bad, troubled[t]...), remedy+", or "+withoutThem
 		}
 		if t.state == awaitsFailback { // a forced switch would leave behind all that clients have written since the failover
-			remedy = "run " + s.command("failback --all")
+			remedy = "run " + s.command(f, "failback --all")
 		}
 		no := f.no
 		if t.passes && s.progress.StoodStill(troubled[t]) == "" {
@@ -149,7 +149,7 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 	s.deletedTopics(f)
 	s.grownHere(f)
 	if all == 0 && len(s.orphans) == 0 && len(s.Config.Waves) == 0 {
-		f.no("the mirror has no topic", "correct topics.include, or "+askCheck)
+		f.no("the mirror has no topic", "correct topics.include, or "+f.askCheck())
 	}
 }
 
@@ -233,7 +233,7 @@ func (s *survey) stableEnds(ctx context.Context) (ask.Listed, error) {
 func (s *survey) lag(ctx context.Context, f *findings) {
 	ends, err := s.stableEnds(ctx)
 	if err != nil {
-		f.no(fmt.Sprintf("the source does not tell its ends (%v)", err), askCheck)
+		f.no(fmt.Sprintf("the source does not tell its ends (%v)", err), f.askCheck())
 		return
 	}
 	var total int64
@@ -267,7 +267,7 @@ func (s *survey) lag(ctx context.Context, f *findings) {
 	f.Behind = total
 	f.well = basis.words(total)
 	if len(unknown) > 0 {
-		f.notYet("it is not known yet how far the mirror is behind on "+some("partition", unknown), waitFor(&s.progress, unknown))
+		f.notYet("it is not known yet how far the mirror is behind on "+some("partition", unknown), f.waitFor(&s.progress, unknown))
 		return
 	}
 	s.backlog(f, far, keepsUp)
@@ -332,7 +332,7 @@ func (s *survey) otherTopics(ctx context.Context, f *findings) {
 	for _, x := range found.Findings() {
 		switch x.Kind {
 		case proof.Unread:
-			f.notYet(x.Cause, askCheck)
+			f.notYet(x.Cause, f.askCheck())
 		case proof.Denied:
 			f.warn(x.Cause, "grant that user Describe, DescribeConfigs and Read on it, or list it in topics.exclude if no client of the front needs it")
 		default:

@@ -31,7 +31,7 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 	for _, c := range []*cluster{s.src, s.dst} {
 		switch hidden, err := grouprights.ProbeTransactions(ctx, c.cl); {
 		case err != nil:
-			f.unknown("whether the "+c.name+" hides transactions", err, askCheck)
+			f.unknown("whether the "+c.name+" hides transactions", err, f.askCheck())
 		case hidden:
 			f.notKnown("whether Lockstep sees all transactions", "the "+c.name+" may hide transactions from Lockstep, so transactional producers may need a restart", "grant Lockstep's users Describe on all transactional ids")
 		}
@@ -45,7 +45,7 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 		err = cmp.Or(s.longTransactions(ctx, f, listed), s.hangingTransactions(ctx, f, listed))
 	}
 	if err != nil {
-		f.unknown(what, err, askCheck)
+		f.unknown(what, err, f.askCheck())
 	}
 	if len(listed) == 0 {
 		return

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // DrillPrefix begins the name of every topic and consumer group that a drill creates.
@@ -74,6 +76,8 @@ type DrillResult struct {
 	// LostRecords is the most that a loss of the source would have cost the named topics, or else the stand-in. It is
 	// -1 if the drill did not get that far.
 	LostRecords int64 `json:"lost_records"`
+	// Commands are those that the texts name. They are not stored.
+	Commands problem.Commands `json:"-"`
 }
 
 // DrillStep is one step that a drill has run.

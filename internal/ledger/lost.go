@@ -10,6 +10,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // This file holds what the ledger needs on the day on which its topic is deleted. Package rescue does the rest.
@@ -19,9 +21,14 @@ type LostError struct {
 	TopicID ID `json:"topicId"`
 }
 
-func (*LostError) Error() string {
-	return "the ledger was lost, and only it knew this topic's offsets. Keep the topic, which may hold the only copy of its records: " +
-		"import an export of the ledger, or run `lockstep ledger rebuild`"
+func (e *LostError) Error() string { return e.text().Words }
+
+// Suggested serves [problem.CommandsOf].
+func (e *LostError) Suggested() problem.Commands { return e.text().Commands }
+
+func (*LostError) text() problem.Text {
+	return problem.Say("the ledger was lost, and only it knew this topic's offsets. Keep the topic, which may hold the only copy of its records: "+
+		"import an export of the ledger, or run %s", problem.Run("ledger rebuild"))
 }
 
 // lostPrefix begins the value that takes the place of a lost record. No release can read it as a record, so the earlier
@@ -92,7 +99,7 @@ func (v *View) sawTopic(id *ID, replaced bool) {
 	}
 	if !v.gone.Swap(gone) && gone && !v.twice.Load() {
 		v.log.Error("the ledger's topic is gone, so mirror topics are refused. If it was deleted, this instance may hold its last copy: "+
-			"before you end the instance, save that with `lockstep ledger export --output ledger.json`", "topic", v.name)
+			"before you end the instance, save that with this command", "command", problem.Run("ledger export --output ledger.json"), "topic", v.name)
 	}
 	if !gone {
 		v.twice.Store(false)

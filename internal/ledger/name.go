@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // A cluster's ledger has one of two names, and its topics tell which.
@@ -89,7 +90,8 @@ func choose(ctx context.Context, adm *kadm.Client, former, own sight) (string, e
 		if empty, err := isEmpty(ctx, adm, Topic); err != nil || empty {
 			return FormerTopic, err
 		}
-		return "", &TopicError{Kind: kindTwice, Cause: twoLedgers, Remedy: "`lockstep ledger move` finishes a move that was interrupted, and otherwise says what to do"}
+		remedy := problem.Say("%s finishes a move that was interrupted, and otherwise says what to do", problem.Run("ledger move"))
+		return "", &TopicError{Kind: kindTwice, Cause: twoLedgers, Remedy: remedy.Words, Named: remedy.Commands}
 	case own.err == nil:
 		return Topic, nil
 	case formerly:

@@ -25,7 +25,10 @@ type TopicError problem.Problem
 // WrongConfigs is the kind of the [TopicError] for configs under which the topic loses entries.
 const WrongConfigs = "ledger_config"
 
-func (e *TopicError) Error() string { return e.Cause + ": " + (*problem.Problem)(e).ToDo() }
+func (e *TopicError) Error() string { return e.Cause + ": " + (*problem.Problem)(e).ToDo().Words }
+
+// Suggested serves [problem.CommandsOf].
+func (e *TopicError) Suggested() problem.Commands { return (*problem.Problem)(e).Suggested() }
 
 func wrongPartitions(n int) error {
 	return &TopicError{

@@ -179,7 +179,9 @@ func (j *judge) gaps() {
 		j.notKnown(GateSettings, unknownNeeds, "it is not known what the clients of "+some("instance", j.Seen.Silent)+" rely on", "Run the newest release on all instances.", nil)
 	}
 	if j.Now.Sub(j.Seen.Missed) <= waves.Recent {
-		j.notKnown(GateSettings, unknownNeeds, "the clients use more topics, groups or logins than an instance notes, so only some were compared", "Look at `lockstep status` right after the switch.", nil)
+		p := problem.Problem{Unknown: unknownNeeds, Cause: "the clients use more topics, groups or logins than an instance notes, so only some were compared"}
+		p.Advise("Look at %s right after the switch.", problem.Run("status"))
+		j.found = append(j.found, Finding{Gate: GateSettings, Problem: p})
 	}
 }
 

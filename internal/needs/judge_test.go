@@ -81,7 +81,7 @@ func (s *scene) current() Case {
 func said(found []Finding) string {
 	var lines []string
 	for _, f := range found {
-		lines = append(lines, map[bool]string{true: "no", false: "warning"}[f.Blocks]+": "+f.Cause+": "+f.ToDo())
+		lines = append(lines, map[bool]string{true: "no", false: "warning"}[f.Blocks]+": "+f.Cause+": "+f.ToDo().Words)
 	}
 	return strings.Join(lines, "\n")
 }

@@ -128,8 +128,8 @@ func (o *Offer) LacksFeature(name string) bool {
 }
 
 // Tool returns a command of one of Kafka's tools for the cluster.
-func (o *Offer) Tool(name string, args ...string) problem.Command {
-	c := problem.Tool(name, "--bootstrap-server", strings.Join(o.Bootstrap, ","))
+func (o *Offer) Tool(tool string, args ...string) problem.Command {
+	c := problem.Tool(tool, "--bootstrap-server", strings.Join(o.Bootstrap, ","))
 	if o.SASL || o.TLS {
 		c = c.With("--command-config", "admin.properties")
 	}

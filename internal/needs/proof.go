@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -254,13 +255,15 @@ func (r Result) explain(users, cluster string) (cause, remedy string) {
 	case r.State == Unsafe:
 		return what + " is not tried at " + cluster, "Try it yourself, because Lockstep sends it only to brokers whose certificate it verifies."
 	}
-	return what + " is not proven at " + cluster + " yet" + aside(r.Why), awaitTrial
+	return what + " is not proven at " + cluster + " yet" + aside(r.Why), awaitTrial().Words
 }
 
 // finishChange fits whichever of the two passwords the cluster has.
 const finishChange = "Finish the change of password: set the new one at that cluster, give it to all clients, and then remove the old one from client.password_file."
 
-const awaitTrial = "Wait for the next trial, or run `lockstep check` on that machine."
+func awaitTrial() problem.Text {
+	return problem.Say("Wait for the next trial, or run %s on that machine.", problem.Run("check"))
+}
 
 // Explain says what is wrong with a port that is not [Accepted].
 func (p Port) Explain(cluster string) (cause, remedy string) {
@@ -268,7 +271,7 @@ func (p Port) Explain(cluster string) (cause, remedy string) {
 	if p.State == Failed {
 		return what + " can't be used" + aside(p.Why), fmt.Sprintf("Correct listeners[%d].at, or let each broker listen at that port, on a host of its own.", p.Listener)
 	}
-	return what + " is not proven yet", awaitTrial
+	return what + " is not proven yet", awaitTrial().Words
 }
 
 func aside(why string) string {

@@ -126,7 +126,9 @@ func (j *judge) lacks(p problem.Problem, passing bool) {
 }
 
 func (j *judge) awaits(d shared[doubt]) {
-	j.lacks(problem.Problem{Kind: KindUnproven, Unknown: UnknownLogins, Blocks: true, Title: "logins not proven yet", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}, true)
+	p := problem.Problem{Kind: KindUnproven, Unknown: UnknownLogins, Blocks: true, Title: "logins not proven yet", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}
+	p.Named = awaitTrial().Commands.In(p.Remedy)
+	j.lacks(p, true)
 }
 
 // swapped judges the clients that the users file must know.
@@ -257,7 +259,7 @@ func (j *judge) alike() {
 		}
 	}
 	if len(untold) > 0 && len(j.Ways) > 0 {
-		j.awaits(shared[doubt]{what: doubt{cause: "nothing is proven yet", remedy: awaitTrial}, instances: untold})
+		j.awaits(shared[doubt]{what: doubt{cause: "nothing is proven yet", remedy: awaitTrial().Words}, instances: untold})
 	}
 	if len(plain) > 0 {
 		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{

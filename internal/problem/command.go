@@ -17,9 +17,6 @@ func Tool(words string, args ...string) Command { return append(strings.Fields(w
 // Run returns a command of Lockstep, as in Run("late list --topic", topic).
 func Run(words string, args ...string) Command { return Tool("lockstep "+words, args...) }
 
-// Hint is short for Run(words, args...).Hint().
-func Hint(words string, args ...string) string { return Run(words, args...).Hint() }
-
 // With returns c with more arguments.
 func (c Command) With(args ...string) Command { return slices.Concat(c, args) }
 
@@ -34,8 +31,8 @@ func (c Command) Each(flag string, values ...string) Command {
 // Ours reports whether c is a command of Lockstep.
 func (c Command) Ours() bool { return len(c) > 1 && c[0] == "lockstep" }
 
-// Hint returns c as it stands inside a sentence.
-func (c Command) Hint() string { return "`" + c.String() + "`" }
+// hint returns c as it stands inside a sentence.
+func (c Command) hint() string { return "`" + c.String() + "`" }
 
 // String returns c as a line for a shell.
 func (c Command) String() string {
@@ -51,7 +48,7 @@ func (c Command) MarshalText() ([]byte, error) { return []byte(c.String()), nil 
 
 // UnmarshalText implements [encoding.TextUnmarshaler]. It makes plain text of what a shell would interpret.
 func (c *Command) UnmarshalText(line []byte) error {
-	if *c = Parse(string(line)); *c == nil {
+	if *c = parse(string(line)); *c == nil {
 		*c = append(*c, strings.Fields(string(line))...)
 	}
 	return nil
@@ -87,8 +84,8 @@ func QuoteAlone(s string) string {
 	return strings.Join(parts, "'`'")
 }
 
-// Parse undoes [Command.String]. It returns nil unless a shell takes line as one command with literal arguments.
-func Parse(line string) (c Command) {
+// parse undoes [Command.String]. It returns nil unless a shell takes line as one command with literal arguments.
+func parse(line string) (c Command) {
 	if !onlyWords.MatchString(line) {
 		return nil
 	}

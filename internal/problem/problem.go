@@ -1,13 +1,21 @@
-// Package problem is the one form of what is wrong and what to do about it. It imports nothing of ours.
+// Package problem is the one form of what is wrong and what to do about it. It imports nothing of ours but plurals.
 //
 // A [Problem] is made where the cause is known. Decisions read its Kind and Blocks, never its sentences. What programs
 // get, such as a switch's gates or the admin API's errors, is rendered from it.
 //
-// A [Command] is a list of words, which only this package quotes for a shell (command.go). The ledger, errors and earlier
-// releases carry commands inside text, so a [Wording] gets them back as data for whoever shows that text (text.go).
+// A [Command] is a list of words that Lockstep's code has put together, and only this package quotes it for a shell (command.go).
+// No function reads a command out of a sentence, because sentences hold names that clients have chosen. A command that a sentence
+// names therefore travels beside it: in a [Text], in an error of [Errorf], or in the [Commands] of a problem or an answer (text.go).
+// A [Wording] fits just those commands to their reader (wording.go). If code forgets to pass a command on, the reader gets it
+// without flags. If code forgets to quote a name with [Name], the name looks odd, but stays text.
+//
+// The ledger keeps sentences without their commands. The package stored derives those from the state that a sentence is about.
 package problem
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // Problem is something that needs attention. Instances store it for each other, and earlier releases refuse a stored
 // field that they don't know.
@@ -24,19 +32,32 @@ type Problem struct {
 	// Unknown is set for a warning about something that could not be found out, and that could stop clients. It ends the sentence
 	// "it is not known" in a few words. The first line of a yes names it.
 	Unknown string `json:"-"`
+	// Named are the commands inside its sentences. They are not stored, and an answer of the admin API lists them under "commands".
+	Named Commands `json:"-"`
 }
 
-// ToDo returns the remedy and its command as the end of a sentence.
-func (p *Problem) ToDo() string {
+// Advise sets a remedy that names commands. It formats as [Say] does.
+func (p *Problem) Advise(format string, args ...any) { p.Remedy = p.Named.Sprintf(format, args...) }
+
+// Suggested returns all commands of the problem.
+func (p *Problem) Suggested() Commands {
+	all := slices.Clone(p.Named)
+	all.Add(p.Command)
+	return all
+}
+
+// ToDo returns the remedy and its command as the end of a sentence. It has the commands of the cause too, which always goes before it.
+func (p *Problem) ToDo() Text {
 	s := strings.TrimRight(p.Remedy, ".:")
 	if s != "" && s != p.Remedy {
 		s = strings.ToLower(s[:1]) + s[1:]
 	}
 	switch {
 	case p.Command == nil:
-		return s
 	case s == "":
-		return "run " + p.Command.Hint()
+		s = "run " + p.Command.hint()
+	default:
+		s += " (" + p.Command.hint() + ")"
 	}
-	return s + " (" + p.Command.Hint() + ")"
+	return Text{s, p.Suggested()}
 }

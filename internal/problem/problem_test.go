@@ -2,6 +2,9 @@ package problem
 
 import (
 	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
 	"os/exec"
 	"strings"
 	"testing"
@@ -25,11 +28,15 @@ func FuzzCommandSurvivesText(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, name string) {
 		c := Run("groups sync --group", name, "--force")
-		require.Equal(t, c, Parse(c.String()))
-		require.Equal(t, []Command{c}, Commands("group "+Name(name, 20)+" is ahead: run "+c.Hint()+"."))
-		for _, found := range Commands(name) {
-			require.True(t, found.Ours())
-		}
+		require.Equal(t, c, parse(c.String()))
+		said := Say("group %s is ahead: run %s.", name, c) // the quotes are forgotten
+		require.Equal(t, Commands{c}, said.Commands)
+		worded := Wording{Command: func(got Command) Command {
+			require.Equal(t, c, got)
+			return got.With("--admin", "a")
+		}}.Apply(said)
+		require.True(t, strings.HasSuffix(worded.Words, c.With("--admin", "a").hint()+"."), worded.Words)
+		require.NotContains(t, Quoted(name), "`")
 	})
 }
 
@@ -38,15 +45,26 @@ func TestWordingLeavesNamesAlone(t *testing.T) {
 		Command: func(c Command) Command { return c.With("--admin", "a b") },
 		Prose:   strings.NewReplacer("source", "primary").Replace,
 	}
+	late, status := Run("late list --topic source"), Run("status")
 	for text, want := range map[string]string{
 		"the source has `lockstep late list --topic source`": "the primary has `lockstep late list --topic source --admin 'a b'`",
 		"group \"source `lockstep list`\" on the source":     `group "source \x60lockstep list\x60" on the primary`,
 		"a cut \"name `lockstep list`":                       `a cut "name \x60lockstep list\x60`,
-		"`lockstep list; echo source`":                       `\x60lockstep list; echo source\x60`,
-		"add `front: m`, run `lockstep list`":                "add `front: m`, run `lockstep list --admin 'a b'`",
+		"group `lockstep list` on the source":                "group `lockstep list` on the primary",
+		"group a`\"b: `lockstep status`, `lockstep status`":  "group a`\"b: `lockstep status --admin 'a b'`, `lockstep status --admin 'a b'`",
 	} {
-		require.Equal(t, want, w.Text(text))
+		require.Equal(t, want, w.Text(text, late, status))
 	}
+}
+
+func TestCommandsTravelWithTheirErrors(t *testing.T) {
+	check, status := Run("check"), Run("status")
+	inner := Errorf("run %s: %w", check, io.EOF)
+	err := errors.Join(fmt.Errorf("group `lockstep lift`: %w", inner), Errorf("%v, or %s", inner, Say("ask %s", status)))
+	require.Equal(t, Commands{check, status}, CommandsOf(err))
+	require.ErrorIs(t, err, io.EOF)
+	require.EqualError(t, inner, "run `lockstep check`: EOF")
+	require.Nil(t, CommandsOf(errors.New(inner.Error())))
 }
 
 func TestProblemKeepsItsStoredForm(t *testing.T) {
@@ -54,7 +72,8 @@ func TestProblemKeepsItsStoredForm(t *testing.T) {
 	var p Problem
 	require.NoError(t, json.Unmarshal([]byte(stored), &p))
 	require.Equal(t, Run("resume --regex", "a.*"), p.Command)
-	require.Equal(t, "resume them (`lockstep resume --regex 'a.*'`)", p.ToDo())
+	require.Equal(t, "resume them (`lockstep resume --regex 'a.*'`)", p.ToDo().Words)
+	p.Named.Add(Run("status"))
 	again, err := json.Marshal(p)
 	require.NoError(t, err)
 	require.Equal(t, stored, string(again))

@@ -2,73 +2,118 @@ package problem
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// Name quotes at most so many characters of a name that somebody else has chosen. No part of it can pass for a command.
-func Name(name string, most int) string { return inert(fmt.Sprintf("%.*q", most, name)) }
-
-// Some lists the first few names, and counts the rest.
-func Some(names []string, most int) string {
-	if len(names) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
-	}
-	return strings.Join(names, ", ")
+// Text is a sentence with the commands that it names. Whatever else in its words looks like a command is none.
+type Text struct {
+	Words    string
+	Commands Commands
 }
 
-// Counted sorts the names and puts their noun before [Some], as in "topic a" or "5 topics (a, b and 3 more)".
-func Counted(noun string, names []string, most int) string {
-	if names = slices.Compact(slices.Sorted(slices.Values(names))); len(names) == 1 {
-		return noun + " " + names[0]
-	}
-	return fmt.Sprintf("%s (%s)", plural.Of(len(names), noun), Some(names, most))
+// String returns the words. Whoever gets only those can't fit the commands to a reader.
+func (t Text) String() string { return t.Words }
+
+// Say formats a sentence. An argument that is a [Command] stands between backticks. The sentence has the commands of all
+// arguments that are a Command, a [Text] or an error.
+func Say(format string, args ...any) Text {
+	var t Text
+	t.Words = t.Commands.Sprintf(format, args...)
+	return t
 }
 
-func inert(s string) string { return strings.ReplaceAll(s, "`", `\x60`) }
+// Sentence lets a function take a sentence with commands, or one without.
+type Sentence interface{ string | Text }
 
-// parts splits a text into hints, names and the prose between them. A name may have lost its end when a message was cut.
-var parts = regexp.MustCompile("`lockstep [a-z][^`\n]*`|" + `"(?:[^"\\\n]|\\.)*"?|` + "[^`\"]+")
+// Commands are the commands that some sentences name, each once.
+type Commands []Command
 
-// Wording says how a text is put to its reader, who may need other flags or know the clusters by other names.
-type Wording struct {
-	Command func(Command) Command
-	Prose   func(string) string // may be nil; it sees neither commands nor quoted names
-}
-
-// Text applies w to a text, and disarms whatever only looks like a command.
-func (w Wording) Text(text string) string {
-	return parts.ReplaceAllStringFunc(text, func(part string) string {
-		if c := hinted(part); c != nil {
-			return w.Command(c).Hint()
+// Add adds commands, and skips those that are nil.
+func (cs *Commands) Add(more ...Command) {
+	for _, c := range more {
+		known := slices.ContainsFunc(*cs, func(have Command) bool { return slices.Equal(have, c) })
+		if c != nil && !known {
+			*cs = append(slices.Clip(*cs), c) // copies of a problem share the array
 		}
-		if w.Prose == nil || strings.ContainsAny(part[:1], "`\"") {
-			return inert(part)
-		}
-		return w.Prose(part)
-	})
-}
-
-// Problem applies w to all that a problem says.
-func (w Wording) Problem(p Problem) Problem {
-	if p.Title, p.Cause, p.Remedy = w.Text(p.Title), w.Text(p.Cause), w.Text(p.Remedy); p.Command != nil {
-		p.Command = w.Command(p.Command)
 	}
-	return p
 }
 
-// Commands returns the commands that a text suggests.
-func Commands(text string) (all []Command) {
-	Wording{Command: func(c Command) Command { all = append(all, c); return c }}.Text(text)
-	return all
+// Keep adds the commands of a text, and returns its words.
+func (cs *Commands) Keep(t Text) string {
+	cs.Add(t.Commands...)
+	return t.Words
 }
 
-func hinted(part string) Command {
-	if part[0] != '`' {
+// Sprintf is [Say] for a sentence that goes into a string, beside cs.
+func (cs *Commands) Sprintf(format string, args ...any) string {
+	if false {
+		_ = fmt.Sprintf(format, args...) // this makes go vet check the callers' formats
+	}
+	return fmt.Sprintf(format, cs.take(args)...)
+}
+
+// take adds the commands of some arguments, and returns the arguments for package fmt.
+func (cs *Commands) take(args []any) []any {
+	args = slices.Clone(args)
+	for i, arg := range args {
+		switch arg := arg.(type) {
+		case Command:
+			cs.Add(arg)
+			args[i] = arg.hint()
+		case Text:
+			cs.Add(arg.Commands...)
+		case error:
+			cs.Add(CommandsOf(arg)...)
+		}
+	}
+	return args
+}
+
+// In returns those of the commands that a sentence names.
+func (cs Commands) In(words string) (named Commands) {
+	if !strings.Contains(words, "`") { // most sentences name none
 		return nil
 	}
-	return Parse(strings.Trim(part, "`"))
+	for _, c := range cs {
+		if strings.Contains(words, c.hint()) {
+			named.Add(c)
+		}
+	}
+	return named
+}
+
+// Errorf is [fmt.Errorf] for a message that names commands. It treats its arguments as [Say] does.
+func Errorf(format string, args ...any) error {
+	if false {
+		_ = fmt.Errorf(format, args...) // this makes go vet check the callers' formats
+	}
+	e := &suggestingError{}
+	e.error = fmt.Errorf(format, e.commands.take(args)...)
+	return e
+}
+
+type suggestingError struct {
+	error
+	commands Commands
+}
+
+func (e *suggestingError) Unwrap() error       { return e.error }
+func (e *suggestingError) Suggested() Commands { return e.commands }
+
+// CommandsOf returns the commands of an error, and of all that it wraps. An error has them if it has the method Suggested.
+func CommandsOf(err error) (all Commands) {
+	own, suggests := err.(interface{ Suggested() Commands })
+	if suggests {
+		all.Add(own.Suggested()...)
+	}
+	switch e := err.(type) { //nolint:errorlint // this walks the whole tree, and errors.As ends at the first match
+	case interface{ Unwrap() error }:
+		all.Add(CommandsOf(e.Unwrap())...)
+	case interface{ Unwrap() []error }:
+		for _, each := range e.Unwrap() {
+			all.Add(CommandsOf(each)...)
+		}
+	}
+	return all
 }

@@ -37,6 +37,7 @@ type Finding struct {
 	Cause string
 	// Before is the remedy while the clients have not moved. After is the one once they have, and may be empty.
 	Before, After string
+	Commands      problem.Commands // those that Before and After name
 }
 
 // Warning returns the finding as the report of a switch has it.
@@ -47,14 +48,15 @@ func (r Result) Findings() (all []Finding) {
 	for k := Differs; k < Open; k++ {
 		if len(r.found[k]) > 0 {
 			f := Finding{Kind: k}
-			f.Cause, f.Before, f.After = r.words(k)
+			f.Cause, f.Before, f.After = r.words(k, &f.Commands)
+			f.Commands = f.Commands.In(f.Before + f.After)
 			all = append(all, f)
 		}
 	}
 	return all
 }
 
-func (r Result) words(k Kind) (cause, before, after string) {
+func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after string) {
 	var names []string
 	for _, key := range r.found[k] {
 		if key.Partition < 0 {
@@ -64,11 +66,11 @@ func (r Result) words(k Kind) (cause, before, after string) {
 		}
 	}
 	topics, parts, first := problem.Some(r.Topics(k), named), problem.Some(names, named), r.found[k][0].Topic
-	state := problem.Hint("describe --topic", first) + " shows its state"
+	state := commands.Sprintf("%s shows its state", problem.Run("describe --topic", first))
+	watch := commands.Sprintf("%s names records that have stayed behind", problem.Run("status"))
 	const (
 		again  = "switch again when the mirror has taken it in"
 		byHand = "save its records from the brokers of the cluster that the clients have left"
-		watch  = "`lockstep status` names records that have stayed behind"
 	)
 	switch k {
 	case Differs:
@@ -81,7 +83,7 @@ func (r Result) words(k Kind) (cause, before, after string) {
 		const save = "save those records, and delete the topic at the brokers of the cluster that the clients leave"
 		return "topic " + topics + " belongs to clients that have moved, but the cluster that they have left has a topic of that name whose records have no copy", save, byHand
 	case Late:
-		fetch := problem.Hint("late append --topic", first) + " brings those records over"
+		fetch := commands.Sprintf("%s brings those records over", problem.Run("late append --topic", first))
 		return "topic " + topics + " was written to past the front after it had moved", fetch, fetch
 	case Replaced:
 		return "topic " + topics + " was deleted and created again during the switch, and its copy is of the old one", "run the check again, which says what to do", byHand
@@ -92,7 +94,7 @@ func (r Result) words(k Kind) (cause, before, after string) {
 	case Unlisted:
 		return "it is not known whether every topic has a copy, because the cluster that the clients leave did not list its topics", "try again", watch
 	case Waived:
-		return "partition " + parts + " may lack records, and may take no writes", "", "`lockstep describe` shows its state, and `lockstep late list` the records"
+		return "partition " + parts + " may lack records, and may take no writes", "", commands.Sprintf("%s shows its state, and %s the records", problem.Run("describe"), problem.Run("late list"))
 	case Denied:
 		return "topic " + topics + " is not mirrored, because Lockstep's user may not describe it", "", byHand
 	case Uncompared:

@@ -121,6 +121,8 @@ type Report struct {
 	Warnings    []string `json:"warnings,omitempty"`
 	Aborted     []string `json:"aborted,omitempty"` // the transactions that were left open
 	Silent      []string `json:"silent,omitempty"`  // the instances whose fronts a switch from a lost source has not reached
+	// Commands are those that its sentences name. They are not stored.
+	Commands problem.Commands `json:"commands,omitempty"`
 	// ZeroLoss is what Data says about protected topics. Only the instance that drove a switch from a lost source has it.
 	ZeroLoss *zeroloss.Report `json:"zero_loss,omitempty"`
 	// Refused names the clients that the new side refuses, and Awaited counts the logins that have yet to come there. Both are as of

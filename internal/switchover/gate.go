@@ -25,7 +25,9 @@ type Gate struct {
 	Level  Level  `json:"level"`
 	Text   string `json:"text"`
 	Remedy string `json:"remedy,omitempty"`
-	Firm   bool   `json:"firm,omitempty"` // Force doesn't pass this No
+	// Commands are those that Text and Remedy name.
+	Commands problem.Commands `json:"commands,omitempty"`
+	Firm     bool             `json:"firm,omitempty"` // Force doesn't pass this No
 	// Passing says that this No ends by itself, so a switch waits for that.
 	Passing bool `json:"passing,omitempty"`
 	// Answers says that the clients would leave a cluster as lost although it answers.
@@ -57,11 +59,12 @@ type Measures struct {
 // GateOf tells the problems of one kind, which names the gate. Those that block must come first.
 func GateOf(found ...problem.Problem) Gate {
 	var causes, remedies []string
+	var commands problem.Commands
 	for _, p := range found {
-		causes, remedies = append(causes, p.Cause), append(remedies, p.ToDo())
+		causes, remedies = append(causes, p.Cause), append(remedies, commands.Keep(p.ToDo()))
 	}
 	g := Gate{Name: found[0].Kind, Level: Warning, Text: strings.Join(causes, "; "), Remedy: strings.Join(slices.Compact(remedies), "; ")}
-	g.Unknowns = problem.Unknowns(found)
+	g.Commands, g.Unknowns = commands, problem.Unknowns(found)
 	if found[0].Blocks {
 		g.Level = No
 	}
@@ -69,8 +72,10 @@ func GateOf(found ...problem.Problem) Gate {
 }
 
 // Warn returns a gate that lets a switch pass.
-func Warn(name, cause, remedy string) Gate {
-	return GateOf(problem.Problem{Kind: name, Cause: cause, Remedy: remedy})
+func Warn[S problem.Sentence](name, cause string, remedy S) Gate {
+	p := problem.Problem{Kind: name, Cause: cause}
+	p.Advise("%s", remedy)
+	return GateOf(p)
 }
 
 // NotKnown returns the gate for a question that got no answer. It lets a switch pass. what ends the sentence "it is not known".
@@ -83,7 +88,7 @@ func Unproven(unknowns []string) []Gate {
 	if len(unknowns) == 0 {
 		return nil
 	}
-	g := Warn("clients", problem.NotKnown(unknowns), "look at `lockstep status` after the switch, which names the clients that are refused")
+	g := Warn("clients", problem.NotKnown(unknowns), problem.Say("look at %s after the switch, which names the clients that are refused", problem.Run("status")))
 	g.Unknowns = unknowns
 	return []Gate{g}
 }
@@ -99,12 +104,14 @@ func Gained(gains []problem.Problem) []Gate {
 }
 
 // Object returns a gate that only --force passes.
-func Object(name, cause, remedy string) Gate {
-	return GateOf(problem.Problem{Kind: name, Blocks: true, Cause: cause, Remedy: remedy})
+func Object[S problem.Sentence](name, cause string, remedy S) Gate {
+	g := Warn(name, cause, remedy)
+	g.Level = No
+	return g
 }
 
 // Never is an objection that --force does not pass.
-func Never(name, cause, remedy string) Gate {
+func Never[S problem.Sentence](name, cause string, remedy S) Gate {
 	g := Object(name, cause, remedy)
 	g.Firm = true
 	return g
@@ -118,6 +125,14 @@ func Obstacle(gates []Gate, force bool) *Gate {
 		}
 	}
 	return nil
+}
+
+// Commands returns all that the gates name, and so a check's verdict.
+func Commands(gates []Gate) (all problem.Commands) {
+	for _, g := range gates {
+		all.Add(g.Commands...)
+	}
+	return all
 }
 
 // Unknowns returns all that the gates could not find out.
@@ -151,5 +166,5 @@ func Some(names []string) string { return problem.Some(names, 3) }
 
 // Unavailable is the error for a request that may work a moment later.
 func Unavailable(err error) error {
-	return &control.Error{Kind: control.Unavailable, Cause: err.Error(), Remedy: "look at `lockstep status`, then run it again"}
+	return control.ErrorOf(control.Unavailable, err).Advise("look at %s, then run it again", problem.Run("status"))
 }

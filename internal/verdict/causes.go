@@ -131,7 +131,7 @@ func held(r *Reading, now time.Time) Trouble {
 	if len(h.Transactions) > 0 {
 		x := h.Transactions[0]
 		if who, hangs = fmt.Sprintf("producer %d", x.ProducerID), x.Hanging; x.TransactionalID != "" {
-			who += fmt.Sprintf(" (%.100q)", x.TransactionalID)
+			who += fmt.Sprintf(" (%s)", problem.Name(x.TransactionalID, 100))
 		}
 	}
 	t.Cause = fmt.Sprintf("%s has left it open on the source at offset %d, and readers wait for %s", who, h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))

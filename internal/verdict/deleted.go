@@ -21,24 +21,25 @@ const (
 // Orphaned describes a topic that the source has deleted. That blocks nothing, because the other topics can fail over,
 // unless the source has a new topic of its name.
 func Orphaned(f *fate.Fate, mirror string) Trouble {
-	keep, drop := problem.Run("failover --topic", f.Topic), problem.Hint("delete --topic", f.Topic)
+	keep, drop := problem.Run("failover --topic", f.Topic), problem.Run("delete --topic", f.Topic)
 	t := Trouble{
 		Kind: KindTopicDeleted, Title: "deleted on the source", Command: keep,
-		Cause:  "its copy is read-only, and stays until you decide or topics.delete_after has passed. A failover would bring it back",
-		Remedy: "Drop it with " + drop + ", or keep it and open it for writes.",
+		Cause: "its copy is read-only, and stays until you decide or topics.delete_after has passed. A failover would bring it back",
 	}
+	t.Advise("Drop it with %s, or keep it and open it for writes.", drop)
 	switch {
 	case f.Cause == fate.Disaster:
 		t = Trouble{
 			Kind: KindSourceLoss, Blocks: true, Title: "lost at once by the source",
 			Cause: "no client is known to have deleted them, so their copies may be the last. Those can still be read, and Lockstep deletes none of them. " +
 				"New topics of their names are not mirrored, so a switch leaves their records behind",
-			Remedy: "If that was meant, " + problem.Hint("delete --mirror", mirror, "--regex", ".*") + " drops the copies of all topics that the source lacks. Otherwise bring the clients to the destination.",
 		}
+		t.Advise("If that was meant, %s drops the copies of all topics that the source lacks. Otherwise bring the clients to the destination.",
+			problem.Run("delete --mirror", mirror, "--regex", ".*"))
 	case f.Again:
 		t.Title, t.Blocks = "deleted and created again on the source", true
 		t.Cause = "a failover would bring the old records back, and lose all records of the new topic, which is not mirrored"
-		t.Remedy = "Drop the old topic and mirror the new one with " + drop + ", or keep the old one and open it for writes."
+		t.Advise("Drop the old topic and mirror the new one with %s, or keep the old one and open it for writes.", drop)
 	}
 	if f.Error != "" {
 		t.Cause += "; " + f.Error
@@ -68,10 +69,10 @@ func Retired(mirror, topic string) Trouble {
 
 // lostRecords describes a partition that is FAILED because it keeps records which its source has lost at once.
 func lostRecords(cause, mirror string) Trouble {
-	return Trouble{
-		Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause,
-		Remedy: "If that was meant, " + problem.Hint("recover --mirror", mirror, "--all", "--discard-local") + " gives the records up. Otherwise bring the clients to the destination.",
-	}
+	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause}
+	t.Advise("If that was meant, %s gives the records up. Otherwise bring the clients to the destination.",
+		problem.Run("recover --mirror", mirror, "--all", "--discard-local"))
+	return t
 }
 
 // sourceLoss describes the groups, ACLs, group configs or quotas that a source has lost at once.
@@ -85,10 +86,10 @@ func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 	if l.Err != nil {
 		what, known = string(l.Kind), "the note about them can't be read: "+l.Err.Error()
 	}
-	return Trouble{
-		Kind: KindSourceLoss, Blocks: true, Title: what + " lost at once by the source", Cause: known + ". " + kept,
-		Remedy: "If that was meant, " + problem.Hint("recover --mirror", mirror, "--all", "--discard-local") + " " + accept + ". Otherwise restore them on the source, or bring the clients to the destination.",
-	}
+	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: what + " lost at once by the source", Cause: known + ". " + kept}
+	t.Advise("If that was meant, %s %s. Otherwise restore them on the source, or bring the clients to the destination.",
+		problem.Run("recover --mirror", mirror, "--all", "--discard-local"), accept)
+	return t
 }
 
 // toCopy returns the command that brings the clients to what the source has lost.

@@ -31,13 +31,13 @@ func (c *Census) countRoom(e Entry) {
 	switch lead, known := e.Lead(); {
 	case known && lead < 0:
 		t.Title, t.Cause = "without room for holes", "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
-		t.Remedy = "Before the failover, " + problem.Hint("recopy --topic", e.Topic) + " makes a new copy with room."
+		t.Advise("Before the failover, %s makes a new copy with room.", problem.Run("recopy --topic", e.Topic))
 		if e.Fill.AwaitsRoom(e.Log.Open(), lead) {
 			t.Remedy = "Lockstep is finding out whether it can mend that by itself. " + t.Remedy
 		}
 	case known && e.Fill.Tight(lead) && Measured(e.Partition):
 		t.Title, t.Cause = "with little room for holes left", "there is room for "+plural.Of(lead, "more transaction marker")+"; after that a detach would have to change the offsets"
-		t.Remedy = "Switch soon, or give the topic new room with " + problem.Hint("recopy --topic", e.Topic) + "."
+		t.Advise("Switch soon, or give the topic new room with %s.", problem.Run("recopy --topic", e.Topic))
 	default:
 		return
 	}

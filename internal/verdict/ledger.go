@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
 // Census is what the ledger says about one mirror. Every instance can take it.
@@ -140,8 +141,15 @@ func (c *Census) Count(e Entry) {
 	c.states[Label(r.State, e.Detach)]++
 	c.countRoom(e)
 	c.filling.count(e)
-	if t := c.diagnose(e); t.Kind != "" {
-		c.Findings.add("partition", nameOf(e.Partition), t.Kind == KindFill || t.Kind == KindWaiting && e.aligns(), t)
+	t := c.diagnose(e)
+	if t.Kind == "" {
+		return
+	}
+	next := len(c.Findings)
+	c.Findings.add("partition", nameOf(e.Partition), t.Kind == KindFill || t.Kind == KindWaiting && e.aligns(), t)
+	isFirst := len(c.Findings) > next // a finding keeps only the cause of its first partition
+	if isFirst && (r.State == epoch.StateFailed || r.State == epoch.StateStopped) {
+		c.Findings[next].Named.Add(stored.Failure(t.Cause, r.Mirror, e.Topic)...)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // This file holds the one rule for advice to wait: it is given only for something that was seen to move within
@@ -24,7 +26,7 @@ func StoodStill(still time.Duration) string {
 func unlessStill(t *Trouble, still time.Duration) {
 	if stood := StoodStill(still); stood != "" {
 		t.Cause += "; " + stood
-		t.Remedy = "Test connections and rights with `lockstep check`, and look at the last error."
+		t.Advise("Test connections and rights with %s, and look at the last error.", problem.Run("check"))
 	}
 }
 

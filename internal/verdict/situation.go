@@ -328,10 +328,24 @@ func (res *Result) Emptied(cluster, other string) {
 		res.advise("If it has lost its topics too, bring their clients to "+other+":", problem.Run("switch --to", other, "--lost")))
 }
 
+// named returns the commands inside the troubles' sentences, which a verdict's own sentences may repeat.
+func (res *Result) named() (all problem.Commands) {
+	for _, t := range res.Troubles {
+		all.Add(t.Named...)
+	}
+	return all
+}
+
+// ListCommands sets Commands. It comes after the last change of the troubles.
+func (res *Result) ListCommands() { res.Commands = res.named() }
+
 // Word puts a result in the clusters' names.
 func (res *Result) Word(w problem.Wording) {
+	named := res.named()
 	word := func(v *Verdict) {
-		v.Headline, v.Text, v.Advice, v.Next.Text = w.Text(v.Headline), w.Text(v.Text), w.Text(v.Advice), w.Text(v.Next.Text)
+		for _, text := range []*string{&v.Headline, &v.Text, &v.Advice, &v.Next.Text} {
+			*text = w.Text(*text, named...)
+		}
 		v.Command, v.Next.Command = w.Command(v.Command), w.Command(v.Next.Command)
 		for i := range v.serious {
 			v.serious[i] = w.Problem(v.serious[i])

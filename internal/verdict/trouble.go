@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
 // These are the kinds of troubles. A mirror's warnings bring further ones.
@@ -127,6 +128,9 @@ func (fs *Findings) join(f Finding) *Finding {
 		if causes < maxCauses && !passing && to.Cause != f.Cause && to.gist() != f.gist() {
 			continue
 		}
+		if to.Cause == f.Cause && to.Remedy == f.Remedy { // only this instance's own report still has the commands
+			to.Named.Add(f.Named...)
+		}
 		to.Blocks, to.passing = to.Blocks || f.Blocks, passing
 		if len(f.Where) > 0 && slices.Contains(to.Where, f.Where[0]) { // every instance reports the same topics
 			to.Count = max(to.Count, f.Count)
@@ -177,6 +181,14 @@ func split(troubles []Trouble, kind string) (of, others []Trouble) {
 	return of, others
 }
 
+// recalled returns the commands inside the sentences of a trouble that has come through the ledger.
+func recalled(t Trouble) problem.Commands {
+	if AwaitsFailback(t) {
+		return problem.Commands{problem.Run("diverged export --all --output cut.jsonl")}.In(t.Remedy)
+	}
+	return stored.Warning(t.Cause, t.Kind)
+}
+
 // troubles ends the counting.
 func (fs *Findings) troubles(mirror string) []Trouble {
 	out := make([]Trouble, 0, len(*fs))
@@ -184,6 +196,7 @@ func (fs *Findings) troubles(mirror string) []Trouble {
 		if f.Mirror = mirror; f.Noun != "" {
 			f.Title = plural.Of(f.Count, f.Noun) + " " + f.Title
 		}
+		f.Named.Add(recalled(f.Trouble)...)
 		out = append(out, f.Trouble)
 	}
 	sortTroubles(out)

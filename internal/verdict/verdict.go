@@ -97,6 +97,8 @@ type Result struct {
 	Mirrors  []Mirror  `json:"mirrors"`
 	Troubles []Trouble `json:"troubles"`            // the most urgent first
 	ZeroLoss *ZeroLoss `json:"zero_loss,omitempty"` // absent without that key
+	// Commands are those that its sentences name.
+	Commands problem.Commands `json:"commands,omitempty"`
 	// Clients still come through Lockstep although every topic is detached. Dispensable says that none has for a while.
 	Clients     []clientnote.Client `json:"clients,omitempty"`
 	Dispensable bool                `json:"can_be_switched_off,omitempty"`

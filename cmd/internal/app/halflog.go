@@ -36,7 +36,11 @@ func (h wordedHandler) Handle(ctx context.Context, r slog.Record) error {
 	out := slog.NewRecord(r.Time, r.Level, h.wording.Text(r.Message), r.PC)
 	for a := range r.Attrs {
 		if err, ok := a.Value.Any().(error); ok {
-			a.Value = slog.AnyValue(wordedError{h.wording.Text(err.Error()), err})
+			a.Value = slog.AnyValue(wordedError{h.wording.Text(err.Error(), problem.CommandsOf(err)...), err})
+		}
+		command, isCommand := a.Value.Any().(problem.Command)
+		if isCommand {
+			a.Value = slog.AnyValue(h.wording.Command(command))
 		}
 		out.AddAttrs(a)
 	}

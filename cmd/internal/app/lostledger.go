@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // surveyLedger lets the view become ready once it is known that the ledger doesn't stand in for a lost one, or once the
@@ -19,8 +20,8 @@ func (h *half) surveyLedger(ctx context.Context, vouch func()) {
 	for pauses := backoff.New(100*time.Millisecond, 5*time.Second); ; {
 		lost, err := site.Survey(ctx, h.remembered(), vouch)
 		if len(lost) > 0 {
-			h.log.Error("the ledger was lost: these topics are refused until `lockstep ledger import` or `lockstep ledger rebuild` has brought them back. "+
-				"Keep them, because they may hold the only copy of their records", "topics", lost)
+			h.log.Error("the ledger was lost: these topics are refused until an import or a rebuild of the ledger has brought them back. "+
+				"Keep them, because they may hold the only copy of their records", "topics", lost, "command", problem.Run("ledger rebuild"))
 		}
 		if err == nil {
 			site.Keep(ctx, h.rf, h.log)

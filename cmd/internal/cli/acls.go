@@ -65,7 +65,7 @@ while acls.enabled is false.
 				if p.Blocks {
 					mark = markBad
 				}
-				a.entry(mark, p.Title+": "+p.Cause+": "+p.ToDo())
+				a.entry(mark, a.commands.Sprintf("%s: %s: %s", p.Title, p.Cause, p.ToDo()))
 			}
 			if got.NotUnderstood > 0 {
 				a.entry(markWarning, "This release doesn't know the kind of "+plural.Of(got.NotUnderstood, "rule")+", and skips that")

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"fmt"
 	"io"
 	"strings"
 
@@ -34,6 +33,8 @@ type answer struct {
 	cmd  *cobra.Command
 	wide bool
 	text strings.Builder
+	// commands are those that its sentences may name. Only these get the operator's flags, and are listed below a table.
+	commands suggested
 }
 
 // wideFlag adds --wide to a verb whose answer leaves something out.
@@ -49,15 +50,16 @@ func isWide(cmd *cobra.Command) bool {
 
 // newAnswer begins an answer with its result.
 func newAnswer(cmd *cobra.Command, format string, args ...any) *answer {
-	a := &answer{cmd: cmd, wide: isWide(cmd)}
+	a := &answer{cmd: cmd, wide: isWide(cmd), commands: suggested{}}
 	a.say(format, args...)
 	return a
 }
 
-// say adds a paragraph, unless it is empty. Spaces at its beginning indent it.
+// say adds a paragraph, unless it is empty. Spaces at its beginning indent it. It formats as [problem.Say] does.
 func (a *answer) say(format string, args ...any) {
-	if s := printable(fmt.Sprintf(format, args...)); strings.TrimSpace(s) != "" {
-		a.text.WriteString(forPerson(a.cmd, s, terminalWidth(a.cmd.OutOrStdout())) + "\n")
+	s := printable(a.commands.Sprintf(format, args...))
+	if strings.TrimSpace(s) != "" {
+		a.text.WriteString(forPerson(a.cmd, s, terminalWidth(a.cmd.OutOrStdout()), a.commands.In(s)...) + "\n")
 	}
 }
 
@@ -111,7 +113,7 @@ func (a *answer) table(header table.Row, rows []table.Row, sentences ...int) {
 // wholeTable is like table, for rows that the user has asked for by name.
 func (a *answer) wholeTable(header table.Row, rows []table.Row, sentences ...int) {
 	if len(rows) > 0 {
-		a.text.WriteString(tableText(a.cmd.OutOrStdout(), header, rows, sentences...))
+		a.text.WriteString(tableText(a.cmd.OutOrStdout(), a.commands, header, rows, sentences...))
 	}
 }
 

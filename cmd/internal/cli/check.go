@@ -66,6 +66,7 @@ are missing on this machine are then warnings.`,
 func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) error {
 	var rows []table.Row
 	var unknowns []string
+	var commands problem.Commands
 	texts := map[check.Level][]string{}
 	for _, f := range findings {
 		if f.What == "stamp" { // JSON keeps the released name
@@ -74,6 +75,7 @@ func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) e
 		if f.Unknown != "" {
 			unknowns = append(unknowns, f.Unknown)
 		}
+		commands.Add(f.Commands...)
 		rows = append(rows, table.Row{f.Level, f.Where, f.What, f.Detail})
 		texts[f.Level] = append(texts[f.Level], fmt.Sprintf("%s, %s: %s", f.Where, f.What, f.Brief))
 	}
@@ -88,6 +90,7 @@ func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) e
 		result += "; see " + plural.Of(n, "warning")
 	}
 	a := newAnswer(cmd, "%s.", result)
+	a.commands.Add(commands...)
 	if a.wide {
 		a.table(table.Row{"", "where", "what", "found"}, rows, 4)
 		return a.print()

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 )
 
@@ -147,7 +148,7 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 	case errs[0] != nil && errs[1] != nil:
 		return 0, views, fmt.Errorf("neither cluster's ledger can be read: %w", errors.Join(errs[:]...))
 	case !ok:
-		return 0, views, errors.New("both clusters take writes: `lockstep status` says how to end that, and --cluster names the one to act on")
+		return 0, views, problem.Errorf("both clusters take writes: %s says how to end that, and --cluster names the one to act on", problem.Run("status"))
 	}
 	return states.Says(later), views, nil
 }

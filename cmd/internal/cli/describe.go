@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
 func describeCommand() *cobra.Command {
@@ -101,9 +102,9 @@ to read on the destination. The age is the time since the offset was last in ste
 }
 
 // partitionsDescribed sums up the states and the lag.
-func partitionsDescribed(ps []control.Partition) string {
+func partitionsDescribed(ps []control.Partition) (t problem.Text) {
 	if len(ps) == 0 {
-		return "Nothing is mirrored."
+		return problem.Say("Nothing is mirrored.")
 	}
 	var topics []string
 	var lag int64
@@ -129,7 +130,7 @@ func partitionsDescribed(ps []control.Partition) string {
 		s = fmt.Sprintf("%s are %s.", partitionsOf(topics), ps[0].State)
 	}
 	if idle > 0 { // the state alone would pass for good news
-		s = fmt.Sprintf("%s, but nothing is heard from the source for %s; `lockstep status` says why.", strings.TrimSuffix(s, "."), plural.Of(idle, "partition"))
+		s = t.Commands.Sprintf("%s, but nothing is heard from the source for %s; %s says why.", strings.TrimSuffix(s, "."), plural.Of(idle, "partition"), problem.Run("status"))
 	}
 	switch {
 	case known == 0 && unmeasured > 0:
@@ -139,7 +140,8 @@ func partitionsDescribed(ps []control.Partition) string {
 	case known > 0:
 		s += " The lag is " + plural.Of(lag, "offset") + "."
 	}
-	return s
+	t.Words = s
+	return t
 }
 
 // addTopics adds the topics that are not mirrored. Those that are excluded are no trouble, so they are only added if
@@ -148,7 +150,8 @@ func addTopics(a *answer, ts []control.Topic, unlisted int, asked bool) {
 	var rows []table.Row
 	var failed, excluded alike
 	for _, t := range ts {
-		why := aboutTopic(t.Text, t.Topic)
+		why := t.Text
+		a.commands.Add(stored.Topic(why, t.Mirror, t.Topic, t.State, t.Reason)...)
 		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, why})
 		if why = fmt.Sprintf("%s (%s)", why, strings.TrimSuffix(t.State+", "+t.Reason, ", ")); t.State != stateExcluded {
 			failed.add("topic "+t.Topic, why)
@@ -173,6 +176,7 @@ const stateExcluded = "EXCLUDED"
 func addWarnings(a *answer, ws []control.Warning) {
 	var all alike
 	for _, w := range ws {
+		a.commands.Add(stored.Warning(w.Text, w.Kind)...)
 		switch {
 		case w.Topic != "":
 			all.add("topic "+w.Topic, w.Text)
@@ -193,14 +197,14 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 	var remarks alike
 	for _, p := range ps {
 		if len(ps) == 1 {
-			remarks.add(nameOf(p), notes(p))
+			remarks.add(nameOf(p), a.commands.Keep(notes(p)))
 			continue
 		}
 		// Partitions with one cause share an entry, so it leaves out what differs only by count or topic.
 		if p.Retries = 0; p.Error != "" {
 			p.Cut = nil
 		}
-		remarks.add(nameOf(p), notesWith(p, problem.Run("diverged list")))
+		remarks.add(nameOf(p), a.commands.Keep(notesWith(p, problem.Run("diverged list"))))
 	}
 	if !named && !a.wide {
 		rank := func(p control.Partition) int64 {
@@ -217,7 +221,7 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 	for _, p := range ps {
 		rows = append(rows, table.Row{
 			p.Mirror, p.Topic, p.Partition, num(p.SourceOffset), num(p.DestinationOffset), lagOf(p), p.State,
-			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch), notes(p),
+			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch), a.commands.Keep(notes(p)),
 		})
 	}
 	switch short := []int{1, 2, 3, 4, 5, 6}; {
@@ -233,9 +237,12 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 }
 
 // notes describes a partition's pending change, the reasons for its waiting, and its error.
-func notes(p control.Partition) string { return notesWith(p, problem.Run("diverged --topic", p.Topic)) }
+func notes(p control.Partition) problem.Text {
+	return notesWith(p, problem.Run("diverged --topic", p.Topic))
+}
 
-func notesWith(p control.Partition, showCut problem.Command) string {
+func notesWith(p control.Partition, showCut problem.Command) problem.Text {
+	var commands problem.Commands
 	var out []string
 	if p.Unselected {
 		out = append(out, "the configuration no longer selects it, so it stands still")
@@ -246,7 +253,7 @@ func notesWith(p control.Partition, showCut problem.Command) string {
 	case p.Pending != "":
 		out = append(out, "the instance that mirrors it has yet to begin the "+control.Verb(p.Pending).Name())
 	case p.Filling && p.State == epoch.StateLogAlignment:
-		out = append(out, "being filled for same_offsets: `lockstep status` shows the time to go")
+		out = append(out, commands.Sprintf("being filled for same_offsets: %s shows the time to go", problem.Run("status")))
 	case p.Desired != "" && p.Desired != p.State && p.State != epoch.StateFailed:
 		out = append(out, "on the way to "+string(p.Desired))
 	}
@@ -254,15 +261,15 @@ func notesWith(p control.Partition, showCut problem.Command) string {
 		out = append(out, "waits for instance "+strings.Join(p.WaitingFor, ", "))
 	}
 	if c := p.Cut; c != nil && c.End > max(c.From, c.Same) {
-		out = append(out, fmt.Sprintf("its failback cut %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showCut.Hint()))
+		out = append(out, commands.Sprintf("its failback cut %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showCut))
 	}
 	if isLate(p) {
-		out = append(out, fmt.Sprintf("the source has %s beyond the failover: %s", plural.Of(p.Late.Offsets, "late offset"), problem.Hint("late list --topic", p.Topic)))
+		out = append(out, commands.Sprintf("the source has %s beyond the failover: %s", plural.Of(p.Late.Offsets, "late offset"), problem.Run("late list --topic", p.Topic)))
 	}
 	if p.Detach == ledger.Detached {
 		out = append(out, "detached: clients use the brokers")
 	} else if p.Detach != "" {
-		out = append(out, fmt.Sprintf("%s: if that was interrupted, run %s again, or with --undo", p.Detach, problem.Hint("detach --topic", p.Topic)))
+		out = append(out, commands.Sprintf("%s: if that was interrupted, run %s again, or with --undo", p.Detach, problem.Run("detach --topic", p.Topic)))
 	}
 	if p.Lacks {
 		out = append(out, "values of keys may be missing until it has been mirrored once more, which a failback does")
@@ -273,13 +280,15 @@ func notesWith(p control.Partition, showCut problem.Command) string {
 	if p.Retries > 0 {
 		out = append(out, fmt.Sprintf("tried again %s", plural.Of(p.Retries, "time")))
 	}
-	if p.Error != "" {
+	if p.Error != "" && slices.Contains([]ledger.State{epoch.StateFailed, epoch.StateStopped, "UNREADABLE"}, p.State) {
+		out = append(out, commands.Keep(aboutFailure(p.Error, p.Mirror, p.Topic)))
+	} else if p.Error != "" {
 		out = append(out, p.Error)
 	}
 	if p.Refused != "" {
-		out = append(out, "the failback was refused: "+p.Refused)
+		out = append(out, commands.Sprintf("the failback was refused: %s", aboutFailure(p.Refused, p.Mirror, p.Topic)))
 	}
-	return aboutTopic(strings.Join(out, "; "), p.Topic)
+	return problem.Text{Words: strings.Join(out, "; "), Commands: commands}
 }
 
 func isLate(p control.Partition) bool { return p.Late != nil && p.Late.Offsets > 0 }
@@ -301,7 +310,7 @@ func heldNotes(h *ledger.Held) string {
 		}
 		who := fmt.Sprintf("producer id %d epoch %d", t.ProducerID, t.ProducerEpoch)
 		if t.TransactionalID != "" {
-			who += fmt.Sprintf(" (transactional id %s, %s)", t.TransactionalID, t.State)
+			who += fmt.Sprintf(" (transactional id %s, %s)", problem.Name(t.TransactionalID, 200), t.State)
 		}
 		if t.Hanging {
 			who += " (hanging: no coordinator will end it)"

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -58,7 +59,7 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 			rows = append(rows, table.Row{
 				r.Mirror, r.Group, r.Topic, num(r.Partition), num(r.SourceOffset), num(r.DestinationOffset), num(r.Epoch), num(r.Lag), r.State, age(r.AgeSeconds), r.Error,
 			})
-			failures.add(fmt.Sprintf("group %q", r.Group), r.Error)
+			failures.add("group "+problem.Quoted(r.Group), r.Error)
 		}
 	}
 	switch short := []int{1, 2, 3, 4, 5, 7, 8}; {

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/detach"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 const detachLong = `Hand topics that are failed over to the destination's brokers, so that their clients need no proxy.
@@ -102,7 +103,7 @@ func (d *detachFlags) session(cmd *cobra.Command, f func(context.Context, *cobra
 			return err
 		}
 		if len(parts) == 0 {
-			return errors.New("the selection matches no partition: `lockstep describe` shows those that are mirrored")
+			return problem.Errorf("the selection matches no partition: %s shows those that are mirrored", problem.Run("describe"))
 		}
 		return f(ctx, cmd, s, parts)
 	})
@@ -132,7 +133,7 @@ func (d *detachFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 	}
 	if !d.check {
 		if reports, err = change(ctx, reports); err != nil {
-			return fmt.Errorf("%w\n%s", err, d.unfinished())
+			return problem.Errorf("%w\n%s", err, d.unfinished())
 		}
 	}
 	ready := detach.Ready(reports)
@@ -142,11 +143,11 @@ func (d *detachFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 	return &saidError{exitFailed}
 }
 
-func (d *detachFlags) unfinished() string {
+func (d *detachFlags) unfinished() problem.Text {
 	if d.undo {
-		return fmt.Sprintf("The undo is not finished, so move no consumers. Run %s again.", d.suggest("detach --undo").Hint())
+		return problem.Say("The undo is not finished, so move no consumers. Run %s again.", d.suggest("detach --undo"))
 	}
-	return fmt.Sprintf("The detach is not finished, so start no consumers at the brokers. Run it again, or take it back with %s.", d.suggest("detach --undo").Hint())
+	return problem.Say("The detach is not finished, so start no consumers at the brokers. Run it again, or take it back with %s.", d.suggest("detach --undo"))
 }
 
 func detachTableCommand() *cobra.Command {

@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -83,6 +82,7 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 	a := newAnswer(cmd, "%s", result)
 	var obstacles, warnings alike
 	for _, r := range reports {
+		a.commands.Add(r.Commands...)
 		for _, text := range r.Obstacles {
 			obstacles.add(r.Topic, text)
 		}
@@ -90,7 +90,7 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 			warnings.add(r.Topic, text)
 		}
 		for _, w := range r.Waits {
-			warnings.add(partkey.Of(r.Topic, w.Partition).String(), waitText(w))
+			warnings.add(partkey.Of(r.Topic, w.Partition).String(), waitText(a, w))
 		}
 		if !d.undo {
 			warnings.add(r.Topic, differenceText(r))
@@ -169,7 +169,7 @@ func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
 	}
 }
 
-func waitText(w detach.Wait) string {
+func waitText(a *answer, w detach.Wait) string {
 	switch {
 	case len(w.Readers) > 0:
 		quoted := make([]string, len(w.Readers))
@@ -180,7 +180,7 @@ func waitText(w detach.Wait) string {
 	case w.Record:
 		return "it needs a new record, because none has been written since the detach; write one if no producer will"
 	}
-	return "instance " + someOf(w.Instances) + " has not told who reads through it; if `lockstep instances` shows it as gone, start it or forget it"
+	return a.commands.Sprintf("instance %s has not told who reads through it; if %s shows it as gone, start it or forget it", someOf(w.Instances), problem.Run("instances"))
 }
 
 func meaningOf(kind detach.Kind) string {
@@ -223,7 +223,7 @@ func (d *detachFlags) printTopic(a *answer, r *detach.Report) {
 	rows = nil
 	for _, m := range r.Groups {
 		for _, o := range m.Offsets {
-			rows = append(rows, table.Row{strings.Trim(strconv.Quote(m.Group), `"`), o.Partition, o.Old, o.New})
+			rows = append(rows, table.Row{m.Group, o.Partition, o.Old, o.New})
 		}
 	}
 	// A rewrite that is still to come changes the new offsets.
@@ -244,6 +244,6 @@ func printDifferences(a *answer, r *detach.Report) {
 	a.say("Readers at the brokers get more than Lockstep shows:")
 	a.table(table.Row{"partition", "kind", "what", "records", "brokers' offsets", "until about"}, rows)
 	if r.State == detach.Attached {
-		a.say("%s removes that now, and copies up to %d MiB.", problem.Hint("detach --rewrite --topic", r.Topic), (r.RewriteBytes+1<<20-1)>>20)
+		a.say("%s removes that now, and copies up to %d MiB.", problem.Run("detach --rewrite --topic", r.Topic), (r.RewriteBytes+1<<20-1)>>20)
 	}
 }

@@ -124,7 +124,7 @@ func (d *partitionFlags) choose(all []*ledger.Partition) (out []*ledger.Partitio
 	}
 	for _, t := range d.sel.Topics {
 		if !found[t] {
-			return nil, fmt.Errorf("the ledger has no topic %s: `lockstep describe` shows those that are mirrored", t)
+			return nil, problem.Errorf("the ledger has no topic %s: %s shows those that are mirrored", t, problem.Run("describe"))
 		}
 	}
 	return out, nil

@@ -69,7 +69,7 @@ func divergedListCommand() *cobra.Command {
 			if len(rows) == 0 && foreign == 0 {
 				a := newAnswer(cmd, "No cut has left records behind.")
 				if s := sittingOf(cmd.Context()); s.twoLedgers {
-					a.say("That holds for cluster %s. %s looks at the other.", s.way.To, d.suggest("diverged list").With("--cluster", s.way.From).Hint())
+					a.say("That holds for cluster %s. %s looks at the other.", s.way.To, d.suggest("diverged list").With("--cluster", s.way.From))
 				}
 				return a.print()
 			}
@@ -88,7 +88,7 @@ func divergedListCommand() *cobra.Command {
 			if foreign > 0 {
 				a.entry(markWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). Rows with the origin direct were written past the proxy, and show the brokers' offsets", foreign))
 			}
-			a.say("To save them, run %s.", d.suggest("diverged export").With("--output", "cut.jsonl").Hint())
+			a.say("To save them, run %s.", d.suggest("diverged export").With("--output", "cut.jsonl"))
 			return errors.Join(a.print(), unjudgedError(open))
 		},
 	}

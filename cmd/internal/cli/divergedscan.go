@@ -43,7 +43,7 @@ func unjudgedError(all []unjudged) error {
 	for _, cause := range causes[:min(len(causes), mostEntries)] {
 		lines = append(lines, fmt.Sprintf("%s can't be judged: %s", problem.Counted("partition", names[cause], 3), cause))
 	}
-	return fmt.Errorf("%s\nRun this command again when %s names no problem with them", strings.Join(lines, "\n"), problem.Hint("status"))
+	return problem.Errorf("%s\nRun this command again when %s names no problem with them", strings.Join(lines, "\n"), problem.Run("status"))
 }
 
 // each scans the selected partitions in order, and returns those that it could not judge.
@@ -69,8 +69,9 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 	err = withView(ctx, opts, func(v *ledger.View) error {
 		there := sittingOf(ctx).other
 		if d.awaitFailback(v, there) {
-			fmt.Fprintf(cmd.ErrOrStderr(), "%s Run %s first, and then this command again: only the failback cuts the records that the source lacks.\n",
-				markWarning, (&partitionFlags{sel: d.sel}).suggest("failback").Hint())
+			advice := problem.Say("%s Run %s first, and then this command again: only the failback cuts the records that the source lacks.",
+				markWarning, (&partitionFlags{sel: d.sel}).suggest("failback"))
+			fmt.Fprintln(cmd.ErrOrStderr(), withFlags(cmd, advice))
 		}
 		originals, err := d.originals(ctx, cl, conf, v, there)
 		if err != nil {

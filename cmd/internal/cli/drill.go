@@ -87,10 +87,10 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 		return err
 	}
 	o.By, o.Command, o.Troubles = whoAmI(), drillVerbs(api), troublesOf(api, o.Mirror)
-	o.Progress = func(s ledger.DrillStep) {
+	o.Progress = func(s ledger.DrillStep, commands problem.Commands) {
 		if !d.json {
 			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed], control.Verb(s.Name).Name(), s.Seconds)
-			fmt.Fprintln(verbatim(cmd.ErrOrStderr()), wrap(head, forPerson(cmd, printable(s.Text), 0), terminalWidth(cmd.ErrOrStderr())))
+			fmt.Fprintln(verbatim(cmd.ErrOrStderr()), wrap(head, forPerson(cmd, printable(s.Text), 0, commands...), terminalWidth(cmd.ErrOrStderr())))
 		}
 	}
 	var res *ledger.DrillResult
@@ -112,7 +112,7 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	case d.json:
 		err = errors.Join(err, printJSON(out, res))
 	default:
-		err = errors.Join(err, newAnswer(cmd, "%s", res.Text).print())
+		err = errors.Join(err, newAnswer(cmd, "%s", problem.Text{Words: res.Text, Commands: res.Commands}).print())
 	}
 	if err == nil && !res.Passed {
 		return &saidError{code: exitFailed}
@@ -148,7 +148,7 @@ func (d *drillFlags) topics(view *ledger.View) (topics []string, _ error) {
 	}
 	parts, err := d.parts.choose(view.All())
 	if err == nil && len(parts) == 0 {
-		err = errors.New("no mirrored topic is selected: `lockstep describe` shows the mirrored topics")
+		err = problem.Errorf("no mirrored topic is selected: %s shows the mirrored topics", problem.Run("describe"))
 	}
 	for _, p := range parts {
 		topics = append(topics, p.Topic)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
@@ -58,7 +59,9 @@ type runError struct {
 	cmd *cobra.Command
 }
 
-func (e *runError) Error() string { return forPerson(e.cmd, e.err.Error(), 0) }
+func (e *runError) Error() string {
+	return forPerson(e.cmd, e.err.Error(), 0, problem.CommandsOf(e.err)...)
+}
 func (e *runError) Unwrap() error { return e.err }
 
 func markRuns(cmd *cobra.Command) {

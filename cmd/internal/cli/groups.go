@@ -140,21 +140,26 @@ func addGroups(a *answer, r *control.GroupReport) {
 			behind = fmt.Sprint(o.SourceOffset - o.DestinationOffset)
 		}
 		rows = append(rows, table.Row{o.Group, o.Topic, o.Partition, num(o.SourceOffset), num(o.DestinationOffset), behind, o.State})
-		failures.add(fmt.Sprintf("group %q", o.Group), o.Error)
-		if note := groupAdvice(o, r.Waiting); note != "" && !advised[o.State] {
+		failures.add("group "+problem.Quoted(o.Group), o.Error)
+		if advised[o.State] {
+			continue
+		}
+		note := groupAdvice(a, o, r.Waiting)
+		if note != "" {
 			advised[o.State] = true
 			advice = append(advice, o.State+": "+note)
 		}
 	}
 	a.table(table.Row{"group", "topic", "partition", "source offset", "offset here", "behind", "why"}, rows)
-	a.entry(markBad, skipAdvice(r.Offsets))
+	a.entry(markBad, skipAdvice(a, r.Offsets))
 	a.list(markWarning, advice)
 	a.listAlike(markWarning, failures)
 	if r.Unlisted > 0 {
 		a.entry(markWarning, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts", plural.Of(r.Unlisted, "further offset")))
 	}
 	if r.Unknown > 0 {
-		a.entry(markWarning, fmt.Sprintf("It is not known whether the groups of %s are in step. They keep the offsets that were synced before. When the source answers, run `lockstep groups sync --all`", plural.Of(r.Unknown, "partition")))
+		a.entry(markWarning, a.commands.Sprintf("It is not known whether the groups of %s are in step. They keep the offsets that were synced before. When the source answers, run %s",
+			plural.Of(r.Unknown, "partition"), problem.Run("groups sync --all")))
 	}
 	if r.Off > 0 {
 		a.say("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Off, "partition"))
@@ -163,7 +168,7 @@ func addGroups(a *answer, r *control.GroupReport) {
 }
 
 // skipAdvice names what groups would skip, and the command that prevents it.
-func skipAdvice(offsets []control.GroupOffset) string {
+func skipAdvice(a *answer, offsets []control.GroupOffset) string {
 	var groups []string
 	var records int64
 	for _, o := range offsets {
@@ -174,17 +179,17 @@ func skipAdvice(offsets []control.GroupOffset) string {
 	if groups = slices.Compact(groups); len(groups) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%s %s, because clients have committed here beyond the source's offset. Unless they have read those records, run %s before the consumers start.",
-		plural.Of(len(groups), "group"), groupreport.WouldSkip(records), groupreport.RewindCommand("", groups).Hint())
+	return a.commands.Sprintf("%s %s, because clients have committed here beyond the source's offset. Unless they have read those records, run %s before the consumers start.",
+		plural.Of(len(groups), "group"), groupreport.WouldSkip(records), groupreport.RewindCommand("", groups))
 }
 
 // groupAdvice says what an offset's state means for the operator.
-func groupAdvice(o control.GroupOffset, waiting bool) string {
+func groupAdvice(a *answer, o control.GroupOffset, waiting bool) string {
 	group := o.Group
 	if problem.Quote(group) != group {
 		group = "GROUP" // a group's name can hold anything, even control characters
 	}
-	force := problem.Hint("groups sync --topic", o.Topic, "--group", group, "--force") + " moves it forward all the same."
+	force := a.commands.Sprintf("%s moves it forward all the same.", problem.Run("groups sync --topic", o.Topic, "--group", group, "--force"))
 	switch {
 	case o.Skips > 0:
 		return ""

@@ -10,6 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
 // wording is the one place that fits messages to the person at this command line. The instance that has suggested a
@@ -39,23 +40,28 @@ func wording(cmd *cobra.Command) problem.Wording {
 	}}
 }
 
-// aboutTopic selects a topic in the suggested commands that select nothing. Older instances suggest stop and start.
-func aboutTopic(text, topic string) string {
-	verbs := []string{"failover", "failback", "stop", "start", "resume", "recover", "diverged"}
-	return problem.Wording{Command: func(c problem.Command) problem.Command {
-		if slices.Contains(verbs, c[1]) && (len(c) == 2 || slices.Equal(c[2:], []string{"--discard-local"})) {
+// aboutFailure gives the commands back to the text of a failure. Those that select nothing get the topic.
+func aboutFailure(words, mirror, topic string) problem.Text {
+	w := problem.Wording{Command: func(c problem.Command) problem.Command {
+		if len(c) == 2 || slices.Equal(c[2:], []string{"--discard-local"}) {
 			return c.With("--topic", topic)
 		}
 		return c
-	}}.Text(text)
+	}}
+	return w.Apply(problem.Text{Words: words, Commands: stored.Failure(words, mirror, topic)})
 }
 
-// forPerson words s for its reader, with plain causes, blanks what would steer a terminal, and wraps it.
-func forPerson(cmd *cobra.Command, s string, width int) string {
-	return fit(printableLines(wording(cmd).Text(plain.Cause(s))), width)
+// withFlags returns a sentence whose commands are complete, for a line that is no part of an answer.
+func withFlags(cmd *cobra.Command, t problem.Text) string {
+	return wording(cmd).Text(t.Words, t.Commands...)
 }
 
-// hintWriter passes all that a verb prints for a person through forPerson. Each line must come in one write.
+// forPerson words s and its commands for its reader, with plain causes, blanks what would steer a terminal, and wraps it.
+func forPerson(cmd *cobra.Command, s string, width int, commands ...problem.Command) string {
+	return fit(printableLines(wording(cmd).Text(plain.Cause(s), commands...)), width)
+}
+
+// hintWriter passes all that a verb prints for a person through forPerson, without commands. Each line must come in one write.
 type hintWriter struct {
 	to  io.Writer
 	cmd *cobra.Command
@@ -70,14 +76,14 @@ func (h hintWriter) Write(b []byte) (int, error) {
 
 func (h hintWriter) size() (width, height int) { return terminalSize(h.to) }
 
-// commandsIn lists the first few commands that a table suggests, each complete
-// and on a line of its own: nobody can copy one that is wrapped inside a cell.
-func (h hintWriter) commandsIn(rows []table.Row) string {
+// inFull lists the first few of the commands that a table names, each complete and on a line of its own: nobody can copy one that
+// is wrapped inside a cell.
+func (h hintWriter) inFull(commands suggested, rows []table.Row) string {
 	const most = 10
 	var lines []string
 	for _, cell := range slices.Concat(rows...) {
 		text, _ := cell.(string)
-		for _, c := range problem.Commands(wording(h.cmd).Text(text)) {
+		for _, c := range wording(h.cmd).Commands(commands.In(text)) {
 			if line := "  " + c.String() + "\n"; len(lines) < most && !slices.Contains(lines, line) {
 				lines = append(lines, line)
 			}

@@ -14,50 +14,69 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// A command that is glued together from text would carry a user's name to the shell unquoted.
+// A command that is written into a sentence gets no flags, and would carry a name to the shell unquoted. One that is made of a
+// sentence's words could be a client's.
 func TestSuggestedCommandsAreDataAndExist(t *testing.T) {
 	t.Parallel()
+	// These files write lines that nobody completes: the manual, and the comments of a new configuration. The warning in
+	// mirror/acls.go gets its command from stored.Warning.
+	asWritten := regexp.MustCompile(`/(cli/reference|setup/text|mirror/acls)\.go$`)
+	inSentence := regexp.MustCompile("`lockstep( [-a-z%]| ?$)")
+	logs := regexp.MustCompile(`(?i)log(ger)?\.(Info|Warn|Error)$`)
+	ownWords := regexp.MustCompile(`^(verb|tool)( \+ "[^"]*")?$`)
 	tree, checked := root(), 0
-	exists := func(at token.Position, c problem.Command) {
-		checked++
-		cmd, rest, err := tree.Find(c[1:])
-		if !assert.NoError(t, err, at) {
-			return
-		}
-		for _, word := range rest {
-			if name, ok := strings.CutPrefix(word, "--"); ok && cmd != tree {
-				assert.NotNil(t, cmd.Flag(name), "%v: %v has no flag %s", at, c, word)
-			}
-		}
-	}
-	hint := regexp.MustCompile("`lockstep [-a-z%]|`lockstep $")
+	logged := map[ast.Node]bool{}
 	eachProductNode(t, func(at token.Position, n ast.Node) {
-		if s := literal(n); s != "" && filepath.Base(filepath.Dir(at.Filename)) != "problem" {
-			found := problem.Commands(strings.ReplaceAll(s, `"`, ""))
-			assert.Len(t, found, len(hint.FindAllString(s, -1)), "%v: make a command with a variable part by problem.Hint", at)
-			for _, c := range found {
-				exists(at, c)
-			}
+		if !logged[n] && !asWritten.MatchString(at.Filename) {
+			assert.NotRegexp(t, inSentence, literal(n), "%v: pass a problem.Run to problem.Say or problem.Errorf", at)
 		}
 		call, ok := n.(*ast.CallExpr)
-		if !ok || len(call.Args) == 0 || literal(call.Args[0]) == "" {
+		if !ok || len(call.Args) == 0 {
 			return
 		}
-		if name := types.ExprString(call.Fun); name == "problem.Run" || name == "problem.Hint" {
-			c := problem.Run(literal(call.Args[0]))
+		first := call.Args[0]
+		switch name := types.ExprString(call.Fun); {
+		case logs.MatchString(name):
+			logged[first] = true
+		case strings.HasPrefix(name, "fmt."):
+			for _, arg := range call.Args {
+				assert.NotRegexp(t, `^problem\.(Run|Say)\(.*\)$`, types.ExprString(arg), "%v: package fmt drops the command", at)
+			}
+		case name == "problem.Command" || name == "problem.Commands":
+			assert.Equal(t, "nil", types.ExprString(first), "%v: make a command with problem.Run", at)
+		case name != "problem.Run" && name != "problem.Tool":
+		case literal(first) == "":
+			assert.Regexp(t, ownWords, types.ExprString(first), "%v: a command's first words must be Lockstep's own", at)
+		case name == "problem.Run":
+			c := problem.Run(literal(first))
 			for _, arg := range call.Args[1:] {
 				c = c.With(cmp.Or(literal(arg), "NAME"))
 			}
-			exists(at, c)
+			assertExists(t, tree, at, c)
+			checked++
 		}
 	})
-	require.Greater(t, checked, 100)
+	require.Greater(t, checked, 200)
+}
+
+func assertExists(t *testing.T, tree *cobra.Command, at token.Position, c problem.Command) {
+	cmd, rest, err := tree.Find(c[1:])
+	if !assert.NoError(t, err, at) {
+		return
+	}
+	for _, word := range rest {
+		name, isFlag := strings.CutPrefix(word, "--")
+		if isFlag && cmd != tree {
+			assert.NotNil(t, cmd.Flag(name), "%v: %v has no flag %s", at, c, word)
+		}
+	}
 }
 
 // literal returns the value of a string literal, and otherwise "".

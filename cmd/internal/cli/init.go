@@ -116,6 +116,7 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 			a.entry(markGood, fmt.Sprintf("Lockstep reaches %s, with %s", c.Called, plural.Of(len(c.Brokers), "broker")))
 		}
 	}
+	a.commands.Add(r.Commands...)
 	for _, note := range r.Notes {
 		a.entry(markWarning, note)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -132,13 +133,13 @@ func (l *lateRun) failure() error {
 	if len(l.troubles) == 0 {
 		for _, t := range l.sel.Topics {
 			if !l.view.Topic(t) && !slices.ContainsFunc(l.rows, func(r lateRow) bool { return r.Topic == t }) {
-				l.troubles = append(l.troubles, fmt.Errorf("the ledger has no topic %s: `lockstep describe` shows those that are mirrored", t))
+				l.troubles = append(l.troubles, problem.Errorf("the ledger has no topic %s: %s shows those that are mirrored", t, problem.Run("describe")))
 			}
 		}
 	}
 	switch n := len(l.troubles); {
 	case n == 0 && len(l.rows) == 0:
-		return errors.New("no selected partition is failed over, so none has late records: `lockstep describe` shows their states")
+		return problem.Errorf("no selected partition is failed over, so none has late records: %s shows their states", problem.Run("describe"))
 	case n > most:
 		return errors.Join(append(l.troubles[:most], fmt.Errorf("and %d more; --topic shows those of one topic", n-most))...)
 	}
@@ -273,7 +274,7 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 		a := newAnswer(cmd, "The source has no late records to read for %s.", plural.Of(len(rows), "partition"))
 		addLateRemarks(a, rows)
 		if slices.ContainsFunc(rows, func(r lateRow) bool { return r.SentAgain > 0 }) {
-			a.say("`lockstep status` counts them as late until you run %s.", d.suggest("late append").Hint())
+			a.say("%s counts them as late until you run %s.", problem.Run("status"), d.suggest("late append"))
 		}
 		return a.print()
 	}
@@ -290,8 +291,8 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 	}
 	a.table(header, trs)
 	addLateRemarks(a, rows)
-	a.say("To save them, run %s.", d.suggest("late export").With("--output", "late.jsonl").Hint())
-	a.say("To append them here, run %s.", d.suggest("late append").Hint())
+	a.say("To save them, run %s.", d.suggest("late export").With("--output", "late.jsonl"))
+	a.say("To append them here, run %s.", d.suggest("late append"))
 	return a.print()
 }
 
@@ -345,7 +346,7 @@ none. Consumers with read_uncommitted also see a transaction that was aborted.
 				return err
 			}
 			if err != nil {
-				err = fmt.Errorf("%w\n%s goes on without repeating a record", err, d.suggest("late append").Hint())
+				err = problem.Errorf("%w\n%s goes on without repeating a record", err, d.suggest("late append"))
 			}
 			if asJSON {
 				return errors.Join(err, printJSON(cmd.OutOrStdout(), map[string]any{"partitions": rows}))

@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 func ledgerCommand() *cobra.Command {
@@ -52,7 +53,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 			for _, name := range c.Names() { // one that is lost must not keep the other from being saved
 				s.cluster = name
 				if failed := t.exportLedger(cmd, strings.TrimSuffix(output, filepath.Ext(output))+"."+name+filepath.Ext(output)); failed != nil {
-					err = errors.Join(err, errors.New(s.way.Wording().Text(failed.Error())))
+					err = errors.Join(err, problem.Errorf("%s", s.way.Wording().Apply(problem.Say("%v", failed))))
 				}
 			}
 			return err
@@ -180,7 +181,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 						outcomes = append(outcomes, rescue.Outcome{Topic: p.Topic, Partition: p.Partition, Problem: "the export has no record of it"})
 					}
 				}
-				return printRescued(cmd, asJSON, outcomes, nil, "Keep their topics. `lockstep ledger rebuild` tries to bring them back from their logs.")
+				return printRescued(cmd, asJSON, outcomes, nil, problem.Say("Keep their topics. %s tries to bring them back from their logs.", problem.Run("ledger rebuild")))
 			})
 		},
 	}
@@ -224,7 +225,7 @@ func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, res
 }
 
 // printRescued adds the sentences in done if some partitions are back, and the text left if some are not.
-func printRescued(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, done []string, left string) (err error) {
+func printRescued(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, done []string, left problem.Text) (err error) {
 	var rows []table.Row
 	var problems []string
 	for _, o := range outcomes {

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -65,8 +66,8 @@ func ledgerRebuildCommand() *cobra.Command {
 			if asIs {
 				done = []string{"Their clients now get the brokers' offsets"}
 			}
-			return printRescued(cmd, asJSON, result.Outcomes, done, "Keep their topics, which may hold the only copy. Import an export if there is one. "+
-				"Otherwise --as-is serves them with the brokers' offsets, and their consumers must be set anew.")
+			return printRescued(cmd, asJSON, result.Outcomes, done, problem.Say("Keep their topics, which may hold the only copy. Import an export if there is one. "+
+				"Otherwise --as-is serves them with the brokers' offsets, and their consumers must be set anew."))
 		})
 	}
 	configFlag(cmd, &d.config)

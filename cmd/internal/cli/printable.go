@@ -37,7 +37,7 @@ func printableName(s string) string {
 	if printable(s) == s && !strings.Contains(s, "`") {
 		return s
 	}
-	return problem.Name(s, len(s))
+	return problem.Quoted(s)
 }
 
 // jsonWriter escapes the characters that JSON allows raw but that steer a terminal. The values stay the same.

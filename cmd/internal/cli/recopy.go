@@ -66,7 +66,7 @@ func (d *recopyFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 		return err
 	}
 	if len(parts) == 0 {
-		return errors.New("the selection matches no partition: `lockstep describe` shows those that are mirrored")
+		return problem.Errorf("the selection matches no partition: %s shows those that are mirrored", problem.Run("describe"))
 	}
 	parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return d.shifted && !s.Shifted(p) })
 	var topics []string
@@ -124,7 +124,11 @@ func (d *recopyFlags) print(cmd *cobra.Command, results []*detach.Recopy, ready 
 	default:
 		a = newAnswer(cmd, "Lockstep copies %s again, but not %s.", someOf(done), someOf(left))
 	}
-	if a.listAlike(markBad, obstacles); len(done) > 0 && !d.options.Check {
+	for _, r := range results {
+		a.commands.Add(r.Commands...)
+	}
+	a.listAlike(markBad, obstacles)
+	if len(done) > 0 && !d.options.Check {
 		a.say("A failover would lose records until the copy has caught up. This shows how far it is:")
 		a.command(problem.Run("status"))
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 func startCommand() *cobra.Command {
@@ -71,10 +72,11 @@ func addCut(a *answer, r *control.Result) {
 		addCuts(a, cuts)
 	}
 	if offsets > 0 {
-		a.say("Their records stay hidden until retention removes them. To save them, run `lockstep diverged export --all --output cut.jsonl`.")
+		a.say("Their records stay hidden until retention removes them. To save them, run %s.",
+			problem.Run("diverged export --all --output cut.jsonl"))
 	}
 	if untold > 0 {
-		a.entry(markWarning, "An older release did this for "+plural.Of(untold, "partition")+", and did not note whether it cut records: `lockstep diverged list` shows that")
+		a.entry(markWarning, a.commands.Sprintf("An older release did this for %s, and did not note whether it cut records: %s shows that", plural.Of(untold, "partition"), problem.Run("diverged list")))
 	}
 }
 

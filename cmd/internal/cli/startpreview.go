@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
-	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // previewStart says what a start would cut, and reports whether to carry it out. Unless this is a dry run, it asks.
@@ -42,8 +41,9 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 
 func printStartPreview(cmd *cobra.Command, p *control.Preview) error {
 	a := newAnswer(cmd, "")
+	a.commands.Add(p.Commands...)
 	for i, effect := range p.Effects {
-		if problem.Parse(effect).Ours() {
+		if p.Elsewhere != nil && i == len(p.Effects)-1 {
 			effect = "  $ " + effect // it is for the other side, so this side's flags must not be added
 		}
 		if a.say("%s", effect); i == 0 {

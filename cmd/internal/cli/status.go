@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -142,14 +143,14 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 
 // allWell returns the last line for the case that no partition needs attention. It still mentions selected topics that
 // are not mirrored.
-func allWell(topics, partitions int) string {
+func allWell(topics, partitions int) problem.Text {
 	switch {
 	case topics > 0:
-		return "The topics above are not mirrored; no partition of the others needs attention."
+		return problem.Say("The topics above are not mirrored; no partition of the others needs attention.")
 	case partitions == 1:
-		return "The partition needs no attention."
+		return problem.Say("The partition needs no attention.")
 	case partitions == 0:
-		return "No partition is mirrored: `lockstep describe` shows the topics that are left out, and `lockstep check` what topics.include matches."
+		return problem.Say("No partition is mirrored: %s shows the topics that are left out, and %s what topics.include matches.", problem.Run("describe"), problem.Run("check"))
 	}
-	return fmt.Sprintf("None of the %d partitions needs attention.", partitions)
+	return problem.Say("None of the %d partitions needs attention.", partitions)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -68,7 +69,18 @@ func passes(c switchover.Check) bool {
 // firstScreen returns the verdict, what to do, and what needs attention.
 func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	v := o.Verdict
-	a := newAnswer(cmd, "%s", v.Text)
+	a := newAnswer(cmd, "%s", problem.Text{Words: v.Text, Commands: v.Commands})
+	for _, t := range v.Troubles { // the cause of one may name the command of another
+		a.commands.Add(t.Command)
+	}
+	for _, c := range o.Switches {
+		a.commands.Add(switchover.Commands(c.Gates)...)
+	}
+	for _, d := range o.Drills {
+		if !d.Passed {
+			a.commands.Add(stored.Drill(d.Text, d.Mirror, d.Topics)...)
+		}
+	}
 	a.wide = wide || !isTerminal(cmd.OutOrStdout()) // a file has room for all that needs attention
 	brief := !wide && healthy(v)
 	a.say("%s", v.Next.Text)

@@ -37,9 +37,10 @@ func addWaves(a *answer, all []monitor.Wave) {
 		if w.Name == w.Mirror {
 			name += " (the rest)"
 		}
-		rows = append(rows, []string{printable(name), printable(cmp.Or(w.On, unknown)), waveLag(w), whoWasRefused(w.Refused), forPerson(a.cmd, printable(couldMove(w)), 0)})
+		could := printable(couldMove(w))
+		rows = append(rows, []string{printable(name), printable(cmp.Or(w.On, unknown)), waveLag(w), whoWasRefused(w.Refused), forPerson(a.cmd, could, 0, a.commands.In(could)...)})
 		for _, r := range w.Refused {
-			refused = append(refused, fmt.Sprintf("Client %s at %s was refused %s (%s) at %s.", problem.Name(r.Client, 100), r.Host, strings.ReplaceAll(r.What, "`", `\x60`), r.API, utc(r.At)))
+			refused = append(refused, fmt.Sprintf("Client %s at %s was refused %s (%s) at %s.", problem.Name(r.Client, 100), r.Host, r.What, r.API, utc(r.At)))
 		}
 	}
 	widths := make([]int, len(rows[0]))

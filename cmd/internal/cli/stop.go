@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"time"
@@ -19,7 +18,7 @@ func stopCommand() *cobra.Command {
 	v := &verb{done: "Failed over: clients can write to %s through Lockstep."}
 	v.details = func(a *answer, r *control.Result) { addLeft(a, v.sel.Selection, r) }
 	p := &stopProgress{named: map[string]bool{}}
-	v.progress = func(w io.Writer, r *control.Result) { p.print(w, v.req, r) }
+	v.progress = func(cmd *cobra.Command, r *control.Result) { p.print(cmd, v.req, r) }
 	cmd := v.command(control.Stop, "End mirroring and let clients write here",
 		`End mirroring and let clients write here. It moves no client: lockstep switch does both. Offsets and leader epochs go on where the source's ended, and the partitions
 are STOPPED afterwards.
@@ -52,7 +51,8 @@ const (
 	writersNamed = 3
 )
 
-func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result) {
+func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control.Result) {
+	w := cmd.ErrOrStderr()
 	if r.StopReport == nil { // an older release
 		return
 	}
@@ -72,7 +72,8 @@ func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result
 	}
 	if catching > 0 && !p.hinted {
 		p.hinted = true
-		fmt.Fprintf(w, "Mirroring up to the source's end first. To fail over at once instead, run %s.\n", req.Command("failover").With("--now").Hint())
+		advice := problem.Say("Mirroring up to the source's end first. To fail over at once instead, run %s.", req.Command("failover").With("--now"))
+		fmt.Fprintln(w, withFlags(cmd, advice))
 	}
 	for _, topic := range slices.Sorted(maps.Keys(r.Writers)) {
 		if !p.named[topic] && len(p.named) < writersNamed {
@@ -80,14 +81,14 @@ func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result
 			fmt.Fprintf(w, "Topic %s is still being written to on the source, %s.\n", topic, writing(r.Writers[topic]))
 		}
 	}
-	line := fmt.Sprintf("%d of %s failed over; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(r, done, catching, filling), trouble)
+	line := fmt.Sprintf("%d of %s failed over; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(cmd, r, done, catching, filling), trouble)
 	if line != p.last || time.Since(p.at) >= repeatProgress {
 		p.last, p.at = line, time.Now()
 		fmt.Fprintln(w, line)
 	}
 }
 
-func stopActivity(r *control.Result, done, catching, filling int) string {
+func stopActivity(cmd *cobra.Command, r *control.Result, done, catching, filling int) string {
 	switch {
 	case done == len(r.Partitions) && len(r.NewTopics) > 0:
 		return "setting up the source's new topics: " + someOf(r.NewTopics)
@@ -96,7 +97,7 @@ func stopActivity(r *control.Result, done, catching, filling int) string {
 	case catching == 0:
 		return "finishing"
 	case filling > 0:
-		return "waiting for the fill of " + plural.Of(filling, "partition") + ", whose time to go `lockstep status` shows"
+		return withFlags(cmd, problem.Say("waiting for the fill of %s, whose time to go %s shows", plural.Of(filling, "partition"), problem.Run("status")))
 	case r.Behind < 0:
 		return "waiting for the source's answer"
 	case r.Behind > 0:

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Whatever keeps a partition from being complete is named in the verdict.
@@ -92,7 +93,7 @@ func TestHintsAreCompleteCommands(t *testing.T) {
 		hint, want string
 	}{
 		{nil, "list", "list --config lockstep.yaml"},
-		{[]string{"-c", "it's here.yaml"}, "recover", `recover --topic t --config 'it'\''s here.yaml'`},
+		{[]string{"-c", "it's here.yaml"}, "recover --topic t", `recover --topic t --config 'it'\''s here.yaml'`},
 		{[]string{"--admin", "a:1", "--token-file", "k"}, "list", "list --admin a:1 --token-file k"},
 		{[]string{"--admin", "a:1", "-c", "x"}, "late list --all", "late list --all --config x"},
 		{[]string{"-c", "x"}, "check --config y", "check --config y"},
@@ -101,9 +102,9 @@ func TestHintsAreCompleteCommands(t *testing.T) {
 		cmd, _, err := root().Find([]string{"status"})
 		require.NoError(t, err)
 		require.NoError(t, cmd.ParseFlags(c.flags))
-		require.Equal(t, "run `lockstep "+c.want+"`", wording(cmd).Text(aboutTopic("run `lockstep "+c.hint+"`", "t")))
+		require.Equal(t, "run `lockstep "+c.want+"`", withFlags(cmd, problem.Say("run %s", problem.Run(c.hint))))
 	}
-	url, _ := answers(t, &control.Error{Kind: control.NotFound, Cause: "no", Remedy: "`lockstep list` shows them"})
+	url, _ := answers(t, control.Error{Kind: control.NotFound, Cause: "no"}.Advise("%s shows them", problem.Run("list")))
 	out, _ := runCLI(t, "stop", "--all", "--admin", url)
 	require.Contains(t, out, "`lockstep list --admin "+url+"`")
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 const unknown = "unknown"
@@ -99,8 +100,10 @@ type stopSum struct {
 	*control.StopReport
 	failed     []string // partitions
 	groups     *control.GroupReport
+	mirror     string // of the first partition
 	partitions int
 	reasons    map[string][]string // the partitions that did not catch up, by reason
+	commands   suggested           // those that the reasons name
 	missing    int64
 	txns       map[int64]bool // by producer id: a transaction may span partitions
 	// These count partitions.
@@ -110,13 +113,14 @@ type stopSum struct {
 }
 
 func sumUp(r *control.Result) stopSum {
-	s := stopSum{StopReport: cmp.Or(r.StopReport, &control.StopReport{}), groups: r.Groups, reasons: map[string][]string{}, txns: map[int64]bool{}}
+	s := stopSum{StopReport: cmp.Or(r.StopReport, &control.StopReport{}), groups: r.Groups, reasons: map[string][]string{}, txns: map[int64]bool{}, commands: suggested{}}
 	count := func(n *int, when bool) {
 		if when {
 			*n++
 		}
 	}
 	for _, o := range r.Partitions {
+		s.mirror = cmp.Or(s.mirror, o.Mirror)
 		if o.Outcome == control.OutcomeFailed {
 			s.failed = append(s.failed, nameOf(o.Partition))
 			continue
@@ -126,7 +130,8 @@ func sumUp(r *control.Result) stopSum {
 		s.missing += max(rep.Missing, 0)
 		count(&s.lacking, o.Lacks)
 		if l := o.Left; l != nil {
-			if why := aboutTopic(l.Why, o.Topic); why != "" {
+			why := s.commands.Keep(aboutFailure(l.Why, o.Mirror, o.Topic))
+			if why != "" {
 				s.reasons[why] = append(s.reasons[why], nameOf(o.Partition))
 			}
 			for _, t := range l.Open {
@@ -160,14 +165,15 @@ func earlier(sofar, t time.Time) time.Time {
 
 func (s stopSum) addDetails(a *answer, sel control.Selection) {
 	var reasons, leftOut, writers []string
+	maps.Copy(a.commands, s.commands)
 	for _, why := range slices.Sorted(maps.Keys(s.reasons)) {
 		reasons = append(reasons, fmt.Sprintf("%s could not catch up, because %s", someOf(s.reasons[why]), why))
 	}
 	if s.OlderRelease {
-		reasons = append(reasons, "A failover can't catch up with the source while an instance of an older release runs: `lockstep instances` shows them")
+		reasons = append(reasons, a.commands.Sprintf("A failover can't catch up with the source while an instance of an older release runs: %s shows them", problem.Run("instances")))
 	}
 	for _, t := range slices.Sorted(maps.Keys(s.LeftOut)) {
-		leftOut = append(leftOut, fmt.Sprintf("Topic %s was left out: %s", t, aboutTopic(s.LeftOut[t], t)))
+		leftOut = append(leftOut, a.commands.Sprintf("Topic %s was left out: %s", t, aboutFailure(s.LeftOut[t], s.mirror, t)))
 	}
 	for _, m := range slices.Sorted(maps.Keys(s.Unlisted)) {
 		if s.unasked+s.unheard == 0 { // otherwise the reason has been given
@@ -191,7 +197,7 @@ func (s stopSum) addDetails(a *answer, sel control.Selection) {
 	}
 	if s.missing > 0 || len(s.txns)+s.unasked+s.unheard+s.doubtful+len(s.Writers) > 0 {
 		sel.All = false
-		a.say("When the source answers, %s shows the records that are not here.", sel.Command("late list").Hint())
+		a.say("When the source answers, %s shows the records that are not here.", sel.Command("late list"))
 	}
 }
 

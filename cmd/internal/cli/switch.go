@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -88,7 +89,7 @@ func (v *switchVerb) spell() error {
 	case r.To != "" && (r.Back || r.SourceLost || r.DestinationLost):
 		return errors.New("--to says where the clients go: leave out --back, --source-lost and --destination-lost, and add --lost if the other cluster is gone")
 	case r.To == "" && v.lost:
-		return errors.New("say with --to which cluster is left: `lockstep status` names the clusters")
+		return problem.Errorf("say with --to which cluster is left: %s names the clusters", problem.Run("status"))
 	case r.To == epoch.SideSource.String():
 		r.To, r.Back, r.DestinationLost = "", !v.lost, v.lost
 	case r.To == epoch.SideDestination.String():
@@ -105,7 +106,7 @@ func (v *switchVerb) validate() error {
 	}
 	switch {
 	case v.req.Mirror == "" && v.req.To == "":
-		return errors.New("name the mirror with --mirror, or a cluster with --to: `lockstep status` shows them")
+		return problem.Errorf("name the mirror with --mirror, or a cluster with --to: %s shows them", problem.Run("status"))
 	case v.req.Back && v.req.SourceLost:
 		return errors.New("clients can't go back to a lost source: give either --back or --source-lost")
 	case v.req.DestinationLost && v.check:
@@ -294,12 +295,12 @@ func (a *switchAttempt) showProgress() {
 func (a *switchAttempt) show(line string) {
 	if line != a.shown {
 		a.shown = line
-		fmt.Fprintln(a.cmd.ErrOrStderr(), printable(line))
+		fmt.Fprintln(a.cmd.ErrOrStderr(), printable(withFlags(a.cmd, problem.Text{Words: line, Commands: a.report.Commands})))
 	}
 }
 
 func (a *switchAttempt) unknown(why error) error {
-	text := fmt.Sprintf("lockstep: the outcome of the switch is not known: %v. `lockstep status` at any instance tells where the clients are.", why)
-	fmt.Fprintln(a.cmd.ErrOrStderr(), printable(text))
+	text := problem.Say("lockstep: the outcome of the switch is not known: %v. %s at any instance tells where the clients are.", why, problem.Run("status"))
+	fmt.Fprintln(a.cmd.ErrOrStderr(), printable(withFlags(a.cmd, text)))
 	return &saidError{code: exitTimedOut}
 }

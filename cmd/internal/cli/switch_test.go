@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -61,7 +62,7 @@ func attemptIn(state string, outcome switchover.Outcome, why string) switchover.
 func TestSwitchCheck(t *testing.T) {
 	check := switchover.Check{Verdict: "Ready to switch: no, because it is paused.", Gates: []switchover.Gate{
 		{Name: "source", Level: switchover.OK, Text: "it\x1b\nanswers"},
-		{Name: "partitions", Level: switchover.No, Text: "it is paused", Remedy: "run `lockstep resume --all`"},
+		{Name: "partitions", Level: switchover.No, Text: "it is paused", Remedy: "run `lockstep resume --all`", Commands: problem.Commands{problem.Run("resume --all")}},
 	}}
 	r := runSwitch(t, "--check --back --discard-local", false, check)
 	require.Equal(t, exitFailed, r.code)

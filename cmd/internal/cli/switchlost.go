@@ -36,6 +36,7 @@ func (v *switchVerb) confirmLost(cmd *cobra.Command, c *admin.Client) error {
 	}
 	sittingOf(cmd.Context()).way = check.Way
 	a := newAnswer(cmd, "The source still answers. A failover leaves behind the records that are not mirrored yet, and aborts open transactions.")
+	a.commands.Add(check.Gates[i].Commands...)
 	a.say("%s", withFullStop(check.Gates[i].Remedy))
 	if err := a.print(); err != nil {
 		return err

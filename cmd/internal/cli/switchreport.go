@@ -17,6 +17,7 @@ import (
 
 // addGates adds the checks of a switch that say no or warn, and with --wide the others too.
 func addGates(a *answer, gates []switchover.Gate) {
+	a.commands.Add(switchover.Commands(gates)...)
 	for _, mark := range []string{markBad, markWarning, markGood} {
 		for _, g := range gates {
 			if markOf(g.Level) != mark || mark == markGood && !a.wide {
@@ -43,7 +44,7 @@ func markOf(l switchover.Level) string {
 }
 
 func printSwitchCheck(cmd *cobra.Command, c *switchover.Check) error {
-	a := newAnswer(cmd, "%s", c.Verdict)
+	a := newAnswer(cmd, "%s", problem.Text{Words: c.Verdict, Commands: switchover.Commands(c.Gates)})
 	addGates(a, c.Gates)
 	a.hint("the checks that have passed")
 	return a.print()
@@ -51,12 +52,12 @@ func printSwitchCheck(cmd *cobra.Command, c *switchover.Check) error {
 
 // printSwitchReport prints the report of an attempt that has ended. lost says that it was given --lost.
 func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) error {
-	a := newAnswer(cmd, "%s", switchOutcome(r))
+	a := newAnswer(cmd, "%s", problem.Text{Words: switchOutcome(r), Commands: r.Commands})
 	for _, p := range r.Refused {
-		a.list(markBad, []string{p.Cause + ": " + p.ToDo()})
+		a.list(markBad, []string{a.commands.Sprintf("%s: %s", p.Cause, p.ToDo())})
 	}
 	if r.Awaited > 0 {
-		a.list(markWarning, []string{"the destination has yet to see " + plural.Of(r.Awaited, "login") + " of the clients; `lockstep status` names any that it refuses"})
+		a.list(markWarning, []string{a.commands.Sprintf("the destination has yet to see %s of the clients; %s names any that it refuses", plural.Of(r.Awaited, "login"), problem.Run("status"))})
 	}
 	if lost && r.Outcome == switchover.Switched {
 		addFailover(a, r)
@@ -64,9 +65,9 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 		addSwitch(a, r)
 	}
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
-	named := slices.ContainsFunc(problem.Commands(r.Watch), func(c problem.Command) bool { return slices.Equal(c, back) })
+	named := len(problem.Commands{back}.In(r.Watch)) > 0
 	if r.Outcome == switchover.Switched && !r.Back && r.To == "" && !named {
-		a.say("%s says whether the clients can go back.", back.Hint())
+		a.say("%s says whether the clients can go back.", back)
 	}
 	var steps []string
 	for _, s := range r.Steps {

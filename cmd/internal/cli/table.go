@@ -19,22 +19,24 @@ const (
 )
 
 // tableText draws rows for w, and wraps the columns in wide, which count from 1. To fit a terminal, it drops the borders
-// and empty columns, and wraps the headings. If that is not enough, it draws each row as a block of lines.
-func tableText(w io.Writer, header table.Row, rows []table.Row, wide ...int) string {
+// and empty columns, and wraps the headings. If that is not enough, it draws each row as a block of lines. Below the rows it lists
+// those of the commands that they name.
+func tableText(w io.Writer, commands suggested, header table.Row, rows []table.Row, wide ...int) string {
 	rows = asText(rows, wide)
-	var commands string
+	var below string
 	if h, ok := w.(hintWriter); ok {
-		commands = h.commandsIn(rows)
+		below = h.inFull(commands, rows)
 		names := sittingOf(h.cmd.Context()).way.Wording() // the user's flags would only widen the cells
 		for _, row := range rows {
 			for _, i := range wide {
-				if i <= len(row) && names.Prose != nil {
-					row[i-1] = names.Text(fmt.Sprint(row[i-1]))
+				if i <= len(row) {
+					cell := fmt.Sprint(row[i-1])
+					row[i-1] = names.Text(cell, commands.In(cell)...)
 				}
 			}
 		}
 	}
-	return renderTable(terminalWidth(w), header, rows, wide...) + "\n" + commands
+	return renderTable(terminalWidth(w), header, rows, wide...) + "\n" + below
 }
 
 // asText makes each cell one printable line. Only the wide columns hold sentences, which may suggest commands.

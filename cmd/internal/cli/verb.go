@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // verb holds the flags and logic that all state-changing verbs share.
@@ -33,7 +33,7 @@ type verb struct {
 	// details adds to the answer's first sentence. If it is nil, --wide adds one row per partition.
 	details func(a *answer, r *control.Result)
 	// progress prints an intermediate result. If it is nil, the verb waits silently.
-	progress func(w io.Writer, r *control.Result)
+	progress func(cmd *cobra.Command, r *control.Result)
 }
 
 // progressEvery is how often a verb that shows progress asks for it.
@@ -71,7 +71,7 @@ func (v *verb) run(cmd *cobra.Command) error {
 	res, err := v.until(cmd, c, waiting)
 	if err != nil {
 		if v.req.Poll && cmd.Context().Err() != nil {
-			return fmt.Errorf("interrupted, but Lockstep goes on with it: %s waits for it again", v.req.Command(v.req.Verb.Name()).Hint())
+			return problem.Errorf("interrupted, but Lockstep goes on with it: %s waits for it again", v.req.Command(v.req.Verb.Name()))
 		}
 		return err
 	}
@@ -92,7 +92,7 @@ func (v *verb) run(cmd *cobra.Command) error {
 		return nil
 	}
 	if !v.json && !isTerminal(cmd.OutOrStdout()) { // a script may keep the answer from its user
-		fmt.Fprintln(cmd.ErrOrStderr(), "lockstep:", v.headline(res, waiting))
+		fmt.Fprintln(cmd.ErrOrStderr(), "lockstep:", withFlags(cmd, v.headline(res, waiting)))
 	}
 	return &saidError{code: code}
 }
@@ -126,7 +126,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			}
 			if shows && why != told {
 				told = why
-				fmt.Fprintln(cmd.ErrOrStderr(), "Trying again:", why)
+				fmt.Fprintln(cmd.ErrOrStderr(), "Trying again:", withFlags(cmd, problem.Text{Words: why, Commands: problem.CommandsOf(err)}))
 			}
 			if !backoff.Sleep(ctx, 500*time.Millisecond) {
 				return nil, ctx.Err()
@@ -137,7 +137,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			return &res, nil
 		}
 		if shows {
-			v.progress(cmd.ErrOrStderr(), &res)
+			v.progress(cmd, &res)
 			step = progressEvery * time.Duration(1+len(res.Partitions)/2000) // each answer describes them all
 		}
 		v.req.Poll = true
@@ -145,7 +145,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 }
 
 // headline is a verb's result in a sentence.
-func (v *verb) headline(r *control.Result, waiting bool) string {
+func (v *verb) headline(r *control.Result, waiting bool) problem.Text {
 	var all, left []string
 	for _, o := range r.Partitions {
 		if all = append(all, o.Topic); o.Outcome != control.OutcomeDone {
@@ -159,15 +159,16 @@ func (v *verb) headline(r *control.Result, waiting bool) string {
 	part := fmt.Sprintf("done for %d of %s", len(all)-len(left), plural.Of(len(all), "partition"))
 	switch {
 	case r.Failed && r.Over() && len(left) == len(all):
-		return what + " has failed for all selected partitions."
+		return problem.Say("%s has failed for all selected partitions.", what)
 	case r.Failed:
-		return fmt.Sprintf("%s is %s, but not for topic %s.", what, part, someOf(slices.Compact(left)))
+		return problem.Say("%s is %s, but not for topic %s.", what, part, someOf(slices.Compact(left)))
 	case r.Done:
-		return strings.ReplaceAll(v.done, "%s", partitionsOf(all))
+		return problem.Text{Words: strings.ReplaceAll(v.done, "%s", partitionsOf(all))}
 	case waiting:
-		return fmt.Sprintf("%s is not finished after %s: it is %s. Lockstep goes on with it, and `lockstep status` says whether it still moves. Run it again to see its result.", what, v.timeout, part)
+		return problem.Say("%s is not finished after %s: it is %s. Lockstep goes on with it, and %s says whether it still moves. Run it again to see its result.",
+			what, v.timeout, part, problem.Run("status"))
 	}
-	return fmt.Sprintf("%s has begun, and is %s. Lockstep goes on with it.", what, part)
+	return problem.Say("%s has begun, and is %s. Lockstep goes on with it.", what, part)
 }
 
 // partitionsOf counts partitions, given the topic of each in order.
@@ -180,18 +181,25 @@ func (v *verb) print(cmd *cobra.Command, r *control.Result, waiting bool) error 
 	if v.req.Verb == control.Stop && r.Over() {
 		a.say("%s", sumUp(r).verdict())
 	} else if v.req.Verb == control.Stop && waiting && !v.req.Now {
-		a.say("To fail over without catching up, run %s.", v.req.Command("failover").With("--now").Hint())
+		a.say("To fail over without catching up, run %s.", v.req.Command("failover").With("--now"))
 	}
 	var failed, late alike
 	var rows []table.Row
 	for _, o := range r.Partitions {
 		rows = append(rows, table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, o.Outcome})
-		why := cmp.Or(aboutTopic(o.Text, o.Topic), notes(o.Partition), "under way") + " (" + string(o.State) + ")"
+		if o.Outcome == control.OutcomeDone {
+			continue
+		}
+		why := aboutFailure(o.Text, o.Mirror, o.Topic)
+		if why.Words == "" {
+			why = notes(o.Partition)
+		}
+		text := cmp.Or(a.commands.Keep(why), "under way") + " (" + string(o.State) + ")"
 		switch {
 		case o.Outcome == control.OutcomeFailed:
-			failed.add(nameOf(o.Partition), why)
-		case o.Outcome != control.OutcomeDone && waiting:
-			late.add(nameOf(o.Partition), why)
+			failed.add(nameOf(o.Partition), text)
+		case waiting:
+			late.add(nameOf(o.Partition), text)
 		}
 	}
 	a.listAlike(markBad, failed)

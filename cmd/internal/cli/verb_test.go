@@ -137,9 +137,9 @@ func TestSmallThings(t *testing.T) {
 // The last line of status doesn't say that all is well where topics are not
 // mirrored, or nothing is.
 func TestStatusLastLine(t *testing.T) {
-	require.Equal(t, "None of the 3 partitions needs attention.", allWell(0, 3))
-	require.Contains(t, allWell(2, 3), "not mirrored")
-	require.Contains(t, allWell(0, 0), "No partition is mirrored")
+	require.Equal(t, "None of the 3 partitions needs attention.", allWell(0, 3).Words)
+	require.Contains(t, allWell(2, 3).Words, "not mirrored")
+	require.Contains(t, allWell(0, 0).Words, "No partition is mirrored")
 }
 
 // What a start cut, and where to find it: also when the ledger doesn't

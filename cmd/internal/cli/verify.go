@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // exitNotCompared is verify's exit code for an incomplete comparison. It equals exitUsage.
@@ -208,6 +209,7 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 	var differences []*verify.Difference
 	var different []string
 	var failures, remarks alike
+	var commands problem.Commands
 	for i := range r.Partitions {
 		p := &r.Partitions[i]
 		name := "topic " + p.Topic
@@ -218,6 +220,7 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 			differences, different = append(differences, p.Difference), append(different, name)
 		}
 		failures.add(name, p.Error)
+		commands.Add(p.Commands...)
 		notes := slices.Clone(p.Notes)
 		if p.DestinationAborted > 0 {
 			notes = append(notes, fmt.Sprintf("%d batches of transactions aborted on the destination", p.DestinationAborted))
@@ -241,6 +244,7 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 		result = "The two sides differ in " + someOf(different)
 	}
 	a := newAnswer(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.", result, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)
+	a.commands.Add(commands...)
 	a.some(len(differences), mostDifferences, func(i int) {
 		for line := range strings.SplitSeq(markBad+" "+differences[i].String(), "\n") {
 			a.say("%s", line)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"net/url"
-	"strconv"
 	"strings"
 	"time"
 
@@ -63,21 +62,21 @@ func printProposals(cmd *cobra.Command, all []switchover.Proposal) (err error) {
 		switch {
 		case err != nil:
 		case !p.Watching:
-			err = newAnswer(cmd, "The fronts of mirror %s don't note what their clients do; %s begins that.", p.Mirror, problem.Hint("waves --watch")).print()
+			err = newAnswer(cmd, "The fronts of mirror %s don't note what their clients do; %s begins that.", p.Mirror, problem.Run("waves --watch")).print()
 		case cmd.Flags().Changed("watch"):
-			err = newAnswer(cmd, "The fronts of mirror %s are watching. When every job has run once, %s proposes the waves.", p.Mirror, problem.Hint("waves")).print()
+			err = newAnswer(cmd, "The fronts of mirror %s are watching. When every job has run once, %s proposes the waves.", p.Mirror, problem.Run("waves")).print()
 		default:
-			_, err = io.WriteString(cmd.OutOrStdout(), proposalText(&p))
+			_, err = io.WriteString(verbatim(cmd.OutOrStdout()), proposalText(cmd, &p))
 		}
 	}
 	return err
 }
 
 // proposalText returns YAML that can be pasted at the end of the mirror's entry, as the guides and `lockstep init` indent that.
-func proposalText(p *switchover.Proposal) string {
+func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 	var head, body strings.Builder
 	comment := func(to *strings.Builder, indent, format string, args ...any) {
-		fmt.Fprintf(to, "%s# %s\n", indent, printable(fmt.Sprintf(format, args...)))
+		fmt.Fprintf(to, "%s# %s\n", indent, forPerson(cmd, printable(fmt.Sprintf(format, args...)), 0))
 	}
 	var moved []string
 	apps, proposed, step := 0, 0, 0
@@ -118,7 +117,7 @@ func proposalText(p *switchover.Proposal) string {
 
 func remarksOn(w *waves.Planned) (all []string) {
 	if h := w.Holder; h != nil {
-		holder := "application " + strconv.QuoteToASCII(h.Application)
+		holder := "application " + problem.Quoted(h.Application)
 		if h.Topic != "" {
 			holder = "topic " + h.Topic
 		}
@@ -126,10 +125,10 @@ func remarksOn(w *waves.Planned) (all []string) {
 	}
 	for _, a := range w.Applications {
 		for _, id := range a.Vague {
-			all = append(all, fmt.Sprintf("The clients called %+q on several hosts can't be told apart: give them ids, or select them by subjects or networks.", id))
+			all = append(all, fmt.Sprintf("The clients called %s on several hosts can't be told apart: give them ids, or select them by subjects or networks.", problem.Quoted(id)))
 		}
 		if a.Asleep {
-			all = append(all, fmt.Sprintf("No front has seen group %+q, so its client id is a guess. Leave it out if it no longer runs.", a.Groups[0]))
+			all = append(all, fmt.Sprintf("No front has seen group %s, so its client id is a guess. Leave it out if it no longer runs.", problem.Quoted(a.Groups[0])))
 		}
 	}
 	return all
@@ -139,7 +138,10 @@ func waveText(w waves.Wave) string {
 	list := func(all []string) string {
 		quoted := make([]string, len(all))
 		for i, x := range all {
-			quoted[i] = "'" + strings.ReplaceAll(x, "'", "''") + "'"
+			quoted[i] = printableName(x) // YAML reads Go's escapes between double quotes
+			if quoted[i] == x {
+				quoted[i] = "'" + strings.ReplaceAll(x, "'", "''") + "'"
+			}
 		}
 		return "[" + strings.Join(quoted, ", ") + "]"
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // OffsetsTopic is the topic in which brokers store commits.
@@ -43,7 +44,7 @@ func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (Hidden, er
 		if err == nil && resp.ErrorCode == kerr.GroupAuthorizationFailed.Code || errors.Is(err, kerr.GroupAuthorizationFailed) {
 			hidden = append(hidden, expr)
 		} else if _, answered := errors.AsType[*kerr.Error](err); err != nil && !answered {
-			return nil, fmt.Errorf("find the coordinator of group %q: %w", name, err)
+			return nil, fmt.Errorf("find the coordinator of group %s: %w", problem.Quoted(name), err)
 		}
 	}
 	return hidden, nil

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Kind is a group's protocol, as ListGroups names it.
@@ -120,7 +121,7 @@ func ofGroup(name string, err error) error {
 	if err == nil || errors.Is(err, kerr.GroupIDNotFound) {
 		return nil
 	}
-	return fmt.Errorf("group %.255q: %w", name, err)
+	return fmt.Errorf("group %s: %w", problem.Name(name, 255), err)
 }
 
 // topicsFromOffsets fills in the topics of groups that name none. A classic group

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/groupdelete"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // groupsAFetch bounds the size of one answer.
@@ -149,7 +150,7 @@ func eachGroup(ctx context.Context, cl *kgo.Client, groups Offsets, commit commi
 		}
 		all.Go(func() error {
 			if err := commit(ctx, kadm.NewClient(cl), name, plain); err != nil {
-				return fmt.Errorf("commit the offsets of group %.255q: %w", name, err)
+				return fmt.Errorf("commit the offsets of group %s: %w", problem.Name(name, 255), err)
 			}
 			return nil
 		})

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Refused reports whether brokers have turned down a topic's configs. A CreateTopicPolicy or an AlterConfigPolicy
@@ -66,5 +68,5 @@ func Explained(err error, message string) error {
 	if err == nil || message == "" {
 		return err
 	}
-	return fmt.Errorf("%w (the broker says %q)", err, message)
+	return fmt.Errorf("%w (the broker says %s)", err, problem.Quoted(message))
 }

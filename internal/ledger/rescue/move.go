@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
@@ -101,8 +102,8 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 }
 
 func unfinished(err error) error {
-	return fmt.Errorf("%w. Mirror topics are refused until `lockstep ledger move` has been run again. To give the move up, delete the topic %s, "+
-		"as long as %s has %d partitions", err, ledger.Topic, ledger.FormerTopic, ledger.Partitions)
+	return problem.Errorf("%w. Mirror topics are refused until %s has been run again. To give the move up, delete the topic %s, "+
+		"as long as %s has %d partitions", err, problem.Run("ledger move"), ledger.Topic, ledger.FormerTopic, ledger.Partitions)
 }
 
 // follow calls f while it has a view of each topic, and a writer for the new one.

@@ -2,7 +2,6 @@ package attempt
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -48,14 +47,14 @@ func (o alone) obstacle(mirror string) *switchover.Gate {
 		return nil
 	}
 	return new(switchover.Never("state", "the Lockstep in front of the source decides this mirror's switches",
-		"run the command there; if it is lost, run "+switchover.Command(mirror, "--source-lost").Hint()))
+		problem.Say("run the command there; if it is lost, run %s", switchover.Command(mirror, "--source-lost"))))
 }
 
 // lostGate objects if another Lockstep decides the switches and still answers, because its fronts would stay open.
 func (alone) lostGate(p *plan, answers bool) switchover.Gate {
 	switch {
 	case !answers:
-		return staysThere("when it is back, `lockstep late list` shows them")
+		return staysThere(problem.Say("when it is back, %s shows them", problem.Run("late list")))
 	case p.st.Leader != "" && p.st.Side == epoch.SideSource:
 		return switchover.Object("source", "the Lockstep in front of the source still answers, so both clusters would take writes", "switch back there, or end it and run this again")
 	}
@@ -78,7 +77,7 @@ func (o absent) gates(ctx context.Context, r request, p *plan) []switchover.Gate
 // returnGates adds to the gates of a way back what holds with a peer and without. Those gates may take the peer out of the plan.
 func (o alone) returnGates(ctx context.Context, p *plan, way func() []switchover.Gate) []switchover.Gate {
 	if slices.ContainsFunc(o.s.Partitions(p.m.Mirror), o.s.detached) {
-		return []switchover.Gate{switchover.Never(wayBack, "`lockstep detach` has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
+		return []switchover.Gate{switchover.Never(wayBack, "a detach has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
 	}
 	gates := way()
 	if switchover.Obstacle(gates, true) != nil {
@@ -102,7 +101,7 @@ func (s *leader) atOnceGates(ctx context.Context, r request, m *switchover.Mirro
 	}
 	gates := []switchover.Gate{{Name: wayBack, Level: switchover.OK, Text: "no mirror topic was written here"}}
 	if len(l.written) > 0 {
-		gates[0] = switchover.Warn(wayBack, "what was written to "+switchover.Some(l.written)+" here will be cut", problem.Hint("diverged export --topic", l.written[0])+" writes it out afterwards")
+		gates[0] = switchover.Warn(wayBack, "what was written to "+switchover.Some(l.written)+" here will be cut", problem.Say("%s writes it out afterwards", problem.Run("diverged export --topic", l.written[0])))
 	}
 	if len(l.own) > 0 {
 		gates = append(gates, switchover.Object("topics", "the records of topic "+switchover.Some(l.own)+" exist only here", "add --force if the front's clients don't need them"))
@@ -134,17 +133,17 @@ func (o alone) tellDecision(ctx context.Context, mirror string, st ledger.Switch
 	}
 }
 
-func (o alone) watch(a *attempt) string {
+func (o alone) watch(a *attempt) problem.Text {
 	switch {
 	case a.to.is == epoch.SideSource:
-		return "The mirror starts again by itself; " + o.s.checkTowards(a.m.Mirror, a.req.To.Other()) + " says when it has caught up."
+		return problem.Say("The mirror starts again by itself; %s says when it has caught up.", o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 	case a.m.Watch <= 0:
-		return "Nothing watches the source, because watch_after_failover is off; `lockstep late list` finds records that are still written there."
+		return problem.Say("Nothing watches the source, because watch_after_failover is off; %s finds records that are still written there.", problem.Run("late list"))
 	}
 	const day = 24 * time.Hour
 	long := a.m.Watch.String()
 	if a.m.Watch%day == 0 {
 		long = plural.Of(int64(a.m.Watch/day), "day")
 	}
-	return fmt.Sprintf("For %s, Lockstep counts the records that are still written to the source; `lockstep late list` shows them.", long)
+	return problem.Say("For %s, Lockstep counts the records that are still written to the source; %s shows them.", long, problem.Run("late list"))
 }

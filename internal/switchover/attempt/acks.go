@@ -70,7 +70,8 @@ func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Swit
 }
 
 func unanswered(silent []string) error {
-	return fmt.Errorf("instance %s did not answer: upgrade it if it runs an earlier release, or run %s if it is gone for good", switchover.Some(silent), problem.Hint("forget", silent[0]))
+	return problem.Errorf("instance %s did not answer: upgrade it if it runs an earlier release, or run %s if it is gone for good",
+		switchover.Some(silent), problem.Run("forget", silent[0]))
 }
 
 // Fronts die with their site, so a switch from a lost source goes on without those that don't answer. That gives up W6: one
@@ -135,17 +136,17 @@ func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 	case len(ids) > 0 && lost:
 		return switchover.Warn(name, "instance "+switchover.Some(ids)+" is silent, and may go on passing writes to the source", "end it, or take it out of the clients' address")
 	case len(ids) > 0:
-		return switchover.Never(name, "instance "+switchover.Some(ids)+" is silent, and may still pass writes on", "start it again, or make sure that it has ended and run "+problem.Hint("forget", ids[0]))
+		return switchover.Never(name, "instance "+switchover.Some(ids)+" is silent, and may still pass writes on", problem.Say("start it again, or make sure that it has ended and run %s", problem.Run("forget", ids[0])))
 	case lost:
 	case !ledger.AllServeMoves(s.View.Instances(), time.Now()):
-		return switchover.Never(name, "an instance runs a release that can't switch", "upgrade it; `lockstep instances` shows the releases")
+		return switchover.Never(name, "an instance runs a release that can't switch", problem.Say("upgrade it; %s shows the releases", problem.Run("instances")))
 	case holdupOf(all, s.State(mirror)) != "":
 		g := switchover.Object(name, holdupOf(all, s.State(mirror)), holdupRemedy)
 		g.Passing = true
 		return g
 	case len(builds) > 1:
 		return switchover.Warn(name, "the instances run different releases, and an older one may refuse a partition that a newer one has failed over",
-			"finish the upgrade first; `lockstep instances` shows the releases")
+			problem.Say("finish the upgrade first; %s shows the releases", problem.Run("instances")))
 	}
 	return switchover.Gate{Name: name, Level: switchover.OK, Text: fmt.Sprintf("%d of %d are alive", len(all), len(all))}
 }

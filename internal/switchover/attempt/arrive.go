@@ -2,7 +2,6 @@ package attempt
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -37,6 +36,8 @@ type arrived struct {
 	Facts    string              `json:"facts,omitempty"`
 	Writers  []switchover.Writer `json:"writers,omitempty"`
 	Warnings []string            `json:"warnings,omitempty"`
+	// Commands are those that these sentences name. A peer of an earlier release doesn't send them.
+	Commands problem.Commands `json:"commands,omitempty"`
 	// Instance has the arrival in its memory, so no other one can conclude it. A peer of an earlier release doesn't send it.
 	Instance string `json:"instance,omitempty"`
 
@@ -108,11 +109,11 @@ func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Swi
 }
 
 // unlessForced returns a cause as an error, or notes it as a warning if the switch is forced.
-func (a *arrived) unlessForced(force bool, cause string) error {
+func (a *arrived) unlessForced(force bool, cause problem.Text) error {
 	if !force {
-		return errors.New(cause + "; --force goes on without that")
+		return problem.Errorf("%s; --force goes on without that", cause)
 	}
-	a.Warnings = append(a.Warnings, cause)
+	a.Warnings = append(a.Warnings, a.Commands.Keep(cause))
 	return nil
 }
 
@@ -322,7 +323,7 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 			skips[o.Group] += o.Skips
 			continue
 		}
-		switch name := fmt.Sprintf("%q (%s)", o.Group, control.GroupStateText(o.State)); o.State {
+		switch name := fmt.Sprintf("%s (%s)", switchover.Quote(o.Group), control.GroupStateText(o.State)); o.State {
 		case control.GroupMovedHere, control.GroupGarbled, control.GroupShare: // no later attempt would do better, and the gates have named them
 			apart[name] = true
 		default:
@@ -330,23 +331,23 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 		}
 	}
 	if len(skips) > 0 {
-		a.Warnings = append(a.Warnings, skipWarning(a.m.Mirror, a.s.Way().To, skips))
+		a.Warnings = append(a.Warnings, a.Commands.Keep(skipWarning(a.m.Mirror, a.s.Way().To, skips)))
 	}
 	if len(apart) > 0 {
 		a.Warnings = append(a.Warnings, "the offsets of group "+switchover.Some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
 	}
 	switch {
 	case len(behind) > 0:
-		return a.unlessForced(a.force, "the last offsets of group "+switchover.Some(slices.Sorted(maps.Keys(behind)))+" were not carried over, as `lockstep describe --groups` shows")
+		return a.unlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows", switchover.Some(slices.Sorted(maps.Keys(behind))), problem.Run("describe --groups")))
 	case !a.st.Lost && (!a.groups.Asked || a.groups.Unlisted > 0):
-		return a.unlessForced(a.force, "the last offsets of some groups are not known")
+		return a.unlessForced(a.force, problem.Say("the last offsets of some groups are not known"))
 	}
 	return ctx.Err()
 }
 
 // skipWarning names the groups that stand ahead here, by the number of records that each would skip. cluster is this one's name, if
 // it has one. The command needs that, because at two sites it would act on the cluster that the clients have left.
-func skipWarning(mirror, cluster string, skips map[string]int64) string {
+func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
 	groups, records := slices.Sorted(maps.Keys(skips)), int64(0)
 	names := make([]string, len(groups))
 	for i, group := range groups {
@@ -356,8 +357,8 @@ func skipWarning(mirror, cluster string, skips map[string]int64) string {
 	if cluster != "" {
 		rewind = rewind.With("--cluster", cluster)
 	}
-	return fmt.Sprintf("group %s %s, because clients had committed further on this side; until its consumers have joined, %s sets it back",
-		switchover.Some(names), groupreport.WouldSkip(records), rewind.Hint())
+	return problem.Say("group %s %s, because clients had committed further on this side; until its consumers have joined, %s sets it back",
+		switchover.Some(names), groupreport.WouldSkip(records), rewind)
 }
 
 // takenOrComplete returns the partitions that will take the clients' writes.
@@ -384,7 +385,7 @@ func (a *arrival) checkConfigs(ctx context.Context) error {
 			moved = append(moved, t.parts[0])
 		}
 		for _, text := range confignote.Missed(a.s.View, moved) {
-			if err := a.unlessForced(a.force, text); err != nil {
+			if err := a.unlessForced(a.force, problem.Text{Words: text}); err != nil {
 				return err
 			}
 		}

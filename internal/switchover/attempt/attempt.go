@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
 )
@@ -86,6 +87,7 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	a.report = switchover.Report{Mirror: r.Mirror, Attempt: p.st.Attempt, State: p.st.State(), Back: p.check.Back, Way: s.Way(), By: r.By, At: time.Now().UTC(), Check: p.check}
 	if g := switchover.Obstacle(p.check.Gates, r.Force); g != nil {
 		a.report.Outcome, a.report.Why = switchover.Refused, g.Text
+		a.report.Commands = g.Commands
 		return &a.report, nil
 	}
 	if left := s.WavesLeft(r.Move); len(left) > 0 {
@@ -288,6 +290,7 @@ func (a *attempt) overdue(pause context.Context, limit time.Duration, err error)
 // giveUp tries until the ledger has a decision. That may be POINTED, if its write has landed without an answer (W8).
 func (a *attempt) giveUp(ctx context.Context, cause error) {
 	why := cause.Error()
+	a.note(func(r *switchover.Report) { r.Commands.Add(problem.CommandsOf(cause)...) })
 	if ctx.Err() != nil {
 		why = "instance " + a.s.ID + " was shut down"
 	}
@@ -329,6 +332,7 @@ func (a *attempt) sumUp(got arrived, done bool) {
 	}
 	a.note(func(r *switchover.Report) {
 		r.Writers, r.Data, r.Warnings, r.ZeroLoss, r.ZeroLossText = got.Writers, got.Data, got.Warnings, got.zeroLoss, got.zeroLossText
+		r.Commands.Add(slices.Concat(got.Commands, a.along.Commands)...)
 	})
 }
 

@@ -75,7 +75,7 @@ func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *pla
 	gates := []switchover.Gate{s.stateGate(r)}
 	if left := s.WavesLeft(r.Move); r.unnamed && len(left) > 0 {
 		cause, remedy := s.Remain(left)
-		gates[0] = switchover.Never("waves", cause, remedy+"; "+s.Towards(r.Mirror, r.To).Hint()+" moves only the clients of no wave")
+		gates[0] = switchover.Never("waves", cause, problem.Say("%s; %s moves only the clients of no wave", remedy, s.Towards(r.Mirror, r.To)))
 	}
 	switch {
 	case gates[0].Level == switchover.No:
@@ -175,20 +175,20 @@ func (s *leader) stateGate(r request) switchover.Gate {
 	other, states := s.otherSide(nil), s.States(r.Mirror)
 	here, there := s.Stored(r.Mirror, s.Cluster), s.Stored(r.Mirror, s.Cluster.Other())
 	later, ordered := states.Later()
-	lost := problem.Hint("switch --to", s.Name(r.To), "--lost")
+	lost := problem.Run("switch --to", s.Name(r.To), "--lost")
 	switch {
 	case !s.View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster), "look at `lockstep status`")
+		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster), problem.Say("look at %s", problem.Run("status")))
 	case here.Err != nil || there.Err != nil && !r.Lost:
-		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(), "run the release that wrote it; `lockstep instances` shows the releases")
+		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(), problem.Say("run the release that wrote it; %s shows the releases", problem.Run("instances")))
 	case r.Lost && (here.Leader != "" || other.claims(r.Mirror)):
 		return switchover.Gate{Name: name, Level: switchover.OK, Text: s.called(r.To) + " answers"}
 	case !ordered:
-		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed), "if "+s.Name(r.To)+" is to keep the clients, run "+lost)
+		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed), problem.Say("if %s is to keep the clients, run %s", s.Name(r.To), lost))
 	case states.Says(later) == r.To && here.Settled():
-		return switchover.Never(name, "the clients are on "+s.called(r.To)+" already", s.Towards(r.Mirror, r.To.Other()).Hint()+" moves them")
+		return switchover.Never(name, "the clients are on "+s.called(r.To)+" already", problem.Say("%s moves them", s.Towards(r.Mirror, r.To.Other())))
 	case !s.obeyed().View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()), "if that cluster is lost, run "+lost)
+		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()), problem.Say("if that cluster is lost, run %s", lost))
 	case !here.Settled() && !s.Foreign(here) || !there.Settled():
 		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)), "wait for its end, which its --max-pause bounds")
 	}
@@ -201,7 +201,7 @@ func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
 	}
 	g := switchover.Object("front", "no listener is a front of this mirror, so no client would move", "add a listener with `switch: "+r.Mirror+"`, and give clients its address")
 	if s.Front(r.Mirror) != nil {
-		g = switchover.Object("front", "this instance's front is not registered in the ledger yet", "wait a few seconds; if that lasts, look at `lockstep status`")
+		g = switchover.Object("front", "this instance's front is not registered in the ledger yet", problem.Say("wait a few seconds; if that lasts, look at %s", problem.Run("status")))
 		g.Passing = true
 	}
 	if r.Lost || st.Side == epoch.SideDestination {
@@ -211,13 +211,13 @@ func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
 }
 
 // staysThere is the gate of a failover from a source that is silent. remedy says how to get its last records.
-func staysThere(remedy string) switchover.Gate {
+func staysThere(remedy problem.Text) switchover.Gate {
 	return switchover.Warn("source", "records that are not mirrored yet stay on the source", remedy)
 }
 
 // stillAnswers only warns, because a single broker may answer for a cluster that is useless. moves says that clients would leave it.
 func stillAnswers(mirror string, moves bool) switchover.Gate {
-	g := switchover.Warn("source", "the source still answers", switchover.Command(mirror).Hint()+" switches without a loss")
+	g := switchover.Warn("source", "the source still answers", problem.Say("%s switches without a loss", switchover.Command(mirror)))
 	g.Answers = moves
 	return g
 }

@@ -3,7 +3,6 @@ package attempt
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -102,7 +101,7 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 		case f.Kind == proof.Differs:
 			return a.differs(a.found.Of(f.Kind)[0], c)
 		case f.Kind.Blocks() && !a.force:
-			return fmt.Errorf("%s: %s, or leave those records behind with --force", f.Cause, f.Before)
+			return problem.Errorf("%s: %s, or leave those records behind with --force", f.Cause, problem.Text{Words: f.Before, Commands: f.Commands})
 		}
 	}
 	return nil
@@ -126,15 +125,15 @@ func (a *arrival) noteMoving(c comparison) {
 // differs explains why a copy ends elsewhere than its original.
 func (a *arrival) differs(k partkey.Key, c comparison) error {
 	of := a.moving[k.Topic]
-	p, why := a.newest(of[slices.IndexFunc(of, func(p *ledger.Partition) bool { return keyOf(p) == k })]), problem.Hint("describe --topic", k.Topic)+" shows its state"
+	p, why := a.newest(of[slices.IndexFunc(of, func(p *ledger.Partition) bool { return keyOf(p) == k })]), problem.Say("%s shows its state", problem.Run("describe --topic", k.Topic))
 	if was := a.atFence(k); was == nil || was.Epoch != c.all.Topics[k.Topic].Partitions[k.Partition].LeaderEpoch {
-		why = "it is new, or its leader has changed"
+		why = problem.Say("it is new, or its leader has changed")
 	}
-	if p.Stopped() {
-		why = cmp.Or(p.Record.Left.Why, why)
+	if p.Stopped() && p.Record.Left.Why != "" {
+		why = problem.Text{Words: p.Record.Left.Why}
 	}
 	end, _ := c.end(k)
-	return fmt.Errorf("%v ends at offset %d, but was mirrored up to %d: %s", k, end, p.Position(), why)
+	return problem.Errorf("%v ends at offset %d, but was mirrored up to %d: %s", k, end, p.Position(), why)
 }
 
 // newest returns a partition as this attempt's stop has left it, or else as it was.

@@ -32,7 +32,7 @@ func (a *arrival) told(failed error) arrived {
 			parts = append(parts, a.newest(p))
 		}
 	}
-	got.Warnings = append(warnings(a.found), a.Warnings...)
+	got.Warnings = append(warnings(a.found, &got.Commands), a.Warnings...)
 	stop, assurance, rest := plural.Of(len(parts), "partition")+" failed over", "", a.rest(parts)
 	switch {
 	case len(a.m.Waves.Waves()) > 0 && len(parts)+len(a.without) == 0:
@@ -51,9 +51,11 @@ func (a *arrival) told(failed error) arrived {
 	return got
 }
 
-func warnings(r proof.Result) (all []string) {
+// warnings adds their commands to commands.
+func warnings(r proof.Result, commands *problem.Commands) (all []string) {
 	for _, f := range r.Findings() {
 		all = append(all, f.Warning())
+		commands.Add(f.Commands...)
 	}
 	return all
 }
@@ -66,7 +68,7 @@ func (a *arrival) describeLoss() {
 	} else {
 		a.Data = plural.Of(len(parts), "partition") + " failed over. " + a.loss(parts)
 		if n := len(a.commands) - len(parts); n > 0 {
-			a.Warnings = append(a.Warnings, plural.Of(n, "partition")+" could not fail over or had mirrored nothing; `lockstep describe` shows which")
+			a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s could not fail over or had mirrored nothing; %s shows which", plural.Of(n, "partition"), problem.Run("describe")))
 		}
 	}
 	a.Data += a.uncopied(parts) + a.rest(parts)
@@ -75,7 +77,7 @@ func (a *arrival) describeLoss() {
 	for name, again := range a.s.orphans(a.m.Mirror) {
 		kept.Topics = append(kept.Topics, proof.Topic{Name: name, Gone: !again, Replaced: again, Foretold: again})
 	}
-	a.Warnings = slices.Concat(a.Warnings, warnings(proof.Judge(kept)))
+	a.Warnings = slices.Concat(a.Warnings, warnings(proof.Judge(kept), &a.Commands))
 }
 
 // rest returns the sentences about groups and transactions, each behind a space.
@@ -105,17 +107,19 @@ func (s *leader) heldUp(mirror string, k partkey.Key, what string) error {
 		if amount := progress.Backlog.Amount(); amount != "" {
 			what += " (the mirror lacks " + amount + ")"
 		}
-		if what += ", because " + strings.TrimSuffix(t.Cause, "."); t.ToDo() != "" {
-			what += "; " + t.ToDo()
+		what += ", because " + strings.TrimSuffix(t.Cause, ".")
+		toDo := t.ToDo()
+		if toDo.Words != "" {
+			what += "; "
 		}
-		return fmt.Errorf("%s %s", behind, what)
+		return problem.Errorf("%s %s%s", behind, what, toDo)
 	}
 	if p := s.View.Partition(k.Topic, k.Partition); p != nil && p.Record != nil {
 		if what += ", and stands in " + string(p.Record.State); p.Record.Error != "" {
 			what += " (" + p.Record.Error + ")"
 		}
 	}
-	return fmt.Errorf("%v %s; %s shows its state", k, what, problem.Hint("describe --topic", k.Topic))
+	return problem.Errorf("%v %s; %s shows its state", k, what, problem.Run("describe --topic", k.Topic))
 }
 
 // backlogBefore returns what the check said about a backlog that an attempt has failed to copy, if the error can't say it:

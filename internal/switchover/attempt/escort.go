@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
@@ -114,7 +115,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 		err = cmp.Or(commit(), err)
 	}
 	if err != nil {
-		return got, got.unlessForced(a.req.Force, fmt.Sprintf("the groups' offsets in other mirrors' topics were not carried over, so consumers would read again: %v", err))
+		return got, got.unlessForced(a.req.Force, problem.Say("the groups' offsets in other mirrors' topics were not carried over, so consumers would read again: %v", err))
 	}
 	return got, nil
 }

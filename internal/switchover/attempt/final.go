@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
@@ -133,7 +134,7 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 			return !first, nil
 		}
 		if !backoff.Sleep(ctx, switchover.QuickPause) {
-			return true, fmt.Errorf("the transaction of %q has ended, but its markers are not written", awaited.Sorted()[0].TxnID)
+			return true, fmt.Errorf("the transaction of %s has ended, but its markers are not written", problem.Quoted(awaited.Sorted()[0].TxnID))
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -35,14 +36,17 @@ type order struct {
 }
 
 type answer struct {
-	Cluster string            `json:"cluster,omitempty"` // the id of the peer's destination
-	State   epoch.Switch      `json:"state"`
-	Gates   []switchover.Gate `json:"gates,omitempty"`
-	Arrived arrived           `json:"arrived"`
-	Steps   []switchover.Step `json:"steps,omitempty"`
-	Watched *watched          `json:"watched,omitempty"`
-	Error   string            `json:"error,omitempty"`
+	Cluster  string            `json:"cluster,omitempty"` // the id of the peer's destination
+	State    epoch.Switch      `json:"state"`
+	Gates    []switchover.Gate `json:"gates,omitempty"`
+	Arrived  arrived           `json:"arrived"`
+	Steps    []switchover.Step `json:"steps,omitempty"`
+	Watched  *watched          `json:"watched,omitempty"`
+	Error    string            `json:"error,omitempty"`
+	Commands problem.Commands  `json:"commands,omitempty"` // those that Error names
 }
+
+func (a *answer) failure() problem.Text { return problem.Text{Words: a.Error, Commands: a.Commands} }
 
 // follow takes an order.
 func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
@@ -60,7 +64,7 @@ func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
 		err = s.obey(ctx, m, o, &a)
 	}
 	if err != nil {
-		a.Error = err.Error()
+		a.Error = a.Commands.Sprintf("%v", err)
 	}
 	a.State = s.State(o.Mirror).Switch
 	return a, nil

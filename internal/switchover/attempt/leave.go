@@ -93,7 +93,7 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 			return fmt.Errorf("topic %s has been written here meanwhile", switchover.Some(l.written))
 		}
 		if len(l.own) > 0 { // the gates can't have seen those that were written since
-			if err := got.unlessForced(a.req.Force, "the records of topic "+switchover.Some(l.own)+" exist only here"); err != nil {
+			if err := got.unlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.Some(l.own))); err != nil {
 				return err
 			}
 		}
@@ -108,7 +108,7 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 	}
 	got.Topics, got.Data = l.written, "No mirror topic was written here, so the source lacks nothing of them."
 	if len(l.written) > 0 {
-		got.Data = fmt.Sprintf("What was written to %s here is cut; %s shows it.", switchover.Some(l.written), problem.Hint("diverged list --topic", l.written[0]))
+		got.Data = got.Commands.Sprintf("What was written to %s here is cut; %s shows it.", switchover.Some(l.written), problem.Run("diverged list --topic", l.written[0]))
 		got.Warnings = append(got.Warnings, "restart the consumers of these topics: their positions may lie in records that the source never had")
 	}
 	got.Facts = got.Data
@@ -127,7 +127,7 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 			err = a.s.noteCopies(ctx, carried)
 		}
 		if err != nil {
-			return got.unlessForced(a.req.Force, fmt.Sprintf("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(stay, err)))
+			return got.unlessForced(a.req.Force, problem.Say("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(stay, err)))
 		}
 		return nil
 	})

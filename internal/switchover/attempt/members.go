@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
@@ -152,7 +153,7 @@ func (a *attempt) lookAtMembers(ctx context.Context) (*seating.Look, error) {
 	defer cancel()
 	look, err := a.seats.Look(ctx)
 	if err != nil {
-		return nil, a.members.unlessForced(a.req.Force, fmt.Sprintf("%s: %v", membersUnknown, err))
+		return nil, a.members.unlessForced(a.req.Force, problem.Say("%s: %v", membersUnknown, err))
 	}
 	return look, nil
 }

@@ -2,7 +2,6 @@ package attempt
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -14,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/returnnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
@@ -37,7 +37,7 @@ func (o otherHalf) ask(ctx context.Context, m *switchover.Mirror, asked order) (
 	}
 	a, err := o.other.follow(ctx, asked)
 	if err == nil && a.Error != "" {
-		err = fmt.Errorf("cluster %s: %s", o.s.Names[c], a.Error)
+		err = problem.Errorf("cluster %s: %s", o.s.Names[c], a.failure())
 	}
 	return a, err
 }
@@ -50,7 +50,7 @@ func (o otherHalf) claims(mirror string) bool { return o.s.Born(mirror, o.s.Clus
 
 func (o otherHalf) obstacle(mirror string) *switchover.Gate {
 	if !o.s.States(mirror).Agreed(o.other.Cluster) {
-		g := switchover.Never("state", string(sites.Undecided), "look at `lockstep status`, then run it again")
+		g := switchover.Never("state", string(sites.Undecided), problem.Say("look at %s, then run it again", problem.Run("status")))
 		g.Passing = true // any instance copies the decision
 		return &g
 	}
@@ -72,9 +72,9 @@ func (o otherHalf) gates(ctx context.Context, _ request, p *plan) []switchover.G
 func (o otherHalf) lostGate(p *plan, answers bool) switchover.Gate {
 	switch {
 	case !answers:
-		return staysThere("when it is back, `lockstep failback --all` cuts them, and `lockstep diverged export --all` saves them")
+		return staysThere(problem.Say("when it is back, %s cuts them, and %s saves them", problem.Run("failback --all"), problem.Run("diverged export --all")))
 	case o.s.fronts.Sites().Disputed:
-		return switchover.Warn("source", "records that only the source has stay there", "`lockstep failback --all` then cuts them, and `lockstep diverged export --all` saves them")
+		return switchover.Warn("source", "records that only the source has stay there", problem.Say("%s then cuts them, and %s saves them", problem.Run("failback --all"), problem.Run("diverged export --all")))
 	}
 	return stillAnswers(p.m.Mirror, o.s.jointClaim(p.m).moves)
 }
@@ -227,16 +227,16 @@ func (a *attempt) noteStaying(ctx context.Context) {
 	}
 }
 
-func (o otherHalf) watch(a *attempt) string {
+func (o otherHalf) watch(a *attempt) problem.Text {
 	switch {
 	case !a.req.Lost:
-		return "The source follows the destination now; " + o.s.checkTowards(a.m.Mirror, a.req.To.Other()) + " says when it has caught up."
+		return problem.Say("The source follows the destination now; %s says when it has caught up.", o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 	case a.staying != nil:
-		return "They were there already, so nobody has moved. With zero_loss, this has lifted the hold until the source has caught up. " +
-			"`lockstep lift` does only that, and can last through maintenance."
+		return problem.Say("They were there already, so nobody has moved. With zero_loss, this has lifted the hold until the source has caught up. %s does only that, and can last through maintenance.",
+			problem.Run("lift"))
 	case a.fenced.IsZero():
-		return "When the source is back, `lockstep status` says how it follows again."
+		return problem.Say("When the source is back, %s says how it follows again.", problem.Run("status"))
 	}
-	return "When the source is back, `lockstep failback --all` lets it follow again. That cuts the records that only it has, and " +
-		"`lockstep diverged export --all --output cut.jsonl` then saves them."
+	return problem.Say("When the source is back, %s lets it follow again. That cuts the records that only it has, and %s then saves them.",
+		problem.Run("failback --all"), problem.Run("diverged export --all --output cut.jsonl"))
 }

@@ -39,24 +39,25 @@ func (o *peer) ask(ctx context.Context, m *switchover.Mirror, asked order) (a an
 	}
 	there := problem.Wording{Command: func(c problem.Command) problem.Command { return c.With("--admin", o.Address) }}
 	for i, w := range a.Arrived.Warnings { // the operator talks to this Lockstep
-		a.Arrived.Warnings[i] = there.Text(w)
+		a.Arrived.Warnings[i] = there.Text(w, a.Arrived.Commands...)
 	}
+	a.Arrived.Commands.Add(there.Commands(a.Arrived.Commands)...)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return a, fmt.Errorf("the Lockstep at %s did not finish in time: look at `lockstep status` there", o.Address)
+		return a, problem.Errorf("the Lockstep at %s did not finish in time: look at %s there", o.Address, problem.Run("status"))
 	case errors.Is(err, admin.ErrUnreachable):
 		return a, fmt.Errorf("no Lockstep answers at %s (source_admin)", o.Address)
 	case err != nil:
 		return a, fmt.Errorf("the Lockstep at %s: %w", o.Address, err)
 	case a.Error != "":
-		return a, fmt.Errorf("the Lockstep at %s: %s", o.Address, a.Error)
+		return a, problem.Errorf("the Lockstep at %s: %s", o.Address, a.failure())
 	}
 	return a, nil
 }
 
 func (o *peer) lostGate(p *plan, answers bool) switchover.Gate {
 	if !answers { // the source is read through the peer, which cuts the records when it follows again
-		return staysThere("when the Lockstep in front of it mirrors back, run `lockstep diverged list` there")
+		return staysThere(problem.Say("when the Lockstep in front of it mirrors back, run %s there", problem.Run("diverged list")))
 	}
 	return o.alone.lostGate(p, answers)
 }
@@ -91,7 +92,8 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 		p.other = absent{o.alone}
 		return s.atOnceGates(ctx, r, p.m)
 	case apart:
-		return no("both clusters take writes, because the source was switched with --source-lost", "give up the writes here with "+s.Towards(r.Mirror, r.To).With("--discard-local").Hint())
+		remedy := problem.Say("give up the writes here with %s", s.Towards(r.Mirror, r.To).With("--discard-local"))
+		return []switchover.Gate{switchover.Never(wayBack, "both clusters take writes, because the source was switched with --source-lost", remedy)}
 	case !follows:
 		return no("the Lockstep at "+o.Address+" is "+a.State.State()+" by a switch of its own", "run the command there")
 	case r.DiscardLocal:
@@ -112,12 +114,12 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 	return append([]switchover.Gate{{Name: wayBack, Level: switchover.OK, Text: text}}, a.Gates...)
 }
 
-func (o *peer) watch(a *attempt) string {
+func (o *peer) watch(a *attempt) problem.Text {
 	switch {
 	case a.to.is == epoch.SideSource:
 		return o.alone.watch(a)
 	case a.req.Lost:
-		return "When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has."
+		return problem.Say("When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has.")
 	}
-	return "The Lockstep in front of the source refuses writes and mirrors back; " + o.s.checkTowards(a.m.Mirror, a.req.To.Other()) + " says when it has caught up."
+	return problem.Say("The Lockstep in front of the source refuses writes and mirrors back; %s says when it has caught up.", o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 }

@@ -177,8 +177,8 @@ func (a *arrival) conclude(ctx context.Context) {
 	}
 	if looking.Wait(); len(due) > 0 {
 		a.opened = 0
-		a.Warnings = append(a.Warnings, fmt.Sprintf("%s take no writes yet, such as %v: %s shows why",
-			plural.Of(len(due), "partition"), keyOf(due[0]), problem.Hint("describe --topic", due[0].Topic)))
+		a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s take no writes yet, such as %v: %s shows why",
+			plural.Of(len(due), "partition"), keyOf(due[0]), problem.Run("describe --topic", due[0].Topic)))
 	}
 	parts := slices.Concat(a.complete, quiet)
 	var short []string
@@ -188,8 +188,7 @@ func (a *arrival) conclude(ctx context.Context) {
 		}
 	}
 	if slices.Sort(short); len(short) > 0 {
-		a.Warnings = append(a.Warnings, "the destination has lost records of partition "+switchover.Some(short)+
-			" just after the switch: `lockstep describe` shows where each ends")
+		a.Warnings = append(a.Warnings, a.Commands.Sprintf("the destination has lost records of partition %s just after the switch: %s shows where each ends", switchover.Some(short), problem.Run("describe")))
 	}
 	a.Warnings = append(a.Warnings, confignote.Await(ctx, a.s.View, parts)...)
 	if a.concluded = true; a.st.Lost {

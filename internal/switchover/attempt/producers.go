@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
@@ -118,7 +119,7 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 		l.Recollect(takings[id], h.ending.At)
 		p := l.Arrive(holder(here, id))
 		if err != nil {
-			h.warnings = append(h.warnings, fmt.Sprintf("the producer of transactional id %q gets an error: %v", id, err))
+			h.warnings = append(h.warnings, fmt.Sprintf("the producer of transactional id %s gets an error: %v", problem.Quoted(id), err))
 		}
 		if unknown != nil || err != nil {
 			p.Broken, p.Next = true, nil

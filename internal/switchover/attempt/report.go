@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
@@ -25,7 +26,8 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	case st.Err != nil:
 		return nil, switchover.Unavailable(st.Err)
 	case st.Seq == 0:
-		return nil, &control.Error{Kind: control.NotFound, Cause: fmt.Sprintf("mirror %q has never been switched", mirror), Remedy: "run " + switchover.Command(mirror, "--check").Hint()}
+		return nil, control.Error{Kind: control.NotFound, Cause: fmt.Sprintf("mirror %q has never been switched", mirror)}.Advise(
+			"run %s", switchover.Command(mirror, "--check"))
 	}
 	s.mu.Lock()
 	a := s.driven[mirror]
@@ -50,6 +52,9 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	if m := s.Mirrors()[mirror]; r.Outcome == switchover.Switched && !r.Back && m != nil && m.Arrival != nil {
 		r.Refused, r.Awaited = m.Arrival(r.At)
 	}
+	for _, p := range r.Refused {
+		r.Commands.Add(p.Named...)
+	}
 	return &r, nil
 }
 
@@ -65,9 +70,14 @@ func (s *leader) opening(mirror string, st ledger.Switch) bool {
 	})
 }
 
-// lastReport returns the stored report, or an empty one.
+// lastReport returns the stored report, or an empty one. It has only the commands of [otherSide.watch].
 func (s *leader) lastReport(mirror string) switchover.Report {
 	r, _ := reportNote.Value(s.View, mirror) // the switch's state tells the outcome without it
+	fitting := problem.Commands{
+		s.checkTowards(mirror, sites.First), s.checkTowards(mirror, sites.Second), problem.Run("status"), problem.Run("late list"),
+		problem.Run("lift"), problem.Run("failback --all"), problem.Run("diverged export --all --output cut.jsonl"),
+	}
+	r.Commands = fitting.In(r.Watch) // that sentence has no name that a client has chosen
 	return r
 }
 
@@ -109,7 +119,7 @@ func (a *attempt) finish(ctx context.Context) {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
 	}
 	if r.Outcome == switchover.Switched {
-		r.Watch, r.Aborted = a.other.watch(a), a.handover.aborted
+		r.Watch, r.Aborted = r.Commands.Keep(a.other.watch(a)), a.handover.aborted
 		defer a.forgetAdoptions(ctx)
 	} else {
 		r.Data, r.ZeroLoss = "", nil
@@ -117,7 +127,7 @@ func (a *attempt) finish(ctx context.Context) {
 	a.note(func(own *switchover.Report) { *own = a.withWaves(r) })
 	a.s.Logger.Info("the switch has ended", "mirror", r.Mirror, "attempt", r.Attempt, "outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
 	r.Check, r.Way = nil, sites.Way{} // earlier releases refuse what they don't know
-	r.Silent, r.ZeroLoss = nil, nil
+	r.Silent, r.ZeroLoss, r.Commands = nil, nil, nil
 	if err := a.s.Writer.PutNotes(ctx, reportNote.New(r.Mirror, r)); err != nil {
 		a.s.Logger.Warn("other instances can't show the switch's report", "mirror", r.Mirror, "err", err)
 	}
@@ -142,6 +152,6 @@ func (s *leader) clients(ctx context.Context, mirror string, st ledger.Switch) *
 }
 
 // checkTowards suggests the check of a switch.
-func (s *leader) checkTowards(mirror string, to sites.Cluster) string {
-	return slices.Insert(s.Towards(mirror, to), 2, "--check").Hint()
+func (s *leader) checkTowards(mirror string, to sites.Cluster) problem.Command {
+	return slices.Insert(s.Towards(mirror, to), 2, "--check")
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -20,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
@@ -72,7 +72,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 		// One that has only offsets so far may go on to any topic.
 		topics := slices.DeleteFunc(t.Topics.Topics(), func(topic string) bool { return topic == offsetsTopic })
 		if t.State == ongoing && (len(topics) == 0 && !a.bystanders[t.TxnID] || slices.ContainsFunc(topics, func(topic string) bool { return wanted(topic, false) })) {
-			names = append(names, "transaction "+strconv.Quote(t.TxnID))
+			names = append(names, "transaction "+problem.Quoted(t.TxnID))
 			t.Topics.Each(func(topic string, partition int32) { named[partkey.Of(topic, partition)] = true })
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -31,7 +32,7 @@ func (a *attempt) loseWaves(ctx context.Context) {
 			r.Mirror, r.along = name, true
 			var err error
 			if a.waves[i], err = a.s.begin(ctx, r); err != nil {
-				a.waves[i] = &switchover.Report{Mirror: name, Outcome: switchover.Refused, Why: err.Error()}
+				a.waves[i] = &switchover.Report{Mirror: name, Outcome: switchover.Refused, Why: err.Error(), Commands: problem.CommandsOf(err)}
 			}
 		})
 	}
@@ -51,6 +52,7 @@ func (a *attempt) awaitWaves(ctx context.Context) {
 // withWaves adds them to the attempt's own report. If one has failed, the report is about that.
 func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 	for _, w := range a.waves {
+		r.Commands.Add(w.Commands...)
 		if w.Outcome != switchover.Switched {
 			r.Mirror, r.Outcome, r.Why = w.Mirror, switchover.GivenUp, "not every wave has failed over, so run the command again: "+w.Why
 			continue

@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -46,7 +47,7 @@ type otherSide interface {
 	// raise returns the least that the decision must add to the leader epochs (W11).
 	raise(context.Context, *attempt) int32
 	// watch says in a report what happens to the cluster that the clients have left.
-	watch(*attempt) string
+	watch(*attempt) problem.Text
 }
 
 // own is the part of the leader's cluster.
@@ -119,8 +120,8 @@ func (ordered) conclude(ctx context.Context, a *attempt) {
 	})
 	if got.Data == "" {
 		if got = a.there; got.Instance != "" {
-			got.Warnings = append(got.Warnings, "it is not known whether every copy is whole, because instance "+got.Instance+
-				" did not compare the clusters after the decision: `lockstep status` names records that have stayed behind")
+			got.Warnings = append(got.Warnings, got.Commands.Sprintf("it is not known whether every copy is whole, because instance %s did not compare the clusters after the decision: %s names records that have stayed behind",
+				got.Instance, problem.Run("status")))
 		}
 	}
 	a.sumUp(got, true)

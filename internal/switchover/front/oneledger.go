@@ -94,10 +94,9 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchove
 	}
 	for opened := false; !opened; opened = s.IsOpen(r.Mirror) {
 		if !backoff.Sleep(ctx, switchover.QuickPause) || s.second.View.Ready() {
-			return nil, &control.Error{
+			return nil, control.Error{
 				Kind: control.Refused, Cause: "this instance has read the ledger, so it knows where the clients are",
-				Remedy: "look at `lockstep status`; if a switch was under way, see docs/how-to/switch.md, \"The front stays shut\"",
-			}
+			}.Advise("look at %s; if a switch was under way, see docs/how-to/switch.md, \"The front stays shut\"", problem.Run("status"))
 		}
 		s.vouch(r.Mirror, 0)
 	}

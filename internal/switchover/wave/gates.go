@@ -163,7 +163,8 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 func (s *Service) conflicts(r switchover.Move, all []waves.Conflict, blocks bool) (found []problem.Problem) {
 	all = slices.CompactFunc(all, func(a, b waves.Conflict) bool { return a.ID == b.ID })
 	for _, c := range all[:min(len(all), conflictsNamed)] {
-		p := problem.Problem{Blocks: blocks, Cause: s.describeConflict(c), Remedy: s.mend(r, c)}
+		p := problem.Problem{Blocks: blocks, Cause: s.describeConflict(c)}
+		p.Advise("%s", s.mend(r, c))
 		if !blocks {
 			p.Cause += fmt.Sprintf(", last seen %s ago", plural.Of(int64(time.Since(c.Last)/(24*time.Hour)), "day"))
 		}
@@ -200,7 +201,7 @@ func (s *Service) describeConflict(c waves.Conflict) string {
 	return fmt.Sprintf("transactional id %s would be split between %s and %s of %s", switchover.Quote(c.Name), who, clientName(c.With), other)
 }
 
-func (s *Service) mend(r switchover.Move, c waves.Conflict) string {
+func (s *Service) mend(r switchover.Move, c waves.Conflict) problem.Text {
 	join := "give that client the address of the front of " + c.Other
 	switch sel := s.Selection(c.Other); {
 	case sel == nil || sel.Mirror() != c.Front:
@@ -213,11 +214,11 @@ func (s *Service) mend(r switchover.Move, c waves.Conflict) string {
 	}
 	switch {
 	case !c.Kind.Reading():
-		return join
+		return problem.Text{Words: join}
 	case r.To == sites.First:
-		return "go back in reverse order, first with " + s.Towards(c.Other, sites.First).Hint()
+		return problem.Say("go back in reverse order, first with %s", s.Towards(c.Other, sites.First))
 	}
-	return "move the readers first with " + s.Towards(c.Mirror, sites.Second).Hint() + ", or " + join
+	return problem.Say("move the readers first with %s, or %s", s.Towards(c.Mirror, sites.Second), join)
 }
 
 // unreadyInputs finds the topics of other mirrors that the clients would find out of date. coming says that each ends by itself, as
@@ -237,13 +238,14 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 		})
 	}
 	if slices.Sort(stuck); len(stuck) > 0 {
-		found = append(found, problem.Problem{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now", Remedy: "ask `lockstep describe` why"})
+		p := problem.Problem{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now"}
+		p.Advise("ask %s why", problem.Run("describe"))
+		found = append(found, p)
 	}
 	for _, topic := range replaced[:min(len(replaced), conflictsNamed)] {
-		found = append(found, problem.Problem{
-			Blocks: true, Cause: "topic " + topic + " was deleted and created again, and the clients would get the copy of the old one",
-			Remedy: problem.Hint("delete --mirror", e.Topics[topic], "--topic", topic) + " mirrors the new one instead",
-		})
+		p := problem.Problem{Blocks: true, Cause: "topic " + topic + " was deleted and created again, and the clients would get the copy of the old one"}
+		p.Advise("%s mirrors the new one instead", problem.Run("delete --mirror", e.Topics[topic], "--topic", topic))
+		found = append(found, p)
 	}
 	return found, coming
 }
@@ -273,6 +275,6 @@ func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []strin
 }
 
 // Remain says that some waves are left, and how to move them.
-func (s *Service) Remain(waves []string) (cause, remedy string) {
-	return "the clients of wave " + strings.Join(waves, ", ") + " are still on the source", "switch each of them, beginning with " + s.Towards(waves[0], sites.Second).Hint()
+func (s *Service) Remain(waves []string) (cause string, remedy problem.Text) {
+	return "the clients of wave " + strings.Join(waves, ", ") + " are still on the source", problem.Say("switch each of them, beginning with %s", s.Towards(waves[0], sites.Second))
 }

@@ -3,7 +3,6 @@ package journal
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -14,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -109,7 +109,7 @@ func (f *follower) find(ctx context.Context) (*leader, error) {
 		err = errors.Join(err, create(ctx, f.cl, f.j.o.Replicas, len(p.Brokers)))
 	}
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
-		err = fmt.Errorf("`lockstep check` names the rights that Lockstep's user lacks: %w", err)
+		err = problem.Errorf("%s names the rights that Lockstep's user lacks: %w", problem.Run("check"), err)
 	}
 	return &leader{broker: broker, target: target}, err
 }

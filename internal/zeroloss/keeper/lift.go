@@ -80,7 +80,8 @@ func Lift(ctx context.Context, keepers []*Keeper, r LiftRequest) (*LiftReport, e
 	case r.End && r.ForMillis > 0:
 		return nil, &control.Error{Kind: control.BadRequest, Cause: "--end takes back what --for asks for", Remedy: "give only one of them"}
 	case !slices.ContainsFunc(keepers, (*Keeper).Active):
-		return nil, &control.Error{Kind: control.Refused, Cause: "there is no hold, because the mirror has no zero_loss", Remedy: "`lockstep status` says why clients wait"}
+		return nil, control.Error{Kind: control.Refused, Cause: "there is no hold, because the mirror has no zero_loss"}.Advise(
+			"%s says why clients wait", problem.Run("status"))
 	}
 	keepers = slices.DeleteFunc(slices.Clone(keepers), func(k *Keeper) bool { leaving, _ := k.leaving(); return leaving })
 	errs := make([]error, len(keepers))
@@ -110,10 +111,9 @@ func (k *Keeper) storeLift(ctx context.Context, r LiftRequest) error {
 	name := k.o.Way.From
 	// This shows that the ledger can be read, and waits for the newest lift. No absence decides what is stored or removed.
 	if _, err := k.o.Source.Sync(ctx, time.Now()); err != nil {
-		return &control.Error{
+		return control.Error{
 			Kind: control.Unavailable, Cause: "cluster " + name + " has clients, and this instance can't read its ledger, so nothing was changed there",
-			Remedy: "give the command to an instance at that site. If that cluster is lost, run " + problem.Hint("switch --to", k.o.Way.To, "--lost"),
-		}
+		}.Advise("give the command to an instance at that site. If that cluster is lost, run %s", problem.Run("switch --to", k.o.Way.To, "--lost"))
 	}
 	notes, err := k.liftNotes(r)
 	if err != nil {
@@ -138,7 +138,8 @@ func (k *Keeper) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 		return []*ledger.Note{lastingNote.Tombstone(k.o.Mirror)}, nil
 	}
 	if _, err := promiseNote.Shared(k.o.Source, k.o.Mirror); err != nil {
-		return nil, &control.Error{Kind: control.Refused, Cause: err.Error(), Remedy: "give the command to an instance of the newest release; `lockstep instances` shows them"}
+		return nil, control.Error{Kind: control.Refused, Cause: err.Error()}.Advise(
+			"give the command to an instance of the newest release; %s shows them", problem.Run("instances"))
 	}
 	// The ledger may have kept the lower of two lifts, and clocks differ. Only a number above all of them lifts anything.
 	known := k.lift()
@@ -149,10 +150,9 @@ func (k *Keeper) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 		return []*ledger.Note{liftNote.New(k.o.Mirror, number)}, nil
 	}
 	if old := k.endingLifts(); len(old) > 0 {
-		return nil, &control.Error{
+		return nil, control.Error{
 			Kind: control.Refused, Cause: "instance " + some(old) + " runs an earlier release, which would end the lift as soon as it reaches both clusters",
-			Remedy: "upgrade or stop it. Or run " + problem.Hint("lift") + " once the other cluster is away",
-		}
+		}.Advise("upgrade or stop it. Or run %s once the other cluster is away", problem.Run("lift"))
 	}
 	until := now.Add(time.Duration(r.ForMillis) * time.Millisecond).UTC()
 	return []*ledger.Note{lastingNote.New(k.o.Mirror, lasting{number, until, r.By}), liftNote.New(k.o.Mirror, number)}, nil

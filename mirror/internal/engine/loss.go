@@ -34,7 +34,7 @@ func (p *Partition) lossAccepted() bool {
 // lostMuch returns the failure of a partition that keeps such records. first is what else must be done to follow.
 func (p *Partition) lostMuch(what, first string) error {
 	return fault.ForGood(fault.Truncation, "%s. They are kept here, and %s opens them for writes. To follow the source instead, run %s%s",
-		ledger.RecordsLost(what), problem.Hint("failover --topic", p.topic), first, problem.Hint("recover --topic", p.topic, "--discard-local"))
+		ledger.RecordsLost(what), problem.Run("failover --topic", p.topic), first, problem.Run("recover --topic", p.topic, "--discard-local"))
 }
 
 // mayCut returns an error if a step would take much of a log that shows the offsets from start to end.
@@ -44,7 +44,7 @@ func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
 	}
 	first := ""
 	if step.NeedsULE {
-		first = problem.Hint("set --mirror", p.eng.Mirror, "--unclean-leader-election", "true") + ", and then "
+		first = problem.Say("%s, and then ", problem.Run("set --mirror", p.eng.Mirror, "--unclean-leader-election", "true")).Words
 	}
 	return p.lostMuch(fmt.Sprintf("it lacks the records from offset %d on, as after the loss of a disk", max(step.T, start)), first)
 }

@@ -135,8 +135,9 @@ func (p *running) truncated(step epoch.TruncStep) error {
 	if !step.NeedsULE {
 		return fault.ForGood(fault.Truncation, "%s", step.Why)
 	}
-	return fault.ForGood(fault.Truncation, "%s: %s, then `lockstep recover`. "+
-		"To keep the records instead, run `lockstep failover`", step.Why, problem.Hint("set --mirror", p.eng.Mirror, "--unclean-leader-election", "true"))
+	return fault.ForGood(fault.Truncation, "%s: %s, then %s. "+
+		"To keep the records instead, run %s",
+		step.Why, problem.Run("set --mirror", p.eng.Mirror, "--unclean-leader-election", "true"), problem.Run("recover"), problem.Run("failover"))
 }
 
 // restartAtSource starts over with an empty log at the source's log start.

@@ -153,7 +153,8 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 			al.Record, al.Discard = &r, discard || p.leftEmpty(rec, &r, src.ID)
 		case epoch.AlignReadLocal: // no pair says that the logs share anything
 			if replaced(rec, source, src.ID) {
-				return fmt.Sprintf("the source has deleted this topic and created it again, so the old records exist only here: %s drops them", problem.Hint("failback --topic", p.topic, "--discard-local")), nil
+				return problem.Say("the source has deleted this topic and created it again, so the old records exist only here: %s drops them",
+					problem.Run("failback --topic", p.topic, "--discard-local")).Words, nil
 			}
 			native, err := p.dest.HoldsNative(ctx, rec, dst)
 			if err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -142,7 +143,7 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		}
 	}
 	if len(there.skipped) > 0 {
-		p.gaps.add(reason{cause: "%s were not compared", remedy: "run `lockstep check`, which compares all"}, fmt.Sprintf("%d of the %s", len(there.skipped), k.Name))
+		p.gaps.add(reason{cause: "%s were not compared", remedy: problem.Say("run %s, which compares all", problem.Run("check")).Words}, fmt.Sprintf("%d of the %s", len(there.skipped), k.Name))
 	}
 	if err := k.validate(ctx, m.Destination, p); err != nil {
 		return nil, err

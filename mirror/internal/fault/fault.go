@@ -67,7 +67,7 @@ func New(kind, format string, a ...any) error { return Of(kind, fmt.Errorf(forma
 
 // ForGood returns a permanent Error.
 func ForGood(kind, format string, a ...any) error {
-	f := Of(kind, fmt.Errorf(format, a...))
+	f := Of(kind, problem.Errorf(format, a...))
 	f.Permanent = true
 	return f
 }

@@ -134,7 +134,8 @@ func (s *Sync) review() {
 		}
 	}
 	if len(owed) > 0 {
-		warnings = append(warnings, Warning{"groups without their last offsets", fmt.Sprintf("groups %s have not got their last offsets from the source yet: `lockstep describe --groups` says why", some(slices.Collect(maps.Keys(owed))))})
+		warnings = append(warnings, Warning{"groups without their last offsets", problem.Say("groups %s have not got their last offsets from the source yet: %s says why",
+			some(slices.Collect(maps.Keys(owed))), problem.Run("describe --groups")).Words})
 	}
 	s.mu.Lock()
 	s.health.denied, s.health.held, s.health.owed = denied, held, len(owed)
@@ -155,7 +156,7 @@ func (s *Sync) waitsFor(n needs, held time.Duration) string {
 		return text
 	}
 	topic := slices.MinFunc(keys, func(a, b partkey.Key) int { return strings.Compare(a.Topic, b.Topic) }).Topic
-	return text + ". They wait for a paused topic until it is resumed: " + problem.Hint("resume --topic", topic)
+	return problem.Say("%s. They wait for a paused topic until it is resumed: %s", text, problem.Run("resume --topic", topic)).Words
 }
 
 // some quotes the first few of a list.

@@ -181,7 +181,8 @@ const declineAfter = 5
 func (s *Sync) decline(ctx context.Context, requests map[*Part]int64) {
 	var notes []*ledger.Note
 	for p, seq := range requests {
-		warning := fmt.Sprintf("the groups of topic %s were not synced in all partitions, because some are not mirrored now: %s says why", p.Topic, problem.Hint("describe --topic", p.Topic))
+		warning := problem.Say("the groups of topic %s were not synced in all partitions, because some are not mirrored now: %s says why",
+			p.Topic, problem.Run("describe --topic", p.Topic)).Words
 		notes = append(notes, groupreport.ReportNote.New(ledger.RecordKey(p.Topic, p.Partition), groupreport.Report{Request: seq, Warnings: []string{warning}}))
 	}
 	if len(notes) == 0 {

@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 var errNoShareAPI = errors.New("the coordinator doesn't offer share groups' offsets (AlterShareGroupOffsets, Kafka 4.1 and later)")
@@ -91,7 +93,7 @@ func shareTopics(g *kmsg.DescribeShareGroupOffsetsResponseGroup, done func(strin
 func withMessage(code int16, message *string) error {
 	err := kerr.ErrorForCode(code)
 	if err != nil && message != nil && *message != "" {
-		return fmt.Errorf("%q: %w", *message, err)
+		return fmt.Errorf("%s: %w", problem.Quoted(*message), err)
 	}
 	return err
 }

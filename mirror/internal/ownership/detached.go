@@ -1,8 +1,6 @@
 package ownership
 
 import (
-	"fmt"
-
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
@@ -11,9 +9,10 @@ import (
 func (o *Store) Unstartable(topic string, partition int32, discard bool) string {
 	switch {
 	case o.view.Detachment(topic).Step != "":
-		return fmt.Sprintf("the topic is detached, so its clients work at the brokers: run %s first", problem.Hint("detach --undo --topic", topic))
+		return problem.Say("the topic is detached, so its clients work at the brokers: run %s first", problem.Run("detach --undo --topic", topic)).Words
 	case !discard && o.view.Rewritten(topic, partition):
-		return fmt.Sprintf("the topic was rewritten for a detach, so Lockstep can't tell which records were written here: %s drops those that the source lacks", problem.Hint("failback --topic", topic, "--discard-local"))
+		return problem.Say("the topic was rewritten for a detach, so Lockstep can't tell which records were written here: %s drops those that the source lacks",
+			problem.Run("failback --topic", topic, "--discard-local")).Words
 	}
 	return ""
 }

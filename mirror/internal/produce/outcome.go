@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -43,7 +44,7 @@ func Rejection(code int16, message *string, size int) error {
 	err := kerr.ErrorForCode(code)
 	text := ""
 	if message != nil && *message != "" {
-		text = fmt.Sprintf(": %q", *message)
+		text = fmt.Sprintf(": %s", problem.Quoted(*message))
 	}
 	advice := "see the destination broker's log"
 	reason := fault.Rejected

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -212,9 +213,9 @@ func (a *Admin) create(ctx context.Context, w Wish, rf int16, want map[string]st
 		return nil, nil
 	case errors.Is(err, kerr.InvalidReplicationFactor):
 		// Seen while a broker is down: the next sync tries again.
-		return nil, fmt.Errorf("create topic %s on the destination: %w (%q)", topic, err, r.ErrMessage)
+		return nil, fmt.Errorf("create topic %s on the destination: %w (%s)", topic, err, problem.Quoted(r.ErrMessage))
 	case r.Err != nil:
-		return nil, refusal("create_topic", "the destination refuses topic %s: %w (%q)", topic, r.Err, r.ErrMessage)
+		return nil, refusal("create_topic", "the destination refuses topic %s: %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
 	}
 	return nil, fmt.Errorf("create topic %s on the destination: %w", topic, err)
 }
@@ -229,9 +230,9 @@ func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 		switch {
 		case errors.Is(r.Err, kerr.InvalidPartitions) && a.grown(ctx, topic, n): // another instance was quicker
 		case errors.Is(r.Err, kerr.InvalidReplicationFactor): // while a broker is down, as in create
-			return fmt.Errorf("add partitions to topic %s on the destination: %w (%q)", topic, r.Err, r.ErrMessage)
+			return fmt.Errorf("add partitions to topic %s on the destination: %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
 		case r.Err != nil:
-			return refusal("create_partitions", "the destination refuses more partitions of topic %s (needs Alter on it): %w (%q)", topic, r.Err, r.ErrMessage)
+			return refusal("create_partitions", "the destination refuses more partitions of topic %s (needs Alter on it): %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
 		}
 	}
 	return nil
@@ -273,7 +274,7 @@ func (a *Admin) alter(ctx context.Context, topic string, plan topicrules.Plan) e
 	}
 	for _, r := range rs {
 		if r.Err != nil {
-			return refusal("alter_configs", "the destination refuses configs of topic %s (needs AlterConfigs on it): %w (%q)", topic, r.Err, r.ErrMessage)
+			return refusal("alter_configs", "the destination refuses configs of topic %s (needs AlterConfigs on it): %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
 		}
 	}
 	return nil

@@ -7,6 +7,8 @@ import (
 	"maps"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Choice is a config for a topic of Lockstep's own, with its values from the best to the worst.
@@ -22,7 +24,7 @@ func CreateWithMost(ctx context.Context, adm *kadm.Client, topic string, partiti
 	create := func(configs map[string]*string) error {
 		r, err := adm.CreateTopic(ctx, partitions, rf, configs, topic)
 		if err != nil && r.ErrMessage != "" {
-			return fmt.Errorf("%w (%q)", err, r.ErrMessage)
+			return fmt.Errorf("%w (%s)", err, problem.Quoted(r.ErrMessage))
 		}
 		return err
 	}

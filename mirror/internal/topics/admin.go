@@ -3,12 +3,12 @@ package topics
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
@@ -24,7 +24,7 @@ func (e *topicError) Error() string { return e.err.Error() }
 func (e *topicError) Unwrap() error { return e.err }
 
 func refuse(reason, format string, args ...any) error {
-	return &topicError{reason: reason, err: fmt.Errorf(format, args...)}
+	return &topicError{reason: reason, err: problem.Errorf(format, args...)}
 }
 
 // Select returns the source's selected topics, and the reason for each topic

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
@@ -46,9 +46,11 @@ func (s Status) Trouble(apart bool) verdict.Trouble {
 		Kind: verdict.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: s.Text,
 		Remedy: "Mend the cause, or list the topic in topics.exclude if it was never mirrored.", Command: problem.Run("check"),
 	}
+	t.Named = stored.Topic(s.Text, s.Mirror, s.Topic, s.State, s.Reason)
 	if s.Reason == needsFailback {
 		t.Cause = "the clients left this cluster in a failover, so these topics may have records that the source lacks"
-		t.Remedy, t.Command = "A failback cuts such records, and `lockstep diverged export --all --output cut.jsonl` then saves them.", problem.Run("failback --all")
+		t.Advise("A failback cuts such records, and %s then saves them.", problem.Run("diverged export --all --output cut.jsonl"))
+		t.Command = problem.Run("failback --all")
 		if apart {
 			t.Command = problem.Run("failback --all --mirror", s.Mirror)
 		}
@@ -98,7 +100,7 @@ func (s *Syncer) Unmirrored() []Status {
 		if s.o.Filter.Excluded(e.Topic) {
 			why = "topics.exclude matches it and topics.on_exclude is hold"
 		}
-		add(e.Topic, StateUnselected, fmt.Sprintf("%s: it is not mirrored and not writable. Select it again, or fail it over with %s", why, problem.Hint("failover --topic", e.Topic)))
+		add(e.Topic, StateUnselected, problem.Say("%s: it is not mirrored and not writable. Select it again, or fail it over with %s", why, problem.Run("failover --topic", e.Topic)).Words)
 	}
 	for _, f := range fate.All(s.local.View) {
 		if f.Mirror == s.o.Name && !f.Again && fate.Orphan(s.local.View, f.Topic) != nil {

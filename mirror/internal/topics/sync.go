@@ -210,7 +210,8 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 		if f.Ledger != Retired {
 			return echoed()
 		}
-		return refuse("destination_topic_deleted", "it was deleted here after its failover: %s mirrors the source's topic again", problem.Hint("failback --mirror", s.o.Name, "--topic", name))
+		return refuse("destination_topic_deleted", "it was deleted here after its failover: %s mirrors the source's topic again",
+			problem.Run("failback --mirror", s.o.Name, "--topic", name))
 	default: // followTopics or followDeletions acts first
 		t.Dest = nil
 		s.local.Instance.RefreshDestination()

@@ -93,11 +93,11 @@ func (s *Syncer) take(ctx context.Context, now ledger.Current, t *Topic, have *k
 		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.Clients(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(books.IDText(ledger.ID(t.Source.ID))), us).None() {
 			return refuse("foreign_topic", "topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with %s",
-				name, records, problem.Hint("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
+				name, records, problem.Run("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
 		if !dropped[p] && !s.mayCut(now, name, p) {
 			return refuse(needsFailback, "the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s cuts them, and lets it follow",
-				name, problem.Hint("failback --all"))
+				name, problem.Run("failback --all"))
 		}
 		t.taken[p] = true
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -61,7 +62,7 @@ func (p *Produce) see(kind waves.Kind, byID bool, name []byte) (known bool) {
 }
 
 func movedAway(code int16, kind, name, mirror string) *refusal {
-	what := fmt.Sprintf("the %s %.*q", kind, maxName, name)
+	what := fmt.Sprintf("the %s %s", kind, problem.Name(name, maxName))
 	return &refusal{code: code, what: what, about: subject{kind, name}, why: fmt.Sprintf("%s has moved to the destination with mirror %s, and this client has not", what, mirror)}
 }
 
@@ -79,7 +80,7 @@ func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 		later, never = kerr.ConcurrentTransactions, kerr.TopicAuthorizationFailed
 	}
 	if !c.Moved {
-		return &refusal{code: later.Code, about: subject{"topic", name}, why: fmt.Sprintf("the topic %q takes no writes while the clients of mirror %s are being switched", name, c.Mirror)}
+		return &refusal{code: later.Code, about: subject{"topic", name}, why: fmt.Sprintf("the topic %s takes no writes while the clients of mirror %s are being switched", problem.Quoted(name), c.Mirror)}
 	}
 	return movedAway(never.Code, "topic", name, c.Mirror)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // refusal is the answer to a part of a request. A nil refusal admits it.
@@ -49,7 +50,7 @@ func refuseIf(own bool, err *kerr.Error, kind, name string) *refusal {
 	if !own {
 		return nil
 	}
-	return &refusal{code: err.Code, what: fmt.Sprintf("the %s %.*q", kind, maxName, name)}
+	return &refusal{code: err.Code, what: fmt.Sprintf("the %s %s", kind, problem.Name(name, maxName))}
 }
 
 func ofTopic(name string) *refusal {

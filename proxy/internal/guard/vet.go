@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -18,7 +19,9 @@ import (
 // subject is the topic or the group that such a refusal is about. It is zero for any other refusal.
 type subject struct{ kind, name string }
 
-func (s subject) String() string { return fmt.Sprintf("the %s %.*q", s.kind, maxName, s.name) }
+func (s subject) String() string {
+	return fmt.Sprintf("the %s %s", s.kind, problem.Name(s.name, maxName))
+}
 
 // vet asks the broker about the subjects of some refusals, and calls then with the function that puts its errors in their place.
 func vet(x Exchange, req kmsg.Request, refusals []*refusal, then func(vetted func(*refusal) *refusal)) {

@@ -1,7 +1,6 @@
 package virtual
 
 import (
-	"fmt"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -55,8 +54,8 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 		}
 	}
 	if name == "cleanup.policy" && strings.Contains(value, "compact") && h.view.Topic(topic) && h.deadBehindLive(topic) {
-		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s has hidden records between its others, such as those that a failback has cut, and compaction would keep the wrong ones: "+
-			"%s removes them", topic, problem.Hint("detach --topic", topic, "--rewrite"))
+		return kerr.PolicyViolation.Code, problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, and compaction would keep the wrong ones: "+
+			"%s removes them", topic, problem.Run("detach --topic", topic, "--rewrite")).Words
 	}
 	return 0, ""
 }

@@ -80,9 +80,10 @@ func (m *Monitor) name(o *Overview) {
 	for i := range o.Switches {
 		c := &o.Switches[i]
 		w := c.Wording()
-		c.Verdict, c.Gates = w.Text(c.Verdict), slices.Clone(c.Gates)
+		c.Verdict, c.Gates = w.Text(c.Verdict, switchover.Commands(c.Gates)...), slices.Clone(c.Gates)
 		for j := range c.Gates {
-			c.Gates[j].Text, c.Gates[j].Remedy = w.Text(c.Gates[j].Text), w.Text(c.Gates[j].Remedy)
+			g := &c.Gates[j]
+			g.Text, g.Remedy, g.Commands = w.Text(g.Text, g.Commands...), w.Text(g.Remedy, g.Commands...), w.Commands(g.Commands)
 		}
 	}
 	if o.Events = worded(o.Events, m.o.Way()); m.pair != nil {

@@ -115,6 +115,7 @@ func (m *Monitor) Verdict() *verdict.Result {
 		res.Qualify(func(mirror string) []string { // the half whose cluster has the clients adds none
 			return slices.Concat(m.unknowns(mirror), m.pair.Other.unknowns(mirror))
 		})
+		res.ListCommands()
 		return res
 	}
 	res := m.look().Result
@@ -122,6 +123,7 @@ func (m *Monitor) Verdict() *verdict.Result {
 		res.Word(way.Wording())
 	}
 	res.Qualify(m.unknowns)
+	res.ListCommands()
 	return res
 }
 

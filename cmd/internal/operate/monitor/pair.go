@@ -113,12 +113,13 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 				claims = append(claims, c.Name+" at "+c.Claimed.UTC().Format(time.RFC3339))
 			}
 		}
-		return []verdict.Trouble{{
+		t := verdict.Trouble{
 			Kind: verdict.KindDisputed, Blocks: true, Title: "both clusters take writes",
 			Cause: strings.TrimSuffix("each was put in use without the other's knowledge: "+strings.Join(claims, ", and "), ": "),
-			Remedy: "Choose the cluster that is to keep the clients: " + problem.Hint("switch --to", s.Clusters[0].Name, "--lost") + " or " +
-				problem.Hint("switch --to", s.Clusters[1].Name, "--lost") + ". What only the other has can be exported afterwards.",
-		}}
+		}
+		t.Advise("Choose the cluster that is to keep the clients: %s or %s. What only the other has can be exported afterwards.",
+			problem.Run("switch --to", s.Clusters[0].Name, "--lost"), problem.Run("switch --to", s.Clusters[1].Name, "--lost"))
+		return []verdict.Trouble{t}
 	}
 	for _, c := range s.Clusters {
 		if len(c.Silent) > 0 {
@@ -149,13 +150,14 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 		})
 	}
 	if p.Other.pair.own(s).Emptied && p.follows(s) {
-		at.Troubles = append(at.Troubles, verdict.Trouble{
+		t := verdict.Trouble{
 			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.way().From + " has come back without its ledger",
-			Cause: "it may have lost its topics too, so the fronts show it to no client",
-			Remedy: "If it has its topics, import its ledger with " + problem.Hint("ledger import --input", "ledger."+p.way().From+".json", "--cluster", p.way().From) +
-				". If it is empty, move the clients to the copy.",
+			Cause:   "it may have lost its topics too, so the fronts show it to no client",
 			Command: problem.Run("switch --to", p.way().To, "--lost"),
-		})
+		}
+		t.Advise("If it has its topics, import its ledger with %s. If it is empty, move the clients to the copy.",
+			problem.Run("ledger import --input", "ledger."+p.way().From+".json", "--cluster", p.way().From))
+		at.Troubles = append(at.Troubles, t)
 	} else if s.Shut != "" && !s.Disputed && (!p.own(s).Emptied || s.InUse != p.way().To) { // no advice may send clients to an empty cluster
 		t := verdict.Trouble{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
 		if m.young(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
@@ -201,7 +203,7 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {
 			t.Kind, t.Blocks, t.Command = verdict.KindDisputed, true, problem.Run("failback --all")
 			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.way().To + " wrote them afterwards"
-			t.Remedy = "A failback cuts these records, and lets " + p.way().To + " follow. `lockstep diverged export --all --output cut.jsonl` then saves them."
+			t.Advise("A failback cuts these records, and lets %s follow. %s then saves them.", p.way().To, problem.Run("diverged export --all --output cut.jsonl"))
 		}
 		found = append(found, t)
 	}

@@ -33,10 +33,12 @@ const patience = 2 * time.Minute
 
 // Options describe a [Site].
 type Options struct {
-	Shape   world.Shape
-	Topics  []string // each gets two partitions
-	Mirrors []Mirror
-	Fake    []kfake.Opt // for both clusters
+	Shape       world.Shape
+	Topics      []string // each gets two partitions
+	Mirrors     []Mirror
+	Fake        []kfake.Opt    // for both clusters
+	FakeOf      [2][]kfake.Opt // for one of them
+	ClusterKeys string         // see [world.File]
 }
 
 // Start returns a site whose two instances are ready. At two sites, the second runs next to the source. A peer is a third.
@@ -47,7 +49,10 @@ func Start(w *world.World, o Options) *Site {
 		world.WithPeer: {{"peer"}, {"front-0", "front-1"}},
 		world.TwoSites: {{"front-1"}, {"front-0"}},
 	}
-	in := w.Install(world.Plan{Shape: o.Shape, Instances: instances[o.Shape], Brokers: 2, Balanced: true, Mirrors: o.Mirrors, Fake: o.Fake})
+	in := w.Install(world.Plan{
+		Shape: o.Shape, Instances: instances[o.Shape], Brokers: 2, Balanced: true,
+		Mirrors: o.Mirrors, Fake: o.Fake, FakeOf: o.FakeOf, ClusterKeys: o.ClusterKeys,
+	})
 	s := &Site{World: w, Installation: in, Source: in.Sites[0].Cluster, Destination: in.Sites[1].Cluster, instances: make([]*world.Instance, len(in.Nodes()))}
 	for _, topic := range o.Topics {
 		require.NoError(w, s.Source.CreateTopic(topic, 2, nil))

@@ -47,7 +47,9 @@ type Finding struct {
 	Brief  string `json:"-"` // Detail with only the first names of each long list
 	// Unknown is that of a [problem.Problem].
 	Unknown string `json:"-"`
-	urgent  bool
+	// Commands are those that Detail names.
+	Commands problem.Commands `json:"commands,omitempty"`
+	urgent   bool
 }
 
 // Failed reports whether any finding has the level Fail.
@@ -126,28 +128,27 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 			short[i] = "[" + problem.Some(names, mostNames) + "]"
 		}
 	}
-	detail := k.withCluster(where, k.inNames(format, args))
-	brief := k.withCluster(where, k.inNames(format, short))
-	k.findings = append(k.findings, Finding{Level: l, Where: where, What: what, Detail: detail, Brief: brief})
+	detail, brief, w := k.inNames(format, args), k.inNames(format, short), k.withCluster(where)
+	k.findings = append(k.findings, Finding{
+		Level: l, Where: where, What: what, Commands: w.Commands(detail.Commands),
+		Detail: w.Text(detail.Words, detail.Commands...), Brief: w.Text(brief.Words, brief.Commands...),
+	})
 }
 
 // withCluster completes the commands for a ledger in a text about one of two clusters, each of which has its own.
-func (k *checker) withCluster(where, text string) string {
-	if where != k.name || !k.c.Paired() || !strings.Contains(text, "lockstep ledger") {
-		return text
-	}
+func (k *checker) withCluster(where string) problem.Wording {
 	return problem.Wording{Command: func(c problem.Command) problem.Command {
-		if c.Ours() && c[1] == "ledger" && !slices.Contains(c, "--cluster") {
+		if where == k.name && k.c.Paired() && c.Ours() && c[1] == "ledger" && !slices.Contains(c, "--cluster") {
 			return c.With("--cluster", where)
 		}
 		return c
-	}}.Text(text)
+	}}
 }
 
 // notKnown adds a warning that the first line of a yes names, unless unknown is empty.
 func (k *checker) notKnown(unknown, where, what, format string, args ...any) {
 	k.add(Warn, where, what, format, args...)
-	k.findings[len(k.findings)-1].Unknown = k.inNames("%v", []any{errors.New(unknown)})
+	k.findings[len(k.findings)-1].Unknown = k.inNames("%v", []any{errors.New(unknown)}).Words
 }
 
 // side is a cluster that could be reached.

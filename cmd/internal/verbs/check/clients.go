@@ -40,7 +40,8 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 	users, err := both.Users(ctx, &c.Offers, c)
 	settings := needs.Comparison{Well: c.Compared()}
 	for _, f := range needs.Judge(c) {
-		switch f.Remedy = f.ToDo(); f.Gate {
+		f.Remedy = f.Named.Keep(f.ToDo())
+		switch f.Gate {
 		case needs.GateUsers:
 			users.Found = append(users.Found, f.Problem)
 		case needs.GateSettings:

@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // ledgerName warns of a topic with the ledger's former name, and of failovers that only the ledger would describe.
@@ -21,7 +22,7 @@ func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.Place) {
 			k.add(Warn, s.where, "ledger's name", "an empty topic keeps earlier releases of Lockstep away from the name %s, %s: delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
 		}
 	case at.Err == nil:
-		k.add(Warn, s.where, "ledger's name", "it is %s, %s: run `lockstep ledger move` before you upgrade the brokers beyond Kafka 4.4", at.Name, why)
+		k.add(Warn, s.where, "ledger's name", "it is %s, %s: run %s before you upgrade the brokers beyond Kafka 4.4", at.Name, why, problem.Run("ledger move"))
 	default:
 		k.add(Warn, s.where, "ledger's name", "it will be %s, %s, because the user lacks %s: grant that before the first start", at.Name, why, rights.Ledger())
 	}

@@ -2,7 +2,6 @@ package check
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
@@ -61,7 +60,7 @@ func (k *checker) proven(proof *needs.Proof, side epoch.Side, name string) {
 		} else if state == needs.Pending {
 			p.Remedy = "Check again when the brokers answer."
 		}
-		k.add(level, name, "logins", "%v", errors.New("on this machine, "+p.Cause+": "+p.ToDo()))
+		k.add(level, name, "logins", "%v", problem.Errorf("on this machine, %s: %s", p.Cause, p.ToDo()))
 		if state != needs.Failed {
 			k.findings[len(k.findings)-1].Unknown = "whether cluster " + name + " accepts all logins"
 		}

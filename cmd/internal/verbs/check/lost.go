@@ -5,6 +5,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // lostLedger finds the topics that a start would refuse, because an earlier ledger has described them.
@@ -20,6 +21,6 @@ func (k *checker) lostLedger(ctx context.Context, s *side) {
 	}
 	if len(k.lost) > 0 {
 		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost. Keep them, because they may hold the only copy "+
-			"of their records: import an export of the ledger, or run `lockstep ledger rebuild`", k.lost)
+			"of their records: import an export of the ledger, or run %s", k.lost, problem.Run("ledger rebuild"))
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/users"
 )
 
@@ -99,7 +100,8 @@ func (k *checker) settings() {
 	for i := range k.c.Mirrors {
 		k.commas(&k.c.Mirrors[i])
 		if m := &k.c.Mirrors[i]; k.c.Instance.ID == "" && m.UncleanLeaderElection {
-			k.add(Warn, m.Name, "instance.id", "it is not set, and unclean_leader_election is on: after an instance is killed, failbacks and recoveries wait for its old name until you run `lockstep forget`. Set a name that outlives a restart")
+			k.add(Warn, m.Name, "instance.id", "it is not set, and unclean_leader_election is on: after an instance is killed, failbacks and recoveries wait for its old name until you run %s. Set a name that outlives a restart",
+				problem.Run("forget"))
 		}
 	}
 	if len(k.c.Mirrors) == 0 {

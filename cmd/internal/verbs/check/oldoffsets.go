@@ -52,7 +52,7 @@ func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.Top
 	}
 	if len(shifted) > 0 {
 		k.add(Warn, mirror, what, "at the brokers they have shifted in %s (%s): before the failover, %s brings them back",
-			plural.Of(len(shifted), "topic"), some(shifted), problem.Hint("recopy --mirror", mirror, "--shifted"))
+			plural.Of(len(shifted), "topic"), some(shifted), problem.Run("recopy --mirror", mirror, "--shifted"))
 	}
 	if len(kept) > 0 {
 		k.add(OK, mirror, what, "at the brokers they are kept for %s: %s", plural.Of(len(kept), "topic"), strings.Join(kept, ", "))

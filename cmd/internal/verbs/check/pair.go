@@ -2,7 +2,6 @@ package check
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/cost"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -44,7 +44,8 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	case src != nil && dst != nil && src.meta.Cluster == dst.meta.Cluster:
 		k.add(Fail, m.Name, "loop", "the source and the destination are the same cluster (%s): correct the bootstrap of one", src.meta.Cluster)
 	case !agreed:
-		k.add(Warn, m.Name, "direction", "the topics were not compared, because each cluster was put in use without the other's knowledge: `lockstep status` says what to do")
+		k.add(Warn, m.Name, "direction", "the topics were not compared, because each cluster was put in use without the other's knowledge: %s says what to do",
+			problem.Run("status"))
 	default:
 		if dst != nil {
 			k.deselected(ctx, m, filter, dst)
@@ -76,17 +77,17 @@ func checkerInto(c *config.Config, i int) *checker {
 
 // inNames puts the clusters' names in place of their roles. Of the arguments it changes only errors, because the others
 // are the users' own text.
-func (k *checker) inNames(format string, args []any) string {
+func (k *checker) inNames(format string, args []any) problem.Text {
 	if k.words == nil {
-		return fmt.Sprintf(format, args...)
+		return problem.Say(format, args...)
 	}
 	args = slices.Clone(args)
 	for i, arg := range args {
 		if err, ok := arg.(error); ok {
-			args[i] = errors.New(k.words.Replace(err.Error()))
+			args[i] = problem.Text{Words: k.words.Replace(err.Error()), Commands: problem.CommandsOf(err)}
 		}
 	}
-	return fmt.Sprintf(k.words.Replace(format), args...)
+	return problem.Say(k.words.Replace(format), args...)
 }
 
 // copyOf reports whether a partition of the source was mirrored from a cluster, even if it had no record by its failover.

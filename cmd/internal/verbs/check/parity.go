@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // tiers says where the records of the source's tiered topics go.
@@ -73,7 +74,7 @@ func (k *checker) quotasAndPrincipals(ctx context.Context, c parity.Clusters) {
 
 func (k *checker) report(mirror, what string, r needs.Comparison, err error) {
 	for _, p := range r.Found {
-		k.notKnown(p.Unknown, mirror, what, "%v", errors.New(p.Cause+": "+p.Remedy))
+		k.notKnown(p.Unknown, mirror, what, "%v", problem.Errorf("%s: %s", p.Cause, problem.Text{Words: p.Remedy, Commands: p.Named}))
 		k.findings[len(k.findings)-1].urgent = p.Blocks
 	}
 	if err != nil {

@@ -48,7 +48,8 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 		unfilled = slices.DeleteFunc(unfilled, func(topic string) bool { return slices.Contains(compacted, topic) })
 	}
 	if len(unfilled) > 0 {
-		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: %s mirrors it again", plural.Of(len(unfilled), "topic"), unfilled[0], problem.Hint("recopy --topic", unfilled[0]))
+		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: %s mirrors it again",
+			plural.Of(len(unfilled), "topic"), unfilled[0], problem.Run("recopy --topic", unfilled[0]))
 	}
 	if err == nil && len(due) == 0 {
 		k.add(OK, m.Name, what, "no partition is left to fill")

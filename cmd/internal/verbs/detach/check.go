@@ -48,6 +48,8 @@ type Report struct {
 	Groups       []Move `json:"groups"`
 	// Obstacles keep the command from doing its work. Each says what to do.
 	Obstacles []string `json:"obstacles"`
+	// Commands are those that the obstacles name.
+	Commands problem.Commands `json:"commands,omitempty"`
 	// Warnings don't keep it from its work.
 	Warnings []string `json:"warnings,omitempty"`
 
@@ -57,7 +59,7 @@ type Report struct {
 }
 
 func (r *Report) object(format string, a ...any) {
-	r.Obstacles = append(r.Obstacles, fmt.Sprintf(format, a...))
+	r.Obstacles = append(r.Obstacles, r.Commands.Sprintf(format, a...))
 }
 
 // Ready reports whether none of the topics has an obstacle.
@@ -158,7 +160,7 @@ func (s *Session) checkAll(ctx context.Context, topics []string, rewrite bool) (
 func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	topic, groups, parts := r.Topic, r.groups, s.partitionsOf(r.Topic)
 	if i := slices.IndexFunc(parts, func(p *ledger.Partition) bool { return !stopped(p) }); i >= 0 {
-		r.object("partition %d is not STOPPED: run %s first", parts[i].Partition, problem.Hint("failover --topic", topic))
+		r.object("partition %d is not STOPPED: run %s first", parts[i].Partition, problem.Run("failover --topic", topic))
 	}
 	if len(r.Obstacles) > 0 {
 		return nil
@@ -184,7 +186,7 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	rewrite = rewrite && !*r.Same
 	r.findGroupWaitsInMoves(rewrite)
 	if r.State == ledger.Reattaching || rewrite && begun {
-		r.object("its groups were translated for the log as it is: run %s first", problem.Hint("detach --undo --topic", topic))
+		r.object("its groups were translated for the log as it is: run %s first", problem.Run("detach --undo --topic", topic))
 	}
 	if r.State == ledger.Detached {
 		return nil
@@ -273,7 +275,7 @@ func (s *Session) checkInstances(r *Report) {
 func (r *Report) checkMembers(groups []group) {
 	for _, g := range groups {
 		if g.active() {
-			r.object("group %q has members: stop its consumers; one that doesn't leave stays a member for its session timeout", g.Group)
+			r.object("group %s has members: stop its consumers; one that doesn't leave stays a member for its session timeout", problem.Quoted(g.Group))
 		}
 	}
 }
@@ -287,25 +289,25 @@ func (s *Session) checkOffsets(r *Report) {
 			_, epochEnd := l.Log.EndOffsetFor(o.OldEpoch, end)
 			switch {
 			case o.Old > end:
-				r.object("group %q stands at %d in partition %d, above the end at %d: reset it through Lockstep, or name it in --skip-group if it reads at the brokers already",
-					m.Group, o.Old, o.Partition, end)
+				r.object("group %s stands at %d in partition %d, above the end at %d: reset it through Lockstep, or name it in --skip-group if it reads at the brokers already",
+					problem.Quoted(m.Group), o.Old, o.Partition, end)
 			case epochEnd >= 0 && o.Old > epochEnd && !s.o.IgnoreEpochs:
-				r.object("group %q stands at %d in partition %d, but its leader epoch %d ends at %d, so it may have read records that were cut: "+
-					"let it read and commit through Lockstep, or add --ignore-epochs if its client commits outdated epochs", m.Group, o.Old, o.Partition, o.OldEpoch, epochEnd)
+				r.object("group %s stands at %d in partition %d, but its leader epoch %d ends at %d, so it may have read records that were cut: "+
+					"let it read and commit through Lockstep, or add --ignore-epochs if its client commits outdated epochs", problem.Quoted(m.Group), o.Old, o.Partition, o.OldEpoch, epochEnd)
 			}
 		}
 	}
 	for _, l := range r.surveys {
 		report, err := groupreport.ReportNote.Get(s.view, l.Key())
 		if err != nil {
-			r.object("it is not known whether all groups have their offsets in partition %d (%v): run %s", l.Partition, err, problem.Hint("groups sync --topic", l.Topic))
+			r.object("it is not known whether all groups have their offsets in partition %d (%v): run %s", l.Partition, err, problem.Run("groups sync --topic", l.Topic))
 		}
 		if !report.Describes(&l.Log) {
 			continue
 		}
 		for _, o := range report.Behind {
 			if o.Owed && !slices.Contains(s.o.SkipGroups, o.Group) {
-				r.object("group %q still lacks its offset from the source in partition %d: run %s", o.Group, l.Partition, problem.Hint("groups sync --topic", l.Topic))
+				r.object("group %s still lacks its offset from the source in partition %d: run %s", problem.Quoted(o.Group), l.Partition, problem.Run("groups sync --topic", l.Topic))
 			}
 		}
 	}
@@ -314,12 +316,12 @@ func (s *Session) checkOffsets(r *Report) {
 func (s *Session) checkRewrite(r *Report, groups []group) {
 	for _, g := range groups {
 		if g.share() {
-			r.object("share group %q would get every record again after a rewrite: name it in --skip-group, and reset it afterwards", g.Group)
+			r.object("share group %s would get every record again after a rewrite: name it in --skip-group, and reset it afterwards", problem.Quoted(g.Group))
 		}
 	}
 	if !s.o.DiscardHidden && slices.ContainsFunc(r.Differences, func(d Difference) bool { return d.Kind == Cut }) {
 		r.object("a rewrite deletes the records of the kind %q, of which there is no copy: save them with %s, "+
-			"or at the brokers if they were written there, and add --discard-hidden", Cut, problem.Hint("diverged export --topic", r.Topic))
+			"or at the brokers if they were written there, and add --discard-hidden", Cut, problem.Run("diverged export --topic", r.Topic))
 	}
 }
 
@@ -332,13 +334,13 @@ func (r *Report) checkReaders(conf configs, groups []group) {
 	}
 	for _, m := range r.unstored {
 		if i := slices.IndexFunc(m.Offsets, func(o *Offset) bool { return r.surveys[o.Partition].differsFrom(o.New) }); i >= 0 {
-			r.object("group %q has not passed the differences in partition %d: let it read on through Lockstep, or %s", m.Group, m.Offsets[i].Partition, remedy)
+			r.object("group %s has not passed the differences in partition %d: let it read on through Lockstep, or %s", problem.Quoted(m.Group), m.Offsets[i].Partition, remedy)
 		}
 	}
 	for _, g := range groups {
 		for p, found := range r.surveys {
 			if start, ok := g.starts[int32(p)]; ok && found.differsFrom(start.At) {
-				r.object("share group %q has not passed the differences in partition %d: let it read on through Lockstep, or add --as-is to accept them", g.Group, p)
+				r.object("share group %s has not passed the differences in partition %d: let it read on through Lockstep, or add --as-is to accept them", problem.Quoted(g.Group), p)
 				break
 			}
 		}

@@ -87,10 +87,10 @@ func (c *copier) changed() error {
 	if n := c.first.Tally.Records; n >= 0 {
 		was = fmt.Sprint(n)
 	}
-	return fmt.Errorf("%s no longer has the records that it had before the first try (%s now, %s then), because something has switched "+
+	return problem.Errorf("%s no longer has the records that it had before the first try (%s now, %s then), because something has switched "+
 		"its retention or compaction on again; Strimzi's Topic Operator does so unless the KafkaTopic is paused. The rewrite has deleted nothing here. "+
 		"%s goes on with the records that are left, and keeps the old log",
-		c, plural.Of(int(c.expected.Records), "record"), was, problem.Hint("detach --as-is --topic", c.Topic))
+		c, plural.Of(int(c.expected.Records), "record"), was, problem.Run("detach --as-is --topic", c.Topic))
 }
 
 // eachShown gets a live batch, and the first virtual offset that counts. shown is nil for markers and aborted batches.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Move is the translation of one group's offsets in one topic.
@@ -106,7 +107,7 @@ func (s *Session) offsetsOf(ctx context.Context, g group, topics ...string) (out
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
 		err = fmt.Errorf("grant Describe and Read on it, or name it in --skip-group if it reads other topics: %w", err)
 	}
-	return nil, fmt.Errorf("read the offsets of group %q: %w", g.Group, err)
+	return nil, fmt.Errorf("read the offsets of group %s: %w", problem.Quoted(g.Group), err)
 }
 
 // offsetError concerns a group's offset in one topic, and none of the other topics.
@@ -204,8 +205,8 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) e
 			case now.At == o.Old, now.At == o.New:
 				due.Add(want)
 			default:
-				return fmt.Errorf("group %q has committed %d in %s-%d meanwhile, which is neither its old offset %d nor its new one, %d: "+
-					"set it to one of them at the brokers, or name it in --skip-group to leave it as it is", m.Group, now.At, topic, o.Partition, o.Old, o.New)
+				return fmt.Errorf("group %s has committed %d in %s-%d meanwhile, which is neither its old offset %d nor its new one, %d: "+
+					"set it to one of them at the brokers, or name it in --skip-group to leave it as it is", problem.Quoted(m.Group), now.At, topic, o.Partition, o.Old, o.New)
 			}
 		}
 		if len(due) == 0 {
@@ -215,9 +216,9 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) e
 			return err
 		}
 		if err := s.adm.CommitAllOffsets(ctx, m.Group, due); err != nil {
-			return fmt.Errorf("commit for group %q, which needs Read on it and must have no members: %w", m.Group, err)
+			return fmt.Errorf("commit for group %s, which needs Read on it and must have no members: %w", problem.Quoted(m.Group), err)
 		}
-		return passingError{fmt.Errorf("group %q doesn't keep its offsets: stop its consumers", m.Group)}
+		return passingError{fmt.Errorf("group %s doesn't keep its offsets: stop its consumers", problem.Quoted(m.Group))}
 	})
 }
 
@@ -226,7 +227,7 @@ func (s *Session) commitAll(ctx context.Context, topic string, moves []Move, bac
 		if slices.Contains(s.o.SkipGroups, m.Group) {
 			return nil
 		}
-		s.say("%s: committing for group %q", topic, m.Group)
+		s.say("%s: committing for group %s", topic, problem.Quoted(m.Group))
 		return s.commit(ctx, topic, m, back)
 	})
 }

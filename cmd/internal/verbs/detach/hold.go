@@ -10,6 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 var errHoldOver = fmt.Errorf("clients may wait for %v, and that was not enough: run the command again, on a machine near the brokers", ledger.HoldFor/2)
@@ -124,7 +125,7 @@ func (h *hold) awaitInstances(ctx context.Context) error {
 			if len(behind) == 0 {
 				return errors.Join(errStale, context.Cause(ctx))
 			}
-			return fmt.Errorf("these instances have not seen the change: %s; look at `lockstep instances`", strings.Join(behind, ", "))
+			return problem.Errorf("these instances have not seen the change: %s; look at %s", strings.Join(behind, ", "), problem.Run("instances"))
 		}
 	}
 }

@@ -31,12 +31,12 @@ type Wait struct {
 // checkLevel finds the obstacles for a topic that is to keep its offsets.
 func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Partition, conf configs) error {
 	if s.o.Translate || s.o.Rewrite {
-		r.object("a detach with the same offsets has begun: finish it, or run %s first", problem.Hint("detach --undo --topic", r.Topic))
+		r.object("a detach with the same offsets has begun: finish it, or run %s first", problem.Run("detach --undo --topic", r.Topic))
 	}
 	for _, p := range parts {
 		switch lead := p.Log.Lead(); {
 		case s.view.Held(p) || s.view.Provisional(p):
-			r.object("a switch is not decided yet: look at `lockstep status`")
+			r.object("a switch is not decided yet: look at %s", problem.Run("status"))
 			return nil
 		case lead < 0:
 			r.object("partition %d is %s behind at the brokers, because its source had more holes than same_offsets left room for: "+
@@ -130,7 +130,7 @@ func (s *Session) checkUnlevel(r *Report) {
 		return
 	}
 	if r.Unfinished {
-		r.object("some groups may still lack their new offsets: run %s first", problem.Hint("detach --topic", r.Topic))
+		r.object("some groups may still lack their new offsets: run %s first", problem.Run("detach --topic", r.Topic))
 		return
 	}
 	d := s.view.Detachment(r.Topic)
@@ -142,8 +142,8 @@ func (s *Session) checkUnlevel(r *Report) {
 			}
 		}
 		if len(below) > 0 {
-			r.object("group %q stands at an offset of the brokers that Lockstep would take for another record, in partition %s: "+
-				"let it read on, or name it in --skip-group if it stays at the brokers", g.Group, strings.Join(below, ", "))
+			r.object("group %s stands at an offset of the brokers that Lockstep would take for another record, in partition %s: "+
+				"let it read on, or name it in --skip-group if it stays at the brokers", problem.Quoted(g.Group), strings.Join(below, ", "))
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // pendingCommit holds the offsets that one group is to get.
@@ -119,7 +120,7 @@ func (s *Session) commitLevelled(ctx context.Context, name string, commits []pen
 		}
 		err := retry(ctx, func() error { return s.adm.CommitAllOffsets(ctx, c.group.Group, c.offsets) })
 		if busy[i] = errors.Is(err, kerr.UnknownMemberID) || errors.Is(err, kerr.RebalanceInProgress); err != nil && !busy[i] {
-			return fmt.Errorf("commit for group %q: %w", c.group.Group, err)
+			return fmt.Errorf("commit for group %s: %w", problem.Quoted(c.group.Group), err)
 		}
 		return nil
 	})
@@ -207,7 +208,7 @@ func (c pendingCommit) commitAs(ctx context.Context, cl *kgo.Client, txn *kmsg.A
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			if err := transactionError(p.ErrorCode); err != nil {
-				return fmt.Errorf("group %q in %s-%d: %w", req.Group, t.Topic, p.Partition, err)
+				return fmt.Errorf("group %s in %s-%d: %w", problem.Quoted(req.Group), t.Topic, p.Partition, err)
 			}
 		}
 	}

@@ -51,7 +51,7 @@ func stopped(p *ledger.Partition) bool {
 func (s *Session) open(ctx context.Context, topic string, partition int32) (*log, error) {
 	p := s.view.Partition(topic, partition)
 	if !stopped(p) {
-		return nil, fmt.Errorf("%s is not STOPPED: run %s first", partkey.Of(topic, partition), problem.Hint("failover --topic", topic))
+		return nil, problem.Errorf("%s is not STOPPED: run %s first", partkey.Of(topic, partition), problem.Run("failover --topic", topic))
 	}
 	l := &log{s: s, Record: p.Record}
 	err := retry(ctx, func() error {

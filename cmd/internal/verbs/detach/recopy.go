@@ -33,6 +33,8 @@ type Recopy struct {
 	Deleted bool   `json:"deleted"`
 	// Obstacles keep the copy from being deleted. Each says what to do.
 	Obstacles []string `json:"obstacles"`
+	// Commands are those that the obstacles name.
+	Commands problem.Commands `json:"commands,omitempty"`
 }
 
 // RecopyOptions holds the operator's decisions. Source is required.
@@ -61,7 +63,7 @@ func (s *Session) Recopy(ctx context.Context, o RecopyOptions, topics ...string)
 	_ = inParallel(ctx, topics, func(ctx context.Context, i int, topic string) error {
 		out[i] = &Recopy{Topic: topic, Obstacles: []string{}}
 		if err := s.recopy(ctx, o, out[i], groups[topic]); err != nil {
-			out[i].Obstacles = append(out[i].Obstacles, err.Error())
+			out[i].Obstacles = append(out[i].Obstacles, out[i].Commands.Sprintf("%v", err))
 		}
 		return nil
 	})
@@ -79,7 +81,7 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 	}
 	defer cl.Close()
 	if !o.DiscardLocal {
-		hidden, errHidden := s.hiddenHere(ctx, parts)
+		hidden, errHidden := s.hiddenHere(ctx, r, parts)
 		readers, errReaders := readersHere(ctx, kadm.NewClient(cl), r.Topic, groups)
 		if r.Obstacles = slices.Concat(r.Obstacles, hidden, readers); errHidden != nil || errReaders != nil {
 			return errors.Join(errHidden, errReaders)
@@ -142,9 +144,9 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 		case stopping || r.State == epoch.StateStopped:
 			return nil, errors.New("it is failed over, so the source may lack its records: fail back first")
 		case r.State != epoch.StateMirroring || p.Log.Open() == nil:
-			return nil, fmt.Errorf("partition %d is in %s, and only MIRRORING shows that the source has its records: look at %s", p.Partition, r.State, problem.Hint("describe --topic", topic))
+			return nil, problem.Errorf("partition %d is in %s, and only MIRRORING shows that the source has its records: look at %s", p.Partition, r.State, problem.Run("describe --topic", topic))
 		case s.view.Clients(r.Mirror).Moving:
-			return nil, errors.New("a switch is not decided yet: look at `lockstep status`")
+			return nil, problem.Errorf("a switch is not decided yet: look at %s", problem.Run("status"))
 		}
 	}
 	return parts, nil
@@ -162,7 +164,7 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 		return starts, fmt.Errorf("the source doesn't show the topic, so the copy may be the only one: %w", err)
 	}
 	if id := ledger.ID(md.Topic(r.Topic).ID); md.Cluster != r.SourceCluster || !r.SourceTopicID.IsZero() && id != r.SourceTopicID {
-		return starts, errors.New("the source has another topic of that name, so the copy may be the only one: look at `lockstep status`")
+		return starts, problem.Errorf("the source has another topic of that name, so the copy may be the only one: look at %s", problem.Run("status"))
 	}
 	for _, p := range parts {
 		reached := p.Log.Open().VStart
@@ -170,7 +172,7 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 			reached = max(reached, cp.V)
 		}
 		if end := ends.Of(p.Topic, p.Partition); end.Err != nil || end.Offset < reached {
-			return starts, fmt.Errorf("the source has lost the end of partition %d, so the copy may be the only one: look at `lockstep status`", p.Partition)
+			return starts, problem.Errorf("the source has lost the end of partition %d, so the copy may be the only one: look at %s", p.Partition, problem.Run("status"))
 		}
 	}
 	return starts, nil
@@ -198,7 +200,7 @@ func (s *Session) olderHere(ctx context.Context, topic string, starts ask.Listed
 }
 
 // hiddenHere objects to hidden records that the source has never had, or has lost.
-func (s *Session) hiddenHere(ctx context.Context, parts []*ledger.Partition) ([]string, error) {
+func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Partition) ([]string, error) {
 	topic, counts := parts[0].Topic, make([]int64, len(parts))
 	s.say("%s: reading the log", topic)
 	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) error {
@@ -230,8 +232,8 @@ func (s *Session) hiddenHere(ctx context.Context, parts []*ledger.Partition) ([]
 	if all == 0 {
 		return nil, err
 	}
-	return []string{fmt.Sprintf("only the copy has %s, cut or written past Lockstep: save what was cut with %s "+
-		"and the rest at the brokers, then add --discard-local", plural.Of(all, "hidden record"), problem.Hint("diverged export --topic", topic))}, err
+	return []string{r.Commands.Sprintf("only the copy has %s, cut or written past Lockstep: save what was cut with %s "+
+		"and the rest at the brokers, then add --discard-local", plural.Of(all, "hidden record"), problem.Run("diverged export --topic", topic))}, err
 }
 
 // readersHere objects to groups whose offsets would not come back, because they read the copy and not the source.
@@ -239,10 +241,10 @@ func readersHere(ctx context.Context, source *kadm.Client, topic string, groups 
 	for _, g := range groups {
 		there, err := hasOffsets(ctx, source, g, topic)
 		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
-			return obstacles, fmt.Errorf("read the source's offsets of group %q: %w", g.Group, err)
+			return obstacles, fmt.Errorf("read the source's offsets of group %s: %w", problem.Quoted(g.Group), err)
 		}
 		if g.State != "Empty" && g.State != "Dead" || !there {
-			obstacles = append(obstacles, fmt.Sprintf("group %q reads the copy, and would lose its offsets: note them, and add --discard-local", g.Group))
+			obstacles = append(obstacles, fmt.Sprintf("group %s reads the copy, and would lose its offsets: note them, and add --discard-local", problem.Quoted(g.Group)))
 		}
 	}
 	return obstacles, nil

@@ -38,7 +38,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 		}
 		switch err := trial.Group(ctx, s.cl, m.Group); {
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
-			r.object("Lockstep's user lacks READ on group %q, which a commit needs: grant that", m.Group)
+			r.object("Lockstep's user lacks READ on group %s, which a commit needs: grant that", problem.Quoted(m.Group))
 		case err != nil:
 			return err
 		}
@@ -60,7 +60,7 @@ func (s *Session) checkConfigs(ctx context.Context, r *Report, conf configs) {
 	switch {
 	case errors.Is(err, kerr.TopicAuthorizationFailed) && len(r.Obstacles) > 0: // checkRights has named it
 	case err != nil:
-		r.object("%v; without a rewrite, %s changes no configs", err, problem.Hint("detach --as-is --topic", r.Topic))
+		r.object("%v; without a rewrite, %s changes no configs", err, problem.Run("detach --as-is --topic", r.Topic))
 	case !conf.pads(original):
 		r.Warnings = append(r.Warnings, "the brokers refuse a small segment.bytes, so the copy shares a segment with the old log: "+
 			"until retention or compaction has replaced that segment, a look-up by time may find nothing")

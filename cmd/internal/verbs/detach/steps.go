@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
@@ -91,9 +92,9 @@ func (s *Session) conclude(reports []*Report) {
 	for _, r := range unhindered(reports) {
 		for _, m := range r.Groups {
 			if topic, ok := behind[m.Group]; ok && r.Keeps {
-				r.Warnings = append(r.Warnings, fmt.Sprintf("group %q also reads topic %s, which is not done: move its consumers only after that", m.Group, topic))
+				r.Warnings = append(r.Warnings, fmt.Sprintf("group %s also reads topic %s, which is not done: move its consumers only after that", problem.Quoted(m.Group), topic))
 			} else if ok {
-				r.Warnings = append(r.Warnings, fmt.Sprintf("group %q also reads topic %s, which is not done: start its consumers only after that", m.Group, topic))
+				r.Warnings = append(r.Warnings, fmt.Sprintf("group %s also reads topic %s, which is not done: start its consumers only after that", problem.Quoted(m.Group), topic))
 			}
 		}
 	}
@@ -129,8 +130,8 @@ func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, e
 		r.checkMembers(r.groups)
 		for _, g := range r.groups {
 			if r.committedAtBrokers(g) {
-				r.object("group %q has committed at the brokers, and Lockstep would take that offset for another record: "+
-					"name it in --skip-group if it stays at the brokers", g.Group)
+				r.object("group %s has committed at the brokers, and Lockstep would take that offset for another record: "+
+					"name it in --skip-group if it stays at the brokers", problem.Quoted(g.Group))
 			}
 		}
 	}
@@ -270,7 +271,7 @@ func (s *Session) awaitInstances(ctx context.Context) error {
 			}
 		}
 		if len(behind) > 0 {
-			return passingError{fmt.Errorf("these instances have not seen the change: %s; look at `lockstep instances`", strings.Join(behind, ", "))}
+			return passingError{problem.Errorf("these instances have not seen the change: %s; look at %s", strings.Join(behind, ", "), problem.Run("instances"))}
 		}
 		return nil
 	})

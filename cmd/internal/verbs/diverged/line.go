@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/writeback"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Line is one record of an export.
@@ -63,7 +64,7 @@ func parseLine(text []byte) (*Line, error) {
 	case l.Producer != nil && (l.Producer.ID < 0 || l.Producer.Sequence < 0 || l.Producer.Commit < 0):
 		return nil, errors.New("a number of its producer is negative")
 	case l.Origin == Late: // a start may have mirrored it since
-		return nil, errors.New("it is a late record, which `lockstep late append --all` appends")
+		return nil, problem.Errorf("it is a late record, which %s appends", problem.Run("late append --all"))
 	}
 	return &l, nil
 }

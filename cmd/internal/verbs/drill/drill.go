@@ -50,11 +50,11 @@ type Options struct {
 	// Troubles returns those of the running Lockstep's verdict.
 	Troubles func(context.Context) ([]problem.Problem, error)
 
-	MaxPartitions int           // of all stand-ins together
-	Newest        int64         // how many offsets of each named partition are compared
-	StepTimeout   time.Duration // bounds each step
-	Silence       time.Duration // see [ledger.Drill]
-	Progress      func(ledger.DrillStep)
+	MaxPartitions int                                      // of all stand-ins together
+	Newest        int64                                    // how many offsets of each named partition are compared
+	StepTimeout   time.Duration                            // bounds each step
+	Silence       time.Duration                            // see [ledger.Drill]
+	Progress      func(ledger.DrillStep, problem.Commands) // gets the commands that the texts have named so far
 }
 
 // drill is one run.
@@ -149,12 +149,13 @@ func (d *drill) do(ctx context.Context, s step) {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
+		d.result.Commands.Add(problem.CommandsOf(err)...)
 		text = strings.TrimSuffix(strings.ReplaceAll(err.Error(), "\n", "; "), ".")
 		d.result.Passed, d.result.Text = false, cmp.Or(d.result.Text, fmt.Sprintf("The drill failed at the step %q: %s.", control.Verb(s.name).Name(), plain.Cause(text)))
 	}
 	done := ledger.DrillStep{Name: s.name, Seconds: time.Since(began).Round(time.Millisecond).Seconds(), Passed: err == nil, Text: text}
 	d.result.Steps = append(d.result.Steps, done)
-	d.Progress(done)
+	d.Progress(done, d.result.Commands)
 }
 
 // announce writes the drill's note. From then on, the instances answer for the stand-ins.
@@ -267,7 +268,7 @@ func (d *drill) arrived(ctx context.Context, want kadm.Offsets) error {
 		ends, err := offsets(ctx, d.proxy, logread.HighWatermark, want.TopicsSet().Topics())
 		for _, o := range want.Sorted() {
 			if end := ends.Of(o.Topic, o.Partition).Offset; err == nil && end < o.At {
-				err = fmt.Errorf("%s is mirrored up to offset %d of %d: `lockstep status` names what holds the mirror back", partkey.Of(o.Topic, o.Partition), end, o.At)
+				err = problem.Errorf("%s is mirrored up to offset %d of %d: %s names what holds the mirror back", partkey.Of(o.Topic, o.Partition), end, o.At, problem.Run("status"))
 			}
 		}
 		return err

@@ -93,6 +93,6 @@ func TestGroupsThatGoBack(t *testing.T) {
 	}
 	there := kadm.FetchOffsetsResponses{"ahead": at("orders", 5), "behind": at("orders", 30), "absent": at("orders", 1), "other": at("logs", 99)}
 	here := kadm.FetchOffsetsResponses{"ahead": at("orders", 50), "behind": at("orders", 18)}
-	got := describeGroups([]string{"ahead", "behind", "absent", "other"}, []string{"orders"}, there, here)
+	got := describeGroups([]string{"ahead", "behind", "absent", "other"}, []string{"orders"}, there, here).Words
 	require.Contains(t, got, `of 2 groups, "behind" would go back furthest, by 12 offsets; WARNING: offsets of 1 group, such as "absent", are missing`)
 }

@@ -52,7 +52,7 @@ func (d *drill) check(ctx context.Context) (string, error) {
 	}
 	parts := d.partitions(d.Topics)
 	if err := mirroring(parts); err != nil {
-		return "", fmt.Errorf("%w: `lockstep status` says what to do", err)
+		return "", problem.Errorf("%w: %s says what to do", err, problem.Run("status"))
 	}
 	d.shapes, err = shapesOf(ctx, d.source, d.Topics)
 	return fmt.Sprintf("%s of %s: MIRRORING", plural.Of(len(parts), "partition"), plural.Of(len(d.Topics), "topic")), err
@@ -66,7 +66,7 @@ func (d *drill) checkClients(ctx context.Context) error {
 	troubles, err := d.Troubles(ctx)
 	for _, t := range troubles {
 		if t.Kind == needs.KindUnmet && t.Blocks {
-			err = errors.Join(err, errors.New(t.Cause+": "+t.ToDo()))
+			err = errors.Join(err, problem.Errorf("%s: %s", t.Cause, t.ToDo()))
 		}
 	}
 	return err
@@ -180,10 +180,10 @@ func (d *drill) groupsBack(ctx context.Context) (string, error) {
 	}
 	names := slices.DeleteFunc(listed.Groups(), func(g string) bool { return !d.Groups(g) || listed[g].ProtocolType == "share" })
 	here := kadm.NewClient(d.proxy).FetchManyOffsets(ctx, names...)
-	return describeGroups(names, d.Topics, source.FetchManyOffsets(ctx, names...), here), nil
+	return d.result.Commands.Keep(describeGroups(names, d.Topics, source.FetchManyOffsets(ctx, names...), here)), nil
 }
 
-func describeGroups(names, topics []string, there, here kadm.FetchOffsetsResponses) string {
+func describeGroups(names, topics []string, there, here kadm.FetchOffsetsResponses) problem.Text {
 	var unknown []string
 	var known int
 	var worst string
@@ -209,14 +209,15 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 	text := plural.Of(known, "group") + " would read nothing again"
 	switch {
 	case most > 0:
-		text = fmt.Sprintf("of %s, %q would go back furthest, by %s", plural.Of(known, "group"), worst, plural.Of(most, "offset"))
+		text = fmt.Sprintf("of %s, %s would go back furthest, by %s", plural.Of(known, "group"), problem.Quoted(worst), plural.Of(most, "offset"))
 	case known == 0:
 		text = "no group's offsets were found on both sides"
 	}
 	if len(unknown) > 0 {
-		text += fmt.Sprintf("; WARNING: offsets of %s, such as %q, are missing here or can't be read: see `lockstep describe --groups`", plural.Of(len(unknown), "group"), unknown[0])
+		return problem.Say("%s; WARNING: offsets of %s, such as %s, are missing here or can't be read: see %s",
+			text, plural.Of(len(unknown), "group"), problem.Name(unknown[0], 200), problem.Run("describe --groups"))
 	}
-	return text
+	return problem.Text{Words: text}
 }
 
 func (d *drill) compareNamed(ctx context.Context) (string, error) {
@@ -234,7 +235,8 @@ func (d *drill) compare(ctx context.Context, o verify.Options) (int64, error) {
 	for _, p := range report.Partitions {
 		switch {
 		case p.Difference != nil: // its text quotes records, which belong neither in the ledger nor on the status page
-			return 0, fmt.Errorf("%s-%d differs from the source at offset %d (%s): %s shows how", p.Topic, p.Partition, p.Difference.Offset, p.Difference.Kind, problem.Hint("verify --mirror", d.Mirror, "--topic", p.Topic))
+			return 0, problem.Errorf("%s-%d differs from the source at offset %d (%s): %s shows how",
+				p.Topic, p.Partition, p.Difference.Offset, p.Difference.Kind, problem.Run("verify --mirror", d.Mirror, "--topic", p.Topic))
 		case p.Outcome != verify.Equal:
 			return 0, fmt.Errorf("%s could not be compared: %s", partkey.Of(p.Topic, p.Partition), p.Error)
 		}

@@ -2,13 +2,13 @@ package drill
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -25,10 +25,10 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 			return fmt.Errorf("the journal of zero_loss can't be read: %w", d.Journal.Err())
 		}
 		if i := slices.IndexFunc(topics, func(t zeroloss.Topic) bool { return !t.Protected }); i >= 0 {
-			return fmt.Errorf("topic %s is not protected: `lockstep status` says why", topics[i].Name)
+			return problem.Errorf("topic %s is not protected: %s says why", topics[i].Name, problem.Run("status"))
 		}
 		if len(topics) == 0 {
-			return errors.New("no topic is protected: `lockstep status` says why")
+			return problem.Errorf("no topic is protected: %s says why", problem.Run("status"))
 		}
 		return nil
 	})

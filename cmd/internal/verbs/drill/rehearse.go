@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // The steps in this file write, stop and start. They name no topic but the stand-ins.
@@ -76,7 +77,8 @@ func (d *drill) mirror(ctx context.Context) (string, error) {
 	err := until(ctx, func() error {
 		parts := d.partitions(d.standIns)
 		if len(parts) < len(d.logs) {
-			return fmt.Errorf("%d of %d partitions have no instance that mirrors them: `lockstep instances` shows whether all instances run this release", len(d.logs)-len(parts), len(d.logs))
+			return problem.Errorf("%d of %d partitions have no instance that mirrors them: %s shows whether all instances run this release",
+				len(d.logs)-len(parts), len(d.logs), problem.Run("instances"))
 		}
 		if err := mirroring(parts); err != nil {
 			return fmt.Errorf("%w: Lockstep's log says why", err)
@@ -106,7 +108,7 @@ func (d *drill) commit(ctx context.Context) error {
 		here, err := kadm.NewClient(d.proxy).FetchOffsets(ctx, d.group)
 		for _, l := range d.logs {
 			if o, _ := here.Lookup(l.topic, l.partition); err == nil && o.At != committed {
-				err = errors.New("the group's offsets have not arrived: `lockstep describe --groups` says what holds groups back")
+				err = problem.Errorf("the group's offsets have not arrived: %s says what holds groups back", problem.Run("describe --groups"))
 			}
 		}
 		return err

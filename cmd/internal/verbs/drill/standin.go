@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // shape is what a stand-in has in common with its topic. It gets none of the records, because other people may have
@@ -63,7 +64,7 @@ func (d *drill) create(ctx context.Context) (string, error) {
 	for i, topic := range d.standIns {
 		s := d.shapes[i]
 		if a, err := kadm.NewClient(d.source).CreateTopic(ctx, s.partitions, s.replicas, s.configs, topic); err != nil {
-			return "", fmt.Errorf("create topic %s on the source: %w %q", topic, err, a.ErrMessage)
+			return "", fmt.Errorf("create topic %s on the source: %w %s", topic, err, problem.Quoted(a.ErrMessage))
 		}
 		for p := range s.partitions {
 			d.logs = append(d.logs, &log{topic: topic, partition: p, acked: map[int64]string{}})

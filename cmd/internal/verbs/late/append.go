@@ -154,15 +154,15 @@ func (a *Appender) refuses(g *Range, t target) error {
 	again := problem.Run("late append --topic", g.Topic)
 	switch {
 	case errors.Is(t.err, kerr.UnknownTopicOrPartition):
-		return fmt.Errorf("this cluster has no such topic: create it with "+tool+", and run %s", "create", g.Topic, g.partitions, again.Hint())
+		return problem.Errorf("this cluster has no such topic: create it with "+tool+", and run %s", "create", g.Topic, g.partitions, again)
 	case t.err != nil:
 		return fmt.Errorf("the topic's configs can't be read on the destination: %w", t.err)
 	case int(g.Partition) >= t.partitions:
-		return fmt.Errorf("the topic has no such partition here: add it with "+tool+", and run %s", "alter", g.Topic, g.partitions, again.Hint())
+		return problem.Errorf("the topic has no such partition here: add it with "+tool+", and run %s", "alter", g.Topic, g.partitions, again)
 	case g.here == nil && !slices.Contains(a.Named, g.Topic):
-		return fmt.Errorf("the topic was never mirrored, so the one here may be unrelated. To append to it all the same, run %s", again.Hint())
+		return problem.Errorf("the topic was never mirrored, so the one here may be unrelated. To append to it all the same, run %s", again)
 	case t.compacted && !a.Compacted:
-		return fmt.Errorf("%w. If that is what you want, run %s", writeback.ErrCompacted, again.With("--compacted").Hint())
+		return problem.Errorf("%w. If that is what you want, run %s", writeback.ErrCompacted, again.With("--compacted"))
 	}
 	return nil
 }

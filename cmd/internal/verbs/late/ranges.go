@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // gainedNote holds how far a partition has been appended that the source has gained after a stop. Its id ends in the
@@ -174,8 +175,9 @@ func (s *Source) copiesFromHere(l *look, topic string) (copies bool) {
 
 var (
 	errRecreated = errors.New("the source's topic was deleted and created again, so its records belong to another topic")
-	errHeld      = errors.New("the clients use the source, or a switch is under way, so none of its records is late: `lockstep status` shows where the clients are")
-	errSilent    = errors.New("the source does not answer for the partition: run the command again when it has a leader there")
+	errHeld      = problem.Errorf("the clients use the source, or a switch is under way, so none of its records is late: %s shows where the clients are",
+		problem.Run("status"))
+	errSilent = errors.New("the source does not answer for the partition: run the command again when it has a leader there")
 )
 
 func (s *Source) stoppedRange(l *look, r *ledger.Record) Range {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 const (
@@ -177,7 +178,7 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, fmt.Sprintf("The ports go up to %d, where an outgoing connection may take one first. Reserve them in net.ipv4.ip_local_reserved_ports", last))
 	}
 	if p.Offline {
-		notes = append(notes, "No cluster was asked, so the ports fit broker ids up to 49, and ACLs are not copied. `lockstep check` tries the file")
+		notes = append(notes, p.commands.Sprintf("No cluster was asked, so the ports fit broker ids up to 49, and ACLs are not copied. %s tries the file", problem.Run("check")))
 	}
 	return notes
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/clientfile"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Options are the flags of the verb.
@@ -44,7 +45,8 @@ type Result struct {
 	OneWay   bool
 	Sites    []Site // empty unless the machines were named
 	// Notes name what was not carried over, and what needs attention.
-	Notes []string
+	Notes    []string
+	Commands problem.Commands // those that the notes name
 }
 
 // Cluster describes the source or the destination.
@@ -78,6 +80,7 @@ type plan struct {
 	bothWays bool // MirrorMaker's file has the opposite flow too
 	files    *files
 	notes    []string
+	commands problem.Commands // those that the notes name
 }
 
 // Protects reports whether the file gets the key zero_loss.
@@ -126,6 +129,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		r.Secrets = p.files.dir
 	}
 	r.Notes = slices.Concat(p.notes, p.selectionNotes(), p.listenerNotes(c))
+	r.Commands = p.commands
 	for _, s := range p.sides() {
 		if s.Doubt != "" {
 			r.Notes = append(r.Notes, s.Doubt)

@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // askLimit bounds the questions to a cluster that has answered once.
@@ -88,7 +89,7 @@ func (p *plan) report(ctx context.Context, s *side) (Cluster, error) {
 	missing := p.needs(s)
 	switch {
 	case to.SASL.Mechanism == "AWS_MSK_IAM":
-		s.Notes = append(s.Notes, "IAM policies take the place of ACLs there. `lockstep check` tries the rights")
+		s.Notes = append(s.Notes, p.commands.Sprintf("IAM policies take the place of ACLs there. %s tries the rights", problem.Run("check")))
 		return c, nil
 	case p.Offline:
 	case !s.enforced:

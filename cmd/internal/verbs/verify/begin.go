@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // omit takes the records out of the comparison that topics.begin_at has left out. It reads the ledger only if a
@@ -55,28 +56,29 @@ func (r *run) begun(ctx context.Context, names []string, topics *ask.Picture) []
 			return false
 		}
 		why := notBegun(view, topic)
-		if why != "" {
-			r.add(PartitionReport{Topic: topic, Partition: -1, Outcome: Failed, Error: why})
+		if why.Words != "" {
+			r.add(PartitionReport{Topic: topic, Partition: -1, Outcome: Failed, Error: why.Words, Commands: why.Commands})
 		}
-		return why != ""
+		return why.Words != ""
 	})
 }
 
 // lacks reports a topic or a partition that only the source has. If the mirror has yet to begin it, the destination only
 // lags, which is no difference unless CaughtUp is set.
 func (r *run) lacks(ctx context.Context, d Difference) {
-	const young = "it is not mirrored yet: Lockstep finds what is new on the source within seconds, so wait and run this again; " +
-		"if it stays so, `lockstep describe` says why"
+	young := problem.Say("it is not mirrored yet: Lockstep finds what is new on the source within seconds, so wait and run this again; "+
+		"if it stays so, %s says why", problem.Run("describe"))
 	view, _ := r.ledger(ctx) // without it, nothing excuses the lack
 	unbegun := view != nil && view.Partition(d.Topic, max(d.Partition, 0)) == nil && !failedOver(view, d.Topic)
 	if unbegun && !r.o.CaughtUp {
-		r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Failed, Error: young})
+		r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Failed, Error: young.Words, Commands: young.Commands})
 		return
 	}
+	report := PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Different, Difference: &d}
 	if unbegun {
-		d.Detail = young
+		d.Detail = report.Commands.Keep(young)
 	}
-	r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Different, Difference: &d})
+	r.add(report)
 }
 
 // failedOver reports whether the mirror has left a topic, so that it will begin none of its new partitions.
@@ -86,14 +88,14 @@ func failedOver(view *ledger.View, topic string) bool {
 }
 
 // notBegun says why a topic has a partition without a log. It returns "" if there is none, or if that is a matter of moments.
-func notBegun(view *ledger.View, topic string) (why string) {
+func notBegun(view *ledger.View, topic string) (why problem.Text) {
 	view.EachOf(topic, func(p *ledger.Partition) {
 		switch f := view.Filling(p); {
 		case p.Record == nil || p.Log.Open() != nil:
 		case p.Record.State == epoch.StateFailed:
-			why = "the mirror has FAILED before its first record: `lockstep status` says why"
-		case why == "" && f != nil && f.At < f.Target:
-			why = "same_offsets is still filling the destination, and records are mirrored only afterwards: `lockstep status` shows the time to go"
+			why = problem.Say("the mirror has FAILED before its first record: %s says why", problem.Run("status"))
+		case why.Words == "" && f != nil && f.At < f.Target:
+			why = problem.Say("same_offsets is still filling the destination, and records are mirrored only afterwards: %s shows the time to go", problem.Run("status"))
 		}
 	})
 	return why

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Options configures [Run].
@@ -120,6 +122,8 @@ type PartitionReport struct {
 	Notes              []string    `json:"notes,omitempty"`
 	Difference         *Difference `json:"difference,omitempty"`
 	Error              string      `json:"error,omitempty"`
+	// Commands are those that Error and Difference name.
+	Commands problem.Commands `json:"-"`
 }
 
 // Kind classifies a difference.

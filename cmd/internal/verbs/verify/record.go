@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -78,7 +79,7 @@ func (b Bytes) String() string {
 	if b.At+len(b.Hex)/2 < b.Size {
 		after = " …"
 	}
-	return fmt.Sprintf("%d bytes: %s%s%s (%q)", b.Size, before, b.Hex, after, b.Text)
+	return fmt.Sprintf("%d bytes: %s%s%s (%s)", b.Size, before, b.Hex, after, problem.Quoted(b.Text))
 }
 
 // String formats the record for a person.

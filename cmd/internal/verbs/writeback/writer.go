@@ -23,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // TransactionalID is the same for every run, so that a second one fences the
@@ -309,7 +310,8 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 			return fmt.Errorf("%s is failing back, and takes no more writes", partkey.Of(was.Topic, was.Partition))
 		}
 		if view.Held(p) {
-			return fmt.Errorf("%s takes no writes, because a switch is under way or has left the clients on the source: `lockstep status` shows where they are", partkey.Of(was.Topic, was.Partition))
+			return problem.Errorf("%s takes no writes, because a switch is under way or has left the clients on the source: %s shows where they are",
+				partkey.Of(was.Topic, was.Partition), problem.Run("status"))
 		}
 		if view.Detachment(was.Topic).Step == ledger.Levelling {
 			return fmt.Errorf("topic %s takes no writes past the proxy while a detach levels it: run the command again afterwards", was.Topic)

@@ -35,11 +35,11 @@ const offsetsOf = (cuts) => cuts.reduce((sum, n) => sum + Math.max(n, 0), 0);
 function cutPreview(p, way) {
   const largest = [...p.cuts].sort((a, b) => b.offsets - a.offsets).slice(0, 3);
   const known = p.cuts.every((c) => c.offsets >= 0);
-  const [amount, ...rest] = way ? p.effects : p.effects.slice(0, -1);
+  const [amount, ...rest] = p.elsewhere ? p.effects.slice(0, -1) : p.effects;
   return {
     allowed: true,
     danger: `Cut ${known ? plural(offsetsOf(p.cuts.map((c) => c.offsets)), 'offset') : 'records'} ${way ? `on ${way.to}` : 'and fail back'}`,
-    command: way ? p.command : p.effects.at(-1),
+    command: way ? p.command : p.elsewhere,
     body: [h('h3', amount), h('p.note', examples(largest.map((c) => `${c.topic}-${c.partition}: ${count(c.offsets)}`), p.cuts.length)), paragraphs(rest)],
   };
 }
@@ -84,20 +84,20 @@ const switching = (options, flag, effect) => ({
     return {
       allowed: check.ready,
       command: way ? `lockstep switch --to ${goal(options, way)}${options.source_lost ? ' --lost' : wave}` : `lockstep switch --mirror ${mirror}${flag}`,
-      body: [h('p', worded(effect, way)), gates(check, way), h('h3', worded(check.verdict, way))],
+      body: [h('p', worded(effect, way)), gates(check, way), h('h3', worded(check.verdict, way, check.gates.flatMap((g) => g.commands ?? [])))],
     };
   },
   async run({ mirror, way }, progress) {
     const to = way && { to: goal(options, way) };
     let report = await post('v1/switch', { mirror, ...to, ...options, by });
     for (; report.outcome === 'running'; report = await get('v1/switch', { mirror: report.mirror, ...to })) {
-      progress(worded(report.why, way) ?? 'switching the clients');
+      progress(worded(report.why, way, report.commands) ?? 'switching the clients');
       await sleep(250);
     }
     return paragraphs([
       report.outcome === 'switched' ? `Done: the clients are ${way ? `on ${goal(options, way)}` : 'switched'}.` : `Not switched: ${report.why}`,
       report.pause_ms && `Clients were held back for ${count(report.pause_ms)} ms.`, report.data, report.watch, report.warnings,
-    ].flat().map((text) => worded(text, way)));
+    ].flat().map((text) => worded(text, way, report.commands)));
   },
 });
 
@@ -135,7 +135,7 @@ function update(dialog, change) {
       allowed && !confirmed && h(`button.primary${danger ? '.bad' : ''}`, { 'data-confirm': '' }, danger ?? title)));
 }
 
-const failure = (error, { way }) => paragraphs(`${capital(worded(error.message, way))}.`, error.remedy && capital(worded(error.remedy, way)));
+const failure = ({ message, remedy, commands }, { way }) => paragraphs(`${capital(worded(message, way, commands))}.`, remedy && capital(worded(remedy, way, commands)));
 const preview = (dialog) => dialog.action.preview(dialog).catch((error) => ({ body: failure(error, dialog) }));
 
 onClick('action', async ({ action, mirror, from, to }) => {

@@ -11,7 +11,7 @@ async function call(path, options, millis) {
   const response = await fetch(path, { ...options, headers, cache: 'no-store', redirect: 'error', signal: AbortSignal.timeout(millis) });
   if (response.ok) return response.json();
   const body = await response.json().catch(() => ({ error: `the answer is ${response.status} ${response.statusText}` }));
-  throw Object.assign(new Error(body.error), { status: response.status, remedy: body.remedy });
+  throw Object.assign(new Error(body.error), { status: response.status, remedy: body.remedy, commands: body.commands });
 }
 
 export const get = (path, query, millis = 10_000) => call(query ? `${path}?${new URLSearchParams(query)}` : path, {}, millis);

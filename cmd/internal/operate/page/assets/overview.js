@@ -188,7 +188,7 @@ function bothSites(o, m) {
 
 const gate = (way) => (g) => h('li',
   badge({ ok: 'good', warning: 'warn' }[g.level] ?? 'bad', g.level),
-  h('div', h('b', `${{ source: way?.from, destination: way?.to }[g.name] ?? capital(g.name)}: `), worded(g.text, way), g.remedy && h('p.note', capital(worded(g.remedy, way)))));
+  h('div', h('b', `${{ source: way?.from, destination: way?.to }[g.name] ?? capital(g.name)}: `), worded(g.text, way, g.commands), g.remedy && h('p.note', capital(worded(g.remedy, way, g.commands)))));
 
 // What has passed is folded away, so that what has not stands out.
 export function gates(result, way) {

@@ -12,15 +12,17 @@ const roles = /\b([Tt])he (source|destination)(?: cluster)?\b(?![-_.]\w)/g;
 
 // Without --to, the flags of a switch would mean a fixed cluster, whichever way the copy runs.
 function command(line, way) {
-  if (!line.startsWith('`lockstep switch') || line.includes(' --to ')) return line;
+  if (!line.startsWith('lockstep switch') || line.includes(' --to ')) return line;
   const to = / --(back|destination-lost)\b/.test(line) ? way.from : way.to;
   return line.replace(/ --mirror [\w.-]+| --back\b/g, '').replace(/--(source|destination)-lost/, '--lost').replace('switch', `switch --to ${to}`);
 }
 
-// Does for the answers that don't name the clusters what sites.Way.Wording does for the command line. Quoted names stay.
-export function worded(text, way) {
+// Does for the answers that don't name the clusters what sites.Way.Wording does for the command line. Quoted names stay, and so
+// does whatever stands between backticks, unless it is one of the commands that the answer has listed.
+export function worded(text, way, commands = []) {
   if (!way || !text) return text;
-  return text.replace(/`[^`]*`|"(?:[^"\\]|\\.)*"|[^`"]+/g, (part) => (/^[`"]/.test(part)
-    ? command(part, way)
+  const fitted = commands.reduce((all, line) => all.replaceAll(`\`${line}\``, () => `\`${command(line, way)}\``), text);
+  return fitted.replace(/`[^`]*`|"(?:[^"\\]|\\.)*"|[^`"]+/g, (part) => (/^[`"]/.test(part)
+    ? part
     : part.replace(roles, (_, first, role) => `${first === 'T' ? 'Cluster' : 'cluster'} ${role === 'source' ? way.from : way.to}`)));
 }
