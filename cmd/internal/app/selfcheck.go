@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/check"
-	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -115,7 +114,7 @@ func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
 		t.Cause = err.Error()
 		return t
 	}
-	if t.Cause = unloadable(next); t.Cause != "" {
+	if t.Cause = s.unloadable(next); t.Cause != "" {
 		return t
 	}
 	if err := s.h.refused.Load(); err != nil {
@@ -131,15 +130,14 @@ func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
 }
 
 // unloadable names a secret or a certificate without which a start would fail.
-func unloadable(c *config.Config) string {
+func (s *selfCheck) unloadable(c *config.Config) string {
 	for _, f := range check.Offline(c) {
-		if f.What == "files" {
+		switch {
+		case f.What != "files":
+		case f.Where == "users_file" && s.h.users.Broken() != nil: // that has a finding of its own, on every instance
+		default:
 			return f.Where + ": " + f.Detail
 		}
-	}
-	err := admin.CheckTokens(c.Admin.TokenFile, c.Admin.ReadTokenFile)
-	if err != nil {
-		return err.Error()
 	}
 	return ""
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
@@ -30,6 +31,7 @@ func Offline(c *config.Config) []Finding {
 		k.loaded(where, err)
 		_, err = c.Listeners[i].Issuer(&tlsconf.Own{})
 		k.loaded(where, err)
+		k.loaded(where, brokerCertificate(c, &c.Listeners[i]))
 	}
 	for _, i := range c.Ledgers() {
 		into := checkerInto(c, i)
@@ -45,8 +47,32 @@ func Offline(c *config.Config) []Finding {
 	}
 	_, err := users.Open(c)
 	k.loaded("users_file", err)
+	k.loaded("admin", admin.CheckTokens(c.Admin.TokenFile, c.Admin.ReadTokenFile))
 	k.settings()
 	return k.findings
+}
+
+// brokerCertificate loads that of a listener, for each cluster that it leads to.
+func brokerCertificate(c *config.Config, l *config.Listener) error {
+	if l.BrokerCertificate == (config.BrokerCertificate{}) {
+		return nil
+	}
+	clusters := []config.TLS{c.Destination.TLS}
+	m := c.FrontOf(l)
+	if m != nil {
+		clusters = append(clusters, m.Source.TLS)
+	}
+	for _, t := range clusters {
+		own, err := t.Client("")
+		if err != nil {
+			continue // The cluster's own finding names it.
+		}
+		_, err = t.ForClients("broker_certificate", l.BrokerCertificate, own)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (k *checker) loaded(where string, err error) {
