@@ -119,7 +119,9 @@ func (s *source) followACLs(ctx context.Context) error {
 		list := watch.warnings()
 		keeps := s.m.owned.Has(owner) && !s.topics.Deleted()
 		if told != "" && keeps {
-			list = append(list, Warning{Text: "ACLs are not in step with the source, so clients may be refused after a failover: " + told + ". `lockstep acls` shows the difference"})
+			text := problem.Say("ACLs are not in step with the source, so clients may be refused after a failover: %s. %s shows the difference",
+				told, problem.Run("acls --mirror", s.o.Name))
+			list = append(list, Warning{Text: text.Words})
 		}
 		if watch.forbids != nil && keeps {
 			list = append(list, Warning{Text: watch.forbids.Error()})

@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -30,9 +31,9 @@ func (w *aclWatch) see(p acls.Plan) {
 	gone := slices.DeleteFunc(slices.Clone(p.Create), func(r ledger.ACL) bool { return !w.there[r] })
 	if w.there, w.seen = p.Standing(), time.Now(); len(gone) > 0 {
 		w.undone = time.Now()
-		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %q. Lockstep adds them again, and until then clients are refused. "+
+		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %s. Lockstep adds them again, and until then clients are refused. "+
 			"To revoke a right, delete the ACL on the source. Strimzi's User Operator deletes the ACLs of users without a KafkaUser: give each user one with these ACLs, "+
-			"or list the users in the operator's STRIMZI_IGNORED_USERS_PATTERN", plural.Of(len(gone), "ACL"), gone[0].String())
+			"or list the users in the operator's STRIMZI_IGNORED_USERS_PATTERN", plural.Of(len(gone), "ACL"), problem.Quoted(gone[0].String()))
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // The entries in this file record the configs and ACLs that Lockstep has set on the destination, so that it never
@@ -222,9 +224,18 @@ func (a *ACL) ACLShard() int {
 
 // String is the rule in one line.
 func (a *ACL) String() string {
-	name := a.Name
+	name := quotedIfOdd(a.Name)
 	if a.Pattern == "PREFIXED" {
-		name = strconv.Quote(name) + "…"
+		name = problem.Quoted(a.Name) + "…"
 	}
-	return fmt.Sprintf("%s %s %s %s %s from %s", a.Principal, a.Permission, a.Operation, a.Resource, name, a.Host)
+	return fmt.Sprintf("%s %s %s %s %s from %s", quotedIfOdd(a.Principal), a.Permission, a.Operation, a.Resource, name, quotedIfOdd(a.Host))
+}
+
+// quotedIfOdd leaves an ordinary name as it is, because programs read the admin API's lines for ACLs.
+func quotedIfOdd(name string) string {
+	odd := func(r rune) bool { return r == '`' || r == '"' || !strconv.IsPrint(r) }
+	if strings.ContainsFunc(name, odd) {
+		return problem.Quoted(name)
+	}
+	return name
 }

@@ -186,7 +186,7 @@ func recalled(t Trouble) problem.Commands {
 	if AwaitsFailback(t) {
 		return problem.Commands{problem.Run("diverged export --all --output cut.jsonl")}.In(t.Remedy)
 	}
-	return stored.Warning(t.Cause, t.Kind)
+	return stored.Warning(t.Cause, t.Mirror, t.Kind)
 }
 
 // troubles ends the counting.

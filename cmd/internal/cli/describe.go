@@ -176,7 +176,7 @@ const stateExcluded = "EXCLUDED"
 func addWarnings(a *answer, ws []control.Warning) {
 	var all alike
 	for _, w := range ws {
-		a.commands.Add(stored.Warning(w.Text, w.Kind)...)
+		a.commands.Add(stored.Warning(w.Text, w.Mirror, w.Kind)...)
 		switch {
 		case w.Topic != "":
 			all.add("topic "+w.Topic, w.Text)

@@ -25,9 +25,8 @@ import (
 // sentence's words could be a client's.
 func TestSuggestedCommandsAreDataAndExist(t *testing.T) {
 	t.Parallel()
-	// These files write lines that nobody completes: the manual, and the comments of a new configuration. The warning in
-	// mirror/acls.go gets its command from stored.Warning.
-	asWritten := regexp.MustCompile(`/(cli/reference|setup/text|mirror/acls)\.go$`)
+	// These files write lines that nobody completes: the manual, and the comments of a new configuration.
+	asWritten := regexp.MustCompile(`/(cli/reference|setup/text)\.go$`)
 	inSentence := regexp.MustCompile("`lockstep( [-a-z%]| ?$)")
 	logs := regexp.MustCompile(`(?i)log(ger)?\.(Info|Warn|Error)$`)
 	ownWords := regexp.MustCompile(`^(verb|tool)( \+ "[^"]*")?$`)

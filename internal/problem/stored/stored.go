@@ -46,9 +46,9 @@ func Failure(words, mirror, topic string) problem.Commands {
 }
 
 // Warning is for the sentence of a mirror's warning. These commands change nothing.
-func Warning(words, kind string) problem.Commands {
+func Warning(words, mirror, kind string) problem.Commands {
 	fitting := map[string]problem.Command{
-		"acls":          problem.Run("acls"),
+		"acls":          problem.Run("acls --mirror", mirror),
 		"groups":        problem.Run("describe --groups"),
 		"quotas":        problem.Run("check"),
 		"group_configs": problem.Run("check"),

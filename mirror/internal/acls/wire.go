@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // List returns all rules of a cluster. unknown counts those that are skipped
@@ -45,7 +46,7 @@ func List(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, e
 func withText(code int16, text *string) error {
 	err := kerr.ErrorForCode(code)
 	if err != nil && text != nil && *text != "" {
-		return fmt.Errorf("%w (%q)", err, *text)
+		return fmt.Errorf("%w (%s)", err, problem.Quoted(*text))
 	}
 	return err
 }

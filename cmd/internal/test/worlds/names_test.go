@@ -333,9 +333,6 @@ func (r *nameReader) readValue(source, line, key string, value any) {
 func (r *nameReader) readWords(source, line, text string) {
 	r.note(source, text)
 	assert.NotRegexp(r, asCommand, text, "%s has made a command of a name", line)
-	if source == "acls" { // ledger.ACL.String does not quote its principal and its resource
-		return
-	}
 	assert.NotRegexp(r, unquoted, text, "%s has not quoted a name", line)
 }
 
