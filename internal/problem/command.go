@@ -48,7 +48,8 @@ func (c Command) MarshalText() ([]byte, error) { return []byte(c.String()), nil 
 
 // UnmarshalText implements [encoding.TextUnmarshaler]. It makes plain text of what a shell would interpret.
 func (c *Command) UnmarshalText(line []byte) error {
-	if *c = parse(string(line)); *c == nil {
+	*c = parse(string(line))
+	if *c == nil {
 		*c = append(*c, strings.Fields(string(line))...)
 	}
 	return nil

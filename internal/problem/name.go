@@ -24,7 +24,8 @@ func Some(names []string, most int) string {
 
 // Counted sorts the names and puts their noun before [Some], as in "topic a" or "5 topics (a, b and 3 more)".
 func Counted(noun string, names []string, most int) string {
-	if names = slices.Compact(slices.Sorted(slices.Values(names))); len(names) == 1 {
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	if len(names) == 1 {
 		return noun + " " + names[0]
 	}
 	return fmt.Sprintf("%s (%s)", plural.Of(len(names), noun), Some(names, most))

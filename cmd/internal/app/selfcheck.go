@@ -114,7 +114,8 @@ func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
 		t.Cause = err.Error()
 		return t
 	}
-	if t.Cause = s.unloadable(next); t.Cause != "" {
+	t.Cause = s.unloadable(next)
+	if t.Cause != "" {
 		return t
 	}
 	if err := s.h.refused.Load(); err != nil {

@@ -240,7 +240,7 @@ func (c *comparison) causes(m move, q Request) []ledger.ACL {
 	if m.excluded {
 		will.allows = slices.DeleteFunc(will.allows, func(r ledger.ACL) bool { return r.Principal != users.Everybody })
 		will.open = false
-	} else {
+	} else { // see lostDenies
 		will.denies = slices.DeleteFunc(will.denies, func(r ledger.ACL) bool { return r.Host != anyHost })
 	}
 	switch {

@@ -110,9 +110,9 @@ func (c *comparison) unlistedMovers() (all []mover) {
 		_, knownToSource := c.from.byPrincipal[p]
 		switch {
 		case n.Differ() && isUser && !n.Unlisted: // no listener lets it in
-		case n.Differ() && renamed:
-		case n.Differ() && isAnothersName && !knownToSource:
-		case c.isLockstep(p) && p != principals.Anonymous:
+		case n.Differ() && renamed: // its entry makes it a mover
+		case n.Differ() && isAnothersName && !knownToSource: // it is an entry's name at the destination
+		case c.isLockstep(p) && p != principals.Anonymous: // no client may have its login
 		default:
 			// Clients without a login share Lockstep's principal if it has none either, and that needs its rights.
 			m := mover{froms: []string{p}, tos: []string{p}, excluded: c.Excluded(cmp.Or(p, principals.User+anyEnding)) || c.isLockstep(p)}
