@@ -6,8 +6,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"unicode"
 	"unicode/utf8"
+
+	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
 // password is one that a user's clients may log in with. A reload keeps it, with its keys, while its file has it.
@@ -64,7 +65,7 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 				continue
 			case !utf8.ValidString(line), strings.ContainsAny(line, "\x00\ufffd"):
 				note(fmt.Errorf("is not UTF-8 in line %d: save it as UTF-8", i+1))
-			case strings.ContainsFunc(line, invisible):
+			case strings.ContainsFunc(line, textfile.Invisible):
 				note(fmt.Errorf("has an invisible character in line %d, such as a zero-width space: type the password again", i+1))
 			case line[0] == '#':
 				hashed = i + 1
@@ -106,8 +107,6 @@ func isComment(line string) bool {
 func commentedOut(p *password, known []*password) bool {
 	return slices.ContainsFunc(known, func(k *password) bool { return k.line == strings.TrimLeft(p.line, "#") })
 }
-
-func invisible(r rune) bool { return r != '\t' && unicode.In(r, unicode.Cc, unicode.Cf) }
 
 // spellings returns the passwords that a line stands for. Nothing tells whether white space around it is a slip or a part of the
 // password, and whoever knows one spelling could guess the other.

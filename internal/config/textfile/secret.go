@@ -124,12 +124,13 @@ func ReadLine(key, path string) (string, error) {
 		return "", fmt.Errorf("%s: %s has several lines: it must hold one secret, and no comment", key, path)
 	case !utf8.ValidString(line):
 		return "", fmt.Errorf("%s: %s is not valid UTF-8: save it as UTF-8", key, path)
-	case strings.ContainsFunc(line, invisible):
+	case strings.ContainsFunc(line, Invisible):
 		return "", fmt.Errorf("%s: %s has an invisible character, such as a zero-width space or a second byte order mark: type the secret into a new file", key, path)
 	}
 	return line, nil
 }
 
-func invisible(r rune) bool {
+// Invisible reports whether a character in a secret would not show in an editor.
+func Invisible(r rune) bool {
 	return r != '\t' && unicode.In(r, unicode.Cc, unicode.Cf)
 }
