@@ -48,7 +48,7 @@ linters:
             - {pkg: github.com/lockstep-kafka/lockstep/proxy, desc: "imports go one way"}
             - {pkg: github.com/lockstep-kafka/lockstep/mirror, desc: "imports go one way"}
         sites:
-          files: ["**/internal/sites/*.go", "**/internal/seats/*.go", "**/internal/needs/*.go", "!$test"]
+          files: ["**/internal/switchover/sites/*.go", "**/internal/members/seats/*.go", "**/internal/clients/needs/*.go", "!$test"]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep/internal/ledger, desc: "the switch's rules do no I/O"}
             - {pkg: context, desc: "the switch's rules do no I/O"}
@@ -63,7 +63,7 @@ linters:
         eventloop:
           files: ["**/proxy/internal/eventloop/*.go", "!$test"]
           list-mode: lax
-          allow: [github.com/lockstep-kafka/lockstep/internal/kconn/rawio, github.com/lockstep-kafka/lockstep/internal/network]
+          allow: [github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio, github.com/lockstep-kafka/lockstep/internal/network]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep, desc: "the event loop knows no Kafka"}
             - {pkg: github.com/twmb/franz-go, desc: "the event loop knows no Kafka"}

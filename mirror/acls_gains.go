@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/histories"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals/principalstest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals/principalstest"
 )
 
 // realUser is what the brokers really call somebody who can connect, whatever the users file says.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 )
 
@@ -23,7 +23,7 @@ func (s *source) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []led
 	lost := s.unwitnessedACLs(gone)
 	if lossnote.Of(view, s.o.Name, lossnote.ACLs) == nil && lossnote.Several(len(lost), all) {
 		// The source deletes the rules before its answer passes the front, so the front's notes may still be on their way.
-		backoff.Sleep(ctx, fate.WitnessLag)
+		backoff.Sleep(ctx, deletenote.WitnessLag)
 		s.topics.AwaitWitnesses(ctx)
 		lost = s.unwitnessedACLs(lost)
 	}
@@ -37,7 +37,7 @@ func (s *source) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []led
 func (s *source) unwitnessedACLs(gone []ledger.ACL) []ledger.ACL {
 	theirs, _ := topicsHost{s}.Followed()
 	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {
-		return fate.Revoked(s.m.opts.View, r) || theirs != nil && fate.Revoked(theirs, r)
+		return deletenote.Revoked(s.m.opts.View, r) || theirs != nil && deletenote.Revoked(theirs, r)
 	})
 }
 

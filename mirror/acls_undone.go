@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )

@@ -14,8 +14,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
-	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // beginRig has a source whose topics hold one batch for each hour, of two records.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
-	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
+	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // entryLookup returns a partition's entry in the ledger, or nil.
@@ -72,8 +72,8 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 		case first.Record == nil: // its entry is unreadable, or was lost with a ledger
 		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster: // another wave's figures cover it
 			continue
-		case s.m.local.Leaving(name), fate.Recopied(view, first.Record, now): // its copy is gone
-		case first.Record.Mirror != s.o.Name, fate.Orphan(view, name) != nil, s.topics.Displaces(name):
+		case s.m.local.Leaving(name), deletenote.Recopied(view, first.Record, now): // its copy is gone
+		case first.Record.Mirror != s.o.Name, deletenote.Orphan(view, name) != nil, s.topics.Displaces(name):
 		case fronted && first.Stopped() && first.Mark() == 0: // an operator has failed it over, and no switch
 			u.trouble = judged.LeftOnSource(name)
 		case first.Record.State == epoch.StateStopped: // its clients have left the source, or its partitions make the bound unknown

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/sweep"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/drillcleanup"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -23,14 +23,14 @@ func (m *Manager) withDrills(mirror string, f *TopicFilter) *TopicFilter {
 
 // followDrills mirrors the stand-ins of running drills, and removes those of all others.
 func (m *Manager) followDrills(ctx context.Context) {
-	s := sweep.Sweeper{
+	s := drillcleanup.Sweeper{
 		View: m.opts.View, Writer: m.opts.Writer, Destination: m.admin, Logger: m.log,
 		Mirrors: &drillHooks{m: m}, Grace: topics.SyncLimit + time.Minute,
 	}
 	s.Run(ctx)
 }
 
-// drillHooks implements [sweep.Mirrors].
+// drillHooks implements [drillcleanup.Mirrors].
 type drillHooks struct{ m *Manager }
 
 func (h *drillHooks) Owns(n int32) bool { return h.m.owned.Has(n) }

@@ -13,13 +13,13 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/entities"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 )
 
 // This file connects internal/entities, which mirrors groups' configs and quotas.
@@ -84,7 +84,7 @@ func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
 	return entities.Groups(func(name string) bool { return name != Group && !ledger.DrillTopic(name) && selects(name) }, keys.rules())
 }
 
-// entitySync keeps one kind in step. It implements [stops.Entities].
+// entitySync keeps one kind in step. It implements [failover.Entities].
 //
 // A mirror and its waves select the same entities. So each sync is the whole mirror's, as with ACLs, or else each part would take
 // the others' copies for the destination's own.
@@ -95,7 +95,7 @@ type entitySync struct {
 	turn *turn.Turn // of the whole mirror
 }
 
-func (s *source) newEntitySyncs() (all []stops.Entities) {
+func (s *source) newEntitySyncs() (all []failover.Entities) {
 	if s.o.Groups != nil {
 		kind := groupConfigs(s.o.Groups.Filter.Match, s.o.Configs)
 		all = append(all, &entitySync{name: kind.Name, s: s, turn: &s.groupConfigsTurn, kind: func() *entities.Kind { return kind }})

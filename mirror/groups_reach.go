@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
@@ -41,7 +41,7 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		}
 		if _, ok := selected[e.Topic]; !ok {
 			// The copy of a topic that the source has deleted gets nothing more, also if the name is in use again.
-			selected[e.Topic] = of.o.Filter.Match(e.Topic) && fate.Orphan(s.m.opts.View, e.Topic) == nil
+			selected[e.Topic] = of.o.Filter.Match(e.Topic) && deletenote.Orphan(s.m.opts.View, e.Topic) == nil
 		}
 		if !selected[e.Topic] {
 			return

@@ -15,17 +15,17 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -121,7 +121,7 @@ type Options struct {
 
 // Unsaved keeps what a [Manager] knew of the source's producers and could not store in the ledger, so that the next Manager still
 // recognises their retries. The zero value is ready.
-type Unsaved stops.Unsaved
+type Unsaved failover.Unsaved
 
 // Manager runs the mirrors of one instance. It shares the ledger's partitions with other instances, follows the
 // sources' topics, and runs the partitions that this instance owns.
@@ -139,7 +139,7 @@ type Manager struct {
 	admin   *kadm.Client
 	dest    *poller
 	local   *topics.Local
-	stops   *stops.Coordinator
+	stops   *failover.Coordinator
 	sources []*source
 	commons []*common              // one for each mirror with its waves
 	keeper  *engine.Engine         // partitions of mirrors that are not configured any more
@@ -163,7 +163,7 @@ func New(o Options) (*Manager, error) {
 	}
 	m.admin, m.clients = kadm.NewClient(m.client), conns.NewClients(m.client, o.Destination.Client)
 	m.local = topics.NewLocal(topics.Destination{Client: m.client, View: o.View, Writer: o.Writer, Owned: m.owned, Instance: topicsInstance{m}, Logger: m.log})
-	m.stops = stops.New(stops.Options{View: o.View, Writer: o.Writer, Owned: m.owned, ClusterID: m.self, Logger: m.log, Unsaved: (*stops.Unsaved)(o.Unsaved)})
+	m.stops = failover.New(failover.Options{View: o.View, Writer: o.Writer, Owned: m.owned, ClusterID: m.self, Logger: m.log, Unsaved: (*failover.Unsaved)(o.Unsaved)})
 	m.dest = newPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
 		&reader{topics: m.topics, urgent: m.unwatched, set: m.setDest})
 	m.dest.hurried = m.awaitsLeader

@@ -9,9 +9,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
+	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -141,7 +141,7 @@ func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, entry entr
 	topic, unselected := "", false
 	for i, e := range own {
 		if e.Topic != topic {
-			topic, unselected = e.Topic, s.topics.Unselected(e.Record) || fate.Orphan(s.m.opts.View, e.Topic) != nil
+			topic, unselected = e.Topic, s.topics.Unselected(e.Record) || deletenote.Orphan(s.m.opts.View, e.Topic) != nil
 		}
 		r, omits := &x.Partitions[i], false
 		*r = judged.Reading{Entry: e, Unselected: unselected, Taken: now, Records: -1, Bytes: -1, Rate: -1}
@@ -197,7 +197,7 @@ func (m *Manager) GroupSums(mirror string) []judged.Group {
 // findings returns the mirror's failed topics and its warnings.
 func (s *source) findings() (out judged.Findings) {
 	for _, t := range s.topics.Failed() {
-		if t.State == TopicFailed && !ledger.DrillTopic(t.Topic) && fate.Orphan(s.m.opts.View, t.Topic) == nil {
+		if t.State == TopicFailed && !ledger.DrillTopic(t.Topic) && deletenote.Orphan(s.m.opts.View, t.Topic) == nil {
 			out.Add("topic", t.Topic, t.Trouble(s.m.opts.View.Clients(s.o.Name).Here != s.m.opts.View.Clients(s.whole().o.Name).Here))
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -54,12 +54,12 @@ type premises struct {
 	mine    [ledger.Partitions]bool
 	rosters []active.Cursor
 	synced  []*topics.State
-	fates   []*fate.Fate
+	fates   []*deletenote.Fate
 	leaving map[string]bool // the stand-ins of drills
 }
 
 func (m *Manager) premises() *premises {
-	x := &premises{mine: m.owned.Mine(), fates: fate.All(m.opts.View), leaving: map[string]bool{}}
+	x := &premises{mine: m.owned.Mine(), fates: deletenote.All(m.opts.View), leaving: map[string]bool{}}
 	for _, e := range m.engines() {
 		x.rosters = append(x.rosters, e.Roster())
 	}

@@ -6,11 +6,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/safe"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/zeroloss/reporter"
 )
 
 // Transactions tells the mirrors whether the journal decides about transactions, and seals it for a failover.
-type Transactions = safe.Transactions
+type Transactions = reporter.Transactions
 
 // Protect lets the mirrors tell the fronts how far some topics would survive the loss of their source. It must be called before Run.
 //
@@ -18,7 +18,7 @@ type Transactions = safe.Transactions
 // answer may change at any time, and it must not block.
 func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, txns Transactions) {
 	for _, s := range m.sources {
-		s.safe = safe.New(safe.Options{
+		s.safe = reporter.New(reporter.Options{
 			Journal: j, Protects: protects, Transactions: txns, Source: s.clients, Look: s.topics.Soon, Logger: s.log,
 			Known: func(k partkey.Key) bool { return m.opts.View.Partition(k.Topic, k.Partition) != nil },
 		})

@@ -10,7 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -28,14 +28,14 @@ type retentionLoss struct {
 	unproven bool
 }
 
-func (l retentionLoss) oldest() proof.Oldest {
+func (l retentionLoss) oldest() completeness.Oldest {
 	switch {
 	case l.kept == l.to:
-		return proof.OldestKept
+		return completeness.OldestKept
 	case l.unproven:
-		return proof.OldestUnknown
+		return completeness.OldestUnknown
 	}
-	return proof.OldestLost
+	return completeness.OldestLost
 }
 
 // lateStart is a copy that begins above the offset from which it should have the source's records.
@@ -180,7 +180,7 @@ func hasRecords(ctx context.Context, cluster *ask.Picture, k partkey.Key, from, 
 // oldestRecords is the result of one round of the watch. It lacks the partitions whose comparison has failed.
 type oldestRecords struct {
 	at time.Time
-	of map[partkey.Key]proof.Oldest
+	of map[partkey.Key]completeness.Oldest
 }
 
 // oldestLife is how long such a result is evidence.
@@ -196,7 +196,7 @@ func (m *Manager) CompareRetention(ctx context.Context, mirror string) {
 
 // Oldest says whether the copies of a mirror's partitions have the oldest records that the source keeps. It asks no cluster, and the
 // caller must not change the result.
-func (m *Manager) Oldest(mirror string) map[partkey.Key]proof.Oldest {
+func (m *Manager) Oldest(mirror string) map[partkey.Key]completeness.Oldest {
 	s := m.source(mirror)
 	if s == nil || s.retention.Load() == nil {
 		return nil

@@ -13,15 +13,15 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -146,7 +146,7 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 // compare looks at the destination first, so that records which both sides
 // delete in the meantime are not counted.
 func (w *retentionWatch) compare(ctx context.Context) error {
-	result := &oldestRecords{at: time.Now(), of: map[partkey.Key]proof.Oldest{}}
+	result := &oldestRecords{at: time.Now(), of: map[partkey.Key]completeness.Oldest{}}
 	defer w.oldest.Store(result)
 	parts, synced := w.watched()
 	if len(parts) == 0 {
@@ -173,7 +173,7 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 			continue
 		}
 		delete(w.losses, k)
-		result.of[k] = proof.OldestKept
+		result.of[k] = completeness.OldestKept
 	}
 	losses, unanswered := w.compareWithSource(ctx, parts, late)
 	for k, l := range losses {

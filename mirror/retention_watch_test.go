@@ -11,17 +11,17 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // The source begins at 10 and the destination at 100.
 func TestRetentionLoss(t *testing.T) {
-	const none, kept, lost, unknown = topicrules.Unlimited, proof.OldestKept, proof.OldestLost, proof.OldestUnknown
+	const none, kept, lost, unknown = topicrules.Unlimited, completeness.OldestKept, completeness.OldestLost, completeness.OldestUnknown
 	keeps := func(ms, bytes int64) topicrules.Retention { return topicrules.Retention{Millis: ms, Bytes: bytes} }
 	records := func(int64, int64) (bool, error) { return true, nil }
 	hole := func(int64, int64) (bool, error) { return false, nil }
@@ -31,7 +31,7 @@ func TestRetentionLoss(t *testing.T) {
 		young, size int64                            // a size of 0 is not known
 		source      func(int64, int64) (bool, error) // nil if the copy's beginning is exact
 		kept        int64
-		want        proof.Oldest
+		want        completeness.Oldest
 	}{
 		"source keeps all":           {keeps(none, none), keeps(7, none), 10, 0, nil, 10, lost},
 		"source keeps the newer":     {keeps(20, none), keeps(7, none), 60, 0, nil, 60, lost},
@@ -106,17 +106,17 @@ func TestOnlyItsNoteExcusesACopyThatBeginsLate(t *testing.T) {
 		x := r.start(hour(1), "late")
 		r.begins("late", 0, 2)
 		name := x.m.sources[0].o.Name
-		oldest := func() proof.Oldest {
+		oldest := func() completeness.Oldest {
 			x.m.CompareRetention(t.Context(), name)
 			return x.m.Oldest(name)[partkey.Of("late", 0)]
 		}
-		require.Equal(t, proof.OldestKept, oldest())
+		require.Equal(t, completeness.OldestKept, oldest())
 
 		require.NoError(t, x.m.opts.Writer.PutNotes(t.Context(), beginnote.Here.Tombstone("late")))
-		require.Equal(t, proof.OldestLost, oldest())
+		require.Equal(t, completeness.OldestLost, oldest())
 
 		_, err = kadm.NewClient(r.cl).DeleteRecords(t.Context(), kadm.Offsets{"late": {0: {Topic: "late", At: 2}}})
 		require.NoError(t, err)
-		require.Equal(t, proof.OldestKept, oldest(), "the source lacks them too")
+		require.Equal(t, completeness.OldestKept, oldest(), "the source lacks them too")
 	})
 }

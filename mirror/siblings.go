@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // The clients of another mirror of the same source may read this mirror's topics, and move before them. Their groups then

@@ -13,8 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/safe"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/zeroloss/reporter"
 )
 
 // source is one running mirror: its engine and the topics that it selects.
@@ -26,10 +26,10 @@ type source struct {
 	filter *TopicFilter // of the whole mirror, with the running drills
 	topics *topics.Syncer
 	engine *engine.Engine
-	groups *groups.Sync   // nil: off
-	safe   *safe.Reporter // nil: off
-	wake   jobs.Wake      // reconcile soon
-	limits jobs.Wake      // share the limit out
+	groups *groups.Sync       // nil: off
+	safe   *reporter.Reporter // nil: off
+	wake   jobs.Wake          // reconcile soon
+	limits jobs.Wake          // share the limit out
 	reach  reach
 
 	due       atomic.Bool                    // partitions are to change hands

@@ -10,11 +10,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // reach tracks whether a mirror's source answers.
@@ -110,7 +110,7 @@ func (s *source) probeLags(ctx context.Context) {
 			failures = 0
 			continue
 		}
-		ends := s.askHigh(ctx, recs, stops.Patience{Silence: probeSilence, Knock: engine.ProbeEvery / 2})
+		ends := s.askHigh(ctx, recs, failover.Patience{Silence: probeSilence, Knock: engine.ProbeEvery / 2})
 		for _, p := range parts {
 			p.Heard(ends)
 		}

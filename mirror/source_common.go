@@ -14,10 +14,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
 // common is what a mirror shares with its waves, so that a wave costs neither connections nor many requests. Their engines share
@@ -28,7 +28,7 @@ type common struct {
 	clients *conns.Clients // that one, and one for protected partitions
 	chores  *kgo.Client    // see [source.forChores]; it is client if there are no waves
 	poll    *poller
-	listing together.Recent[topicList]
+	listing coalesce.Recent[topicList]
 	// sourceTopics has the newest answer of listing, or of watchTopics.
 	sourceTopics sourceTopics
 	led          sourceLedger

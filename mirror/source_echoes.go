@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
 // EchoedUpTo reads the ledger of a mirror's source as it was at since or later. The function that it returns tells below which offset
@@ -37,7 +37,7 @@ func (m *Manager) EchoedUpTo(ctx context.Context, mirror string, since time.Time
 		if upTo, ownEnd = max(p.Position(), 0), -1; theirs.Role(p).Follows() {
 			upTo = math.MaxInt64
 		}
-		if p.Record.Cut != nil && !books.Of(p.Record, "").BeforeCut() {
+		if p.Record.Cut != nil && !epochstate.Of(p.Record, "").BeforeCut() {
 			ownEnd = p.Record.Cut.End
 		}
 		return upTo, ownEnd

@@ -19,19 +19,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // askHigh asks the source for the high watermarks of some partitions.
-func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait stops.Patience) *stops.Ends {
+func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait failover.Patience) *failover.Ends {
 	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence), s.client)
 	defer cancel()
 	topics := map[string]bool{}
 	for _, r := range recs {
 		topics[r.Topic] = true
 	}
-	e := &stops.Ends{
+	e := &failover.Ends{
 		At: time.Now(), High: map[partkey.Key]int64{}, Absent: map[partkey.Key]error{}, Silent: map[partkey.Key]error{},
 		Leaders: map[partkey.Key]conns.Leader{}, Partitions: map[string]int32{},
 	}
@@ -55,7 +55,7 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait stops.
 }
 
 // routeEnds sorts the partitions by their leader's address, and notes those without one.
-func routeEnds(e *stops.Ends, resp *ask.Picture, recs []*ledger.Record) map[string][]conns.Target {
+func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.Record) map[string][]conns.Target {
 	meta := clusterOf(resp)
 	for name, t := range meta.Topics {
 		e.Partitions[name] = int32(len(t.Partitions))
@@ -84,7 +84,7 @@ func routeEnds(e *stops.Ends, resp *ask.Picture, recs []*ledger.Record) map[stri
 	return by
 }
 
-func askLeaders(ctx context.Context, e *stops.Ends, pool *conns.Pool, by map[string][]conns.Target) {
+func askLeaders(ctx context.Context, e *failover.Ends, pool *conns.Pool, by map[string][]conns.Target) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for addr, parts := range by {

@@ -16,12 +16,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
 // sourceLedger knows whether the source is a Lockstep. That one's ledger is followed from the first use on.
@@ -75,7 +75,7 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 // recordIn looks a partition up in the source's ledger. Whether a log here is cut or taken over depends on what that lacks.
 func (s *source) recordIn(v ledger.Current, topic string, partition int32) epoch.SourceRecord {
 	p := v.Partition(topic, partition)
-	r := books.Source(p)
+	r := epochstate.Source(p)
 	if r.Reading == epoch.Absent && s.ledgerIsNew(v) {
 		return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "no instance has begun to use that ledger yet"}
 	}
@@ -216,7 +216,7 @@ func (s *source) findLoops() {
 		return
 	}
 	for _, p := range s.engine.All() {
-		if k := p.Key(); epoch.CheckLoop(self, false, source, books.Source(v.Partition(k.Topic, k.Partition))) == epoch.LoopFail {
+		if k := p.Key(); epoch.CheckLoop(self, false, source, epochstate.Source(v.Partition(k.Topic, k.Partition))) == epoch.LoopFail {
 			p.FailLoop(source)
 		}
 	}
@@ -316,11 +316,11 @@ func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[
 // other side the id that the other side's Lockstep showed.
 func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
 	if r.TopicID != "" && !theirs.Shown.IsZero() {
-		r.OwnTopicID, r.TopicID = r.TopicID, books.IDText(theirs.Shown)
+		r.OwnTopicID, r.TopicID = r.TopicID, epochstate.IDText(theirs.Shown)
 	}
 	for i := range r.Pairs {
-		if p := &r.Pairs[i]; p.Cluster == self && !ours.Shown.IsZero() && p.TopicID == books.IDText(ours.Shown) {
-			p.TopicID = books.IDText(ours.Own)
+		if p := &r.Pairs[i]; p.Cluster == self && !ours.Shown.IsZero() && p.TopicID == epochstate.IDText(ours.Shown) {
+			p.TopicID = epochstate.IDText(ours.Own)
 		}
 	}
 	return r

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/ratenote"
+	"github.com/lockstep-kafka/lockstep/internal/ratelimit/ratenote"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/ratenote"
+	"github.com/lockstep-kafka/lockstep/internal/ratelimit/ratenote"
+	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
-	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // The limit is so low that the backlogs would take half an hour.

@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -58,7 +58,7 @@ func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
 	if lasting := last.topics[topic] || last.err != nil; last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
 		last = &sweepAnswer{asked: time.Now()}
 		if last.topics, last.err = w.look(ctx); last.topics != nil { // a front may just be noting that a client has done it
-			backoff.Sleep(ctx, fate.WitnessLag)
+			backoff.Sleep(ctx, deletenote.WitnessLag)
 			last.topics, last.err = w.look(ctx)
 		}
 	}
@@ -87,7 +87,7 @@ func (w *sweeps) shown() map[string][]shownRange {
 		if !topics.Bound(e) && !starts || e.Record.Mirror != s.o.Name || ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic) {
 			return
 		}
-		r := shownRange{partition: e.Partition, start: books.ShownStart(&e.Record.Log)}
+		r := shownRange{partition: e.Partition, start: epochstate.ShownStart(&e.Record.Log)}
 		if t := e.Tail(); t.Known {
 			r.end = t.VEnd
 		} else if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage {
@@ -102,7 +102,7 @@ func (w *sweeps) shown() map[string][]shownRange {
 	})
 	theirs, _ := topicsHost{s}.Followed()
 	maps.DeleteFunc(out, func(topic string, _ []shownRange) bool {
-		return time.Since(fate.Trimmed(view, topic)) < lossnote.Window || theirs != nil && time.Since(fate.Trimmed(theirs, topic)) < lossnote.Window
+		return time.Since(deletenote.Trimmed(view, topic)) < lossnote.Window || theirs != nil && time.Since(deletenote.Trimmed(theirs, topic)) < lossnote.Window
 	})
 	return out
 }

@@ -9,8 +9,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
 // Shared returns for each STOPPED record the offset up to which its source has the same log, so that a start would cut
@@ -39,9 +39,9 @@ func (m *Manager) Shared(ctx context.Context, recs []*ledger.Record) ([]int64, e
 			return nil, errors.New("its ledger can't be read")
 		}
 		self, source := s.clusters()
-		al := epoch.Alignment{Book: books.Of(r, self), Cluster: source, Record: &theirs, Discard: true}
+		al := epoch.Alignment{Book: epochstate.Of(r, self), Cluster: source, Record: &theirs, Discard: true}
 		if t := ids[r.Mirror].Topics[r.Topic]; t != nil {
-			al.TopicID = books.IDText(t.ID)
+			al.TopicID = epochstate.IDText(t.ID)
 		}
 		pair, _ := epoch.ChoosePair(theirs.PairsNow(al.TopicID), al.Book.Self, al.Book.Pairs, theirs.Identity(source, al.TopicID))
 		switch {

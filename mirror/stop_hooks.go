@@ -11,28 +11,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // This file connects internal/stops to the manager and its mirrors.
 
 func (m *Manager) addToStops(s *source) {
-	m.stops.Add(stops.Mirror{
+	m.stops.Add(failover.Mirror{
 		Name: s.o.Name, Refresh: s.o.Refresh, WatchAfterStop: s.o.WatchAfterStop, Client: s.client,
 		Source: stopsHost{s}, Topics: s.topics, Host: stopsHost{s}, Entities: s.newEntitySyncs(),
 	})
 }
 
-// stopsHost implements [stops.Source] and [stops.Host].
+// stopsHost implements [failover.Source] and [failover.Host].
 type stopsHost struct{ s *source }
 
-func (h stopsHost) Ends(ctx context.Context, recs []*ledger.Record, wait stops.Patience) *stops.Ends {
+func (h stopsHost) Ends(ctx context.Context, recs []*ledger.Record, wait failover.Patience) *failover.Ends {
 	return h.s.askHigh(ctx, recs, wait)
 }
 
@@ -60,7 +60,7 @@ func (h stopsHost) CompareRetention(ctx context.Context) { h.s.refreshRetention(
 
 func (h stopsHost) Checkpoint(ctx context.Context) { h.s.m.checkpoint(ctx, h.s) }
 
-func (h stopsHost) CompleteGroups(ctx context.Context, parts []stops.Partition, quiet map[string]bool) (*groups.Completion, error) {
+func (h stopsHost) CompleteGroups(ctx context.Context, parts []failover.Partition, quiet map[string]bool) (*groups.Completion, error) {
 	if h.s.groups == nil {
 		return nil, nil
 	}
@@ -86,22 +86,22 @@ func (h stopsHost) Unsynced() map[string]bool {
 	return h.s.groups.Unsynced()
 }
 
-func (h stopsHost) Partition(topic string, partition int32) stops.Partition {
+func (h stopsHost) Partition(topic string, partition int32) failover.Partition {
 	if p := h.s.engine.Partition(topic, partition); p != nil {
 		return p
 	}
 	return nil
 }
 
-func (h stopsHost) Partitions() []stops.Partition { return forStops(h.s.engine.Active()) }
+func (h stopsHost) Partitions() []failover.Partition { return forStops(h.s.engine.Active()) }
 
-func (h stopsHost) Changed(since *active.Cursor) ([]stops.Partition, bool) {
+func (h stopsHost) Changed(since *active.Cursor) ([]failover.Partition, bool) {
 	parts, lost := h.s.engine.Changed(since)
 	return forStops(parts), lost
 }
 
-func forStops(all []*engine.Partition) []stops.Partition {
-	out := make([]stops.Partition, len(all))
+func forStops(all []*engine.Partition) []failover.Partition {
+	out := make([]failover.Partition, len(all))
 	for i, p := range all {
 		out[i] = p
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 )
 
 func (x *managed) reaches(t testing.TB, topic string, state epoch.State) *ledger.Record {
@@ -39,7 +39,7 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 		eventually(t, "mirrored", func() bool { return a.view.Partition("t", 0).Live.Tail().VEnd == 1 })
 		gone := fakeCluster(t)
 		src.Close()
-		eventually(t, "saved", func() bool { return len(stops.SavedNote.All(a.view)) == 1 })
+		eventually(t, "saved", func() bool { return len(failover.SavedNote.All(a.view)) == 1 })
 		a.end()
 
 		b := startManaged(t, gone, dst, "none")
@@ -51,7 +51,7 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 
 		id, later := b.view.StopOf(rec).IDFor(r.ProducerID), time.Now().Add(producers.Retention)
 		require.NoError(t, b.m.stops.Expire(t.Context(), later))
-		require.Empty(t, stops.SavedNote.All(b.view))
+		require.Empty(t, failover.SavedNote.All(b.view))
 		require.Empty(t, b.view.StopOf(rec).Producers)
 		require.Equal(t, id, b.view.StopOf(rec).IDFor(r.ProducerID))
 	})
@@ -84,13 +84,13 @@ func TestW1PairsNameEitherID(t *testing.T) {
 	ours, theirs := ledger.TopicIDs{Own: ledger.ID{1}, Shown: ledger.ID{3}}, ledger.TopicIDs{Own: ledger.ID{2}, Shown: ledger.ID{4}}
 	for id, valid := range map[byte][2]bool{1: {true, false}, 3: {true, false}, 2: {false, true}, 4: {false, true}, 5: {}} {
 		pair := func(cluster string) []epoch.Pair {
-			return []epoch.Pair{{Cluster: cluster, TopicID: books.IDText(ledger.ID{id}), LMO: 9}}
+			return []epoch.Pair{{Cluster: cluster, TopicID: epochstate.IDText(ledger.ID{id}), LMO: 9}}
 		}
-		r := withShownIDs(epoch.SourceRecord{Reading: epoch.Present, TopicID: books.IDText(theirs.Own), Pairs: pair("us")}, theirs, "us", ours)
+		r := withShownIDs(epoch.SourceRecord{Reading: epoch.Present, TopicID: epochstate.IDText(theirs.Own), Pairs: pair("us")}, theirs, "us", ours)
 		require.Equal(t, valid, [2]bool{
-			!epoch.ValidPair(r.PairsNow(books.IDText(theirs.Shown)), epoch.Identity{Cluster: "us", TopicID: books.IDText(ours.Own)}).None(),
-			!epoch.ValidPair(pair("them"), r.Identity("them", books.IDText(theirs.Shown))).None(),
+			!epoch.ValidPair(r.PairsNow(epochstate.IDText(theirs.Shown)), epoch.Identity{Cluster: "us", TopicID: epochstate.IDText(ours.Own)}).None(),
+			!epoch.ValidPair(pair("them"), r.Identity("them", epochstate.IDText(theirs.Shown))).None(),
 		}, "id %d", id)
-		require.Empty(t, r.PairsNow(books.IDText(ledger.ID{6})), "the source's topic was made anew")
+		require.Empty(t, r.PairsNow(epochstate.IDText(ledger.ID{6})), "the source's topic was made anew")
 	}
 }

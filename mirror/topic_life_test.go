@@ -17,9 +17,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // lifeRig mirrors topic t, which has three partitions and one record. If deletions follow, it mirrors topic u too, because
@@ -93,8 +93,8 @@ func (r *lifeRig) are(partitions int32, state ledger.State) {
 func (r *lifeRig) mirrors(partitions int32, value string) {
 	r.t.Helper()
 	r.until("a copy of the source's topic", func() bool {
-		c := fate.CopyOf(r.view, "t")
-		return c.Begun && c.Source == r.id(r.src) && c.Here == r.id(r.dst) && fate.Of(r.view, "t") == nil
+		c := deletenote.CopyOf(r.view, "t")
+		return c.Begun && c.Source == r.id(r.src) && c.Here == r.id(r.dst) && deletenote.Of(r.view, "t") == nil
 	})
 	r.are(partitions, epoch.StateMirroring)
 	r.until("its record", func() bool {
@@ -156,16 +156,19 @@ func (r *lifeRig) sync() {
 	}
 }
 
-func (r *lifeRig) orphan(again bool) (f *fate.Fate) {
+func (r *lifeRig) orphan(again bool) (f *deletenote.Fate) {
 	r.t.Helper()
-	r.until("the deletion is noted", func() bool { f = fate.Orphan(r.view, "t"); return f != nil && f.Again == again })
+	r.until("the deletion is noted", func() bool { f = deletenote.Orphan(r.view, "t"); return f != nil && f.Again == again })
 	return f
 }
 
-func (r *lifeRig) ended(cause fate.Cause) {
+func (r *lifeRig) ended(cause deletenote.Cause) {
 	r.t.Helper()
-	r.until("the topic has ended", func() bool { f := fate.Of(r.view, "t"); return f != nil && f.Step == fate.Ended && !r.view.Topic("t") })
-	require.Equal(r.t, cause, fate.Of(r.view, "t").Cause)
+	r.until("the topic has ended", func() bool {
+		f := deletenote.Of(r.view, "t")
+		return f != nil && f.Step == deletenote.Ended && !r.view.Topic("t")
+	})
+	require.Equal(r.t, cause, deletenote.Of(r.view, "t").Cause)
 }
 
 func TestFailedOverTopicNeedsNoSource(t *testing.T) {
@@ -180,7 +183,7 @@ func TestFailedOverTopicNeedsNoSource(t *testing.T) {
 
 		r.remove(r.here)
 		r.create(r.here, 1)
-		r.ended(fate.Retired)
+		r.ended(deletenote.Retired)
 		r.until("the note of the source's configs has followed", func() bool { return confignote.TopicNote.Find(r.view, "t") == nil })
 		for n := range r.view.EachNote {
 			require.True(t, n.Subject == "fate" || n.ID != "t" && !strings.HasPrefix(n.ID, "t/"), n.Key())
@@ -217,7 +220,7 @@ func TestTopicDeletedAfterFailoverStaysDeleted(t *testing.T) {
 		r := newLifeRig(t, 1, 0)
 		r.failOver()
 		r.remove(r.here)
-		r.ended(fate.Retired)
+		r.ended(deletenote.Retired)
 		r.sync()
 		require.Zero(t, r.id(r.dst))
 		rows, _ := r.m.Topics()
@@ -239,7 +242,7 @@ func TestCopyDeletedHereIsMirroredAgain(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newLifeRig(t, 2, 0)
-		was := fate.CopyOf(r.view, "t")
+		was := deletenote.CopyOf(r.view, "t")
 		r.remove(r.here)
 		r.mirrors(3, "old")
 		require.NotEqual(t, was.Here, r.id(r.dst))
@@ -249,8 +252,8 @@ func TestCopyDeletedHereIsMirroredAgain(t *testing.T) {
 		r.src.Close()
 		r.remove(r.here)
 		r.command(3, epoch.StateStopped)
-		r.ended(fate.Lost)
-		require.True(t, fate.Of(r.view, "t").Missing(r.view))
+		r.ended(deletenote.Lost)
+		require.True(t, deletenote.Of(r.view, "t").Missing(r.view))
 	})
 }
 
@@ -274,13 +277,13 @@ func TestTopicDeletedOnTheSourceIsKeptUntilDropped(t *testing.T) {
 			}
 			return &kmsg.DeleteTopicsResponse{Version: q.GetVersion(), Topics: []kmsg.DeleteTopicsResponseTopic{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}, nil, true
 		})
-		err := fate.Drop(t.Context(), r.view, r.writer, *f)
-		require.ErrorIs(t, err, fate.ErrKept)
+		err := deletenote.Drop(t.Context(), r.view, r.writer, *f)
+		require.ErrorIs(t, err, deletenote.ErrKept)
 		require.ErrorContains(t, err, "needs Delete")
-		require.Equal(t, fate.Orphaned, r.orphan(true).Step, "the request is taken back")
+		require.Equal(t, deletenote.Orphaned, r.orphan(true).Step, "the request is taken back")
 
 		allowed.Store(true)
-		require.NoError(t, fate.Drop(t.Context(), r.view, r.writer, *f))
+		require.NoError(t, deletenote.Drop(t.Context(), r.view, r.writer, *f))
 		r.mirrors(2, "new")
 	})
 }
@@ -293,7 +296,7 @@ func TestKeptTopicIsNotCutByAStart(t *testing.T) {
 		r.create(r.there, 3)
 		r.orphan(true)
 		r.failOver()
-		r.until("the warning ends", func() bool { return fate.Of(r.view, "t") == nil })
+		r.until("the warning ends", func() bool { return deletenote.Of(r.view, "t") == nil })
 		r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
 		r.command(3, epoch.StateMirroring)
 		r.until("the refusal", func() bool { return r.view.Partition("t", 0).Record.Error != "" })
@@ -311,7 +314,7 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				r := newLifeRig(t, 1, time.Millisecond)
 				r.remove(r.there)
-				r.until("the name is free", func() bool { return !r.view.Topic("t") && fate.Of(r.view, "t") == nil })
+				r.until("the name is free", func() bool { return !r.view.Topic("t") && deletenote.Of(r.view, "t") == nil })
 				var held atomic.Bool
 				release := make(chan struct{})
 				goOn := sync.OnceFunc(func() { close(release) })
@@ -356,7 +359,7 @@ func TestDeletionsFollow(t *testing.T) {
 		bubble.Test(t, func(t *bubble.T) {
 			r := newLifeRig(t, 1, time.Millisecond)
 			r.remove(r.there)
-			r.until("nothing is left", func() bool { return r.id(r.dst).IsZero() && !r.view.Topic("t") && fate.Of(r.view, "t") == nil })
+			r.until("nothing is left", func() bool { return r.id(r.dst).IsZero() && !r.view.Topic("t") && deletenote.Of(r.view, "t") == nil })
 			r.create(r.there, 1)
 			r.write("new")
 			r.mirrors(1, "new")
@@ -369,13 +372,13 @@ func TestDeletionsFollow(t *testing.T) {
 			r.create(r.there, 2)
 			r.write("new")
 			r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
-			require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "no client is known to have deleted it")
-			witness := fate.Witness("t", fate.CopyOf(r.view, "t").Source, time.Now())
+			require.Equal(t, deletenote.Orphaned, deletenote.Orphan(r.view, "t").Step, "no client is known to have deleted it")
+			witness := deletenote.Witness("t", deletenote.CopyOf(r.view, "t").Source, time.Now())
 			require.NoError(t, r.writer.PutNotes(t.Context(), witness))
 			r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbSwitch}})
-			require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "a switch may still be refused")
+			require.Equal(t, deletenote.Orphaned, deletenote.Orphan(r.view, "t").Step, "a switch may still be refused")
 			r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
-			require.Equal(t, r.id(r.src), fate.CopyOf(r.view, "t").Source)
+			require.Equal(t, r.id(r.src), deletenote.CopyOf(r.view, "t").Source)
 			r.mirrors(2, "new")
 		})
 	})
@@ -412,7 +415,7 @@ func TestTopicDeletedAfterASwitchBarsItsName(t *testing.T) {
 		r.remove(r.there)
 		r.create(r.there, 1)
 		r.remove(r.here)
-		r.ended(fate.Retired)
+		r.ended(deletenote.Retired)
 		r.sync()
 		r.sync()
 		require.Zero(t, r.id(r.dst))

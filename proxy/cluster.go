@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 

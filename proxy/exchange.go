@@ -7,11 +7,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 

@@ -1,8 +1,8 @@
 package proxy
 
 import (
-	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 )
 
 // respKind says what happens to the answer of a request.

@@ -5,16 +5,16 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/overhear"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/clients/sampler"
 )
 
 // hearing notes in Options.Needs what a session's client relies on. Requests and answers go their usual way meanwhile.
 type hearing struct {
-	overhear.Ear
+	sampler.Ear
 	s    *session
 	side epoch.Side
 	held needs.Held
@@ -79,12 +79,12 @@ func (h *hearing) sighting() needs.Sighting {
 	return needs.Sighting{Client: *h.s.visit.client, Library: h.Library, At: time.Now()}
 }
 
-// Heard implements [overhear.Listener].
+// Heard implements [sampler.Listener].
 func (h *hearing) Heard(n needs.Need, refusal string) {
 	h.s.p.needs.Note(needs.Key{Front: h.s.front.mirror, Side: h.side, Need: n, Refusal: refusal}, h.sighting(), h.held)
 }
 
-// TopicName implements [overhear.Listener]. Requests have the id that clients are shown, and answers the broker's.
+// TopicName implements [sampler.Listener]. Requests have the id that clients are shown, and answers the broker's.
 func (h *hearing) TopicName(id [16]byte) string {
 	for _, side := range []epoch.Side{epoch.SideDestination, epoch.SideSource} {
 		view := h.s.p.view
@@ -118,7 +118,7 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 		return 0, head, err
 	}
 	head.sampled = head.verdict == reqToken || h.diverted != nil || head.verdict != reqLocal && h.Wants(head.key, head.size, s.active)
-	if whole := protocol.FrameSizeLen + min(head.size, overhear.MostBytes); head.sampled && len(b) < whole {
+	if whole := protocol.FrameSizeLen + min(head.size, sampler.MostBytes); head.sampled && len(b) < whole {
 		return whole, head, nil
 	}
 	return 0, head, nil
@@ -128,14 +128,14 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 func (h *hearing) hearRequest(head *requestHead, start []byte) {
 	var frame []byte
 	if head.sampled {
-		frame = start[protocol.FrameSizeLen:][:min(head.size, overhear.MostBytes)]
+		frame = start[protocol.FrameSizeLen:][:min(head.size, sampler.MostBytes)]
 	}
 	if head.verdict == reqToken {
 		h.Token(frame)
 	} else {
-		h.Begin(overhear.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noAnswer}, frame)
+		h.Begin(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noAnswer}, frame)
 	}
-	if head.sampled && head.size > 0 && head.size <= overhear.MostBytes && (head.verdict == reqToken || head.key == protocol.KeySaslAuthenticate) && h.diverts(head.verdict == reqToken) {
+	if head.sampled && head.size > 0 && head.size <= sampler.MostBytes && (head.verdict == reqToken || head.key == protocol.KeySaslAuthenticate) && h.diverts(head.verdict == reqToken) {
 		head.verdict = reqDivert
 	}
 }
@@ -151,7 +151,7 @@ func (s *session) hearStreaming(a *awaited, size int, b []byte) (buffer bool) {
 	case !h.Awaits(a.key, a.corr):
 	case len(b) >= protocol.FrameSizeLen+size:
 		h.Told(a.key, a.version, a.corr, s.hearAnswer(a, b[protocol.FrameSizeLen:][:size]))
-	case size <= overhear.MostBytes && !bringsRecords(a.key):
+	case size <= sampler.MostBytes && !bringsRecords(a.key):
 		return true
 	default:
 		h.Answer(a.key, a.version, a.corr, nil)
@@ -163,7 +163,7 @@ func (s *session) hearStreaming(a *awaited, size int, b []byte) (buffer bool) {
 // what the ear has read.
 func (s *session) hearAnswer(a *awaited, frame []byte) (body []byte) {
 	if h := s.visit.hearing; h != nil && h.Awaits(a.key, a.corr) {
-		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= overhear.MostBytes {
+		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= sampler.MostBytes {
 			body = frame[n:]
 		}
 		h.Answer(a.key, a.version, a.corr, body)

@@ -12,12 +12,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/logins/trylogin"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/trylogin"
 )
 
 // A front tries its clients' logins at the cluster that it does not show. Package trylogin has the rules, and this file
@@ -60,12 +60,12 @@ func (h *hearing) protected() bool {
 	return there >= on(h.side) && (h.s.listener.TLS == nil || there == tlsconf.Verified)
 }
 
-// Repeats implements [overhear.Listener].
+// Repeats implements [sampler.Listener].
 func (h *hearing) Repeats() bool {
 	return h.triesTokens() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.protected()
 }
 
-// LetIn implements [overhear.Listener].
+// LetIn implements [sampler.Listener].
 func (h *hearing) LetIn(token []byte) {
 	h.tryEntrance()
 	switch trials := h.s.p.trials; {

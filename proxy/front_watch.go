@@ -9,10 +9,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // A front with rules notes what each client writes and reads. The guard names the topics of every Produce anyway. Of the other

@@ -11,11 +11,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -204,7 +204,7 @@ func (d *deletion) topicNotes(answer []byte) (notes []*ledger.Note) {
 		if id.IsZero() {
 			id = t.TopicID
 		}
-		notes = append(notes, fate.Witness(*t.Topic, id, time.Now()))
+		notes = append(notes, deletenote.Witness(*t.Topic, id, time.Now()))
 	}
 	return notes
 }
@@ -217,10 +217,10 @@ func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
 	}
 	for _, t := range resp.Topics {
 		done := slices.ContainsFunc(t.Partitions, func(p kmsg.DeleteRecordsResponseTopicPartition) bool { return p.ErrorCode == 0 })
-		if !done || !d.w.copied(t.Topic) || lossnote.Transient(t.Topic) || time.Since(fate.Trimmed(d.w.view, t.Topic)) < lossnote.Window/2 {
+		if !done || !d.w.copied(t.Topic) || lossnote.Transient(t.Topic) || time.Since(deletenote.Trimmed(d.w.view, t.Topic)) < lossnote.Window/2 {
 			continue
 		}
-		notes = append(notes, fate.Trim(t.Topic, time.Now()))
+		notes = append(notes, deletenote.Trim(t.Topic, time.Now()))
 	}
 	return notes
 }
@@ -240,7 +240,7 @@ func (d *deletion) aclNotes(answer []byte) (notes []*ledger.Note) {
 				Resource: a.ResourceType.String(), Name: a.ResourceName, Pattern: a.ResourcePatternType.String(),
 				Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.PermissionType.String(),
 			}
-			notes = append(notes, fate.Revocation(rule, time.Now()))
+			notes = append(notes, deletenote.Revocation(rule, time.Now()))
 		}
 	}
 	return notes

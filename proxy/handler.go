@@ -1,8 +1,8 @@
 package proxy
 
 import (
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 

@@ -8,9 +8,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
 
 // A front with a gate tells a client of an offset only when the other cluster has it too. The requests go on streaming, and

@@ -5,9 +5,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
 
 // wantedByGate reports whether a request must be buffered, because the hold of an answer depends on it, or because it may have to

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"

@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
+	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // evictedFor is how long a failover's evicted members are expected. It is the default of group.max.session.timeout.ms.

@@ -17,15 +17,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/logins/trylogin"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/network"
-	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/trylogin"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 

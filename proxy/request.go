@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
+	"github.com/lockstep-kafka/lockstep/internal/logins/saslserver"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/saslserver"
 )
 
 // minRequest is the least length of a request: key, version, correlation id.

@@ -17,9 +17,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
-	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
@@ -186,7 +186,7 @@ func manyLogins(t *bubble.T) {
 	for i := range crowd {
 		crowd[i] = dialRaw(t, r.p)
 	}
-	m, err := login.ForUser(config.SASL{Mechanism: "SCRAM-SHA-512", Username: "hangs"}, "secret-password")
+	m, err := brokerlogin.ForUser(config.SASL{Mechanism: "SCRAM-SHA-512", Username: "hangs"}, "secret-password")
 	require.NoError(t, err)
 	var logins sync.WaitGroup
 	for _, c := range crowd {

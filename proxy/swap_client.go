@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
-	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/internal/logins/saslserver"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/overhear"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/saslserver"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/clients/sampler"
 )
 
 // At a cluster that swaps logins, the proxy verifies the client itself. Until then the session is blocked, so all that the client
@@ -193,7 +193,7 @@ func (s *session) hearLogin(key int16, frame []byte) func(saslserver.Result) {
 	if h == nil || err != nil || !saslserver.IsSASL(key) || !h.Wants(key, len(frame), s.active) {
 		return func(saslserver.Result) {}
 	}
-	h.Begin(overhear.Request{Key: key, Version: hdr.Version, Corr: hdr.CorrelationID, Size: len(frame)}, frame)
+	h.Begin(sampler.Request{Key: key, Version: hdr.Version, Corr: hdr.CorrelationID, Size: len(frame)}, frame)
 	return func(r saslserver.Result) {
 		if r.Frame != nil && h.Awaits(key, hdr.CorrelationID) {
 			h.Answer(key, hdr.Version, hdr.CorrelationID, r.Body)

@@ -1,7 +1,7 @@
 package proxy
 
 import (
-	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
 // A connection ends when the credential that has proven it is gone. It takes no further request, and closes in order when the open

@@ -20,10 +20,10 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
-	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 )
 
 // Login is how a client gets in. A nil Login uses neither TLS nor SASL.
@@ -26,7 +26,7 @@ func NewLogin(caFile, user, password string) (*Login, error) {
 	if err != nil {
 		return nil, err
 	}
-	mechanism, err := login.SCRAM("SCRAM-SHA-512", user, password)
+	mechanism, err := brokerlogin.SCRAM("SCRAM-SHA-512", user, password)
 	if err != nil {
 		return nil, err
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/bench/peer"
 	"github.com/lockstep-kafka/lockstep/bench/raw"
 	"github.com/lockstep-kafka/lockstep/bench/report"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
 // growth are the scenarios that show how time and memory go with a quantity.

@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/bench/peer"
 	"github.com/lockstep-kafka/lockstep/bench/raw"
 	"github.com/lockstep-kafka/lockstep/bench/report"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )

@@ -13,7 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
 	"github.com/lockstep-kafka/lockstep/bench/report"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 )
 
 // These peers show what the two parts of a switch cost the clients without Lockstep: new leaders, and a new coordinator that
@@ -36,7 +36,7 @@ func (m *moving) byRebalance(ctx context.Context) ([]report.Sample, error) {
 	}
 	for i := range m.times {
 		m.crowd.Mark()
-		members, err := regroup.Dismiss(ctx, cl, func(group string) bool { return slices.Contains(groups, group) }, func(string) bool { return true })
+		members, err := groupmove.Dismiss(ctx, cl, func(group string) bool { return slices.Contains(groups, group) }, func(string) bool { return true })
 		if err == nil && members < len(groups) {
 			err = fmt.Errorf("only %d members of %d groups were removed", members, len(groups))
 		}

@@ -1,6 +1,6 @@
 package config
 
-import "github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
+import "github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 
 // NewMirror returns what a new file begins with. The defaults leave out every name with two leading underscores, and so some
 // applications' topics. They stay as they are, because an upgrade must not change what a file selects.

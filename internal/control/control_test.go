@@ -14,10 +14,10 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // stand is a ledger on an embedded cluster, with a service and a scripted

@@ -8,9 +8,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
 // This file holds what verbs do about topics that were deleted on one of the two clusters.
@@ -19,19 +19,19 @@ import (
 const stateDeleted ledger.State = "DELETED"
 
 // fates returns the notes about the selected topics.
-func (s *Service) fates(sel Selection) []*fate.Fate {
+func (s *Service) fates(sel Selection) []*deletenote.Fate {
 	match, err := sel.matcher(false)
 	if err != nil {
 		return nil // the caller has checked the selection
 	}
-	return slices.DeleteFunc(fate.All(s.o.View), func(f *fate.Fate) bool {
+	return slices.DeleteFunc(deletenote.All(s.o.View), func(f *deletenote.Fate) bool {
 		return !match(f.Topic) || sel.Mirror != "" && f.Mirror != sel.Mirror
 	})
 }
 
 // orphaned returns why a request can't make a topic follow, if that is because the source has deleted it.
 func (s *Service) orphaned(r Request, topic string) string {
-	f := fate.Orphan(s.o.View, topic)
+	f := deletenote.Orphan(s.o.View, topic)
 	// With leave to discard the copy, a start follows the topic that has taken the deleted one's name.
 	if f == nil || goals[r.Verb] != epoch.StateMirroring || f.Again && r.Verb == Start && r.DiscardLocal {
 		return ""
@@ -41,7 +41,7 @@ func (s *Service) orphaned(r Request, topic string) string {
 		why += " and created it again"
 	}
 	why += problem.Say(": %s keeps its copy and opens it for writes", problem.Run("failover")).Words
-	if f.Cause != fate.Disaster { // otherwise the copy may be the last
+	if f.Cause != deletenote.Disaster { // otherwise the copy may be the last
 		why += problem.Say(", and %s drops it", problem.Run("delete --topic", topic)).Words
 	}
 	return why
@@ -53,9 +53,9 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 		return nil, err
 	}
 	view := s.o.View
-	chosen := func() []*fate.Fate {
-		return slices.DeleteFunc(s.fates(r.Selection), func(f *fate.Fate) bool {
-			return fate.Orphan(view, f.Topic) == nil && !f.Missing(view) && f.Step != fate.Ending
+	chosen := func() []*deletenote.Fate {
+		return slices.DeleteFunc(s.fates(r.Selection), func(f *deletenote.Fate) bool {
+			return deletenote.Orphan(view, f.Topic) == nil && !f.Missing(view) && f.Step != deletenote.Ending
 		})
 	}
 	if !r.Poll {
@@ -74,7 +74,7 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 		o := Outcome{Partition: Partition{Mirror: f.Mirror, Topic: f.Topic, State: stateDeleted}, Outcome: OutcomeDone}
 		if err := s.drop(limit, *f); err != nil {
 			o.State, o.Outcome, o.Text, res.Done = epoch.StateUnknown, OutcomeWaiting, err.Error(), false
-			if errors.Is(err, fate.ErrKept) {
+			if errors.Is(err, deletenote.ErrKept) {
 				o.Outcome, res.Failed = OutcomeFailed, true
 			}
 		}
@@ -85,22 +85,22 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 	return res, nil
 }
 
-func (s *Service) drop(ctx context.Context, f fate.Fate) error {
-	if err := fate.Drop(ctx, s.o.View, s.o.Writer, f); err != nil {
+func (s *Service) drop(ctx context.Context, f deletenote.Fate) error {
+	if err := deletenote.Drop(ctx, s.o.View, s.o.Writer, f); err != nil {
 		return err
 	}
-	if now := fate.Of(s.o.View, f.Topic); now != nil && now.Missing(s.o.View) {
-		now.Cause = fate.Retired
+	if now := deletenote.Of(s.o.View, f.Topic); now != nil && now.Missing(s.o.View) {
+		now.Cause = deletenote.Retired
 		return now.Put(ctx, s.o.Writer)
 	}
 	return nil
 }
 
 // notDeleted refuses a request that names any other topics than those in found.
-func notDeleted(r Request, found []*fate.Fate) error {
+func notDeleted(r Request, found []*deletenote.Fate) error {
 	const remedy = "to end mirroring of a topic, fail it over and exclude it in the configuration; a STOPPED topic is deleted with Kafka's own tools"
 	for _, topic := range r.Topics {
-		if !slices.ContainsFunc(found, func(f *fate.Fate) bool { return f.Topic == topic }) {
+		if !slices.ContainsFunc(found, func(f *deletenote.Fate) bool { return f.Topic == topic }) {
 			return &Error{Kind: BadRequest, Cause: fmt.Sprintf("delete is for a mirror as a whole, or for mirrored topics that the source has deleted, and %s is not known to be one", problem.Quote(topic)), Remedy: remedy}
 		}
 	}
@@ -114,7 +114,7 @@ func notDeleted(r Request, found []*fate.Fate) error {
 // them has the topic mirrored again.
 func (s *Service) retired(sel Selection) (out []*ledger.Partition) {
 	for _, f := range s.fates(sel) {
-		if f.Step != fate.Ended || f.Cause != fate.Retired || s.o.View.Topic(f.Topic) {
+		if f.Step != deletenote.Ended || f.Cause != deletenote.Retired || s.o.View.Topic(f.Topic) {
 			continue
 		}
 		for p := range f.Partitions {
@@ -130,7 +130,7 @@ func (s *Service) awaitEndings(ctx context.Context, r Request) {
 	ctx, cancel := context.WithTimeout(ctx, MaxWait/5)
 	defer cancel()
 	s.o.View.Until(ctx, func() bool {
-		return r.Verb != Start || !slices.ContainsFunc(s.fates(r.Selection), func(f *fate.Fate) bool { return f.Step == fate.Ending })
+		return r.Verb != Start || !slices.ContainsFunc(s.fates(r.Selection), func(f *deletenote.Fate) bool { return f.Step == deletenote.Ending })
 	})
 }
 
@@ -155,7 +155,7 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 	var cs []ledger.Command
 	now := s.o.Now()
 	for _, f := range s.fates(r.Selection) {
-		if r.Poll || len(r.Topics) == 0 || fate.Orphan(s.o.View, f.Topic) == nil || s.o.View.Clients(f.Mirror).Moving {
+		if r.Poll || len(r.Topics) == 0 || deletenote.Orphan(s.o.View, f.Topic) == nil || s.o.View.Clients(f.Mirror).Moving {
 			continue
 		}
 		s.o.View.EachOf(f.Topic, func(p *ledger.Partition) {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 func TestAFailbackTakesTheTopicThatHasADeletedOnesName(t *testing.T) {
@@ -22,9 +22,9 @@ func TestAFailbackTakesTheTopicThatHasADeletedOnesName(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				s := newStand(t)
 				s.svc.o.PartitionCount = func(context.Context, string) (int32, error) { return c.now, nil }
-				deleted := fate.Fate{Topic: "a", Mirror: "dc1", Step: fate.Ended, Cause: fate.Retired, Partitions: 2}
+				deleted := deletenote.Fate{Topic: "a", Mirror: "dc1", Step: deletenote.Ended, Cause: deletenote.Retired, Partitions: 2}
 				require.NoError(t, deleted.Put(t.Context(), s.writer))
-				require.True(t, s.view.Until(t.Context(), func() bool { return fate.Of(s.view, "a") != nil }))
+				require.True(t, s.view.Until(t.Context(), func() bool { return deletenote.Of(s.view, "a") != nil }))
 
 				res, err := s.svc.Command(t.Context(), Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"a"}}})
 				require.NoError(t, err)
@@ -38,7 +38,7 @@ func TestAFailbackTakesTheTopicThatHasADeletedOnesName(t *testing.T) {
 }
 
 func TestADeletedTopicIsToldOnceWhicheverOwnerHasAnswered(t *testing.T) {
-	for _, cause := range []fate.Cause{fate.ByClient, fate.Disaster} {
+	for _, cause := range []deletenote.Cause{deletenote.ByClient, deletenote.Disaster} {
 		bubble.Test(t, func(t *bubble.T) {
 			s := newStand(t)
 			s.owner = func(r *ledger.Record, _ *ledger.Command) {
@@ -49,7 +49,7 @@ func TestADeletedTopicIsToldOnceWhicheverOwnerHasAnswered(t *testing.T) {
 			for p := range int32(2) {
 				s.partition("a", p, epoch.StatePaused, func(r *ledger.Record) { r.Desired, r.TopicID = epoch.StatePaused, ledger.ID{1} })
 			}
-			f := fate.CopyOf(s.view, "a").Fate(fate.Orphaned)
+			f := deletenote.CopyOf(s.view, "a").Fate(deletenote.Orphaned)
 			f.Cause = cause
 			require.NoError(t, f.Put(t.Context(), s.writer))
 			_, err := s.do(Request{Verb: Resume})
@@ -61,7 +61,7 @@ func TestADeletedTopicIsToldOnceWhicheverOwnerHasAnswered(t *testing.T) {
 			require.True(t, res.Failed)
 			require.Len(t, res.Partitions, 2)
 			require.Equal(t, res.Partitions[0].Text, res.Partitions[1].Text)
-			if cause == fate.Disaster {
+			if cause == deletenote.Disaster {
 				require.NotContains(t, res.Partitions[1].Text, "lockstep delete", "the copy may be the last")
 			} else {
 				require.Contains(t, res.Partitions[1].Text, "`lockstep delete --topic a`")

@@ -8,8 +8,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/repair/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // Partition describes a mirror partition. Unknown numbers are -1. Only the partition's owner knows the source's current

@@ -12,10 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // Selection selects the partitions of one mirror or of all mirrors. It takes topics by name, by an RE2 expression for
@@ -104,7 +104,7 @@ func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition,
 // while it takes a topic over leaves only some records, and its successor needs leave to discard for all.
 func (s *Service) withUnannounced(found []*ledger.Partition, topics []string, unknown func(string) ([]*ledger.Partition, error)) ([]*ledger.Partition, error) {
 	for _, topic := range topics {
-		if c := fate.CopyOf(s.o.View, topic); c.Records == 0 || c.Begun {
+		if c := deletenote.CopyOf(s.o.View, topic); c.Records == 0 || c.Begun {
 			continue
 		}
 		all, err := unknown(topic)

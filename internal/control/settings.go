@@ -8,8 +8,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/ratenote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/ratelimit/ratenote"
 )
 
 // SettingsRequest changes one or both of a mirror's settings. It takes effect on all instances at once, without a

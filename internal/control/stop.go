@@ -13,8 +13,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // stop writes commands for the partitions that the ledger knows, and an order

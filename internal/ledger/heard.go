@@ -8,7 +8,7 @@ import (
 	"io"
 	"net/url"
 
-	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
 // heardNote holds the members of groups that an instance has heard, for a switch. Its subject is heard.INSTANCE.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 // Clients says where a mirror's clients are, by one ledger. Only the switch itself needs more of its state.

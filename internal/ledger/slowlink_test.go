@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
@@ -24,7 +24,7 @@ func TestALedgerIsReadOverASlowLink(t *testing.T) {
 		ctx, cancel := transit.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		began := time.Now()
-		_, err := ReadOnce(ctx, ViewOptions{Client: login.Options(t.Net.Host("far", "reader"), c.seed, login.Security{})})
+		_, err := ReadOnce(ctx, ViewOptions{Client: brokerlogin.Options(t.Net.Host("far", "reader"), c.seed, brokerlogin.Security{})})
 		require.NoError(t, err)
 		require.Greater(t, time.Since(began), 30*time.Second)
 	})

@@ -26,7 +26,7 @@ func TestAYesNamesEachUnknownOnce(t *testing.T) {
 // A gate that words an unknown as an ordinary warning would leave it out of the first line.
 func TestNoGateHidesAnUnknownInAWarning(t *testing.T) {
 	plainWarning := regexp.MustCompile(`\b[wW]arn\(.*it is not known.*`)
-	for _, dir := range []string{".", "../gates", "../../cmd/internal/verbs/parity"} {
+	for _, dir := range []string{".", "../members", "../waves", "../../cmd/internal/clients/parity"} {
 		files := os.DirFS(dir)
 		require.NoError(t, fs.WalkDir(files, ".", func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {

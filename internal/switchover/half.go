@@ -10,13 +10,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/producers/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 // These durations pace all parts of a switch.
@@ -71,7 +71,7 @@ type Copier interface {
 	// ReadAhead opens the connections that a mirror's switch will need, and finds its quiet topics.
 	ReadAhead(ctx context.Context, mirror string)
 	// Oldest says whether the copies have their originals' oldest records, by the newest comparison. CompareRetention makes a new one.
-	Oldest(mirror string) map[partkey.Key]proof.Oldest
+	Oldest(mirror string) map[partkey.Key]completeness.Oldest
 	CompareRetention(ctx context.Context, mirror string)
 	// SettleGroups returns when the mirrors have ended their commits for groups that are behind a sibling's fence.
 	SettleGroups(context.Context) error

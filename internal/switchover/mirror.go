@@ -15,11 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -67,7 +67,7 @@ type Clusters struct {
 	// Restarts reports whether a STOPPED partition starts again by itself. [Half.SetMirrors] sets it too.
 	Restarts func(*ledger.Partition) bool
 	// Others judges those of the source's topics that the switch doesn't move. Whoever calls [Mirror].Gates sets it.
-	Others func(ctx context.Context, all kadm.TopicDetails) proof.Result
+	Others func(ctx context.Context, all kadm.TopicDetails) completeness.Result
 	// Regular says that nobody has asked for this check, so the gates may reuse what is costly to read.
 	Regular bool
 }

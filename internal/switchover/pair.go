@@ -7,8 +7,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // Pair is a source and a destination, as one instance has them.

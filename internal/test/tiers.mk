@@ -2,23 +2,39 @@
 # whole one. docs/internals/testing.md has the commands and their times, and TestTiers holds both files to the code.
 
 # `make test-race` has these. The long part `race` has all packages.
-CONCURRENT := ./proxy/... ./mirror/... ./internal/ledger/... ./internal/switchover/... ./internal/zeroloss/journal ./internal/zeroloss/keeper ./internal/kconn/... \
-	./internal/kafka/... ./internal/control ./internal/admin ./internal/turn ./cmd/internal/app/... ./cmd/internal/operate/... ./cmd/internal/test/gates
+CONCURRENT := ./proxy/... ./mirror/... ./cmd/internal/app/... ./cmd/internal/test/gates ./cmd/internal/test/usercheck \
+	./internal/control/... ./internal/kafka/... ./internal/ledger/... ./internal/ratelimit/... ./internal/turn \
+	./internal/groups/... ./internal/topics/... ./internal/logins/... ./internal/switchover/... \
+	./internal/clients/clientcheck ./internal/clients/moved ./internal/detach/fill ./internal/members/seating ./internal/members/seatnote \
+	./internal/producers/txnnote ./internal/status/monitor ./internal/waves/routing ./internal/waves/wavenote \
+	./internal/zeroloss/held ./internal/zeroloss/journal ./internal/zeroloss/keeper
 
 # An area is its packages (area.NAME).
-AREAS := mirror groups transactions failover proxy switch ledger detach verbs config docs
+AREAS := mirror topics groups failover proxy switch members producers waves zeroloss logins clients status detach repair ledger verbs config docs
 
-area.mirror        := ./mirror ./mirror/internal/engine ./mirror/internal/pipeline ./mirror/internal/destlog ./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules ./mirror/internal/acls ./mirror/internal/entities ./internal/kafka/ratelimit
-area.groups        := ./mirror/internal/groups ./internal/ledger/groupreport ./internal/kafka/grouprights ./internal/kafka/groupdelete ./internal/kafka/sharereset
-area.transactions  := ./mirror/internal/window ./internal/producers ./proxy/internal/moved
-area.failover      := ./epoch ./internal/control ./cmd/internal/operate/monitor ./internal/verdict ./mirror/internal/catchup ./mirror/internal/stops ./mirror/internal/spares
-area.proxy         := ./proxy/... ./protocol
-area.switch        := ./internal/switchover/... ./internal/sites ./internal/seats ./internal/needs ./internal/kafka/regroup ./internal/gates ./cmd/internal/test/gates ./internal/waves ./proxy/internal/switched
-area.ledger        := ./internal/ledger/... ./mirror/internal/ownership
-area.detach        := ./cmd/internal/cli ./cmd/internal/test/leaving
-area.verbs         := ./cmd/internal/cli ./cmd/internal/verbs/... ./internal/admin
-area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./internal/users ./cmd/internal/app/... ./internal/test/logins ./cmd/internal/test/secrets
-area.docs          := ./cmd/internal/test/docs ./internal/gen/...
+area.mirror    := ./mirror ./mirror/internal/engine ./mirror/internal/pipeline ./mirror/internal/window ./mirror/internal/destlog \
+	./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession \
+	./internal/ratelimit/...
+area.topics    := ./internal/topics/... ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules \
+	./mirror/internal/acls ./mirror/internal/entities
+area.groups    := ./internal/groups/... ./mirror/internal/groups
+area.failover  := ./epoch ./internal/control ./mirror/internal/failover/... ./mirror/internal/spares
+area.proxy     := ./proxy/... ./protocol
+area.switch    := ./internal/switchover/... ./proxy/internal/switched ./cmd/internal/test/gates
+area.members   := ./internal/members/...
+area.producers := ./internal/producers/... ./internal/clients/moved ./proxy/internal/switched
+area.waves     := ./internal/waves/... ./proxy/internal/guard
+area.zeroloss  := ./internal/zeroloss/... ./mirror/internal/zeroloss/...
+area.logins    := ./internal/logins/... ./mirror/internal/logins/... ./internal/test/logins ./cmd/internal/test/usercheck \
+	./cmd/internal/test/secrets
+area.clients   := ./internal/clients/... ./proxy/internal/clients/... ./cmd/internal/clients/...
+area.status    := ./internal/status/... ./mirror/internal/status/...
+area.detach    := ./internal/detach/... ./cmd/internal/cli ./cmd/internal/test/leaving
+area.repair    := ./internal/repair/...
+area.ledger    := ./internal/ledger/... ./mirror/internal/ownership
+area.verbs     := ./cmd/internal/cli ./cmd/internal/verbs/... ./internal/control/admin
+area.config    := ./internal/config/... ./internal/kafka/... ./cmd/internal/app/...
+area.docs      := ./cmd/internal/test/docs ./internal/gen/...
 
 # The tests with the tag long take hours, so they are cut into parts. Each file names its part below its tag, as in "//test:part groups".
 # That is no build tag, because the parts of a package share their helpers. Split a part that takes more than 20 minutes.

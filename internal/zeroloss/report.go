@@ -7,7 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 )
 
 // Cause says why a topic is not protected, or why its loss is not known.
@@ -156,15 +156,15 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 	for _, topic := range slices.Sorted(maps.Keys(told)) {
 		// The source can't be asked. So a log counts as ending where clients were told, and as read if the fronts vouch for that.
 		numbers := slices.Sorted(maps.Keys(told[topic]))
-		parts := make([]proof.Partition, len(numbers))
+		parts := make([]completeness.Partition, len(numbers))
 		unknown, conditional, undecided := Topic{}, false, false
 		for i, n := range numbers {
 			k, x := partkey.Of(topic, n), &parts[i]
 			p, has := s.Part(k), kept(k)
 			if x.End = told[topic][n]; has != nil {
-				x.Copy = proof.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
+				x.Copy = completeness.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
 			}
-			x.Copy.Oldest = proof.OldestKept // a copy that is known to lack them is not Kept
+			x.Copy.Oldest = completeness.OldestKept // a copy that is known to lack them is not Kept
 			switch t := j.of(&p); {
 			case !s.Covers(topic):
 				unknown = Topic{Cause: NotBegun}
@@ -183,8 +183,8 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			}
 			undecided = undecided || has != nil && (has.Torn || len(has.Open) > 0)
 		}
-		found := proof.Judge(proof.Evidence{Listed: true, Topics: []proof.Topic{{Name: topic, Partitions: parts}}})
-		for _, k := range found.Of(proof.Differs) {
+		found := completeness.Judge(completeness.Evidence{Listed: true, Topics: []completeness.Topic{{Name: topic, Partitions: parts}}})
+		for _, k := range found.Of(completeness.Differs) {
 			r.Lost = append(r.Lost, Loss{topic, numbers[k.Partition], parts[k.Partition].Copy.End, parts[k.Partition].End - 1})
 		}
 		if unknown.Name = topic; unknown.Cause != "" { // also beside a known loss, which may not be all

@@ -17,17 +17,17 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/app/sockets"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/page"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
-	"github.com/lockstep-kafka/lockstep/internal/admin"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/logins/usercheck"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
+	"github.com/lockstep-kafka/lockstep/internal/status/page"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/attempt"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
-	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -63,7 +63,7 @@ type app struct {
 	tls      []tlsconf.Reloader
 	own      tlsconf.Own  // filled only if a listener has a client_identity
 	users    *users.Files // nil unless logins are swapped
-	prover   *prove.Prover
+	prover   *usercheck.Prover
 	closes   []func()
 	needs    needs.Table
 	adopted  waves.Adoptions

@@ -10,7 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -80,7 +80,7 @@ func (a *app) reloadFronts(c *config.Config) error {
 // take reads the files of a mirror's source and hands the result to use. Clients' connections never carry Lockstep's
 // own certificate or login (W14).
 func (f *frontSource) take(c *config.Config, m *config.Mirror, use func(proxy.Source) error) error {
-	opts, own, err := login.Source(f.net, m.Source)
+	opts, own, err := brokerlogin.Source(f.net, m.Source)
 	if err != nil {
 		return err
 	}

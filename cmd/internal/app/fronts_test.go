@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
@@ -40,7 +40,7 @@ func TestFrontNeverLendsLockstepsCertificateW14(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "renewed", tls["apps:1"]("broker:9092").Certificates[0].Leaf.Subject.CommonName)
 
-	l, err := newListener(&c, a, &c.Listeners[1], login.Security{})
+	l, err := newListener(&c, a, &c.Listeners[1], brokerlogin.Security{})
 	require.NoError(t, err)
 	require.Nil(t, l.BrokerTLS, "the destination has no TLS")
 }

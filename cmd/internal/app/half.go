@@ -13,17 +13,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/clients"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
-	"github.com/lockstep-kafka/lockstep/internal/admin"
+	"github.com/lockstep-kafka/lockstep/internal/clients/clientcheck"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/version"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 )
 
@@ -37,16 +37,16 @@ type half struct {
 	reg       *prometheus.Registry
 	client    *kgo.Client
 	adm       *kadm.Client
-	opts      []kgo.Opt      // for Lockstep's kgo clients of the cluster
-	sec       login.Security // for its other connections there
+	opts      []kgo.Opt            // for Lockstep's kgo clients of the cluster
+	sec       brokerlogin.Security // for its other connections there
 	rf        int
 	view      *ledger.View
 	writer    *ledger.Writer
 	urgent    *ledger.Writer // clients wait for a switch's decision, so it must not queue behind partitions that stop
 	registrar *ledger.Registrar
 	control   *control.Service
-	waves     *wave.Service
-	clients   *clients.Service
+	waves     *routing.Service
+	clients   *clientcheck.Service
 	monitor   *monitor.Monitor
 	keeper    *keeper.Keeper // nil unless there are two halves
 	self      *selfCheck
@@ -59,7 +59,7 @@ func (h *half) config(c *config.Config) *config.Config { return c.Into(h.index) 
 
 // connect makes the clients of the half's cluster.
 func (h *half) connect(c *config.Config) (err error) {
-	if h.opts, h.sec, err = login.Destination(h.process.net, c.Destination); err != nil {
+	if h.opts, h.sec, err = brokerlogin.Destination(h.process.net, c.Destination); err != nil {
 		return err
 	}
 	h.follow(h.sec)

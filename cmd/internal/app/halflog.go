@@ -5,7 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 // halfLog returns the log of one direction between named clusters. Its lines say which clusters the source and the destination are, and

@@ -5,12 +5,12 @@ import (
 	"slices"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
 // follow adds a cluster's TLS files to those that the app watches.
-func (a *app) follow(s login.Security) {
+func (a *app) follow(s brokerlogin.Security) {
 	if s.TLS != nil {
 		a.tls = append(a.tls, s.TLS)
 	}
@@ -20,7 +20,7 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	h := a.destination()
 	// Clients' connections never carry Lockstep's own certificate: a broker that
 	// takes it for a principal would give every client Lockstep's rights.
-	bare, err := login.NewSecurity("destination, for clients", c.Destination.TLS.WithCertificate(config.BrokerCertificate{}), config.SASL{})
+	bare, err := brokerlogin.NewSecurity("destination, for clients", c.Destination.TLS.WithCertificate(config.BrokerCertificate{}), config.SASL{})
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (a *app) noteOwnNames(c *config.Config) error {
 	return c.AddOwnNames(&a.own)
 }
 
-func newListener(c *config.Config, a *app, l *config.Listener, own login.Security) (proxy.Listener, error) {
+func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.Security) (proxy.Listener, error) {
 	out := proxy.Listener{
 		Address: l.Address, AdvertisedHost: l.AdvertisedHost, FirstPort: l.BrokerPorts.First, LastPort: l.BrokerPorts.Last,
 		AdvertisedFirstPort: l.AdvertisedPorts.First, Cutover: l.Cutover, CloseAtSwitch: l.CloseAtSwitch,
@@ -95,7 +95,7 @@ func newListener(c *config.Config, a *app, l *config.Listener, own login.Securit
 	if l.BrokerCertificate == (config.BrokerCertificate{}) {
 		return out, nil
 	}
-	var broker login.Security
+	var broker brokerlogin.Security
 	broker.TLS, err = c.Destination.TLS.ForClients("destination, for clients of "+l.Address, l.BrokerCertificate, own.TLS)
 	if err != nil {
 		return out, err

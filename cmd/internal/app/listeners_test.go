@@ -10,7 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 )
 
 // Clients never come to the brokers as Lockstep: not by its certificate, nor by
@@ -21,7 +21,7 @@ func TestBrokerCertificateIsNotLocksteps(t *testing.T) {
 	c := config.Default()
 	c.Destination.TLS.Enabled = true
 	c.Destination.TLS.CertFile, c.Destination.TLS.KeyFile = ca.Files(t, dir, "own", "lockstep")
-	own, err := login.NewSecurity("destination", c.Destination.TLS, config.SASL{})
+	own, err := brokerlogin.NewSecurity("destination", c.Destination.TLS, config.SASL{})
 	require.NoError(t, err)
 	var log bytes.Buffer
 	a := &app{log: slog.New(slog.NewTextHandler(&log, nil))}
@@ -39,7 +39,7 @@ func TestBrokerCertificateIsNotLocksteps(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "apps", out.BrokerTLS("broker:9092").Certificates[0].Leaf.Subject.CommonName)
 	require.Contains(t, log.String(), "subject=\"CN=apps\"")
-	bare, err := login.NewSecurity("destination", c.Destination.TLS.WithCertificate(config.BrokerCertificate{}), config.SASL{})
+	bare, err := brokerlogin.NewSecurity("destination", c.Destination.TLS.WithCertificate(config.BrokerCertificate{}), config.SASL{})
 	require.NoError(t, err)
 	require.Empty(t, bare.TLS.Subject())
 }

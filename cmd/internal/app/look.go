@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/proxy"
@@ -22,7 +22,7 @@ import (
 // cluster without clients, so a verb brings a proxy of its own, which has no port. Call end when the clients are closed.
 func Look(ctx context.Context, d config.Destination, patience time.Duration) (opts []kgo.Opt, end func(), err error) {
 	on, log := network.Of(ctx), slog.New(slog.DiscardHandler)
-	direct, sec, err := login.Destination(on, d)
+	direct, sec, err := brokerlogin.Destination(on, d)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -41,7 +41,7 @@ func Look(ctx context.Context, d config.Destination, patience time.Duration) (op
 	defer stop()
 	if err = view.WaitReady(ctx); err == nil {
 		d.TLS = config.TLS{}
-		opts, _, err = login.Destination(inward{on, p.Dialer(sec.TLSFor())}, d)
+		opts, _, err = brokerlogin.Destination(inward{on, p.Dialer(sec.TLSFor())}, d)
 	}
 	if err != nil {
 		end()

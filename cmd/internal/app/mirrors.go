@@ -11,13 +11,13 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"github.com/twmb/franz-go/pkg/sasl"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/clients/parity"
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
@@ -205,7 +205,7 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 	// Rewritten batches need buffers beyond the memory limit. A smaller pool would
 	// allocate them again for every fetch.
 	pool := &kconn.Pool{Keep: 2 * int(c.Limits.MirrorMemory)}
-	dialer := func(on network.Net, s login.Security) *kconn.Dialer { return newDialer(c, on, s, pool) }
+	dialer := func(on network.Net, s brokerlogin.Security) *kconn.Dialer { return newDialer(c, on, s, pool) }
 	o := mirror.Options{
 		Destination: mirror.Access{Client: h.opts, Dialer: dialer(h.process.net, h.sec)},
 		View:        h.view, Writer: h.writer, MemoryLimit: int64(c.Limits.MirrorMemory),
@@ -290,7 +290,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 }
 
 // newDialer returns one for Lockstep's own connections. pool may be nil.
-func newDialer(c *config.Config, on network.Net, s login.Security, pool *kconn.Pool) *kconn.Dialer {
+func newDialer(c *config.Config, on network.Net, s brokerlogin.Security, pool *kconn.Pool) *kconn.Dialer {
 	d := &kconn.Dialer{TLS: s.TLSFor(), ClientID: clientid.Main, MaxFrame: int32(c.Limits.MaxFrameBytes), Pool: pool, DialFunc: on.DialContext}
 	if s.SASL != nil {
 		d.SASL = []sasl.Mechanism{s.SASL}

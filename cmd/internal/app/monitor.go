@@ -6,20 +6,20 @@ import (
 	"strings"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/clients"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
+	"github.com/lockstep-kafka/lockstep/internal/clients/clientcheck"
+	"github.com/lockstep-kafka/lockstep/internal/clients/neednote"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/neednote"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/logins/usercheck"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 // newProver makes what tries the users file and the listeners' ports. It reads both ledgers, because either cluster may be lost.
 func (a *app) newProver(c *config.Config) (err error) {
-	o := prove.Options{Config: c, Users: a.users, Dial: a.process.net.DialContext, Seen: func(now time.Time) []needs.Seen {
+	o := usercheck.Options{Config: c, Users: a.users, Dial: a.process.net.DialContext, Seen: func(now time.Time) []needs.Seen {
 		if !c.Paired() || a.users == nil {
 			return nil
 		}
@@ -34,7 +34,7 @@ func (a *app) newProver(c *config.Config) (err error) {
 	for _, h := range a.halves {
 		o.Own[h.cluster().Side()] = h.client
 	}
-	if a.prover, err = prove.New(o); a.prover != nil {
+	if a.prover, err = usercheck.New(o); a.prover != nil {
 		a.tls = append(a.tls, a.prover.Files...)
 	}
 	return err
@@ -43,7 +43,7 @@ func (a *app) newProver(c *config.Config) (err error) {
 // newMonitor makes what keeps the verdict current.
 func (h *half) newMonitor(c *config.Config) {
 	h.self = &selfCheck{h: h, started: c}
-	h.clients = clients.New(clients.Options{
+	h.clients = clientcheck.New(clientcheck.Options{
 		ID: h.id, Side: h.cluster().Side(), View: h.view, Writer: h.writer, Table: &h.needs, Prover: h.prover, Census: h.proxy.Census, TryLogins: h.proxy.TryLogins, Logger: h.log,
 		Fronts:  slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
 		Mirrors: func() map[string]*switchover.Mirror { return h.waves.Mirrors() },

@@ -14,14 +14,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -161,7 +161,7 @@ func (h *half) drain(c *config.Config) func(context.Context) error {
 }
 
 // source returns the way to a mirror's source. The other half's cluster has mirror topics, so it is read through the proxy.
-func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, login.Security, error) {
+func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Security, error) {
 	on, s := h.process.net, m.Source
 	if len(h.halves) == 2 {
 		dialer := h.proxy.Dialer
@@ -170,7 +170,7 @@ func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, login.Security,
 		}
 		on, s.TLS = inward{on, dialer(h.other().sec.TLSFor())}, config.TLS{}
 	}
-	opts, sec, err := login.Source(on, s)
+	opts, sec, err := brokerlogin.Source(on, s)
 	return on, opts, sec, err
 }
 

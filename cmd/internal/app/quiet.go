@@ -9,9 +9,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/plain"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
+	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
 )
 
 // quietEvery is how often a lasting cause is logged for one broker or mirror.
@@ -103,7 +103,7 @@ func (h *quietHandler) key(r slog.Record) (key toldKey, ok bool) {
 
 // causeOf names a lasting cause. It returns "" for errors that are always logged.
 func causeOf(err error) string {
-	var held *login.HeldBackError
+	var held *brokerlogin.HeldBackError
 	if errors.As(err, &held) || errors.Is(err, kerr.SaslAuthenticationFailed) {
 		return "credentials"
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 )
 
 func TestTheLogWordsCausesPlainly(t *testing.T) {
@@ -40,7 +40,7 @@ func TestOneWarningForACause(t *testing.T) {
 			log.Warn("source broker: will try again", "mirror", "dc1", "conn", "b:9092", "err", refused)
 			log.With("mirror", "dc1").Warn("sync of topics failed", "err", fmt.Errorf("list topics: %w", kerr.SaslAuthenticationFailed))
 			log.With("mirror", "dc1").WithGroup("g").Warn("sync of group offsets failed", "err", refused)
-			log.Warn("destination metadata not refreshed", "err", fmt.Errorf("dial: %w", &login.HeldBackError{In: time.Second}))
+			log.Warn("destination metadata not refreshed", "err", fmt.Errorf("dial: %w", &brokerlogin.HeldBackError{In: time.Second}))
 		}
 	}
 	all()

@@ -3,12 +3,12 @@ package app
 import (
 	"context"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/clients/parity"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/gates"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/gates"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // switchGates says whether clients can move from a mirror's source to this destination. running is the configuration
@@ -17,7 +17,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 	if m := running.MirrorNamed(c.Mirror); m != nil {
 		topics, _ := h.topics()
 		all := gates.Run(ctx, gates.Options{
-			Orphan: func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
+			Orphan: func(topic string) *deletenote.Fate { return deletenote.Orphan(h.view, topic) },
 			Parity: parity.Clusters{
 				Config: m, Login: running.Destination, Source: c.Source, Destination: c.Destination, Notes: h.view,
 				MostGroups: gates.GroupsCompared, Renaming: h.renaming(running),

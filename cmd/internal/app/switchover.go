@@ -7,19 +7,19 @@ import (
 	"strings"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/clients/parity"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/gates"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/attempt"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/gates"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -45,7 +45,7 @@ func (a *app) newSwitch(c *config.Config) {
 			pair.Whole = m.Name
 		}
 	}
-	halves := wave.New(pair, wave.Options{Fronts: fronts, Uses: a.proxy.Uses(), Adopted: &a.adopted, Split: func(s *waves.Selection) map[string]switchover.Front {
+	halves := routing.New(pair, routing.Options{Fronts: fronts, Uses: a.proxy.Uses(), Adopted: &a.adopted, Split: func(s *waves.Selection) map[string]switchover.Front {
 		fronts := map[string]switchover.Front{}
 		for name, f := range a.proxy.Front(s.Mirror()).SetWaves(s) {
 			fronts[name] = switchedFront{f}

@@ -15,12 +15,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/app"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 // In an installation at two sites, each verb acts on one cluster as its destination. This file chooses that cluster.
@@ -126,7 +126,7 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 	var wg sync.WaitGroup
 	for i := range views {
 		wg.Go(func() {
-			opts, _, err := login.Destination(network.Of(ctx), c.Into(i).Destination)
+			opts, _, err := brokerlogin.Destination(network.Of(ctx), c.Into(i).Destination)
 			var v *ledger.View
 			if err == nil {
 				v, err = ledger.ReadOnce(transit.Observe(ctx, reading.Moved), ledger.ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)})
@@ -158,7 +158,7 @@ func sourceOptions(ctx context.Context, c *config.Config, m *config.Mirror) ([]k
 	if c.Paired() {
 		return look(ctx, config.Destination{Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL})
 	}
-	opts, _, err := login.Source(network.Of(ctx), m.Source)
+	opts, _, err := brokerlogin.Source(network.Of(ctx), m.Source)
 	return opts, err
 }
 

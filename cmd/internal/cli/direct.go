@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -95,7 +95,7 @@ func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo
 	if err != nil {
 		return nil, nil, err
 	}
-	dest, _, err = login.Destination(network.Of(ctx), c.Destination)
+	dest, _, err = brokerlogin.Destination(network.Of(ctx), c.Destination)
 	return c, dest, err
 }
 

@@ -11,12 +11,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/diverged"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/late"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/writeback"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
+	"github.com/lockstep-kafka/lockstep/internal/repair/late"
+	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
 type importFlags struct {

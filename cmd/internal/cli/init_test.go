@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
+	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
 // initSays runs init in a folder of its own, and returns what it prints and what it writes.

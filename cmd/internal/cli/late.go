@@ -12,16 +12,16 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/diverged"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/late"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/writeback"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
+	"github.com/lockstep-kafka/lockstep/internal/repair/late"
+	"github.com/lockstep-kafka/lockstep/internal/repair/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/diverged"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
 )
 
 // filesIn returns the contents of a folder's files, in the order of their names.

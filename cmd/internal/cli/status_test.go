@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
 func overviewOf(s verdict.State, troubles ...verdict.Trouble) *monitor.Overview {

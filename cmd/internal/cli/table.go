@@ -10,7 +10,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/jedib0t/go-pretty/v6/text"
 
-	"github.com/lockstep-kafka/lockstep/internal/plain"
+	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
 )
 
 const (

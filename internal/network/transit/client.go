@@ -35,7 +35,7 @@ func (m *meters) OnBrokerConnect(b kgo.BrokerMetadata, _ time.Duration, nc net.C
 }
 
 // Options let [WithTimeout] see the transfers of the clients that get them, all together. Their dialer must [Wrap] its
-// connections. Package login sees to both.
+// connections. Package brokerlogin sees to both.
 func Options() []kgo.Opt {
 	m := new(meters)
 	return []kgo.Opt{kgo.WithContext(context.WithValue(context.Background(), metersKey{}, m)), kgo.WithHooks(m)}

@@ -10,18 +10,18 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -69,12 +69,12 @@ type arrival struct {
 	quiet    map[string]*quietTopic // they do too, and are in no other field
 
 	// A planned switch has these for its comparisons.
-	foretold  []string                       // see [order]
-	orphans   map[string]bool                // see [leader.orphans]
-	oldest    map[partkey.Key]proof.Oldest   // as the mirror had compared them before the fence
-	last      ends.Cluster                   // the source's, just before the decision
-	moving    map[string][]*ledger.Partition // by topic, as they were then
-	found     proof.Result
+	foretold  []string                            // see [order]
+	orphans   map[string]bool                     // see [leader.orphans]
+	oldest    map[partkey.Key]completeness.Oldest // as the mirror had compared them before the fence
+	last      ends.Cluster                        // the source's, just before the decision
+	moving    map[string][]*ledger.Partition      // by topic, as they were then
+	found     completeness.Result
 	concluded bool          // found is from after the decision
 	opened    time.Duration // how long after it the last busy partition took writes
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 

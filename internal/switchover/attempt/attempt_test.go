@@ -16,10 +16,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // These texts occur in the ledger writes of the first attempt, in this order.
@@ -258,7 +258,7 @@ func TestSourceLostBeforeACopyHasBegun(t *testing.T) {
 		view := r.owner.View
 		r.eventually("the ledger names the topic", func() bool {
 			r.owner.Control.LookAtSource(t.Context(), testMirror)
-			return fate.CopyOf(view, late).Records == 2
+			return deletenote.CopyOf(view, late).Records == 2
 		})
 		r.src.Close()
 

@@ -13,11 +13,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
 // A planned switch holds all topics of the source against their copies twice (W39). The comparison before the decision can still give
@@ -28,10 +28,10 @@ type comparison struct {
 	all    *ask.Picture
 	listed bool // all is not left over from the comparison before
 	hidden hiddenTopics
-	topics []proof.Topic // those of all; the ones that move lack their partitions
+	topics []completeness.Topic // those of all; the ones that move lack their partitions
 	echoes map[string]bool
 	end    func(partkey.Key) (offset int64, known bool)
-	oldest func(partkey.Key) proof.Oldest
+	oldest func(partkey.Key) completeness.Oldest
 }
 
 // atFence returns where a log ended when the fronts had passed their last write on, or nil.
@@ -83,22 +83,22 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 		}
 		return 0, false
 	}}
-	c.oldest = func(partkey.Key) proof.Oldest { return proof.OldestKept } // that stops no attempt, so it is left to the report
+	c.oldest = func(partkey.Key) completeness.Oldest { return completeness.OldestKept } // that stops no attempt, so it is left to the report
 	// The fronts have closed the topics that moved before, and the check has just looked at them.
-	c.topics = putOff(a.s.places(a.m, c.all.Topics), proof.Moved)
+	c.topics = putOff(a.s.places(a.m, c.all.Topics), completeness.Moved)
 	if c.echoes, err = a.echoes(ctx, c.all); err != nil {
 		return err
 	}
 	a.noteMoving(c)
 	a.judge(ctx, c)
-	unsafe := a.found.Topics(proof.Uncopied, proof.Unread, proof.Waived, proof.Replaced)
+	unsafe := a.found.Topics(completeness.Uncopied, completeness.Unread, completeness.Waived, completeness.Replaced)
 	a.Topics = slices.DeleteFunc(slices.Collect(maps.Keys(a.moving)), func(topic string) bool {
 		_, found := slices.BinarySearch(unsafe, topic)
 		return found || a.without.inTopic(topic)
 	})
 	for _, f := range a.found.Findings() {
 		switch {
-		case f.Kind == proof.Differs:
+		case f.Kind == completeness.Differs:
 			return a.differs(a.found.Of(f.Kind)[0], c)
 		case f.Kind.Blocks() && !a.force:
 			return problem.Errorf("%s: %s, or leave those records behind with --force", f.Cause, problem.Text{Words: f.Before, Commands: f.Commands})
@@ -145,30 +145,30 @@ func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 	return p
 }
 
-// judge adds the copies to a comparison, and keeps what package proof makes of it.
+// judge adds the copies to a comparison, and keeps what package completeness makes of it.
 func (a *arrival) judge(ctx context.Context, c comparison) {
-	e, grown := proof.Evidence{Listed: c.listed, Partly: !c.hidden.all, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
+	e, grown := completeness.Evidence{Listed: c.listed, Partly: !c.hidden.all, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
 	for i := range e.Topics {
-		if t := &e.Topics[i]; t.Place == proof.Moves || a.moving[t.Name] != nil {
+		if t := &e.Topics[i]; t.Place == completeness.Moves || a.moving[t.Name] != nil {
 			*t = a.evidence(t.Name, c, grown)
 		}
 	}
 	e.Topics = append(e.Topics, a.s.placeHidden(a.m, c.hidden, c.all.Topics)...)
 	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(a.moving)), maps.Keys(a.orphans)) {
 		if !c.all.Topics.Has(name) && !slices.Contains(c.hidden.names, name) {
-			e.Topics = append(e.Topics, proof.Topic{Name: name, Gone: true})
+			e.Topics = append(e.Topics, completeness.Topic{Name: name, Gone: true})
 		}
 	}
-	if a.found = proof.Judge(e); len(grown) > 0 {
+	if a.found = completeness.Judge(e); len(grown) > 0 {
 		a.Writers = writers(ctx, a.m.Source, grown, a.still.At, c.all.Asked)
 	}
 }
 
 // evidence describes a topic that moves. It adds the partitions that were written to behind the fence to grown.
-func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int64) proof.Topic {
+func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int64) completeness.Topic {
 	there := c.all.Topics[name]
 	_, known := a.still.Topics.Topics[name]
-	t := proof.Topic{Name: name, New: !known, Partitions: make([]proof.Partition, len(there.Partitions))}
+	t := completeness.Topic{Name: name, New: !known, Partitions: make([]completeness.Partition, len(there.Partitions))}
 	t.Replaced, t.Foretold = a.orphans[name], slices.Contains(a.foretold, name)
 	for _, was := range a.moving[name] {
 		p := a.newest(was)
@@ -189,15 +189,15 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 }
 
 // copyOf describes a partition that is STOPPED or complete.
-func copyOf(view *ledger.View, p *ledger.Partition, oldest proof.Oldest) proof.Copy {
-	c := proof.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Oldest: oldest, Begun: beginnote.Of(view, p.Record) > 0}
+func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) completeness.Copy {
+	c := completeness.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Oldest: oldest, Begun: beginnote.Of(view, p.Record) > 0}
 	left := p.Record.Left
 	if left == nil || !p.Stopped() {
 		return c
 	}
 	c.Torn, c.Open = c.Torn || left.Part, len(left.Open) > 0
 	if left.Trimmed { // its owner may have compared later than this instance
-		c.Oldest = proof.OldestLost
+		c.Oldest = completeness.OldestLost
 	}
 	return c
 }
@@ -223,7 +223,7 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	a.s.readMoved(ctx, a.m, c.all.Topics, c.topics)
 	var uncopied []string
 	for _, t := range c.topics {
-		if t.Place == proof.Moves && a.moving[t.Name] == nil {
+		if t.Place == completeness.Moves && a.moving[t.Name] == nil {
 			uncopied = append(uncopied, t.Name)
 		}
 	}

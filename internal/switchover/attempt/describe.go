@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
@@ -52,7 +52,7 @@ func (a *arrival) told(failed error) arrived {
 }
 
 // warnings adds their commands to commands.
-func warnings(r proof.Result, commands *problem.Commands) (all []string) {
+func warnings(r completeness.Result, commands *problem.Commands) (all []string) {
 	for _, f := range r.Findings() {
 		all = append(all, f.Warning())
 		commands.Add(f.Commands...)
@@ -73,11 +73,11 @@ func (a *arrival) describeLoss() {
 	}
 	a.Data += a.uncopied(parts) + a.rest(parts)
 	a.Facts = a.Data
-	kept := proof.Evidence{Listed: true} // by the mirror, before the source was lost
+	kept := completeness.Evidence{Listed: true} // by the mirror, before the source was lost
 	for name, again := range a.s.orphans(a.m.Mirror) {
-		kept.Topics = append(kept.Topics, proof.Topic{Name: name, Gone: !again, Replaced: again, Foretold: again})
+		kept.Topics = append(kept.Topics, completeness.Topic{Name: name, Gone: !again, Replaced: again, Foretold: again})
 	}
-	a.Warnings = slices.Concat(a.Warnings, warnings(proof.Judge(kept), &a.Commands))
+	a.Warnings = slices.Concat(a.Warnings, warnings(completeness.Judge(kept), &a.Commands))
 }
 
 // rest returns the sentences about groups and transactions, each behind a space.

@@ -13,21 +13,21 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/members/seating"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
-// escort is an attempt's work for its company. Whichever half leads, it has the sides of [wave.Service.Forward].
+// escort is an attempt's work for its company. Whichever half leads, it has the sides of [routing.Service.Forward].
 type escort struct {
-	s     *wave.Service
+	s     *routing.Service
 	m     *switchover.Mirror
 	req   switchover.Move
 	lead  *leader       // of the attempt
@@ -83,7 +83,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	}
 	var noting errgroup.Group
 	defer func() { err = cmp.Or(err, noting.Wait()) }()
-	var places regroup.Places
+	var places groupmove.Places
 	from, to, meet, commit := a.m.Source, a.m.Destination, a.awaitInputs, func() error { return places.Commit(ctx, a.m.Destination, a.s.LogOf) }
 	if a.req.To == sites.Second {
 		noting.Go(func() error { return a.s.NoteEnds(ctx, a.m, c.Estate) })
@@ -96,7 +96,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 		}
 	}
 	if len(c.Groups) > 0 {
-		places, err = regroup.Find(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
+		places, err = groupmove.Find(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
 	}
 	if places.Seats = a.seats; err == nil && a.m.Group != nil { // the offsets of a group that is not mirrored may never have been on both clusters
 		err = places.Clear(ctx, from, to, a.m.Group)
@@ -121,7 +121,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 }
 
 // stayingWith returns the other mirror with which a topic stays, or "". That may not have seen the topic yet.
-func (a *escort) stayingWith(c *wave.Company, topic string) string {
+func (a *escort) stayingWith(c *routing.Company, topic string) string {
 	of := c.Estate.Topics[topic]
 	if sel := a.m.Waves; of == "" && sel != nil && a.req.To == sites.Second && a.m.Whole(topic) {
 		of = sel.OfTopic(topic)
@@ -140,7 +140,7 @@ func (a *escort) copies(k partkey.Key, source *ask.Picture) bool {
 
 // awaitInputs waits until every instance can serve the clients' positions. That takes a checkpoint, because a position may lie in
 // a hole behind the last record. The inputs' owners write them at once while the note names the topic.
-func (a *escort) awaitInputs(ctx context.Context, c *wave.Company, offsets regroup.Offsets, got *arrived) error {
+func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *arrived) error {
 	if err := a.s.StoreAlong(ctx, a.m.Mirror, c.Along); err != nil {
 		return err
 	}
@@ -229,7 +229,7 @@ func (a *escort) awaitInputs(ctx context.Context, c *wave.Company, offsets regro
 
 // failedInput names a copy that is waited for although it has failed. The check refuses a switch for that, so clients don't wait
 // for a failure that came after the check either.
-func (a *escort) failedInput(c *wave.Company, needs map[partkey.Key]int64) error {
+func (a *escort) failedInput(c *routing.Company, needs map[partkey.Key]int64) error {
 	for _, k := range slices.SortedFunc(maps.Keys(needs), partkey.Compare) {
 		p := a.s.View.Partition(k.Topic, k.Partition)
 		if p != nil && p.Record != nil && p.Record.State == epoch.StateFailed {
@@ -240,7 +240,7 @@ func (a *escort) failedInput(c *wave.Company, needs map[partkey.Key]int64) error
 }
 
 // lacking says why the copies have not reached some offsets. last is a reading of the source.
-func (a *escort) lacking(c *wave.Company, needs map[partkey.Key]int64, last ends.Cluster) error {
+func (a *escort) lacking(c *routing.Company, needs map[partkey.Key]int64, last ends.Cluster) error {
 	k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
 	if e := last.Of[k]; e != nil && e.Stable < needs[k] { // only committed records are copied, and the fence doesn't hold that producer
 		return fmt.Errorf("the clients read %v of mirror %s uncommitted, and a transaction there did not end within that time: switch when it has ended, or with a longer --max-pause",
@@ -251,7 +251,7 @@ func (a *escort) lacking(c *wave.Company, needs map[partkey.Key]int64, last ends
 
 // outrankInputs finds the raise for clients that have seen the destination's leader epochs of other mirrors' topics (W11). It drops
 // the offsets in topics that the source has replaced.
-func (a *escort) outrankInputs(ctx context.Context, c *wave.Company, offsets regroup.Offsets, got *arrived) error {
+func (a *escort) outrankInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *arrived) error {
 	var epochs [2]ends.Cluster
 	for i, cl := range []*kgo.Client{a.m.Destination, a.m.Source} {
 		p, err := ask.Topics(ctx, cl, c.Inputs...)
@@ -273,9 +273,9 @@ func (a *escort) outrankInputs(ctx context.Context, c *wave.Company, offsets reg
 }
 
 // carryBack replaces the source's offsets. The groups were closed there, so those are out of date even if they are higher.
-func (a *escort) carryBack(ctx context.Context, c *wave.Company, places regroup.Places) error {
+func (a *escort) carryBack(ctx context.Context, c *routing.Company, places groupmove.Places) error {
 	// Members that can't be dismissed only matter if they keep an offset from being committed.
-	_, stay := regroup.Dismiss(ctx, a.m.Source, func(group string) bool { return c.Has(group) && !a.seats.Has(group) }, func(string) bool { return true })
+	_, stay := groupmove.Dismiss(ctx, a.m.Source, func(group string) bool { return c.Has(group) && !a.seats.Has(group) }, func(string) bool { return true })
 	if err := places.CommitBack(ctx, a.m.Destination, a.m.Source, a.s.LogOf); err != nil {
 		return cmp.Or(stay, err)
 	}

@@ -11,25 +11,25 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/repair/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
-// This file sorts all topics of a mirror's source for package proof, and gathers the evidence about those that have moved before.
+// This file sorts all topics of a mirror's source for package completeness, and gathers the evidence about those that have moved before.
 
 // gates runs those of a mirror. The topics that are to move get their proof only behind the fence.
 func (s *leader) gates(ctx context.Context, m *switchover.Mirror) []switchover.Gate {
 	c := m.Clusters
-	c.Others = func(ctx context.Context, all kadm.TopicDetails) proof.Result {
+	c.Others = func(ctx context.Context, all kadm.TopicDetails) completeness.Result {
 		topics := s.places(m, all)
 		s.readMoved(ctx, m, all, topics)
 		hidden := s.hiddenForCheck(ctx, m, all)
-		topics = append(putOff(topics, proof.Moves), s.placeHidden(m, hidden, all)...)
-		return proof.Judge(proof.Evidence{Listed: true, Partly: !hidden.all, Topics: topics})
+		topics = append(putOff(topics, completeness.Moves), s.placeHidden(m, hidden, all)...)
+		return completeness.Judge(completeness.Evidence{Listed: true, Partly: !hidden.all, Topics: topics})
 	}
 	var comparing sync.WaitGroup
 	defer comparing.Wait()
@@ -40,49 +40,49 @@ func (s *leader) gates(ctx context.Context, m *switchover.Mirror) []switchover.G
 }
 
 // putOff leaves the topics of one place to another step.
-func putOff(topics []proof.Topic, place proof.Place) []proof.Topic {
+func putOff(topics []completeness.Topic, place completeness.Place) []completeness.Topic {
 	for i := range topics {
 		if topics[i].Place == place {
-			topics[i].Place = proof.Later
+			topics[i].Place = completeness.Later
 		}
 	}
 	return topics
 }
 
 // places says what becomes of each topic of the source at a mirror's switch.
-func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []proof.Topic {
+func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completeness.Topic {
 	moves, siblings := s.Concerns(m), s.Siblings(m.Mirror)
-	place := func(t kadm.TopicDetail) proof.Place {
+	place := func(t kadm.TopicDetail) completeness.Place {
 		switch {
 		case ledger.DrillTopic(t.Topic):
-			return proof.Unwanted
+			return completeness.Unwanted
 		case moves(t.Topic, t.IsInternal):
-			return proof.Moves
+			return completeness.Moves
 		}
 		switch of := s.siblingWith(siblings, t); {
 		case of == "" && systopic.Is(t.Topic, t.IsInternal):
-			return proof.Unwanted
+			return completeness.Unwanted
 		case of == "":
-			return proof.Unselected
+			return completeness.Unselected
 		case s.Where(of).Side != s.Cluster.Side():
-			return proof.Later
+			return completeness.Later
 		}
-		if retired(fate.Of(s.View, t.Topic), t) {
-			return proof.Unwanted
+		if retired(deletenote.Of(s.View, t.Topic), t) {
+			return completeness.Unwanted
 		}
-		return proof.Moved
+		return completeness.Moved
 	}
-	topics := make([]proof.Topic, 0, len(all))
+	topics := make([]completeness.Topic, 0, len(all))
 	for name, t := range all {
-		topics = append(topics, proof.Topic{Name: name, Place: place(t)})
+		topics = append(topics, completeness.Topic{Name: name, Place: place(t)})
 	}
 	return topics
 }
 
 // retired reports whether clients have deleted the copy of this very topic. Without ids, it may be a later one of that name.
-func retired(f *fate.Fate, t kadm.TopicDetail) bool {
+func retired(f *deletenote.Fate, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
-	return f.Over() && f.Cause == fate.Retired && !id.IsZero() && f.Source == id
+	return f.Over() && f.Cause == deletenote.Retired && !id.IsZero() && f.Source == id
 }
 
 // siblingWith returns the one that has a topic, or "".
@@ -99,11 +99,11 @@ func (s *leader) siblingWith(siblings []string, t kadm.TopicDetail) string {
 }
 
 // readMoved completes the topics that have moved before. It asks nothing about those that the way back copies.
-func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []proof.Topic) {
-	var moved []proof.Topic // they share their partitions with topics
+func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []completeness.Topic) {
+	var moved []completeness.Topic // they share their partitions with topics
 	for i := range topics {
-		if t := &topics[i]; t.Place == proof.Moved {
-			t.Partitions = make([]proof.Partition, len(all[t.Name].Partitions))
+		if t := &topics[i]; t.Place == completeness.Moved {
+			t.Partitions = make([]completeness.Partition, len(all[t.Name].Partitions))
 			moved = append(moved, *t)
 		}
 	}
@@ -111,24 +111,24 @@ func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.T
 		return
 	}
 	doubtful := func() []string {
-		return proof.Judge(proof.Evidence{Topics: moved}).Topics(proof.Unread, proof.Late, proof.Stranded)
+		return completeness.Judge(completeness.Evidence{Topics: moved}).Topics(completeness.Unread, completeness.Late, completeness.Stranded)
 	}
 	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // whatever stays in doubt gets a second look
 	starts, ends, _ := ask.Bounds(ctx, m.Source, logread.LogEnd, doubtful()...) // each partition has its own error
-	eachPartition(moved, func(topic string, n int32, p *proof.Partition) {
+	eachPartition(moved, func(topic string, n int32, p *completeness.Partition) {
 		start, end := starts.Of(topic, n), ends.Of(topic, n)
 		p.Read, p.Start, p.End = start.Err == nil && end.Err == nil, start.Offset, end.Offset
 	})
 	// The way back may have begun since the first look, and a log then grows by this cluster's own records.
 	if left := doubtful(); len(left) > 0 && s.findCopies(ctx, m, all, moved, time.Now()) != nil {
-		eachPartition(moved, func(topic string, _ int32, p *proof.Partition) {
+		eachPartition(moved, func(topic string, _ int32, p *completeness.Partition) {
 			_, doubted := slices.BinarySearch(left, topic)
 			p.Read = p.Read && !doubted
 		})
 	}
 }
 
-func eachPartition(topics []proof.Topic, f func(topic string, n int32, p *proof.Partition)) {
+func eachPartition(topics []completeness.Topic, f func(topic string, n int32, p *completeness.Partition)) {
 	for _, t := range topics {
 		for n := range t.Partitions {
 			f(t.Name, int32(n), &t.Partitions[n])
@@ -137,17 +137,17 @@ func eachPartition(topics []proof.Topic, f func(topic string, n int32, p *proof.
 }
 
 // findCopies notes how much this cluster has of each partition, by both ledgers. The error is that of the source's.
-func (s *leader) findCopies(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []proof.Topic, since time.Time) error {
+func (s *leader) findCopies(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []completeness.Topic, since time.Time) error {
 	echoed, err := s.Copier().EchoedUpTo(ctx, m.Mirror, since)
-	eachPartition(topics, func(topic string, n int32, p *proof.Partition) {
+	eachPartition(topics, func(topic string, n int32, p *completeness.Partition) {
 		if here := s.View.Partition(topic, n); here != nil && here.Record != nil && copies(here.Record, all[topic]) {
-			p.Copy = proof.Copy{Exists: true, End: s.kept(here)}
+			p.Copy = completeness.Copy{Exists: true, End: s.kept(here)}
 		}
 		if err != nil {
 			return
 		}
 		if end, _ := echoed(topic, n); end > 0 {
-			p.Echo, p.Copy = end == math.MaxInt64, proof.Copy{Exists: true, End: max(p.Copy.End, end)}
+			p.Echo, p.Copy = end == math.MaxInt64, completeness.Copy{Exists: true, End: max(p.Copy.End, end)}
 		}
 	})
 	return err

@@ -11,15 +11,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
 func TestW39OnlyATopicsIDProvesThatClientsHaveDeletedIt(t *testing.T) {
-	deleted := func(id ledger.ID) *fate.Fate { return &fate.Fate{Step: fate.Ended, Cause: fate.Retired, Source: id} }
+	deleted := func(id ledger.ID) *deletenote.Fate {
+		return &deletenote.Fate{Step: deletenote.Ended, Cause: deletenote.Retired, Source: id}
+	}
 	require.True(t, retired(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{1}}))
 	require.False(t, retired(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{2}}))
 	require.False(t, retired(deleted(ledger.ID{}), kadm.TopicDetail{}))
@@ -44,7 +46,7 @@ func TestW39AnEchoNeedsTheIDAndTheLedger(t *testing.T) {
 		require.NoError(t, err)
 		echoes := func(id kadm.TopicID, byLedger bool) bool {
 			half := &switchover.Half{View: r.other.View, Copier: func() switchover.Copier { return echoingSource{echoes: byLedger} }}
-			a := &arrival{s: &leader{Service: &wave.Service{Half: half}}, m: m}
+			a := &arrival{s: &leader{Service: &routing.Service{Half: half}}, m: m}
 			source := &ask.Picture{Metadata: kadm.Metadata{Topics: kadm.TopicDetails{topic: {Topic: topic, ID: id}}}}
 			found, err := a.echoes(t.Context(), source)
 			require.NoError(t, err)
@@ -62,7 +64,7 @@ func TestW39AnUncomparedCopyMustHaveLostNothing(t *testing.T) {
 		r, k := newRig(t), partkey.Of(testTopic, 0)
 		m, err := r.other.Mirror(testMirror)
 		require.NoError(t, err)
-		oldest := func(copyBegins int64) proof.Oldest {
+		oldest := func(copyBegins int64) completeness.Oldest {
 			record := *r.partition().Record
 			record.Log.Start = copyBegins
 			a := &arrival{s: r.other.leader, m: m, moving: map[string][]*ledger.Partition{testTopic: {{Topic: testTopic, Record: &record}}}}
@@ -74,9 +76,9 @@ func TestW39AnUncomparedCopyMustHaveLostNothing(t *testing.T) {
 				return err == nil && done.Error() == nil
 			})
 		}
-		require.Equal(t, proof.OldestKept, oldest(0))
-		require.Equal(t, proof.OldestUnknown, oldest(1), "the source still has offset 0")
+		require.Equal(t, completeness.OldestKept, oldest(0))
+		require.Equal(t, completeness.OldestUnknown, oldest(1), "the source still has offset 0")
 		trim(kadm.NewClient(m.Destination))
-		require.Equal(t, proof.OldestUnknown, oldest(0))
+		require.Equal(t, completeness.OldestUnknown, oldest(0))
 	})
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
+	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
 // hiddenTopics are those that a source has, but doesn't list for Lockstep's user.
@@ -50,7 +50,7 @@ func (s *leader) hiddenForCheck(ctx context.Context, m *switchover.Mirror, liste
 }
 
 // placeHidden says what becomes of each at a mirror's switch.
-func (s *leader) placeHidden(m *switchover.Mirror, h hiddenTopics, listed kadm.TopicDetails) []proof.Topic {
+func (s *leader) placeHidden(m *switchover.Mirror, h hiddenTopics, listed kadm.TopicDetails) []completeness.Topic {
 	details := kadm.TopicDetails{}
 	for _, name := range h.names {
 		if !listed.Has(name) { // the right may have been granted since

@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
@@ -118,9 +118,9 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 		}
 		mirrored := func(topic string) bool { return a.m.Topic(topic) && a.s.View.Topic(topic) }
 		// Members that can't be dismissed only matter if they keep an offset from being committed.
-		_, stay := regroup.Dismiss(ctx, a.m.Source, a.m.Group, mirrored)
+		_, stay := groupmove.Dismiss(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
-		carried, err := regroup.CarryBack(ctx, regroup.Way{
+		carried, err := groupmove.CarryBack(ctx, groupmove.Way{
 			From: a.m.Destination, To: a.m.Source, Group: a.m.Group, Topic: shared, Logs: a.s.LogOf, AtStop: a.s.offsetsAtStop(),
 		})
 		if err == nil {
@@ -136,7 +136,7 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 
 // noteCopies notes that the source has the last word on offsets that were carried back. They would otherwise count as
 // clients' own here, and outlive a group that is deleted on the source before the next sync.
-func (s *leader) noteCopies(ctx context.Context, carried regroup.Offsets) error {
+func (s *leader) noteCopies(ctx context.Context, carried groupmove.Offsets) error {
 	groups := map[partkey.Key][]string{}
 	for name, offsets := range carried {
 		offsets.Each(func(o kadm.Offset) {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // Operators restore their jobs from before the time that a failover's report names. So each text here has a time, or says

@@ -7,12 +7,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/members/seating"
+	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
 )
 
 // This file has what an instance does about the groups' members between two attempts.

@@ -10,19 +10,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
 // oldestAfterDecision completes the mirror's comparison, which lacks new partitions and those that it could not read. Such a copy has
 // its oldest records if it began no later than its original, and the destination has deleted nothing of it.
-func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) proof.Oldest {
+func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) completeness.Oldest {
 	var topics, begunLate []string
 	uncompared := map[partkey.Key]*ledger.Record{}
 	for name, parts := range a.moving {
 		for _, p := range parts {
-			if a.oldest[keyOf(p)] != proof.OldestUnknown {
+			if a.oldest[keyOf(p)] != completeness.OldestUnknown {
 				continue
 			}
 			topics, uncompared[keyOf(p)] = append(topics, name), p.Record
@@ -33,7 +33,7 @@ func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) pro
 	}
 	there := logStarts(ctx, a.m.Source, begunLate)
 	here := logStarts(ctx, a.m.Destination, topics)
-	return func(k partkey.Key) proof.Oldest {
+	return func(k partkey.Key) completeness.Oldest {
 		r := uncompared[k]
 		if r == nil {
 			return a.oldest[k]
@@ -41,9 +41,9 @@ func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) pro
 		physical := here.Of(k.Topic, k.Partition)
 		due := max(there.Of(k.Topic, k.Partition).Offset, beginnote.Of(a.s.View, r))
 		if physical.Err == nil && physical.Offset <= firstPhysical(&r.Log) && r.Log.Start <= due {
-			return proof.OldestKept
+			return completeness.OldestKept
 		}
-		return proof.OldestUnknown
+		return completeness.OldestUnknown
 	}
 }
 

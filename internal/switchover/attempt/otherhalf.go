@@ -10,14 +10,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/returnnote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/members/seating"
+	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/producers/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/returnnote"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 // otherHalf is the other half of an installation at two sites. Clients always go to the leader's cluster, s, because each half leads the

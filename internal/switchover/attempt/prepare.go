@@ -12,12 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 )
 
 // The decision needs a complete copy, not a stopped one. So an attempt prepares the stops before the fence, and their owners

@@ -20,20 +20,20 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/control"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 	"github.com/lockstep-kafka/lockstep/mirror" //nolint:depguard // the rig switches real mirrors, which the product hands in as a Copier
 )
 
@@ -312,7 +312,7 @@ func newService(id string, h *switchover.Half, fronts map[string]switchover.Fron
 	h.Pair, h.Cluster = &switchover.Pair{ID: id, Halves: [2]*switchover.Half{sites.Second: h}}, sites.Second
 	h.Copier, h.Progress = func() switchover.Copier { return bareSource{new(mirror.Manager)} }, func(string) verdict.Progress { return verdict.Progress{} }
 	h.Drain, h.Sole = func(context.Context) error { return nil }, func() error { return nil }
-	return New(wave.New(h.Pair, wave.Options{Fronts: fronts}), front.Options{Logger: h.Logger})
+	return New(routing.New(h.Pair, routing.Options{Fronts: fronts}), front.Options{Logger: h.Logger})
 }
 
 func (*instance) Members(epoch.Side) *seats.Roll { return &seats.Roll{} }

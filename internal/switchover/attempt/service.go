@@ -19,12 +19,12 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/lockstep-kafka/lockstep/internal/admin"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/bypass"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
 // Service runs this instance's attempts. It is safe for concurrent use.
@@ -38,7 +38,7 @@ type Service struct {
 
 // leader is a half that leads attempts in its ledger, and follows those of the other side.
 type leader struct {
-	*wave.Service
+	*routing.Service
 	leaders   *[2]*leader
 	fronts    *front.Service
 	otherSide func(*switchover.Mirror) otherSide // without a mirror, it knows of no peer
@@ -65,9 +65,9 @@ type request struct {
 }
 
 // New returns a service, which does nothing until Run. It is the one place that asks which shape the installation has.
-func New(halves [2]*wave.Service, o front.Options) *Service {
+func New(halves [2]*routing.Service, o front.Options) *Service {
 	s := &Service{Pair: halves[sites.Second].Pair}
-	lead := func(h *wave.Service) *leader {
+	lead := func(h *routing.Service) *leader {
 		l := &leader{
 			Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt),
 			driven: map[string]*attempt{}, checks: map[string]checked{}, lookouts: map[string]*lookout{}, hidden: map[string]hiddenTopics{},

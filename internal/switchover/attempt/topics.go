@@ -11,9 +11,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // listTopics returns the topics of a cluster that a mirror selects.
@@ -47,7 +47,7 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		if a.quiet[name] != nil {
 			continue
 		}
-		c := fate.CopyOf(a.s.View, name)
+		c := deletenote.CopyOf(a.s.View, name)
 		t, exists := there[name]
 		deleted := (c.Records == 0 || c.Follows && c.Mirror == a.m.Mirror) && a.m.Topic(name) && !ledger.DrillTopic(name) && (!exists || ledger.ID(t.ID) != c.Source)
 		if deleted || exists && (!c.Begun || int(c.Records) < len(t.Partitions)) {
@@ -82,8 +82,8 @@ func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool
 // ids, and covers a copy that has not begun. After the decision the ledger can't tell any more.
 func (s *leader) orphans(mirror string) (again map[string]bool) {
 	again = map[string]bool{}
-	for _, f := range fate.All(s.View) {
-		if fate.Orphan(s.View, f.Topic) != nil && fate.CopyOf(s.View, f.Topic).Mirror == mirror {
+	for _, f := range deletenote.All(s.View) {
+		if deletenote.Orphan(s.View, f.Topic) != nil && deletenote.CopyOf(s.View, f.Topic).Mirror == mirror {
 			again[f.Topic] = f.Again
 		}
 	}
@@ -109,8 +109,8 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		return []switchover.Gate{switchover.NotKnown("changed topics", "whether both clusters have the same topics", err, "check again")}
 	}
 	var deleted, created, grown []string
-	for _, f := range fate.All(s.View) {
-		if t, ok := there[f.Topic]; ok && f.Cause == fate.Retired && f.Mirror == m.Mirror && ledger.ID(t.ID) == f.Source {
+	for _, f := range deletenote.All(s.View) {
+		if t, ok := there[f.Topic]; ok && f.Cause == deletenote.Retired && f.Mirror == m.Mirror && ledger.ID(t.ID) == f.Source {
 			deleted = append(deleted, f.Topic)
 		}
 	}

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 const (
@@ -117,7 +117,7 @@ func (s *leader) dismiss(ctx context.Context, mirror string) {
 	}
 	// A group that no front has seen yet may be a sibling's, and its members are then at work here.
 	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() }) {
-		_, err = regroup.Dismiss(ctx, m.Destination, s.Apart(m).Group, m.Topic)
+		_, err = groupmove.Dismiss(ctx, m.Destination, s.Apart(m).Group, m.Topic)
 	}
 	if err = cmp.Or(err, s.DismissAlong(ctx, mirror, epoch.SideDestination)); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("the clients that have left stay members of their groups here until their sessions end", "mirror", mirror, "err", err)

@@ -8,13 +8,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // acknowledge registers the front in a half's ledger, and tells there what it has put into effect.
-func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
+func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	c := h.Cluster
 	d.register(ctx, h)
 	if d.awaitBirth(ctx, h); d.front != nil && h == cmp.Or(d.halves[:]...) { // a front on the first cluster obeys this ledger
@@ -61,7 +61,7 @@ func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 	}
 }
 
-func store(ctx context.Context, h *wave.Service, mirror string, ack ledger.Member, with ...*ledger.Note) error {
+func store(ctx context.Context, h *routing.Service, mirror string, ack ledger.Member, with ...*ledger.Note) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	return h.Writer.PutMember(ctx, mirror, h.ID, ack, with...)
@@ -69,7 +69,7 @@ func store(ctx context.Context, h *wave.Service, mirror string, ack ledger.Membe
 
 // register announces a front before it opens. An attempt that missed the note was stored before it, so this instance
 // has seen that attempt when it has read the note back (W6).
-func (d *driver) register(ctx context.Context, h *wave.Service) {
+func (d *driver) register(ctx context.Context, h *routing.Service) {
 	h.View.Until(ctx, func() bool { return h.View.Instance(d.ID) != nil }) // `lockstep forget` finds only instances that have an entry
 	for d.front != nil {
 		err := store(ctx, h, d.mirror, ledger.Member{Front: true})
@@ -81,7 +81,7 @@ func (d *driver) register(ctx context.Context, h *wave.Service) {
 }
 
 // awaitBirth gives a new wave the state of its mirror, whose clients it takes over.
-func (d *driver) awaitBirth(ctx context.Context, h *wave.Service) {
+func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
 	sel := h.Selection(d.mirror)
 	// The wave's note shares a ledger partition with the acknowledgement, so a view that has that one would have it too.
 	for met := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
@@ -102,7 +102,7 @@ func (d *driver) awaitBirth(ctx context.Context, h *wave.Service) {
 
 // meetSiblings returns when a front that is about to open knows the states of its siblings. An attempt that does not wait for
 // this instance was stored before the note that it reads back here (W6).
-func (d *driver) meetSiblings(ctx context.Context, h *wave.Service) {
+func (d *driver) meetSiblings(ctx context.Context, h *routing.Service) {
 	for _, name := range h.Siblings(d.mirror) {
 		for _, met := h.View.Members(name)[d.ID]; !met && ctx.Err() == nil; {
 			if met = store(ctx, h, name, ledger.Member{Front: h.Front(name) != nil}) == nil; !met {

@@ -9,10 +9,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
 // With one ledger, an instance that starts while the destination is down can't read where the clients are. Nothing at the source
@@ -23,7 +23,7 @@ import (
 type oneLedger struct{ s *Service }
 
 // WithOneLedger returns a service for such a source, which does nothing until Run.
-func WithOneLedger(halves [2]*wave.Service, o Options) *Service {
+func WithOneLedger(halves [2]*routing.Service, o Options) *Service {
 	return newService(halves, o, func(s *Service) rules { return oneLedger{s} })
 }
 
@@ -33,7 +33,7 @@ func (oneLedger) decide(f sites.Facts) sites.Course                { return site
 func (oneLedger) refuses(ledger.Switch) bool                       { return false }
 func (oneLedger) warnIfShut(context.Context, string, sites.Course) {} // doWithoutLedger and attend name the cause
 
-func (oneLedger) cutOut(ctx context.Context, h *wave.Service, wave, mirror string) error {
+func (oneLedger) cutOut(ctx context.Context, h *routing.Service, wave, mirror string) error {
 	return h.CutOut(ctx, wave, mirror)
 }
 
@@ -109,7 +109,7 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchove
 
 // attend first waits while a lost ledger leaves it unknown where the front's clients are,
 // because the front would send clients that were switched back to the source.
-func (oneLedger) attend(ctx context.Context, d *driver, h *wave.Service) {
+func (oneLedger) attend(ctx context.Context, d *driver, h *routing.Service) {
 	view := d.second.View
 	if d.voucher(d.mirror) != nil && d.second.State(d.mirror).State() != "FREE" {
 		d.o.Logger.Error("the front was opened to the source, but the clients had been switched; what they wrote there since is not on the destination",

@@ -10,10 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
 const testMirror = "dc1"
@@ -23,7 +23,7 @@ func TestProofHoldsForTheSameInstanceSoonAfter(t *testing.T) {
 	process := func(id string) *Service {
 		pair := &switchover.Pair{ID: id}
 		pair.Halves[sites.Second] = &switchover.Half{Pair: pair, Cluster: sites.Second, View: ledger.NewView(ledger.ViewOptions{})}
-		halves := wave.New(pair, wave.Options{Fronts: map[string]switchover.Front{testMirror: struct{ switchover.Front }{}}})
+		halves := routing.New(pair, routing.Options{Fronts: map[string]switchover.Front{testMirror: struct{ switchover.Front }{}}})
 		return WithOneLedger(halves, Options{Dir: dir, Logger: slog.New(slog.DiscardHandler), StayRegistered: func() { stays = true }})
 	}
 	proven := func(s *Service) bool { _, ok := s.readProof(testMirror); return ok }

@@ -12,11 +12,11 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // Options configures a [Service].
@@ -38,9 +38,9 @@ type rules interface {
 	Driven() []string
 	decide(sites.Facts) sites.Course
 	// attend does a driver's work in a ledger that has been read, and refuses says which attempts there it takes no part in.
-	attend(context.Context, *driver, *wave.Service)
+	attend(context.Context, *driver, *routing.Service)
 	refuses(ledger.Switch) bool
-	cutOut(ctx context.Context, h *wave.Service, wave, mirror string) error
+	cutOut(ctx context.Context, h *routing.Service, wave, mirror string) error
 	// doWithoutLedger runs from the instance's start on, and warnIfShut for as long as a course lasts.
 	doWithoutLedger(context.Context)
 	warnIfShut(ctx context.Context, mirror string, c sites.Course)
@@ -51,8 +51,8 @@ type Service struct {
 	*switchover.Pair
 	rules
 	o      Options
-	halves [2]*wave.Service
-	second *wave.Service
+	halves [2]*routing.Service
+	second *routing.Service
 
 	drivers atomic.Pointer[[]*driver] // the whole mirror's first; only Run replaces them
 	// named has their names, and those of the waves that only a ledger knows. Where clients are must not depend on one file.
@@ -62,7 +62,7 @@ type Service struct {
 	proving  turn.Turn // orders the changes of the proofs
 }
 
-func newService(halves [2]*wave.Service, o Options, under func(*Service) rules) *Service {
+func newService(halves [2]*routing.Service, o Options, under func(*Service) rules) *Service {
 	s := &Service{Pair: halves[sites.Second].Pair, o: o, halves: halves, second: halves[sites.Second]}
 	s.rules = under(s)
 	s.drivers.Store(new([]*driver))

@@ -11,18 +11,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // twoLedgers are the rules at two sites.
 type twoLedgers struct{ s *Service }
 
 // WithTwoLedgers returns a service for two sites, which does nothing until Run.
-func WithTwoLedgers(halves [2]*wave.Service, o Options) *Service {
+func WithTwoLedgers(halves [2]*routing.Service, o Options) *Service {
 	o.Dir = "" // a front reads the ledger of the cluster that it shows, so it needs no proof
 	return newService(halves, o, func(s *Service) rules { return twoLedgers{s} })
 }
@@ -41,7 +41,7 @@ func (r twoLedgers) warnIfShut(ctx context.Context, mirror string, c sites.Cours
 // asks here would not reach the front.
 func (twoLedgers) refuses(st ledger.Switch) bool { return !st.Settled() && !st.Lost && st.Leader == "" }
 
-func (twoLedgers) attend(ctx context.Context, d *driver, h *wave.Service) {
+func (twoLedgers) attend(ctx context.Context, d *driver, h *routing.Service) {
 	var agreeing sync.WaitGroup
 	defer agreeing.Wait()
 	agreeing.Go(func() { d.agree(ctx, h.Cluster) })
@@ -49,7 +49,7 @@ func (twoLedgers) attend(ctx context.Context, d *driver, h *wave.Service) {
 }
 
 // cutOut first reads the other ledger, or an instance that has just started would take a wave for new that has moved already.
-func (twoLedgers) cutOut(ctx context.Context, h *wave.Service, wave, mirror string) error {
+func (twoLedgers) cutOut(ctx context.Context, h *routing.Service, wave, mirror string) error {
 	brief, cancel := context.WithTimeout(ctx, timing.UnheardAfter)
 	_ = h.Halves[h.Cluster.Other()].View.WaitReady(brief) // a wave can begin while the other site is away
 	switch cancel(); {

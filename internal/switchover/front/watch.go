@@ -3,7 +3,7 @@ package front
 import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
 // watch collects what this instance's clients write from ARMED on, until the fence is complete (W36).

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
 // The chart mounts the users' Secret whole, because a kubelet never updates a subPath. Lockstep follows such a volume.

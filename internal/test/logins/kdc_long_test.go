@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -38,7 +38,7 @@ func TestTicketsWithOrdinaryFiles(t *testing.T) {
 	require.NoError(t, os.Symlink(kdc.Config, filepath.Join(dir, "realm.conf")))
 	conf := write(t, "krb5.conf", "includedir "+dir+"/\n[libdefaults]\n dns_canonicalize_hostname = fallback\n ticket_lifetime = 24h\n renew_lifetime = 7d\n forwardable = true\n")
 	for _, file := range []string{whole, write(t, "keytab", string(part))} {
-		m, err := login.Mechanism(config.SASL{Mechanism: "GSSAPI", Username: "app", Kerberos: config.Kerberos{ConfigFile: conf, KeytabFile: file}})
+		m, err := brokerlogin.Mechanism(config.SASL{Mechanism: "GSSAPI", Username: "app", Kerberos: config.Kerberos{ConfigFile: conf, KeytabFile: file}})
 		require.NoError(t, err)
 		_, token, err := m.Authenticate(t.Context(), "broker.test:9092")
 		require.NoError(t, err, kdc.Log())

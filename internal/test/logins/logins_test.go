@@ -16,8 +16,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/clientfile"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login/krb5conf"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin/krb5conf"
 )
 
 func TestLogins(t *testing.T) { all(t, lockstep{}) }
@@ -128,7 +128,7 @@ func firstMessage(t *testing.T, files ...string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	m, err := login.Mechanism(s.SASL)
+	m, err := brokerlogin.Mechanism(s.SASL)
 	if err != nil {
 		return "", err
 	}

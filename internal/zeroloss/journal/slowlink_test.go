@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
@@ -24,7 +24,7 @@ func TestAJournalIsWrittenAndReadOverASlowLink(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		c := fakekafka.Start(t)
 		t.Net.SetLink(simnet.Anywhere, simnet.Anywhere, simnet.Link{Rate: 10_000})
-		j := open(t, c, login.Options(t.Net.Host("far", "front"), c.ListenAddrs(), login.Security{})...)
+		j := open(t, c, brokerlogin.Options(t.Net.Host("far", "front"), c.ListenAddrs(), brokerlogin.Security{})...)
 		many := []zeroloss.Entry{claim(), mark(7)}
 		for range 5000 {
 			many = append(many, zeroloss.Entry{Claim: &zeroloss.Claim{Topic: rand.Text(), Token: 1, History: "h"}})

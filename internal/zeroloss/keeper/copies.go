@@ -10,11 +10,11 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/replication"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/replication"
 )
 
 // The journal says what a copy has once confirmed. This file judges whether that copy still follows its topic, and keeps its records.
@@ -70,13 +70,13 @@ func reread(ctx context.Context, cl *kgo.Client, topics []string, was map[string
 
 // deleted reports whether the source has no topic of that name any more, so that there is nothing to protect.
 func (k *Keeper) deleted(topic string) bool {
-	f := fate.Orphan(k.o.Destination, topic)
+	f := deletenote.Orphan(k.o.Destination, topic)
 	return f != nil && !f.Again
 }
 
 // judgeCopy returns why a topic that the journal calls protected is not, or "".
 func (k *Keeper) judgeCopy(topic string) zeroloss.Cause {
-	follows := k.o.Destination.Topic(topic) && fate.Orphan(k.o.Destination, topic) == nil
+	follows := k.o.Destination.Topic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
 	k.o.Destination.EachOf(topic, func(p *ledger.Partition) {
 		follows = follows && p.Record != nil && p.Record.State != epoch.StateFailed && p.Record.State != epoch.StateStopped
 	})

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -86,7 +86,7 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	unheard := time.Since(heard) > timing.UnheardAfter
 	for i := range z.Topics {
 		t := &z.Topics[i]
-		if t.Protected || t.Cause == zeroloss.Behind && fate.Orphan(k.o.Destination, t.Name) != nil { // such a copy never catches up
+		if t.Protected || t.Cause == zeroloss.Behind && deletenote.Orphan(k.o.Destination, t.Name) != nil { // such a copy never catches up
 			t.Cause = k.judgeCopy(t.Name)
 			t.Protected = t.Cause == ""
 		}

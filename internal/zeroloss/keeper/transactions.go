@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
@@ -177,8 +177,8 @@ func (u *txnUpkeep) membersLinger(ctx context.Context) (bool, error) {
 	}
 	apart := u.apart() // the groups that have moved with a wave are empty here
 	own := func(name string) bool { g, ok := listed[name]; return ok && (!apart || g.State != "Empty") }
-	found, err := regroup.Occupied(ctx, u.o.DestinationClient, own, u.Protects)
-	return slices.ContainsFunc(found, func(g regroup.Group) bool { return g.Kind != regroup.Share }), err
+	found, err := groupmove.Occupied(ctx, u.o.DestinationClient, own, u.Protects)
+	return slices.ContainsFunc(found, func(g groupmove.Group) bool { return g.Kind != groupmove.Share }), err
 }
 
 // describe returns those of some transactional ids whose transaction may still commit, or lacks markers.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/users"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
 // Request is what a broker asks its authorizer.

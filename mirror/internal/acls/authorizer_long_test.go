@@ -23,7 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
 // broker has an administrator without a login, and the users a and b.

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/users"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
 // Clusters holds all that decides what the users of a source may do there and at a destination.

@@ -11,11 +11,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
-	"github.com/lockstep-kafka/lockstep/internal/users"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals/principalstest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals/principalstest"
 )
 
 // clusters have Kafka's defaults, and the mirrored topic t. The mirror selects all ACLs but those for the topic other.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
 func denies(r ledger.ACL) bool { return r.Permission == "DENY" }

@@ -12,8 +12,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals/principalstest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals/principalstest"
 )
 
 // reads parses rules such as "a+t", which lets user a read topic t, and "a-t", which denies that.

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
 // Ends combines questions about the ends of logs. Questions that arrive while a request to the broker is in flight

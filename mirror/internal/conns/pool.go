@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/priority"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
 // lookupConns limits the concurrent look-ups of one priority at one broker, and the idle connections to it. Thousands of
@@ -20,7 +20,7 @@ const lookupConns = 16
 // instead of dialling again.
 type Pool struct {
 	*stock
-	questions together.Lines[questionKind, *question]
+	questions coalesce.Lines[questionKind, *question]
 	lent      map[turns]chan struct{} // a token for each connection in use; the stock's mu guards it
 }
 

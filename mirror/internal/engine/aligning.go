@@ -8,9 +8,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -51,8 +51,8 @@ func (p *aligning) step(ctx context.Context) error {
 	if self == "" || source == "" || !src.Known {
 		return errNotKnown
 	}
-	al.Book, al.Cluster, al.TopicID, al.Discard = books.Of(rec, self), source, books.IDText(src.ID), rec.DiscardLocal
-	al.Book.Self.TopicID = books.IDText(dst.ID)
+	al.Book, al.Cluster, al.TopicID, al.Discard = epochstate.Of(rec, self), source, epochstate.IDText(src.ID), rec.DiscardLocal
+	al.Book.Self.TopicID = epochstate.IDText(dst.ID)
 	al.Discard = al.Discard || p.leftEmpty(rec, al.Record, src.ID)
 	al.Transactions = true
 	step := al.Next()
@@ -278,7 +278,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		return fault.ForGood(fault.Ledger, "%w", err)
 	}
 	anew := step.Empty
-	b, err := al.Cut(step, start, gen, books.NewLineage())
+	b, err := al.Cut(step, start, gen, epochstate.NewLineage())
 	if first := al.Book.Log.Open() == nil; err == nil && first {
 		b.Log, err = al.Book.Log.Restart(start, end, dst.Epoch, gen)
 		b.Self = al.Book.Self
@@ -344,7 +344,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	}
 	p.slog.Info("aligned", said...)
 	err = p.put(ctx, func(r *ledger.Record) {
-		books.Set(r, b)
+		epochstate.Set(r, b)
 		r.TopicID = dst.ID
 		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has looked for dead records
 		r.SourceCluster, r.SourceTopicID = al.Cluster, src.ID

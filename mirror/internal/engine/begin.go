@@ -2,7 +2,7 @@ package engine
 
 import (
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // complete is the state of a partition that has all that a switch needs of it, and whose stop may follow the decision. The
@@ -36,7 +36,7 @@ func (p *complete) next() job {
 
 // Complete halts a partition that has a prepared stop, if it has all that d asks for. Otherwise soon says whether that may
 // still come about.
-func (p *Partition) Complete(d *completenote.Drained, v stops.Permit) (done, soon bool) {
+func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, soon bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s, cmd := p.look(), p.pendingCommand()
@@ -95,21 +95,21 @@ func (p *Partition) drainedEnd(d *completenote.Drained) int64 {
 }
 
 // Standing says how far a partition is on its way to a stop after the decision.
-func (p *Partition) Standing() stops.Standing {
+func (p *Partition) Standing() failover.Standing {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c, ok := p.state.(*complete)
 	if !ok || c.next() != nil || p.probe.stop.Released {
 		p.member.Touch() // the groups' last sync may have taken it for complete
-		return stops.NotComplete
+		return failover.NotComplete
 	}
 	switch s := p.pipe.Snapshot(); {
 	case min(s.AllowedStart, s.Tail.Position) > p.rec.Log.Start && !p.keepsStart.Load(): // only memory has that
-		return stops.StartMoved
+		return failover.StartMoved
 	case p.eng.Store.Partition(p.topic, p.partition).Position() != max(s.Tail.Position, p.rec.Log.Start):
-		return stops.Unstored
+		return failover.Unstored
 	}
-	return stops.Stored
+	return failover.Stored
 }
 
 // Stop lets a partition obey its prepared stop now.
@@ -162,7 +162,7 @@ func (p *Partition) permitDue() {
 	}
 	cmd := p.eng.Store.Partition(p.topic, p.partition).Command
 	if v := p.probe.stop; v.Seq != cmd.Seq || !v.Asked && v.Why == "" {
-		p.probe.stop = stops.Permit{Seq: cmd.Seq}
+		p.probe.stop = failover.Permit{Seq: cmd.Seq}
 		if d := completenote.Of(p.eng.store, p.rec.Mirror, cmd.At); d != nil && !d.Lost() && p.drainedEnd(d) != completenote.StopsFirst {
 			p.probe.stop.Asked, p.probe.high = true, heardEnd{offset: p.drainedEnd(d), at: d.Read}
 		}

@@ -10,16 +10,16 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // Store is what an engine needs of the ledger ([ledger.View] and
@@ -136,11 +136,11 @@ type Options struct {
 	// either runs, and they must end together. It may be nil.
 	Beside *Engine
 
-	NoteProducers stops.NoteProducers // nil: nothing is noted
-	Configs       ConfigKeeper        // nil: the topics are taken as they are
-	Spools        pipeline.Spools     // nil: windows stay in memory
-	Fill          *FillOptions        // nil: no log is filled
-	Journal       Journal             // nil: no partition is protected
+	NoteProducers failover.NoteProducers // nil: nothing is noted
+	Configs       ConfigKeeper           // nil: the topics are taken as they are
+	Spools        pipeline.Spools        // nil: windows stay in memory
+	Fill          *FillOptions           // nil: no log is filled
+	Journal       Journal                // nil: no partition is protected
 	// AbortTxns aborts the listed transactions in a destination partition, and reports whether any was open. Their
 	// offsets are physical.
 	AbortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)

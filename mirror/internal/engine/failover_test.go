@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // examples is A with 0(0) 1(1), mirrored to a fresh B (E1, E2).
@@ -206,8 +206,8 @@ func TestAStopThatLagsSaysFromWhenRecordsAreMissing(t *testing.T) {
 			a.write(1)
 			written := time.Now()
 			p, k := b.eng.Partition("t", 0), partkey.Of("t", 0)
-			p.Heard(&stops.Ends{At: written.Add(time.Second), High: map[partkey.Key]int64{k: a.end()}})
-			p.Decide(stops.Permit{Seq: b.rec().CommandSeq + 1, Released: true, Asked: asked})
+			p.Heard(&failover.Ends{At: written.Add(time.Second), High: map[partkey.Key]int64{k: a.end()}})
+			p.Decide(failover.Permit{Seq: b.rec().CommandSeq + 1, Released: true, Asked: asked})
 			left := b.stopped().Left
 			require.Equal(t, asked, left.Asked)
 			require.Equal(t, left.Offset+1, left.SourceEnd)

@@ -6,9 +6,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stranded"
 )
@@ -78,7 +78,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst conns.Le
 	}
 	self, _ := p.eng.Clusters()
 	// Clients' writes are shown under the current leader's epoch from now on.
-	b, err := books.Of(rec, self).Repair(r, vEnd)
+	b, err := epochstate.Of(rec, self).Repair(r, vEnd)
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
@@ -86,7 +86,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst conns.Le
 	p.slog.Warn("the destination lost records that were written here, so the leader epoch is raised",
 		"was", *l.Open(), "now", *b.Log.Open(), "epoch", dst.Epoch)
 	return p.put(ctx, func(n *ledger.Record) {
-		books.Set(n, b)
+		epochstate.Set(n, b)
 		n.Checked = dst.Epoch
 	})
 }

@@ -7,9 +7,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -52,7 +52,7 @@ func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
 // mayHide returns an error if the start of l, whose records reach up to end, must not move to an offset, or if that is not
 // known now. Only a move that hides most of the records is looked into.
 func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (err error) {
-	start, swept := books.ShownStart(l), false
+	start, swept := epochstate.ShownStart(l), false
 	if p.eng.Swept != nil && end > start && 2*(to-start) > end-start && !lossnote.Transient(p.topic) && !p.lossAccepted() {
 		swept, err = p.eng.Swept(ctx, p.topic)
 	}

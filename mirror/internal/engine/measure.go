@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
 // Measure says what a failover would cost the partition.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 )
 
 // The proxy derives a log's start from its first live record. In a log that has lost all of them, whatever comes next may

@@ -10,17 +10,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover/catchup"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
 // sourceProbe is what a partition was told about its source outside of its own
 // fetches. Partition.mu guards it.
 type sourceProbe struct {
 	high heardEnd
-	stop stops.Permit
+	stop failover.Permit
 }
 
 // heardEnd is the high watermark of the source's log. The zero value means that none is known.
@@ -31,7 +31,7 @@ type heardEnd struct {
 }
 
 // Heard stores the partition's high watermark from an answer.
-func (p *Partition) Heard(e *stops.Ends) {
+func (p *Partition) Heard(e *failover.Ends) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e.At.Before(p.probe.high.at) {
@@ -181,7 +181,7 @@ func (p *Partition) Sight(refused string) catchup.Sight {
 }
 
 // Decide stores a verdict and lets the partition act on it.
-func (p *Partition) Decide(v stops.Permit) {
+func (p *Partition) Decide(v failover.Permit) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !v.Released && p.probe.stop.Seq == v.Seq {

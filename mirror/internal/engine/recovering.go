@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stranded"
@@ -162,7 +162,7 @@ func (p *recovering) step(ctx context.Context) error {
 		err := p.put(ctx, func(rec *ledger.Record) {
 			cut := fresh && (r.hasCut || r.hasRestart) && rec.Shadow == nil
 			restarted := fresh && r.hasRestart && rec.Shadow == nil
-			books.Set(rec, b)
+			epochstate.Set(rec, b)
 			if cut {
 				rec.CutAt = rec.StateEpoch
 			}
@@ -172,7 +172,7 @@ func (p *recovering) step(ctx context.Context) error {
 			if restarted {
 				// An emptied log begins another history. No earlier pair, in this ledger or in the other cluster's, may
 				// apply to it (H7).
-				rec.Lineage, rec.Past, rec.Pairs = books.NewLineage(), nil, nil
+				rec.Lineage, rec.Past, rec.Pairs = epochstate.NewLineage(), nil, nil
 				rec.Lacks, rec.Plain = false, false // the source's whole log is copied again
 			}
 			rec.State, rec.Error = state, ""
@@ -228,7 +228,7 @@ func (p *recovering) step(ctx context.Context) error {
 // takenOn returns the record's book with next in place of l, and the pairs lowered to match. It also returns next, with
 // its shown epoch raised if necessary.
 func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
-	b := books.Of(rec, "")
+	b := epochstate.Of(rec, "")
 	if genOf(next) == genOf(l) {
 		return b, next
 	}
@@ -237,7 +237,7 @@ func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst conns.L
 	if rec.Shadow != nil {
 		return b.WithWork(next), next
 	}
-	return books.Lowered(b, l, next), next
+	return epochstate.Lowered(b, l, next), next
 }
 
 // resume puts the partition to work at t.

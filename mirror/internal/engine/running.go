@@ -5,7 +5,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
@@ -77,7 +77,7 @@ func (p *running) assign(ctx context.Context) error {
 		state = epoch.StateEpochFencing
 	}
 	l = p.raised(l, sle, pe)
-	err := p.put(ctx, func(r *ledger.Record) { books.SetWork(r, l); r.State = state })
+	err := p.put(ctx, func(r *ledger.Record) { epochstate.SetWork(r, l); r.State = state })
 	if err == nil && state != epoch.StateMirroring {
 		err = p.put(ctx, func(r *ledger.Record) { r.State = epoch.StateMirroring })
 	}
@@ -110,7 +110,7 @@ func (p *running) raise(ctx context.Context) error {
 	if n == l {
 		return nil
 	}
-	err := p.put(ctx, func(r *ledger.Record) { books.SetWork(r, n) })
+	err := p.put(ctx, func(r *ledger.Record) { epochstate.SetWork(r, n) })
 	if err != nil {
 		p.mu.Lock()
 		p.bump = true
@@ -132,5 +132,5 @@ func (p *running) advanceStart(ctx context.Context) error {
 	if err := p.mayHide(ctx, l, p.pipe.Snapshot().Tail.VEnd, n.Start); err != nil {
 		return err
 	}
-	return p.put(ctx, func(r *ledger.Record) { books.SetWork(r, n) })
+	return p.put(ctx, func(r *ledger.Record) { epochstate.SetWork(r, n) })
 }

@@ -5,12 +5,12 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
@@ -161,7 +161,7 @@ func (p *running) switchOver(ctx context.Context) error {
 		return nil
 	}
 	self, _ := p.eng.Clusters()
-	b := books.Of(rec, self)
+	b := epochstate.Of(rec, self)
 	end := b.Log.Open().VStart
 	start := max(b.Log.Start, b.Log.Spans[0].VStart)
 	x := &epoch.Truncation{
@@ -216,7 +216,7 @@ func (p *running) switchOver(ctx context.Context) error {
 		b.State = epoch.StateULERecovery
 	}
 	err = p.put(ctx, func(r *ledger.Record) {
-		books.Set(r, b)
+		epochstate.Set(r, b)
 		if t < end {
 			r.CutAt = r.StateEpoch
 		}
@@ -267,7 +267,7 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 // nowCompacted asks for a shadow if the topic has become compacted, and batches that were cut or given up earlier may
 // follow live records (M17, H1).
 func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
-	if p.compacted && books.Of(rec, "").Unlooked() && !r.hasRestart {
+	if p.compacted && epochstate.Of(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and may hold hidden records that compaction would keep: it is rebuilt")
 		r.force, r.rebuild = true, &rebuild{}
 	}
@@ -281,7 +281,7 @@ func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.
 	from := int64(0)
 	switch {
 	case p.shadowing():
-		from = ownSpan(books.Of(p.rec, "")).PStart
+		from = ownSpan(epochstate.Of(p.rec, "")).PStart
 	case cp != nil:
 		from = cp.P
 	}

@@ -16,13 +16,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -139,7 +139,7 @@ func (s *site) run() {
 			if s.ledger != nil {
 				return s.ledger()
 			}
-			return books.Source(src.part())
+			return epochstate.Source(src.part())
 		},
 	})
 	ctx, cancel := context.WithCancel(context.Background())
@@ -337,7 +337,7 @@ func (s *site) refuses(text string) {
 func (s *site) gated(r epoch.SourceRecord) func() epoch.SourceRecord {
 	return func() epoch.SourceRecord {
 		if s.rec().State == epoch.StateStopped {
-			return books.Source(s.src.part())
+			return epochstate.Source(s.src.part())
 		}
 		return r
 	}

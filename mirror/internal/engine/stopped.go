@@ -11,9 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
@@ -144,8 +144,8 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	if self == "" || source == "" || !src.Known {
 		return "", held(errNotKnown)
 	}
-	al := epoch.Alignment{Book: books.Of(rec, self), Cluster: source, TopicID: books.IDText(src.ID), Discard: discard}
-	al.Book.Self.TopicID = books.IDText(dst.ID)
+	al := epoch.Alignment{Book: epochstate.Of(rec, self), Cluster: source, TopicID: epochstate.IDText(src.ID), Discard: discard}
+	al.Book.Self.TopicID = epochstate.IDText(dst.ID)
 	for {
 		switch step := al.Rehearse(); step.Do {
 		case epoch.AlignReadPair:
@@ -212,7 +212,7 @@ func (p *stopped) unstartable(discard bool) string {
 // it has been read.
 func (p *Partition) leftEmpty(rec *ledger.Record, theirs *epoch.SourceRecord, id ledger.ID) bool {
 	self, source := p.eng.Clusters()
-	theyCopied := theirs != nil && theirs.From == self && theirs.TopicID == books.IDText(id)
+	theyCopied := theirs != nil && theirs.From == self && theirs.TopicID == epochstate.IDText(id)
 	weCopied := slices.ContainsFunc(rec.Pairs, func(pair ledger.Pair) bool { return pair.Cluster == source && pair.TopicID == id })
 	return (theyCopied || weCopied) && !replaced(rec, source, id) && p.eng.store.Clients(rec.Mirror).Unfenced
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
 // stayedOpen demands that no ledger write since n closed the topic to clients.
@@ -63,7 +63,7 @@ func TestStartWaitsForTheSource(t *testing.T) {
 		var there atomic.Bool
 		b.ledger = func() epoch.SourceRecord {
 			if there.Load() {
-				return books.Source(a.part())
+				return epochstate.Source(a.part())
 			}
 			asked.Add(1)
 			return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "reach the source: connection refused"}

@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stranded"
@@ -78,7 +78,7 @@ func (p *stopping) step(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
-		away := books.Of(rec, "").BeforeCut() && p.forLostSource(p.eng.Store.Partition(p.topic, p.partition).Mark())
+		away := epochstate.Of(rec, "").BeforeCut() && p.forLostSource(p.eng.Store.Partition(p.topic, p.partition).Mark())
 		p.st = &epoch.Stop{BumpStep: p.bumpStep(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
 			p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow}) // it belongs to the shadow, which the stop gives up
@@ -91,7 +91,7 @@ func (p *stopping) step(ctx context.Context) error {
 		return err
 	}
 	self, _ := p.eng.Clusters()
-	st.Book, st.Leader = books.Of(rec, self), dst.Epoch
+	st.Book, st.Leader = epochstate.Of(rec, self), dst.Epoch
 	if p.clean != (cleanEnd{}) {
 		p.answerClean(ctx, st, rec)
 	}
@@ -222,7 +222,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{Log: l, Leader: dst, Ends: ph, Recovered: read.Recovered, Checkpoint: cp, Written: m})
 	if kept != nil {
 		p.kept = &kept.Tail
-		return p.put(ctx, func(r *ledger.Record) { books.Set(r, books.Lowered(books.Of(rec, ""), l, kept.Log)) })
+		return p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, epochstate.Lowered(epochstate.Of(rec, ""), l, kept.Log)) })
 	}
 	if err == nil {
 		st.Read = read
@@ -306,7 +306,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	}
 	p.tellLeft(left)
 	err := p.putBy(ctx, p.store, func(r *ledger.Record) {
-		books.Set(r, step.Book)
+		epochstate.Set(r, step.Book)
 		r.Error, r.Retries = "", 0
 		if st.Opened == nil {
 			return

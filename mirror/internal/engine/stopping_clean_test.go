@@ -13,11 +13,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
-// switchStop gives the stop of a switch, and releases it as package stops does.
+// switchStop gives the stop of a switch, and releases it as package failover does.
 func (s *site) switchStop() {
 	s.command(ledger.Command{Desired: epoch.StateStopped, CatchUp: true, By: ledger.Marked(2)})
 	s.release()
@@ -25,8 +25,8 @@ func (s *site) switchStop() {
 
 func (s *site) release() {
 	p := s.eng.Partition("t", 0)
-	p.Heard(&stops.Ends{At: time.Now(), High: map[partkey.Key]int64{p.Key(): s.src.end()}})
-	p.Decide(stops.Permit{Seq: s.part().Command.Seq, Released: true, Asked: true})
+	p.Heard(&failover.Ends{At: time.Now(), High: map[partkey.Key]int64{p.Key(): s.src.end()}})
+	p.Decide(failover.Permit{Seq: s.part().Command.Seq, Released: true, Asked: true})
 }
 
 func statesOf(records []*ledger.Record) (states []ledger.State) {

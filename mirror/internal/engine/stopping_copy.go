@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
@@ -30,7 +30,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 	read := st.Read
 	st.Read = nil
 	self, _ := p.eng.Clusters()
-	b := books.Of(rec, self)
+	b := epochstate.Of(rec, self)
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
 		ph, err := p.dest.NativeEnds(ctx, c, dst)
 		if err != nil {
@@ -67,7 +67,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 	if err != nil {
 		return err
 	}
-	return p.put(ctx, func(r *ledger.Record) { books.Set(r, b) })
+	return p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, b) })
 }
 
 // stopCopy copies the shown log and then switches to the copy. After a crash, the next owner continues at the end of
@@ -99,14 +99,14 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	p.mu.Lock()
 	rec := p.rec
 	p.mu.Unlock()
-	b, err := books.Of(rec, self).Switch(rec.Log.Open().VStart)
+	b, err := epochstate.Of(rec, self).Switch(rec.Log.Open().VStart)
 	if err == nil && done.Position > done.VEnd {
 		b, err = withHole(b, done.Position, end, dst.Epoch)
 	}
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	if err := p.put(ctx, func(r *ledger.Record) { books.Set(r, b) }); err != nil {
+	if err := p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, b) }); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -139,7 +139,7 @@ func withHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.Book, err
 // write has already landed after the record that it duplicates, the copy starts over. No live record would supersede
 // the dead one otherwise.
 func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record, dst conns.Leader, x *localCopy) (*ledger.Record, error) {
-	b := books.Of(rec, "")
+	b := epochstate.Of(rec, "")
 	work := b.Work()
 	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.Written{Unsure: -1}, nil)
 	if err != nil {
@@ -177,7 +177,7 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 	if err != nil {
 		return nil, err
 	}
-	if err := p.put(ctx, func(r *ledger.Record) { books.Set(r, b) }); err != nil {
+	if err := p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, b) }); err != nil {
 		return nil, err
 	}
 	v := b.Work().Open().VStart

@@ -11,7 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
+	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
 // The monitor and the stops may ask a partition before its goroutine has read the record, or after it has failed to. Reflection

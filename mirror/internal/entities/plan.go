@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 

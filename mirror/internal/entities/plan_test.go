@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 

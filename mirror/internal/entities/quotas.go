@@ -17,9 +17,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
 // A plan and its memory know only the destination's names. So the source's values are renamed first, and with them the note of

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/principals/principalstest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals/principalstest"
 )
 
 // renamedQuotas excludes the name admin.

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
 // Common is what the syncs of a mirror and its waves share: the clients of both clusters, and the feed.
@@ -37,7 +37,7 @@ func NewCommon(source, destination []kgo.Opt, waves bool) (_ *Common, err error)
 	}
 	if waves {
 		for _, side := range []*cluster{c.src, c.dst} {
-			side.fetches = &together.Lines[int32, *smallFetch]{Linger: fetchLinger}
+			side.fetches = &coalesce.Lines[int32, *smallFetch]{Linger: fetchLinger}
 		}
 		c.urgentSrc.coordinators, c.urgentDst.coordinators = c.src.coordinators, c.dst.coordinators
 	}

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 )
 
 // The ledger names the groups whose offsets here are copies of the source's. So a process that was away still follows a

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/groups/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 

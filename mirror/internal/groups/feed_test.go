@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/groups/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 

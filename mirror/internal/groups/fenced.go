@@ -9,11 +9,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/groups/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 )
 
 // Behind the fence of a switch, clients wait for the last sync and join their

@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
 const (
@@ -36,10 +36,10 @@ type cluster struct {
 	*coordinators
 
 	// The waves of a mirror share these answers.
-	greeting together.Recent[greeting]
-	groups   together.Recent[listed]
-	feedEnds together.Recent[map[int32]int64]
-	fetches  *together.Lines[int32, *smallFetch] // by broker; nil without waves
+	greeting coalesce.Recent[greeting]
+	groups   coalesce.Recent[listed]
+	feedEnds coalesce.Recent[map[int32]int64]
+	fetches  *coalesce.Lines[int32, *smallFetch] // by broker; nil without waves
 }
 
 // coordinators is what all clients of a cluster have learned about it.

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
 // A source that has lost its offsets topic answers as if each group had been deleted. The copies here are then the last

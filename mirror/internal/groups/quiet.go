@@ -3,7 +3,7 @@ package groups
 import (
 	"maps"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 )
 
 // The partitions of a quiet topic still run during a switch's last sync, which treats their offsets as a cycle does. That is

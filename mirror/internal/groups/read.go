@@ -12,7 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
 // contact is what is known about the source's answering.
@@ -43,8 +43,8 @@ func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 	return s.now().Add(-life)
 }
 
-// recent is [together.Recent.Get], but with the zero time it asks at once and keeps the answer to itself.
-func recent[T any](ctx context.Context, s *Sync, r *together.Recent[T], since time.Time, ask func() (T, error)) (T, error) {
+// recent is [coalesce.Recent.Get], but with the zero time it asks at once and keeps the answer to itself.
+func recent[T any](ctx context.Context, s *Sync, r *coalesce.Recent[T], since time.Time, ask func() (T, error)) (T, error) {
 	if since.IsZero() {
 		return ask()
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/groupdelete"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupdelete"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 

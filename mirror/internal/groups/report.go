@@ -8,8 +8,8 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 )
 
 // report is a partition's report as its owner keeps it.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
-	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
 // Before a planned switch, a running group has seats here. They are no clients, so its offsets go on following the source, and

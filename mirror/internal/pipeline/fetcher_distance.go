@@ -6,8 +6,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/priority"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ratelimit"
+	"github.com/lockstep-kafka/lockstep/internal/ratelimit"
 )
 
 // Under a limit in bytes per second, partitions that are caught up go first. The others are the backlog. It gets

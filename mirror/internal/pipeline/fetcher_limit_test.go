@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ratelimit"
+	"github.com/lockstep-kafka/lockstep/internal/ratelimit"
 )
 
 // The limit leaves room for everything here, so only the order shows.

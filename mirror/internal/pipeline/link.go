@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/priority"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
 // A connection carries one TCP window in each round trip, and a stock broker keeps that window small. Further connections help

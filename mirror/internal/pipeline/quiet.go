@@ -7,7 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
 // A flowing pipeline that has all of the source's log falls quiet. Its fetcher's session keeps it, and neither fetchers nor

@@ -6,7 +6,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
 // Snapshot is a pipeline at one moment.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/priority"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
 // Each request leaves garbage in a broker's heap, and so does each reader that it wakes. The collector's pauses are the tail of

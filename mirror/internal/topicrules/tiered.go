@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 )
 
 // A tiered topic (KIP-405) may be far larger than the brokers' disks, so its copy is tiered too if the destination allows it.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
+	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
 // Idle is an expression of topics.include that matches no topic.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
 // A copy whose topic the source lacks may be the last one. What happens to it depends on what is known of the cause:
@@ -21,16 +21,16 @@ import (
 
 // witnessed reports whether a client has deleted a copy's topic through a front, of this Lockstep or of the source's.
 func (s *Syncer) witnessed(l life) bool {
-	at := fate.Witnessed(s.local.View, l.Topic, l.Source)
+	at := deletenote.Witnessed(s.local.View, l.Topic, l.Source)
 	if theirs, _ := s.theirs.Followed(); at.IsZero() && theirs != nil {
-		at = fate.Witnessed(theirs, l.Topic, l.Source)
+		at = deletenote.Witnessed(theirs, l.Topic, l.Source)
 	}
 	if at.IsZero() || !l.Source.IsZero() {
 		return !at.IsZero()
 	}
 	// Without ids, only the time tells this topic from another of its name.
 	if l.note.About(l.Copy) {
-		return at.Before(l.note.At.Add(fate.WitnessLag)) && l.note.At.Sub(at) < s.o.Refresh+SyncLimit
+		return at.Before(l.note.At.Add(deletenote.WitnessLag)) && l.note.At.Sub(at) < s.o.Refresh+SyncLimit
 	}
 	return time.Since(at) < s.o.Refresh+SyncLimit
 }
@@ -39,7 +39,7 @@ func (s *Syncer) witnessed(l life) bool {
 // witness that is present lets a copy go sooner.
 func (s *Syncer) AwaitWitnesses(ctx context.Context) {
 	now := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, 2*fate.WitnessLag)
+	ctx, cancel := context.WithTimeout(ctx, 2*deletenote.WitnessLag)
 	defer cancel()
 	if theirs, _ := s.theirs.Followed(); theirs != nil {
 		_, _ = s.theirs.Sync(ctx, theirs, now)
@@ -48,19 +48,19 @@ func (s *Syncer) AwaitWitnesses(ctx context.Context) {
 }
 
 // cause returns what is known of why the source lacks a copy's topic. disaster is asked only if that matters.
-func (s *Syncer) cause(l life, disaster func() bool) fate.Cause {
+func (s *Syncer) cause(l life, disaster func() bool) deletenote.Cause {
 	noted := l.note.About(l.Copy)
 	switch {
 	case s.witnessed(l):
-		return fate.ByClient
+		return deletenote.ByClient
 	case noted && (l.note.Cause != "" || time.Since(l.note.At) > lossnote.Window):
 		return l.note.Cause
 	case !disaster():
 		return ""
 	case s.witnessed(l): // that has taken a while
-		return fate.ByClient
+		return deletenote.ByClient
 	}
-	return fate.Disaster
+	return deletenote.Disaster
 }
 
 // disaster reports whether the source has lost much at once.
@@ -71,7 +71,7 @@ func (s *Syncer) disaster(ctx context.Context, r review) bool {
 	// A client may just be deleting them through a front. The wait is short, because the verdict can't name the loss
 	// meanwhile, and a note that comes later still counts at the next sync.
 	if !r.fenced {
-		backoff.Sleep(ctx, fate.WitnessLag/4)
+		backoff.Sleep(ctx, deletenote.WitnessLag/4)
 		s.AwaitWitnesses(ctx)
 	}
 	return s.lostMuch(r)
@@ -91,7 +91,7 @@ func (s *Syncer) lostMuch(r review) bool {
 		switch {
 		case !noted && listed && compare(&Shape{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
 			all++
-		case noted && (l.note.Cause == fate.ByClient || time.Since(l.note.At) > lossnote.Window), s.witnessed(l):
+		case noted && (l.note.Cause == deletenote.ByClient || time.Since(l.note.At) > lossnote.Window), s.witnessed(l):
 		default:
 			lost, all = lost+1, all+1
 		}
@@ -101,5 +101,5 @@ func (s *Syncer) lostMuch(r review) bool {
 
 // dropOldWitnesses keeps the fronts' notes from piling up.
 func (s *Syncer) dropOldWitnesses(ctx context.Context, r review) error {
-	return s.local.Writer.PutNotes(ctx, fate.OldWitnesses(s.local.View, time.Now(), r.means)...)
+	return s.local.Writer.PutNotes(ctx, deletenote.OldWitnesses(s.local.View, time.Now(), r.means)...)
 }

@@ -14,8 +14,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
 // review is one search for topics that the source has deleted.
@@ -30,12 +30,12 @@ type review struct {
 type deletion struct {
 	life
 	facts Facts
-	cause fate.Cause
+	cause deletenote.Cause
 }
 
 // review notes the source's deletions in the ledger, and returns the copies that are to be dropped. unproven says that some
 // broker has not answered for one of them.
-func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, unproven bool, _ error) {
+func (s *Syncer) review(ctx context.Context, r review) (drop []deletenote.Fate, unproven bool, _ error) {
 	all := s.deletions(ctx, r)
 	if len(all) == 0 {
 		return nil, false, nil
@@ -48,7 +48,7 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, unprov
 			d.facts.Source, _ = there.of(d.Topic, id, 0)
 		}
 		d.facts.Destination, _ = here.of(d.Topic, d.Here, d.Partitions)
-		note := d.Fate(fate.Orphaned)
+		note := d.Fate(deletenote.Orphaned)
 		if d.note.About(d.Copy) {
 			note = *d.note
 		}
@@ -100,7 +100,7 @@ func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID)
 	if err != nil {
 		return err
 	}
-	if c := fate.CopyOf(now.View(), topic); c.Begun || c.Records > 0 && c.Source != source {
+	if c := deletenote.CopyOf(now.View(), topic); c.Begun || c.Records > 0 && c.Source != source {
 		return nil
 	}
 	if err := s.local.deleteByID(ctx, topic, ledger.ID(have.ID)); err != nil {
@@ -112,7 +112,7 @@ func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID)
 // deletions returns the topics for which the ledger must change if the source's list is true.
 func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 	names := s.local.View.Topics()
-	for _, f := range fate.All(s.local.View) {
+	for _, f := range deletenote.All(s.local.View) {
 		names[f.Topic] = true
 	}
 	out := map[string]deletion{}
@@ -161,11 +161,11 @@ func (s *Syncer) answersFor(l life) bool {
 }
 
 // due reports whether a deletion of the topic on the source is to follow now. An operator's stop keeps the topic.
-func (s *Syncer) due(l life, cause fate.Cause, r review) bool {
-	if s.o.DeleteAfter <= 0 || cause == fate.Disaster || !l.Stop.IsZero() {
+func (s *Syncer) due(l life, cause deletenote.Cause, r review) bool {
+	if s.o.DeleteAfter <= 0 || cause == deletenote.Disaster || !l.Stop.IsZero() {
 		return false
 	}
-	return r.fenced && cause == fate.ByClient || l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
+	return r.fenced && cause == deletenote.ByClient || l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
 }
 
 // sourceID returns the id of the source's topic that the ledger names.
@@ -200,7 +200,7 @@ func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, lis
 	}
 	// A Lockstep in front of the source may have begun to show another id for the same topic.
 	r := s.theirs.Record(ctx, l.Topic, 0, listed)
-	if r.Reading != epoch.Absent && r.Reading != epoch.Present || r.OwnTopicID == books.IDText(was) {
+	if r.Reading != epoch.Absent && r.Reading != epoch.Present || r.OwnTopicID == epochstate.IDText(was) {
 		return Doubtful
 	}
 	return Other
@@ -222,7 +222,7 @@ func (s *Syncer) restarting(topic string, present ledger.ID) bool {
 // A topic that the source has deleted is either noted, or looked at again soon. Its partitions fail by themselves, and without the
 // note a switch is refused because they are FAILED. So followDeletions reports whether a deletion has yet to be noted.
 func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool) {
-	r := review{found: l.Found, listed: l.Listed, means: func(topic string) bool { return s.local.Owned.Has(fate.Home(topic)) }}
+	r := review{found: l.Found, listed: l.Listed, means: func(topic string) bool { return s.local.Owned.Has(deletenote.Home(topic)) }}
 	s.keepOriginals(ctx, r)
 	s.dropOriginals(ctx, r)
 	drop, unproven, err := s.review(ctx, r)
@@ -239,10 +239,10 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool
 }
 
 // dropCopies has the copies deleted that no operator has stopped. Such a stop may lie in any ledger partition.
-func (s *Syncer) dropCopies(ctx context.Context, now ledger.Current, drop []fate.Fate) (err error) {
+func (s *Syncer) dropCopies(ctx context.Context, now ledger.Current, drop []deletenote.Fate) (err error) {
 	for _, f := range drop {
 		was := lifeOf(now.View(), f.Topic)
-		if f.Step, f.Error = fate.Dropping, ""; f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
+		if f.Step, f.Error = deletenote.Dropping, ""; f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
 			s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
 			err = errors.Join(err, s.local.renote(ctx, was, &f))
 		}
@@ -333,7 +333,7 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 		if unread != nil {
 			return kept, errors.Join(err, unread)
 		}
-		drop = slices.DeleteFunc(drop, func(f fate.Fate) bool { return !fate.CopyOf(now.View(), f.Topic).Stop.IsZero() })
+		drop = slices.DeleteFunc(drop, func(f deletenote.Fate) bool { return !deletenote.CopyOf(now.View(), f.Topic).Stop.IsZero() })
 	}
 	var mu sync.Mutex
 	var dropping sync.WaitGroup
@@ -341,14 +341,14 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 		s.log.Warn("the source has deleted a topic, and topics.delete_after is set: its copy is deleted", "topic", f.Topic, "by", o.By)
 	}
 	// A regular sync may just have begun to delete a copy. The switch must see that end, or it would miss a new topic of that name.
-	for _, f := range fate.All(s.local.View) {
-		if (f.Step == fate.Dropping || f.Step == fate.Ending) && f.Error == "" && f.Mirror == s.o.Name && match(f.Topic) {
+	for _, f := range deletenote.All(s.local.View) {
+		if (f.Step == deletenote.Dropping || f.Step == deletenote.Ending) && f.Error == "" && f.Mirror == s.o.Name && match(f.Topic) {
 			drop = append(drop, *f)
 		}
 	}
 	for _, f := range drop {
 		dropping.Go(func() {
-			if err := fate.Drop(ctx, s.local.View, s.local.Writer, f); err != nil {
+			if err := deletenote.Drop(ctx, s.local.View, s.local.Writer, f); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				kept[f.Topic] = stillHere + err.Error()

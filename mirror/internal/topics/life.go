@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // [Next] decides what happens to a topic. This file gathers its facts, and four others act on its answers:
@@ -16,18 +16,18 @@ import (
 
 // life is what the ledger says about a topic.
 type life struct {
-	fate.Copy
-	note  *fate.Fate // may be nil
+	deletenote.Copy
+	note  *deletenote.Fate // may be nil
 	stage Ledger
 }
 
 func lifeOf(view *ledger.View, topic string) life {
-	l := life{Copy: fate.CopyOf(view, topic)}
-	l.note = fate.Of(view, topic) // after the records, because it is written before they are removed
+	l := life{Copy: deletenote.CopyOf(view, topic)}
+	l.note = deletenote.Of(view, topic) // after the records, because it is written before they are removed
 	switch f := l.note; {
-	case f.Over() && (f.Step == fate.Ending || !l.Here.IsZero() && l.Here == f.Here):
+	case f.Over() && (f.Step == deletenote.Ending || !l.Here.IsZero() && l.Here == f.Here):
 		l.stage = Ending
-	case f.About(l.Copy) && f.Step == fate.Dropping:
+	case f.About(l.Copy) && f.Step == deletenote.Dropping:
 		l.stage = Dropping
 	case l.Begun && !l.Follows:
 		l.stage = Own
@@ -56,36 +56,36 @@ func (l life) unasked() Side {
 
 // renote replaces the note that l was made from by next, or removes it if next is nil. It does nothing if the note has
 // changed meanwhile, because the decision may then be out of date.
-func (lc *Local) renote(ctx context.Context, l life, next *fate.Fate) error {
-	turn := &lc.noting[fate.Home(l.Topic)]
+func (lc *Local) renote(ctx context.Context, l life, next *deletenote.Fate) error {
+	turn := &lc.noting[deletenote.Home(l.Topic)]
 	if err := turn.Take(ctx); err != nil {
 		return err
 	}
 	defer turn.End()
-	switch now := fate.Of(lc.View, l.Topic); {
+	switch now := deletenote.Of(lc.View, l.Topic); {
 	case now.Err() != nil:
 		return now.Err()
 	case (now == nil) != (l.note == nil), now != nil && *now != *l.note:
 		return nil
 	case next == nil:
-		return fate.Clear(ctx, lc.Writer, l.Topic)
+		return deletenote.Clear(ctx, lc.Writer, l.Topic)
 	}
 	return next.Put(ctx, lc.Writer)
 }
 
 // noteEnd notes that the records of a topic describe nothing any more.
 func (lc *Local) noteEnd(ctx context.Context, l life) error {
-	f := l.Fate(fate.Ending)
+	f := l.Fate(deletenote.Ending)
 	f.Epoch = l.Epoch
 	switch {
 	case l.stage == Own:
-		f.Cause, f.Switched = fate.Retired, lc.View.Clients(l.Mirror).Here
+		f.Cause, f.Switched = deletenote.Retired, lc.View.Clients(l.Mirror).Here
 		lc.Logger.Info("a failed-over topic was deleted, so its name is free for an ordinary topic", "topic", l.Topic)
 	case l.stage == Announced || l.note.About(l.Copy):
-		f.Cause = fate.Dropped
+		f.Cause = deletenote.Dropped
 		lc.Logger.Info("a topic that the source has deleted or lost is gone here too", "topic", l.Topic)
 	default:
-		f.Cause = fate.Lost
+		f.Cause = deletenote.Lost
 		lc.Logger.Error("a mirrored topic was deleted on the destination, and is copied again if the source still has it", "topic", l.Topic)
 	}
 	return lc.renote(ctx, l, &f)
@@ -93,8 +93,8 @@ func (lc *Local) noteEnd(ctx context.Context, l life) error {
 
 // Leaving reports whether a topic's partitions must not run, because their records are being removed.
 func (lc *Local) Leaving(topic string) bool {
-	f := fate.Of(lc.View, topic)
-	return Discarded(lc.View, topic) || f != nil && f.Step == fate.Ending
+	f := deletenote.Of(lc.View, topic)
+	return Discarded(lc.View, topic) || f != nil && f.Step == deletenote.Ending
 }
 
 // Outlived reports whether a sync's picture of a topic is of an earlier topic than the one that r is about.
@@ -102,14 +102,14 @@ func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
 	if r == nil || r.Begun() {
 		return false
 	}
-	f := fate.Of(lc.View, r.Topic)
+	f := deletenote.Of(lc.View, r.Topic)
 	return t.rested || r.SourceTopicID != ledger.ID(t.Source.ID) || f.Over() && !f.Here.IsZero() && f.Here == ledger.ID(t.Dest.ID)
 }
 
 // firstBump returns the bump with which a topic's copy begins. A second copy keeps the id that clients know, and they
 // ignore metadata with a lower leader epoch than they have seen under that id.
 func (lc *Local) firstBump(t *Topic) int32 {
-	if f := fate.Of(lc.View, t.Source.Topic); f.Over() && f.Source == ledger.ID(t.Source.ID) {
+	if f := deletenote.Of(lc.View, t.Source.Topic); f.Over() && f.Source == ledger.ID(t.Source.ID) {
 		return f.Epoch + 1
 	}
 	return 0

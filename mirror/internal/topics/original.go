@@ -12,15 +12,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // Clients may delete a topic so soon after a switch that this mirror has not yet taken its original over. The ledger here
 // doesn't know such a topic, but the source's names its id.
 
 // originals returns the source's notes about those deletions.
-func (s *Syncer) originals(theirs *ledger.View) []*fate.Fate {
-	return slices.DeleteFunc(fate.All(theirs), func(f *fate.Fate) bool {
+func (s *Syncer) originals(theirs *ledger.View) []*deletenote.Fate {
+	return slices.DeleteFunc(deletenote.All(theirs), func(f *deletenote.Fate) bool {
 		// Only a switch proves that no client uses the topic here any more.
 		return !f.Switched || !f.Barred(theirs) || !theirs.Clients(f.Mirror).Here || f.Source.IsZero() || !s.o.Filter.Match(f.Topic)
 	})
@@ -41,8 +41,8 @@ func (s *Syncer) originalsDue() map[ledger.ID]bool {
 }
 
 // follows reports whether the deletion of an original is one that follows, because a client has made it through a front.
-func (s *Syncer) follows(theirs *ledger.View, f *fate.Fate) bool {
-	return s.o.DeleteAfter > 0 && (!fate.Witnessed(theirs, f.Topic, f.Source).IsZero() || !fate.Witnessed(theirs, f.Topic, f.Here).IsZero())
+func (s *Syncer) follows(theirs *ledger.View, f *deletenote.Fate) bool {
+	return s.o.DeleteAfter > 0 && (!deletenote.Witnessed(theirs, f.Topic, f.Source).IsZero() || !deletenote.Witnessed(theirs, f.Topic, f.Here).IsZero())
 }
 
 // isOriginal reports whether a topic here is such an original, and has no records yet. The source's topic of that name is
@@ -50,7 +50,7 @@ func (s *Syncer) follows(theirs *ledger.View, f *fate.Fate) bool {
 func (s *Syncer) isOriginal(have *kadm.TopicDetail) bool {
 	theirs, _ := s.theirs.Followed()
 	return theirs != nil && !s.local.View.Topic(have.Topic) &&
-		slices.ContainsFunc(s.originals(theirs), func(f *fate.Fate) bool { return f.Source == ledger.ID(have.ID) })
+		slices.ContainsFunc(s.originals(theirs), func(f *deletenote.Fate) bool { return f.Source == ledger.ID(have.ID) })
 }
 
 // inTheWay reports whether an original keeps its successor from being mirrored, and no switch is about to end that.
@@ -129,7 +129,7 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 }
 
 // dropOriginal deletes an original, unless another instance has given it records. It is like any copy then, which an operator may keep.
-func (s *Syncer) dropOriginal(ctx context.Context, now ledger.Current, f *fate.Fate) (deleted bool, _ error) {
+func (s *Syncer) dropOriginal(ctx context.Context, now ledger.Current, f *deletenote.Fate) (deleted bool, _ error) {
 	if now.Topic(f.Topic) {
 		return false, nil
 	}

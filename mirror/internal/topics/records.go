@@ -7,15 +7,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
 // announced reports whether this instance may write records for a topic. Only the owner of partition 0 decides that a copy begins,
 // of which of the source's topics it is, and which id it shows. The others follow its record, whatever their own look has found.
 func (s *Syncer) announced(t *Topic) bool {
 	first := s.local.View.Partition(t.Source.Topic, 0)
-	return s.local.Owned.Has(fate.Home(t.Source.Topic)) || first != nil && (first.Record == nil || Begun(first) || first.Record.SourceTopicID == ledger.ID(t.Source.ID))
+	return s.local.Owned.Has(deletenote.Home(t.Source.Topic)) || first != nil && (first.Record == nil || Begun(first) || first.Record.SourceTopicID == ledger.ID(t.Source.ID))
 }
 
 // records writes the first ledger record of each new partition that this instance
@@ -87,7 +87,7 @@ func (s *Syncer) overtaken(listed time.Time) bool {
 // lineage, because other clusters' pairs refer to it by that.
 func (s *Syncer) record(k partkey.Key, t *Topic) *ledger.Record {
 	id := s.State().Cluster
-	lineage := books.NewLineage()
+	lineage := epochstate.NewLineage()
 	if t.taken[k.Partition] {
 		lineage = ""
 	}

@@ -11,12 +11,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -66,7 +66,7 @@ func (s *Syncer) Failed() (rows []Status) {
 		}
 		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error(), Replaced: errors.Is(t.Err, errReplaced)}
 		row.Passing = passing(t.Err)
-		if row.Reason == fault.Recreated && (fate.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
+		if row.Reason == fault.Recreated && (deletenote.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}
 		c := s.local.View.Clients(s.o.Name)
@@ -102,8 +102,8 @@ func (s *Syncer) Unmirrored() []Status {
 		}
 		add(e.Topic, StateUnselected, problem.Say("%s: it is not mirrored and not writable. Select it again, or fail it over with %s", why, problem.Run("failover --topic", e.Topic)).Words)
 	}
-	for _, f := range fate.All(s.local.View) {
-		if f.Mirror == s.o.Name && !f.Again && fate.Orphan(s.local.View, f.Topic) != nil {
+	for _, f := range deletenote.All(s.local.View) {
+		if f.Mirror == s.o.Name && !f.Again && deletenote.Orphan(s.local.View, f.Topic) != nil {
 			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+Choices(f.Topic))
 		}
 	}

@@ -14,10 +14,10 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -283,7 +283,7 @@ func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm
 
 // closeNote removes the note about a deletion, once every partition belongs to a copy of the source's present topic.
 func (s *Syncer) closeNote(ctx context.Context, l life) error {
-	whole := l.note != nil && l.note.Err() == nil && l.Begun && s.local.Owned.Has(fate.Home(l.Topic))
+	whole := l.note != nil && l.note.Err() == nil && l.Begun && s.local.Owned.Has(deletenote.Home(l.Topic))
 	if whole {
 		s.local.View.EachOf(l.Topic, func(e *ledger.Partition) { whole = whole && Begun(e) })
 	}
@@ -299,7 +299,7 @@ var ErrPending = errors.New("waiting for the ledger records of all partitions")
 
 // begun reports whether the mirror has created or taken over the destination's
 // topic.
-func (s *Syncer) begun(topic string) bool { return fate.CopyOf(s.local.View, topic).Begun }
+func (s *Syncer) begun(topic string) bool { return deletenote.CopyOf(s.local.View, topic).Begun }
 
 // mirroredBy is the mirror that the ledger names for a topic.
 func (s *Syncer) mirroredBy(topic string) string {

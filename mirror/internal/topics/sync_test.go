@@ -19,8 +19,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -33,7 +33,7 @@ func TestRecordsComeBeforeTheTopic(t *testing.T) {
 		r := newRig(t, kfake.SeedTopics(3, "t", "other"))
 		var known atomic.Int32
 		r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
-			known.Store(fate.CopyOf(r.view, "t").Records)
+			known.Store(deletenote.CopyOf(r.view, "t").Records)
 			return nil, nil, false
 		})
 		var running sync.WaitGroup
@@ -151,10 +151,10 @@ func TestACopyThatIsDeletedHereLeavesTheLedger(t *testing.T) {
 		require.NoError(t, err)
 		eventually(t, "the topic has ended", func() bool {
 			r.local.Polled(func(string) (*Shape, bool) { return nil, true })
-			f := fate.Of(r.view, "t")
-			return f != nil && f.Step == fate.Ended && !r.view.Topic("t")
+			f := deletenote.Of(r.view, "t")
+			return f != nil && f.Step == deletenote.Ended && !r.view.Topic("t")
 		})
-		require.Equal(t, fate.Lost, fate.Of(r.view, "t").Cause)
+		require.Equal(t, deletenote.Lost, deletenote.Of(r.view, "t").Cause)
 	})
 }
 
@@ -182,9 +182,9 @@ func TestADeletionIsNotedSoonAfterAFailedProof(t *testing.T) {
 		running.Go(func() { r.Run(t.Context()) })
 		eventually(t, "a sync", func() bool { return r.First() == nil })
 		require.NoError(t, r.State().Err)
-		require.Nil(t, fate.Orphan(r.view, "t"))
+		require.Nil(t, deletenote.Orphan(r.view, "t"))
 		answers.Store(true)
-		eventually(t, "the deletion is noted", func() bool { return fate.Orphan(r.view, "t") != nil })
+		eventually(t, "the deletion is noted", func() bool { return deletenote.Orphan(r.view, "t") != nil })
 	})
 }
 
@@ -202,7 +202,7 @@ func TestAnUnreadableFateDecidesNothing(t *testing.T) {
 		require.NoError(t, r.local.Writer.PutNotes(t.Context(), garbled))
 		require.NoError(t, r.synced().Err, "a copy that exists goes on")
 		require.ErrorContains(t, r.local.renote(t.Context(), lifeOf(r.view, "t"), nil), "can't be read")
-		require.Equal(t, fate.Unreadable, fate.Of(r.view, "t").Step)
+		require.Equal(t, deletenote.Unreadable, deletenote.Of(r.view, "t").Step)
 	})
 }
 

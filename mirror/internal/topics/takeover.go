@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
@@ -87,11 +87,11 @@ func (s *Syncer) take(ctx context.Context, now ledger.Current, t *Topic, have *k
 		return err
 	}
 	t.taken = map[int32]bool{} // not nil even for an empty topic: chooseID goes by that
-	us := epoch.Identity{Cluster: self, TopicID: books.IDText(ledger.ID(have.ID))}
+	us := epoch.Identity{Cluster: self, TopicID: epochstate.IDText(ledger.ID(have.ID))}
 	for p := range full {
 		// A copy that had no record at a failover has no pair either, but it is no stranger.
 		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.Clients(s.o.Name).Unfenced
-		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(books.IDText(ledger.ID(t.Source.ID))), us).None() {
+		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
 			return refuse("foreign_topic", "topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with %s",
 				name, records, problem.Run("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}

@@ -11,10 +11,10 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
 // Each of these tests has another instance store an entry that forbids a deletion, while this instance's view lags.
@@ -57,20 +57,20 @@ func TestAStopThatIsNotReadYetKeepsTheCopyOfADeletedTopic(t *testing.T) {
 			r := newRig(t, kfake.SeedTopics(2, "t"))
 			r.o.DeleteAfter = time.Minute
 			id := ledger.ID(r.begun().Source.ID)
-			require.NoError(t, r.local.Writer.PutNotes(t.Context(), fate.Witness("t", id, time.Now())))
+			require.NoError(t, r.local.Writer.PutNotes(t.Context(), deletenote.Witness("t", id, time.Now())))
 			_, err := r.src.DeleteTopic(t.Context(), "t")
 			require.NoError(t, err)
 			r.followDeletions(t.Context(), r.looked())
-			require.Equal(t, fate.Orphaned, fate.Of(r.view, "t").Step)
+			require.Equal(t, deletenote.Orphaned, deletenote.Of(r.view, "t").Step)
 			time.Sleep(r.o.DeleteAfter)
 
-			want := fate.Dropping
+			want := deletenote.Dropping
 			if stopped {
-				want = fate.Orphaned
+				want = deletenote.Orphaned
 				r.storeUnread(1, &ledger.Command{Mirror: "m", Topic: "t", Partition: 1, Desired: epoch.StateStopped, Seq: 1, At: time.Now()})
 			}
 			r.followDeletions(t.Context(), r.looked())
-			require.Equal(t, want, fate.Of(r.view, "t").Step)
+			require.Equal(t, want, deletenote.Of(r.view, "t").Step)
 		})
 	}
 }
@@ -117,9 +117,9 @@ func TestAnOriginalWithAnUnreadRecordStays(t *testing.T) {
 			r.o.DeleteAfter, r.theirs = time.Minute, behindLockstep{standIn{r}, other.view}
 			record, theirs := r.emptyHere(), other.local.Writer
 			require.NoError(t, theirs.Propose(t.Context(), "m", ledger.Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
-			deleted := fate.Fate{Topic: "t", Mirror: "m", Step: fate.Ended, Cause: fate.Retired, Switched: true, Source: record.TopicID, At: time.Now()}
+			deleted := deletenote.Fate{Topic: "t", Mirror: "m", Step: deletenote.Ended, Cause: deletenote.Retired, Switched: true, Source: record.TopicID, At: time.Now()}
 			require.NoError(t, deleted.Put(t.Context(), theirs))
-			require.NoError(t, theirs.PutNotes(t.Context(), fate.Witness("t", record.TopicID, time.Now())))
+			require.NoError(t, theirs.PutNotes(t.Context(), deletenote.Witness("t", record.TopicID, time.Now())))
 			if recorded {
 				r.storeUnread(1, record)
 			}

@@ -3,7 +3,7 @@ package window
 import (
 	"slices"
 
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
 // Replay makes a window from the entries that earlier owners left in the spool. It keeps none of their batches in memory.

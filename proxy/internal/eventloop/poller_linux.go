@@ -10,7 +10,7 @@ import (
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
 	"golang.org/x/sys/unix"
 
-	"github.com/lockstep-kafka/lockstep/internal/kconn/rawio"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
 )
 
 // poller is an epoll set that waits in the Go runtime's poller, where the set is a file that becomes readable.

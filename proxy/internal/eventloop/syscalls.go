@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/lockstep-kafka/lockstep/internal/kconn/rawio"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
 )
 
 // These are the system calls of a sockConn, each beside its counterpart for a socket in memory. That is the end of a pipe,

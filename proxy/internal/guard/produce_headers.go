@@ -2,8 +2,8 @@ package guard
 
 import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
 
 // Headers follows a request as [Produce] does, and collects the headers of the batches that have a producer id. It changes nothing.

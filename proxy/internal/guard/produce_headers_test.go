@@ -9,9 +9,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
 
 func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {

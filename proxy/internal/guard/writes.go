@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 

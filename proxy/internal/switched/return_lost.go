@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/returnnote"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/returnnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 

@@ -4,10 +4,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // endTxnWithID is the first version of EndTxn whose answer gives the producer its

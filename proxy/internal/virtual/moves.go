@@ -1,10 +1,10 @@
 package virtual
 
 import (
+	"github.com/lockstep-kafka/lockstep/internal/clients/moved"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // movesView is what the handlers need of ledger.View for clients that move here.

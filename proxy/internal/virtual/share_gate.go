@@ -8,7 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
-	hold "github.com/lockstep-kafka/lockstep/proxy/internal/held"
+	hold "github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 )
 
 // A front may withhold records that the other cluster lacks. The broker counts a delivery all the same, and gives a record up after

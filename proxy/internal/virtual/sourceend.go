@@ -3,7 +3,7 @@ package virtual
 import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 

@@ -3,7 +3,7 @@ package virtual
 import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 )
 
 // PutTrim stores a trim without blocking, and then calls done on any goroutine.

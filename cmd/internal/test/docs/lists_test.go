@@ -16,10 +16,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -99,7 +99,7 @@ func TestLabelWords(t *testing.T) {
 	for _, w := range words(t, "mirror/internal/engine", `(?:why: |doubt\()"([\w-]+)"`) {
 		require.Contains(t, list["lockstep_mirror_generations_total"][2], w)
 	}
-	for _, w := range words(t, "internal/kconn", `\{Err\w+, "(\w+)"\}`) {
+	for _, w := range words(t, "internal/kafka/kconn", `\{Err\w+, "(\w+)"\}`) {
 		require.Contains(t, list["lockstep_mirror_connect_errors_total"][2], w)
 	}
 }
@@ -210,14 +210,14 @@ func TestMetricsList(t *testing.T) {
 
 // docs/reference/admin-api.md has a row for each route.
 func TestRoutesList(t *testing.T) {
-	for _, route := range words(t, "cmd/internal/*/*", `"((?:GET|POST) /v1/[\w/]+)"`) {
+	for _, route := range words(t, "internal/*/*", `"((?:GET|POST) /v1/[\w/]+)"`) {
 		require.Regexp(t, `\| `+route+`[ ?]`, page(t, "docs/reference/admin-api.md"))
 	}
 }
 
-// CONTRIBUTING.md says what each folder below internal is for.
+// The design says what each folder below internal is for.
 func TestFoldersList(t *testing.T) {
-	listed := rows(t, "CONTRIBUTING.md", "The folders")
+	listed := rows(t, "docs/design.md", "The folders")
 	var missing []string
 	for _, parent := range []string{"internal/", "cmd/internal/"} {
 		folders, err := os.ReadDir(filepath.Join(root, parent))

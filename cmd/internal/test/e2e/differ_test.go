@@ -19,7 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
@@ -60,7 +60,7 @@ func (k *scramKafka) setPassword(user, password string) {
 
 // requireClassified fails for a config of the broker about which nobody has decided whether clients can feel it.
 func (k *scramKafka) requireClassified() {
-	text, err := os.ReadFile("../../../../internal/needs/testdata/other_settings.txt")
+	text, err := os.ReadFile("../../../../internal/clients/needs/testdata/other_settings.txt")
 	require.NoError(k.h, err)
 	others, compared := strings.Fields(regexp.MustCompile(`#.*`).ReplaceAllString(string(text), "")), needs.SettingKeys()
 	described, err := k.adm.DescribeBrokerConfigs(k.h.ctx, 1)
@@ -69,7 +69,7 @@ func (k *scramKafka) requireClassified() {
 	for _, c := range described[0].Configs {
 		// A broker also lists the keys of its file that it does not know, and calls them sensitive.
 		if keys = append(keys, c.Key); !c.Sensitive || c.Source != kmsg.ConfigSourceStaticBrokerConfig {
-			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key), "%s belongs into either settings_table.go or other_settings.txt of internal/needs", c.Key)
+			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key), "%s belongs into either settings_table.go or other_settings.txt of internal/clients/needs", c.Key)
 		}
 	}
 	require.Subset(k.h, keys, compared)

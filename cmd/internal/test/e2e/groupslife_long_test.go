@@ -16,9 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/groupdelete"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupdelete"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // People delete groups, set them back and commit on the wrong side. No sweep helps: the interval is an hour.

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/diverged"
+	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
 )
 
 // A failback cuts what only A had. Those records come back by a late append and by imports on both sides, with choices

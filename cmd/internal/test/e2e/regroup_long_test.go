@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
@@ -83,7 +83,7 @@ func TestW16DismissMembersOfEveryKind(t *testing.T) {
 	})
 
 	selected := func(name string) bool { return strings.HasPrefix(name, topic) }
-	removed, err := regroup.Dismiss(ctx, cl, selected, selected)
+	removed, err := groupmove.Dismiss(ctx, cl, selected, selected)
 	require.NoError(t, err)
 	require.Equal(t, 8, removed)
 	listed, err := kadm.NewClient(cl).ListGroups(ctx)
@@ -100,7 +100,7 @@ func TestW16DismissMembersOfEveryKind(t *testing.T) {
 	// Before Kafka 2.4, LeaveGroup takes one member, and ListGroups tells no state.
 	g.classic("dismiss-classic", topic, nil, true)
 	old := groupClient(t, src.Bootstrap(), kgo.MaxVersions(kversion.V2_1_0()))
-	removed, err = regroup.Dismiss(ctx, old, func(name string) bool { return name == "dismiss-classic" }, selected)
+	removed, err = groupmove.Dismiss(ctx, old, func(name string) bool { return name == "dismiss-classic" }, selected)
 	require.NoError(t, err)
 	require.Equal(t, 1, removed)
 }
@@ -142,7 +142,7 @@ func TestSwitchTakesTheLastCommits(t *testing.T) {
 	fleet[1].Switch(ctx, "--to", e2e.Standby, "--abort-transactions") // the one above never ends
 	stop()
 	selected := func(name string) bool { return strings.HasPrefix(name, topic) }
-	here, err := regroup.Committed(kadm.RequireStable(ctx), groupClient(t, dst.Bootstrap()), selected, selected)
+	here, err := groupmove.Committed(kadm.RequireStable(ctx), groupClient(t, dst.Bootstrap()), selected, selected)
 	require.NoError(t, err)
 	for n := int64(1); n <= rounds.Load(); n++ {
 		for p := range int32(partitions) {

@@ -17,22 +17,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 	"go.uber.org/goleak"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/clients/parity"
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
-	"github.com/lockstep-kafka/lockstep/internal/gates"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/gates"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
 func TestMain(m *testing.M) {
@@ -52,7 +52,7 @@ type rig struct {
 	parts    []*ledger.Partition
 	ids      ledger.TopicIDs
 	stale    bool
-	others   []proof.Topic
+	others   []completeness.Topic
 	progress verdict.Progress
 	acls     control.ACLs
 	synced   []control.Group
@@ -176,8 +176,8 @@ func newRig(t testing.TB, partitions int32) *rig {
 			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
 			Topic: func(name string) bool { return strings.HasPrefix(name, "orders") }, Group: func(name string) bool { return name == "g" },
 			Whole: func(name string) bool { return r.Topic(name) },
-			Others: func(context.Context, kadm.TopicDetails) proof.Result {
-				return proof.Judge(proof.Evidence{Listed: true, Topics: r.others})
+			Others: func(context.Context, kadm.TopicDetails) completeness.Result {
+				return completeness.Judge(completeness.Evidence{Listed: true, Topics: r.others})
 			},
 			Progress: func() verdict.Progress { return r.progress },
 		},
@@ -278,7 +278,7 @@ func TestGates(t *testing.T) {
 			r.Topics = []control.Topic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "connection refused", Passing: true}}
 		}},
 		{"other topics", warning, "topic orders2 is not mirrored, because Lockstep's user may not describe it", func(r *rig) {
-			r.others = []proof.Topic{{Name: "orders2", Denied: true}}
+			r.others = []completeness.Topic{{Name: "orders2", Denied: true}}
 		}},
 		{"partitions", ok, "takes in 1 new partition", func(r *rig) { r.create("orders2") }},
 		{"partitions", ok, "takes in 1 new partition;", func(r *rig) { r.parts[1].Record.State, r.parts[1].Record.Lineage = epoch.StateLogAlignment, "l" }},
@@ -302,8 +302,8 @@ func TestGates(t *testing.T) {
 		{"lag", ok, "0 offsets behind (3 KB)", backlog(verdict.Backlog{Bytes: 3000, Seconds: 0.001})},
 		{"partitions", no, "in LOG_ALIGNMENT: wait", aligning(time.Second)},
 		{"partitions", no, "in LOG_ALIGNMENT: nothing has moved for 60 s", aligning(time.Minute)},
-		{"other topics", warning, "leaves topic audit behind", func(r *rig) { r.others = []proof.Topic{{Name: "audit", Place: proof.Unselected}} }},
-		{"other topics", no, "not known whether the copy of audit is whole", func(r *rig) { r.others = []proof.Topic{{Name: "audit", Place: proof.Moved}} }},
+		{"other topics", warning, "leaves topic audit behind", func(r *rig) { r.others = []completeness.Topic{{Name: "audit", Place: completeness.Unselected}} }},
+		{"other topics", no, "not known whether the copy of audit is whole", func(r *rig) { r.others = []completeness.Topic{{Name: "audit", Place: completeness.Moved}} }},
 		{"topic ids", no, "another id for topic orders", func(r *rig) { r.ids.Shown = ledger.ID{} }},
 		{"ports", no, "no port for broker 1", func(r *rig) { r.Listeners[1].BrokerPorts.Last = 100 }},
 		{"ports", no, "no port for broker 101 of the source", func(r *rig) {

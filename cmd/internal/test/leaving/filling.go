@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // AFillIsUnderWay asks the verbs about a topic that is being filled.

@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/detach"
+	"github.com/lockstep-kafka/lockstep/internal/detach"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // SameOffsets has two instances, and clients that run through the detach and then move one by one.

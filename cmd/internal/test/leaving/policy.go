@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/detach"
+	"github.com/lockstep-kafka/lockstep/internal/detach"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 

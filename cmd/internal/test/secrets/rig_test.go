@@ -24,7 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
 const instanceIP = "127.0.2.11"

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 )
 
@@ -94,11 +94,11 @@ func plays() map[string]play {
 		"an admin token":                               {0, adminTokens},
 		"a peer's admin token":                         {0, peerToken},
 		"Lockstep's password":                          {1, ownPassword},
-		"Lockstep's OAuth token":                       {0, maker(login.Mechanism).tokenFile},
-		"Lockstep's OAuth client secret":               {0, maker(login.Mechanism).clientSecret},
-		"Lockstep's AWS keys":                          {0, maker(login.Mechanism).awsFile},
-		"Lockstep's AWS keys in the SDK's files":       {1, maker(login.Mechanism).awsProfile},
-		"Lockstep's Kerberos keys":                     {1, maker(login.Mechanism).kerberosKeys},
+		"Lockstep's OAuth token":                       {0, maker(brokerlogin.Mechanism).tokenFile},
+		"Lockstep's OAuth client secret":               {0, maker(brokerlogin.Mechanism).clientSecret},
+		"Lockstep's AWS keys":                          {0, maker(brokerlogin.Mechanism).awsFile},
+		"Lockstep's AWS keys in the SDK's files":       {1, maker(brokerlogin.Mechanism).awsProfile},
+		"Lockstep's Kerberos keys":                     {1, maker(brokerlogin.Mechanism).kerberosKeys},
 		"Lockstep's certificate":                       {1, ownCertificate},
 		"a CA of brokers":                              {1, brokerCA},
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 )
 
 // swap makes Lockstep verify the logins at the cluster in use. Each name has an account there, and the password "first" both for
@@ -129,7 +129,7 @@ func accountPassword(t *testing.T, stated []time.Duration) {
 
 // accountSecrets plays the rows of Lockstep's own logins with those that it makes for users.
 func accountSecrets(t *testing.T, _ []time.Duration) {
-	forUser := maker(func(s config.SASL) (sasl.Mechanism, error) { return login.ForUser(s, "") })
+	forUser := maker(func(s config.SASL) (sasl.Mechanism, error) { return brokerlogin.ForUser(s, "") })
 	all := rows(t)
 	for secret, play := range map[string]func(*testing.T, []time.Duration){
 		"Lockstep's OAuth token":         forUser.tokenFile,

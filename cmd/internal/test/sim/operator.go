@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
 )
 
 // These types have the parts of Lockstep's JSON that an operator reads. They are not Lockstep's own, so that a change

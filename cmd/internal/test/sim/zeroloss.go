@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/regroup"
 )
 
 // zeroLossKey returns what the mirror's entry has beside the usual keys.
@@ -113,7 +113,7 @@ func (r *run) outlast(ctx context.Context, s plot.Step) error {
 		if err := r.heldFor(ctx, d); err != nil {
 			return err
 		}
-		groups, err := regroup.Running(ctx, cl, func(name string) bool { return name == readerGroup })
+		groups, err := groupmove.Running(ctx, cl, func(name string) bool { return name == readerGroup })
 		if err != nil {
 			return err
 		}

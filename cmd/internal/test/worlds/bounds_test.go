@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
 // A bound on the loss covers every topic that the mirror selects, whether or not it is copied.

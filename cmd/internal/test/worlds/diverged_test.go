@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/diverged"
+	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
 )
 
 // A record counts as diverged or late only with evidence that the cluster in use lacks it.

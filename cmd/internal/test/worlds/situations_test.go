@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
 // headsFor watches the verdict until it has a situation and a state, and fails if it passes through any but those on the way.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
 )
 
 // loseARecordWithThePrimary fails over to a standby that lacks the last record.

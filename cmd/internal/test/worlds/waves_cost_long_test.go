@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/estate"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/groups/grouprights"
 )
 
 const (

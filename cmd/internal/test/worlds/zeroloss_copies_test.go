@@ -11,9 +11,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/estate"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/replication"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/replication"
 )
 
 func (s *twoSites) awaitCause(topic string, want zeroloss.Cause) {

@@ -16,8 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // These are the acceptance cases of zero_loss. The topics whose names begin with t are protected.

@@ -15,16 +15,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/cost"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
+	"github.com/lockstep-kafka/lockstep/internal/logins/usercheck"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/users"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -75,7 +75,7 @@ type checker struct {
 	noHold       error             // why the destination would not keep its cleaner off the probe
 	lost         []string          // topics that a lost ledger has left behind
 	name         string            // of the destination
-	prover       *prove.Prover     // see logins
+	prover       *usercheck.Prover // see logins
 	users        *users.Files      // nil if there are none, or they are broken
 	words        *strings.Replacer // nil unless the clusters have names
 	sourceLedger *ledger.View      // nil unless both clusters have one
@@ -214,7 +214,7 @@ func explain(err error) error {
 
 func (k *checker) destination(ctx context.Context) *side {
 	where := k.name
-	opts, sec, err := login.Destination(network.Of(ctx), k.c.Destination)
+	opts, sec, err := brokerlogin.Destination(network.Of(ctx), k.c.Destination)
 	if err != nil {
 		k.add(Fail, where, "config", "%v", err)
 		return nil
@@ -244,7 +244,7 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) *side
 	if dst != nil {
 		k.deselected(ctx, m, filter, dst)
 	}
-	opts, _, err := login.Source(network.Of(ctx), m.Source)
+	opts, _, err := brokerlogin.Source(network.Of(ctx), m.Source)
 	if err != nil {
 		k.add(Fail, m.Name, "config", "%v", err)
 		return nil

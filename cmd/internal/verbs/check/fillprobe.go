@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/detach/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/fill"
-	"github.com/lockstep-kafka/lockstep/internal/plain"
+	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
 )
 
 // This file tries a fill on the probe's topic.

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/groups/grouprights"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 

@@ -9,11 +9,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/logins/usercheck"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
@@ -56,7 +56,7 @@ func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, is
 	if err != nil {
 		return Fail, err.Error()
 	}
-	nobody, err := prove.Nobody()
+	nobody, err := usercheck.Nobody()
 	if err != nil {
 		return Fail, err.Error()
 	}

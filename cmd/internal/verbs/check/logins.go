@@ -4,15 +4,15 @@ import (
 	"context"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/prove"
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/neednote"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/neednote"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
+	"github.com/lockstep-kafka/lockstep/internal/logins/usercheck"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/users"
 )
 
 // loginTimeout is what each entry of the users file adds to stepTimeout.
@@ -25,7 +25,7 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 		k.add(Fail, "file", "users_file", "%s", broken.Error())
 	}
 	var seen []needs.Seen
-	o := prove.Options{Config: c, Users: files, Dial: network.Of(ctx).DialContext, Seen: func(time.Time) []needs.Seen { return seen }}
+	o := usercheck.Options{Config: c, Users: files, Dial: network.Of(ctx).DialContext, Seen: func(time.Time) []needs.Seen { return seen }}
 	for i, s := range sides {
 		if s == nil {
 			continue
@@ -35,7 +35,7 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 		}
 	}
 	var err error
-	if k.prover, err = prove.New(o); err != nil {
+	if k.prover, err = usercheck.New(o); err != nil {
 		k.add(Fail, "file", "logins", "%v", err)
 	}
 	if k.prover == nil {

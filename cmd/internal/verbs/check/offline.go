@@ -9,14 +9,14 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/control/admin"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/users"
 )
 
 // Offline checks a loaded configuration without opening a connection. Secrets
@@ -35,13 +35,13 @@ func Offline(c *config.Config) []Finding {
 	}
 	for _, i := range c.Ledgers() {
 		into := checkerInto(c, i)
-		_, _, err := login.Destination(network.OS{}, into.c.Destination)
+		_, _, err := brokerlogin.Destination(network.OS{}, into.c.Destination)
 		into.loaded(into.name, err)
 		k.findings = append(k.findings, into.findings...)
 	}
 	if !c.Paired() { // otherwise the source is among those
 		for i := range c.Mirrors {
-			_, _, err := login.Source(network.OS{}, c.Mirrors[i].Source)
+			_, _, err := brokerlogin.Source(network.OS{}, c.Mirrors[i].Source)
 			k.loaded(cmp.Or(c.Names()[0], c.Mirrors[i].Name), err)
 		}
 	}

@@ -7,12 +7,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/clients/parity"
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/needs"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 )
 
 // tiers says where the records of the source's tiered topics go.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -26,7 +26,7 @@ const probeTopic = ledger.ProbeTopic
 
 // probe writes one stamped batch to the destination and reads it back, because Lockstep depends on brokers preserving
 // stamps.
-func (k *checker) probe(ctx context.Context, s *side, _ login.Security) {
+func (k *checker) probe(ctx context.Context, s *side, _ brokerlogin.Security) {
 	err := k.probeStamp(ctx, s)
 	if err != nil {
 		k.add(Fail, s.where, "stamp", "%v", err)

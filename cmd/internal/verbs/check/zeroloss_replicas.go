@@ -5,7 +5,7 @@ import (
 	"context"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/replication"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/replication"
 )
 
 // keepsRecords names the settings by which a cluster may lose what it has confirmed. Both count, because a switch swaps

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/text/message"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
 // frameTime is the pause between two looks, and between two screens.

@@ -4,7 +4,7 @@
 // acknowledged writes and copy a compacted topic again, the leader epoch never falls, and a disaster meanwhile would lose more.
 //
 // A drill announces itself in the ledger before it creates anything, and the instances remove all of it when the drill
-// ends or falls silent (mirror/internal/sweep).
+// ends or falls silent (mirror/internal/drillcleanup).
 package drill
 
 import (
@@ -27,9 +27,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/check"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -31,11 +31,11 @@ func (p *plan) staged(s *side) config.Source {
 // ask connects with the login that the file will have.
 func (p *plan) ask(ctx context.Context, s *side, do func(context.Context, *kgo.Client, kadm.Metadata) error) error {
 	to := p.staged(s)
-	sec, err := login.NewSecurity("the "+s.role, to.TLS, to.SASL)
+	sec, err := brokerlogin.NewSecurity("the "+s.role, to.TLS, to.SASL)
 	if err != nil {
 		return err
 	}
-	cl, meta, err := check.Reach(ctx, login.Options(network.Of(ctx), to.Bootstrap, sec))
+	cl, meta, err := check.Reach(ctx, brokerlogin.Options(network.Of(ctx), to.Bootstrap, sec))
 	if err != nil {
 		return err
 	}

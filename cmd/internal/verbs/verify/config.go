@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -30,7 +30,7 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 	if err != nil {
 		return Options{}, err
 	}
-	src, _, err := login.Source(on, m.Source)
+	src, _, err := brokerlogin.Source(on, m.Source)
 	if err != nil {
 		return Options{}, err
 	}
@@ -39,7 +39,7 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 		ordinary := slices.IndexFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == "" })
 		w.listener(&c.Listeners[max(ordinary, 0)])
 	}
-	sec, err := login.NewSecurity("destination "+strings.Join(w.Bootstrap, ","), config.TLS{
+	sec, err := brokerlogin.NewSecurity("destination "+strings.Join(w.Bootstrap, ","), config.TLS{
 		Enabled: w.TLS || w.CAFile != "" || w.CertFile != "", CAFile: w.CAFile, CertFile: w.CertFile, KeyFile: w.KeyFile, ServerName: w.Name,
 	}, c.Destination.SASL)
 	if err != nil {
@@ -50,7 +50,7 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 		return Options{}, err
 	}
 	return Options{
-		Source: src, Destination: login.Options(on, w.Bootstrap, sec),
+		Source: src, Destination: brokerlogin.Options(on, w.Bootstrap, sec),
 		Match: func(topic string, internal bool) bool { ok, _ := f.Select(topic, internal); return ok },
 	}, nil
 }

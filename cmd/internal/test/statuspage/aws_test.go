@@ -1,0 +1,14 @@
+//go:build stories
+
+package statuspage_test
+
+import (
+	"testing"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
+)
+
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	m.Run()
+}

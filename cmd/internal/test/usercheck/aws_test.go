@@ -1,0 +1,12 @@
+package usercheck_test
+
+import (
+	"testing"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
+)
+
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	m.Run()
+}

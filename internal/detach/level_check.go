@@ -1,0 +1,149 @@
+package detach
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Wait is a partition in which an offset that is stored outside of groups may lie below the level.
+type Wait struct {
+	Partition int32 `json:"partition"`
+	// Record says that the partition has had no record since it was levelled.
+	Record bool `json:"record,omitempty"`
+	// Readers are the ids of clients that still read below the level through Lockstep.
+	Readers []string `json:"readers,omitempty"`
+	// Instances have not told who reads through them.
+	Instances []string `json:"instances,omitempty"`
+}
+
+// checkLevel finds the obstacles for a topic that is to keep its offsets.
+func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Partition, conf configs) error {
+	if s.o.Translate || s.o.Rewrite {
+		r.object("a detach with the same offsets has begun: finish it, or run %s first", problem.Run("detach --undo --topic", r.Topic))
+	}
+	for _, p := range parts {
+		switch lead := p.Log.Lead(); {
+		case s.view.Held(p) || s.view.Provisional(p):
+			r.object("a switch is not decided yet: look at %s", problem.Run("status"))
+			return nil
+		case lead < 0:
+			r.object("partition %d is %s behind at the brokers, because its source had more holes than same_offsets left room for: "+
+				"stop its consumers and add --translate", p.Partition, plural.Of(-lead, "offset"))
+			return nil
+		}
+	}
+	r.Groups = []Move{} // those of an interrupted command don't count
+	if err := s.surveyAll(ctx, r, parts, r.plan(r.groups), conf); err != nil {
+		return err
+	}
+	r.Jumps = slices.ContainsFunc(r.surveys, (*survey).differsBelowLevel)
+	r.findGroupWaits(func(_ string, partition int32, _ int64) bool { return r.surveys[partition].differsBelowLevel() })
+	s.checkInstances(r)
+	s.checkOffsets(r)
+	if err := s.checkFronts(ctx, r); err != nil {
+		return err
+	}
+	// A header that readers don't know harms none of them, and every compacted topic would need a rewrite for it.
+	for _, found := range r.surveys {
+		found.differences = slices.DeleteFunc(slices.Clone(found.differences), func(d Difference) bool { return d.Kind == Header })
+	}
+	if !s.o.AsIs && slices.ContainsFunc(r.surveys, func(found *survey) bool { return len(found.differences) > 0 }) {
+		r.checkReaders(conf, r.groups)
+	}
+	return s.checkRights(ctx, r, false)
+}
+
+// checkMoved looks at a topic that is detached with its offsets.
+func (s *Session) checkMoved(ctx context.Context, r *Report) error {
+	if r.Unfinished {
+		s.checkInstances(r)
+	}
+	return s.findWaits(ctx, r)
+}
+
+// findWaits looks at the partitions that have other offsets below their level. An application stores the offset after the
+// last record that it has read or written, so it is past the level only after a record.
+func (s *Session) findWaits(ctx context.Context, r *Report) error {
+	r.findGroupWaitsAtLevel()
+	census := clientnote.All(s.view, time.Now())
+	waits := make([]Wait, len(r.SameFrom))
+	err := inParallel(ctx, r.SameFrom, func(ctx context.Context, i int, same int64) error {
+		if same == 0 {
+			return nil
+		}
+		w := Wait{Partition: int32(i), Instances: census.Silent}
+		for _, st := range census.Stragglers {
+			if st.Topic == r.Topic && st.Partition == w.Partition {
+				w.Readers = append(w.Readers, st.Client)
+			}
+		}
+		l, err := s.open(ctx, r.Topic, w.Partition)
+		if err != nil {
+			return err
+		}
+		if l.Log.Lead() != 0 {
+			return fmt.Errorf("%s has lost records from before the detach in an unclean election, so its offsets differ again: move its clients now", l)
+		}
+		written, err := l.writtenSince(ctx, same)
+		w.Record = !written
+		waits[i] = w
+		return err
+	})
+	r.Waits = slices.DeleteFunc(waits, func(w Wait) bool { return !w.Record && len(w.Readers)+len(w.Instances) == 0 })
+	return err
+}
+
+var errRecord = errors.New("a record")
+
+// writtenSince reports whether the log has had a committed record at or above an offset.
+func (l *log) writtenSince(ctx context.Context, from int64) (bool, error) {
+	if l.start > from {
+		return true, nil
+	}
+	err := logread.Each(from, l.stable, func(at int64) (logread.Chunk, error) { return l.read(ctx, at, l.stable, true) }, func(b protocol.Batch, aborted bool) error {
+		if aborted || b.IsControl() || b.NumRecords() == 0 {
+			return nil
+		}
+		return errRecord
+	})
+	if errors.Is(err, errRecord) {
+		return true, nil
+	}
+	return false, err
+}
+
+// checkUnlevel objects to the undo of a detach with the same offsets.
+func (s *Session) checkUnlevel(r *Report) {
+	if r.State != ledger.Detached {
+		return
+	}
+	if r.Unfinished {
+		r.object("some groups may still lack their new offsets: run %s first", problem.Run("detach --topic", r.Topic))
+		return
+	}
+	d := s.view.Detachment(r.Topic)
+	for _, g := range r.groups {
+		var below []string
+		for _, p := range slices.Sorted(maps.Keys(g.offsets)) {
+			if g.offsets[p].At < d.SameFrom(p) {
+				below = append(below, fmt.Sprint(p))
+			}
+		}
+		if len(below) > 0 {
+			r.object("group %s stands at an offset of the brokers that Lockstep would take for another record, in partition %s: "+
+				"let it read on, or name it in --skip-group if it stays at the brokers", problem.Quoted(g.Group), strings.Join(below, ", "))
+		}
+	}
+}

@@ -1,0 +1,82 @@
+package kconn
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"syscall"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
+)
+
+// socket is a TCP connection that saves wake-ups with [rawio]. Its waits and deadlines are the runtime's.
+type socket struct {
+	net.Conn
+	raw syscall.RawConn
+}
+
+const (
+	// largeRead is the size from which a read is an ordinary call, because long work on its data may follow.
+	largeRead = 64 << 10
+	iovMax    = 1024
+)
+
+// newSocket returns other kinds of connections unchanged.
+func newSocket(nc net.Conn) net.Conn {
+	if t, ok := nc.(*net.TCPConn); ok {
+		if raw, err := t.SyscallConn(); err == nil {
+			return &socket{nc, raw}
+		}
+	}
+	return nc
+}
+
+func (s *socket) SyscallConn() (syscall.RawConn, error) { return s.raw, nil }
+
+// call makes a system call as soon as the socket is ready for it. Its errors look like those of package net.
+func (s *socket) call(op string, wait func(func(fd uintptr) bool) error, try func(fd int) (int, error)) (n int, err error) {
+	var failed error
+	err = wait(func(fd uintptr) bool {
+		for failed = syscall.EINTR; errors.Is(failed, syscall.EINTR); {
+			n, failed = try(int(fd))
+		}
+		return !errors.Is(failed, syscall.EAGAIN)
+	})
+	if e, ok := errors.AsType[*net.OpError](err); ok {
+		e.Op = op
+	} else if err == nil && failed != nil {
+		err = &net.OpError{Op: op, Net: "tcp", Source: s.LocalAddr(), Addr: s.RemoteAddr(), Err: os.NewSyscallError(op, failed)}
+	}
+	return max(n, 0), err
+}
+
+func (s *socket) Read(p []byte) (int, error) {
+	if len(p) == 0 || len(p) >= largeRead {
+		return s.Conn.Read(p)
+	}
+	n, err := s.call("read", s.raw.Read, func(fd int) (int, error) { return rawio.Read(fd, p) })
+	if n == 0 && err == nil {
+		err = io.EOF
+	}
+	return n, err
+}
+
+// writeAll changes the slices in bufs. It also counts the bytes that were sent before an error.
+func writeAll(nc net.Conn, bufs net.Buffers) (sent int64, err error) {
+	s, ok := nc.(*socket)
+	if !ok {
+		return bufs.WriteTo(nc)
+	}
+	for len(bufs) > 0 && err == nil {
+		var n int
+		n, err = s.call("write", s.raw.Write, func(fd int) (int, error) { return rawio.Writev(fd, bufs[:min(len(bufs), iovMax)]) })
+		for sent += int64(n); len(bufs) > 0 && n >= len(bufs[0]); bufs = bufs[1:] {
+			n -= len(bufs[0])
+		}
+		if n > 0 {
+			bufs[0] = bufs[0][n:]
+		}
+	}
+	return sent, err
+}

@@ -1,0 +1,127 @@
+package brokerlogin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"time"
+
+	sdk "github.com/aws/aws-sdk-go-v2/aws"
+	sdkhttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
+	sdkconfig "github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/credentials/endpointcreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/stscreds"
+	"github.com/aws/smithy-go"
+	"github.com/aws/smithy-go/logging"
+	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/aws"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+)
+
+// awsChain logs in with the keys that the AWS SDK finds: in the environment, by a web identity, in the shared files, at
+// a container's endpoint, or at the instance metadata service. Each renewal walks the chain anew, because the SDK reads
+// its files only once.
+type awsChain struct {
+	profile string
+	ofUser  bool // the keys must be the profile's own
+	*renewed[aws.Auth]
+}
+
+func newAWSChain(profile string) *awsChain {
+	return &awsChain{profile: profile, renewed: newRenewed[aws.Auth](0)}
+}
+
+// Name implements sasl.Mechanism.
+func (*awsChain) Name() string { return "AWS_MSK_IAM" }
+
+var mskRegion = regexp.MustCompile(`\.kafka(?:-serverless)?\.([a-z0-9-]+)\.amazonaws\.com`)
+
+// Authenticate implements sasl.Mechanism.
+func (c *awsChain) Authenticate(ctx context.Context, host string) (sasl.Session, []byte, error) {
+	var region string
+	if m := mskRegion.FindStringSubmatch(host); m != nil {
+		region = m[1]
+	}
+	keys, err := c.get(ctx, func(ctx context.Context) (aws.Auth, time.Time, error) { return c.retrieve(ctx, region) })
+	if err != nil {
+		return nil, nil, err
+	}
+	return keys.AsManagedStreamingIAMMechanism().Authenticate(ctx, host)
+}
+
+// try checks the SDK's settings and files, without asking any endpoint for keys.
+func (c *awsChain) try() error {
+	_, err := c.load(context.Background(), "")
+	return err
+}
+
+// load builds the chain. STS is asked in the given region if the SDK's settings name none.
+func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) {
+	client := sdkhttp.NewBuildableClient().WithTimeout(endpointTimeout).WithTransportOptions(func(t *http.Transport) { t.DisableKeepAlives = true })
+	cfg, err := sdkconfig.LoadDefaultConfig(ctx,
+		sdkconfig.WithSharedConfigProfile(c.profile), sdkconfig.WithDefaultRegion(region),
+		sdkconfig.WithHTTPClient(client), sdkconfig.WithLogger(logging.Nop{}),
+		sdkconfig.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = client }),
+		// The SDK would name each session of a role anew, and a broker takes that for another principal at a renewal.
+		sdkconfig.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main) }),
+		sdkconfig.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main) }),
+		// The mode "auto" would ask the instance metadata service here.
+		sdkconfig.WithDefaultsMode(sdk.DefaultsModeStandard),
+		// renewed repeats and renews, so it must see each failure and the true expiry.
+		sdkconfig.WithRetryer(func() sdk.Retryer { return sdk.NopRetryer{} }),
+		sdkconfig.WithCredentialsCacheOptions(func(o *sdk.CredentialsCacheOptions) { o.ExpiryWindow = 0 }),
+	)
+	if err != nil {
+		return cfg, fmt.Errorf("the AWS settings in the environment or in the shared files can't be used: %w", err)
+	}
+	if c.ofUser && !slices.ContainsFunc(cfg.ConfigSources, hasOwnKeys) {
+		return cfg, fmt.Errorf("the AWS profile %q would give this user Lockstep's own role: give it a role_arn, keys or a credential_process", c.profile)
+	}
+	return cfg, nil
+}
+
+// hasOwnKeys reports whether a source of the SDK's settings is a profile that says who its user is. For any other profile, the SDK
+// goes on to the role of the container or the machine (resolveCredsFromProfile in config/resolve_credentials.go).
+func hasOwnKeys(source any) bool {
+	p, _ := source.(sdkconfig.SharedConfig)
+	return p.RoleARN != "" || p.Source == nil && (p.Credentials.HasKeys() || p.CredentialProcess != "")
+}
+
+func (c *awsChain) retrieve(ctx context.Context, region string) (keys aws.Auth, ends time.Time, _ error) {
+	cfg, err := c.load(ctx, region)
+	if err != nil {
+		return keys, ends, err
+	}
+	got, err := cfg.Credentials.Retrieve(ctx)
+	if err != nil {
+		return keys, ends, fmt.Errorf("AWS gave no keys (give Lockstep a role, or set sasl.aws.credentials_file): %w", withoutAnswer(err))
+	}
+	// While AWS can't renew a role's keys, it goes on accepting those that have expired.
+	if got.CanExpire && got.Expires.After(time.Now()) {
+		ends = got.Expires
+	}
+	return aws.Auth{AccessKey: got.AccessKeyID, SecretKey: got.SecretAccessKey, SessionToken: got.SessionToken}, ends, nil
+}
+
+// withoutAnswer drops the free text of an endpoint and the output of a program from an error, as both may hold secrets.
+func withoutAnswer(err error) error {
+	var (
+		call    *smithy.OperationError
+		refusal smithy.APIError
+	)
+	switch {
+	case errors.As(err, new(*processcreds.ProviderError)):
+		return errors.New("the profile's credential_process failed, or printed no keys: run it by hand")
+	case errors.As(err, &call) && errors.As(err, &refusal):
+		return fmt.Errorf("%s answers %s with %.60q", call.Service(), call.Operation(), refusal.ErrorCode())
+	case errors.As(err, &refusal):
+		return fmt.Errorf("the container's endpoint answers with %.60q", refusal.ErrorCode())
+	}
+	return err
+}

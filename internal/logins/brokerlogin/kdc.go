@@ -1,0 +1,212 @@
+package brokerlogin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jcmturner/gokrb5/v8/client"
+	krbconfig "github.com/jcmturner/gokrb5/v8/config"
+	"github.com/jcmturner/gokrb5/v8/credentials"
+	"github.com/jcmturner/gokrb5/v8/iana/nametype"
+	"github.com/jcmturner/gokrb5/v8/keytab"
+	"github.com/jcmturner/gokrb5/v8/messages"
+	"github.com/jcmturner/gokrb5/v8/types"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin/krb5conf"
+)
+
+// kdc gets Kerberos tickets. It reads its files for each of them, so they can change without a restart. gokrb5's own
+// sessions are not used, because they keep the first files and renew on goroutines that nobody owns.
+type kdc struct {
+	principal string
+	config.Kerberos
+}
+
+// ticket is a Kerberos ticket with what its holder needs to use it.
+type ticket struct {
+	messages.Ticket
+	key    types.EncryptionKey
+	ends   time.Time
+	client types.PrincipalName
+	realm  string // the client's
+}
+
+// guarded turns a panic into an error, because gokrb5's parsers trust the lengths in what they read.
+func guarded(what string, do func() error) (err error) {
+	defer func() {
+		if recover() != nil {
+			err = fmt.Errorf("%s is damaged", what)
+		}
+	}()
+	return do()
+}
+
+// try checks the files, without asking the KDC.
+func (k kdc) try() error {
+	_, me, err := k.settings()
+	if err != nil {
+		return err
+	}
+	if k.KeytabFile != "" {
+		_, err = k.keys(me)
+	} else {
+		_, err = k.cached(me)
+	}
+	return err
+}
+
+// settings reads krb5.conf, and returns a ticket that has only its client.
+func (k kdc) settings() (conf *krb5conf.Config, me ticket, err error) {
+	path := cmp.Or(k.ConfigFile, os.Getenv("KRB5_CONFIG"), "/etc/krb5.conf")
+	if conf, err = krb5conf.Read(path); err != nil {
+		return nil, me, fmt.Errorf("sasl.kerberos.config_file: %w", err)
+	}
+	me.client, me.realm = types.ParseSPNString(k.principal)
+	switch me.realm = cmp.Or(me.realm, conf.LibDefaults.DefaultRealm); {
+	case me.realm == "":
+		err = fmt.Errorf("sasl.username has no realm, and %s has no default_realm: write %s@REALM", path, k.principal)
+	case len(conf.KDCs(me.realm)) == 0 && !conf.LibDefaults.DNSLookupKDC:
+		err = fmt.Errorf("sasl.kerberos.config_file: %s names no kdc of the realm %s: add one, or set dns_lookup_kdc = true", path, me.realm)
+	}
+	return conf, me, withUnread(conf, err)
+}
+
+// withUnread names the included files that could not be read, because what is missing may be in them.
+func withUnread(conf *krb5conf.Config, err error) error {
+	if err == nil || len(conf.Unread) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w (not everything that krb5.conf includes was read: %w)", err, errors.Join(conf.Unread...))
+}
+
+// keys reads the keytab. The parser's errors are dropped, because they quote the file.
+func (k kdc) keys(me ticket) (*keytab.Keytab, error) {
+	const key = "sasl.kerberos.keytab_file"
+	b, err := textfile.ReadSecret(key, k.KeytabFile)
+	if err != nil {
+		return nil, err
+	}
+	keys := keytab.New()
+	if guarded("it", func() error { return keys.Unmarshal(b) }) != nil {
+		return nil, fmt.Errorf("%s: %s is no keytab, or is damaged", key, k.KeytabFile)
+	}
+	for _, e := range keys.Entries {
+		if e.Principal.String() == me.holder() {
+			return keys, nil
+		}
+	}
+	return nil, fmt.Errorf("%s: %s has no key of %s: compare sasl.username with the output of klist -k", key, k.KeytabFile, me.holder())
+}
+
+// cached returns the ticket-granting ticket of the ticket cache.
+func (k kdc) cached(me ticket) (ticket, error) {
+	const key = "sasl.kerberos.ticket_cache_file"
+	b, err := textfile.ReadSecret(key, k.TicketCacheFile)
+	if err != nil {
+		return me, err
+	}
+	var cache credentials.CCache
+	if guarded("it", func() error { return cache.Unmarshal(b) }) != nil {
+		return me, fmt.Errorf("%s: %s is no ticket cache, or is damaged", key, k.TicketCacheFile)
+	}
+	entry, ok := cache.GetEntry(grantingService(me.realm))
+	if !ok || !cache.GetClientPrincipalName().Equal(me.client) || cache.GetClientRealm() != me.realm || me.Unmarshal(entry.Ticket) != nil {
+		return me, fmt.Errorf("%s: %s has no ticket of %s: get one with kinit", key, k.TicketCacheFile, me.holder())
+	}
+	me.key, me.ends = entry.Key, entry.EndTime
+	return me, nil
+}
+
+func (t ticket) holder() string { return t.client.PrincipalNameString() + "@" + t.realm }
+
+func grantingService(realm string) types.PrincipalName {
+	return types.NewPrincipalName(nametype.KRB_NT_SRV_INST, "krbtgt/"+realm)
+}
+
+// newKDCClient leaves FAST out, because Active Directory doesn't answer its negotiation as gokrb5 expects.
+func newKDCClient(me ticket, keys *keytab.Keytab, conf *krbconfig.Config) *client.Client {
+	return client.NewWithKeytab(me.client.PrincipalNameString(), me.realm, keys, conf, client.DisablePAFXFAST(true))
+}
+
+// logIn returns a ticket-granting ticket.
+func (k kdc) logIn() (ticket, error) {
+	conf, me, err := k.settings()
+	if err != nil {
+		return me, err
+	}
+	if k.KeytabFile == "" {
+		if me, err = k.cached(me); err == nil && time.Now().After(me.ends) {
+			err = fmt.Errorf("sasl.kerberos.ticket_cache_file: the ticket in %s has expired: get a new one with kinit, or use a keytab", k.TicketCacheFile)
+		}
+		return me, err
+	}
+	keys, err := k.keys(me)
+	if err != nil {
+		return me, err
+	}
+	// The KDC answers with the first type for which it has a key, and a keytab may hold only some of them.
+	conf.LibDefaults.DefaultTktEnctypeIDs = heldFirst(conf.LibDefaults.DefaultTktEnctypeIDs, keys, me)
+	req, err := messages.NewASReqForTGT(me.realm, conf.Config, me.client)
+	if err != nil {
+		return me, err
+	}
+	rep, err := newKDCClient(me, keys, conf.Config).ASExchange(me.realm, req, 0)
+	if err != nil {
+		return me, fmt.Errorf("the KDC gave %s no ticket (is it reachable, is the keytab current, do the clocks agree?): %w", me.holder(), withUnread(conf, err))
+	}
+	return me.with(rep.KDCRepFields), nil
+}
+
+// heldFirst moves the encryption types for which a keytab has the client's key to the front.
+func heldFirst(ids []int32, keys *keytab.Keytab, me ticket) []int32 {
+	var held, others []int32
+	for _, id := range ids {
+		if _, _, err := keys.GetEncryptionKey(me.client, me.realm, 0, id); err == nil {
+			held = append(held, id)
+		} else {
+			others = append(others, id)
+		}
+	}
+	return slices.Concat(held, others)
+}
+
+// ticketFor exchanges a ticket-granting ticket for one of a service, which may be in a realm that trusts the client's.
+func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
+	conf, _, err := k.settings()
+	if err != nil {
+		return t, err
+	}
+	name, realm := types.ParseSPNString(service)
+	_, host, _ := strings.Cut(name.PrincipalNameString(), "/")
+	realm = cmp.Or(realm, conf.RealmOf(host), t.realm)
+	cl := newKDCClient(t, keytab.New(), conf.Config)
+	defer cl.Destroy() // a referral starts a session
+	exchange := func(name types.PrincipalName, at string) error {
+		_, rep, err := cl.TGSREQGenerateAndExchange(name, at, t.Ticket, t.key, false)
+		if err != nil {
+			return fmt.Errorf("the KDC gave no ticket for %s@%s (if the brokers have another principal, set sasl.kerberos.service): %w", name.PrincipalNameString(), at, err)
+		}
+		t = t.with(rep.KDCRepFields)
+		return nil
+	}
+	if realm != t.realm {
+		if err := exchange(grantingService(realm), t.realm); err != nil {
+			return t, err
+		}
+	}
+	err = exchange(name, realm)
+	return t, err
+}
+
+// with returns the ticket in a KDC's answer, for the same client.
+func (t ticket) with(rep messages.KDCRepFields) ticket {
+	t.Ticket, t.key, t.ends = rep.Ticket, rep.DecryptedEncPart.Key, rep.DecryptedEncPart.EndTime
+	return t
+}

@@ -1,0 +1,109 @@
+// Package brokerlogin builds the options of Lockstep's own Kafka clients from the configuration, and the logins that it makes for its
+// clients' users.
+package brokerlogin
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+)
+
+// Security holds the TLS and SASL settings for connections to a cluster.
+type Security struct {
+	TLS  *tlsconf.Client // nil: plaintext
+	SASL sasl.Mechanism  // nil: none
+}
+
+// NewSecurity reads the files that the configuration names.
+func NewSecurity(what string, t config.TLS, s config.SASL) (Security, error) {
+	tc, err := t.Client(what)
+	if err != nil {
+		return Security{}, err
+	}
+	m, err := Mechanism(s)
+	if err != nil {
+		return Security{}, err
+	}
+	if m != nil {
+		m = newLogins(m, loginsAtOnce, loginPatience)
+	}
+	return Security{TLS: tc, SASL: m}, nil
+}
+
+// dialTimeout is for TCP and TLS together.
+const dialTimeout = 10 * time.Second
+
+// dial opens a connection with the TLS settings as they are now.
+func (s Security) dial(ctx context.Context, on network.Net, addr string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	c, err := on.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	if c = transit.Wrap(c); s.TLS == nil {
+		return c, nil
+	}
+	secured := tls.Client(c, s.TLS.Config(addr))
+	if err := secured.HandshakeContext(ctx); err != nil {
+		_ = c.Close()
+		return nil, kconn.OfHandshake(err)
+	}
+	return secured, nil
+}
+
+// TLSFor returns a function that gives the current TLS settings for an address, or nil for plaintext.
+func (s Security) TLSFor() func(addr string) *tls.Config {
+	if s.TLS == nil {
+		return nil
+	}
+	return s.TLS.Config
+}
+
+// Options returns the options of a kgo client for a cluster.
+func Options(on network.Net, bootstrap []string, sec Security) []kgo.Opt {
+	opts := []kgo.Opt{
+		kgo.SeedBrokers(bootstrap...), kgo.ClientID(clientid.Main),
+		// kgo sends a request to the leaders in its metadata cache. Its default age of 5 s would hide new leaders and
+		// topics for too long.
+		kgo.MetadataMinAge(100 * time.Millisecond),
+		kgo.MaxVersions(kconn.ClientVersions()),
+		kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) { return sec.dial(ctx, on, addr) }),
+	}
+	if sec.SASL != nil {
+		opts = append(opts, kgo.SASL(sec.SASL))
+	}
+	return slices.Clip(append(opts, transit.Options()...))
+}
+
+// Source is Options for a mirror's source.
+func Source(on network.Net, s config.Source) ([]kgo.Opt, Security, error) {
+	sec, err := NewSecurity("source "+strings.Join(s.Bootstrap, ","), s.TLS, s.SASL)
+	if err != nil {
+		return nil, Security{}, fmt.Errorf("source: %w", err)
+	}
+	return Options(on, s.Bootstrap, sec), sec, nil
+}
+
+// Destination is Options for the destination.
+func Destination(on network.Net, d config.Destination) ([]kgo.Opt, Security, error) {
+	sec, err := NewSecurity("destination", d.TLS, d.SASL)
+	if err != nil {
+		return nil, Security{}, fmt.Errorf("destination: %w", err)
+	}
+	return Options(on, d.Bootstrap, sec), sec, nil
+}

@@ -1,0 +1,36 @@
+package trylogin
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+func TestOnlyAClientThatWasLetInIsDiverted(t *testing.T) {
+	ts := New(&needs.Table{}, func(func(context.Context)) bool { return true })
+	k := needs.Key{Need: needs.Need{Kind: needs.LogsIn, Login: needs.Login{Mechanism: "SCRAM-SHA-512", User: "app"}}, Tried: true}
+	first, second, stranger := waves.Client{ID: "app", Host: "a"}, waves.Client{ID: "app", Host: "b"}, waves.Client{ID: "app", Host: "c"}
+	require.False(t, ts.Want(k, first, 0), "no operator has asked")
+
+	ts.Open()
+	require.True(t, ts.Want(k, first, time.Hour))
+	require.False(t, ts.Want(k, second, time.Hour), "a round closes one connection")
+	require.True(t, ts.Wanted(k, first))
+	require.True(t, ts.Wanted(k, second), "another instance may have closed its connection")
+	require.False(t, ts.Wanted(k, stranger))
+
+	require.True(t, ts.Divert(Trial{Key: k}, nil, nil, nil))
+	require.False(t, ts.Wanted(k, first) || ts.Want(k, first, 0), "a login is tried once")
+
+	ts.Open()
+	require.True(t, ts.Want(k, first, time.Hour))
+	ts.Close()
+	require.True(t, ts.Wanted(k, first), "the end of the earlier request leaves the later one")
+	ts.Close()
+	require.False(t, ts.Wanted(k, first))
+}

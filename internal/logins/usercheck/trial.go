@@ -1,0 +1,156 @@
+package usercheck
+
+import (
+	"context"
+	"errors"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
+	"github.com/lockstep-kafka/lockstep/internal/logins/users"
+	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
+)
+
+type result struct {
+	state needs.State
+	why   string
+}
+
+// unoffered is a failure in which the broker has seen no secret. Any other result of the same login tells more.
+const unoffered needs.State = "unoffered"
+
+func failed(err error) result  { return result{needs.Failed, words(err)} }
+func pending(err error) result { return result{needs.Pending, words(err)} }
+
+// noise matches what a finding says anyway, and the local ports that would make each failure a different one.
+var noise = regexp.MustCompile(`^credentials not accepted: |; check the credentials under sasl|\S+:\d+->`)
+
+func words(err error) string {
+	const longest = 400
+	text := []rune(plain.Cause(noise.ReplaceAllString(err.Error(), "")))
+	return strings.Map(func(r rune) rune { // a peer may have chosen some of it
+		if r == '`' || !unicode.IsPrint(r) {
+			return ' '
+		}
+		return r
+	}, string(text[:min(len(text), longest)]))
+}
+
+// firstOf returns a result with the first of the states that occurs.
+func firstOf(results []result, states ...needs.State) result {
+	for _, s := range states {
+		if i := slices.IndexFunc(results, func(r result) bool { return r.state == s }); i >= 0 {
+			return results[i]
+		}
+	}
+	return result{state: needs.Pending}
+}
+
+// logIn makes one login, on a connection that carries nothing else.
+func (w *way) logIn(ctx context.Context, a *users.Account) result {
+	c, err := w.enter(ctx)
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
+		return failed(alert.Err)
+	} else if errors.Is(err, kconn.ErrCertificate) {
+		return failed(err)
+	} else if err != nil {
+		return pending(err)
+	}
+	defer c.Close()
+	b, broke, closed := c.Broker(), error(nil), "the broker closes the connection"
+	request := b.Request
+	b.Request = func(ctx context.Context, q kmsg.Request) (r kmsg.Response, _ error) {
+		r, broke = request(ctx, q)
+		return r, broke
+	}
+	if _, err = a.LogIn(ctx, b); a.Mechanism() == "" {
+		q := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}
+		if q.Version, err = c.Version(q.Key(), 1, 12); err == nil {
+			_, err = b.Request(ctx, q)
+		}
+		closed += ", as it does if it demands SASL"
+	}
+	switch held, _ := errors.AsType[*brokerlogin.HeldBackError](err); {
+	case held != nil && held.In < trialLimit/2 && backoff.Sleep(ctx, held.In+100*time.Millisecond): // In is rounded
+		return w.logIn(ctx, a)
+	case err == nil:
+		return result{state: needs.Accepted}
+	case errors.Is(broke, kconn.ErrClosed) && w.knock(ctx, b.Addr) == nil: // so it has not ended
+		return result{needs.Failed, closed}
+	case broke != nil, held != nil, errors.Is(ctx.Err(), context.Canceled):
+		return pending(err)
+	case errors.Is(err, kerr.IllegalSaslState):
+		return result{unoffered, "the listener there takes no SASL login"}
+	case errors.Is(err, kconn.ErrMechanism):
+		return result{unoffered, words(err)}
+	}
+	return failed(err)
+}
+
+// logInWithAny ends at the first login that the broker does not refuse.
+func (w *way) logInWithAny(ctx context.Context, logins []*users.Account) (r result) {
+	for _, l := range logins {
+		r = w.logIn(ctx, l)
+		if r.state != needs.Failed {
+			break
+		}
+	}
+	return r
+}
+
+// attempt is one way to log in for a user.
+type attempt struct {
+	*way
+	mechanism string // of its clients, unless the way swaps
+	guessed   bool   // no client was seen with that
+}
+
+func (a attempt) try(ctx context.Context, u *users.User) result {
+	if a.Swap {
+		return a.logIn(ctx, u.Accounts[a.side])
+	}
+	if !a.safe || a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified { // clients with SCRAM never send the password itself
+		return result{state: needs.Unsafe}
+	}
+	logins, err := u.AsClient(a.mechanism)
+	if err != nil {
+		return failed(err)
+	}
+	var results []result
+	for _, spellings := range logins {
+		results = append(results, a.logInWithAny(ctx, spellings))
+	}
+	worst := firstOf(results, needs.Pending, needs.Failed, unoffered, needs.Accepted)
+	if worst.state == needs.Failed && slices.Contains(results, result{state: needs.Accepted}) {
+		return result{state: needs.Partly}
+	}
+	return worst
+}
+
+// tryAny ends at the first attempt that works.
+func tryAny(ctx context.Context, u *users.User, attempts []attempt) result {
+	var results []result
+	for _, a := range attempts {
+		r := a.try(ctx, u)
+		if r.state == needs.Accepted || r.state == needs.Partly {
+			return r
+		}
+		results = append(results, r)
+	}
+	r := firstOf(results, needs.Failed, needs.Pending, needs.Unsafe, unoffered)
+	if r.state == unoffered {
+		r.state = needs.Failed
+	}
+	return r
+}

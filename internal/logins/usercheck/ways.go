@@ -1,0 +1,164 @@
+package usercheck
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network"
+)
+
+const dialLimit = 3 * time.Second
+
+// way is how the clients of one listener enter one cluster. Like them, it never shows Lockstep's own certificate.
+type way struct {
+	needs.Way
+	side       epoch.Side
+	listener   int
+	bootstrap  []string
+	dialer     *kconn.Dialer
+	protection tlsconf.Protection
+	safe       bool // a client's password is as well protected here as on its way to Lockstep
+
+	brokers  atomic.Pointer[[]string] // as the last look at the port has found them
+	answered atomic.Pointer[string]   // the address that did so last
+}
+
+func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
+	l, c := &p.o.Config.Listeners[listener], p.o.Config.Sides()[side]
+	w := &way{
+		Way:  needs.Way{Swap: l.Swaps(c), Port: l.At[c.Name].Port, TLS: c.TLS.Enabled && !l.At[c.Name].Plaintext},
+		side: side, listener: listener, bootstrap: c.Bootstrap, safe: !l.TLS.Enabled,
+		dialer: (&kconn.Dialer{ClientID: clientid.Proxy, DialFunc: p.o.Dial, DialTimeout: dialLimit, MaxFrame: 1 << 20}).Init(),
+	}
+	if !w.TLS {
+		return w, nil
+	}
+	files, err := c.TLS.WithCertificate(l.BrokerCertificate).Client(c.Name + ", for trials of " + l.Address)
+	if err != nil {
+		return nil, err
+	}
+	p.Files, w.dialer.TLS, w.protection = append(p.Files, files), files.Config, tlsconf.ProtectionOf(files.Config, c.Bootstrap[0])
+	w.safe = w.safe || w.protection == tlsconf.Verified
+	if shown := files.Config(c.Bootstrap[0]).Certificates; len(shown) == 1 && shown[0].Leaf != nil {
+		w.Subject = tlsconf.Subject(shown[0].Leaf)
+	}
+	issuer, err := l.Issuer(&tlsconf.Own{})
+	if issuer == nil {
+		return w, err
+	}
+	nobody, err := Nobody()
+	p.Files, w.Identity = append(p.Files, issuer), true
+	w.dialer.TLS = func(addr string) *tls.Config {
+		cfg := files.Config(addr).Clone()
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			cert, err := issuer.Issue(nobody)
+			if err != nil {
+				err = fmt.Errorf("%w: %w", kconn.ErrCertificate, err)
+			}
+			return cert, err
+		}
+		cfg.ClientSessionCache = nil
+		return cfg
+	}
+	return w, err
+}
+
+// Nobody stands for a client's certificate in a trial of client_identity. No user has its name.
+func Nobody() (*x509.Certificate, error) {
+	name := pkix.Name{CommonName: "lockstep-check-" + rand.Text()[:8]}
+	subject, err := asn1.Marshal(name.ToRDNSequence())
+	return &x509.Certificate{Subject: name, RawSubject: subject, NotAfter: time.Now().AddDate(100, 0, 0)}, err
+}
+
+// dial keeps the commonest errors short.
+func (w *way) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
+	c, err := w.dialer.Dial(ctx, addr)
+	for _, cause := range []error{kconn.ErrRefused, kconn.ErrUnreachable, kconn.ErrTimeout} {
+		if errors.Is(err, cause) {
+			return nil, fmt.Errorf("%s: %w", addr, cause)
+		}
+	}
+	return c, err
+}
+
+// enter connects to any broker. It begins where it last succeeded, so that one dead address does not slow every trial down.
+func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
+	addrs, first := w.bootstrap, 0
+	if more := w.brokers.Load(); more != nil {
+		addrs = slices.Concat(addrs, *more)
+	}
+	if last := w.answered.Load(); last != nil {
+		first = max(slices.Index(addrs, *last), 0)
+	}
+	for _, addr := range slices.Concat(addrs[first:], addrs[:first]) {
+		if c, err = w.dial(ctx, network.WithPort(addr, w.Port)); err == nil {
+			w.answered.Store(&addr)
+			break
+		}
+	}
+	return c, err
+}
+
+func (w *way) knock(ctx context.Context, addr string) error {
+	c, err := w.dial(ctx, addr)
+	if err == nil {
+		_ = c.Close() // it has answered
+	}
+	return err
+}
+
+// tryPort knocks at each broker. One that does not answer Lockstep's own client either is down, which says nothing about the port.
+func (w *way) tryPort(ctx context.Context, own *kgo.Client) result {
+	meta, err := ask.Topics(ctx, own)
+	if err != nil {
+		return pending(err)
+	}
+	var addrs []string
+	for _, b := range meta.Brokers {
+		addr := net.JoinHostPort(b.Host, strconv.Itoa(w.Port))
+		if i := slices.Index(addrs, addr); i >= 0 {
+			return failed(fmt.Errorf("brokers %d and %d share a host", meta.Brokers[i].NodeID, b.NodeID))
+		}
+		addrs = append(addrs, addr)
+	}
+	w.brokers.Store(&addrs)
+	results := make([]result, len(addrs))
+	var wg sync.WaitGroup
+	for i, b := range meta.Brokers {
+		wg.Go(func() {
+			var shut error
+			for range 2 { // a broker may start between the two questions
+				if shut = w.knock(ctx, addrs[i]); shut == nil {
+					results[i].state = needs.Accepted
+					return
+				}
+				if _, err := ask.Versions().RequestWith(ctx, own.Broker(int(b.NodeID))); err != nil {
+					return
+				}
+			}
+			results[i] = failed(shut)
+		})
+	}
+	wg.Wait()
+	return firstOf(results, needs.Failed, needs.Accepted)
+}

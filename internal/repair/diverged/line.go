@@ -1,0 +1,79 @@
+package diverged
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
+)
+
+// Line is one record of an export.
+type Line struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Record
+}
+
+// maxLine holds the largest record that can be written back, in base64.
+const maxLine = 128 << 20
+
+// eachLine calls f for the records of an export.
+func eachLine(from io.Reader, f func(*Line) error) error {
+	lines := bufio.NewScanner(from)
+	lines.Buffer(make([]byte, 64<<10), maxLine)
+	for n := 1; lines.Scan(); n++ {
+		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
+			continue
+		}
+		l, err := parseLine(lines.Bytes())
+		if err != nil {
+			return fmt.Errorf("line %d is not a record of lockstep diverged export: %w", n, err)
+		}
+		if err := f(l); err != nil {
+			return err
+		}
+	}
+	return lines.Err()
+}
+
+// parseLine insists on every field that has a meaning, because a value that is merely missing would become a tombstone.
+func parseLine(text []byte) (*Line, error) {
+	var fields map[string]json.RawMessage
+	if err := json.Unmarshal(text, &fields); err != nil {
+		return nil, err
+	}
+	for _, name := range []string{"topic", "partition", "offset", "epoch", "timestamp", "key", "value"} {
+		if v, ok := fields[name]; !ok || string(v) == "null" && name != "key" && name != "value" {
+			return nil, fmt.Errorf("it has no %s", name)
+		}
+	}
+	var l Line
+	switch err := json.Unmarshal(text, &l); {
+	case err != nil:
+		return nil, err
+	case l.Partition < 0 || l.Offset < 0:
+		return nil, errors.New("its partition or offset is negative")
+	case l.Producer != nil && (l.Producer.ID < 0 || l.Producer.Sequence < 0 || l.Producer.Commit < 0):
+		return nil, errors.New("a number of its producer is negative")
+	case l.Origin == Late: // a start may have mirrored it since
+		return nil, problem.Errorf("it is a late record, which %s appends", problem.Run("late append --all"))
+	}
+	return &l, nil
+}
+
+// record returns the record as a consumer would have read it.
+func (l *Line) record() writeback.Record {
+	r := &kgo.Record{Topic: l.Topic, Partition: l.Partition, Offset: l.Offset, LeaderEpoch: l.Epoch, Timestamp: time.UnixMilli(l.Timestamp), Key: l.Key, Value: l.Value}
+	for _, h := range l.Headers {
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(h.Key), Value: h.Value})
+	}
+	return writeback.Record{Record: r, Producer: l.Producer}
+}

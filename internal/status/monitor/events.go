@@ -1,0 +1,269 @@
+package monitor
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
+)
+
+// Event is something that has happened to one mirror or instance.
+type Event struct {
+	At         time.Time `json:"at"`
+	Kind       string    `json:"kind"`
+	Mirror     string    `json:"mirror,omitempty"`
+	Text       string    `json:"text"`
+	Partitions int       `json:"partitions,omitempty"`
+	Topics     []string  `json:"topics,omitempty"` // the first few
+
+	counted map[*ledger.Live]bool // its partitions, while more may join
+}
+
+const (
+	maxEvents = 50
+	// eventPeriod is the time within which the same thing in several partitions is one event.
+	eventPeriod = 30 * time.Second
+	// failurePeriod keeps the retries of a FAILED partition from pushing all other events out.
+	failurePeriod = 10 * time.Minute
+	// failbackPeriod is how old the command of a failback may be when it gives a partition its first record. An import of
+	// the ledger brings older ones.
+	failbackPeriod = 5 * time.Minute
+
+	sourceUnreachable = "The source became unreachable"
+)
+
+// journal finds events by comparing each look with the one before. Every instance sees the same ledger, and so keeps
+// the same journal.
+type journal struct {
+	events  []Event // newest first
+	version int
+
+	looks      int
+	partitions map[*ledger.Live]*seen
+	mirrors    map[string]*seenMirror
+	live       []string
+}
+
+type seen struct {
+	look   int
+	record *ledger.Record
+	failed time.Time // when it was last seen to fail
+}
+
+type seenMirror struct {
+	owners [ledger.Partitions]string
+	gone   bool
+	sw     epoch.Switch // the last settled state
+	drill  string
+}
+
+func (m *Monitor) events() (events []Event, version int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return append([]Event{}, m.journal.events...), m.journal.version
+}
+
+// repeats reports whether two observers have noted the same thing.
+func (e Event) repeats(o Event) bool {
+	return o.Text == e.Text && o.Mirror == e.Mirror && o.At.Sub(e.At).Abs() < timing.ReportLife
+}
+
+// add notes an event, which concerns one partition unless p is nil.
+func (j *journal) add(e Event, p *ledger.Partition) {
+	if e.Kind == "instance" && slices.ContainsFunc(j.events, e.repeats) {
+		return
+	}
+	j.version++
+	i := slices.IndexFunc(j.events, func(o Event) bool {
+		return p != nil && o.counted != nil && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventPeriod
+	})
+	if i < 0 {
+		for i = 0; i < len(j.events) && j.events[i].At.After(e.At); {
+			i++
+		}
+		e.counted = map[*ledger.Live]bool{}
+		j.events = slices.Insert(j.events, i, e)
+	}
+	if to := &j.events[i]; p != nil && !to.counted[p.Live] {
+		to.counted[p.Live] = true
+		if to.Partitions++; len(to.Topics) < 3 && !slices.Contains(to.Topics, p.Topic) {
+			to.Topics = append(slices.Clip(to.Topics), p.Topic)
+		}
+	}
+	j.events = j.events[:min(len(j.events), maxEvents)]
+}
+
+// observe compares a look with the one before. live are the running instances, and born is when this one has started.
+func (j *journal) observe(l *look, view *ledger.View, live []string, born time.Time) {
+	j.looks++
+	if j.looks == 1 {
+		j.partitions, j.mirrors, j.live = map[*ledger.Live]*seen{}, map[string]*seenMirror{}, live
+		j.events, _ = eventsNote.Value(view, eventsID) // the journal then begins anew
+		j.add(Event{At: born.UTC(), Kind: "instance", Text: "Instance " + l.own.Instance + " joined"}, nil)
+	}
+	for _, id := range slices.Concat(live, j.live) {
+		if !slices.Contains(j.live, id) {
+			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " joined"}, nil)
+		} else if !slices.Contains(live, id) {
+			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " left"}, nil)
+		}
+	}
+	j.live = live
+	takers := map[string]map[int32]string{}
+	for i := range l.Mirrors {
+		takers[l.Mirrors[i].Name] = j.observeMirror(l, &l.Mirrors[i], view)
+	}
+	for _, p := range l.entries {
+		if p.Record == nil || ledger.DrillTopic(p.Topic) {
+			continue
+		}
+		if text := takers[p.Record.Mirror][p.Home]; text != "" {
+			j.add(Event{At: l.At, Kind: "take-over", Mirror: p.Record.Mirror, Text: text}, p)
+		}
+		s := j.partitions[p.Live]
+		if s == nil {
+			s = &seen{record: p.Record}
+			if j.looks > 1 && failsBack(p, l.At) { // the cluster that had the clients first has no record until then
+				s.record = &ledger.Record{State: epoch.StateStopped}
+			}
+			j.partitions[p.Live] = s
+		}
+		if s.record != p.Record {
+			j.changed(s, p, l.At)
+		}
+		s.look, s.record = j.looks, p.Record
+	}
+	maps.DeleteFunc(j.partitions, func(_ *ledger.Live, s *seen) bool { return s.look != j.looks })
+	for i := range j.events {
+		if e := &j.events[i]; l.At.Sub(e.At) > 2*eventPeriod {
+			e.counted = nil
+		}
+	}
+}
+
+func failsBack(p *ledger.Partition, now time.Time) bool {
+	c := p.Command
+	return c != nil && c.By.Verb == string(control.Start) && now.Sub(c.At) < failbackPeriod
+}
+
+// leftUnreachable reports whether the last word about a mirror's source is that it was lost.
+func (j *journal) leftUnreachable(mirror string) bool {
+	i := slices.IndexFunc(j.events, func(e Event) bool { return e.Kind == "source" && e.Mirror == mirror })
+	return i >= 0 && j.events[i].Text == sourceUnreachable
+}
+
+// switchText words a settled state that follows another. It is empty for a state that is no news.
+func switchText(was epoch.Switch, sw ledger.Switch) string {
+	copied, moved := sw.Leader != "", sw.Side != was.Side
+	switch {
+	case sw.Attempt == 0:
+		return ""
+	case sw.Why != "":
+		return fmt.Sprintf("A switch was given up: %.200s", sw.Why)
+	case sw.Claim > was.Claim && !moved:
+		return "The other cluster was declared lost, and the clients stay on the " + sw.Side.String()
+	case sw.Claim > was.Claim:
+		return "Clients were failed over to the destination, and the source was declared lost"
+	case copied && (!moved || sw.Unfenced && sw.Side == epoch.SideSource): // a ledger that is back learns what happened without it
+		return ""
+	}
+	return "Clients were switched to the " + sw.Side.String()
+}
+
+// observeMirror returns the words for the ledger partitions that have changed hands.
+func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) map[int32]string {
+	now := l.At
+	s, known := j.mirrors[m.Name]
+	if !known {
+		s = &seenMirror{gone: j.leftUnreachable(m.Name)}
+		j.mirrors[m.Name] = s
+	}
+	add := func(at time.Time, kind, text string) {
+		if known {
+			j.add(Event{At: at, Kind: kind, Mirror: m.Name, Text: text}, nil)
+		}
+	}
+	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
+	gone, answers := m.State == verdict.SourceGone, l.otherAnswers || unheard >= 0 && unheard < 2*time.Second
+	if gone && !s.gone {
+		s.gone = true
+		add(now.Add(-max(unheard, 0)), "source", sourceUnreachable)
+	} else if s.gone && !gone && answers && known {
+		s.gone = false
+		add(now, "source", "The source answers again")
+	}
+	sw := view.Switch(m.Name)
+	if sw.Seq != s.sw.Seq && sw.Settled() {
+		text := switchText(s.sw, sw)
+		if text != "" {
+			add(sw.At, "switch", text)
+		}
+		s.sw = sw.Switch
+	}
+	if d := view.LastDrill(m.Name); d != nil && d.ID != s.drill {
+		s.drill = d.ID
+		add(d.At, "drill", fmt.Sprintf("%.200s", d.Text))
+	}
+	taken := map[int32]string{}
+	for home, owner := range m.Owners {
+		if was := s.owners[home]; was != "" && was != owner {
+			taken[home] = fmt.Sprintf("Instance %s took over from %s", owner, was)
+		}
+		s.owners[home] = owner
+	}
+	return taken
+}
+
+func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
+	was, r := s.record, p.Record
+	add := func(at time.Time, kind, text string) {
+		j.add(Event{At: at, Kind: kind, Mirror: r.Mirror, Text: text}, p)
+	}
+	by := " by " + p.Command.Requester()
+	stopped := r.Left != nil && (was.Left == nil || !r.Left.At.Equal(was.Left.At))
+	bySwitch := p.Command != nil && p.Command.By.Verb == ledger.VerbSwitch
+	switch {
+	case stopped && bySwitch: // its own event says whether it was planned
+		add(r.Left.At, "switch", "A switch opened the copy on the destination for writes")
+	case stopped:
+		add(r.Left.At, "failover", "Failed over"+by)
+	}
+	started := (stopped || was.State == epoch.StateStopped) && r.State != epoch.StateStopped && r.State != epoch.StateStopping
+	switch {
+	case started && bySwitch:
+		add(now, "start", "The destination follows the source again after a switch")
+	case started:
+		add(now, "start", "Mirroring began again after a failback"+by)
+	case r.State == epoch.StateFailed:
+		if now.Sub(s.failed) > failurePeriod {
+			add(now, "failure", "Mirroring failed")
+		}
+		s.failed = now
+	case r.State == epoch.StatePaused && was.State != epoch.StatePaused:
+		add(now, "pause", "Paused"+by)
+	case r.State == epoch.StateMirroring && was.State == epoch.StatePaused:
+		add(now, "resume", "Resumed"+by)
+	}
+	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) && (was.Cut == nil || *was.Cut != *c) {
+		add(now, "cut", "Records that the source lacks were cut")
+	}
+	a, b := was.Log.Open(), r.Log.Open()
+	if started || a == nil || b == nil || a.Kind != epoch.Mirrored || b.Kind != epoch.Mirrored || was.State == epoch.StateLogAlignment {
+		return
+	}
+	if r.CutAt > was.CutAt {
+		add(now, "cut", "The log was cut back to follow the source")
+	}
+	if n := was.Log.Chain.Newest(); n >= 0 && r.Log.Chain.Newest() > n {
+		add(now, "election", "Records of a new leader of the source arrived")
+	}
+	if b.PEpoch > a.PEpoch {
+		add(now, "election", "The destination elected a new leader")
+	}
+}

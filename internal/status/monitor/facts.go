@@ -1,0 +1,210 @@
+package monitor
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/repair/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
+)
+
+// facts gathers what the verdict rests on, and adds the reports to l. mu is held.
+func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
+	f := &verdict.Facts{Now: l.now, LedgerRead: m.o.View.FreshAt(), LedgerFresh: m.o.View.Fresh(), LedgerGone: m.o.View.Gone(), Swapped: m.o.Swapped}
+	m.opened.CompareAndSwap(false, f.LedgerFresh)
+	f.Young, f.Opening = m.young(l.now), !m.opened.Load()
+	m.sumUp(l)
+	f.Reports = append(slices.Clone(l.others), l.own)
+	if !l.brief {
+		m.counted = verdict.Facts{LedgerFresh: f.LedgerFresh, Reports: f.Reports}
+		m.count(&m.counted, l, mirrors)
+	}
+	f.Mirrors, f.Clients, f.Findings = m.counted.Mirrors, m.counted.Clients, slices.Clone(m.counted.Findings)
+	l.censuses = f.Mirrors
+	for _, i := range l.instances {
+		if !l.now.Before(i.Lease) && i.ID != m.o.ID {
+			f.Findings.Add("instance", i.ID, verdict.Trouble{
+				Kind: verdict.KindInstanceGone, Title: "gone",
+				Cause:  "it has sent no heartbeat, and counts as gone since " + i.Lease.UTC().Format(time.RFC3339) + ": it was killed, or can't reach the destination",
+				Remedy: "Start it again, or forget it if it is gone for good.", Command: problem.Run("forget", i.ID),
+			})
+		}
+	}
+	warnings, _ := m.o.Control.Warnings(control.Selection{}) // the empty selection is valid
+	for _, w := range warnings {
+		if w.Mirror == "" { // the others are in their owners' reports
+			f.Findings.Add("", "", verdict.Trouble{Kind: w.Kind, Title: strings.ReplaceAll(w.Kind, "_", " "), Cause: w.Text})
+		}
+	}
+	return f
+}
+
+// Coverage compares a mirror's partitions with the newest list of the source's topics that any instance has.
+func (m *Monitor) Coverage(mirror string) verdict.Coverage {
+	l := m.look()
+	return verdict.CoverageOf(append(l.others, l.own), mirror, l.now)
+}
+
+// silent reports whether the ledger's cluster has ceased to answer. Only the headline rests on that.
+func (m *Monitor) silent(now time.Time) bool {
+	return now.Sub(m.o.View.FreshAt()) >= verdict.SilentAfter
+}
+
+func (m *Monitor) sumUp(l *look) {
+	m.reports = m.reports.next(m.o.View, l.now)
+	for n, r := range m.reports {
+		if n.ID != m.o.ID {
+			l.others = append(l.others, r)
+		} else if m.former == nil {
+			m.former = r
+		}
+	}
+	earlier := slices.DeleteFunc(append(slices.Clone(l.others), m.own, m.former), func(r *verdict.Report) bool { return r == nil })
+	l.own = &verdict.Report{Instance: m.o.ID, At: l.now, Shares: map[string]verdict.Share{}, Findings: m.o.Own()}
+	for i := range l.samples {
+		share := l.samples[i].Sum(m.o.ID, earlier, l.now)
+		if l.own.Shares[l.samples[i].Mirror] = share; share.Mirrored > 0 {
+			m.own = l.own
+		}
+	}
+}
+
+// count takes the census of each mirror that is configured here or has partitions.
+func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
+	view, by := m.o.View, map[string]*verdict.Census{}
+	declared := m.o.Control.Declared()
+	for _, d := range declared {
+		if !wavenote.Deleted(view, d.Name) {
+			by[d.Name] = m.newCensus(d.Name, declared)
+		}
+	}
+	topic, unselected, orphans := "", false, m.deletedTopics(by)
+	shown := map[string]string{}
+	for _, p := range l.entries {
+		r := p.Record
+		if ledger.DrillTopic(p.Topic) {
+			continue
+		}
+		if p.Lost() != nil {
+			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
+				Kind: verdict.KindLedger, Blocks: true, Title: "lost with the ledger", Cause: "the ledger was deleted, and only it knew their offsets, so clients are refused",
+				Remedy:  "Keep the topics, which may hold the only copy. Import an export of the ledger if there is one. Otherwise rebuild it.",
+				Command: problem.Run("ledger rebuild"),
+			})
+			continue
+		}
+		if r == nil {
+			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
+				Kind: verdict.KindFailed, Blocks: true, Title: "with an unreadable ledger entry", Cause: fmt.Sprint(p.Err),
+				Remedy: `See "The ledger topic is lost or unreadable" in docs/troubleshooting.md.`, Command: problem.Run("describe --topic", p.Topic),
+			})
+			continue
+		}
+		if by[r.Mirror] == nil && shown[r.Mirror] == "" {
+			shown[r.Mirror] = wavenote.Shown(view, r.Mirror)
+		}
+		mirror := cmp.Or(shown[r.Mirror], r.Mirror)
+		if by[mirror] == nil {
+			by[mirror] = m.newCensus(mirror, declared)
+		}
+		c, e := by[mirror], verdict.Entry{Partition: p, Held: view.Held(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
+		e.Kept, e.Restarts = e.Held && view.Role(p).Kept(), e.Held && view.Role(p).Restarts()
+		if verdict.Measured(p) && p.Topic != topic {
+			if topic, unselected = p.Topic, mirrors != nil && mirrors.Unselected(r); unselected {
+				c.Findings.Add("topic", topic, verdict.Trouble{
+					Kind: verdict.KindConfig, Title: "no longer selected", Cause: "topics.include or topics.exclude leaves it out, so it is neither mirrored nor writable",
+					Remedy: "The verdict doesn't cover it. Select it again, or fail it over.", Command: problem.Run("failover --topic", topic),
+				})
+			}
+		}
+		d := view.Detachment(p.Topic)
+		e.Unselected, e.Detach, e.Levelling, e.Fill = unselected && verdict.Measured(p), d.Step, d.Keeps() && d.Unfinished(), view.Fill(p.Topic, p.Partition)
+		if d.Keeps() && f.Clients == nil {
+			f.Clients = new(clientnote.All(view, l.now))
+		}
+		if n := latenote.CountOf(view, r); n != nil {
+			e.Late = n.Offsets
+		}
+		e.Orphaned = orphans[p.Topic]
+		if at, underWay := placeOf(p, e.Fill); underWay {
+			name := partkey.Of(p.Topic, p.Partition).String()
+			e.Still = m.underWay.see(name, at, l.now)
+			l.still[name] = e.Still
+		}
+		c.Count(e)
+		m.countUnwritable(c, e, declared, l.now)
+	}
+	m.dropEmptyWaves(f, l, by)
+	for _, name := range slices.Sorted(maps.Keys(by)) {
+		if m.fills[name] == nil {
+			m.fills[name] = &verdict.FillWatch{}
+		}
+		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.Clients(name).Here { // the next check replaces an unreadable one
+			by[name].CountUncommitted(*groups)
+		}
+		m.fills[name].Time(by[name], l.now)
+		by[name].Settling = m.first.see(name, place{first: by[name].First}, l.now) < verdict.StillAfter
+		if f.Mirrors = append(f.Mirrors, by[name]); by[name].Empty() && f.LedgerFresh {
+			by[name].Bare = m.bare.see(name, place{}, l.now)
+		}
+	}
+	m.underWay.sweep(l.now)
+	m.bare.sweep(l.now)
+	m.first.sweep(l.now)
+	m.unopened.sweep(l.now)
+}
+
+// dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
+func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdict.Census) {
+	declared, filled := m.o.Control.Declared(), map[string]bool{}
+	for _, d := range declared {
+		filled[d.Whole] = filled[d.Whole] || by[d.Name] != nil && !by[d.Name].Empty()
+	}
+	for _, d := range declared {
+		if verdict.CoverageOf(f.Reports, d.Name, l.now).Uncopied > 0 {
+			continue // the source has its first topic
+		}
+		if c := by[d.Name]; c != nil && c.Empty() && d.Whole != "" && (d.Whole != d.Name || filled[d.Whole]) && !m.pair.hasTopics(d.Name) {
+			delete(by, d.Name)
+			for _, t := range m.o.Clients(d.Name) { // a failover moves their clients too
+				f.Findings.Add("", "", t)
+			}
+		}
+	}
+}
+
+func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Census {
+	c := &verdict.Census{Name: name, Paired: m.pair != nil, Deleted: wavenote.Deleted(m.o.View, name), WaveOf: control.WaveOf(m.o.View, declared, name)}
+	c.Retired = len(declared) == 0 && m.o.View.Clients(name).Here
+	for _, member := range m.o.View.Members(name) {
+		c.Front = c.Front || member.Front && !m.o.View.Clients(name).Here
+	}
+	differing := m.o.Control.Differing()[name]
+	for _, id := range slices.Sorted(maps.Keys(differing)) {
+		c.Findings.Add("instance", id, verdict.Trouble{
+			Kind: verdict.KindConfig, Title: "configured differently", Cause: "these keys differ from this instance's: " + strings.Join(differing[id], ", "),
+			Remedy: "Give all instances the same mirrors.", Command: problem.Run("list"),
+		})
+	}
+	for _, t := range m.o.Clients(name) {
+		c.Findings.Add("", "", t)
+	}
+	if d := m.o.View.LastDrill(name); d != nil && !d.Passed {
+		c.Findings.Add("", "", verdict.Trouble{
+			Kind: verdict.KindDrill, Title: "last drill failed", Cause: d.Text,
+			Remedy: "A real failover may fail in the same way. Mend the cause and rehearse again.", Command: c.Run("drill"),
+		})
+	}
+	return c
+}

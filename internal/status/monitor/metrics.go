@@ -1,0 +1,106 @@
+package monitor
+
+import (
+	"math"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+)
+
+// collector judges at each scrape.
+type collector struct {
+	m                                              *Monitor
+	ready, state, troubles, drilled, drillOK       *prometheus.Desc
+	seconds, records, bytes, groups, sourceUnheard *prometheus.Desc
+	protected, inUse, readable                     *prometheus.Desc
+}
+
+// Collector returns the verdict's metrics. Every instance reports the whole installation.
+func (m *Monitor) Collector() prometheus.Collector {
+	desc := func(name, help string, labels ...string) *prometheus.Desc {
+		return prometheus.NewDesc(name, help, append([]string{"mirror"}, labels...), nil)
+	}
+	return &collector{
+		m:             m,
+		ready:         desc("lockstep_failover_ready", "1 if the mirror is ready for a failover, or is failed over."),
+		state:         desc("lockstep_failover_verdict", "1 for the current verdict, 0 for the others.", "verdict"),
+		seconds:       desc("lockstep_failover_loss_seconds", "All that the source acknowledged longer ago is here. NaN if unknown."),
+		records:       desc("lockstep_failover_loss_records", "Offsets that the source has told of and that are not here. NaN if unknown."),
+		bytes:         desc("lockstep_failover_loss_bytes", "The estimated size of those offsets. NaN if unknown."),
+		groups:        desc("lockstep_failover_groups_back_seconds", "All that groups committed longer ago is here. NaN if unknown."),
+		sourceUnheard: desc("lockstep_failover_source_unheard_seconds", "Time since any instance last heard the source. NaN if unknown."),
+		troubles:      desc("lockstep_failover_troubles", "Entries that need attention.", "kind", "severity"),
+		protected:     desc("lockstep_zero_loss_protected", "1 while a lost cluster would take no acknowledged record of a topic that zero_loss names, and otherwise 0.", "topic"),
+		drilled:       desc("lockstep_drill_last_timestamp_seconds", "When the latest drill began."),
+		drillOK:       desc("lockstep_drill_last_ok", "1 if the latest drill passed."),
+		inUse: prometheus.NewDesc("lockstep_cluster_in_use",
+			"1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.", []string{"cluster"}, nil),
+		readable: prometheus.NewDesc("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", []string{"cluster"}, nil),
+	}
+}
+
+func (c *collector) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records, c.bytes, c.groups, c.sourceUnheard, c.protected, c.inUse, c.readable} {
+		ch <- d
+	}
+}
+
+func (c *collector) Collect(ch chan<- prometheus.Metric) { c.collect(ch, c.m.Verdict()) }
+
+// lastDrill returns the newest drill of either direction, so that a switch neither starts nor ends an alert about drills.
+func (m *Monitor) lastDrill(mirror string) *ledger.DrillResult {
+	own := m.o.View.LastDrill(mirror)
+	if m.pair == nil {
+		return own
+	}
+	if other := m.pair.Other.o.View.LastDrill(mirror); own == nil || other != nil && other.At.After(own.At) {
+		return other
+	}
+	return own
+}
+
+func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
+	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
+		if v < 0 {
+			v = math.NaN()
+		}
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+	}
+	one, severity := map[bool]float64{true: 1}, map[bool]string{true: "blocks", false: "warns"}
+	for _, m := range r.Mirrors {
+		gauge(c.ready, one[m.State == verdict.Ready || m.State == verdict.FailedOver], m.Name)
+		for _, s := range verdict.States() {
+			gauge(c.state, one[m.State == s], m.Name, string(s))
+		}
+		gauge(c.seconds, m.LossSeconds, m.Name)
+		gauge(c.records, float64(m.LossRecords), m.Name)
+		gauge(c.bytes, float64(m.LossBytes), m.Name)
+		gauge(c.groups, m.GroupsBackSeconds, m.Name)
+		gauge(c.sourceUnheard, m.UnheardSeconds, m.Name)
+		if z := r.ZeroLoss; z != nil {
+			for _, t := range z.Topics {
+				gauge(c.protected, one[t.Protected], m.Name, t.Name)
+			}
+		}
+		if d := c.m.lastDrill(m.Name); d != nil {
+			gauge(c.drilled, float64(d.At.Unix()), m.Name)
+			gauge(c.drillOK, one[d.Passed], m.Name)
+		}
+	}
+	if c.m.pair != nil {
+		both := c.m.pair.Sites()
+		for _, site := range both.Clusters {
+			gauge(c.inUse, one[site.Name == both.InUse || both.Disputed || len(both.Apart) > 0], site.Name)
+			gauge(c.readable, one[site.Readable], site.Name)
+		}
+	}
+	counts := map[[3]string]float64{}
+	for _, t := range r.Troubles {
+		counts[[3]string{t.Mirror, t.Kind, severity[t.Blocks]}]++
+	}
+	for labels, n := range counts {
+		gauge(c.troubles, n, labels[:]...)
+	}
+}

@@ -1,0 +1,35 @@
+package monitor
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
+)
+
+// countUnwritable finds a topic that the source has got after the switch of the clients who would write it. It is copied like any
+// other, and so it is read-only where they are. mu is held.
+func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared []control.Mirror, now time.Time) {
+	p, view := e.Partition, m.o.View
+	if p.Partition != 0 || m.o.First || e.Orphaned || e.Unselected || !p.Record.Begun() || p.Mark() != 0 || p.Desired() == epoch.StateStopped {
+		return
+	}
+	arrived := func(name string) bool { at := view.Clients(name); return at.Here && !at.Moving }
+	if !arrived(c.Name) {
+		return
+	}
+	inWaves := c.WaveOf != ""
+	for _, d := range declared {
+		if d.Whole == c.Name && d.Name != c.Name {
+			if inWaves = true; !arrived(d.Name) {
+				return // the clients of that wave may create and write topics that no wave names
+			}
+		}
+	}
+	// A switch's stops lie in other parts of the ledger than its state, and may be read later.
+	if m.unopened.see(p.Topic, place{command: view.Clients(c.Name).Attempt}, now) >= timing.ReportLife {
+		c.Findings.Add("topic", p.Topic, verdict.Unwritable(p.Topic, c, inWaves))
+	}
+}

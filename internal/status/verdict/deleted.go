@@ -1,0 +1,112 @@
+package verdict
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
+)
+
+// These are the kinds of troubles with what one of the two clusters no longer has.
+const (
+	KindTopicDeleted = "topic_deleted"
+	KindSourceLoss   = "source_loss" // the source has lost much at once, and all of it is kept here
+)
+
+// Orphaned describes a topic that the source has deleted. That blocks nothing, because the other topics can fail over,
+// unless the source has a new topic of its name.
+func Orphaned(f *deletenote.Fate, mirror string) Trouble {
+	keep, drop := problem.Run("failover --topic", f.Topic), problem.Run("delete --topic", f.Topic)
+	t := Trouble{
+		Kind: KindTopicDeleted, Title: "deleted on the source", Command: keep,
+		Cause: "its copy is read-only, and stays until you decide or topics.delete_after has passed. A failover would bring it back",
+	}
+	t.Advise("Drop it with %s, or keep it and open it for writes.", drop)
+	switch {
+	case f.Cause == deletenote.Disaster:
+		t = Trouble{
+			Kind: KindSourceLoss, Blocks: true, Title: "lost at once by the source",
+			Cause: "no client is known to have deleted them, so their copies may be the last. Those can still be read, and Lockstep deletes none of them. " +
+				"New topics of their names are not mirrored, so a switch leaves their records behind",
+		}
+		t.Advise("If that was meant, %s drops the copies of all topics that the source lacks. Otherwise bring the clients to the destination.",
+			problem.Run("delete --mirror", mirror, "--regex", ".*"))
+	case f.Again:
+		t.Title, t.Blocks = "deleted and created again on the source", true
+		t.Cause = "a failover would bring the old records back, and lose all records of the new topic, which is not mirrored"
+		t.Advise("Drop the old topic and mirror the new one with %s, or keep the old one and open it for writes.", drop)
+	}
+	if f.Error != "" {
+		t.Cause += "; " + f.Error
+	}
+	return t
+}
+
+// Displaced describes a topic of the source whose name a failed-over topic has here.
+func Displaced(topic string) Trouble {
+	return Trouble{
+		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored, because a failed-over topic has the name",
+		Cause: "the source's topic is not the one that was failed over, and a failover would lose all its records",
+		Remedy: "To keep the destination's topic, list it in topics.exclude. To mirror the source's instead, delete the destination's with Kafka's tools, " +
+			"or cut its records with the command.",
+		Command: problem.Run("failback --topic", topic, "--discard-local"),
+	}
+}
+
+// Retired describes a topic of the source whose copy was deleted after its failover.
+func Retired(mirror, topic string) Trouble {
+	return Trouble{
+		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored since its deletion here", Cause: "it was deleted on the destination after its failover, but the source still has it",
+		Remedy:  "List it in topics.exclude, or mirror it again.",
+		Command: problem.Run("failback --mirror", mirror, "--topic", topic),
+	}
+}
+
+// lostRecords describes a partition that is FAILED because it keeps records which its source has lost at once.
+func lostRecords(cause, mirror string) Trouble {
+	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause}
+	t.Advise("If that was meant, %s gives the records up. Otherwise bring the clients to the destination.",
+		problem.Run("recover --mirror", mirror, "--all", "--discard-local"))
+	return t
+}
+
+// sourceLoss describes the groups, ACLs, group configs or quotas that a source has lost at once.
+func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
+	kept, accept := "Their offsets are kept here", "ends this, and the offsets expire as those of any idle group do"
+	one := strings.TrimSuffix(string(l.Kind), "s")
+	if l.Kind != lossnote.Groups {
+		kept, accept = "They are kept here, and no other "+one+" is removed meanwhile", "removes them on the destination too"
+	}
+	what, known := plural.Of(l.Count, one), fmt.Sprintf("it has lacked them since %s, such as %s", l.At.UTC().Format(time.RFC3339), l.Example)
+	if l.Err != nil {
+		what, known = string(l.Kind), "the note about them can't be read: "+l.Err.Error()
+	}
+	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: what + " lost at once by the source", Cause: known + ". " + kept}
+	t.Advise("If that was meant, %s %s. Otherwise restore them on the source, or bring the clients to the destination.",
+		problem.Run("recover --mirror", mirror, "--all", "--discard-local"), accept)
+	return t
+}
+
+// toCopy returns the command that brings the clients to what the source has lost.
+func (c *Census) toCopy() problem.Command {
+	switch {
+	case !c.Front:
+		return c.Run("failover", "--all")
+	case c.states[string(epoch.StateFailed)] > 0 || c.Replaced: // a switch's checks say no to those
+		return c.Run("switch", "--force")
+	}
+	return c.Run("switch")
+}
+
+// Lost describes a topic whose copy was deleted on the destination while it was mirrored.
+func Lost(f *deletenote.Fate) Trouble {
+	return Trouble{
+		Kind: KindTopicDeleted, Blocks: true, Title: "deleted on the destination", Cause: "somebody has deleted the copy at the destination's brokers",
+		Remedy: "Lockstep copies it again as soon as the source answers. If the source is gone for good, give the topic up.", Command: problem.Run("delete --topic", f.Topic),
+	}
+}

@@ -1,0 +1,103 @@
+package verdict
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+)
+
+// This file follows topics that are to leave Lockstep with their offsets, from their fill to their last client.
+
+// These are the kinds of their troubles.
+const (
+	KindFill    = "fill"
+	KindRoom    = "room"
+	KindClients = "clients"
+)
+
+// countRoom looks at what has become of the lead that a fill has left.
+func (c *Census) countRoom(e Entry) {
+	if e.Fill == nil || e.Detach != "" || e.Fill.UnderWay(e.Partition) {
+		return
+	}
+	c.countShift(e)
+	t := Trouble{Kind: KindRoom, Command: problem.Run("detach --check --topic", e.Topic)}
+	switch lead, known := e.Lead(); {
+	case known && lead < 0:
+		t.Title, t.Cause = "without room for holes", "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
+		t.Advise("Before the failover, %s makes a new copy with room.", problem.Run("recopy --topic", e.Topic))
+		if e.Fill.AwaitsRoom(e.Log.Open(), lead) {
+			t.Remedy = "Lockstep is finding out whether it can mend that by itself. " + t.Remedy
+		}
+	case known && e.Fill.Tight(lead) && Measured(e.Partition):
+		t.Title, t.Cause = "with little room for holes left", "there is room for "+plural.Of(lead, "more transaction marker")+"; after that a detach would have to change the offsets"
+		t.Advise("Switch soon, or give the topic new room with %s.", problem.Run("recopy --topic", e.Topic))
+	default:
+		return
+	}
+	if Measured(e.Partition) {
+		t.Command = problem.Run("describe --topic", e.Topic)
+	}
+	c.Findings.Add("partition", nameOf(e.Partition), t)
+}
+
+// leave replaces the verdict once every topic is detached.
+func (res *Result) leave(f *Facts) {
+	if f.Clients == nil || res.State != FailedOver {
+		return
+	}
+	detached := Label("", ledger.Detached)
+	for _, m := range res.Mirrors {
+		for state, n := range m.States {
+			if state != detached && n > 0 {
+				return
+			}
+		}
+	}
+	if slices.ContainsFunc(res.Troubles, func(t Trouble) bool { return t.Kind == KindDetach || t.Blocks }) {
+		return
+	}
+	c := f.Clients
+	res.Clients, res.Advice, res.Command = c.Clients, "", nil
+	var caveat, login string
+	if f.Swapped {
+		caveat, login = " Swapped logins work only through Lockstep, so each client needs its login at this cluster.", " and their login at this cluster"
+	}
+	say := func(detail, next string) { res.say(IsMoved, "Detached", detail, Step{Text: next + caveat}) }
+	switch quiet := f.Now.Sub(c.Left); {
+	case len(c.Clients) > 0:
+		say("Lockstep still has "+plural.Of(len(c.Clients), "client"), "Move the clients below to the brokers.")
+		res.Troubles = append(res.Troubles, Trouble{
+			Kind: KindClients, Title: plural.Of(len(c.Clients), "client") + " still here", Cause: clientList(c.Clients), Count: len(c.Clients),
+			Remedy: "Restart them with the brokers' address" + login + ". First see which of them must wait:", Command: problem.Run("detach --check"),
+		})
+	case len(c.Silent) > 0 || c.Left.IsZero():
+		say("it is not known yet who comes through Lockstep", "Look again when all instances are running.")
+	case quiet < clientnote.Quiet:
+		say(fmt.Sprintf("no client for %s; after %s without one, Lockstep can be switched off",
+			Duration(Age(c.Left, f.Now)), Duration(clientnote.Quiet.Seconds())), "Wait that long, and look again.")
+	default:
+		res.Dispensable = true
+		say("Lockstep can be switched off, because it has had no client for "+Duration(quiet.Round(time.Second).Seconds()),
+			"End all instances, unless a client that runs rarely still has their address.")
+	}
+}
+
+// clientList quotes the ids, which clients choose.
+func clientList(clients []clientnote.Client) string {
+	const most = 8
+	var names []string
+	for _, c := range clients[:min(len(clients), most)] {
+		names = append(names, problem.Name(c.ID, 60)+" at "+c.Host)
+	}
+	if len(clients) > most {
+		names = append(names, fmt.Sprintf("and %d more, which --json lists", len(clients)-most))
+	}
+	return strings.Join(names, ", ")
+}

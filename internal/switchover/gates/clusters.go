@@ -1,0 +1,167 @@
+package gates
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
+)
+
+// cluster holds one side's answers.
+type cluster struct {
+	name string
+	cl   *kgo.Client
+	adm  *kadm.Client
+
+	// The first round sets these.
+	meta  kadm.Metadata
+	offer *needs.Offer // each of its further parts is set by one gate
+
+	configs  turn.Once[map[string]needs.Setting]
+	occupied turn.Once[[]groupmove.Group]
+	stable   turn.Once[ask.Listed]
+}
+
+func (s *survey) source(ctx context.Context, f *findings) {
+	if err := s.greet(ctx, s.src, f); err != nil {
+		f.never(err.Error(), f.askCheck()+"; if the source is gone for good, fail over with "+s.command(f, "switch --source-lost"))
+		return
+	}
+	for _, p := range s.parts {
+		if r := p.Record; r != nil && r.SourceCluster != "" && r.SourceCluster != s.src.meta.Cluster {
+			f.never(fmt.Sprintf("the source is cluster %s, but topic %s was mirrored from cluster %s", s.src.meta.Cluster, p.Topic, r.SourceCluster), "correct source.bootstrap")
+			return
+		}
+	}
+}
+
+func (s *survey) destination(ctx context.Context, f *findings) {
+	if err := s.greet(ctx, s.dst, f); err != nil {
+		f.never(err.Error(), f.askCheck())
+		return
+	}
+	if !s.Ledger.Fresh() {
+		f.never("this instance has not read the ledger lately", f.askCheck())
+	}
+	var thin []string
+	s.dst.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
+		if len(p.ISR) < len(p.Replicas) && s.Topic(p.Topic) {
+			thin = append(thin, partitionName(p.Topic, p.Partition))
+		}
+	})
+	if len(thin) > 0 {
+		f.warn("replicas of "+some("partition", thin)+" are out of sync", "let the destination recover first")
+	}
+}
+
+// greet reads a cluster's metadata and asks each broker for its versions.
+func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
+	p, err := ask.All(ctx, c.cl)
+	if c.meta = p.Metadata; err != nil {
+		return fmt.Errorf("the %s does not answer (%w)", c.name, err)
+	}
+	f.well = fmt.Sprintf("cluster %s answers with %s", c.meta.Cluster, plural.Of(len(c.meta.Brokers), "broker"))
+	var silent, leaderless []string
+	var apis []*kmsg.ApiVersionsResponse
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, b := range c.meta.Brokers {
+		wg.Go(func() {
+			resp, err := c.cl.Broker(int(b.NodeID)).RetriableRequest(ctx, ask.Versions())
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				silent = append(silent, fmt.Sprintf("%d at %s:%d", b.NodeID, b.Host, b.Port))
+			} else {
+				apis = append(apis, resp.(*kmsg.ApiVersionsResponse))
+			}
+		})
+	}
+	wg.Wait()
+	if *c.offer = s.Parity.Offer(c.name, c.meta, apis); len(apis) == 0 {
+		return fmt.Errorf("the %s does not answer at the addresses that it advertises", c.name)
+	}
+	f.RoundTripMicros = c.roundTrip(ctx).Microseconds()
+	if len(silent) > 0 {
+		f.no("there is no answer from "+some("broker", silent)+" of the "+c.name, f.askCheck())
+	}
+	c.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
+		if p.Leader < 0 && s.Topic(p.Topic) && !s.arriving(p.Topic, p.Partition) {
+			leaderless = append(leaderless, partitionName(p.Topic, p.Partition))
+		}
+	})
+	if len(leaderless) > 0 {
+		f.no("the "+c.name+" has no leader for "+some("partition", leaderless), "bring its brokers back, or "+withoutThem)
+		f.bad = leaderless
+	}
+	return nil
+}
+
+// roundTrip measures a request on a connection that is open by now. It is 0 if that fails.
+func (c *cluster) roundTrip(ctx context.Context) time.Duration {
+	p, err := ask.Topics(ctx, c.cl)
+	if err != nil {
+		return 0
+	}
+	return time.Since(p.Asked)
+}
+
+const grantConfigs = "grant Lockstep's user DescribeConfigs on the destination cluster"
+
+func (s *survey) ports(_ context.Context, f *findings) {
+	f.well = "every broker of both clusters has an address at this instance's fronts"
+	for i, l := range s.Listeners {
+		if l.Cutover != s.Config.Whole() || l.SNI != (config.SNI{}) {
+			continue
+		}
+		for _, c := range []*cluster{s.dst, s.src} { // clients can't reach such a broker of the source now, nor on the way back
+			var without []string
+			for _, b := range c.meta.Brokers {
+				if _, ok := l.BrokerPorts.Port(b.NodeID); !ok {
+					without = append(without, strconv.Itoa(int(b.NodeID)))
+				}
+			}
+			if len(without) > 0 {
+				f.no(fmt.Sprintf("the front %s has no port for %s of the %s", l.Address, some("broker", without), c.name), fmt.Sprintf("widen listeners[%d].broker_ports and restart Lockstep, and add the ports to its load balancer", i))
+			}
+		}
+	}
+}
+
+// rebalance looks at the time for which a coordinator holds back the first members of an empty classic group.
+func (s *survey) rebalance(ctx context.Context, f *findings) {
+	const key, what = "group.initial.rebalance.delay.ms", "how long the destination lets a new group wait"
+	const remedy = "set " + key + "=0 on the destination's brokers, which needs their restart"
+	if s.Paired {
+		defer func() { f.well, f.warnings = "any delay for new groups passes before clients are held back", nil }()
+	}
+	f.well = "the destination starts a group without delay"
+	values, err := s.dst.setting(ctx, key)
+	if err != nil {
+		f.unknown(what, err, grantConfigs)
+	}
+	longest := 0
+	for _, v := range values {
+		ms, err := strconv.Atoi(v)
+		if err != nil {
+			f.notKnown(what, "it is not known "+what+", because its brokers don't tell", remedy)
+			return
+		}
+		longest = max(longest, ms)
+	}
+	if f.RebalanceMillis = int64(longest); longest > 0 {
+		f.warn(fmt.Sprintf("consumers of classic groups will wait at least %v longer than producers", time.Duration(longest)*time.Millisecond), remedy)
+	}
+}

@@ -1,0 +1,77 @@
+package gates
+
+import (
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+)
+
+// setOrphansAside takes the topics that the source has deleted out of the mirror's selection.
+func (s *survey) setOrphansAside() {
+	if s.Orphan == nil {
+		return
+	}
+	selected := s.Topic
+	s.orphans = map[string]*deletenote.Fate{}
+	for _, p := range s.Ledger.All() {
+		if p.Partition == 0 && selected(p.Topic) {
+			if f := s.Orphan(p.Topic); f != nil && f.Mirror == s.Mirror {
+				s.orphans[p.Topic] = f
+			}
+		}
+	}
+	s.Topic = func(topic string) bool { return selected(topic) && s.orphans[topic] == nil }
+}
+
+// createdAgain reports whether the source lists another topic under a deleted one's name. The mirror notes that at its next sync.
+func (s *survey) createdAgain(deleted *deletenote.Fate) bool {
+	id := ledger.ID(s.src.meta.Topics[deleted.Topic].ID)
+	return !id.IsZero() && !deleted.Source.IsZero() && id != deleted.Source
+}
+
+// deletedTopics names the topics that the source has deleted, and says no if a new one would stay behind. The other gates leave those out.
+func (s *survey) deletedTopics(f *findings) {
+	type kind struct{ again, follows, lost bool }
+	by := map[kind][]string{}
+	var unnoted []string
+	for topic, o := range s.orphans {
+		if !o.Again && s.createdAgain(o) {
+			unnoted = append(unnoted, topic)
+			continue
+		}
+		after := s.Config.Topics.DeleteAfter.Std()
+		k := kind{again: o.Again, lost: o.Cause == deletenote.Disaster}
+		k.follows = after > 0 && !k.lost && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
+		if by[k] = append(by[k], topic); o.Again {
+			f.replaced = append(f.replaced, topic)
+		}
+	}
+	if len(unnoted) > 0 { // the switch would find that out only behind its fence
+		f.notYet("the source has just created "+some("topic", unnoted)+" again", "check again in a moment")
+	}
+	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {
+		topics := by[k]
+		if len(topics) == 0 {
+			continue
+		}
+		name, first := some("topic", topics), slices.Min(topics)
+		keep, drop := f.named.Sprintf("%s keeps it", problem.Run("failover --topic", first)), f.named.Sprintf("%s", problem.Run("delete --topic", first))
+		switch {
+		case k.lost && k.again:
+			f.no("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones", "save the new records if you need them, and then --force goes on with the old ones")
+		case k.lost:
+			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here", f.named.Sprintf("%s says more", problem.Run("status")))
+		case k.follows && k.again:
+			f.warn(name+" was deleted and created again on the source, so the switch deletes the copy and makes a new one, while clients wait", keep)
+		case k.follows:
+			f.warn(name+" was deleted on the source, so the switch deletes it here too", keep)
+		case k.again:
+			f.no(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records", drop+" mirrors the new one instead, and --force goes on with the old one")
+		default:
+			f.warn(name+" was deleted on the source, and would be back with its old records", drop+" drops it, and "+keep)
+		}
+	}
+}

@@ -1,0 +1,222 @@
+package gates
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/groups/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
+)
+
+// GroupsCompared keeps a check short on a cluster with very many groups. The switch itself compares all.
+const GroupsCompared = 1000
+
+// occupied returns the groups whose members read the mirror's topics in a cluster, whether selected or not.
+func (s *survey) occupied(ctx context.Context, c *cluster) ([]groupmove.Group, error) {
+	return c.occupied.Get(ctx, func() ([]groupmove.Group, error) {
+		return groupmove.Occupied(ctx, c.cl, func(name string) bool { return name != ledger.Group && (c == s.src || !s.Seats.Vacant(name)) }, s.Topic)
+	})
+}
+
+func (s *survey) carries(group string) bool {
+	return s.Group != nil && group != ledger.Group && s.Group(group)
+}
+
+func namesOf(groups []groupmove.Group, keep func(groupmove.Group) bool) (names []string) {
+	for _, g := range groups {
+		if keep(g) {
+			names = append(names, quoted(g.Name))
+		}
+	}
+	return names
+}
+
+func (s *survey) groups(ctx context.Context, f *findings) {
+	reading, err := s.occupied(ctx, s.src)
+	if err != nil {
+		f.unknown("which groups read on the source", err, f.askCheck())
+	}
+	left := namesOf(reading, func(g groupmove.Group) bool { return !s.carries(g.Name) })
+	startOver := "the consumers of " + some("group", left) + " would lose their offsets"
+	switch {
+	case s.Group == nil && len(left) > 0:
+		f.no(startOver, "set groups.enabled to true")
+		return
+	case s.Group == nil:
+		f.warn("the mirror carries no group's offsets over", "set groups.enabled to true")
+		return
+	case len(left) > 0:
+		f.warn(startOver, "select every group that uses the front with groups.include and groups.exclude")
+	}
+	listed, err := s.src.adm.ListGroups(ctx)
+	if err != nil {
+		f.no(fmt.Sprintf("the source does not list its groups (%v)", err), f.askCheck())
+		return
+	}
+	names := slices.DeleteFunc(listed.Groups(), func(name string) bool { return !s.carries(name) })
+	s.hiddenGroups(ctx, f, len(names))
+	if len(names) > GroupsCompared {
+		f.warn(fmt.Sprintf("only %d of %d groups were compared", GroupsCompared, len(names)), "run "+s.command(f, "groups sync --all")+", which compares all")
+		names = names[:GroupsCompared]
+	}
+	compared := func(name string) bool { _, found := slices.BinarySearch(names, name); return found }
+	s.compareOffsets(ctx, f, compared, groupmove.ShareGroups(listed, compared), reading)
+	s.refusedOffsets(f, compared)
+}
+
+func (s *survey) hiddenGroups(ctx context.Context, f *findings, visible int) {
+	const remedy = "grant the source's user Describe on the groups, or narrow groups.include to what its ACLs cover"
+	switch hidden, err := grouprights.Probe(ctx, s.Source, s.Config.Groups.Include); {
+	case err != nil:
+		f.unknown("whether the source hides groups", err, f.askCheck())
+	case len(hidden) > 0 && visible == 0:
+		f.no("the source hides its groups from Lockstep, so consumers would lose their offsets", remedy)
+	case len(hidden) > 0:
+		f.notKnown("whether Lockstep sees all groups", "the source may hide some groups from Lockstep, whose consumers would lose their offsets", remedy)
+	}
+}
+
+// skips sums up what groups would skip.
+type skips struct {
+	groups  []string
+	records int64
+}
+
+func (k *skips) add(group string, records int64) {
+	k.groups, k.records = append(k.groups, group), k.records+records
+}
+
+func (k *skips) String() string {
+	names := make([]string, len(k.groups))
+	for i, name := range k.groups {
+		names[i] = quoted(name)
+	}
+	return some("group", names) + " " + groupreport.WouldSkip(k.records)
+}
+
+// compareOffsets finds groups that the last sync would not put right. It is normal that a group is a little behind.
+func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(string) bool, shares []string, reading []groupmove.Group) {
+	// The destination comes first, so that a commit between the two reads can't make it look ahead.
+	here, errHere := groupmove.Committed(ctx, s.Destination, group, s.Topic)
+	there, err := groupmove.Committed(ctx, s.Source, group, s.Topic)
+	if err = cmp.Or(errHere, err); err != nil {
+		f.no(fmt.Sprintf("the groups can't be compared (%v)", err), f.askCheck())
+		return
+	}
+	var starts kadm.Offsets // the sync raises an offset to the log's start
+	for _, p := range s.parts {
+		if p.Record != nil {
+			starts.AddOffset(p.Topic, p.Partition, p.Record.Log.Start, -1)
+		}
+	}
+	moved, _ := s.occupied(ctx, s.dst) // the gate about members reports the error
+	copies := map[partkey.Key]*groupreport.Copies{}
+	copied := func(name string, o kadm.Offset) bool { // the last sync sets Lockstep's own copy back
+		k := partkey.Of(o.Topic, o.Partition)
+		if _, read := copies[k]; !read {
+			copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
+		}
+		return copies[k].Has(name) && !groupmove.Among(moved, name)
+	}
+	sharesHere, sharesThere := s.shareStarts(ctx, f, shares, copied)
+	maps.Copy(here, sharesHere)
+	maps.Copy(there, sharesThere)
+	var absent, blocked []string
+	var skipping, ahead, early skips
+	for name, offsets := range there {
+		lacks, behind, skipped, missed := false, false, int64(0), int64(0)
+		offsets.Each(func(o kadm.Offset) {
+			point, unread := beginnote.Here.Shared(s.Ledger, o.Topic)
+			err = cmp.Or(err, unread)
+			if start := starts[o.Topic][o.Partition].At; 0 <= o.At && o.At < start && start == point.Offset(o.Partition) {
+				missed += start - o.At
+			}
+			h, ok := here[name].Lookup(o.Topic, o.Partition)
+			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
+			_, mirrored := starts.Lookup(o.Topic, o.Partition) // no sync could set the group back in any other partition
+			behind = behind || mirrored && o.At >= 0 && (!ok || n < 0)
+			if lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition); ok && n > 0 && mirrored && !copied(name, o) {
+				skipped += n
+			}
+		})
+		if missed > 0 {
+			early.add(name, missed)
+		}
+		switch {
+		case skipped > 0 && groupmove.Among(moved, name) && !groupmove.Among(reading, name):
+			ahead.add(name, skipped)
+		case skipped > 0:
+			skipping.add(name, skipped)
+		case behind && groupmove.Among(moved, name) && !groupmove.Among(reading, name): // the gate about members names those on both clusters
+			blocked = append(blocked, quoted(name))
+		case lacks:
+			absent = append(absent, quoted(name))
+		}
+	}
+	f.well = "the offsets of " + plural.Of(len(there), "group") + " are on the destination"
+	if skipping.records > 0 {
+		first := ""
+		if slices.ContainsFunc(skipping.groups, func(name string) bool { return groupmove.Among(moved, name) }) { // the brokers refuse a rewind until then
+			first = "end its members on the destination, and then "
+		}
+		f.no(skipping.String()+", since a client has committed further on the destination",
+			f.named.Sprintf("%srun %s, or list groups that have moved for good in groups.exclude", first, groupreport.RewindCommand(s.Mirror, skipping.groups)))
+	}
+	if err != nil {
+		f.no(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err), "ask an instance of the newest release")
+	}
+	if len(blocked) > 0 {
+		f.no("the destination has members of "+some("group", blocked)+", so it can't take the source's newer offsets",
+			"end those members, or list groups that have moved for good in groups.exclude; killed members stay until their session timeout")
+	}
+	if early.records > 0 {
+		f.no(early.String()+" before topics.begin_at", "run its consumers on the source until they have read them, or list it in groups.exclude")
+	}
+	if ahead.records > 0 {
+		f.warn(ahead.String()+", but its members on the destination have read them", "list groups that have moved for good in groups.exclude")
+	}
+	if len(absent) > 0 {
+		f.warn("some offsets of "+some("group", absent)+" have not arrived yet", "if that lasts, ask "+s.command(f, "groups sync --all")+" why")
+	}
+}
+
+func (s *survey) refusedOffsets(f *findings, group func(string) bool) {
+	var refused []string
+	for _, g := range s.Groups(func(m, name, _ string) bool { return m == s.Mirror && group(name) }) {
+		if g.State == control.GroupDeniedHere || g.State == control.GroupRefused {
+			refused = append(refused, quoted(g.Group))
+		}
+	}
+	if len(refused) > 0 {
+		f.no("the destination refuses the offsets of "+some("group", refused), "ask "+s.command(f, "describe --groups")+" why")
+	}
+}
+
+func (s *survey) members(ctx context.Context, f *findings) {
+	here, errHere := s.occupied(ctx, s.dst)
+	there, err := s.occupied(ctx, s.src)
+	if err = cmp.Or(errHere, err); err != nil {
+		f.unknown("which groups have members", err, f.askCheck())
+	}
+	f.well = "no group has members on both clusters"
+	if both := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && groupmove.Among(there, g.Name) }); len(both) > 0 {
+		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written", "end the destination's members; killed ones stay until their session timeout")
+	}
+	if only := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && !groupmove.Among(there, g.Name) }); len(only) > 0 {
+		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source", "list groups that have moved for good in groups.exclude")
+	}
+	if err == nil {
+		s.countMembers(there)
+	}
+}

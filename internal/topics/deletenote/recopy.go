@@ -1,0 +1,34 @@
+package deletenote
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// recopyNote holds that a command is about to delete a topic's copy, so that it is mirrored again.
+var recopyNote = ledger.Declare[recopy]("recopy", ledger.PerTopic, "aa49c1f2")
+
+// recopy names the copy by the destination's topic id.
+type recopy struct {
+	Here ledger.ID `json:"here"`
+	At   time.Time `json:"at"`
+}
+
+// recopyLife is how long the note counts, in case its command has died before the deletion. The mirror notices one far sooner.
+const recopyLife = time.Minute
+
+// AnnounceRecopy returns the note that must be stored before a copy is deleted. The mirror notices a deletion only after some
+// seconds, and the verdict would vouch for the copy until then.
+func AnnounceRecopy(r *ledger.Record, now time.Time) *ledger.Note {
+	return recopyNote.New(r.Topic, recopy{Here: r.TopicID, At: now.UTC()})
+}
+
+// CallOffRecopy returns the deletion of that note.
+func CallOffRecopy(topic string) *ledger.Note { return recopyNote.Tombstone(topic) }
+
+// Recopied reports whether the copy that a record describes may have been deleted by a command.
+func Recopied(v *ledger.View, r *ledger.Record, now time.Time) bool {
+	n, err := recopyNote.Shared(v, r.Topic)
+	return err != nil || n != nil && n.Here == r.TopicID && now.Sub(n.At) < recopyLife
+}

@@ -1,0 +1,281 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
+)
+
+const (
+	// newTopicsWait is how long new topics get to be set up for a stop.
+	newTopicsWait = time.Minute
+	// stopNotesLife is how long the notes of a stop stay in the ledger.
+	stopNotesLife = 7 * 24 * time.Hour
+)
+
+// followOrders brings the source's new partitions into a stop. One instance
+// answers each order. All of them sync their topics when it has found something,
+// because each writes the first records of its own partitions.
+func (co *Coordinator) followOrders(ctx context.Context) {
+	var work jobs.Keyed
+	defer work.Wait()
+	view := co.View
+	for ctx.Err() == nil {
+		changed, began := view.Changed(), time.Now()
+		for _, n := range ledger.StopOrderNote.All(view) {
+			o, a := view.StopOrder(n.ID, time.Now())
+			if o == nil || o.At.IsZero() { // an order that can't be read is left to the release that wrote it
+				continue
+			}
+			if s := co.mirror(o.Mirror); s != nil && !a.Done && len(a.New) > 0 {
+				work.Start(s, func() {
+					_ = s.Topics.Now(ctx) // the sync logs its own errors
+					backoff.Sleep(ctx, topics.PendingPause)
+				})
+			}
+			switch {
+			case !co.Owned.Has(o.Home):
+			case !a.Done:
+				work.Start(n, func() { co.answerOrder(ctx, n.ID, o, a) })
+			case time.Since(o.At) > stopNotesLife:
+				work.Start(n, func() { co.dropOrder(ctx, n.ID) })
+			}
+		}
+		// The look walks all notes, so it is rarer in a ledger that has many.
+		backoff.Sleep(ctx, max(lookPause, 50*time.Since(began)))
+		backoff.SleepOrWake(ctx, time.Second, changed)
+	}
+}
+
+// dropOrder deletes an old order, and progress notes that killed instances left.
+func (co *Coordinator) dropOrder(ctx context.Context, id string) {
+	old := ledger.StopProgressNote.Expired(co.View, func(_ string, p *ledger.StopProgress) bool { return time.Since(p.At) > stopNotesLife })
+	co.dropNotes(ctx, append(old, ledger.StopOrderNote.Tombstone(id), ledger.StopTopicsNote.Tombstone(id))...)
+}
+
+func (co *Coordinator) dropNotes(ctx context.Context, notes ...*ledger.Note) {
+	ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
+	defer cancel()
+	if err := co.Writer.PutNotes(ctx, notes...); err != nil {
+		co.Logger.Debug("the notes of a finished failover were not deleted", "err", err)
+	}
+}
+
+// answerOrder goes on from a, which an earlier try may have written.
+func (co *Coordinator) answerOrder(ctx context.Context, id string, o *ledger.StopOrder, a ledger.StopTopics) {
+	ctx, cancel := context.WithDeadline(ctx, o.At.Add(ledger.StopOrderLife))
+	defer cancel()
+	w := &orderWork{co: co, s: co.mirror(o.Mirror), id: id, order: o, answer: a}
+	if err := w.run(ctx); err != nil && !errors.Is(err, errOrderReplaced) && ctx.Err() == nil {
+		co.Logger.Warn("a failover could not take in the source's new topics, and tries again", "mirror", o.Mirror, "err", err)
+		backoff.Sleep(ctx, time.Second)
+	}
+}
+
+var (
+	errOrderReplaced = errors.New("the order was replaced")
+	errListOutdated  = errors.New("the source has deleted a topic since it was listed")
+)
+
+// orderWork answers one order.
+type orderWork struct {
+	co     *Coordinator
+	s      *Mirror // nil if this instance doesn't have the mirror
+	id     string
+	order  *ledger.StopOrder
+	answer ledger.StopTopics
+	found  map[string]kadm.TopicDetail // the source's selected topics
+}
+
+func (w *orderWork) run(ctx context.Context) error {
+	for {
+		all, err := w.list(ctx)
+		if err != nil {
+			w.answer.Error, w.answer.New = err.Error(), nil
+			break
+		}
+		if err = w.carry(ctx, all); err == nil {
+			break
+		}
+		if !errors.Is(err, errListOutdated) {
+			return err
+		}
+	}
+	w.answer.Done = true
+	return w.tell(ctx)
+}
+
+// carry takes deletions first, because they free the names of topics that were created again.
+func (w *orderWork) carry(ctx context.Context, all map[string]int32) error {
+	kept, err := w.s.Topics.CarryDeletions(ctx, w.order, w.found, newTopicsWait)
+	if err == nil {
+		err = w.bringIn(ctx, all)
+		maps.Copy(w.answer.LeftOut, kept)
+	}
+	return err
+}
+
+func (w *orderWork) current() error {
+	if o, _ := w.co.View.StopOrder(w.id, time.Now()); o == nil || !o.At.Equal(w.order.At) {
+		return errOrderReplaced
+	}
+	return nil
+}
+
+func (w *orderWork) tell(ctx context.Context) error {
+	if err := w.current(); err != nil {
+		return err
+	}
+	return w.co.Writer.PutNotes(ctx, ledger.StopTopicsNote.New(w.id, w.answer))
+}
+
+// list returns the source's topics that the order means, with their numbers of partitions.
+func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
+	match, err := w.order.Matcher()
+	if err != nil {
+		return nil, err
+	}
+	if w.s == nil {
+		return nil, errors.New("the mirror is not in the configuration of every instance")
+	}
+	wait := w.s.firstPatience()
+	ctx, cancel := context.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence))
+	defer cancel()
+	resp, err := w.s.Source.AllTopics(ctx, wait.Knock)
+	if err != nil {
+		return nil, err
+	}
+	if id := resp.Cluster; id != "" && (id == w.co.ClusterID() || w.s.Topics.Cluster() != "" && id != w.s.Topics.Cluster()) {
+		return nil, fmt.Errorf("source.bootstrap leads to another cluster, %s", id)
+	}
+	w.found, _ = w.s.Topics.Select(resp.Topics)
+	out := map[string]int32{}
+	for name, t := range w.found {
+		if match(name) {
+			out[name] = int32(len(t.Partitions))
+		}
+	}
+	return out, nil
+}
+
+// bringIn starts to mirror the partitions that the stop missed, and gives them the stop command too.
+func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
+	a := &w.answer
+	before := a.New
+	a.New, a.LeftOut = map[string]int32{}, map[string]string{}
+	began := time.Now()
+	for topic, n := range all {
+		cs, whole, err := w.needed(ctx, began, topic, n)
+		if err != nil {
+			return err
+		}
+		if !whole || len(cs) > 0 || before[topic] > 0 {
+			a.New[topic] = n
+		}
+	}
+	if len(a.New) == 0 {
+		return nil
+	}
+	if err := w.tell(ctx); err != nil {
+		return err
+	}
+	limit, cancel := context.WithTimeout(ctx, newTopicsWait)
+	defer cancel()
+	syncErr := w.s.Topics.Now(limit)
+	for open := maps.Clone(a.New); len(open) > 0; backoff.Sleep(ctx, lookPause) {
+		if err := errors.Join(ctx.Err(), w.current()); err != nil {
+			return err
+		}
+		var commands []ledger.Command
+		for topic, n := range open {
+			cs, whole, err := w.needed(ctx, began, topic, n)
+			if err != nil {
+				return err
+			}
+			if !whole && !w.leaveOut(topic, errors.Join(syncErr, limit.Err())) {
+				if w.s.Topics.Gone(limit, w.found[topic]) { // no sync would ever set it up
+					return errListOutdated
+				}
+				continue
+			}
+			commands = append(commands, cs...)
+			delete(open, topic)
+		}
+		if err := w.co.Writer.PutCommands(ctx, commands...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// leaveOut reports whether it is useless to wait for a topic, and notes why.
+func (w *orderWork) leaveOut(topic string, trouble error) bool {
+	switch err := w.s.Topics.Err(topic); {
+	case topics.Elsewhere(err): // the source has only a copy, or a topic that was deleted here
+	case err != nil:
+		w.answer.LeftOut[topic] = err.Error()
+	case w.s.Topics.Rested(topic):
+		w.answer.LeftOut[topic] = "the source's topic has partitions that the STOPPED topic here lacks"
+	case trouble != nil:
+		w.answer.LeftOut[topic] = "it could not be set up: " + trouble.Error()
+	default:
+		return false
+	}
+	delete(w.answer.New, topic)
+	return true
+}
+
+// needed returns the commands that a topic's partitions still need. whole reports whether all n partitions exist on the
+// destination. The stop's own commands may reach this instance after its order, so one counts as missing only in a view that
+// has been read since began. That is not waited for if none seems to be missing.
+func (w *orderWork) needed(ctx context.Context, began time.Time, topic string, n int32) (_ []ledger.Command, whole bool, _ error) {
+	if parts, whole := w.missed(w.co.View, topic, n); len(parts) == 0 {
+		return nil, whole, nil
+	}
+	now, err := w.co.View.Sync(ctx, began)
+	if err != nil {
+		return nil, false, err
+	}
+	parts, whole := w.missed(now.View(), topic, n)
+	var cs []ledger.Command
+	for _, r := range parts {
+		cs = append(cs, ledger.Command{
+			Mirror: w.order.Mirror, Topic: topic, Partition: r.Partition, Desired: epoch.StateStopped, CatchUp: true,
+			Seq: max(w.order.At.UnixMilli(), r.CommandSeq+1), By: w.order.By, At: w.order.At,
+		})
+	}
+	return cs, whole, nil
+}
+
+// missed returns the records of a topic for which a view shows no stop.
+func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*ledger.Record, whole bool) {
+	o := w.order
+	whole = n > 0
+	for i := range n {
+		e := view.Partition(topic, i)
+		if e == nil || !topics.Begun(e) {
+			whole = false
+			continue
+		}
+		r, c := e.Record, e.Command
+		if r.Mirror != o.Mirror && r.State != epoch.StateStopped {
+			return nil, false
+		}
+		if o.LookOnly || r.Desired == epoch.StateStopped || e.Pending() || c != nil && !c.At.Before(o.At) {
+			continue
+		}
+		parts = append(parts, r)
+	}
+	return parts, whole
+}

@@ -1,0 +1,54 @@
+package failover
+
+import (
+	"context"
+	"errors"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/repair/latenote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// abortTails remembers, by record key, the ends of source logs that hold only abort markers behind the stop.
+//
+// The source aborts the transactions that clients left open when they moved. That loses nothing and must raise no
+// alarm. A commit marker does count, because the records of its transaction are not here.
+type abortTails map[string]latenote.Seen
+
+// discount takes the tails that hold only abort markers out of moved. A tail that can't be read stays in it.
+func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, moved map[*ledger.Record]latenote.Seen) {
+	if ends.Err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	defer cancel()
+	for r, seen := range moved {
+		was := latenote.SeenOf(s.co.View, r)
+		if seen.From != was.From || was.End > was.From || seen.End <= seen.From || seen.End-seen.From > destlog.MaxMarkers {
+			continue
+		}
+		tail := latenote.Seen{Stop: seen.Stop, From: seen.From, End: seen.End}
+		if known[r.Key()] == tail || s.onlyAborts(ctx, ends.Leaders[partkey.Of(r.Topic, r.Partition)], r, tail) {
+			known[r.Key()] = tail
+			delete(moved, r)
+		}
+	}
+}
+
+func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Record, tail latenote.Seen) bool {
+	next := tail.From
+	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
+		return conns.ReadBatches(ctx, c, l.Of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
+			if b.BaseOffset() != next || !b.IsControl() || b.NumRecords() != 1 || b.IsCommitMarker() {
+				return errors.New("no abort marker")
+			}
+			next++
+			return nil
+		})
+	})
+	return err == nil && next == tail.End
+}

@@ -1,0 +1,73 @@
+package reporter
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
+)
+
+// probe is the source's end, as it was after the journal had reached a position.
+type probe struct {
+	token   uint64
+	at, end int64
+	until   time.Time
+}
+
+// near is how soon a partition must reach that end. One that takes longer has not caught up, and its clients must not begin
+// to wait for it.
+const near = 2 * time.Second
+
+// upto returns the position up to which a partition has all that the source had, or 0.
+func (r *Reporter) upto(k partkey.Key, reach engine.Reach) int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if p := r.probes[k]; p.token == reach.Token && reach.Safe >= p.end && time.Now().Before(p.until) {
+		return p.at
+	}
+	return 0
+}
+
+// probe asks the source for the ends of the partitions that are not on their way to one. It reports whether any flows.
+func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows bool) {
+	r.mu.Lock()
+	maps.DeleteFunc(r.probes, func(_ partkey.Key, p probe) bool { return time.Now().After(p.until) })
+	pending := maps.Clone(r.probes)
+	r.mu.Unlock()
+	var keys []partkey.Key
+	var topics []string
+	at, before := r.o.Journal.Position(), map[*engine.Partition]engine.Reach{}
+	for _, p := range wanted {
+		reach, ok := p.Reach()
+		told, _ := r.part(p.Key())
+		if was := pending[p.Key()]; ok && (was.token != reach.Token || was.at <= told.Upto) {
+			keys, topics, before[p] = append(keys, p.Key()), append(topics, p.Key().Topic), reach
+		}
+		flows = flows || ok
+	}
+	if len(keys) == 0 {
+		return flows
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	defer cancel()
+	picture, err := ask.Topics(ctx, r.o.Source.For(ctx), topics...)
+	if err != nil {
+		return false
+	}
+	ends, answered := picture.Fenced().Offsets(ctx, logread.HighWatermark, keys), false
+	for p, reach := range before {
+		k := p.Key()
+		// A source that has less than the copy, or another topic, says nothing about the copy.
+		if end := ends.Of(k.Topic, k.Partition); end.Err == nil && end.Offset >= reach.Safe && (reach.SourceID.IsZero() || [16]byte(reach.SourceID) == picture.Topic(k.Topic).ID) {
+			r.mu.Lock()
+			r.probes[k], answered = probe{reach.Token, at, end.Offset, time.Now().Add(near)}, true
+			r.mu.Unlock()
+			r.Moved(p)
+		}
+	}
+	return answered
+}
