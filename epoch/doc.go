@@ -4,14 +4,14 @@
 //
 // # Files
 //
-//   - The virtual log: log.go, span.go and chain.go define it, and change.go
-//     derives one log from another. book.go groups what one ledger write changes.
-//   - Reading: walk.go decides which batches are live, fetchcheck.go answers a
+//   - The virtual log: log.go, span.go and chain.go define it, and log_change.go
+//     derives one log from another. ledger_update.go groups what one ledger write changes.
+//   - Reading: live_batches.go decides which batches are live, fetchcheck.go answers a
 //     Fetch as a broker would, and index.go speeds up look-ups.
 //   - Mirroring: state.go has the states, recovery.go finds the place to continue,
-//     fencing.go raises the epoch shown, ule.go judges a source that has lost
-//     records, and shadow.go rebuilds a compacted topic.
-//   - Failover and failback: stop.go and align.go are their steps, and native.go
+//     fencing.go raises the epoch shown, unclean_election.go judges a source that has lost
+//     records, and compacted_rebuild.go rebuilds a compacted topic.
+//   - Failover and failback: failover.go and align.go are their steps, and native.go
 //     opens the span that clients write to. pairs.go and txn.go say what two logs share.
 //   - Moving clients: switch.go has the states of a switch.
 //

@@ -9,29 +9,25 @@
 //
 // # Files
 //
-// This package is the manager. The engine and a partition's states are in internal/engine,
-// which knows nothing of the manager.
+// This package is the manager. The engine and a partition's states are in package engine, which knows nothing of the manager. That
+// package and the others named here lie in mirror/internal.
 //
-//   - manager.go starts and ends everything, and checkpoints.go saves the positions. owner.go takes and releases ledger partitions,
-//     which internal/ownership shares out, and reconcile.go runs their mirrored partitions.
-//     notice.go follows the ledger for them, and audits the quiet ones.
-//   - settings.go, measure.go, troubles.go, warnings.go and metrics.go answer verbs and status.
-//   - metadata.go polls both clusters' leaders for the engines.
-//   - engine.go offers internal/engine under this package's names.
-//   - cleaner.go suspends compaction, and fill.go deletes filler that has come back.
-//   - drill.go mirrors a drill's stand-in topics, which internal/sweep removes afterwards.
+//   - manager.go starts and ends everything, and checkpoints.go saves the positions.
+//   - owner.go takes and releases ledger partitions, which package ownership shares out. reconcile.go runs their mirrored partitions,
+//     and reconcile_triggers.go follows the ledger for them.
+//   - metadata.go polls both clusters' leaders for the engines, and log_cleaner.go suspends compaction for them.
+//   - settings.go and metrics.go answer verbs and Prometheus.
+//   - engine.go offers package engine under this package's names.
+//   - drill.go mirrors a drill's stand-in topics, which package drillcleanup removes afterwards.
 //
 // The other files begin with their subject:
 //
-//   - source: one configured mirror, and what it knows about its source cluster. A wave is one too, and
-//     source_common.go has what it shares with its mirror.
-//   - topic: connects internal/topics, which makes the destination's topics match the
-//     source's, and has the public types about topics.
+//   - source: one configured mirror or wave, and what it knows about its source cluster.
+//   - topic: connects package topics, which makes the destination's topics match the source's, and has the public types about topics.
 //   - retention: compares where both logs begin, and deletes what the source has deleted.
-//   - groups, acls: connect internal/groups and internal/acls. acls_gains asks whether a switch would give anybody more rights.
-//   - entities: connects internal/entities, which mirrors groups' configs and quotas.
-//   - renaming: makes ACLs and quotas follow users whose principals differ between the clusters.
+//   - groups, acls, quotas: connect the packages groups, acls and entities.
 //   - txn: looks up open transactions, ends local ones, and creates the spool topics.
-//   - stop: connects internal/stops, which catches up before STOPPING, stores the
-//     source's producers, and watches the source afterwards.
+//   - failover, failback: connect package failover, and say what a failback would cut.
+//   - switch, waves, zeroloss, logins, status, detach: the mirror's part in these subjects. Each has a folder in the repository's
+//     internal, whose README explains it.
 package mirror

@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// This file connects internal/topics to the manager and its mirrors.
+// This file connects mirror/internal/topics to the manager and its mirrors.
 
 // topicsInstance implements [topics.Instance].
 type topicsInstance struct{ m *Manager }

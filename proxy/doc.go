@@ -1,43 +1,51 @@
-// Package proxy serves Kafka clients. It listens like a cluster, passes requests
-// through to the destination's brokers, and answers those about mirror topics from
-// their virtual logs. docs/design.md follows a Fetch through it.
+// Package proxy serves Kafka clients. It listens like a cluster, passes requests through to the destination's brokers, and answers
+// those about mirror topics from their virtual logs. docs/design.md follows a Fetch through it.
 //
-// This package has the listeners, the sessions and the brokers behind them:
+// # Files
 //
-//   - listener.go, arrive.go, proxyproto.go and sni.go accept clients, and loops.go
-//     places them on event loops.
-//   - session.go pairs a client with a broker connection. request.go, response.go
-//     and sasl.go parse the two streams, and fifo.go matches answers to requests.
-//   - swap_client.go verifies a client's login, with internal/saslserver, and swap_broker.go logs in for it.
-//   - handler.go and exchange.go hand a request to internal/virtual.
-//   - guard.go shows it to internal/guard first.
-//   - front.go and the front_*.go files switch a listener between two clusters. front_rules.go closes what has moved with
-//     other mirrors of its source, and front_watch.go notes what its clients write and read. front_waves.go gives each wave
-//     a front behind the same listeners, and front_refused.go keeps who was on the wrong cluster.
-//     front_throttle.go keeps the requests of a client that is over its quota. touched.go tells a switch which topics were written.
-//     front_needs.go notes what its clients rely on, and front_trials.go tries their logins at the other cluster.
-//   - members.go translates the members of groups that have moved, and notes who is a member. members_failover.go
-//     spares those that a failover has evicted.
-//   - held.go keeps answers back until the other cluster has what they tell of. internal/held reads them, and
-//     held_request.go has what that needs of their requests.
-//   - wake.go closes an idle connection of a librdkafka producer that hangs.
-//   - inner.go serves Lockstep's own clients, which have no port.
-//   - cluster.go, topology.go, versions.go, brokerlistener.go and dial.go know and reach the brokers.
-//   - certificates.go ends the sessions whose certificates are no longer trusted.
-//   - admission.go, budget.go, stall.go, stale.go, age.go and drain.go enforce the limits and
-//     end connections, and retry.go makes their clients try again.
+//   - listener.go, listener_accept.go, proxyproto.go and sni.go accept clients, and loops.go places them on event loops.
+//     inprocess_listener.go serves Lockstep's own clients, which have no port.
+//   - session.go pairs a client with a broker connection. request.go and response.go parse the two streams, and response_order.go
+//     matches responses to requests.
+//   - guard.go shows a request to package guard, and handler.go and exchange.go hand it to package virtual.
+//   - cluster.go, topology.go, api_versions.go, brokerlistener.go and dial.go know and reach the brokers.
+//   - connection_*.go, memory_budget.go, stale_requests.go and drain.go enforce the limits and end connections. close_retry.go makes
+//     their clients try again.
+//   - front*.go let a listener show either of two clusters.
 //
-// The packages below it have one job each:
+// The other files begin with their subject: switch, members, producers, waves, zeroloss, logins or clients. The subject's folder in the
+// repository's internal has the rest of its code, and a README that explains it.
 //
-//   - internal/virtual decides what each Kafka request becomes on a mirror topic.
-//   - internal/guard keeps clients from changing Lockstep's own topics, group and transactional ids.
-//   - internal/moved helps clients that come over from the source.
-//   - internal/switched has the rules for clients that a front moves.
-//   - internal/overhear reads what a client relies on, and internal/trylogin makes the trials of logins.
-//   - internal/eventloop has the loops, timers, sockets and TLS.
-//   - internal/proxytest simulates a destination for the tests.
+// The packages below this one have one job each:
 //
-// A session belongs to one event loop, which needs no lock for it and never blocks. Whatever may block runs on a
-// goroutine that [Proxy.Run] waits for, and posts its result to the loop: a dial, a client's PROXY header and TLS
-// handshake, a look at the brokers, a swapped login, and decompression.
+//   - virtual decides what each Kafka request becomes on a mirror topic.
+//   - guard keeps clients from changing Lockstep's own topics, and what a wave has taken to the other cluster.
+//   - switched has the rules for the requests of clients that a front moves.
+//   - clients/sampler reads what a client relies on.
+//   - eventloop has the loops, timers, sockets and TLS.
+//   - proxytest simulates a destination for the tests.
+//
+// # The order in which a request meets the subjects
+//
+//  1. If the proxy verifies the client's login itself, only the login's messages are read until that has succeeded
+//     (logins_swap_client.go).
+//  2. The request waits while the front is shut (front_fence.go), and then while the proxy logs in at the broker (logins_swap_broker.go).
+//  3. Its header decides whether it streams to the broker, or is buffered (request.go). A buffered one waits for memory
+//     (memory_budget.go).
+//  4. The front notes it for a switch (switch_written_topics.go), counts its client (clients_count.go), and may sample it
+//     (clients_needs.go).
+//  5. A request that streams goes to the broker now. The guard and zero loss follow a Produce while it passes (zeroloss_request.go).
+//  6. A buffered request is shown to zero loss (zeroloss_request.go) and to the waves (waves_usage.go), and gets the id of its
+//     member's seat (members.go).
+//  7. If the guard, a handler or the journal needs it, it waits for the responses to all earlier requests. Then the guard sees it
+//     (guard.go), and after that the handler (exchange.go). What goes on to the broker of a protected transaction is recorded in the
+//     journal (zeroloss_txn.go).
+//
+// On the way back, a response may be rewritten (response.go), and then held until the other cluster has its records (zeroloss_hold.go).
+//
+// # Goroutines
+//
+// A session belongs to one event loop, which needs no lock for it and never blocks. Whatever may block runs on a goroutine that
+// [Proxy.Run] waits for, and posts its result to the loop: a dial, a client's PROXY header and TLS handshake, a look at the brokers, a
+// swapped login, and decompression.
 package proxy

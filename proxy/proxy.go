@@ -79,13 +79,13 @@ type Limits struct {
 	MaxConnections      int           // 10000
 	MaxConnectionsPerIP int           // none
 	MaxInFlight         int           // 1000: requests of one connection that wait for their answer
-	Memory              int64         // 512 MiB: bound on what is held for all clients (budget.go)
+	Memory              int64         // 512 MiB: bound on what is held for all clients (memory_budget.go)
 	FetchUpstreamMax    int32         // Options.FetchUpstreamMaxBytes
 	ClientOutboundMax   int           // 4 MiB: high-water mark of what waits for one slow peer
 	IdleTimeout         time.Duration // 10 min
 	HandshakeTimeout    time.Duration // 10 s: first request, and reaching the broker
 	StalledFrameTimeout time.Duration // 30 s: within this time a request that was begun makes progress
-	MaxAge              time.Duration // none: how long a connection may be open (age.go)
+	MaxAge              time.Duration // none: how long a connection may be open (connection_age.go)
 	DrainDelay          time.Duration // none: from the end of Run's context to the end of accepting
 	DrainTimeout        time.Duration // 30 s; negative: none
 }

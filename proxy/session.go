@@ -27,7 +27,7 @@ import (
 // straight to the other socket.
 //
 // Its memory is bounded. At most ClientOutboundMax plus one read is buffered for each peer, and less when memory is
-// short (budget.go). Above that mark the other side is paused until half has drained. One more read may wait in
+// short (memory_budget.go). Above that mark the other side is paused until half has drained. One more read may wait in
 // pending. One request and one answer at a time may be buffered whole, each up to MaxFrameBytes.
 //
 // All methods run on the loop. Every entry point calls enter and leave, and the outermost leave runs pump.
@@ -59,7 +59,7 @@ type session struct {
 	upstreamFull bool
 	ahead        bool // see beginAnswer
 	draining     bool
-	aged         bool    // see age.go
+	aged         bool    // see connection_age.go
 	ageShare     float64 // of limits.MaxAge
 
 	asked    holding // room for requests that have to be whole
@@ -76,7 +76,7 @@ type session struct {
 	state    virtual.ConnState
 	known    *versions // the broker's answer to ApiVersions, or nil
 
-	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (sasl.go)
+	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (logins_raw_sasl.go)
 	emptyToken bool     // the next bytes of the broker may be an empty SASL token
 	swap       *swap    // nil unless the listener swaps logins
 

@@ -1,6 +1,6 @@
 // Package config reads Lockstep's configuration from one strict YAML file. config.go has the types, the defaults and
-// the texts of the reference. load.go reads and checks a file, and reference.go generates docs/reference/config.md from the field
-// tags.
+// the texts of the reference. load.go reads and checks a file, and `make docs` generates docs/reference/config.md from the
+// field tags.
 package config
 
 import "time"

@@ -208,7 +208,7 @@ func TestNewerFormatsAreRefused(t *testing.T) {
 // added.
 func TestEveryFieldIsStored(t *testing.T) {
 	record, command := sampleRecord(), sampleCommand()
-	record.Causes.OwnRecords, command.CatchUp = true, true // the golden files have neither, so texts_test.go stores them
+	record.Causes.OwnRecords, command.CatchUp = true, true // the golden files have neither, so codec_texts_test.go stores them
 	for _, v := range []any{*record, *sampleCheckpoint(), *sampleInstance(), *command, *sampleSettings(), *sampleConfigs(), *sampleACLs(), sampleACLs().Rules[0]} {
 		rv := reflect.ValueOf(v)
 		for i := range rv.NumField() {

@@ -19,13 +19,13 @@
 //
 // # Files
 //
-//   - Entries: record.go, left.go, checkpoint.go, command.go, origin.go, instance.go, mirrorsettings.go, added.go and
-//     note.go. subject.go declares notes, as moves.go and stopnotes.go do. scopes_generated.go follows from all
-//     declarations.
-//   - Storage: key.go, codec.go, format.go and texts.go. name.go finds the topic, topic.go creates it, and lost.go
+//   - Entries: partition_state.go, failover_position.go, checkpoint.go, command.go, command_origin.go, instance.go, mirror_settings.go,
+//     configs_acls.go and note.go. note_subject.go declares notes, as switch_ids.go and failover_notes.go do. scopes_generated.go follows
+//     from all declarations.
+//   - Storage: key.go, codec.go, format.go and codec_texts.go. topic_name.go finds the topic, topic.go creates it, and topic_lost.go
 //     deals with its loss.
-//   - Reading: follow.go fetches into view.go, snapshot.go and index.go, and feed.go reports changes. live.go and
-//     lookup.go add facts that only this instance knows.
-//   - Writing: writer.go, with txn.go for transactions, group.go for writes that share one, and plain.go for those
-//     without. registrar.go renews this instance's lease.
+//   - Reading: view_fetch.go fetches into view.go, partition_snapshot.go and index.go, and view_changes.go reports changes.
+//     partition_live.go and partition_offset_hints.go add facts that only this instance knows.
+//   - Writing: writer.go, with writer_txn.go for transactions, writer_group_commit.go for writes that share one, and writer_without_txn.go
+//     for those without. instance_lease.go renews this instance's lease.
 package ledger

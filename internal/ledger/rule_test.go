@@ -38,8 +38,8 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 		places  []string // files, or folders
 	}{
 		"wait with View.Sync or View.Since; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
-			"cmd/internal/app/status.go", "internal/status/monitor/facts.go", "internal/zeroloss/keeper", "internal/ledger/rescue/move.go",
-			"internal/control/select.go", "mirror/coverage.go",
+			"cmd/internal/app/status.go", "internal/status/monitor/facts.go", "internal/zeroloss/keeper", "internal/ledger/rescue/rename.go",
+			"internal/control/select.go", "mirror/status_uncopied_topics.go",
 		}},
 		"compare times with View.Since": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
 		"ask View.Role or View.Clients, and add a column to the table in internal/switchover/sites if need be": {`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{

@@ -7,9 +7,9 @@
 //
 //   - A partition's owner claims it, and then tells with marks how far it is safe.
 //   - A front holds an answer until a mark covers it (hold.go). It gives its word on how far it has read the journal.
-//   - Without the journal, fronts agree on where a log ends by their bounds (bound.go).
+//   - Without the journal, fronts agree on where a log ends by their bounds (front_bound.go).
 //   - A lift suspends the hold. It is stored in the source's ledger, because the destination may be away. A [Begin] ends it,
-//     and each partition is held again once it has caught up (upkeep.go).
+//     and each partition is held again once it has caught up (begin_protection.go).
 //   - report.go says which topics are protected, and what a failover has lost.
 //   - Fronts record the offsets, intents and outcomes of transactions (txn.go). Owners release and keep records by them
 //     (txn_owner.go), and a failover seals them (txn_report.go).

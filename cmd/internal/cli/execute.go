@@ -1,4 +1,3 @@
-// Package cli is the command line. Each verb has the file of its name.
 package cli
 
 import (

@@ -1,13 +1,3 @@
-// Package needs answers one question: will the clients that the fronts have seen work on the other cluster? It does no I/O
-// and reads no clock.
-//
-//   - need.go has what a client can rely on, and table.go collects it within bounds.
-//   - offer.go has what a cluster gives its clients.
-//   - judge.go holds the one against the other, with the rules in logins.go, versions.go, settings.go, rights.go and safety.go.
-//   - proof.go has what an instance has tried with its users file, and swapped.go judges that.
-//   - refused.go finds the clients that a cluster has turned away since they moved there.
-//
-// `lockstep check`, the gates of a switch, the verdict and the drill all show these findings.
 package needs
 
 import (

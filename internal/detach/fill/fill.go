@@ -1,5 +1,5 @@
 // Package fill advances an empty partition to a chosen offset. A broker can't be told an offset, so it gets batches of
-// empty records, which are deleted again at once. plan.go says how far to go, and what that costs. trial.go finds out
+// empty records, which are deleted again at once. estimate.go says how far to go, and what that costs. trial.go finds out
 // whether a cluster allows a fill, and how fast it is. replace.go says whether a log that has records may get another fill.
 //
 // An overshoot can't be undone. So every process writes as the same idempotent producer, and a batch's sequence number is

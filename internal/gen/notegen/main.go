@@ -129,7 +129,7 @@ var (
 // generate returns the text of each file that follows from the declarations.
 func generate(root fs.FS) (map[string]string, error) {
 	all, err := declarations(root)
-	legend, errLegend := fs.ReadFile(root, ledgerDir+"/subject.go")
+	legend, errLegend := fs.ReadFile(root, ledgerDir+"/note_subject.go")
 	page, errPage := fs.ReadFile(root, notesPage)
 	if err = errors.Join(err, errLegend, errPage); err != nil {
 		return nil, err

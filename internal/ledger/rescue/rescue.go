@@ -1,11 +1,11 @@
 // Package rescue deals with a ledger that was lost while its topics remain.
 //
 // An empty ledger looks like a new installation, so [Site.Survey] looks for topics that an earlier ledger has described
-// (survey.go, sample.go). It marks their partitions as lost, and the proxy refuses those. Their records come back from
+// (find_lost.go, find_lost_sample.go). It marks their partitions as lost, and the proxy refuses those. Their records come back from
 // an export (export.go), or from the stamps in their logs and the descriptions of their stops (rebuild.go, replay.go).
-// Neither writes a record that the log doesn't bear out. The descriptions lie in a topic of their own (stops.go, keeper.go).
+// Neither writes a record that the log doesn't bear out. The descriptions lie in a topic of their own (failovers.go, failovers_writer.go).
 //
-// move.go gives a ledger of an earlier release today's name.
+// rename.go gives a ledger of an earlier release today's name.
 package rescue
 
 import (

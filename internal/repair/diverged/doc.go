@@ -6,11 +6,11 @@
 // partition was STOPPED have no stamps. Their offsets follow from the description of that stop, even if the ledger no
 // longer has that span.
 //
-// Every committed record of a dead batch is reported (found.go), with two exceptions that both need a proof: the live
-// log has the same record (live.go), or it has had it until retention or the cleaner came (branch.go).
+// Every committed record of a dead batch is reported (scan_result.go), with two exceptions that both need a proof: the live
+// log has the same record (live_batches.go), or it has had it until retention or the cleaner came (epoch_history.go).
 //
 // A record is reported only with evidence that the cluster in use lacks it. A log that no mirror has cut yet gives none
-// (pending.go), and where a copy is behind, only its source can tell (lookup.go).
+// (await_cut.go), and where a copy is behind, only its source can tell (lookup.go).
 //
 // [Import] writes the records of an export back as new ones. It doesn't trust the file, and looks each record up first.
 package diverged

@@ -1,9 +1,9 @@
 // Package monitor keeps the verdict current, and serves it to the command line, the status page and Prometheus.
 //
-// It gathers the facts (facts.go), exchanges reports with the other instances through the ledger (exchange.go), and
+// It gathers the facts (facts.go), exchanges reports with the other instances through the ledger (instance_notes.go), and
 // remembers the last hour (history.go) and what has happened lately (events.go). tables.go lists topics, partitions and
-// groups, and progress.go notices what stands still. pair.go joins the verdicts of two sites. waves.go sums up each wave,
-// refused.go shares who was refused, and unwritable.go finds topics that clients who have moved can't write.
+// groups, and progress.go notices what stands still. two_sites.go joins the verdicts of two sites. waves.go sums up each wave,
+// refused_clients.go shares who was refused, and waves_unwritable.go finds topics that clients who have moved can't write.
 // failback.go leaves out the advice that a failback has just outdated.
 // No request waits for a broker, so the answers come at once even when both clusters are gone.
 package monitor

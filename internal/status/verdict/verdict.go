@@ -1,10 +1,10 @@
 // Package verdict answers one question: can I fail over now, and what would it cost? It does no I/O and reads no clock.
 //
-// Each instance measures the partitions that it owns, and sums its [Sample] up as a [Share] (share.go, causes.go,
+// Each instance measures the partitions that it owns, and sums its [Sample] up as a [Share] (instance_report.go, partition_causes.go,
 // progress.go).
-// [Judge] joins the shares of all instances with the ledger (judge.go, ledger.go, coverage.go), chooses the headline and the next step
-// (situation.go), and words the figures (words.go).
-// The command line, the API, the metrics and the page all show that result as it is.
+// [Judge] joins the shares of all instances with the ledger (judge.go, ledger_counts.go, topic_coverage.go), chooses the headline and the
+// next step (situation.go), and words the figures (words.go). The command line, the API, the metrics and the page all show that result as
+// it is.
 package verdict
 
 import (

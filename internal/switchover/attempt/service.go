@@ -1,17 +1,3 @@
-// Package attempt takes a switch through its states, on the instance that took the command.
-//
-//   - routes.go translates the requests. check.go says whether a switch would work, with package gates. undone.go
-//     names what a way back without a peer would undo, writers.go looks for writers past the fronts, and status.go keeps the newest check.
-//   - attempt.go goes through the states. acks.go judges the instances and waits for them, and watch.go reads the clusters before the fence.
-//   - way.go says what each cluster does in an attempt. otherhalf.go, peer.go and absent.go have the three kinds of other
-//     side, and follow.go carries out the orders there.
-//   - arrive.go makes the cluster that clients go to complete, and prepare.go lets its stops follow the decision. quiet.go leaves
-//     out the topics that nobody has touched. leave.go checks the cluster that they leave.
-//   - compare.go and evidence.go hold all topics of that cluster against their copies. hidden.go adds those that it doesn't list,
-//     oldest.go looks at where the copies begin, and describe.go tells the result.
-//   - producers.go and transactions.go carry the transactional producers over, and escort.go what the clients read of other mirrors.
-//   - members.go has the members of groups move along, and members_check.go names the groups whose members can't.
-//   - upkeep.go runs on every instance. It finishes what a dead one has left, and starts the mirror on the side that clients have left.
 package attempt
 
 import (

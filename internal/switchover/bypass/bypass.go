@@ -9,7 +9,7 @@
 //  4. The instances count again.
 //
 // Retries and refused writes only raise the bound. Markers and Lockstep's own records may exceed it, so a topic that has grown by
-// more is read before anybody is blamed (records.go). counter.go gathers the counts, and words.go makes the gate.
+// more is read before anybody is blamed (records.go). counter.go gathers the counts, and gate.go makes the gate.
 package bypass
 
 import (

@@ -1,5 +1,3 @@
-// Package front opens and shuts this instance's fronts as the ledgers say, and acknowledges each state of a switch there.
-// [sites.Decide] has the rule. One driver serves each mirror or wave, whether the installation has one ledger or two.
 package front
 
 import (
@@ -22,7 +20,7 @@ import (
 // Options configures a [Service].
 type Options struct {
 	Logger *slog.Logger
-	// Dir is a folder that outlasts the process, or ""; see proof.go. With it, StayRegistered must keep the instance from
+	// Dir is a folder that outlasts the process, or ""; see restart_file.go. With it, StayRegistered must keep the instance from
 	// deregistering at its end.
 	Dir            string
 	StayRegistered func()

@@ -1,14 +1,14 @@
 // Package keeper carries out zero_loss for the clients of one of two clusters, which is called the source here. Package
 // zeroloss has the rules.
 //
-//   - gate.go decides which answers the front releases, and names.go finds the topics that they are about.
+//   - hold.go decides which answers the front releases, and topic_names.go finds the topics that they are about.
 //   - lag.go says how far a copy is behind, and acks0.go who writes without waiting for it.
-//   - ends.go says where a log ends for readers, and bound.go promises the other fronts to show no more.
+//   - log_ends.go says where a log ends for readers, and front_bound.go promises the other fronts to show no more.
 //   - overdue.go tells the other fronts of the writes whose answers have waited for long.
-//   - upkeep.go keeps the source's ledger and the destination's journal in step.
+//   - journal_loop.go keeps the source's ledger and the destination's journal in step.
 //   - lift.go stores an operator's lifts.
-//   - status.go says what is protected, and report.go what a failover has lost. copies.go judges the copies for the status.
-//   - decide.go records transactions, transactions.go is their upkeep, and transactions_report.go words their standing.
+//   - status.go says what is protected, and report.go what a failover has lost. copy_health.go judges the copies for the status.
+//   - transactions_decide.go records transactions, transactions.go is their upkeep, and transactions_report.go words their standing.
 //   - waves.go has what differs while both clusters have clients.
 package keeper
 

@@ -4,5 +4,5 @@
 //   - pool.go lends connections.
 //   - query.go asks about one partition, or reads it.
 //   - ends.go asks for the ends of many partitions in one request.
-//   - clients.go gives protected partitions a client of their own.
+//   - zeroloss_client.go gives protected partitions a client of their own.
 package conns

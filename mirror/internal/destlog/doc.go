@@ -7,9 +7,9 @@
 //   - reader.go asks for the ends of the log.
 //   - reread.go finds the last live batch, which is where mirroring goes on.
 //   - offsets.go translates between physical and virtual offsets.
-//   - native.go reads what clients wrote after a failover, and the broker's own leader epochs.
+//   - native_records.go reads what clients wrote after a failover, and the broker's own leader epochs.
 //   - txns.go finds out how transactions in such records ended.
-//   - dead.go finds dead batches that would harm a compacted topic.
+//   - dead_batches.go finds dead batches that would harm a compacted topic.
 //   - purge.go finds how much of the log's beginning may be deleted.
 //
 // Most methods take a connection to the leader, the virtual log, the leader and the log's [Ends]. Each request names

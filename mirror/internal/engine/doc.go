@@ -8,15 +8,15 @@
 //   - engine.go starts and ends partitions. metadata.go, store.go, memory.go and metrics.go
 //     have what they share. Occasional requests go through package conns.
 //   - partition.go is a partition's goroutine. It obeys command.go, follows leaders.go, and
-//     writes the ledger in record.go.
-//   - quiet.go keeps the set of the partitions that have something to do, and audits the others. shared.go keeps those small.
-//   - state.go lists the states, and each has a file of its name. A failover is stopping.go,
+//     writes the ledger in ledger_writes.go.
+//   - quiet.go keeps the set of the partitions that have something to do, and audits the others. partition_telemetry.go keeps those small.
+//   - state.go lists the states, and each has a file of its own. A failover is stopping.go,
 //     and a first start or a failback is aligning.go.
-//   - shadow.go rebuilds a compacted partition while readers still see the old log.
-//   - begin.go, fill.go and pin.go decide where a log begins. loss.go keeps the records that
-//     a source has lost in large numbers, and log.go reads the log back.
-//   - safe.go claims a protected partition in the journal, and says how far it is safe.
-//   - probe.go, measure.go, direct.go and groups.go tell a stop, the verdict and the sync of
+//   - compacted_rebuild.go rebuilds a compacted partition while readers still see the old log.
+//   - first_offset.go, detach_fill.go and log_start_pin.go decide where a log begins. source_loss.go keeps the records that
+//     a source has lost in large numbers, and destination_log.go reads the log back.
+//   - zeroloss.go claims a protected partition in the journal, and says how far it is safe.
+//   - catchup_progress.go, status_measure.go, repair_direct_writes.go and groups.go tell a stop, the verdict and the sync of
 //     groups how far a partition is.
 //
 // A partition has two parts that are packages of their own, and know nothing of its

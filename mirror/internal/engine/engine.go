@@ -174,7 +174,7 @@ type Engine struct {
 	ran      bool // Run was called
 	parts    map[partkey.Key]*Partition
 	topics   map[string]int          // how many of each are in parts
-	watched  map[string]int          // how many of each the destination's sessions keep (direct.go)
+	watched  map[string]int          // how many of each the destination's sessions keep (repair_direct_writes.go)
 	counters map[string]*partMetrics // by topic
 	source   *Cluster
 	dest     *Cluster

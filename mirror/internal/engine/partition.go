@@ -59,7 +59,7 @@ type Partition struct {
 	// when a write of unknown outcome has landed.
 	stepping ledger.State
 	saved    ledger.Checkpoint // the checkpoint that was handed out last
-	claimed  claim             // safe.go
+	claimed  claim             // zeroloss.go
 	reminder *time.Timer       // see touchIn
 	audited  audited
 
@@ -75,7 +75,7 @@ type Partition struct {
 	outside    int       // failures in a row for reasons outside of the data ([fault.Error.Outside])
 	appended   int64     // the bytes that the pipeline had appended at the last failure
 	closed     bool      // shutdown was called
-	compaction           // shadow.go
+	compaction           // compacted_rebuild.go
 }
 
 func newPartition(e *Engine, s Spec) *Partition {

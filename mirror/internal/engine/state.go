@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// A partition is in one state at a time. Each state is a type in a file
-// NAME.go, holds what only it needs, and enters the next one itself:
+// A partition is in one state at a time. Each state is a type with a file of
+// its own, holds what only it needs, and enters the next one itself:
 //
 //	state       in the ledger             leads to
 //	aligning    LOG_ALIGNMENT             running, recovering

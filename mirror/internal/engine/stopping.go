@@ -21,18 +21,18 @@ import (
 )
 
 // stopping is the state STOPPING: the way from `lockstep failover` to STOPPED. Before it,
-// the command has waited for the mirror to catch up (internal/stops). [epoch.Stop]
+// the command has waited for the mirror to catch up (package failover). [epoch.Stop]
 // decides the steps:
 //
 //  1. Wait for the write in flight, and read the end of the log again. Keep what has landed under a new leader epoch.
 //  2. On a compacted topic, if dead batches follow live ones, append the live ones again so that the cleaner keeps them
-//     (stopping_copy.go).
+//     (stopping_compacted.go).
 //  3. Append what has committed in the window (stopping_window.go).
 //  4. Ask the leader how the log ends, because the native span begins there, and end local transactions.
 //  5. Sync the consumer groups once more.
 //  6. Write pair, native span, the source's producers and STOPPED to the ledger at once.
 //
-// In a switch, a clean partition takes short cuts (stopping_clean.go).
+// In a switch, a clean partition takes short cuts (stopping_fast_path.go).
 type stopping struct {
 	*Partition
 	since      time.Time

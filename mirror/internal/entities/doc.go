@@ -3,7 +3,7 @@
 //
 //   - plan.go decides without I/O what to change, by the rule for topics' configs.
 //   - compare.go reads both clusters, has the destination validate the plan, and carries it out.
-//   - groups.go and quotas.go are the two kinds, and exempt.go keeps copied quotas from throttling Lockstep.
-//   - rename.go gives quotas the names that their users have at the destination.
+//   - group_configs.go and quotas.go are the two kinds, and quotas_exempt.go keeps copied quotas from throttling Lockstep.
+//   - logins_principals.go gives quotas the names that their users have at the destination.
 //   - gaps.go words what does not follow.
 package entities

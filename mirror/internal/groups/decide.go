@@ -50,7 +50,7 @@ type Offset struct {
 var noOffset = Offset{-1, -1}
 
 // like drops the epoch if the client's own commit has none. sarama repeats the epoch
-// that it has fetched in all its commits (offset_manager.go). With one of ours, the
+// that it has fetched in all its commits (sarama/offset_manager.go). With one of ours, the
 // next move would take its group back to that epoch's end.
 func (o Offset) like(own Offset) Offset {
 	if own.Epoch < 0 {

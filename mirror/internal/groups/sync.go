@@ -89,7 +89,7 @@ type Sync struct {
 	feed     feed
 	departed atomic.Pointer[[]string] // what Options.Left said before this cycle
 	writing  turn.Turn                // is held while offsets are committed or deleted
-	active   active.Set[*Part]        // rest.go
+	active   active.Set[*Part]        // idle.go
 	busy     atomic.Bool              // the source has groups that match, so other instances need our reach
 
 	// These belong to the goroutine that runs the cycles.

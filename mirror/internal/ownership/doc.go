@@ -2,8 +2,8 @@
 // thereby which partitions it mirrors (M20).
 //
 //   - owner.go is the member of the consumer group that assigns them, and heartbeats.go has it confirmed.
-//   - beats.go evicts a member that has died, where clients wait for that.
-//   - takes.go acquires the assigned ones, which fences their former owners.
+//   - zeroloss_eviction.go evicts a member that has died, where clients wait for that.
+//   - acquire.go acquires the assigned ones, which fences their former owners.
 //   - store.go writes the acquired ones, until it is fenced or the group stops
 //     confirming the instance.
 //

@@ -47,7 +47,7 @@ type OwnerOptions struct {
 	Release func(ctx context.Context, partitions []int32)
 	// Topic returns the ledger's name. If it is nil, each membership first asks the destination, which costs a login.
 	Topic func() string
-	// Urgent says that clients wait while a partition has no owner (beats.go). It reports whether the instance would see a
+	// Urgent says that clients wait while a partition has no owner (zeroloss_eviction.go). It reports whether the instance would see a
 	// successor's records in the ledger, and is nil otherwise.
 	Urgent func() (reads bool)
 
@@ -76,7 +76,7 @@ type Owner struct {
 	fatalCh   chan struct{}
 	rejoin    chan struct{} // ends this membership and begins another
 
-	// These belong to beats.go.
+	// These belong to zeroloss_eviction.go.
 	awake     time.Time // when the process was last seen running
 	watched   bool      // another member reads its beats
 	patient   int

@@ -65,18 +65,19 @@
 //
 // # Files
 //
-//   - pipeline.go, needs.go and snapshot.go are the owner's side. quiet.go lets a fetcher vouch for its idle pipelines at once.
-//   - fetched.go, gather.go, queue.go, slow.go and written.go follow a batch, in this order. merge.go says when merging pays.
-//   - window.go, spool.go and held.go deal with the source's transactions.
-//   - safe.go says how far a protected partition would survive its source and its owner, and priority.go keeps it apart from
+//   - pipeline.go, owner_tasks.go and snapshot.go are the owner's side. quiet.go lets a fetcher vouch for its idle pipelines at once.
+//   - fetch_response.go, linger.go, queue.go, reencode.go and produce_response.go follow a batch, in this order. merge.go says when merging
+//     pays.
+//   - window.go, spool.go and last_stable_offset.go deal with the source's transactions.
+//   - zeroloss.go says how far a protected partition would survive its source and its owner, and zeroloss_priority.go keeps it apart from
 //     the others.
-//   - logstart.go follows the source's log start, compacted.go serves compacted topics, and intruder.go notices other
+//   - logstart.go follows the source's log start, compacted.go serves compacted topics, and repair_direct_writes.go notices other
 //     writers.
 //   - workers.go gives each pipeline to a fetcher and a writer (fetcher*.go, writer.go), and memory.go bounds what they
-//     hold. fetcher_level.go chooses a request's isolation level, fetcher_isolate.go finds a partition that breaks the
-//     connection, and fetcher_limit.go keeps to a limit in bytes per second. fetcher_busy.go takes busy partitions out of
+//     hold. fetcher_isolation_level.go chooses a request's isolation level, fetcher_bad_partitions.go finds a partition that breaks the
+//     connection, and fetcher_rate_limit.go keeps to a limit in bytes per second. fetcher_busy.go takes busy partitions out of
 //     a session with many quiet ones, and writer_trickle.go puts few records into few requests.
 //   - link*.go give the backlogs at a distant broker as many connections as the link has room for. fetcher_backlog.go measures
-//     that, and ahead*.go read one partition on several connections.
-//   - workers_common.go lets the waves of a mirror share their fetchers and writers.
+//     that, and parallel_fetch*.go read one partition on several connections.
+//   - waves_shared_workers.go lets the waves of a mirror share their fetchers and writers.
 package pipeline

@@ -55,7 +55,7 @@ type Pipeline struct {
 	// flowing is set by Start alone. While it is false, the queue is empty and todo holds at most an error.
 	flowing bool
 	doubted Doubt // why it has halted by itself since the last Start
-	todo    todo  // needs.go
+	todo    todo  // owner_tasks.go
 
 	rec  *ledger.Record // only the owner replaces it, and nobody changes it; not nil while flowing
 	log  *epoch.Log     // the log in rec that is written to: the shadow, if there is one
@@ -67,14 +67,14 @@ type Pipeline struct {
 	exposure exposure.Meter // what a failover would lose
 
 	quieting              // quiet.go
-	reading               // fetched.go
-	ranking               // fetcher_limit.go
+	reading               // fetch_response.go
+	ranking               // fetcher_rate_limit.go
 	queuing               // queue.go
-	writing               // written.go
+	writing               // produce_response.go
 	compaction            // compacted.go
 	txns       txnState   // window.go
-	protection protection // safe.go
-	standing   standing   // priority.go
+	protection protection // zeroloss.go
+	standing   standing   // zeroloss_priority.go
 }
 
 // New returns a halted pipeline, which ws drives until it is closed.

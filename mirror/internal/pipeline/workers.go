@@ -74,7 +74,7 @@ type Workers struct {
 	Limit ratelimit.Limiter // on the fetched bytes
 
 	slow  *slowPool
-	apart atomic.Bool // workers_common.go; it changes under mu
+	apart atomic.Bool // waves_shared_workers.go; it changes under mu
 }
 
 // routes are the fetchers and writers of a mirror and all its waves.

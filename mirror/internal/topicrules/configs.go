@@ -123,7 +123,7 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 	want["compression.type"] = "producer"
 	want["message.timestamp.type"] = "CreateTime"
 	forever := strconv.FormatInt(math.MaxInt64, 10)
-	for _, k := range []string{boundBefore, boundAfter, formerBound} { // bounds.go chooses among them
+	for _, k := range []string{boundBefore, boundAfter, formerBound} { // timestamp_bounds.go chooses among them
 		want[k] = forever
 	}
 	if n := src.Int("max.message.bytes"); n > 0 {

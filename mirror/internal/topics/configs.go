@@ -21,7 +21,7 @@ import (
 )
 
 // [topicrules.Facts] decides a topic's configs. This file applies that at each sync, and once more at a planned
-// stop. restore.go applies it after a failover.
+// stop. configs_restore.go applies it after a failover.
 
 // configFit is what a sync has done about a topic's configs.
 type configFit struct {

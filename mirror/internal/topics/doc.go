@@ -7,16 +7,16 @@
 //
 // # Files
 //
-//   - rule.go: [Next], the pure rule for a topic's life. life.go and listing.go gather its facts.
+//   - lifecycle_rule.go: [Next], the pure rule for a topic's life. lifecycle.go and metadata.go gather its facts.
 //   - syncer.go, sync.go: the loop, and one sync of the topics that the source lists. admin.go sends its requests.
-//   - refit.go: syncs of only the topics that wait.
-//   - records.go, id.go: a partition's first ledger record, and the topic id that clients see.
-//   - begin.go: copies that begin at the end or at a time.
+//   - sync_partial.go: syncs of only the topics that wait.
+//   - ledger_entries.go, id.go: a partition's first ledger record, and the topic id that clients see.
+//   - begin_at.go: copies that begin at the end or at a time.
 //   - takeover.go: a topic that exists here before it is mirrored.
-//   - deleted.go, original.go, recreated.go: topics that the source has deleted, or created again. cause.go says
+//   - deleted.go, deleted_before_failback.go, recreated.go: topics that the source has deleted, or created again. deleted_cause.go says
 //     which of their copies may go.
-//   - configs.go, room.go: the configs while a topic is mirrored. Package topicrules decides them.
-//   - local.go, restore.go: topics that are deleted or grown here, and the configs after a failover.
+//   - configs.go, configs_retention_bytes.go: the configs while a topic is mirrored. Package topicrules decides them.
+//   - destination.go, configs_restore.go: topics that are deleted or grown here, and the configs after a failover.
 //   - status.go: why a topic is not mirrored.
 //
 // # What must hold

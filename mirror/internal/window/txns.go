@@ -18,7 +18,7 @@ type txns struct {
 	open    map[int64]openTxn
 	aborted map[int64][]offsets // in the order of the log
 
-	gated   bool           // a marker releases nothing by itself (outcomes.go)
+	gated   bool           // a marker releases nothing by itself (zeroloss_txn.go)
 	ended   []zeroloss.Run // those that wait for their release
 	dropped []epoch.Txn    // those of them that a failover has left out
 }

@@ -9,7 +9,7 @@
 //
 // window.go holds the batches, txns.go knows how each transaction ended, and
 // spool.go moves batches out of memory and back. replay.go makes a window from the spool
-// alone, and outcomes.go lets zero_loss decide about transactions. The package does no
+// alone, and zeroloss_txn.go lets zero_loss decide about transactions. The package does no
 // I/O and reads no clock.
 // A Window is not safe for concurrent use.
 package window

@@ -3,14 +3,14 @@
 // the source, where the names are a peer's.
 //
 //   - guard.go says which APIs can change those things, and takes the refused part out of a request.
-//   - sift.go finds that part and answers it, by the names of kmsg's fields.
+//   - request_filter.go finds that part and answers it, by the names of kmsg's fields.
 //   - produce.go does the same for a Produce while it streams.
-//   - ids.go knows the topics' ids.
-//   - closed.go refuses in the same way what has left a front's source with another mirror.
-//   - homes.go refuses an administrator's change of what lives on the other cluster.
-//   - creations.go gives a new topic its home, and writes.go does so at a moved client's first write.
-//   - rights.go asks the broker what the client may do, and vet.go puts a missing right before any word about waves.
-//   - questions.go answers truly about what lives there, or refuses.
+//   - topicids.go knows the topics' ids.
+//   - waves_moved.go refuses in the same way what has left a front's source with another mirror.
+//   - waves_homes.go refuses an administrator's change of what lives on the other cluster.
+//   - waves_topic_creation.go gives a new topic its home, and waves_first_write.go does so at a moved client's first write.
+//   - rights.go asks the broker what the client may do, and waves_authorise.go puts a missing right before any word about waves.
+//   - waves_describe.go answers truly about what lives there, or refuses.
 package guard
 
 import (

@@ -31,7 +31,7 @@ type fetchPart struct {
 	unfenced bool
 	// otherLeader is set if this round's answer proves no hole (see checkLeader).
 	otherLeader bool
-	// inJump is set if the offset is the brokers' (see levelled.go). The batches then keep their physical offsets.
+	// inJump is set if the offset is the brokers' (see detach_same_offsets.go). The batches then keep their physical offsets.
 	inJump bool
 	// hurried is set once a round has not waited for records, because the reader stands before the source's last markers.
 	hurried bool

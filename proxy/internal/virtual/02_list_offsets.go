@@ -116,7 +116,7 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 	}
 }
 
-// prepare asks the questions that the partitions have in common (survey.go).
+// prepare asks the questions that the partitions have in common (lookup_bounds.go).
 func (f *listOffsets) prepare(done func()) {
 	var checks []*nativeCheck
 	var readers []*reader

@@ -131,7 +131,7 @@ func (h *Handlers) aboutToEnd(l *epochLookup) bool {
 	return h.switches != nil && l.asked >= max(log.Chain.Newest(), 0) && l.asked < log.Shown(log.Open().PEpoch) && h.switches.Complete(l.log)
 }
 
-// prepare asks the questions that the partitions have in common (survey.go).
+// prepare asks the questions that the partitions have in common (lookup_bounds.go).
 func (f *epochLookups) prepare(done func()) {
 	var checks []*nativeCheck
 	var readers []*reader

@@ -51,7 +51,7 @@ type cursor struct {
 	// startAgain is when a failed look-up of the log start may be repeated.
 	startAgain time.Time
 
-	// level is set once the client has asked for an offset that is the same at the brokers (levelled.go).
+	// level is set once the client has asked for an offset that is the same at the brokers (detach_same_offsets.go).
 	level bool
 
 	referral referral

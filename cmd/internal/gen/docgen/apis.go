@@ -12,7 +12,7 @@ func apis() string {
 	var b strings.Builder
 	b.WriteString(`# APIs
 
-This page says what the proxy does with each Kafka API. ` + "`make docs`" + ` generates it from ` + "`protocol/table.go`" + `.
+This page says what the proxy does with each Kafka API. ` + "`make docs`" + ` generates it from ` + "`protocol/api_table.go`" + `.
 
 In ApiVersions, Lockstep offers only the versions that the broker speaks and that this table lists. So clients never use a newer API or
 version before somebody has reviewed its fields for addresses, offsets and leader epochs.

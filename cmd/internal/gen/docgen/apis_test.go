@@ -11,5 +11,5 @@ import (
 func TestApisPage(t *testing.T) {
 	have, err := os.ReadFile("../../../../docs/internals/apis.md")
 	require.NoError(t, err)
-	require.Equal(t, apis(), string(have), "docs/internals/apis.md differs from protocol/table.go: run make docs")
+	require.Equal(t, apis(), string(have), "docs/internals/apis.md differs from protocol/api_table.go: run make docs")
 }

@@ -69,7 +69,7 @@ func (k *scramKafka) requireClassified() {
 	for _, c := range described[0].Configs {
 		// A broker also lists the keys of its file that it does not know, and calls them sensitive.
 		if keys = append(keys, c.Key); !c.Sensitive || c.Source != kmsg.ConfigSourceStaticBrokerConfig {
-			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key), "%s belongs into either settings_table.go or other_settings.txt of internal/clients/needs", c.Key)
+			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key), "%s belongs into either broker_configs_table.go or other_settings.txt of internal/clients/needs", c.Key)
 		}
 	}
 	require.Subset(k.h, keys, compared)

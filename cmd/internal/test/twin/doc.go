@@ -41,6 +41,6 @@
 //	run.go, steps.go                   the list of steps, and those of clients
 //	events.go, stray.go                what happens to Lockstep, and at the other cluster's brokers
 //	operator.go, switch.go             the operator who follows advice, and who switches
-//	waves.go, afar.go, open.go         the waves, acts and looks across both clusters, and the faults that are not mended
+//	waves.go, afar.go                  the waves, and acts and looks across both clusters
 //	back.go, loss.go                   the judgements of a way back without a peer, and of a lost source
 package twin

@@ -2,7 +2,7 @@
 // to each, a producer and a consumer. Nothing is staged but the order of events.
 //
 // site.go starts clusters and instances, clients.go runs the clients, and count.go measures what they have lost.
-// story.go has the acts, protect.go prepares the last, and screen.go and page.go show them.
+// story.go has the acts, zeroloss.go prepares the last, and screen.go and page.go show them.
 package demo
 
 import (

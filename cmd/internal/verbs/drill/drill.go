@@ -1,5 +1,5 @@
 // Package drill rehearses a failover on the running installation. It only reads the topics that the operator names
-// (named.go). What it stops, writes to and starts again are stand-ins for them (rehearse.go), because
+// (real_topic_steps.go). What it stops, writes to and starts again are stand-ins for them (standin_steps.go), because
 // the failover of a real topic leaves traces. Readers would process the drill's records, the failback would cut clients'
 // acknowledged writes and copy a compacted topic again, the leader epoch never falls, and a disaster meanwhile would lose more.
 //

@@ -1,6 +1,6 @@
 // Package setup implements `lockstep init`. It turns what people have into a first configuration: it connects to both
-// clusters (survey.go), lays out the listeners (listeners.go), looks at what is mirrored (selection.go), writes the text
-// (text.go) and the load balancers' (balancer.go), and stores them with the secrets (files.go).
+// clusters (clusters.go), lays out the listeners (listeners.go), looks at what is mirrored (selection.go), writes the text
+// (config_text.go) and the load balancers' (balancer.go), and stores them with the secrets (files.go).
 package setup
 
 import (

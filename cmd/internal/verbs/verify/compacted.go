@@ -14,7 +14,7 @@ import (
 //
 // The keyTable holds the keys whose newest record so far is on one side only. They are few, unless one cleaner has just
 // run. It stores 64-bit hashes, so with a million keys a collision hides a difference with a chance of about 1 in 10^7.
-// A collision never invents one. At the end, settle (settle.go) looks the remaining keys up on the other side.
+// A collision never invents one. At the end, settle (compacted_lookup.go) looks the remaining keys up on the other side.
 
 type side uint8
 

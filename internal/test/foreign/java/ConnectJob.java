@@ -15,7 +15,7 @@ import sun.misc.Signal;
 
 /**
  * Two workers of one Connect cluster. FileStreamSink writes a topic to a file, and FileStreamSource writes that file to
- * another topic, exactly once. ../apps.go explains the arguments and the output.
+ * another topic, exactly once. ../applications.go explains the arguments and the output.
  */
 public class ConnectJob {
     public static void main(String[] args) throws Exception {

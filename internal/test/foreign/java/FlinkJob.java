@@ -20,7 +20,7 @@ import sun.misc.Signal;
 
 /**
  * Counts numbers by their last digit, exactly once, in a mini cluster. A fifth argument names the checkpoint to begin
- * from. ../apps.go explains the others and the output.
+ * from. ../applications.go explains the others and the output.
  */
 public class FlinkJob {
     public static void main(String[] args) throws Exception {

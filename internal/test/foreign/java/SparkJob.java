@@ -11,7 +11,7 @@ import org.apache.spark.sql.SparkSession;
 import org.apache.spark.sql.streaming.Trigger;
 import sun.misc.Signal;
 
-/** Copies numbers with Structured Streaming, which keeps its offsets in a checkpoint. ../apps.go explains the arguments. */
+/** Copies numbers with Structured Streaming, which keeps its offsets in a checkpoint. ../applications.go explains the arguments. */
 public class SparkJob {
     public static void main(String[] args) throws Exception {
         String id = args[0], in = args[1], out = args[2], dir = args[3];

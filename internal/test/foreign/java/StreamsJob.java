@@ -15,7 +15,7 @@ import org.apache.kafka.streams.processor.api.Record;
 import org.apache.kafka.streams.state.KeyValueStore;
 import org.apache.kafka.streams.state.Stores;
 
-/** Counts numbers by their last digit, exactly once. ../apps.go explains the arguments and the output. */
+/** Counts numbers by their last digit, exactly once. ../applications.go explains the arguments and the output. */
 public class StreamsJob {
     public static void main(String[] args) throws Exception {
         String id = args[0], in = args[1], out = args[2], dir = args[3];

@@ -67,7 +67,7 @@ func (f *franz) consume(ctx context.Context) error {
 		opts = append(opts, kgo.ServerSideBalancer())
 	} else {
 		// franz-go doubles this pause with each lost membership, up to 5 s, until an ordinary rebalance resets it
-		// (consecutiveErrors in consumer_group.go). With its first value, the hundredth move is like the first.
+		// (consecutiveErrors in kgo/consumer_group.go). With its first value, the hundredth move is like the first.
 		opts = append(opts, kgo.RetryBackoffFn(func(int) time.Duration { return 250 * time.Millisecond }))
 	}
 	if strings.HasSuffix(f.role, "-static") {

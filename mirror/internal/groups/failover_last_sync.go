@@ -1,0 +1,312 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
+)
+
+// lastSync is a request for the last sync of some partitions.
+type lastSync struct {
+	bounds map[partkey.Key]Bounds
+	quiet  map[string]bool // see switch_quiet_topics.go
+	due    bool            // see [Bounds].Due
+	result *Completion     // nil unless the stops are to follow a switch's decision
+	notes  []*ledger.Note  // for a stop that is due
+	done   chan error
+}
+
+const (
+	// lastLimit bounds how long a stop waits for its last sync.
+	lastLimit = 30 * time.Second
+	// lastSource is how long a stop waits for a silent source, and lastDown for one
+	// that was silent before.
+	lastSource = 2 * time.Second
+	lastDown   = 300 * time.Millisecond
+	// lastRecheck is how long a stop looks for changes to offsets that were in step.
+	lastRecheck = 2 * time.Second
+	// lastGather lets the partitions of one stop come together.
+	lastGather = 100 * time.Millisecond
+)
+
+// Last syncs the groups of a partition that is about to be STOPPED with these
+// bounds. It returns when the report is stored or the time is over.
+// If the stop is due, clients wait for it. So the notes are returned instead, and the caller must store them with the stop.
+func (s *Sync) Last(ctx context.Context, k partkey.Key, b Bounds) ([]*ledger.Note, error) {
+	x := &lastSync{bounds: map[partkey.Key]Bounds{k: b}, due: b.Due}
+	if err := s.await(ctx, x); err != nil {
+		return nil, err
+	}
+	return x.notes, nil
+}
+
+func (s *Sync) await(ctx context.Context, x *lastSync) error {
+	ctx, cancel := context.WithTimeout(ctx, lastLimit)
+	defer cancel()
+	x.done = make(chan error, 1)
+	s.mu.Lock()
+	s.waiting = append(s.waiting, x)
+	if s.cancel != nil {
+		s.cancel()
+	}
+	s.mu.Unlock()
+	for _, wake := range []chan struct{}{s.wake, s.publish} {
+		turn.Wake(wake)
+	}
+	select {
+	case err := <-x.done:
+		return err
+	case <-ctx.Done():
+		s.mu.Lock()
+		s.waiting = slices.DeleteFunc(s.waiting, func(y *lastSync) bool { return y == x })
+		s.mu.Unlock()
+		return fmt.Errorf("not done within %v: %w", lastLimit, ctx.Err())
+	}
+}
+
+// takeWaiting removes and returns the requests that are due, or the others. mu is held.
+func (s *Sync) takeWaiting(due bool) (taken []*lastSync) {
+	s.waiting = slices.DeleteFunc(s.waiting, func(x *lastSync) bool {
+		if x.due == due {
+			taken = append(taken, x)
+		}
+		return x.due == due
+	})
+	return taken
+}
+
+// finish does the last syncs that are waited for.
+func (s *Sync) finish(ctx context.Context) {
+	if s.finishDue(ctx) {
+		return
+	}
+	last := pass{fenced: s.fenced()}
+	if c := s.o.Common; last.fenced && c.urgentSrc != nil {
+		s.src, s.dst = c.urgentSrc, c.urgentDst
+		defer func() { s.src, s.dst = c.src, c.dst }()
+	}
+	s.gather(ctx, last)
+	s.cycles++
+	parts, resumed := partSet{}, partSet{}
+	s.mu.Lock()
+	all := s.takeWaiting(false)
+	s.mu.Unlock()
+	for _, x := range all {
+		if len(x.quiet) > 0 {
+			last.quiet = x.quiet
+			s.look()
+		}
+	}
+	s.mu.Lock()
+	for _, x := range all {
+		for k, b := range x.bounds {
+			p := s.part(k)
+			if p.stopped { // no cycle has seen it mirrored since its previous stop, and the way back may have noted copies
+				p.recalled = false
+			}
+			if p.bounds.Local {
+				resumed[p] = true
+			}
+			p.Look(b, 0, s.cycles)
+			p.heldStart = 0 // an earlier round may not pass in time
+			p.reason, p.stopped, p.since = Stopped, true, s.now().Unix()
+			p.report, parts[p] = &report{complete: true}, true
+		}
+	}
+	s.outdate(resumed)
+	s.prune(false)
+	s.mu.Unlock()
+	asked := s.syncNow(ctx, parts, last, true)
+	for try := 1; last.fenced && try < fencedTries && (!asked || parts.unfinished()) && s.fenced(); try++ {
+		backoff.Sleep(ctx, time.Duration(try)*fencedPace)
+		asked = s.syncNow(ctx, parts, last, true)
+	}
+	for s.fenced() && ctx.Err() == nil && s.tellDoubts(ctx) != nil {
+		backoff.Sleep(ctx, fencedPace)
+	}
+	for _, x := range all {
+		if !asked || !last.fenced {
+			x.quiet = nil
+		}
+		if x.result != nil {
+			// Another owner may make the stops. It would take a new copy for a client's own, which outlives its deletion.
+			s.saveCopies(ctx, s.sumUp(x, parts, last))
+			x.done <- nil
+		}
+	}
+	s.storeStops(ctx, parts, slices.DeleteFunc(all, func(x *lastSync) bool { return x.result != nil }))
+}
+
+// storeStops writes the notes of the partitions that are about to be STOPPED, and lets those go on.
+func (s *Sync) storeStops(ctx context.Context, parts partSet, all []*lastSync) {
+	parts.markStopped()
+	s.saveCopies(ctx, parts)
+	err := s.save(ctx)
+	for _, x := range all {
+		x.done <- err
+	}
+}
+
+type partSet map[*Part]bool
+
+func (ps partSet) markStopped() {
+	for p := range ps {
+		p.report.Stop, p.report.unsaved, p.unsaved = groupreport.StopOf(p.bounds.Log), true, true
+		p.unsettle()
+	}
+}
+
+func (ps partSet) has(p *Part) bool { return ps[p] }
+
+// syncNow reads all groups if the source answers, commits the newest offsets that
+// the gate allows, and brings the partitions' reports up to date. It reports whether the source has answered for all.
+func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool) bool {
+	x.scope = func(p *Part) bool { return parts[p] || x.quiet[p.Topic] && mirrored(p) }
+	var starts map[*Part]int64
+	var beside sync.WaitGroup
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if stopping {
+		beside.Go(func() { starts = s.askStarts(asking, parts) })
+	}
+	var here listed
+	if x.fenced { // nobody joins a group here before the decision
+		beside.Go(func() { here, _ = s.listOn(asking, s.dst, askLimit, time.Time{}) }) // without it, applyAll asks again
+	}
+	asked, err := s.readAll(ctx, x)
+	if err != nil {
+		s.log.Warn("the source can't be asked for group offsets, so the newest known ones count", "err", err, "cause", errorCode(err))
+		cancel()
+	}
+	if beside.Wait(); here.whole {
+		s.here, x.listed = here.listing, true
+	}
+	if stopping {
+		if err == nil {
+			s.takeStarts(starts)
+		}
+		s.holdStarts(x)
+		s.passUnread()
+	}
+	if x.fenced && err == nil {
+		s.releaseFenced(ctx, x)
+	} else {
+		s.release(ctx, x, err == nil, retryPause)
+	}
+	if x.Force {
+		s.releaseAll(x)
+	}
+	if stopping {
+		s.raise(parts)
+	}
+	s.applyAll(ctx, x, stopping)
+
+	for _, l := range s.late {
+		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return parts[p] })
+	}
+	waiting := false
+	if n := len(s.gate.rounds); n > 0 && err == nil && !x.Force && len(x.only) == 0 && !s.gate.rounds[n-1].asked.IsZero() {
+		waiting = true
+		s.late = append(s.late, lateRound{maps.Clone(parts), maps.Clone(s.gate.rounds[n-1].needs)})
+	}
+	for p := range parts {
+		r := p.report
+		r.Asked, r.Waiting, r.unsaved = asked, waiting && p.stopped, true
+		if asked {
+			r.Heard = s.now().UTC()
+		} else if (stopping || !p.stopped) && p.began <= s.plan.done {
+			r.Heard = s.contact.heard.UTC()
+		}
+	}
+	s.summarize(parts, parts.has)
+	s.listBehind(parts)
+	return asked
+}
+
+// applyAll compares all groups of a pass with the destination. Those that were in
+// step come last and get little of a stop's time, because producers are waiting.
+func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
+	ctx, cancel := context.WithTimeout(ctx, readLimit)
+	defer cancel()
+	var urgent, settled []string
+	if (x.listed || s.listHere(ctx) == nil) && stopping {
+		urgent = s.onlyHere()
+	}
+	for name, g := range s.groups {
+		concerned, inStep := false, stopping && !s.here.groups[name].active && !s.vanished(g)
+		g.each(x.scope, func(e *entry) {
+			concerned, inStep = true, inStep && e.settled() && e.dst.At <= e.part.bounds.End
+		})
+		switch {
+		case !concerned || !x.covers(name):
+		case inStep:
+			settled = append(settled, name)
+		default:
+			urgent = append(urgent, name)
+		}
+	}
+	s.apply(ctx, urgent, x)
+	ctx, cancel = context.WithTimeout(ctx, lastRecheck)
+	defer cancel()
+	s.apply(ctx, settled, x)
+}
+
+// readAll reads every group of a pass, and reports whether the source answered
+// for all of them. An error means that it answers nothing.
+func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
+	limit := lastSource
+	if s.contact.down || s.o.Gone != nil && s.o.Gone() {
+		limit = lastDown
+	}
+	var there listed
+	var unlisted error
+	var listing sync.WaitGroup
+	defer listing.Wait()
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	listing.Go(func() { there, unlisted = s.listOn(asking, s.src, lastSource, time.Time{}) })
+	if err := s.greet(ctx, limit, time.Time{}); err != nil {
+		return false, err
+	}
+	if err := s.findEchoes(ctx, x); err != nil {
+		return false, err
+	}
+	listing.Wait()
+	limit = readLimit
+	if _, err := s.watchListed(there, unlisted); err != nil || !s.plan.whole {
+		limit = lastSource
+	}
+	s.checkRights(ctx)
+	s.recall(ctx, x, lastSource)
+	picked := map[string]bool{}
+	for name := range s.plan.watched {
+		if x.covers(name) {
+			picked[name] = false
+		}
+	}
+	return s.read(ctx, picked, x, limit) && s.plan.whole, nil
+}
+
+// releaseAll releases the newest offsets of a pass without asking the gate.
+func (s *Sync) releaseAll(x pass) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, g := range s.groups {
+		if x.covers(name) {
+			g.each(x.scope, func(e *entry) {
+				if e.held {
+					e.release(e.read)
+				}
+			})
+		}
+	}
+}

@@ -1,0 +1,116 @@
+package topics
+
+import (
+	"context"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
+)
+
+// [Next] decides what happens to a topic. This file gathers its facts, and four others act on its answers:
+//
+//   - sync.go for the topics that the source lists,
+//   - deleted.go for those that the source has deleted,
+//   - deleted_before_failback.go for those that it has deleted before the way back could take them over,
+//   - destination.go for all that needs no source.
+
+// life is what the ledger says about a topic.
+type life struct {
+	deletenote.Copy
+	note  *deletenote.Fate // may be nil
+	stage Ledger
+}
+
+func lifeOf(view *ledger.View, topic string) life {
+	l := life{Copy: deletenote.CopyOf(view, topic)}
+	l.note = deletenote.Of(view, topic) // after the records, because it is written before they are removed
+	switch f := l.note; {
+	case f.Over() && (f.Step == deletenote.Ending || !l.Here.IsZero() && l.Here == f.Here):
+		l.stage = Ending
+	case f.About(l.Copy) && f.Step == deletenote.Dropping:
+		l.stage = Dropping
+	case l.Begun && !l.Follows:
+		l.stage = Own
+	case l.Begun && l.Stopped:
+		l.stage = Held
+	case l.Begun:
+		l.stage = Following
+	case l.Records > 0:
+		l.stage = Announced
+	case f.Barred(view):
+		l.stage = Retired
+	case f != nil:
+		l.stage = Ended
+	}
+	return l
+}
+
+// unasked returns what stands for the source where it is not asked. A topic whose copy had not begun when the clients
+// left a lost source is lost with it, and they may create it again.
+func (l life) unasked() Side {
+	if l.stage == Announced && l.Overtaken {
+		return Absent
+	}
+	return Unknown
+}
+
+// renote replaces the note that l was made from by next, or removes it if next is nil. It does nothing if the note has
+// changed meanwhile, because the decision may then be out of date.
+func (lc *Local) renote(ctx context.Context, l life, next *deletenote.Fate) error {
+	turn := &lc.noting[deletenote.Home(l.Topic)]
+	if err := turn.Take(ctx); err != nil {
+		return err
+	}
+	defer turn.End()
+	switch now := deletenote.Of(lc.View, l.Topic); {
+	case now.Err() != nil:
+		return now.Err()
+	case (now == nil) != (l.note == nil), now != nil && *now != *l.note:
+		return nil
+	case next == nil:
+		return deletenote.Clear(ctx, lc.Writer, l.Topic)
+	}
+	return next.Put(ctx, lc.Writer)
+}
+
+// noteEnd notes that the records of a topic describe nothing any more.
+func (lc *Local) noteEnd(ctx context.Context, l life) error {
+	f := l.Fate(deletenote.Ending)
+	f.Epoch = l.Epoch
+	switch {
+	case l.stage == Own:
+		f.Cause, f.Switched = deletenote.Retired, lc.View.Clients(l.Mirror).Here
+		lc.Logger.Info("a failed-over topic was deleted, so its name is free for an ordinary topic", "topic", l.Topic)
+	case l.stage == Announced || l.note.About(l.Copy):
+		f.Cause = deletenote.Dropped
+		lc.Logger.Info("a topic that the source has deleted or lost is gone here too", "topic", l.Topic)
+	default:
+		f.Cause = deletenote.Lost
+		lc.Logger.Error("a mirrored topic was deleted on the destination, and is copied again if the source still has it", "topic", l.Topic)
+	}
+	return lc.renote(ctx, l, &f)
+}
+
+// Leaving reports whether a topic's partitions must not run, because their records are being removed.
+func (lc *Local) Leaving(topic string) bool {
+	f := deletenote.Of(lc.View, topic)
+	return Discarded(lc.View, topic) || f != nil && f.Step == deletenote.Ending
+}
+
+// Outlived reports whether a sync's picture of a topic is of an earlier topic than the one that r is about.
+func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
+	if r == nil || r.Begun() {
+		return false
+	}
+	f := deletenote.Of(lc.View, r.Topic)
+	return t.rested || r.SourceTopicID != ledger.ID(t.Source.ID) || f.Over() && !f.Here.IsZero() && f.Here == ledger.ID(t.Dest.ID)
+}
+
+// firstBump returns the bump with which a topic's copy begins. A second copy keeps the id that clients know, and they
+// ignore metadata with a lower leader epoch than they have seen under that id.
+func (lc *Local) firstBump(t *Topic) int32 {
+	if f := deletenote.Of(lc.View, t.Source.Topic); f.Over() && f.Source == ledger.ID(t.Source.ID) {
+		return f.Epoch + 1
+	}
+	return 0
+}
