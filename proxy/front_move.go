@@ -8,22 +8,22 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
-	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
 // visit is the state that a session has because its listener is a front.
 type visit struct {
-	held        bool          // its next request waits until the front lets it pass
-	asked       int64         // its requests other than ApiVersions
-	wanted      int32         // the broker whose address it has dialled
-	loggedIn    bool          // it has begun SASL
-	offered     *versions     // the answer to its last ApiVersions, or nil
-	urgent      bool          // a heartbeat waits behind the held request, and the timer of makeWay runs
-	beatHeld    time.Time     // since when the held request is a heartbeat of the consumer protocol, or zero
-	client      *waves.Client // nil until its first request
+	held        bool            // its next request waits until the front lets it pass
+	asked       int64           // its requests other than ApiVersions
+	wanted      int32           // the broker whose address it has dialled
+	loggedIn    bool            // it has begun SASL
+	offered     *versions       // the answer to its last ApiVersions, or nil
+	urgent      bool            // a heartbeat waits behind the held request, and the timer of makeWay runs
+	beatHeld    time.Time       // since when the held request is a heartbeat of the consumer protocol, or zero
+	client      *clients.Client // nil until its first request
 	inquiry     inquiry
 	settling    settling
 	watch       watch

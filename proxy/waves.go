@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -58,7 +59,7 @@ func (f *Front) root() *Front {
 func (f *Front) family() []*Front { return slices.AppendSeq([]*Front{f}, maps.Values(f.waveFronts())) }
 
 // frontFor returns the front of one of a root's clients.
-func (f *Front) frontFor(c waves.Client) *Front {
+func (f *Front) frontFor(c clients.Client) *Front {
 	if s := f.split.Load(); s != nil {
 		if w := s.fronts[s.OfClient(c)]; w != nil {
 			return w
@@ -123,7 +124,7 @@ func (s *session) identify() bool {
 	if len(s.pending) >= at {
 		end += max(int(int16(binary.BigEndian.Uint16(s.pending[at-2:]))), 0)
 	}
-	c := &waves.Client{Front: f.mirror, Host: s.ip.String()}
+	c := &clients.Client{Front: f.mirror, Host: s.ip.String()}
 	if end <= min(size, len(s.pending)) {
 		c.ID = clientnote.Name(s.pending[at:end])
 	} else if len(s.pending) < min(size, end) {

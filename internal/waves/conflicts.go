@@ -3,6 +3,8 @@ package waves
 import (
 	"maps"
 	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
 // Estate describes the mirrors of one source, and their clients.
@@ -11,7 +13,7 @@ type Estate struct {
 	Topics map[string]string // the mirror of each topic
 	Moved  map[string]bool   // for each mirror, whether its clients are on the destination
 	// MirrorOf returns the mirror with which a client moves.
-	MirrorOf func(Client) string
+	MirrorOf func(clients.Client) string
 	// Named returns the wave that names a group, or "". It may be nil.
 	Named func(group string) string
 }
@@ -23,7 +25,7 @@ type Conflict struct {
 	// Other is the mirror of the topic, the wave that names the group, or the mirror of With. That is a client that shares the
 	// group or the transactional id.
 	Other string
-	With  Client
+	With  clients.Client
 }
 
 // Conflicts returns what would break if a mirror's clients were on the other cluster, in the order of Uses. It leaves out

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -33,12 +34,12 @@ func TestConflictsAreExactlyWhatASwitchWouldBreak(t *testing.T) {
 	for seed := range uint64(2000) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		pick := func() string { return mirrors[rnd.IntN(len(mirrors))] }
-		e := &waves.Estate{Topics: map[string]string{}, Moved: map[string]bool{}, MirrorOf: func(c waves.Client) string { return c.Front }}
+		e := &waves.Estate{Topics: map[string]string{}, Moved: map[string]bool{}, MirrorOf: func(c clients.Client) string { return c.Front }}
 		for _, m := range mirrors {
 			e.Topics[m], e.Moved[m] = m, false
 		}
 		for range rnd.IntN(7) {
-			e.Uses = append(e.Uses, waves.Use{Client: waves.Client{Front: pick()}, Kind: waves.Kind(rnd.IntN(5)), Name: pick()})
+			e.Uses = append(e.Uses, waves.Use{Client: clients.Client{Front: pick()}, Kind: waves.Kind(rnd.IntN(5)), Name: pick()})
 		}
 		for range 10 {
 			m := pick()
@@ -58,9 +59,9 @@ func TestConflictsAreExactlyWhatASwitchWouldBreak(t *testing.T) {
 func TestWhatGoesAlong(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	use := func(front, id string, kind waves.Kind, name string, ago time.Duration) waves.Use {
-		return waves.Use{Client: waves.Client{Front: front, ID: id}, Kind: kind, Name: name, Last: now.Add(-ago)}
+		return waves.Use{Client: clients.Client{Front: front, ID: id}, Kind: kind, Name: name, Last: now.Add(-ago)}
 	}
-	e := &waves.Estate{Topics: map[string]string{"a": "a", "b": "b", "b2": "b", "c": "c"}, Moved: map[string]bool{"a": false, "b": false, "c": true}, MirrorOf: func(c waves.Client) string { return c.Front }}
+	e := &waves.Estate{Topics: map[string]string{"a": "a", "b": "b", "b2": "b", "c": "c"}, Moved: map[string]bool{"a": false, "b": false, "c": true}, MirrorOf: func(c clients.Client) string { return c.Front }}
 	e.Uses = waves.Merge([]waves.Use{
 		use("a", "x", waves.Joins, "own", 0), use("a", "x", waves.Joins, "split", 0), use("b", "y", waves.Joins, "split", time.Minute),
 		use("a", "x", waves.Joins, "came over", 0), use("b", "former", waves.Joins, "came over", time.Hour),
@@ -81,7 +82,7 @@ func TestATableStaysBounded(t *testing.T) {
 	now, known := time.Unix(1e9, 0), func(f waves.Fact) string { return map[string]string{"t": "t"}[f.Name] }
 	flood := func(prefix, topic string) {
 		for i := range waves.MostUses + 10 {
-			table.Note(waves.Client{ID: fmt.Sprint(prefix, i)}, waves.Fact{Name: topic}, now)
+			table.Note(clients.Client{ID: fmt.Sprint(prefix, i)}, waves.Fact{Name: topic}, now)
 		}
 	}
 	flood("junk", "no such topic")
@@ -97,7 +98,7 @@ func TestATableStaysBounded(t *testing.T) {
 
 	now = now.Add(time.Hour)
 	table.Uses(now, known)
-	table.Note(waves.Client{ID: "new"}, waves.Fact{Name: "t"}, now)
+	table.Note(clients.Client{ID: "new"}, waves.Fact{Name: "t"}, now)
 	uses, missed = table.Uses(now, known)
 	require.True(t, slices.ContainsFunc(uses, func(u waves.Use) bool { return u.ID == "new" }))
 	require.Equal(t, now, missed, "the room was made by forgetting clients")

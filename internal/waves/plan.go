@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
 // Plan is the graph of a mirror's applications and topics, cut into the smallest waves that can move one after another.
@@ -111,7 +113,7 @@ func (e *Estate) sortUses(parts []string, offsets map[string][]string) (staying 
 		}
 	}
 	for _, group := range slices.Sorted(maps.Keys(offsets)) {
-		c := Client{Front: parts[0], ID: "consumer-" + group + "-1"}
+		c := clients.Client{Front: parts[0], ID: "consumer-" + group + "-1"}
 		if seen[group] || e.Moved[e.MirrorOf(c)] {
 			continue
 		}

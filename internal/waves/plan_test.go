@@ -8,11 +8,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
 func whole(uses ...waves.Use) *waves.Estate {
-	e := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{"dc1": false}, MirrorOf: func(c waves.Client) string { return c.Front }}
+	e := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{"dc1": false}, MirrorOf: func(c clients.Client) string { return c.Front }}
 	for _, u := range uses {
 		if u.Kind.OfTopic() {
 			e.Topics[u.Name] = "dc1"
@@ -22,7 +23,7 @@ func whole(uses ...waves.Use) *waves.Estate {
 }
 
 func does(id string, kind waves.Kind, name string) waves.Use {
-	return waves.Use{Client: waves.Client{Front: "dc1", ID: id, Host: "10.0.0.1"}, Kind: kind, Name: name}
+	return waves.Use{Client: clients.Client{Front: "dc1", ID: id, Host: "10.0.0.1"}, Kind: kind, Name: name}
 }
 
 // cut returns an estate after the proposed waves have been put into the file.
@@ -85,7 +86,7 @@ func TestAPlan(t *testing.T) {
 		does("shop-7d9f8b6c5-x2k4j", waves.Writes, "orders"), does("shop-7d9f8b6c5-b3c9z", waves.Reads, "prices"),
 		does("sums-0a1b2c3d-4e5f-4a6b-StreamThread-1-consumer", waves.Reads, "orders"), does("sums-0a1b2c3d-4e5f-4a6b-StreamThread-1-producer", waves.Writes, "totals"),
 		does("producer-1", waves.Writes, "audit"),
-		{Client: waves.Client{Front: "dc1", ID: "producer-2", Host: "10.0.0.2"}, Name: "audit"},
+		{Client: clients.Client{Front: "dc1", ID: "producer-2", Host: "10.0.0.2"}, Name: "audit"},
 	}
 	for _, id := range []string{"p", "q", "r", "s"} {
 		uses = append(uses, does(id, waves.Writes, "audit"), does(id, waves.Writes, id))
@@ -129,7 +130,7 @@ func TestAConnectClusterIsOneApplication(t *testing.T) {
 	s, err := waves.Select("dc1", planned[2].Wave())
 	require.NoError(t, err)
 	for _, id := range []string{"", "sink-configs", "sink-shared-admin", "connector-consumer-file-1", "connector-producer-source-0"} {
-		require.Equal(t, "sink", s.OfClient(waves.Client{ID: id}), id)
+		require.Equal(t, "sink", s.OfClient(clients.Client{ID: id}), id)
 	}
 	require.Equal(t, []string{"copied", "sink-config", "sink-status"}, planned[2].Topics)
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
 // Wave names a part of a mirror. All its lists but Networks hold RE2 expressions that match a whole name.
@@ -139,7 +140,7 @@ func (s *Selection) OfGroup(group string) string {
 }
 
 // OfClient returns the wave that names a client, or else the mirror.
-func (s *Selection) OfClient(c Client) string {
+func (s *Selection) OfClient(c clients.Client) string {
 	host, _ := netip.ParseAddr(c.Host) // no network contains an address that is none
 	return s.first(func(w compiled) bool {
 		return matches(w.ids, c.ID) || c.Subject != "" && matches(w.subjects, c.Subject) ||

@@ -5,20 +5,9 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
-
-// Client stands for the connections that a front can't tell apart.
-type Client struct {
-	Front   string `json:"front"` // the mirror that its listener names
-	ID      string `json:"id"`
-	Host    string `json:"host"`
-	Subject string `json:"subject,omitempty"` // of its certificate
-}
-
-// Compare orders clients by their ids.
-func (c Client) Compare(o Client) int {
-	return cmp.Or(cmp.Compare(c.ID, o.ID), cmp.Compare(c.Host, o.Host), cmp.Compare(c.Subject, o.Subject), cmp.Compare(c.Front, o.Front))
-}
 
 // Kind says what a client does with a name.
 type Kind uint8
@@ -66,7 +55,7 @@ type Fact struct {
 
 // Use is a fact about a client, and when it was last seen.
 type Use struct {
-	Client
+	clients.Client
 	Kind Kind
 	Name string
 	Last time.Time

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 	"unicode/utf8"
+
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
 const (
@@ -23,12 +25,12 @@ type Table struct {
 }
 
 type entry struct {
-	Client
+	clients.Client
 	Fact
 }
 
 // Note takes a fact. It never waits for long, so an event loop may call it.
-func (t *Table) Note(c Client, f Fact, at time.Time) {
+func (t *Table) Note(c clients.Client, f Fact, at time.Time) {
 	if len(f.Name) > longestName || !f.ByID && !utf8.ValidString(f.Name) {
 		return
 	}
@@ -94,7 +96,7 @@ func thin(kept map[entry]string, last map[entry]time.Time, now time.Time) (forgo
 	if len(kept) <= crowded {
 		return false
 	}
-	newest := map[Client]time.Time{}
+	newest := map[clients.Client]time.Time{}
 	for e := range kept {
 		if e.Kind == Transacts && last[e].After(newest[e.Client]) {
 			newest[e.Client] = last[e]

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -16,11 +17,11 @@ func TestASleepingWriterIsNeverForgottenSilently(t *testing.T) {
 	for _, newClients := range []bool{false, true} {
 		var table waves.Table
 		now := time.Now()
-		table.Note(waves.Client{ID: "nightly"}, waves.Fact{Kind: waves.Writes, Name: "out"}, now)
+		table.Note(clients.Client{ID: "nightly"}, waves.Fact{Kind: waves.Writes, Name: "out"}, now)
 		for checkpoint := range 6 * 60 * 2 {
 			now = now.Add(30 * time.Second)
 			for task := range 32 {
-				c, id := waves.Client{ID: "sink"}, fmt.Sprint("sink-", task, "-", checkpoint)
+				c, id := clients.Client{ID: "sink"}, fmt.Sprint("sink-", task, "-", checkpoint)
 				if newClients {
 					c.ID = "producer-" + id
 				}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/clients/neednote"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/detach/clientnote"
@@ -57,7 +58,7 @@ func (w *sharer) share(ctx context.Context, now time.Time) error {
 		for _, c := range w.o.Census().Clients {
 			connected[c] = true
 		}
-		w.o.Table.Tend(now, func(c waves.Client) bool { return connected[clientnote.Client{ID: c.ID, Host: c.Host}] })
+		w.o.Table.Tend(now, func(c clients.Client) bool { return connected[clientnote.Client{ID: c.ID, Host: c.Host}] })
 	}
 	version, proof, pace := w.o.Table.Version(), w.o.Prover.Proof(), steadyPace
 	if version.Urgent != w.version.Urgent || proof != w.proof || !neednote.Has(w.o.View, w.o.ID) { // another has taken it while this one was cut off

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
 // scene has two equal clusters of Kafka 3.9 with the topic orders.
@@ -42,7 +42,7 @@ func (s *scene) note(k Key) Held {
 	held := Held{}
 	s.pass(time.Second)
 	k.Front = "m"
-	s.table.Note(k, Sighting{Client: waves.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, held)
+	s.table.Note(k, Sighting{Client: clients.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, held)
 	return held
 }
 
@@ -215,7 +215,7 @@ func TestArrived(t *testing.T) {
 			for range 10 * closesThatCount {
 				k := Key{Need: login, Side: s.To, Refusal: Closed}
 				k.Front = "m"
-				s.table.Note(k, Sighting{Client: waves.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, nil)
+				s.table.Note(k, Sighting{Client: clients.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, nil)
 			}
 		}},
 		"a cluster is down": {nothing, func(s *scene) {

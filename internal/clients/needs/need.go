@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -132,7 +133,7 @@ func (k Key) compare(o Key) int {
 
 // Sighting is a client that has shown a need.
 type Sighting struct {
-	waves.Client
+	clients.Client
 	Library string    `json:"library,omitempty"` // as it tells the brokers (KIP-511)
 	At      time.Time `json:"at"`
 }
@@ -210,7 +211,7 @@ func Merge(parts ...Seen) (all Seen) {
 
 // Of returns the rows of a mirror or a wave. sel may be nil. A client that was seen before its wave was declared counts for that wave.
 func (s Seen) Of(mirror string, sel *waves.Selection) Seen {
-	waveOf := map[waves.Client]string{} // a client is in many rows
+	waveOf := map[clients.Client]string{} // a client is in many rows
 	belongs := func(c Sighting) bool {
 		if waveOf[c.Client] == "" {
 			waveOf[c.Client] = sel.OfClient(c.Client)

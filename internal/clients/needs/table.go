@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -163,7 +164,7 @@ func (t *Table) Seen(now time.Time) Seen {
 }
 
 // Tend forgets what is too old, and the oldest rows of a crowded kind. It renews the lasting needs of clients that are connected.
-func (t *Table) Tend(now time.Time, connected func(waves.Client) bool) {
+func (t *Table) Tend(now time.Time, connected func(clients.Client) bool) {
 	rows := t.Seen(now).Rows
 	slices.SortFunc(rows, func(a, b Row) int { return b.Last.Compare(a.Last) })
 	next, counts := successorsIn(rows), map[Kind]int{}

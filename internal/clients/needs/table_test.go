@@ -8,10 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-func nobody(waves.Client) bool { return false }
+func nobody(clients.Client) bool { return false }
 
 func TestManyClientsMakeOneRow(t *testing.T) {
 	s := newScene()
@@ -52,6 +53,6 @@ func TestATimeoutLastsWhileItsClientIsConnected(t *testing.T) {
 	s.pass(100 * time.Hour)
 	s.table.Tend(s.Now, nobody)
 	require.False(t, Judge(s.current())[0].Blocks)
-	s.table.Tend(s.Now, func(c waves.Client) bool { return c.ID == s.id })
+	s.table.Tend(s.Now, func(c clients.Client) bool { return c.ID == s.id })
 	require.True(t, Judge(s.current())[0].Blocks)
 }

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
-	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
 const (
@@ -45,7 +45,7 @@ type request struct {
 	begun  bool
 	// clients are those that the cluster in use has let in. Any other may have a different password, so neither a yes nor a no
 	// to it would say anything about them.
-	clients map[waves.Client]bool
+	clients map[clients.Client]bool
 }
 
 // New takes the function that starts and owns a goroutine.
@@ -137,7 +137,7 @@ func (ts *Trials) Close() {
 
 // Want takes a client that is logged in, and asks for a trial at its next login. It returns false if one has begun, or was asked
 // for within a pause.
-func (ts *Trials) Want(k needs.Key, c waves.Client, pause time.Duration) bool {
+func (ts *Trials) Want(k needs.Key, c clients.Client, pause time.Duration) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	if ts.requests == nil || time.Now().Before(ts.next[k]) {
@@ -145,7 +145,7 @@ func (ts *Trials) Want(k needs.Key, c waves.Client, pause time.Duration) bool {
 	}
 	r := ts.requests[k]
 	if r == nil {
-		r = &request{clients: map[waves.Client]bool{}}
+		r = &request{clients: map[clients.Client]bool{}}
 		ts.requests[k] = r
 	}
 	if r.clients[c] = true; r.begun || time.Since(r.wanted) < pause {
@@ -156,7 +156,7 @@ func (ts *Trials) Want(k needs.Key, c waves.Client, pause time.Duration) bool {
 }
 
 // Wanted reports whether a client's login is to be diverted.
-func (ts *Trials) Wanted(k needs.Key, c waves.Client) bool {
+func (ts *Trials) Wanted(k needs.Key, c clients.Client) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	r := ts.requests[k]

@@ -7,14 +7,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
-	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
 func TestOnlyAClientThatWasLetInIsDiverted(t *testing.T) {
 	ts := New(&needs.Table{}, func(func(context.Context)) bool { return true })
 	k := needs.Key{Need: needs.Need{Kind: needs.LogsIn, Login: needs.Login{Mechanism: "SCRAM-SHA-512", User: "app"}}, Tried: true}
-	first, second, stranger := waves.Client{ID: "app", Host: "a"}, waves.Client{ID: "app", Host: "b"}, waves.Client{ID: "app", Host: "c"}
+	first, second, stranger := clients.Client{ID: "app", Host: "a"}, clients.Client{ID: "app", Host: "b"}, clients.Client{ID: "app", Host: "c"}
 	require.False(t, ts.Want(k, first, 0), "no operator has asked")
 
 	ts.Open()

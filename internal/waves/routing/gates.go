@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -176,7 +177,7 @@ func (s *Service) conflicts(r switchover.Move, all []waves.Conflict, blocks bool
 	return found
 }
 
-func clientName(c waves.Client) string { return "client " + switchover.Quote(c.ID) + " at " + c.Host }
+func clientName(c clients.Client) string { return "client " + switchover.Quote(c.ID) + " at " + c.Host }
 
 // called returns "wave NAME" or "mirror NAME".
 func (s *Service) called(name string) string {
@@ -193,7 +194,7 @@ func (s *Service) describeConflict(c waves.Conflict) string {
 		return fmt.Sprintf("%s writes to topic %s of %s", who, c.Name, other)
 	case c.Kind.Reading():
 		return fmt.Sprintf("%s reads topic %s of %s", who, c.Name, other)
-	case c.With == waves.Client{}:
+	case c.With == clients.Client{}:
 		return fmt.Sprintf("%s uses group %s of %s", who, switchover.Quote(c.Name), other)
 	case c.Kind == waves.Joins:
 		return fmt.Sprintf("group %s would be split between %s and %s of %s", switchover.Quote(c.Name), who, clientName(c.With), other)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -56,8 +57,8 @@ func (s *Service) seen() wavenote.Seen {
 
 // estate describes the source of a mirror.
 func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Estate {
-	e, selections, sorted := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}, s.layout.Load().selections, map[waves.Client]string{}
-	e.MirrorOf = func(c waves.Client) string {
+	e, selections, sorted := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}, s.layout.Load().selections, map[clients.Client]string{}
+	e.MirrorOf = func(c clients.Client) string {
 		if sel := selections[c.Front]; sel != nil && sorted[c] == "" {
 			sorted[c] = sel.OfClient(c)
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
@@ -44,7 +45,7 @@ type stored struct {
 }
 
 type storedClient struct {
-	waves.Client
+	clients.Client
 	Ages map[waves.Kind]map[string]int64 `json:"ages"` // in seconds before At, by name
 }
 
@@ -65,7 +66,7 @@ func note(subject ledger.Subject[stored], id string, s Seen, now time.Time) *led
 	uses := waves.Merge(s.Uses)
 	slices.SortStableFunc(uses, func(a, b waves.Use) int { return b.Last.Compare(a.Last) })
 	for {
-		out, places := stored{At: now.UTC(), Since: s.Since.UTC(), Missed: s.Missed.UTC()}, map[waves.Client]int{}
+		out, places := stored{At: now.UTC(), Since: s.Since.UTC(), Missed: s.Missed.UTC()}, map[clients.Client]int{}
 		for _, u := range uses {
 			i, known := places[u.Client]
 			if !known {

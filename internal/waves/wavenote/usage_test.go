@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
@@ -17,7 +18,7 @@ func TestANoteKeepsTheNewestUsesThatFit(t *testing.T) {
 	seen := Seen{Since: now.Add(-time.Hour)}
 	for i := range 2000 {
 		seen.Uses = append(seen.Uses, waves.Use{
-			Client: waves.Client{Front: "a", ID: "\"<\n", Host: "::1"}, Kind: waves.Joins, Name: fmt.Sprint(i, strings.Repeat("x", 1000)), Last: now.Add(-time.Duration(i) * time.Second),
+			Client: clients.Client{Front: "a", ID: "\"<\n", Host: "::1"}, Kind: waves.Joins, Name: fmt.Sprint(i, strings.Repeat("x", 1000)), Last: now.Add(-time.Duration(i) * time.Second),
 		})
 	}
 	n := Note("one", seen, now)

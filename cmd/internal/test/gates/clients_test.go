@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
-	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
 func (r *rig) gateNamed(name string) switchover.Gate {
@@ -39,7 +39,7 @@ func TestASwitchWaitsOnlyForAnACLThatWillBeCopied(t *testing.T) {
 		require.NoError(t, err)
 		r.rows = []needs.Row{{
 			Key:  needs.Key{Need: needs.Need{Kind: needs.Writes, Name: "orders", Login: needs.Login{Mechanism: "PLAIN", User: "app"}}},
-			Open: true, Last: time.Now(), Clients: []needs.Sighting{{Client: waves.Client{ID: "shop"}, At: time.Now()}},
+			Open: true, Last: time.Now(), Clients: []needs.Sighting{{Client: clients.Client{ID: "shop"}, At: time.Now()}},
 		}}
 		for _, c := range []struct {
 			planned         []string

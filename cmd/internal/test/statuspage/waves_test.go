@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testbrowser"
@@ -32,9 +33,9 @@ import (
 func company(movedApp string) switchover.Proposal {
 	e := &waves.Estate{Topics: map[string]string{"archive": "dc1", "audit": "dc1"}, Moved: map[string]bool{"first": true}}
 	moved := map[string]bool{}
-	e.MirrorOf = func(c waves.Client) string { return map[bool]string{true: "first", false: "dc1"}[moved[c.ID]] }
+	e.MirrorOf = func(c clients.Client) string { return map[bool]string{true: "first", false: "dc1"}[moved[c.ID]] }
 	use := func(id string, kind waves.Kind, topic string) {
-		e.Uses = append(e.Uses, waves.Use{Client: waves.Client{Front: "dc1", ID: id, Host: "10.0.0.1"}, Kind: kind, Name: topic, Last: time.Now()})
+		e.Uses = append(e.Uses, waves.Use{Client: clients.Client{Front: "dc1", ID: id, Host: "10.0.0.1"}, Kind: kind, Name: topic, Last: time.Now()})
 		e.Topics[topic] = "dc1"
 	}
 	for i := range 30 {
