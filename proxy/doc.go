@@ -38,8 +38,8 @@
 //  6. A buffered request is shown to zero loss (zeroloss_request.go) and to the waves (waves_usage.go), and gets the id of its
 //     member's seat (members.go).
 //  7. If the guard, a handler or the journal needs it, it waits for the responses to all earlier requests. Then the guard sees it
-//     (guard.go), and after that the handler (exchange.go). What goes on to the broker of a protected transaction is recorded in the
-//     journal (zeroloss_txn.go).
+//     (guard.go), and after that the handler (exchange.go). If zero loss protects the transaction that it belongs to, the journal
+//     records its offsets or its outcome (zeroloss_txn.go).
 //
 // On the way back, a response may be rewritten (response.go), and then held until the other cluster has its records (zeroloss_hold.go).
 //

@@ -60,8 +60,10 @@ func (r *release) pack(format, arch string, payload []file) ([]byte, error) {
 	}
 	dirs := []string{filepath.Dir(configPath), docDir, shareDir} // rpm removes only folders that it owns
 	for _, f := range payload {
-		if dir := filepath.Dir(f.installed); strings.HasPrefix(dir, docDir) && !slices.Contains(dirs, dir) {
-			dirs = append(dirs, dir)
+		for dir := filepath.Dir(f.installed); strings.HasPrefix(dir, docDir); dir = filepath.Dir(dir) {
+			if !slices.Contains(dirs, dir) {
+				dirs = append(dirs, dir)
+			}
 		}
 	}
 	for _, dir := range dirs {

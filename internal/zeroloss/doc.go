@@ -1,5 +1,5 @@
 // Package zeroloss has the rules by which a front tells clients of a record only when the other cluster has it too. It does no
-// I/O and reads no clock. docs/internals/zero-loss.md explains why each rule is needed.
+// I/O and reads no clock. README.md explains why each rule is needed.
 //
 // The cluster that clients use is the source, and the other one the destination. The destination has a journal, which is one
 // partition that every instance writes and reads. Its entries (entry.go) add up to a [State] (state.go), which is the same

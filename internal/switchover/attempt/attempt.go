@@ -186,7 +186,7 @@ func (a *attempt) run(ctx context.Context) {
 	a.finish(ctx)
 }
 
-// drive takes the steps up to the decision. docs/internals/switch.md explains them.
+// drive takes the steps up to the decision. internal/switchover/README.md explains them.
 func (a *attempt) drive(ctx context.Context) (err error) {
 	step := func(name string, f func(context.Context) error) { // none follows one that has failed
 		if err == nil {

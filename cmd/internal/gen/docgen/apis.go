@@ -31,7 +31,7 @@ For topics that are not mirrored, the proxy only replaces addresses, with one ex
 [Lockstep's own topics or group](../reference/limits.md#locksteps-own-topics).
 
 The column "apart" matters only while some waves have moved to the other cluster and others have not. It names
-[the rule](waves.md#one-home) that the proxy then applies to the API.
+[the rule](../../internal/waves/README.md#one-home) that the proxy then applies to the API.
 
 | key | API | versions | touched | apart | why | offsets and leader epochs of mirror topics |
 |---|---|---|---|---|---|---|

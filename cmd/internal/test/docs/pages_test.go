@@ -20,6 +20,7 @@ const root = "../../../.."
 func pages(t *testing.T) map[string]string {
 	t.Helper()
 	names := []string{"README.md", "CONTRIBUTING.md", "cmd/internal/test/e2e/CASES.md"}
+	names = append(names, subjectPages(t)...)
 	require.NoError(t, fs.WalkDir(os.DirFS(root), "docs", func(name string, _ fs.DirEntry, err error) error {
 		if filepath.Ext(name) == ".md" {
 			names = append(names, name)
@@ -167,7 +168,10 @@ var fileRE = regexp.MustCompile("`([^`\\s]+)`")
 
 // designPages returns the pages that lead a maintainer through the code.
 func designPages() []string {
-	return []string{"docs/design.md", "docs/internals/switch.md", "docs/internals/formats.md", "docs/internals/kip-1279.md"}
+	return []string{
+		"docs/design.md", "docs/internals/formats.md", "docs/internals/kip-1279.md",
+		"internal/switchover/README.md", "internal/producers/README.md", "internal/detach/README.md",
+	}
 }
 
 // Where the design says in which file something is, it is there; files that

@@ -180,7 +180,7 @@ func TestEveryPageIsReachable(t *testing.T) {
 	}
 	visit("README.md")
 	for name := range all {
-		if strings.HasPrefix(name, "docs/") {
+		if strings.HasPrefix(name, "docs/") || strings.HasPrefix(name, "internal/") {
 			require.True(t, reached[name], "no link leads to %s", name)
 		}
 	}
