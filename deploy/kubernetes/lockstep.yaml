@@ -96,6 +96,8 @@ data:
     mirrors:
     - name: dc1
       topics:
+        exclude:
+        - __(consumer_offsets|transaction_state|share_group_state|remote_log_metadata|lockstep|mirror_state|amazon_msk_canary|auto_balancer_metrics|confluent|internal_confluent|strimzi|CruiseControlMetrics|KafkaCruiseControl).*
         include:
         - .*
         on_exclude: hold

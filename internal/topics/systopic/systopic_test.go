@@ -42,3 +42,14 @@ func TestTheExamplesLeaveOutJustThese(t *testing.T) {
 		}
 	}
 }
+
+// The manifests are written from one of those examples. Only a long test can render them, and so notice that they are behind.
+func TestTheManifestsLeaveOutJustThese(t *testing.T) {
+	text, err := os.ReadFile("../../../deploy/kubernetes/lockstep.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !strings.Contains(string(text), Expression()) {
+		t.Errorf("the manifests must exclude %s: run make manifests", Expression())
+	}
+}
