@@ -11,8 +11,7 @@ import (
 func TestAdviceNamesFailoverAndFailback(t *testing.T) {
 	older := regexp.MustCompile("(?m)(^|[`\"])lockstep (stop|start)\\b.*")
 	for name, text := range sources(t) {
-		product := path.Ext(name) == ".go" && !strings.HasSuffix(name, "_test.go") && !strings.Contains(name, "internal/test/")
-		if !product && path.Ext(name) != ".md" || !strings.Contains(text, "lockstep st") {
+		if !outsideTests(name) && path.Ext(name) != ".md" || !strings.Contains(text, "lockstep st") {
 			continue
 		}
 		if found := older.FindString(text); found != "" {

@@ -1,10 +1,8 @@
 package docs_test
 
 import (
-	"maps"
 	"path"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -16,10 +14,8 @@ var namedFileRE = regexp.MustCompile(`(?:^|[\s(])([\w*]+\.go)\b`)
 
 // Comments lead from file to file, so a rename must not leave one pointing at nothing.
 func TestFilesThatCommentsNameExist(t *testing.T) {
-	files := sources(t)
-	names := slices.Collect(maps.Keys(files))
 	checked := 0
-	for name, text := range files {
+	for name, text := range sources(t) {
 		if path.Ext(name) != ".go" {
 			continue
 		}
@@ -27,23 +23,11 @@ func TestFilesThatCommentsNameExist(t *testing.T) {
 			_, comment, _ := strings.Cut(line, "//")
 			for _, m := range namedFileRE.FindAllStringSubmatch(comment, -1) {
 				checked++
-				if len(matching(names, path.Join(path.Dir(name), m[1]))) == 0 {
+				if len(glob(t, path.Join(path.Dir(name), m[1]))) == 0 {
 					t.Errorf("%s names %s, which is not in its folder: correct the name, or add the folder", name, m[1])
 				}
 			}
 		}
 	}
 	require.Positive(t, checked)
-}
-
-// matching returns the names that fit a pattern of [path.Match].
-func matching(names []string, pattern string) []string {
-	var found []string
-	for _, name := range names {
-		fits, _ := path.Match(pattern, name) // a malformed pattern fits nothing
-		if fits {
-			found = append(found, name)
-		}
-	}
-	return found
 }

@@ -43,7 +43,7 @@ func TestOneWordForEach(t *testing.T) {
 	for name, text := range sources(t) {
 		switch {
 		case path.Ext(name) == ".go":
-			if strings.HasSuffix(name, "_test.go") || strings.Contains(name, "internal/test/") || strings.HasPrefix(name, "bench/") {
+			if !outsideTests(name) || strings.HasPrefix(name, "bench/") {
 				continue
 			}
 			text = sentences(text)

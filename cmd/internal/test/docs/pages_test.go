@@ -34,11 +34,18 @@ func pages(t *testing.T) map[string]string {
 	return out
 }
 
+// glob returns the files that fit a pattern, by their path from the root.
+func glob(t *testing.T, pattern string) []string {
+	t.Helper()
+	found, err := fs.Glob(os.DirFS(root), pattern)
+	require.NoError(t, err)
+	return found
+}
+
 // place returns the path of the page with that file name.
 func place(t *testing.T, file string) string {
 	t.Helper()
-	found, err := fs.Glob(os.DirFS(root), "docs/*/"+file)
-	require.NoError(t, err)
+	found := glob(t, "docs/*/"+file)
 	require.Less(t, len(found), 2, "two pages are called %s", file)
 	return append(found, "docs/"+file)[0]
 }
@@ -167,18 +174,16 @@ func TestExamplesLoad(t *testing.T) {
 var fileRE = regexp.MustCompile("`([^`\\s]+)`")
 
 // designPages returns the pages that lead a maintainer through the code.
-func designPages() []string {
-	return []string{
-		"docs/design.md", "docs/internals/formats.md", "docs/internals/kip-1279.md",
-		"internal/switchover/README.md", "internal/producers/README.md", "internal/detach/README.md",
-	}
+func designPages(t *testing.T) []string {
+	t.Helper()
+	return append(subjectPages(t), "docs/design.md", "docs/internals/formats.md", "docs/internals/kip-1279.md")
 }
 
 // Where the design says in which file something is, it is there; files that
 // pages name by path exist.
 func TestPlaces(t *testing.T) {
 	found := 0
-	for _, design := range designPages() {
+	for _, design := range designPages(t) {
 		for _, m := range regexp.MustCompile("`([\\w.]+)`\\s+\\(`((?:[\\w-]+/)+\\w+\\.go)`").FindAllStringSubmatch(page(t, design), -1) {
 			found++
 			name := m[1][strings.LastIndexByte(m[1], '.')+1:]

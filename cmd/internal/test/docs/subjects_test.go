@@ -1,9 +1,7 @@
 package docs_test
 
 import (
-	"io/fs"
 	"maps"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -16,15 +14,14 @@ import (
 // subjectPages returns the READMEs of the subjects' folders.
 func subjectPages(t *testing.T) []string {
 	t.Helper()
-	names, err := fs.Glob(os.DirFS(root), "internal/*/README.md")
-	require.NoError(t, err)
+	names := glob(t, "internal/*/README.md")
 	require.NotEmpty(t, names)
 	return names
 }
 
 // A subject's README leads to all code that has the subject's name in its path, and to no code that is gone.
 func TestSubjectsListTheirCode(t *testing.T) {
-	product := slices.DeleteFunc(slices.Collect(maps.Keys(sources(t))), func(name string) bool { return !isProduct(name) })
+	product := productOf(slices.Collect(maps.Keys(sources(t))))
 	for _, readme := range subjectPages(t) {
 		listed := map[string]bool{}
 		for place := range rows(t, readme, "The code") {
@@ -32,7 +29,7 @@ func TestSubjectsListTheirCode(t *testing.T) {
 			if path.Ext(place) != ".go" {
 				pattern = place + "/*.go"
 			}
-			found := matching(product, pattern)
+			found := productOf(glob(t, pattern))
 			assert.NotEmpty(t, found, "%s names %s, where there is no code", readme, place)
 			for _, name := range found {
 				listed[name] = true
@@ -47,16 +44,11 @@ func TestSubjectsListTheirCode(t *testing.T) {
 	}
 }
 
-// isProduct reports whether a file is Go code of the binary or of the public packages.
-func isProduct(name string) bool {
-	if path.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go") {
-		return false
-	}
-	if strings.Contains(name, "internal/test/") || strings.HasSuffix(path.Dir(name), "test") {
-		return false
-	}
-	top, _, _ := strings.Cut(name, "/")
-	return slices.Contains([]string{"cmd", "epoch", "internal", "mirror", "protocol", "proxy"}, top)
+// productOf leaves out the tests, their helper packages such as proxytest, and the benchmarks.
+func productOf(names []string) []string {
+	return slices.DeleteFunc(names, func(name string) bool {
+		return !outsideTests(name) || strings.HasSuffix(path.Dir(name), "test") || strings.HasPrefix(name, "bench/")
+	})
 }
 
 // belongsTo reports whether a file lies below a folder with the subject's name, or begins with that name.
@@ -67,5 +59,6 @@ func belongsTo(subject, name string) bool {
 	if subject == "switchover" {
 		subject = "switch" // Go doesn't allow that name for a package
 	}
-	return strings.HasPrefix(path.Base(name), subject+"_")
+	file := path.Base(name)
+	return file == subject+".go" || strings.HasPrefix(file, subject+"_")
 }

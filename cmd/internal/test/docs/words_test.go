@@ -38,6 +38,11 @@ func sources(t *testing.T) map[string]string {
 	return out
 }
 
+// outsideTests reports whether a file is Go code that is neither a test nor a part of the tests' own packages.
+func outsideTests(name string) bool {
+	return path.Ext(name) == ".go" && !strings.HasSuffix(name, "_test.go") && !strings.Contains(name, "internal/test/")
+}
+
 var (
 	privateRE  = regexp.MustCompile(`\bDESIGN\b|\b[Ff]acts[ -]E?\d|\bshared/(?:kafka|found|model)|\b[Ii]ssues? #?\d{1,2}\b|/work/\w`)
 	publicRE   = regexp.MustCompile(`RFC ?\d|KIP-\d|https://`)
@@ -150,7 +155,7 @@ func TestNamesExist(t *testing.T) {
 			}
 		}
 	}
-	internals := append(designPages(), "docs/internals/hazards.md", "docs/internals/libraries.md")
+	internals := append(designPages(t), "docs/internals/hazards.md", "docs/internals/libraries.md")
 	test, file := regexp.MustCompile(`^(?:Test|Fuzz|Benchmark)[A-Z]`), regexp.MustCompile(`\.(?:go|txt)$`)
 	for name, text := range pages(t) {
 		for _, m := range regexp.MustCompile("`([A-Za-z]\\w*(?:\\.\\w+)*)`").FindAllStringSubmatch(text, -1) {

@@ -1,7 +1,7 @@
 // Package demo tells Lockstep's story with everything in one process: two Kafka clusters (kfake), an instance next
 // to each, a producer and a consumer. Nothing is staged but the order of events.
 //
-// site.go starts clusters and instances, clients.go runs the clients, and count.go measures what they have lost.
+// site.go starts clusters and instances, traffic.go runs the clients, and count.go measures what they have lost.
 // story.go has the acts, zeroloss.go prepares the last, and screen.go and page.go show them.
 package demo
 
