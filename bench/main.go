@@ -111,7 +111,8 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	if err := f.Parse(args); err != nil {
 		return s, false, err
 	}
-	if s.budget, err = time.ParseDuration(cmp.Or(s.givenBudget, "0")); err != nil || s.budget < 0 {
+	s.budget, err = time.ParseDuration(cmp.Or(s.givenBudget, "0"))
+	if err != nil || s.budget < 0 {
 		return s, false, fmt.Errorf("budget %q: want a time such as 45m", s.givenBudget)
 	}
 	s.mode = scenario.Mode(*mode)
@@ -125,19 +126,24 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	default:
 		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate", *mode)
 	}
-	if s.scale, err = strconv.ParseFloat(*scale, 64); err != nil || s.scale <= 0 {
+	s.scale, err = strconv.ParseFloat(*scale, 64)
+	if err != nil || s.scale <= 0 {
 		return s, false, fmt.Errorf("scale %q: want a number above 0", *scale)
 	}
-	if s.rounds, err = strconv.Atoi(*rounds); err != nil || s.rounds < 0 {
+	s.rounds, err = strconv.Atoi(*rounds)
+	if err != nil || s.rounds < 0 {
 		return s, false, fmt.Errorf("rounds %q: want a whole number", *rounds)
 	}
-	if s.only, err = regexp.Compile(*only); err != nil {
+	s.only, err = regexp.Compile(*only)
+	if err != nil {
 		return s, false, fmt.Errorf("only: %w", err)
 	}
-	if s.peers, err = regexp.Compile(*peers); err != nil {
+	s.peers, err = regexp.Compile(*peers)
+	if err != nil {
 		return s, false, fmt.Errorf("peers: %w", err)
 	}
-	if s.builds, err = parseBuilds(*builds); err != nil {
+	s.builds, err = parseBuilds(*builds)
+	if err != nil {
 		return s, false, err
 	}
 	if s.mode == scenario.Gate && s.base == "" && len(s.builds) == 0 {
@@ -146,7 +152,8 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	if s.acks != "all" && s.acks != "leader" {
 		return s, false, fmt.Errorf("acks %q: want all or leader", s.acks)
 	}
-	if s.others, err = parseOthers(*others); err != nil {
+	s.others, err = parseOthers(*others)
+	if err != nil {
 		return s, false, err
 	}
 	if len(s.others) > 0 && s.upstream == "" {
@@ -169,7 +176,8 @@ func parseBuilds(list string) (out []scenario.Other, err error) {
 		if !ok || name == "" {
 			return nil, fmt.Errorf("build %q: want name=path of a built lockstep", item)
 		}
-		if path, err = filepath.Abs(path); err != nil {
+		path, err = filepath.Abs(path)
+		if err != nil {
 			return nil, fmt.Errorf("build %q: %w", item, err)
 		}
 		out = append(out, scenario.Other{Name: name, Addr: path})

@@ -69,7 +69,8 @@ func measureAll(ctx context.Context, s settings) error {
 	if s.mode == scenario.Logins { // nothing is copied
 		maps.DeleteFunc(u.result.Settings, func(of, _ string) bool { return !strings.HasPrefix(of, "Brokers") })
 	}
-	if u.result.InUse, err = inUse(ctx, report.HighLoad(u.result.LoadStart, u.result.Machine.CPUs)); err != nil {
+	u.result.InUse, err = inUse(ctx, report.HighLoad(u.result.LoadStart, u.result.Machine.CPUs))
+	if err != nil {
 		return err
 	}
 	m := u.result.Machine

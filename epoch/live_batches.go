@@ -162,7 +162,8 @@ func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	l := w.l
 	i := w.span
 	if i < 0 || b.P < l.Spans[i].PStart || i+1 < len(l.Spans) && b.P >= l.Spans[i+1].PStart {
-		if i = l.SpanAtP(b.P); i != w.span {
+		i = l.SpanAtP(b.P)
+		if i != w.span {
 			w.enter(i)
 		}
 	}

@@ -148,7 +148,8 @@ func (s *side) fetch(src *side) bool {
 	if b.kind == 'd' && b.V < o.pos {
 		// F8. The batch itself is appended in the same breath: a fetch at its
 		// base would be out of range.
-		if s.newGen(b.V); o.pos != b.V {
+		s.newGen(b.V)
+		if o.pos != b.V {
 			return true
 		}
 	}

@@ -45,7 +45,8 @@ func (id Identity) Renew(lineage string, t int64) Identity {
 func lowerPast(past []Past, t int64) []Past {
 	var out []Past
 	for _, p := range past {
-		if p.Below = min(p.Below, t); p.Below > 0 {
+		p.Below = min(p.Below, t)
+		if p.Below > 0 {
 			out = append(out, p)
 		}
 	}
@@ -147,7 +148,8 @@ func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 		case emptied:
 			p.LME, p.LMO = -1, -1
 		case t < p.LMO:
-			if p.LME, p.LMO = min(p.LME, chain.At(t-1)), t; p.LME < 0 || t <= 0 {
+			p.LME, p.LMO = min(p.LME, chain.At(t-1)), t
+			if p.LME < 0 || t <= 0 {
 				p.LME, p.LMO = -1, -1
 			}
 		}

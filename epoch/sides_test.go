@@ -243,7 +243,8 @@ func (h *hist) op(name string, c *side) {
 			h.logf("%s: replica %d leads, %d, log end %d", c.name, i, c.k.pe, c.k.leader().end())
 		}
 	case "unclean":
-		if i, n := h.n(len(c.k.reps), "replica"), c.k.losses; h.loss && i != c.k.lead && c.k.reps[i].end() >= c.k.pStart {
+		i, n := h.n(len(c.k.reps), "replica"), c.k.losses
+		if h.loss && i != c.k.lead && c.k.reps[i].end() >= c.k.pStart {
 			c.k.elect(i, true)
 			if c.k.losses > n {
 				for _, x := range h.all {
@@ -363,7 +364,8 @@ func (h *hist) step() {
 			name = "stop"
 		}
 	}
-	if c.discard = true; name == "start" {
+	c.discard = true
+	if name == "start" {
 		c.support = true
 	}
 	h.op(name, c)

@@ -102,7 +102,8 @@ func (s *source) followACLs(ctx context.Context) error {
 		if n := s.o.ACLs.Renaming.now(); n != names {
 			names, due = n, true
 		}
-		if due = due || !maps.Equal(was, now); due && s.m.owned.Has(owner) && !s.topics.Deleted() {
+		due = due || !maps.Equal(was, now)
+		if due && s.m.owned.Has(owner) && !s.topics.Deleted() {
 			err := s.syncACLs(ctx, &watch)
 			was, due = now, false // after an error, the next tick tries again
 			switch {

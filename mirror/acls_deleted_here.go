@@ -29,7 +29,8 @@ type aclWatch struct {
 
 func (w *aclWatch) see(p acls.Plan) {
 	gone := slices.DeleteFunc(slices.Clone(p.Create), func(r ledger.ACL) bool { return !w.there[r] })
-	if w.there, w.seen = p.Standing(), time.Now(); len(gone) > 0 {
+	w.there, w.seen = p.Standing(), time.Now()
+	if len(gone) > 0 {
 		w.undone = time.Now()
 		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %s. Lockstep adds them again, and until then clients are refused. "+
 			"To revoke a right, delete the ACL on the source. Strimzi's User Operator deletes the ACLs of users without a KafkaUser: give each user one with these ACLs, "+

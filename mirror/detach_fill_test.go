@@ -88,7 +88,8 @@ func TestFewFillsAreUnfinishedAndEachIsSealed(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			unfinished[partition] = true
-			if most = max(most, len(unfinished)); b.MaxTimestamp() > 0 {
+			most = max(most, len(unfinished))
+			if b.MaxTimestamp() > 0 {
 				delete(unfinished, partition)
 			}
 		})

@@ -35,7 +35,8 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		}
 		of := s
 		if e.Record.Mirror != s.o.Name {
-			if of = alongside[e.Record.Mirror]; of == nil {
+			of = alongside[e.Record.Mirror]
+			if of == nil {
 				return
 			}
 		}
@@ -114,7 +115,8 @@ func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 		case !listed || r.Stop != 0:
 			return
 		}
-		if r.Switched = true; r.Stored < 0 { // this cluster has all that the source has copied from it
+		r.Switched = true
+		if r.Stored < 0 { // this cluster has all that the source has copied from it
 			r.InHand = max(r.InHand, e.Position())
 		}
 		reach[k] = r
@@ -138,7 +140,8 @@ func storedReach(e *ledger.Partition) groups.Reach {
 	}
 	switch {
 	case rec.State == epoch.StateStopped:
-		if r.Motion = groups.Ended; rec.Left != nil {
+		r.Motion = groups.Ended
+		if rec.Left != nil {
 			r.Stored = rec.Left.Offset
 		}
 	case rec.State == epoch.StateStopping:

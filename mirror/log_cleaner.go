@@ -32,7 +32,8 @@ func (t topicCleaner) holdConfigs(ctx context.Context, broker int32, topic strin
 		from = t.m.client.Broker(int(broker))
 	}
 	found, err := topicadmin.Describe(ctx, from, []string{topic}, topicrules.HoldKeys()...)
-	if err = errors.Join(err, found[topic].Err); err != nil {
+	err = errors.Join(err, found[topic].Err)
+	if err != nil {
 		return nil, fmt.Errorf("describe configs of topic %s on the destination (needs DescribeConfigs on it): %w", topic, err)
 	}
 	return found[topic].Configs, nil
@@ -70,7 +71,8 @@ func (t topicCleaner) hold(ctx context.Context, topic string, patience time.Dura
 		if err != nil || len(lacking) == 0 {
 			break
 		}
-		if err = t.alter(ctx, topic, hold); topicadmin.RefusedConfig(err) {
+		err = t.alter(ctx, topic, hold)
+		if topicadmin.RefusedConfig(err) {
 			refusals, err = append(refusals, err), nil
 			continue
 		}

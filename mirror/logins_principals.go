@@ -85,7 +85,8 @@ func (s *source) oppositeACLs(now *ledger.Current) ([]ledger.ACL, error) {
 func (s *source) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, theirs *ledger.Current, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sourceACLWait)
 	defer cancel()
-	if all, notUnderstood, err = acls.List(ctx, s.forChores()); err != nil {
+	all, notUnderstood, err = acls.List(ctx, s.forChores())
+	if err != nil {
 		return nil, 0, nil, listFailed(err)
 	}
 	if view := s.opposite(); view != nil {

@@ -158,7 +158,8 @@ func New(o Options) (*Manager, error) {
 	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: groups.NewMetrics(o.Registerer)}
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
-	if m.client, err = transit.NewClient(o.Destination.Client...); err != nil {
+	m.client, err = transit.NewClient(o.Destination.Client...)
+	if err != nil {
 		return nil, fmt.Errorf("client for the destination: %w", err)
 	}
 	m.admin, m.clients = kadm.NewClient(m.client), conns.NewClients(m.client, o.Destination.Client)
@@ -167,10 +168,11 @@ func New(o Options) (*Manager, error) {
 	m.dest = newPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
 		&reader{topics: m.topics, urgent: m.unwatched, set: m.setDest})
 	m.dest.hurried = m.awaitsLeader
-	if m.owner, err = newOwner(OwnerOptions{
+	m.owner, err = newOwner(OwnerOptions{
 		Client: o.Destination.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Guest: o.Guest,
 		Release: m.release,
-	}, o.View.Name, o.urgent()); err != nil {
+	}, o.View.Name, o.urgent())
+	if err != nil {
 		m.Close()
 		return nil, err
 	}
@@ -269,7 +271,8 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 		}
 		eo.UnlessLost = s.unlessLost
 		eo.RefreshSource, eo.Clusters, eo.SourceLedger, eo.Unclean, eo.Unready = s.poll.refresh, s.clusters, s.sourceRecord, s.unclean, s.unready
-		if eo.Configs, eo.Swept = (topicsHost{s}), newSweeps(s).swept; len(s.parts) > 0 {
+		eo.Configs, eo.Swept = (topicsHost{s}), newSweeps(s).swept
+		if len(s.parts) > 0 {
 			eo.Beside = s.parts[0].engine
 		}
 	}

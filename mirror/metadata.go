@@ -132,11 +132,13 @@ func (p *poller) poll(ctx context.Context) error {
 	for i, r := range p.readers {
 		own, text := about(c, each[i]), ""
 		if err := firstUnsure(own); err != nil {
-			if text = err.Error(); text != r.told { // reported once, because a right may be missing for a long time
+			text = err.Error()
+			if text != r.told { // reported once, because a right may be missing for a long time
 				p.log(err)
 			}
 		}
-		if r.told = text; r.polled {
+		r.told = text
+		if r.polled {
 			r.set(own)
 		} else if r.others != nil {
 			own.Only = each[i]

@@ -165,10 +165,12 @@ func (e *entitySync) Follow(ctx context.Context) {
 			}
 		case at.IsZero():
 		case armed, !at.Equal(looked) && time.Since(synced) >= s.o.Refresh/2: // topics may be synced far more often
-			if looked = at; armed {
+			looked = at
+			if armed {
 				served = attempts
 			}
-			if synced = time.Now(); s != s.whole() || !s.anyLeads() {
+			synced = time.Now()
+			if s != s.whole() || !s.anyLeads() {
 				synced = time.Time{}
 			}
 			told = e.round(ctx, !synced.IsZero(), told)
@@ -215,7 +217,8 @@ func (e *entitySync) round(ctx context.Context, leads bool, told string) (text s
 			text += g.Cause + ". "
 		}
 	}
-	if e.s.warn(e.warningKind(), list...); text != "" && text != told {
+	e.s.warn(e.warningKind(), list...)
+	if text != "" && text != told {
 		e.s.log.Warn("clients would lack some of their configs after a failover", "detail", text)
 	}
 	return text
@@ -252,7 +255,8 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 	if err := s.noteKept(ctx, e.name, len(d.Kept), example); err != nil {
 		return nil, err
 	}
-	if err = kind.Apply(ctx, m, d, s.cluster(), s.m.opts.Writer); err == nil && d.Due > 0 {
+	err = kind.Apply(ctx, m, d, s.cluster(), s.m.opts.Writer)
+	if err == nil && d.Due > 0 {
 		s.log.Info("clients' configs brought in step", "kind", e.name, "changes", d.Due)
 	}
 	return d.Gaps, err

@@ -248,7 +248,8 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 		case w.fronts[k].of != key:
 			var err error
 			if meta == nil {
-				if meta, err = metadata(ctx, w.s.m.client, names); err != nil {
+				meta, err = metadata(ctx, w.s.m.client, names)
+				if err != nil {
 					return read, starts, err
 				}
 			}
@@ -282,7 +283,8 @@ func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l c
 		end, err := conns.ListOffset(ctx, c, e.Topic, e.Partition, l.Epoch, conns.Latest)
 		for at := e.Log.SkipTo(key.start); err == nil && at < end; {
 			var b epoch.Batch
-			if b, err = batchFrom(ctx, c, l, e, at); err != nil {
+			b, err = batchFrom(ctx, c, l, e, at)
+			if err != nil {
 				break
 			}
 			if place, verdict := e.Log.Classify(b); verdict == epoch.Live {

@@ -57,7 +57,8 @@ func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
 	}
 	if lasting := last.topics[topic] || last.err != nil; last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
 		last = &sweepAnswer{asked: time.Now()}
-		if last.topics, last.err = w.look(ctx); last.topics != nil { // a front may just be noting that a client has done it
+		last.topics, last.err = w.look(ctx)
+		if last.topics != nil { // a front may just be noting that a client has done it
 			backoff.Sleep(ctx, deletenote.WitnessLag)
 			last.topics, last.err = w.look(ctx)
 		}

@@ -93,7 +93,8 @@ func askLeaders(ctx context.Context, e *failover.Ends, pool *conns.Pool, by map[
 			mu.Lock()
 			defer mu.Unlock()
 			for i, end := range ends {
-				switch k := partkey.Of(parts[i].Topic, parts[i].Partition); {
+				k := partkey.Of(parts[i].Topic, parts[i].Partition)
+				switch {
 				case end.Err != nil:
 					e.Silent[k] = end.Err
 				case end.Offset < 0:
@@ -116,7 +117,8 @@ func (s *source) metadataNow(ctx context.Context, topics []string, knock time.Du
 	defer wg.Wait()
 	defer cancel(nil)
 	wg.Go(func() {
-		if backoff.Sleep(ctx, knock); ctx.Err() == nil {
+		backoff.Sleep(ctx, knock)
+		if ctx.Err() == nil {
 			if err := s.allRefuse(ctx); err != nil {
 				cancel(err)
 			}

@@ -82,7 +82,8 @@ func (s *source) recordIn(v ledger.Current, topic string, partition int32) epoch
 	if v.Held(p) && r.From == s.m.self() && !handsOver(v.Switch(p.Record.Mirror)) {
 		r.State = epoch.StateStopping // the source's switch may still be given up, and clients would then write here (W15)
 	}
-	if r.Opening = v.Due(p); r.Opening {
+	r.Opening = v.Due(p)
+	if r.Opening {
 		r.State = epoch.StateStopping
 	}
 	return withShownIDs(r, v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
@@ -259,7 +260,8 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 	var c *engine.Cluster
 	var md *ask.Picture
 	err = answered(ctx, s.client, func(ctx context.Context) (err error) {
-		if md, err = askMetadata(ctx, s.client, ledger.Names()); err != nil {
+		md, err = askMetadata(ctx, s.client, ledger.Names())
+		if err != nil {
 			return fmt.Errorf("metadata: %w", err)
 		}
 		c = clusterOf(md)

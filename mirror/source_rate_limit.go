@@ -32,7 +32,8 @@ func (c *common) followLimits(ctx context.Context) {
 		changed := c.parts[0].m.opts.View.SwitchChanged()
 		for _, s := range c.parts {
 			limited := s.limited()
-			if s.placeLanes(limited); due && (limited || s.limiting.Load()) {
+			s.placeLanes(limited)
+			if due && (limited || s.limiting.Load()) {
 				s.limits.Wake()
 			}
 		}

@@ -49,7 +49,8 @@ func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
 			listsLedger = true
 		}
 		l.Cluster = all.Cluster
-		if l.Found, l.Left = s.topics.Select(listed); s.topics.Deleted() {
+		l.Found, l.Left = s.topics.Select(listed)
+		if s.topics.Deleted() {
 			clear(l.Found)
 			clear(l.Left)
 		}
@@ -58,7 +59,8 @@ func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
 			s.m.wg.Go(func() { s.engine.SourcePool().Warm(s.m.life, addr) })
 		}
 		var configErr error
-		if l.Configs, configErr = topicadmin.Configs(gctx, kadm.NewClient(s.forChores()), sortedKeys(l.Found)...); l.Configs == nil {
+		l.Configs, configErr = topicadmin.Configs(gctx, kadm.NewClient(s.forChores()), sortedKeys(l.Found)...)
+		if l.Configs == nil {
 			return configErr // after a partial answer, the sync reports each topic without configs
 		}
 		return nil
@@ -75,7 +77,8 @@ func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
 		if parallel && listsLedger && !s.led.known() {
 			since = time.Now() // a lagging broker may have denied the ledger even after the list
 		}
-		if _, l.Bare, err = s.sourceView(ctx, since); err != nil {
+		_, l.Bare, err = s.sourceView(ctx, since)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -99,11 +99,13 @@ func (s *source) glance(mine [ledger.Partitions]bool, now time.Time) (_ judged.S
 	var own []*ledger.Partition
 	for k := range last.single {
 		i, counted := slices.BinarySearchFunc(last.entries, k, compareEntry)
-		if counted = counted && s.measures(last.entries[i]) && mine[last.entries[i].Home]; counted {
+		counted = counted && s.measures(last.entries[i]) && mine[last.entries[i].Home]
+		if counted {
 			rest.Homes[last.entries[i].Home]--
 		}
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && s.measures(e) && mine[e.Home] {
-			if own = append(own, e); counted {
+			own = append(own, e)
+			if counted {
 				delete(last.single, k) // sample puts it back unless it is plain
 			}
 		}

@@ -33,7 +33,8 @@ func (s *source) warn(kind string, list ...Warning) {
 	found := make([]problem.Problem, len(list))
 	for i, w := range list {
 		found[i] = problem.Problem{Mirror: s.o.Name, Kind: kind, Title: "warning about " + kind, Cause: w.Text, Command: problem.Run("describe --mirror", s.o.Name)}
-		if p := &found[i]; w.Topic != "" {
+		p := &found[i]
+		if w.Topic != "" {
 			p.Where, p.Title, p.Command = []string{w.Topic}, "with a "+p.Title, problem.Run("describe --topic", w.Topic)
 		}
 	}

@@ -117,7 +117,8 @@ func (h topicsHost) Unfit(topic string, since time.Time) []string {
 
 // unready is [engine.Options].Unready.
 func (s *source) unready(topic string, since time.Time) (why string, sure bool) {
-	if why, sure = s.topics.Unready(topic, since); why == "" {
+	why, sure = s.topics.Unready(topic, since)
+	if why == "" {
 		s.wake.Wake()
 		why = "the topic is being looked at"
 	}

@@ -330,7 +330,8 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 				require.NoError(t, r.writer.PutNotes(t.Context(), ledger.StopOrderNote.New("o", ledger.StopOrder{Mirror: "m", LookOnly: true, At: time.Now().UTC()})))
 				var a ledger.StopTopics
 				r.until("the order has found the topic", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.New["t"] == 5 })
-				if r.remove(r.there); partitionsAfterwards > 0 {
+				r.remove(r.there)
+				if partitionsAfterwards > 0 {
 					r.create(r.there, partitionsAfterwards)
 				}
 				goOn()

@@ -46,7 +46,8 @@ func (m *Manager) Topics() (rows []TopicStatus, left int) {
 	slices.SortFunc(rows, func(a, b TopicStatus) int {
 		return cmp.Or(rank[a.State]-rank[b.State], cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Mirror, b.Mirror))
 	})
-	if left = len(rows) - maxTopicRows; left > 0 {
+	left = len(rows) - maxTopicRows
+	if left > 0 {
 		return rows[:maxTopicRows], left
 	}
 	return rows, 0

@@ -60,7 +60,8 @@ func (m *Manager) endOpen(ctx context.Context, k partkey.Key, open []openProduce
 		hanging := !ok || !inTxn(d, x)
 		if hanging {
 			if still == nil {
-				if still, err = m.openTxns(ctx, k); err != nil {
+				still, err = m.openTxns(ctx, k)
+				if err != nil {
 					return err
 				}
 			}

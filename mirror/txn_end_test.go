@@ -54,7 +54,8 @@ func TestH9EndTransactions(t *testing.T) {
 					rt.Topic = "t"
 					rp := kmsg.NewDescribeProducersResponseTopicPartition()
 					open := x.open
-					if looks++; looks > 1 {
+					looks++
+					if looks > 1 {
 						open = x.later
 					}
 					for _, id := range append(slices.Clone(open), 9) {

@@ -106,7 +106,8 @@ func (s *source) handOver(ctx context.Context) error {
 			continue
 		}
 		r := e.Record.Next()
-		if r.Mirror = to; s.stranded(e, to) {
+		r.Mirror = to
+		if s.stranded(e, to) {
 			r.Desired, r.CommandSeq = epoch.StateMirroring, max(r.CommandSeq, e.Command.Seq)
 		} else if !portable(s.m.opts.View, e, to) {
 			continue
@@ -138,7 +139,8 @@ func (c *common) followWaves(ctx context.Context) {
 			if e.Record == nil {
 				return
 			}
-			if has[e.Record.Mirror]++; whole.o.Waves == nil {
+			has[e.Record.Mirror]++
+			if whole.o.Waves == nil {
 				return
 			}
 			if homes[e.Topic] == "" {

@@ -63,7 +63,8 @@ func (m *Manager) commonOf(o MirrorOptions) (*common, error) {
 		c.chores = chores
 	}
 	if o.Groups != nil {
-		if c.groupIO, err = groups.NewCommon(o.Source.Client, m.opts.Destination.Client, cut); err != nil {
+		c.groupIO, err = groups.NewCommon(o.Source.Client, m.opts.Destination.Client, cut)
+		if err != nil {
 			return nil, fmt.Errorf("clients for groups: %w", err)
 		}
 	}
@@ -120,7 +121,8 @@ func (c *common) run(ctx context.Context) {
 }
 
 func (c *common) close() {
-	if c.client.Close(); c.chores != c.client {
+	c.client.Close()
+	if c.chores != c.client {
 		c.chores.Close()
 	}
 	c.clients.Close()

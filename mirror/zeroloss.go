@@ -22,7 +22,8 @@ func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, 
 			Journal: j, Protects: protects, Transactions: txns, Source: s.clients, Look: s.topics.Soon, Logger: s.log,
 			Known: func(k partkey.Key) bool { return m.opts.View.Partition(k.Topic, k.Partition) != nil },
 		})
-		if s.engine.Journal = s.safe; s.groups != nil {
+		s.engine.Journal = s.safe
+		if s.groups != nil {
 			s.groups.UseOutcomes(s.safe)
 		}
 	}

@@ -47,7 +47,8 @@ func (t *TailRewriter) Feed(chunk []byte) (pass int, tail []byte, err error) {
 	}
 	t.left -= len(chunk)
 	if !t.inTail {
-		if pass, t.inTail, err = t.skim.feed(chunk); err != nil {
+		pass, t.inTail, err = t.skim.feed(chunk)
+		if err != nil {
 			return 0, nil, err
 		}
 		if t.skim.skip > uint64(t.left) || !t.inTail && t.left == 0 {

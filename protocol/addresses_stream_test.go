@@ -79,7 +79,8 @@ func TestTailRewriterEveryVersion(t *testing.T) {
 				require.Len(t, gotHosts, len(hosts))
 			}
 			for i := range gotHosts {
-				if _, _, p := endpointsOf(resp); hosts[i] == "" {
+				_, _, p := endpointsOf(resp)
+				if hosts[i] == "" {
 					require.Equal(t, p[i], gotPorts[i])
 					continue
 				}

@@ -65,7 +65,8 @@ func (c *codecs) decompress(dst []byte, codec Codec, src []byte) ([]byte, error)
 		if c.gzipR == nil {
 			c.gzipR = new(gzip.Reader)
 		}
-		if err = c.gzipR.Reset(bytes.NewReader(src)); err == nil {
+		err = c.gzipR.Reset(bytes.NewReader(src))
+		if err == nil {
 			dst, err = readBounded(dst, c.gzipR, limit)
 		}
 	case CodecSnappy:
@@ -136,11 +137,13 @@ func unsnappy(dst, src []byte, limit int) ([]byte, error) {
 			return nil, io.ErrUnexpectedEOF
 		}
 		n := int64(binary.BigEndian.Uint32(src))
-		if src = src[4:]; n > int64(len(src)) {
+		src = src[4:]
+		if n > int64(len(src)) {
 			return nil, io.ErrUnexpectedEOF
 		}
 		var err error
-		if dst, err = unsnappyBlock(dst, src[:n], limit-(len(dst)-start)); err != nil {
+		dst, err = unsnappyBlock(dst, src[:n], limit-(len(dst)-start))
+		if err != nil {
 			return nil, err
 		}
 		src = src[n:]
@@ -159,7 +162,8 @@ func unsnappyBlock(dst, src []byte, limit int) ([]byte, error) {
 		return nil, snappy.ErrCorrupt
 	}
 	dst = slices.Grow(dst, n)
-	if _, err = snappy.Decode(dst[len(dst):len(dst)+n], src); err != nil {
+	_, err = snappy.Decode(dst[len(dst):len(dst)+n], src)
+	if err != nil {
 		return nil, err
 	}
 	return dst[:len(dst)+n], nil
@@ -200,7 +204,8 @@ func (c *codecs) compress(dst []byte, codec Codec, src []byte) ([]byte, error) {
 	case CodecZstd:
 		if c.zstdW == nil {
 			var err error
-			if c.zstdW, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1)); err != nil {
+			c.zstdW, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1))
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -130,7 +130,8 @@ func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 
 	var out Batch
 	if changed {
-		if out, err = r.close(b); err != nil {
+		out, err = r.close(b)
+		if err != nil {
 			return nil, err
 		}
 	} else {
@@ -225,7 +226,8 @@ func (r *Recoder) each(b Batch, f func(*RecordView) error) error {
 		if err != nil {
 			return err
 		}
-		if data = plain; cap(plain) <= keepScratch {
+		data = plain
+		if cap(plain) <= keepScratch {
 			r.plain = plain
 		}
 	}

@@ -52,7 +52,8 @@ func AdjustRequestEpochs(key, version int16, body []byte, f func(current, positi
 		}
 		partitions, _ := r.arrayLen(l.partition)
 		for range partitions {
-			if p := r.span(l.partition); r.err == nil {
+			p := r.span(l.partition)
+			if r.err == nil {
 				l.adjust(p, f)
 			}
 			r.tags()

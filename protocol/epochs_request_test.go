@@ -14,7 +14,8 @@ func flipEpochs(current, position int32) (int32, int32) { return current ^ 1, po
 
 // flipEpochFields does the same to a kmsg request.
 func flipEpochFields(v reflect.Value) {
-	switch v = reflect.Indirect(v); v.Kind() {
+	v = reflect.Indirect(v)
+	switch v.Kind() {
 	case reflect.Slice:
 		for i := range v.Len() {
 			flipEpochFields(v.Index(i))

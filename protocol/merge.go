@@ -95,12 +95,14 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 			if err != nil {
 				return nil, err
 			}
-			if data = out; cap(out) <= keepScratch {
+			data = out
+			if cap(out) <= keepScratch {
 				r.plain = out
 			}
 		}
 		var err error
-		if dst, err = appendShifted(dst, data, b.NumRecords(), b.BaseTimestamp()-first.BaseTimestamp(), offset); err != nil {
+		dst, err = appendShifted(dst, data, b.NumRecords(), b.BaseTimestamp()-first.BaseTimestamp(), offset)
+		if err != nil {
 			return nil, fmt.Errorf("batch at offset %d: %w", b.BaseOffset(), err)
 		}
 		if len(dst) > r.codecs.maxOut {
@@ -115,7 +117,8 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	} else {
 		r.records = dst
 		var err error
-		if out, err = r.close(first); err != nil {
+		out, err = r.close(first)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -186,7 +189,8 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 		err := r.each(b, func(rec *RecordView) error {
 			own := binary.AppendUvarint(value[:0], uint64(further+rec.OffsetDelta))
 			own = binary.AppendUvarint(own, uint64(span-1))
-			if rec.TimestampDelta += later; b.LogAppendTime() {
+			rec.TimestampDelta += later
+			if b.LogAppendTime() {
 				rec.TimestampDelta = b.MaxTimestamp() - first.BaseTimestamp()
 			}
 			rec.OffsetDelta = count
@@ -197,7 +201,8 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 		if err != nil {
 			return nil, fmt.Errorf("batch at offset %d: %w", b.BaseOffset(), err)
 		}
-		if records = r.records; len(records) > r.codecs.maxOut {
+		records = r.records
+		if len(records) > r.codecs.maxOut {
 			return nil, fmt.Errorf("%w: the joined batches have more than %d bytes of records", ErrTooLarge, r.codecs.maxOut)
 		}
 		latest = max(latest, b.MaxTimestamp())

@@ -87,7 +87,8 @@ func FuzzProduceRequest(f *testing.F) {
 		n := 0
 		for i := range q.Topics {
 			for j := range q.Topics[i].Partitions {
-				if n++; n%2 == 0 {
+				n++
+				if n%2 == 0 {
 					q.Topics[i].Partitions[j].Refuse(44, "no")
 				}
 			}

@@ -92,7 +92,8 @@ func (r *RecordView) parse(body []byte) error {
 		return fmt.Errorf("%w: fields do not fit", ErrCorruptBatch)
 	}
 	for range r.NumHeaders {
-		if in.header(); in.bad {
+		in.header()
+		if in.bad {
 			return fmt.Errorf("%w: header does not fit", ErrCorruptBatch)
 		}
 	}

@@ -116,7 +116,8 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 		if s.skip > 0 {
 			take := min(s.skip, uint64(len(b)-n))
 			n += int(take)
-			if s.skip -= take; s.skip > 0 {
+			s.skip -= take
+			if s.skip > 0 {
 				return n, false, nil
 			}
 		}
@@ -126,7 +127,8 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 		top := &s.stack[len(s.stack)-1]
 		if top.i == len(top.fields) {
 			top.i = 0
-			if top.left--; top.left == 0 {
+			top.left--
+			if top.left == 0 {
 				s.stack = s.stack[:len(s.stack)-1]
 			}
 			continue
@@ -150,7 +152,8 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 			continue
 		case skimOptional:
 			s.skip = 1
-			if top.i++; int8(b[n]) >= 0 {
+			top.i++
+			if int8(b[n]) >= 0 {
 				s.stack = append(s.stack, skimLevel{fields: f.elem, left: 1})
 			}
 			continue
@@ -158,7 +161,8 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 		s.v |= uint64(b[n]&0x7f) << s.shift
 		more := b[n] >= 0x80
 		n++
-		if s.shift += 7; more {
+		s.shift += 7
+		if more {
 			if s.shift >= 35 {
 				return n, false, fmt.Errorf("%w", ErrVarint)
 			}

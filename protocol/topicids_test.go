@@ -11,7 +11,8 @@ import (
 
 // flipTopicIDs changes every field TopicID of a kmsg message.
 func flipTopicIDs(v reflect.Value) {
-	switch v = reflect.Indirect(v); v.Kind() {
+	v = reflect.Indirect(v)
+	switch v.Kind() {
 	case reflect.Slice:
 		for i := range v.Len() {
 			flipTopicIDs(v.Index(i))

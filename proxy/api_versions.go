@@ -29,7 +29,8 @@ func (v *versions) add(key, minVersion, maxVersion int16) {
 	if !ok || !api.Advertised() {
 		return
 	}
-	if minVersion, maxVersion = max(minVersion, api.Min), min(maxVersion, api.Max); minVersion <= maxVersion {
+	minVersion, maxVersion = max(minVersion, api.Min), min(maxVersion, api.Max)
+	if minVersion <= maxVersion {
 		v.ranges[key] = [2]int16{minVersion, maxVersion}
 	}
 }

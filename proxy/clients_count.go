@@ -46,7 +46,8 @@ func (v *visitors) gone(c *clientnote.Client) {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.open[*c]--; v.open[*c] == 0 {
+	v.open[*c]--
+	if v.open[*c] == 0 {
 		delete(v.open, *c)
 	}
 	v.left = time.Now()
@@ -63,7 +64,8 @@ func (p *Proxy) Census() (c clientnote.Census) {
 	if v.left.IsZero() {
 		v.left = time.Now()
 	}
-	if c.Clients = slices.Collect(maps.Keys(v.open)); len(c.Clients) == 0 {
+	c.Clients = slices.Collect(maps.Keys(v.open))
+	if len(c.Clients) == 0 {
 		c.Left = v.left
 	}
 	return c

@@ -6,7 +6,8 @@ import "github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 // missing login, and fails its records (ErrFirstReadEOF in kgo/broker.go). It retries after a reset, which has no unread
 // answer to destroy, and after an answer to ApiVersions that breaks off.
 func (s *session) inviteRetry() {
-	if s.beginAnswer(); !s.ahead {
+	s.beginAnswer()
+	if !s.ahead {
 		eventloop.Reset(s.client)
 	}
 }

@@ -95,7 +95,8 @@ func (p *Proxy) dialAddr(ctx context.Context, settings func(addr string) *tls.Co
 
 // dial connects to the broker on a goroutine of its own.
 func (s *session) dial() {
-	if s.route = s.nextRoute(); s.route == nil {
+	s.route = s.nextRoute()
+	if s.route == nil {
 		return
 	}
 	to, through, id := s.route.cluster, s.route.through, s.brokerID

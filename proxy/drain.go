@@ -115,7 +115,8 @@ func (l *loop) hurry(late bool) {
 		if s.requests == 0 && time.Since(s.started) < hurryGreeting {
 			continue
 		}
-		if s.drain(); !s.closed && s.onlyPolls() && (late || !s.req.midFrame()) {
+		s.drain()
+		if !s.closed && s.onlyPolls() && (late || !s.req.midFrame()) {
 			s.close(ReasonDraining, nil)
 		}
 	}

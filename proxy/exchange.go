@@ -187,7 +187,8 @@ func (x *exchange) Reply(body [][]byte) {
 	}
 	s.hearReply(x.head(), body...)
 	head := protocol.AppendResponseHeader(s.small[:protocol.FrameSizeLen], x.hdr.Key, x.hdr.Version, x.hdr.CorrelationID)
-	if s.answer(x.head(), x.request(x.since), withSize(head, body)); !x.over {
+	s.answer(x.head(), x.request(x.since), withSize(head, body))
+	if !x.over {
 		x.end()
 	}
 }

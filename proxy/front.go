@@ -185,20 +185,23 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 		}
 		book, noted = txnnote.OfCluster(book, f.sideOf(side.Other()).book(f.mirror))
 	case side == epoch.SideSource:
-		if r.handler = (noHandler{}); moving || raise > 0 {
+		r.handler = (noHandler{})
+		if moving || raise > 0 {
 			r.handler = switched.NewReturn(raise, moving, r.cluster)
 		}
 	}
 	inner, ok := r.handler.(switched.Handler)
 	stay := f.stayOn(book, noted, moving)
 	takings := f.takingsOn(side, stay)
-	if f.tellStay(side, stay); stay != nil {
+	f.tellStay(side, stay)
+	if stay != nil {
 		if len(stay.IDs) > 0 || stay.Blind {
 			if !ok {
 				inner = switched.NewReturn(raise, moving, r.cluster)
 			}
 			carried := switched.NewCarried(inner, f.coordinators(side), book, stay)
-			if carried.Adopted = func(t txnnote.Taking) { takings.note(t) }; as == epoch.SideDestination && at.handlers != nil {
+			carried.Adopted = func(t txnnote.Taking) { takings.note(t) }
+			if as == epoch.SideDestination && at.handlers != nil {
 				carried.Recall = at.handlers.Recall
 			}
 			r.handler = carried

@@ -106,10 +106,12 @@ func (f *Front) Drop() {
 // unsettled counts a loop's connections on which a broker may still handle a write.
 func (f *Front) unsettled(l *loop) (n int) {
 	for s := range l.sessions {
-		if s.yieldToFence(f); s.closed || s.front != f {
+		s.yieldToFence(f)
+		if s.closed || s.front != f {
 			continue
 		}
-		if s.prove(); !s.closed && s.writing() {
+		s.prove()
+		if !s.closed && s.writing() {
 			n++
 		}
 	}

@@ -84,7 +84,8 @@ func (k twoKafkas) transactions(topic string, produceVersion int16, sameID bool)
 	for round := range 8 {
 		require.NoError(t, cl.BeginTransaction())
 		id, e, _ := cl.ProducerID(t.Context())
-		if ids[side] = id; produceVersion < 12 {
+		ids[side] = id
+		if produceVersion < 12 {
 			require.NotContains(t, had, [2]int64{id, int64(e)}, "librdkafka would go on with its old sequences")
 			had = append(had, [2]int64{id, int64(e)})
 		}

@@ -104,14 +104,16 @@ func (s *session) nextRoute() *route {
 	g := f.routing.Load()
 	kind, _, known := peekKind(s.pending)
 	asks := g.route != nil && known && kind == switched.Harmless
-	if s.visit.held = g.level != levelOpen && (!asks || !s.visit.impatient); !s.visit.held {
+	s.visit.held = g.level != levelOpen && (!asks || !s.visit.impatient)
+	if !s.visit.held {
 		return g.route
 	}
 	f.tally.waits()
 	if asks && !s.visit.restless {
 		s.visit.restless = true
 		s.l.AfterFunc(newcomerWait, func() {
-			if s.visit.restless, s.visit.impatient = false, true; !s.closed {
+			s.visit.restless, s.visit.impatient = false, true
+			if !s.closed {
 				s.gateChanged()
 			}
 		})
@@ -169,7 +171,8 @@ func (s *session) move() {
 	}
 	late, patience := time.Since(s.visit.due), moveWait
 	if s.portable() {
-		if patience = carryWait; s.onlyWaits() {
+		patience = carryWait
+		if s.onlyWaits() {
 			s.warnOfAcks0()
 			s.carryOver()
 			return

@@ -37,7 +37,8 @@ func newQuotaBroker(t testing.TB) *quotaBroker {
 			}
 			h, _ := protocol.ParseRequestHeader(frame)
 			answer, muted := kmsg.ProduceResponse{Version: h.Version}, time.Duration(0)
-			if b.writes.Add(1); b.throttles.Load() {
+			b.writes.Add(1)
+			if b.throttles.Load() {
 				muted, answer.ThrottleMillis = throttleTime, int32(throttleTime.Milliseconds())
 			}
 			head := protocol.AppendResponseHeader(nil, h.Key, h.Version, h.CorrelationID)

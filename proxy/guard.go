@@ -90,7 +90,8 @@ func (s *session) watchBuffered(x *exchange) error {
 	p.Begin(x.hdr.Version, &s.route.topology.own, minRequest)
 	head, err := x.produceHead()
 	if err == nil && head.acks == 0 {
-		if p.Heard = s.hearsAcks0(); s.visit.hearing != nil {
+		p.Heard = s.hearsAcks0()
+		if s.visit.hearing != nil {
 			s.visit.hearing.Unanswered()
 		}
 	}

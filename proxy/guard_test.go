@@ -35,11 +35,13 @@ func nameAll(v reflect.Value, field, kind, own string, last bool) {
 	}
 	switch v.Kind() {
 	case reflect.String:
-		if v.SetString("app"); last && (kinds[field] == kind || field == "ResourceName" && kind != "transaction") {
+		v.SetString("app")
+		if last && (kinds[field] == kind || field == "ResourceName" && kind != "transaction") {
 			v.SetString(own)
 		}
 	case reflect.Array:
-		if v.Index(0).SetUint(1); field == "TopicID" && kind == "topic" && last {
+		v.Index(0).SetUint(1)
+		if field == "TopicID" && kind == "topic" && last {
 			v.Set(reflect.ValueOf(ownID()))
 		}
 	case reflect.Pointer:

@@ -73,7 +73,8 @@ func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Conf
 		}
 		// The broker is dialled first, so that the caller hears why that fails.
 		var err error
-		if a.upstream, err = p.dialAddr(ctx, settings, addr, true); err != nil {
+		a.upstream, err = p.dialAddr(ctx, settings, addr, true)
+		if err != nil {
 			return nil, err
 		}
 		c, err := p.admitInner(a)

@@ -81,7 +81,8 @@ func (p *Proxy) bind(cfg Listener) (_ *listener, err error) {
 		if f.TLS == nil || f.LastPort > 0 {
 			return nil, fmt.Errorf("listener %s: sni needs tls, and no broker ports", cfg.Address)
 		}
-		if f.names, err = newBrokerNames(*f.SNI); err != nil {
+		f.names, err = newBrokerNames(*f.SNI)
+		if err != nil {
 			return nil, fmt.Errorf("listener %s: %w", cfg.Address, err)
 		}
 		f.AdvertisedHost = f.SNI.BootstrapHost

@@ -58,7 +58,8 @@ func overLimit(reason CloseReason, limit int) error {
 func (p *Proxy) place(c eventloop.NetConn, a arrival) {
 	l := p.engine.next()
 	if !l.Post(func() { p.newSession(l, c, a) }) {
-		if c.Discard(); a.upstream != nil {
+		c.Discard()
+		if a.upstream != nil {
 			a.upstream.Discard()
 		}
 		p.countOut(a.ip)

@@ -126,7 +126,8 @@ func TestReauthentication(t *testing.T) {
 			var ask func()
 			ask = func() {
 				x.AskFrame(keyHeartbeat, 0, nil, func(_ []byte, err error) {
-					if rounds++; err == nil && rounds < 3 {
+					rounds++
+					if err == nil && rounds < 3 {
 						x.After(time.Millisecond, ask)
 						return
 					}

@@ -110,7 +110,8 @@ func TestSASLOverKafka(t *testing.T) {
 		require.EqualValues(t, first+1, meta.Brokers[0].Port, "a request again, and its answer rewritten")
 		for err == nil {
 			time.Sleep(100 * time.Millisecond)
-			if _, err = raw.Write(request(protocol.KeyMetadata, 1, 3, nil, metadataBody)); err == nil {
+			_, err = raw.Write(request(protocol.KeyMetadata, 1, 3, nil, metadataBody))
+			if err == nil {
 				_, err = readFrame(raw.r)
 			}
 		}

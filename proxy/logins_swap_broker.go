@@ -84,7 +84,8 @@ func (s *session) logIn() {
 	}
 	account := s.account(u)
 	// The second session logs in, because only it knows the broker's host and when its own requests are due.
-	if b.done = account.Mechanism() == "" || s.route.through != nil; b.done {
+	b.done = account.Mechanism() == "" || s.route.through != nil
+	if b.done {
 		return
 	}
 	ctx, cancel := context.WithCancel(s.p.ctx)
@@ -127,7 +128,8 @@ func (s *session) logIn() {
 
 func (s *session) askForLogin(q kmsg.Request) {
 	s.swap.broker.heard = time.Time{}
-	if a := (awaited{key: q.Key(), version: q.GetVersion(), kind: respLogin}); s.hasQueued() {
+	a := (awaited{key: q.Key(), version: q.GetVersion(), kind: respLogin})
+	if s.hasQueued() {
 		s.fifo.pushAhead(a, s.swap.broker.behind)
 	} else {
 		s.fifo.push(a)
@@ -151,7 +153,8 @@ func (s *session) loggedIn(life time.Duration) {
 	b := &s.swap.broker
 	s.l.Hold(-len(b.queued))
 	s.passOn(b.queued)
-	if *b = (brokerLogin{done: true}); life > 0 {
+	*b = (brokerLogin{done: true})
+	if life > 0 {
 		b.soon, b.late = time.Now().Add(max(life/2, kconn.MinReauth)), time.Now().Add(max(life/4*3, kconn.MinReauth))
 	}
 }

@@ -79,7 +79,8 @@ func (s *session) takeUnproven() bool {
 	}
 	key, least := protocol.KeySaslAuthenticate, 0
 	if !w.sasl.Bare() {
-		if least = minRequest; len(b) < at+least {
+		least = minRequest
+		if len(b) < at+least {
 			return s.awaitRest()
 		}
 		key = int16(binary.BigEndian.Uint16(b[at:]))
@@ -153,7 +154,8 @@ func (s *session) verify(key int16, frame []byte) {
 		s.post(func() {
 			w.verifying = nil
 			tell(r)
-			if s.deliver(r.Frame); err != nil {
+			s.deliver(r.Frame)
+			if err != nil {
 				s.close(ReasonLoginRefused, err)
 				return
 			}
@@ -205,7 +207,8 @@ var errNoLogin = errors.New("the client has not logged in within limits.handshak
 
 // limitLogin is called whenever a session has got a broker. A client with a certificate may be silent for as long as it likes.
 func (s *session) limitLogin() {
-	if up := s.upstream; s.unproven() {
+	up := s.upstream
+	if s.unproven() {
 		s.swap.unlimit = s.l.AfterFunc(s.p.limits().HandshakeTimeout, func() {
 			if s.closed || s.upstream != up || !s.unproven() {
 				return

@@ -131,7 +131,8 @@ func swappingFront(t testing.TB, change func(*Options)) *swapRig {
 		o.Listeners[0].Cutover, o.Listeners[0].At = "m", [2]BrokerListener{{Swap: true}, {Swap: true}}
 		o.Logger, o.Users = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelDebug})), usersIn(t, r.dir, "")
 		o.Bootstrap, o.Sources = []string{r.new.addr}, map[string]Source{"m": {Bootstrap: []string{r.old.addr}, ClientOptions: noOwnClient()}}
-		if o.Dial, o.ClientOptions, o.Needs = nil, noOwnClient(), (&needs.Table{}); change != nil {
+		o.Dial, o.ClientOptions, o.Needs = nil, noOwnClient(), (&needs.Table{})
+		if change != nil {
 			change(o)
 		}
 	}).Front("m")

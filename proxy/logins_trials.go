@@ -68,7 +68,8 @@ func (h *hearing) Repeats() bool {
 // LetIn implements [sampler.Listener].
 func (h *hearing) LetIn(token []byte) {
 	h.tryEntrance()
-	switch trials := h.s.p.trials; {
+	trials := h.s.p.trials
+	switch {
 	case token != nil:
 		trials.Repeat(h.trial(h.LogsIn()), token)
 	case !h.triesTokens() || !h.Login.SCRAM() && !h.Login.Repeatable():

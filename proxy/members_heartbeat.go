@@ -21,7 +21,8 @@ func holdsUpHeartbeat(b []byte) bool {
 		if size == 0 || len(b) < size+protocol.FrameSizeLen+minRequest {
 			return false
 		}
-		if b = b[size:]; switched.IsHeartbeat(int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:]))) {
+		b = b[size:]
+		if switched.IsHeartbeat(int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:]))) {
 			return true
 		}
 	}
@@ -127,7 +128,8 @@ func (s *session) gathers(b []byte) bool {
 	if !s.visit.gathering {
 		s.visit.gathering = true
 		s.l.AfterFunc(left, func() {
-			if s.visit.gathering = false; !s.closed {
+			s.visit.gathering = false
+			if !s.closed {
 				s.gateChanged()
 			}
 		})

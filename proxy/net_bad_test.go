@@ -241,7 +241,8 @@ func TestProduceAcks(t *testing.T) {
 					req.Acks, req.TimeoutMillis = acks, 1500
 					req.TransactionID = txn
 					frame := request(protocol.KeyProduce, version, 1, client, req.AppendTo(nil))[4:]
-					if at := minRequest + 2 + len(client); api.Flexible(version) { // header tags, a long one among them
+					at := minRequest + 2 + len(client)
+					if api.Flexible(version) { // header tags, a long one among them
 						frame = slices.Replace(frame, at, at+1, append([]byte{2, 0, 3, 'a', 'b', 'c', 0xc8, 1, 0xac, 2}, make([]byte, 300)...)...)
 					}
 					step := minRequest
@@ -255,7 +256,8 @@ func TestProduceAcks(t *testing.T) {
 						}
 						require.Greater(t, need, step)
 						step = need
-						if n++; n > 40 {
+						n++
+						if n > 40 {
 							t.Fatal("no progress")
 						}
 					}

@@ -32,7 +32,8 @@ func TestW37ABalancersClientMayTryAgain(t *testing.T) {
 				if dial != nil {
 					o.Dial = dial
 				}
-				if o.Listeners[0].ProxyProtocol = ProxyAllowed; withTLS {
+				o.Listeners[0].ProxyProtocol = ProxyAllowed
+				if withTLS {
 					tlsFront(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test")}})(o)
 					opts = append(opts, kgo.DialTLSConfig(&tls.Config{RootCAs: ca.Pool, ServerName: "lockstep.test"}))
 				}

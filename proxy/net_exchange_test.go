@@ -258,7 +258,8 @@ func TestExchangeReleases(t *testing.T) {
 				x.AskFrame(keyHeartbeat, 0, nil, func(body []byte, err error) {
 					require.NoError(t, err)
 					require.Len(t, body, len(answer))
-					if left--; left > 0 {
+					left--
+					if left > 0 {
 						again()
 						x.Release(body)
 						x.Release(body) // no-op

@@ -76,7 +76,8 @@ func TestGarbageBesideAHealthyClient(t *testing.T) {
 		_, _ = c.Write(junk)
 		_ = c.CloseWrite()
 		c.ended()
-		if at := i / 15; i%15 == 0 { // 20 bytes of a request of 60
+		at := i / 15
+		if i%15 == 0 { // 20 bytes of a request of 60
 			for _, l := range loris {
 				_, _ = l.Write(slow[at : at+1])
 			}
@@ -197,7 +198,8 @@ func TestClientsUseAnyCorrelationID(t *testing.T) {
 			left := 3
 			for range left {
 				x.AskFrame(14, 0, [][]byte{[]byte("q")}, func(body []byte, err error) {
-					if left--; left == 0 && err == nil {
+					left--
+					if left == 0 && err == nil {
 						x.Reply([][]byte{body, []byte(" thrice")})
 					}
 				})

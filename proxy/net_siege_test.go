@@ -41,7 +41,8 @@ func (c *fragConn) Write(b []byte) (done int, err error) {
 		most := []int{1, 7, 100, 5_000, 100_000, 1_000_000}[c.rng.IntN(6)]
 		for range 1 + c.rng.IntN(4) {
 			n := min(len(b)-done, 1+c.rng.IntN(most))
-			if n, err = c.Conn.Write(b[done : done+n]); err != nil {
+			n, err = c.Conn.Write(b[done : done+n])
+			if err != nil {
 				return done + n, err
 			}
 			done += n

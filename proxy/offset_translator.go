@@ -34,7 +34,8 @@ func (t *translator) Go(work func(context.Context)) bool {
 
 func (t *translator) Translate(ctx context.Context, k partkey.Key, l *epoch.Log, offset int64, toBrokers bool) (int64, error) {
 	return t.inTurn(ctx, k, func(part translate.Partition) (int64, error) {
-		if part.Log = l; toBrokers {
+		part.Log = l
+		if toBrokers {
 			return part.ToBrokers(ctx, offset)
 		}
 		return part.FromBrokers(ctx, offset)

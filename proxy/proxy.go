@@ -190,11 +190,13 @@ func New(opts Options) (_ *Proxy, err error) {
 			p.Close()
 		}
 	}()
-	if p.engine, err = newEngine(opts.Net, opts.Loops, p.log); err != nil {
+	p.engine, err = newEngine(opts.Net, opts.Loops, p.log)
+	if err != nil {
 		return nil, err
 	}
 	p.budget = newBudget(p.engine, func() int64 { return p.limits().Memory })
-	if p.m, err = newMetrics(opts.Registerer, p); err != nil {
+	p.m, err = newMetrics(opts.Registerer, p)
+	if err != nil {
 		return nil, err
 	}
 	if p.refresh <= 0 {
@@ -211,7 +213,8 @@ func New(opts Options) (_ *Proxy, err error) {
 			return nil, err
 		}
 		p.listeners = append(p.listeners, f)
-		if f.front, err = p.frontOf(cfg, opts.Sources); err != nil {
+		f.front, err = p.frontOf(cfg, opts.Sources)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -96,7 +96,8 @@ func readProxyHeader(r io.Reader, mode ProxyProtocol) (src net.Addr, rest []byte
 				b = append(b, 0)[:len(b)]
 			}
 			k, err := r.Read(b[len(b):cap(b)])
-			if b = b[:len(b)+k]; err != nil && k == 0 {
+			b = b[:len(b)+k]
+			if err != nil && k == 0 {
 				return nil, nil, err
 			}
 		case n == 0 && mode == ProxyRequired:

@@ -34,7 +34,8 @@ func (r *requestParser) midFrame() bool { return r.left > 0 || r.size > 0 || len
 // dropCarry empties carry. It may have held a login, and thousands of idle clients must not each keep a large one.
 func (r *requestParser) dropCarry() {
 	clear(r.carry)
-	if r.carry = r.carry[:0]; cap(r.carry) > 2*enoughToTell {
+	r.carry = r.carry[:0]
+	if cap(r.carry) > 2*enoughToTell {
 		r.carry = nil
 	}
 }
@@ -82,7 +83,8 @@ func (s *session) consume(b []byte) int {
 		switch {
 		case r.left > 0:
 			n := min(r.left, len(b)-i)
-			if r.left -= n; r.watched && !s.followProduce(b[i:i+n]) {
+			r.left -= n
+			if r.watched && !s.followProduce(b[i:i+n]) {
 				return i
 			}
 			i += n
@@ -154,7 +156,8 @@ func (s *session) consume(b []byte) int {
 				s.awaitAnswer(head, held.Request{Since: s.position(), Timeout: head.timeout}, nil)
 			}
 			r.left = total
-			if r.watched = head.verdict == reqStream && head.key == protocol.KeyProduce; r.watched {
+			r.watched = head.verdict == reqStream && head.key == protocol.KeyProduce
+			if r.watched {
 				r.produce.Begin(head.version, &s.route.topology.own, protocol.FrameSizeLen+minRequest)
 				if head.noAnswer {
 					r.produce.Heard = s.hearsAcks0()
@@ -163,7 +166,8 @@ func (s *session) consume(b []byte) int {
 				}
 			}
 			if n := len(r.carry); n > 0 {
-				if r.left -= n; r.watched && !s.followProduce(r.carry) {
+				r.left -= n
+				if r.watched && !s.followProduce(r.carry) {
 					return i
 				}
 				s.passOn(r.carry)
@@ -267,13 +271,15 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		if size > maxSmall {
 			return 0, h, fmt.Errorf("%w: %s with %d bytes", protocol.ErrFrameTooLarge, api.Name, size)
 		}
-		if h.verdict = reqSASL; s.swaps() {
+		h.verdict = reqSASL
+		if s.swaps() {
 			h.verdict = reqLocal // the client is proven already, and the broker's login is not its to change
 		}
 		return 0, h, nil
 	}
 	h.looked = s.looksInto(h)
-	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken || h.looked || s.decider(h.key) != nil || s.wantedByGate(h.key) || s.needsMember(h) {
+	h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr})
+	if h.taken || h.looked || s.decider(h.key) != nil || s.wantedByGate(h.key) || s.needsMember(h) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
@@ -320,7 +326,8 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	}
 	if err != nil && (h.verdict != reqLocal || saslserver.IsSASL(h.key)) || h.verdict == reqDivert {
 		s.l.holdFrame(-len(frame), len(frame))
-		if s.l.putFrame(frame); err != nil {
+		s.l.putFrame(frame)
+		if err != nil {
 			s.badFrame(err)
 		}
 		return

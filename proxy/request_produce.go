@@ -74,11 +74,13 @@ func readProduceHead(b []byte, size int, flexible bool, version int16) (head pro
 	if flexible {
 		tags, ok := uvarint()
 		for ; ok && tags > 0 && at < maxAcksOffset; tags-- {
-			if _, ok = uvarint(); !ok {
+			_, ok = uvarint()
+			if !ok {
 				break
 			}
 			var l uint64
-			if l, ok = uvarint(); ok {
+			l, ok = uvarint()
+			if ok {
 				at += int(min(l, maxAcksOffset))
 			}
 		}
@@ -109,7 +111,8 @@ func readProduceHead(b []byte, size int, flexible bool, version int16) (head pro
 	if withTimeout && !has(2+4) || !has(2) {
 		return short()
 	}
-	if head.acks = int16(binary.BigEndian.Uint16(b[at:])); withTimeout {
+	head.acks = int16(binary.BigEndian.Uint16(b[at:]))
+	if withTimeout {
 		head.timeout = time.Duration(int32(binary.BigEndian.Uint32(b[at+2:]))) * time.Millisecond
 	}
 	return head, 0, nil

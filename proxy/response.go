@@ -91,11 +91,14 @@ func (s *session) consumeAnswers(b []byte) {
 		case r.left > 0:
 			n, t := min(r.left, len(b)-i), &s.visit.throttle
 			produce := s.front != nil && s.fifo.head().key == protocol.KeyProduce && s.fifo.head().kind == respStream
-			if i += n; produce {
+			i += n
+			if produce {
 				t.produceStreams(b[i-n : i])
 			}
-			if r.left -= n; r.left == 0 {
-				if a := s.fifo.pop(); produce {
+			r.left -= n
+			if r.left == 0 {
+				a := s.fifo.pop()
+				if produce {
 					s.produceAnswered(a.version, t.tail[:])
 				}
 			}

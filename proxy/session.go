@@ -365,7 +365,8 @@ func (s *session) OnBroken(c eventloop.Conn, err error) {
 func (s *session) watch() {
 	lim := s.p.limits()
 	s.unwatch = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.nextAge(lim), waves.Renewal), func() {
-		if s.look(); !s.closed {
+		s.look()
+		if !s.closed {
 			s.renewFacts()
 			s.visit.hearing.tryEntrance()
 			s.watch()

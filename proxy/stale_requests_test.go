@@ -66,7 +66,8 @@ func TestW21OldRequestsOfAClosedConnection(t *testing.T) {
 	time.Sleep(staleAfter + staleAfter/4) // the kernel's clock counts in ticks
 	close(hang)
 	for i, c := range cases {
-		if b := <-got[i]; c.passes {
+		b := <-got[i]
+		if c.passes {
 			require.Equal(t, c.request, b, c.name)
 		} else {
 			require.Empty(t, b, c.name)

@@ -32,7 +32,8 @@ func TestW36AWatchBeginsWithTheWritesUnderWay(t *testing.T) {
 			r, c := openFront(t)
 			c.send(produce(2, 1, "answered"))
 			c.hears(2, "source")
-			if r.sendSlow(c, row.frame); row.gone {
+			r.sendSlow(c, row.frame)
+			if row.gone {
 				c.Close()
 				eventually(t, "closed", func() bool { return r.Seen().Connections == 0 })
 			}

@@ -137,7 +137,8 @@ func (t *topology) look(ctx context.Context) error {
 	}
 	spoken := t.spoken(ctx, snap.brokers)
 	for id, b := range snap.brokers {
-		if b.versions = spoken[id]; b.versions == nil {
+		b.versions = spoken[id]
+		if b.versions == nil {
 			b.versions = old.brokers[id].versions // it may be restarting
 		}
 		snap.brokers[id] = b

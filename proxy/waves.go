@@ -27,7 +27,8 @@ func (f *Front) SetWaves(s *waves.Selection) map[string]*Front {
 	defer f.mu.Unlock()
 	next, had := &split{s, map[string]*Front{}}, f.waveFronts()
 	for _, name := range s.Waves() {
-		if next.fronts[name] = had[name]; had[name] == nil {
+		next.fronts[name] = had[name]
+		if had[name] == nil {
 			w := &Front{p: f.p, mirror: name, whole: f, writer: f.writer, twin: f.twin, gates: f.gates}
 			w.routing.Store(&routing{level: levelShut})
 			next.fronts[name] = w
@@ -101,7 +102,8 @@ func (f *Front) needsNoSource() bool {
 
 func (s *session) join(f *Front) {
 	for front, by := range map[*Front]int64{s.front: -1, f: 1} {
-		if front.tally.open.Add(by); s.upstream != nil {
+		front.tally.open.Add(by)
+		if s.upstream != nil {
 			front.tally.routed.Add(by)
 		}
 	}
@@ -133,7 +135,8 @@ func (s *session) identify() bool {
 	if s.cert != nil {
 		c.Subject = s.cert.Subject.String()
 	}
-	if s.visit.client = c; f.frontFor(*c) != f {
+	s.visit.client = c
+	if f.frontFor(*c) != f {
 		s.join(f.frontFor(*c))
 	}
 	return true

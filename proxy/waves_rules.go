@@ -66,18 +66,21 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 	s.enter()
 	defer s.leave()
 	st := &s.visit.settling
-	if st.paused = false; s.upstream == nil || s.route.side != epoch.SideSource {
+	st.paused = false
+	if s.upstream == nil || s.route.side != epoch.SideSource {
 		return false
 	}
 	if st.round != round {
 		aside := s.producesAside()
 		counts := func(key int16) bool { return switched.KindOf(key).Changes() && (!aside || key != protocol.KeyProduce) }
 		sending := s.req.midFrame() || s.fifo.unproven
-		if r := &s.req; aside { // the rules apply to all that is still to be read of a Produce
+		r := &s.req
+		if aside { // the rules apply to all that is still to be read of a Produce
 			sending = r.left > 0 && !r.watched || r.size > 0 && r.head.key != protocol.KeyProduce
 		}
 		if sending {
-			if s.prove(); s.closed {
+			s.prove()
+			if s.closed {
 				return true // it may be an orphan now
 			}
 			sending = s.req.midFrame() || s.fifo.unproven

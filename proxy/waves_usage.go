@@ -70,7 +70,8 @@ func (x *exchange) Closed() *waves.Rules { return x.s.Closed() }
 
 // brief tells the guard of a Produce whom to tell what it sees, and what is closed.
 func (s *session) brief(p *guard.Produce) {
-	if p.Writer, p.Door, p.Closed = s, nil, nil; s.rules() != nil {
+	p.Writer, p.Door, p.Closed = s, nil, nil
+	if s.rules() != nil {
 		p.Door, p.Closed = s, s.Closed()
 	} else {
 		s.visit.watch.missed = true
@@ -102,7 +103,8 @@ func (s *session) noteAllowed(key, version int16, facts []waves.Fact) moved.Edit
 
 // noteWrites is noteAllowed for a Produce. One with acks=0 has no answer to wait for, and its writer must not be overlooked.
 func (s *session) noteWrites(p *guard.Produce, version int16, answered bool) moved.Edit {
-	if w := &s.visit.watch; answered {
+	w := &s.visit.watch
+	if answered {
 		for _, f := range p.News {
 			if w.asked == nil {
 				w.asked = map[waves.Fact]struct{}{}
@@ -166,7 +168,8 @@ func (w *watch) samples(h requestHead, now time.Time) bool {
 	taken := 0
 	for _, shape := range w.sample {
 		if shape.key == h.key {
-			if taken++; shape.size == int32(h.size) {
+			taken++
+			if shape.size == int32(h.size) {
 				return false
 			}
 		}
@@ -226,7 +229,8 @@ func (s *session) lookIntoFetch(x *exchange, body []byte, r *waves.Rules) {
 		_, c, _ := s.Closed().Topic(t.Name, t.ID)
 		return c.Moved
 	})
-	if w := &s.visit.watch; q.SessionEpoch <= 0 {
+	w := &s.visit.watch
+	if q.SessionEpoch <= 0 {
 		w.rules, x.guarded = r, refused
 	} else if refused || w.rules != r {
 		x.local = noFetchSession(x.hdr.Version)
@@ -247,7 +251,8 @@ func (s *session) lookIntoShareFetch(x *exchange, body []byte) {
 	}
 	var facts []waves.Fact
 	for _, t := range q.Topics {
-		if facts = append(facts, waves.Fact{Kind: waves.Reads, ByID: true, Name: string(t.TopicID[:])}); w.shares != nil && len(w.shares) < sessionFacts {
+		facts = append(facts, waves.Fact{Kind: waves.Reads, ByID: true, Name: string(t.TopicID[:])})
+		if w.shares != nil && len(w.shares) < sessionFacts {
 			w.shares[t.TopicID] = true
 		}
 	}

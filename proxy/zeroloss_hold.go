@@ -20,7 +20,8 @@ import (
 func (f *Front) Protect(side epoch.Side, g zeroloss.Gate) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.gates[side] = g; f.sideOf(side).handlers != nil {
+	f.gates[side] = g
+	if f.sideOf(side).handlers != nil {
 		f.sideOf(side).handlers.Protect(g)
 	}
 	if d, ok := g.(zeroloss.Decider); ok {
@@ -90,7 +91,8 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 		return
 	}
 	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) { // behind a held answer, a write may become overdue too
-		if pieces = s.safe(&a, pieces[0], body); pieces != nil {
+		pieces = s.safe(&a, pieces[0], body)
+		if pieces != nil {
 			s.toClient(pieces)
 		}
 		return

@@ -37,7 +37,8 @@ func heldFront(t testing.TB, limits func(*Limits), record string) (f *Front, gat
 	gate, asked = &slowCopy{}, &atomic.Int64{}
 	broker := scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, _ []byte) []byte {
 		n := int64(h.CorrelationID)
-		if asked.Add(1); h.Key == protocol.KeyProduce {
+		asked.Add(1)
+		if h.Key == protocol.KeyProduce {
 			return (&kmsg.ProduceResponse{Version: h.Version, Topics: []kmsg.ProduceResponseTopic{{
 				Topic: "t", Partitions: []kmsg.ProduceResponseTopicPartition{{BaseOffset: n}},
 			}}}).AppendTo(nil)

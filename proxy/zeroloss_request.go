@@ -57,7 +57,8 @@ func (s *session) beginHeaders(version int16, skip int) bool {
 // followProduce sees each piece of a Produce that streams. It returns false if it has closed the session.
 func (s *session) followProduce(b []byte) bool {
 	if h := s.req.headers; h != nil {
-		if h.Feed(b); s.req.left == 0 {
+		h.Feed(b)
+		if s.req.left == 0 {
 			if found := h.End(); len(found) > 0 && s.fifo.len() > 0 {
 				s.fifo.newest().request.Headers = found
 			}

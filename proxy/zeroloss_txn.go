@@ -166,7 +166,8 @@ func (r *recording) send() {
 	step.Since = r.x.decider.Position()
 	r.x.askFrame(r.x.hdr.Key, r.version, [][]byte{slices.Clone(r.body)}, r.asked, func(answer []byte, err error) {
 		if err == nil {
-			if err = r.learn(&step, answer); err != nil {
+			err = r.learn(&step, answer)
+			if err != nil {
 				r.x.Close(virtual.FaultProtocolError, err)
 				err = virtual.ErrExchangeOver
 			}

@@ -54,7 +54,8 @@ func generate(root string) (map[string]string, error) {
 	}
 	for name, table := range tables {
 		name = filepath.Join(root, name)
-		if files[name], err = withTable(name, table); err != nil {
+		files[name], err = withTable(name, table)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -94,7 +94,8 @@ func (r *results) cases(scenario, format string) (numbers []int) {
 		}
 	}
 	slices.Sort(numbers)
-	if numbers = slices.Compact(numbers); len(numbers) < 2 {
+	numbers = slices.Compact(numbers)
+	if len(numbers) < 2 {
 		r.lacks(scenario, "two cases")
 	}
 	return numbers

@@ -81,7 +81,8 @@ func (l *Lab) Fill(ctx context.Context, s Shape) (Data, error) {
 func (l *Lab) filled(s Shape, began time.Time) (Data, error) {
 	d := Data{Shape: s, Ends: make([]int64, s.Partitions)}
 	err := EachBatch(l.Source, s.Topic, func(p int32, b protocol.Batch) error {
-		if d.Ends[p] = b.NextOffset(); !b.IsControl() {
+		d.Ends[p] = b.NextOffset()
+		if !b.IsControl() {
 			d.Records += int64(b.NumRecords())
 		}
 		d.Stored += int64(b.Size())
@@ -128,7 +129,8 @@ func produceShare(ctx context.Context, addr string, s Shape, i, of int, got []in
 			b := gen.next()
 			list = append(list, raw.Batch{Partition: int32(p), Data: b.data})
 			got[p] += int64(b.records)
-			if size += len(b.data); size > 8<<20 {
+			size += len(b.data)
+			if size > 8<<20 {
 				if err := out.Send(ctx, list); err != nil {
 					return err
 				}

@@ -23,7 +23,8 @@ func (l *Lab) TunedSource(ctx context.Context) (_ *Lab, end func(), err error) {
 	site.FarSource = behindLink(l.ports.First + 2)
 	o := l.broker("tuned", testkafka.Listener{Name: "FAR", Listen: site.FarSource.Inner, Advertised: site.FarSource.Outer})
 	o.Props[tcpwindow.Setting] = "-1"
-	if site.Source, err = testkafka.Up(ctx, l.Dir, o); err != nil {
+	site.Source, err = testkafka.Up(ctx, l.Dir, o)
+	if err != nil {
 		return nil, nil, fmt.Errorf("start the tuned source: %w", err)
 	}
 	return &site, func() { remove(site.Source) }, nil
@@ -40,7 +41,8 @@ func (l *Lab) replicated(ctx context.Context, o testkafka.Options) (_ *Lab, end 
 	site := *l
 	o.Brokers = replicas
 	maps.Copy(o.Props, patientReplicas(o.Brokers))
-	if site.Dest, err = testkafka.Up(ctx, l.Dir, o); err != nil {
+	site.Dest, err = testkafka.Up(ctx, l.Dir, o)
+	if err != nil {
 		return nil, nil, fmt.Errorf("start the destination of three brokers: %w", err)
 	}
 	return &site, func() { remove(site.Dest) }, nil

@@ -89,11 +89,13 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 		}
 	}
 	if o.Distant {
-		if l.Link, err = link.Open(ctx); err != nil {
+		l.Link, err = link.Open(ctx)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if l.ports, err = testkafka.ReservePorts(5); err != nil {
+	l.ports, err = testkafka.ReservePorts(5)
+	if err != nil {
 		return nil, err
 	}
 	l.FarSource = Relayed{Outer: l.ports.Addr(0), Inner: l.ports.Addr(1)}
@@ -109,7 +111,8 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 	source := l.broker("source", far)
 	l.SecureSource = secure.Outer
 	l.secure(&source, 1, secure)
-	if l.Source, err = testkafka.Up(ctx, dir, source); err != nil {
+	l.Source, err = testkafka.Up(ctx, dir, source)
+	if err != nil {
 		return nil, fmt.Errorf("start the source broker: %w", err)
 	}
 	near := []testkafka.Listener{{Name: "NEAR", Listen: l.Near.Inner, Advertised: l.Near.Outer}}
@@ -121,7 +124,8 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 		l.SecureDest = l.ports.Addr(3)
 		l.secure(&dest, 1, Relayed{Outer: l.SecureDest, Inner: l.SecureDest})
 	}
-	if l.Dest, err = testkafka.Up(ctx, dir, dest); err != nil {
+	l.Dest, err = testkafka.Up(ctx, dir, dest)
+	if err != nil {
 		return nil, fmt.Errorf("start the destination broker: %w", err)
 	}
 	return l, nil

@@ -92,7 +92,8 @@ func AddUsers(ctx context.Context, c *testkafka.Cluster) error {
 		{User: User, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: Password},
 		{User: ClientUser, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: Password},
 	})
-	if err = errors.Join(err, done.Error()); err != nil {
+	err = errors.Join(err, done.Error())
+	if err != nil {
 		return fmt.Errorf("add the users: %w", err)
 	}
 	return nil

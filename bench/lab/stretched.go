@@ -44,7 +44,8 @@ func (l *Lab) Stretched(ctx context.Context) (*Stretched, error) {
 		"inter.broker.listener.name": "LINK", "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,LINK:PLAINTEXT",
 		"num.replica.fetchers": fmt.Sprint(StretchedPartitions), "replica.socket.receive.buffer.bytes": "-1",
 	})
-	if s.Cluster, err = testkafka.Up(ctx, l.Dir, o); err != nil {
+	s.Cluster, err = testkafka.Up(ctx, l.Dir, o)
+	if err != nil {
 		ports.Release()
 		return nil, fmt.Errorf("start the stretched cluster: %w", err)
 	}

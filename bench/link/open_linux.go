@@ -42,7 +42,8 @@ func Open(ctx context.Context) (*Link, error) {
 	ip.Stdin = strings.NewReader(setup)
 	out, err := ip.CombinedOutput()
 	// Otherwise one peer's connections would begin with what the kernel has learnt from another's.
-	if err = errors.Join(err, os.WriteFile("/proc/sys/net/ipv4/tcp_no_metrics_save", []byte("1"), 0)); err != nil {
+	err = errors.Join(err, os.WriteFile("/proc/sys/net/ipv4/tcp_no_metrics_save", []byte("1"), 0))
+	if err != nil {
 		_ = device.Close()
 		return nil, fmt.Errorf("set the link up with iproute2: %w\n%s", err, out)
 	}

@@ -70,12 +70,14 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 	}()
 	login := ""
 	if l.LogsIn || o.ClientsLogIn {
-		if ls.password, err = tempFile(l, "password-*", lab.Password); err != nil {
+		ls.password, err = tempFile(l, "password-*", lab.Password)
+		if err != nil {
 			return nil, err
 		}
 		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}", l.Certificate(), lab.User, ls.password)
 		if o.Swaps {
-			if ls.users, err = tempFile(l, "users-*.yaml", ls.usersText()); err != nil {
+			ls.users, err = tempFile(l, "users-*.yaml", ls.usersText())
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -90,7 +92,8 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 		}
 		return keys
 	}
-	if ls.Config, err = tempFile(l, "lockstep-*.yaml", ls.file(reach(o.Source, l.Source), reach(o.Dest, l.Dest))); err != nil {
+	ls.Config, err = tempFile(l, "lockstep-*.yaml", ls.file(reach(o.Source, l.Source), reach(o.Dest, l.Dest)))
+	if err != nil {
 		return nil, err
 	}
 	if err := ls.serve(ctx); err != nil {
@@ -158,7 +161,8 @@ func (ls *Lockstep) serve(ctx context.Context) (err error) {
 			args = append(args, "--cpuprofile", path)
 		}
 	}
-	if ls.Process, err = start(l, "lockstep", l.Program("lockstep"), args...); err != nil {
+	ls.Process, err = start(l, "lockstep", l.Program("lockstep"), args...)
+	if err != nil {
 		return err
 	}
 	wait, cancel := context.WithTimeout(ctx, time.Minute)

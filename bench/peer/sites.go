@@ -23,10 +23,12 @@ type Sites struct {
 func StartSites(ctx context.Context, l *lab.Lab, near, far LockstepOptions, maxPause time.Duration) (_ *Sites, err error) {
 	s := &Sites{Mirror: pairedMirror, maxPause: maxPause}
 	near.Near = true
-	if s.Near, err = StartLockstep(ctx, l, near); err != nil {
+	s.Near, err = StartLockstep(ctx, l, near)
+	if err != nil {
 		return nil, err
 	}
-	if s.Far, err = StartLockstep(ctx, l, far); err != nil {
+	s.Far, err = StartLockstep(ctx, l, far)
+	if err != nil {
 		s.Near.End()
 		return nil, err
 	}
@@ -38,7 +40,8 @@ func Alone(far *Lockstep) *Sites { return &Sites{Near: far, Far: far, Mirror: pa
 
 // End stops both instances.
 func (s *Sites) End() {
-	if s.Far.End(); s.Near != s.Far {
+	s.Far.End()
+	if s.Near != s.Far {
 		s.Near.End()
 	}
 }

@@ -37,7 +37,8 @@ func Flame(profilePath, svgPath string) error {
 	if err == nil {
 		err = w.Flush()
 	}
-	if cerr := out.Close(); err == nil {
+	cerr := out.Close()
+	if err == nil {
 		err = cerr
 	}
 	if err != nil {

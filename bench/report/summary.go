@@ -126,7 +126,8 @@ func summary(list []shown) string {
 	}
 	for _, s := range list {
 		rows := s.hops()
-		if t.AppendRows(rows); len(rows) > 0 && !slices.Contains(used, s.run) {
+		t.AppendRows(rows)
+		if len(rows) > 0 && !slices.Contains(used, s.run) {
 			used = append(used, s.run)
 		}
 	}

@@ -19,7 +19,8 @@ func background(ctx context.Context, l *lab.Lab, o Options) (float64, error) {
 func usually(measure func() (float64, error)) (_ float64, err error) {
 	var v [3]float64
 	for i := range v {
-		if v[i], err = measure(); err != nil {
+		v[i], err = measure()
+		if err != nil {
 			return 0, err
 		}
 	}

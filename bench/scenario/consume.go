@@ -42,13 +42,16 @@ func consume(l *lab.Lab, o Options) *Scenario {
 		},
 		Rounds: rounds,
 		Prepare: func(ctx context.Context) (err error) {
-			if err = clear(ctx, l); err != nil {
+			err = clear(ctx, l)
+			if err != nil {
 				return err
 			}
-			if data, err = l.Fill(ctx, shape); err != nil {
+			data, err = l.Fill(ctx, shape)
+			if err != nil {
 				return err
 			}
-			if ls, err = startSwitched(ctx, l, data, "consume"); err != nil {
+			ls, err = startSwitched(ctx, l, data, "consume")
+			if err != nil {
 				return err
 			}
 			haproxy, missing = peer.StartHAProxy(ctx, l)
@@ -149,7 +152,8 @@ func readPartitions(ctx context.Context, addr string, d lab.Data, ps []int32) (r
 func through(l *lab.Lab, pid int, work func() (int64, error)) (map[string]float64, error) {
 	usage := func() (p, b measure.Usage, err error) {
 		if pid != 0 {
-			if p, err = measure.Process(pid); err != nil {
+			p, err = measure.Process(pid)
+			if err != nil {
 				return p, b, err
 			}
 		}

@@ -38,13 +38,15 @@ type reading struct {
 
 func (c *copying) read(records int64) (r reading, err error) {
 	r.at, r.records = time.Now(), records
-	if r.proc, err = c.proc.Usage(); err != nil {
+	r.proc, err = c.proc.Usage()
+	if err != nil {
 		if ended := c.proc.Ended(); ended != nil {
 			return r, ended
 		}
 		return r, err
 	}
-	if r.source, err = measure.Process(c.l.Source.Pid(1)); err != nil {
+	r.source, err = measure.Process(c.l.Source.Pid(1))
+	if err != nil {
 		return r, err
 	}
 	r.broker, err = measure.Process(c.l.Dest.Pid(1))
@@ -74,14 +76,17 @@ func (c *copying) watch(ctx context.Context) (map[string]float64, error) {
 			seen = time.Now()
 		}
 		counted, edge := c.count(had, have)
-		if had = max(had, have); have >= c.data.Records || edge && c.most > 0 && !first.at.IsZero() && time.Since(first.at) > c.most {
-			if last, err = c.read(counted); err != nil {
+		had = max(had, have)
+		if have >= c.data.Records || edge && c.most > 0 && !first.at.IsZero() && time.Since(first.at) > c.most {
+			last, err = c.read(counted)
+			if err != nil {
 				return nil, err
 			}
 			break
 		}
 		if edge && first.at.IsZero() && (time.Since(seen) >= c.settles || have > c.data.Records/2) {
-			if first, err = c.read(counted); err != nil {
+			first, err = c.read(counted)
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -100,7 +100,8 @@ func loadSource(ctx context.Context, l *lab.Lab, p *peer.Lockstep) (written int6
 		written += each
 		return cl.ProduceSync(ctx, spread(failoverTopic, failoverPartitions, each, make([]byte, 1024))...).FirstErr()
 	}
-	if err = write(); err == nil {
+	err = write()
+	if err == nil {
 		_, err = (&copying{l: l, proc: p.Process, data: lab.Data{Records: each}, dst: failoverTopic, began: time.Now(), whole: true}).watch(ctx)
 	}
 	tick := time.NewTicker(every)

@@ -100,7 +100,8 @@ func (c *counting) consume(ctx context.Context, consumer *kgo.Client) {
 			}
 			n := binary.BigEndian.Uint64(r.Value)
 			if n == probe {
-				if seen[r.Partition] = true; len(seen) == c.partitions {
+				seen[r.Partition] = true
+				if len(seen) == c.partitions {
 					select {
 					case <-c.flowing:
 					default:
@@ -156,7 +157,8 @@ func (c *counting) run(ctx context.Context, producer *kgo.Client) (*latencies, e
 		for now := time.Since(start); i < len(c.records) && due(i) <= now; i++ {
 			if i == warm && c.proc != nil {
 				var err error
-				if before, err = c.proc.Usage(); err != nil {
+				before, err = c.proc.Usage()
+				if err != nil {
 					return nil, errors.Join(c.proc.Ended(), err)
 				}
 			}

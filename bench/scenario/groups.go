@@ -34,11 +34,13 @@ func withGroups(ctx context.Context, l *lab.Lab, n int, do func(*groups) error) 
 		return err
 	}
 	g := &groups{n: n}
-	if g.from, err = lab.Admin(l.Source); err != nil {
+	g.from, err = lab.Admin(l.Source)
+	if err != nil {
 		return err
 	}
 	defer g.from.Close()
-	if g.to, err = lab.Admin(l.Dest); err != nil {
+	g.to, err = lab.Admin(l.Dest)
+	if err != nil {
 		return err
 	}
 	defer g.to.Close()

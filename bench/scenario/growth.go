@@ -133,10 +133,12 @@ func spans(ctx context.Context, l *lab.Lab, profile string, n int) (_ map[string
 		if err := mirroredTo(ctx, p, topic, d.Ends[0]); err != nil {
 			return nil, err
 		}
-		if v["stop_s"], err = verb(ctx, l, p, "stop", topic); err != nil {
+		v["stop_s"], err = verb(ctx, l, p, "stop", topic)
+		if err != nil {
 			return nil, err
 		}
-		if v["start_s"], err = verb(ctx, l, p, "start", topic); err != nil {
+		v["start_s"], err = verb(ctx, l, p, "start", topic)
+		if err != nil {
 			return nil, err
 		}
 		added, err := l.Add(ctx, d.Shape)
@@ -189,7 +191,8 @@ func connections(ctx context.Context, l *lab.Lab, profile string, n int) (map[st
 
 // idle opens connections, and reads a process's usage before and with them.
 func idle(ctx context.Context, addr string, pid, n int) (before, with measure.Usage, err error) {
-	if before, err = measure.Process(pid); err != nil {
+	before, err = measure.Process(pid)
+	if err != nil {
 		return before, with, err
 	}
 	d := (&kconn.Dialer{ClientID: "bench"}).Init()

@@ -39,22 +39,28 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 		},
 		Rounds: o.rounds(),
 		Prepare: func(ctx context.Context) (err error) {
-			if err = clear(ctx, l); err != nil {
+			err = clear(ctx, l)
+			if err != nil {
 				return err
 			}
-			if data, err = l.Fill(ctx, lab.Shape{Topic: "idle", Partitions: int(n), Bytes: n << 10, Record: 1024, Min: 1, Max: 1}); err != nil {
+			data, err = l.Fill(ctx, lab.Shape{Topic: "idle", Partitions: int(n), Bytes: n << 10, Record: 1024, Min: 1, Max: 1})
+			if err != nil {
 				return err
 			}
-			if err = lab.Sleep(ctx, idleSettles); err != nil {
+			err = lab.Sleep(ctx, idleSettles)
+			if err != nil {
 				return err
 			}
-			if bare, err = background(ctx, l, o); err != nil {
+			bare, err = background(ctx, l, o)
+			if err != nil {
 				return err
 			}
-			if ls, err = startMirrored(ctx, l, data, "idle"); err != nil {
+			ls, err = startMirrored(ctx, l, data, "idle")
+			if err != nil {
 				return err
 			}
-			if err = lab.Sleep(ctx, idleSettles); err != nil {
+			err = lab.Sleep(ctx, idleSettles)
+			if err != nil {
 				return err
 			}
 			_, err = marks.add(ls.Pid())

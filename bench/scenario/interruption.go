@@ -204,10 +204,12 @@ func stopAndStart(ctx context.Context, l *lab.Lab, o Options, partitions int) (m
 		return nil, err
 	}
 	v := map[string]float64{}
-	if v["stop_s"], err = verb(ctx, l, p, "stop", topic); err != nil {
+	v["stop_s"], err = verb(ctx, l, p, "stop", topic)
+	if err != nil {
 		return nil, err
 	}
-	if v["start_s"], err = verb(ctx, l, p, "start", topic); err != nil {
+	v["start_s"], err = verb(ctx, l, p, "start", topic)
+	if err != nil {
 		return nil, err
 	}
 	u, err := p.Usage()

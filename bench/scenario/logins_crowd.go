@@ -54,7 +54,8 @@ func loginCrowd(l *lab.Lab) *Scenario {
 			return samples, nil
 		}
 		// A user of an earlier round would still have its token.
-		if v, err = besideHangingCrowd(ctx, l, front, fmt.Sprint("token", round)); err != nil {
+		v, err = besideHangingCrowd(ctx, l, front, fmt.Sprint("token", round))
+		if err != nil {
 			return samples, err
 		}
 		return append(samples, report.Sample{Case: report.EndpointHangs, Values: v}), nil
@@ -85,7 +86,8 @@ func besideCrowd(ctx context.Context, l *lab.Lab, addr, user, crowdUser string, 
 	}
 	broker, front := &bystander{ask: raw.AskBroker}, &bystander{ask: askFront}
 	for _, b := range []*bystander{broker, front} {
-		if b.conn, err = login.Dial(ctx, addr); err != nil {
+		b.conn, err = login.Dial(ctx, addr)
+		if err != nil {
 			return nil, err
 		}
 		defer func() { _ = b.conn.Close() }()

@@ -110,7 +110,8 @@ func (d delayed) scenario(l *lab.Lab, o Options) *Scenario {
 			}
 			shape := d.shape
 			shape.Topic, shape.Bytes = fmt.Sprint(d.name, "-", shape.Partitions), times*l.Count(shape.Bytes, 8<<20)
-			if data, err = l.Fill(ctx, shape); err != nil {
+			data, err = l.Fill(ctx, shape)
+			if err != nil {
 				return err
 			}
 			return d.lay(ctx, w)
@@ -125,7 +126,8 @@ func (d delayed) scenario(l *lab.Lab, o Options) *Scenario {
 			return nil, err
 		}
 		v, err := (&copying{l: w.Lab, proc: p, data: data, dst: dst, began: began, most: lasts}).watch(ctx)
-		if end(); err != nil || !d.restarts {
+		end()
+		if err != nil || !d.restarts {
 			return v, err
 		}
 		again, err := w.startAgain(ctx, data, dst, start)

@@ -46,20 +46,24 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		Derive: added,
 		Rounds: report.PublishedRounds,
 		Prepare: func(ctx context.Context) (err error) {
-			if err = clear(ctx, l); err != nil {
+			err = clear(ctx, l)
+			if err != nil {
 				return err
 			}
-			if ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Profile: "proxy"}); err != nil {
+			ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Profile: "proxy"})
+			if err != nil {
 				return err
 			}
 			// The front's source is the broker that all other peers lead to. The older form's front is measured beside that of
 			// clusters, to show what a second ledger costs a request.
 			reversed := peer.LockstepOptions{OneWay: true, Front: true, Profile: "front", Topics: []string{"none-such"}, Source: l.Dest.Addr(1), Dest: l.Source.Addr(1)}
-			if front, err = peer.StartLockstep(ctx, l, reversed); err != nil {
+			front, err = peer.StartLockstep(ctx, l, reversed)
+			if err != nil {
 				return err
 			}
 			reversed.OneWay, reversed.Front, reversed.Near, reversed.Profile = false, false, true, "sites"
-			if sites, err = peer.StartLockstep(ctx, l, reversed); err != nil {
+			sites, err = peer.StartLockstep(ctx, l, reversed)
+			if err != nil {
 				return err
 			}
 			haproxy, missing = peer.StartHAProxy(ctx, l)

@@ -57,7 +57,8 @@ func startMirrored(ctx context.Context, l *lab.Lab, data lab.Data, profile strin
 	if err != nil {
 		return nil, err
 	}
-	if _, err = (&copying{l: l, proc: ls.Process, data: data, dst: data.Topic, began: time.Now(), whole: true}).watch(ctx); err != nil {
+	_, err = (&copying{l: l, proc: ls.Process, data: data, dst: data.Topic, began: time.Now(), whole: true}).watch(ctx)
+	if err != nil {
 		ls.End()
 		return nil, err
 	}
@@ -73,7 +74,8 @@ func startSwitched(ctx context.Context, l *lab.Lab, data lab.Data, profile strin
 	ctx, cancel := context.WithTimeout(ctx, turnLimit)
 	defer cancel()
 	s := peer.Alone(ls)
-	if err = s.AwaitReady(ctx, "far"); err == nil {
+	err = s.AwaitReady(ctx, "far")
+	if err == nil {
 		var r peer.Attempt
 		r, err = s.Switch(ctx, "far")
 		err = cmp.Or(err, r.Err())
@@ -110,7 +112,8 @@ func usageDuring(l *lab.Lab, p *peer.Process, work func() error) (map[string]flo
 func cpuPercent(pid int, work func() error) (float64, error) {
 	began := time.Now()
 	before, err := measure.Process(pid)
-	if err = errors.Join(err, work()); err != nil {
+	err = errors.Join(err, work())
+	if err != nil {
 		return 0, err
 	}
 	after, err := measure.Process(pid)

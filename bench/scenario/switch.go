@@ -194,8 +194,10 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 	}
 	samples[0].Values["fenced_p50_s"], samples[0].Values["given_up"] = report.SpreadOf(shut).Median, float64(m.givenUp)
 	steps.into(samples[0].Values)["fenced_max_s"] = slices.Max(shut)
-	if err = verdict.Err(); err == nil && m.quietTopics > 0 {
-		if err = m.loseSource(ctx, s, samples[0].Values); err != nil {
+	err = verdict.Err()
+	if err == nil && m.quietTopics > 0 {
+		err = m.loseSource(ctx, s, samples[0].Values)
+		if err != nil {
 			err = fmt.Errorf("%w\n%s", err, s.Tail())
 		}
 	}
@@ -230,7 +232,8 @@ func (m *moving) switchOnce(ctx context.Context, s *peer.Sites, to string) (r pe
 		if attempt == 0 {
 			m.crowd.Mark()
 		}
-		if r, err = s.Switch(ctx, to); err != nil {
+		r, err = s.Switch(ctx, to)
+		if err != nil {
 			return r, err
 		}
 		if r.Outcome == "switched" {

@@ -77,7 +77,8 @@ func (m *moving) byElection(ctx context.Context) ([]report.Sample, error) {
 			return nil, err
 		}
 		m.crowd.Mark()
-		if err = elect(ctx, adm, all); err == nil {
+		err = elect(ctx, adm, all)
+		if err == nil {
 			err = m.crowd.Progress(ctx)
 		}
 		if err != nil {
@@ -95,7 +96,8 @@ func (m *moving) assign(ctx context.Context, adm *kadm.Client, order func(leader
 	defer cancel()
 	for asked := false; ; asked = true {
 		meta, err := adm.Metadata(ctx, m.crowd.Topics()...)
-		if err = errors.Join(err, meta.Topics.Error()); err != nil {
+		err = errors.Join(err, meta.Topics.Error())
+		if err != nil {
 			return nil, err
 		}
 		var req kadm.AlterPartitionAssignmentsReq
@@ -114,7 +116,8 @@ func (m *moving) assign(ctx context.Context, adm *kadm.Client, order func(leader
 		}
 		if !asked {
 			got, err := adm.AlterPartitionAssignments(ctx, req)
-			if err = errors.Join(err, got.Error()); err != nil {
+			err = errors.Join(err, got.Error())
+			if err != nil {
 				return nil, fmt.Errorf("assign the replicas: %w", err)
 			}
 		}

@@ -67,7 +67,8 @@ func (m *moving) makeQuiet(ctx context.Context) (names []string, _ error) {
 	}
 	for some := range slices.Chunk(names, 50) { // a controller takes at most 10,000 changes in one request
 		made, err := adm.CreateTopics(ctx, quietTopicSize, -1, nil, some...)
-		if err = errors.Join(err, made.Error()); err != nil {
+		err = errors.Join(err, made.Error())
+		if err != nil {
 			return nil, fmt.Errorf("create the quiet topics: %w", err)
 		}
 	}
@@ -118,7 +119,8 @@ func (m *moving) loseSource(ctx context.Context, s *peer.Sites, values map[strin
 	both.Go(func() error {
 		r, err := s.Fail(ctx)
 		m.l.Logf("--lost: shut for %d ms, steps in ms %v", r.PauseMillis, r.Steps)
-		if err = cmp.Or(err, r.Err()); err != nil {
+		err = cmp.Or(err, r.Err())
+		if err != nil {
 			cancel()
 		}
 		return err

@@ -70,7 +70,8 @@ func (w *writer) turn(ctx context.Context, cl *kgo.Client, to []*kgo.Record, nex
 			case next[i] > 0 && r.Offset != next[i]:
 				w.astray++
 			}
-			if next[i] = r.Offset + 1; w.first.IsZero() {
+			next[i] = r.Offset + 1
+			if w.first.IsZero() {
 				w.first = time.Now()
 			}
 		})
@@ -111,7 +112,8 @@ func (w *writer) through(ctx context.Context, s *peer.Sites, to string) (r peer.
 		return r, 0, err
 	}
 	w.mark()
-	if r, err = s.Switch(ctx, to); err == nil {
+	r, err = s.Switch(ctx, to)
+	if err == nil {
 		err = r.Err()
 	}
 	if err == nil {

@@ -176,10 +176,12 @@ func (b backlog) mirror(ctx context.Context, w way, c *copying) (map[string]floa
 		return nil, err
 	}
 	defer p.End()
-	if ready := w.Link.Carried(); !p.Mirrors(ctx, b.data.Topic) { // a first start has looked at all of the source's partitions
+	ready := w.Link.Carried()
+	if !p.Mirrors(ctx, b.data.Topic) { // a first start has looked at all of the source's partitions
 		before = ready
 	}
-	if c.proc, c.dst = p.Process, b.data.Topic; b.rebuilds {
+	c.proc, c.dst = p.Process, b.data.Topic
+	if b.rebuilds {
 		if err := c.spoil(ctx); err != nil {
 			return nil, err
 		}
@@ -191,7 +193,8 @@ func (b backlog) mirror(ctx context.Context, w way, c *copying) (map[string]floa
 	}
 	err = c.awaitAll(ctx)
 	v["twice_pct"] = 100 * float64(w.Link.Carried()-before-b.data.Stored) / float64(b.data.Stored)
-	if w.Link.SetRoundTrip(0); err == nil && b.verifies {
+	w.Link.SetRoundTrip(0)
+	if err == nil && b.verifies {
 		err = p.Verify(ctx)
 	}
 	return v, err

@@ -94,7 +94,8 @@ func waveTopic(n int) string { return fmt.Sprint("topic", n) }
 // start returns when the installation could switch.
 func (w *waving) start(ctx context.Context, l *lab.Lab) (err error) {
 	name := fmt.Sprint("waves-", w.waves)
-	if l, w.end, err = l.Replicated(ctx, name, 1, 1); err != nil {
+	l, w.end, err = l.Replicated(ctx, name, 1, 1)
+	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchPatience)
@@ -131,7 +132,8 @@ func (w *waving) start(ctx context.Context, l *lab.Lab) (err error) {
 	near := peer.LockstepOptions{Topics: topics, Extra: "waves: [" + strings.Join(entries[:w.waves], ", ") + "]"}
 	far := near
 	far.Profile = name
-	if w.s, err = peer.StartSites(ctx, l, near, far, switchPause); err != nil {
+	w.s, err = peer.StartSites(ctx, l, near, far, switchPause)
+	if err != nil {
 		return err
 	}
 	if w.waves > 0 {
@@ -154,13 +156,15 @@ func (w *waving) rest(ctx context.Context, rounds int) error {
 			near, err = cpuPercent(w.s.Near.Pid(), func() error { return lab.Sleep(ctx, wavesWindow) })
 			return err
 		})
-		if w.idle = append(w.idle, near+far); err != nil {
+		w.idle = append(w.idle, near+far)
+		if err != nil {
 			return err
 		}
 	}
 	for _, ls := range []*peer.Lockstep{w.s.Near, w.s.Far} {
 		n, err := measure.Connections(ls.Pid())
-		if w.conns += n; err != nil {
+		w.conns += n
+		if err != nil {
 			return err
 		}
 	}

@@ -34,10 +34,12 @@ func sparseWrites(l *lab.Lab, o Options) *Scenario {
 			if err != nil {
 				return err
 			}
-			if ls, err = startSwitched(ctx, l, data, "writes"); err != nil {
+			ls, err = startSwitched(ctx, l, data, "writes")
+			if err != nil {
 				return err
 			}
-			if cl, err = plainProducer(ls.Addr); err != nil {
+			cl, err = plainProducer(ls.Addr)
+			if err != nil {
 				return err
 			}
 			return lab.Create(ctx, l.Dest, ordinary, n, nil)

@@ -62,7 +62,8 @@ func (f *faulty) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	f.Lab, f.ends = site, append(f.ends, end)
-	if f.admin, err = lab.Admin(f.Dest); err != nil {
+	f.admin, err = lab.Admin(f.Dest)
+	if err != nil {
 		return err
 	}
 	f.ends = append(f.ends, f.admin.Close)
@@ -71,7 +72,8 @@ func (f *faulty) prepare(ctx context.Context) (err error) {
 	}
 	for i, ls := range []**peer.Lockstep{&f.near, &f.far[0], &f.far[1]} {
 		o := peer.LockstepOptions{Near: ls == &f.near, Machine: i, Topics: f.topics, Extra: `zero_loss: {topics: [".*"]}`}
-		if *ls, err = peer.StartLockstep(ctx, f.Lab, o); err != nil {
+		*ls, err = peer.StartLockstep(ctx, f.Lab, o)
+		if err != nil {
 			return err
 		}
 		f.ends = append(f.ends, (*ls).End)
@@ -81,11 +83,13 @@ func (f *faulty) prepare(ctx context.Context) (err error) {
 	}
 	// A short back-off keeps the library's own waits out of both gaps.
 	quick := kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond })
-	if f.protected, err = startPaced(ctx, faultPause, f.near.Addr, spread(protectedTopic, faultPartitions, faultPartitions, nil), quick); err != nil {
+	f.protected, err = startPaced(ctx, faultPause, f.near.Addr, spread(protectedTopic, faultPartitions, faultPartitions, nil), quick)
+	if err != nil {
 		return err
 	}
 	f.ends = append(f.ends, f.protected.end)
-	if f.plain, err = startPaced(ctx, faultPause, f.Dest.Addr(1), spread("plain", faultPartitions, faultPartitions, nil), quick); err == nil {
+	f.plain, err = startPaced(ctx, faultPause, f.Dest.Addr(1), spread("plain", faultPartitions, faultPartitions, nil), quick)
+	if err == nil {
 		f.ends = append(f.ends, f.plain.end)
 	}
 	return err
@@ -125,7 +129,8 @@ func (f *faulty) round(ctx context.Context) (samples []report.Sample, _ error) {
 		{report.InstanceReloads, func() error { return errors.Join(a.Reload(), lab.Sleep(ctx, time.Second)) }},
 		{report.NewTopic, func() (err error) { first, err = f.firstWrite(ctx); return err }},
 		{report.NewTopicAfterKill, func() (err error) {
-			if err = a.Kill(); err == nil {
+			err = a.Kill()
+			if err == nil {
 				first, err = f.firstWrite(ctx)
 			}
 			return errors.Join(err, a.Restart(ctx))
@@ -145,7 +150,8 @@ func (f *faulty) round(ctx context.Context) (samples []report.Sample, _ error) {
 			return samples, fmt.Errorf("%s: %w", event.name, err)
 		}
 		v := map[string]float64{"gap_s": first.Seconds()}
-		if plain, _ := f.plain.gap(); first == 0 { // a retry of the plain producer is not Lockstep's matter
+		plain, _ := f.plain.gap()
+		if first == 0 { // a retry of the plain producer is not Lockstep's matter
 			v = map[string]float64{"gap_s": gap.Seconds(), "plain_gap_s": plain.Seconds(), "added_gap_s": (gap - plain).Seconds()}
 		}
 		samples = append(samples, report.Sample{Case: event.name, Values: v})

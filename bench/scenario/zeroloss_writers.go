@@ -41,7 +41,8 @@ func (w *writers) connect(ctx context.Context, addr, topic string) error {
 			kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ConnIdleTimeout(5*time.Minute), kgo.MetadataMinAge(100*time.Millisecond))...)
 	}
 	var err error
-	if w.flood, err = dial(kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchMaxBytes(requestBytes/lab.StretchedPartitions), kgo.MaxBufferedRecords(8<<10)); err != nil {
+	w.flood, err = dial(kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchMaxBytes(requestBytes/lab.StretchedPartitions), kgo.MaxBufferedRecords(8<<10))
+	if err != nil {
 		return err
 	}
 	for range report.ManyProducers {

@@ -57,7 +57,8 @@ func crowd(ctx context.Context, args []string) error {
 			}
 		})
 	}
-	if all.Wait(); ctx.Err() == nil {
+	all.Wait()
+	if ctx.Err() == nil {
 		fmt.Println("served", time.Since(began).Seconds(), again.Load())
 	}
 	<-ctx.Done()

@@ -89,7 +89,8 @@ func produceFiles(ctx context.Context, to, topic string, files map[int32][]strin
 			}
 			any = true
 			list = append(list, raw.Batch{Partition: p.partition, Data: b})
-			if size += len(b); size > 8<<20 {
+			size += len(b)
+			if size > 8<<20 {
 				if err := flush(); err != nil {
 					return err
 				}

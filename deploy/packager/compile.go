@@ -31,10 +31,12 @@ func (r *release) compileAll(ctx context.Context) ([]*binary, error) {
 		if err != nil {
 			return nil, err
 		}
-		if b.data, err = os.ReadFile(b.path); err != nil {
+		b.data, err = os.ReadFile(b.path)
+		if err != nil {
 			return nil, err
 		}
-		if b.info, err = buildinfo.ReadFile(b.path); err != nil {
+		b.info, err = buildinfo.ReadFile(b.path)
+		if err != nil {
 			return nil, err
 		}
 	}

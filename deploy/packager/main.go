@@ -56,7 +56,8 @@ func main() {
 }
 
 func (r *release) build(ctx context.Context) (err error) {
-	if r.work, err = os.MkdirTemp("", "lockstep-packager-"); err != nil {
+	r.work, err = os.MkdirTemp("", "lockstep-packager-")
+	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(r.work)
@@ -72,10 +73,12 @@ func (r *release) build(ctx context.Context) (err error) {
 	for _, b := range binaries {
 		files := append([]file{{"lockstep", "/usr/bin/lockstep", 0o755, b.data}}, shared...)
 		stem := fmt.Sprintf("lockstep_%s_%s_%s", r.version, b.os, b.arch)
-		if r.made[stem+".tar.gz"], err = r.tarGz(stem, files); err != nil {
+		r.made[stem+".tar.gz"], err = r.tarGz(stem, files)
+		if err != nil {
 			return err
 		}
-		if r.made[stem+".cdx.json"], err = r.sbom(b); err != nil {
+		r.made[stem+".cdx.json"], err = r.sbom(b)
+		if err != nil {
 			return err
 		}
 		if b.os != "linux" {
@@ -84,15 +87,18 @@ func (r *release) build(ctx context.Context) (err error) {
 		linux = append(linux, b)
 		for _, format := range []string{"deb", "rpm", "apk"} {
 			name := fmt.Sprintf("lockstep_%s_%s.%s", r.version, b.arch, format)
-			if r.made[name], err = r.pack(format, b.arch, files); err != nil {
+			r.made[name], err = r.pack(format, b.arch, files)
+			if err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 		}
 	}
-	if r.made[fmt.Sprintf("lockstep_%s.oci.tar", r.version)], err = r.image(linux, shared); err != nil {
+	r.made[fmt.Sprintf("lockstep_%s.oci.tar", r.version)], err = r.image(linux, shared)
+	if err != nil {
 		return err
 	}
-	if r.made[fmt.Sprintf("lockstep-%s.tgz", r.version)], err = r.chart(); err != nil {
+	r.made[fmt.Sprintf("lockstep-%s.tgz", r.version)], err = r.chart()
+	if err != nil {
 		return err
 	}
 	return ctx.Err()

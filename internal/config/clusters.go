@@ -99,7 +99,8 @@ func (c *Config) Into(i int) *Config {
 // withoutDerived returns c without what follows from its clusters.
 func (c *Config) withoutDerived() *Config {
 	out := *c
-	switch d := c.Destination; {
+	d := c.Destination
+	switch {
 	case c.last.Name != "":
 		out.Clusters, out.Destination = []Cluster{c.last}, Destination{}
 	case c.oneWay != [2]string{}:
@@ -128,7 +129,8 @@ func (c *Config) checkClusters(bad report) bool {
 	switch {
 	case len(c.Clusters) == 1 && len(c.Mirrors) == 0 && reflect.ValueOf(c.Destination).IsZero():
 		x := c.Clusters[0] // a migration has left it
-		if x.check("clusters[0]", bad); x.ReadOnly {
+		x.check("clusters[0]", bad)
+		if x.ReadOnly {
 			bad("clusters[0].read_only", "is for the first of two clusters: keep the cluster that the clients have moved to, and remove the other one")
 		}
 		c.Clusters, c.Destination = nil, x.destination()
@@ -175,7 +177,8 @@ func (c *Config) checkClusters(bad report) bool {
 	if second.ReadOnly {
 		bad("clusters[1].read_only", "Lockstep writes the copy into the second cluster: remove the key, or put the cluster that it only reads first")
 	}
-	if *c = *c.Into(1); !first.ReadOnly {
+	*c = *c.Into(1)
+	if !first.ReadOnly {
 		return true
 	}
 	fits := c.checkReadOnly(bad)

@@ -86,7 +86,8 @@ func (d *decoder) resolve(e entry) (entry, error) {
 			}
 			e.value = n.Value
 		case *ast.AliasNode:
-			if e.value = d.aliases[n]; e.value == nil {
+			e.value = d.aliases[n]
+			if e.value == nil {
 				return e, e.bad("YAML takes a value that begins with * for an alias, and no such anchor is above it (the expression for any text is \".*\")")
 			}
 		default:

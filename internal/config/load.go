@@ -156,7 +156,8 @@ func asWritten(f *ast.File, key string) string {
 		if t.Kind() == reflect.Slice {
 			t = t.Elem()
 		}
-		if name, _, _ := strings.Cut(part, "["); t.Kind() == reflect.Struct {
+		name, _, _ := strings.Cut(part, "[")
+		if t.Kind() == reflect.Struct {
 			field, found = fieldFor(t, name)
 		}
 		if !found {

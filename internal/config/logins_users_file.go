@@ -106,7 +106,8 @@ func (c *Config) checkUser(u *User, dir string, bad report) {
 			delete(u.At, name)
 			continue
 		}
-		if a.check(key, dir, bad); a.SASL.Mechanism != "" && (!logsIn || sides[side].ClientLogins != LoginsSwap) {
+		a.check(key, dir, bad)
+		if a.SASL.Mechanism != "" && (!logsIn || sides[side].ClientLogins != LoginsSwap) {
 			bad(key+".sasl", "is used only for an entry with client, at a cluster with client_logins: swap")
 		}
 		u.At[name] = a

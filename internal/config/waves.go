@@ -47,7 +47,8 @@ func (c *Config) MirrorsAndWaves() (all []Mirror) {
 		all = append(all, m)
 		for _, w := range m.Waves {
 			part := m
-			if part.Name, part.of = w.Name, m.Name; part.SourceAdmin.Address != "" {
+			part.Name, part.of = w.Name, m.Name
+			if part.SourceAdmin.Address != "" {
 				part.SourceAdmin.Mirror = w.Name
 			}
 			all = append(all, part)

@@ -118,7 +118,8 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 		if err := s.acceptLosses(ctx, r, found); err != nil {
 			return nil, err
 		}
-		if seqs, err = s.write(ctx, r, r.withoutBroken(found), s.o.Now()); err != nil {
+		seqs, err = s.write(ctx, r, r.withoutBroken(found), s.o.Now())
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -223,7 +224,8 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	aside := 0
 	for _, p := range found {
 		if st := stateOf(p); !fits(st) && !r.goesOn(p) {
-			if bad = append(bad, name(p)+" "+string(st)); broken(p) {
+			bad = append(bad, name(p)+" "+string(st))
+			if broken(p) {
 				aside++
 			}
 		}

@@ -556,7 +556,8 @@ func TestStartRefusedOrHeld(t *testing.T) {
 			s := newStand(t)
 			tries := 0
 			s.owner = func(r *ledger.Record, _ *ledger.Command) {
-				if tries++; tries == 1 {
+				tries++
+				if tries == 1 {
 					r.Desired, r.Error = epoch.StateStopped, "use the proxy"
 				} else {
 					r.State, r.Error = epoch.StateMirroring, ""

@@ -176,7 +176,8 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 				d.LME, d.LMO = pair.LME, pair.LMO
 			}
 		}
-		if c := p.Command; p.Pending() {
+		c := p.Command
+		if p.Pending() {
 			d.Pending, d.CatchingUp = c.By.Verb, c.CatchUp
 		}
 		d.WaitingFor, d.Filling = s.WaitingFor(p, instances), s.o.View.Filling(p) != nil
@@ -185,7 +186,8 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 			if r.Left != nil {
 				d.SourceOffset = r.Left.SourceEnd
 			}
-			if d.Late = latenote.CountOf(s.o.View, r); d.Late != nil {
+			d.Late = latenote.CountOf(s.o.View, r)
+			if d.Late != nil {
 				d.SourceOffset = d.Late.SourceEnd
 			}
 		case epoch.StateMirroring:

@@ -57,7 +57,8 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 		offsets += max(c.Offsets, 0)
 		out.Cuts = append(out.Cuts, c)
 	}
-	switch amount := plural.Of(offsets, "offset"); {
+	amount := plural.Of(offsets, "offset")
+	switch {
 	case len(out.Cuts) == 0 && refused == 0:
 		out.Effects = append(out.Effects, "A failback here cuts nothing, because the source has all that is here.")
 	case offsets > 0 && err != nil:

@@ -29,7 +29,8 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	if errors.As(err, &e) && e.Kind == NotFound && !r.Poll && !r.Now {
 		// The topic may be younger than the last sync. Nothing is stopped before
 		// it is found, so that a mistyped name still changes nothing.
-		if err = s.lookAtSources(ctx, r); err == nil {
+		err = s.lookAtSources(ctx, r)
+		if err == nil {
 			found, err = s.find(r.Selection, true, nil)
 		}
 	}
@@ -43,7 +44,8 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	var seqs map[string]int64
 	if !r.Poll {
 		now := s.o.Now()
-		if seqs, err = s.write(ctx, r, found, now); err != nil {
+		seqs, err = s.write(ctx, r, found, now)
+		if err != nil {
 			return nil, err
 		}
 		// The stop waits for the first partition's owner anyway.

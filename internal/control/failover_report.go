@@ -110,7 +110,8 @@ func catchesUp(p *ledger.Partition) bool {
 func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 	topics := map[int64]map[string]bool{} // by the time of their commands
 	for _, p := range found {
-		if p = s.o.View.Partition(p.Topic, p.Partition); catchesUp(p) {
+		p = s.o.View.Partition(p.Topic, p.Partition)
+		if catchesUp(p) {
 			at := p.Command.At.UnixNano()
 			if topics[at] == nil {
 				topics[at] = map[string]bool{}
@@ -129,7 +130,8 @@ func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 			if !topics[p.At.UnixNano()][topic] {
 				continue
 			}
-			if rep.Behind += t.Behind; t.Rate > 0 {
+			rep.Behind += t.Behind
+			if t.Rate > 0 {
 				rep.addWriter(topic, t.Writing)
 			}
 		}

@@ -61,7 +61,8 @@ func (s *Service) Groups(sel GroupSelection) ([]Group, error) {
 	})
 	now := s.o.Now()
 	for i := range rows {
-		if rows[i].AgeSeconds = -1; !rows[i].Synced.IsZero() {
+		rows[i].AgeSeconds = -1
+		if !rows[i].Synced.IsZero() {
 			rows[i].AgeSeconds = max(now.Sub(rows[i].Synced).Seconds(), 0)
 		}
 	}

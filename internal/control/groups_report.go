@@ -113,7 +113,8 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 	}
 	res := &GroupSyncResult{Seq: r.Seq}
 	if res.Seq == 0 {
-		if res.Seq, err = s.requestGroups(ctx, parts, r); err != nil {
+		res.Seq, err = s.requestGroups(ctx, parts, r)
+		if err != nil {
 			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
 		}
 	}

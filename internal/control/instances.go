@@ -58,7 +58,8 @@ func (s *Service) Instances() []Instance {
 			if len(s.WaitingFor(p, []*ledger.Instance{i})) == 0 {
 				continue
 			}
-			if x.AwaitedCount++; len(x.Awaited) < maxAwaited {
+			x.AwaitedCount++
+			if len(x.Awaited) < maxAwaited {
 				x.Awaited = append(x.Awaited, ledger.RecordKey(p.Topic, p.Partition))
 			}
 		}

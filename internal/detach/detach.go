@@ -58,12 +58,14 @@ type Session struct {
 func With(ctx context.Context, o Options, f func(context.Context, *Session) error) (err error) {
 	quiet := slog.New(slog.DiscardHandler)
 	s := &Session{o: o, run: rand.Text(), view: ledger.NewView(ledger.ViewOptions{Client: o.Destination, Logger: quiet})}
-	if s.cl, err = kgo.NewClient(append(slices.Clone(o.Destination), kgo.MetadataMinAge(100*time.Millisecond))...); err != nil {
+	s.cl, err = kgo.NewClient(append(slices.Clone(o.Destination), kgo.MetadataMinAge(100*time.Millisecond))...)
+	if err != nil {
 		return fmt.Errorf("client for the destination: %w", err)
 	}
 	defer s.cl.Close()
 	s.adm, s.topics = kadm.NewClient(s.cl), ask.Share(s.cl)
-	if s.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: o.Destination, View: s.view, Logger: quiet}); err != nil {
+	s.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: o.Destination, View: s.view, Logger: quiet})
+	if err != nil {
 		return err
 	}
 	defer s.writer.Close()

@@ -80,7 +80,8 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 			note(l.hiddenKind(b), b.PEnd-first)
 			return nil
 		}
-		if out.bytes += int64(b.Size()); below > 0 {
+		out.bytes += int64(b.Size())
+		if below > 0 {
 			note(Deleted, below)
 		}
 		if b.flags&epoch.FlagRenumbered != 0 {

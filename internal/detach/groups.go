@@ -87,7 +87,8 @@ func (s *Session) groups(ctx context.Context, topics []string) (map[string][]gro
 // partitions in which it is not done.
 func (s *Session) offsetsOf(ctx context.Context, g group, topics ...string) (out kadm.Offsets, err error) {
 	err = retry(ctx, func() error {
-		if out = (kadm.Offsets{}); !g.share() {
+		out = (kadm.Offsets{})
+		if !g.share() {
 			return s.fetchOffsets(ctx, g.Group, topics, &out)
 		}
 		all, err := s.adm.DescribeShareGroupOffsets(ctx, g.Group)
@@ -197,7 +198,8 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) e
 		for _, o := range m.Offsets {
 			now, ok := offsets[topic][o.Partition]
 			want := now
-			if want.At, want.LeaderEpoch = o.New, -1; back {
+			want.At, want.LeaderEpoch = o.New, -1
+			if back {
 				want.At, want.LeaderEpoch = o.Old, o.OldEpoch
 			}
 			switch {

@@ -35,13 +35,15 @@ func (s *Session) levelAll(ctx context.Context, reports []*Report) error {
 	for len(due) > 0 && ctx.Err() == nil {
 		n, partitions := 1, len(s.partitionsOf(due[0].Topic))
 		for ; n < len(due); n++ {
-			if partitions += len(s.partitionsOf(due[n].Topic)); partitions > perHold {
+			partitions += len(s.partitionsOf(due[n].Topic))
+			if partitions > perHold {
 				break
 			}
 		}
 		err := s.level(ctx, due[:n])
 		for _, r := range due[:n] {
-			if s.look(r); err != nil {
+			s.look(r)
+			if err != nil {
 				r.object("%v", err)
 			} else if err := s.findWaits(ctx, r); err != nil {
 				r.Warnings = append(r.Warnings, fmt.Sprintf("it is not known whether clients must wait: %v", err))
@@ -176,7 +178,8 @@ func (h *hold) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
 // levelled returns a partition's log as it is, and as it is to be.
 func (s *Session) levelled(ctx context.Context, p *ledger.Partition) (l *log, next *epoch.Log, err error) {
 	err = retry(ctx, func() error {
-		if l, err = s.open(ctx, p.Topic, p.Partition); err != nil {
+		l, err = s.open(ctx, p.Topic, p.Partition)
+		if err != nil {
 			return err
 		}
 		// A producer with acks=1 has been told the offsets of records that the followers lack yet.
@@ -191,7 +194,8 @@ func (s *Session) levelled(ctx context.Context, p *ledger.Partition) (l *log, ne
 		if err != nil {
 			return err
 		}
-		if next, err = l.Log.Level(l.end, chain); err != nil {
+		next, err = l.Log.Level(l.end, chain)
+		if err != nil {
 			return fmt.Errorf("%s: %w", l, err)
 		}
 		return nil
@@ -217,7 +221,8 @@ func (l *log) brokerChain(ctx context.Context) (chain epoch.Chain, _ error) {
 			return nil, err
 		}
 		found = append(found, epoch.Entry{Epoch: at, Start: max(before.EndOffset, span.PStart)})
-		if at = min(before.LeaderEpoch, at-1); before.EndOffset <= max(span.PStart, l.start) {
+		at = min(before.LeaderEpoch, at-1)
+		if before.EndOffset <= max(span.PStart, l.start) {
 			break
 		}
 	}
@@ -256,7 +261,8 @@ func (s *Session) unlevel(ctx context.Context, r *Report) error {
 			return err
 		}
 		r.groups = groups[r.Topic]
-		if s.checkUnlevel(r); len(r.Obstacles) > 0 {
+		s.checkUnlevel(r)
+		if len(r.Obstacles) > 0 {
 			return nil
 		}
 		// Members at the brokers have committed their leader epochs, which would look like a truncation here.

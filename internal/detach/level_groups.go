@@ -39,8 +39,10 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 		if err != nil {
 			return nil, err
 		}
-		if r.Groups = stored; r.State != ledger.Detached {
-			if r.Groups, err = s.translated(ctx, r.Topic, groups[r.Topic], ledger.Detachment{Same: same[r.Topic]}); err != nil {
+		r.Groups = stored
+		if r.State != ledger.Detached {
+			r.Groups, err = s.translated(ctx, r.Topic, groups[r.Topic], ledger.Detachment{Same: same[r.Topic]})
+			if err != nil {
 				return nil, err
 			}
 			for _, m := range stored { // of a command that was interrupted
@@ -78,12 +80,14 @@ func (s *Session) translated(ctx context.Context, topic string, groups []group, 
 		all = append(all, offsets...)
 	}
 	return plan.Groups, inParallel(ctx, all, func(ctx context.Context, _ int, o *Offset) error {
-		if o.New = o.Old; o.Old >= d.SameFrom(o.Partition) {
+		o.New = o.Old
+		if o.Old >= d.SameFrom(o.Partition) {
 			return nil
 		}
 		return retry(ctx, func() (err error) {
 			t := translate.Partition{Client: s.cl, Topic: topic, Partition: o.Partition, Log: s.view.Partition(topic, o.Partition).Log}
-			if o.New, err = t.ToBrokers(ctx, o.Old); err != nil {
+			o.New, err = t.ToBrokers(ctx, o.Old)
+			if err != nil {
 				return passingError{fmt.Errorf("translate offset %d of %s-%d: %w", o.Old, topic, o.Partition, err)}
 			}
 			return nil
@@ -115,11 +119,13 @@ const perTransaction = 50
 func (s *Session) commitLevelled(ctx context.Context, name string, commits []pendingCommit) error {
 	busy := make([]bool, len(commits))
 	err := inParallel(ctx, commits, func(ctx context.Context, i int, c pendingCommit) error {
-		if busy[i] = c.group.active(); busy[i] {
+		busy[i] = c.group.active()
+		if busy[i] {
 			return nil
 		}
 		err := retry(ctx, func() error { return s.adm.CommitAllOffsets(ctx, c.group.Group, c.offsets) })
-		if busy[i] = errors.Is(err, kerr.UnknownMemberID) || errors.Is(err, kerr.RebalanceInProgress); err != nil && !busy[i] {
+		busy[i] = errors.Is(err, kerr.UnknownMemberID) || errors.Is(err, kerr.RebalanceInProgress)
+		if err != nil && !busy[i] {
 			return fmt.Errorf("commit for group %s: %w", problem.Quoted(c.group.Group), err)
 		}
 		return nil
@@ -157,7 +163,8 @@ func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits
 	err := retry(ctx, func() (err error) {
 		req := kmsg.NewPtrInitProducerIDRequest()
 		req.TransactionalID, req.TransactionTimeoutMillis = new(id), int32(ledger.HoldFor.Milliseconds()/3)
-		if producer, err = req.RequestWith(ctx, cl); err != nil {
+		producer, err = req.RequestWith(ctx, cl)
+		if err != nil {
 			return err
 		}
 		return transactionError(producer.ErrorCode)

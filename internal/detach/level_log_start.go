@@ -85,7 +85,8 @@ func (l *log) surveyBehindFront(ctx context.Context, offsets []*Offset, conf con
 	if err != nil {
 		return nil, err
 	}
-	if f.goes = f.end > l.start && (f.kept == 0 || l.s.o.DiscardHidden); f.goes {
+	f.goes = f.end > l.start && (f.kept == 0 || l.s.o.DiscardHidden)
+	if f.goes {
 		l.start = f.end
 	}
 	found, err := l.survey(ctx, offsets)

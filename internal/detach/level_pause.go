@@ -63,7 +63,8 @@ func (h *hold) takeCharge(ctx context.Context) error {
 			return errTakenOver
 		}
 		d := h.s.view.Detachment(r.Topic)
-		if d.Run, d.TopicID = h.s.run, h.s.view.TopicIDs(r.Topic).Own; d.Step == "" {
+		d.Run, d.TopicID = h.s.run, h.s.view.TopicIDs(r.Topic).Own
+		if d.Step == "" {
 			d.Step = ledger.Levelling
 		}
 		h.doubt = h.doubt || d.Hold != "" // an earlier command has left its work in doubt
@@ -114,7 +115,8 @@ func (h *hold) awaitInstances(ctx context.Context) error {
 	for {
 		var behind []string
 		for _, r := range h.reports {
-			if behind = view.Unaware(r.Topic); len(behind) > 0 {
+			behind = view.Unaware(r.Topic)
+			if len(behind) > 0 {
 				break
 			}
 		}

@@ -79,7 +79,8 @@ func (l *log) findLeader(ctx context.Context) error {
 		return errors.New("the topic was deleted and created again, so the ledger doesn't describe it")
 	}
 	var ok bool
-	if l.leader, ok = t.Partitions[l.Partition]; !ok || l.leader.Leader < 0 {
+	l.leader, ok = t.Partitions[l.Partition]
+	if !ok || l.leader.Leader < 0 {
 		return kerr.LeaderNotAvailable
 	}
 	return nil
@@ -167,7 +168,8 @@ func (b *batch) judge(l *epoch.Log, w *epoch.Walker) error {
 		b.verdict = epoch.DeadRange
 		return nil
 	}
-	if b.Placed, b.verdict = w.Next(h); b.verdict == epoch.Invalid {
+	b.Placed, b.verdict = w.Next(h)
+	if b.verdict == epoch.Invalid {
 		return fmt.Errorf("this version can't read the batch at the brokers' offset %d", b.P)
 	}
 	return nil

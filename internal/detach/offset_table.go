@@ -43,7 +43,8 @@ func (t *tabulator) take(b batch) (below int64, err error) {
 	for _, r := range runs {
 		gone := min(max(t.start-r.P, 0), r.N)
 		skip := min(max(t.Log.Start-r.V, gone), r.N)
-		if below += skip - gone; skip < r.N && err == nil {
+		below += skip - gone
+		if skip < r.N && err == nil {
 			err = t.add(Row{From: r.V + skip, To: r.V + r.N - 1, New: r.P + skip, Step: 1})
 		}
 	}
@@ -61,7 +62,8 @@ func (t *tabulator) add(r Row) error {
 			return err
 		}
 	}
-	if t.row = r; r.From > next {
+	t.row = r
+	if r.From > next {
 		return t.emit(Row{From: next, To: r.From - 1, New: r.New})
 	}
 	return nil

@@ -55,7 +55,8 @@ func (s *Session) Recopy(ctx context.Context, o RecopyOptions, topics ...string)
 	var groups map[string][]group
 	if !o.DiscardLocal {
 		var err error
-		if groups, err = s.groups(ctx, topics); err != nil {
+		groups, err = s.groups(ctx, topics)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -83,7 +84,8 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 	if !o.DiscardLocal {
 		hidden, errHidden := s.hiddenHere(ctx, r, parts)
 		readers, errReaders := readersHere(ctx, kadm.NewClient(cl), r.Topic, groups)
-		if r.Obstacles = slices.Concat(r.Obstacles, hidden, readers); errHidden != nil || errReaders != nil {
+		r.Obstacles = slices.Concat(r.Obstacles, hidden, readers)
+		if errHidden != nil || errReaders != nil {
 			return errors.Join(errHidden, errReaders)
 		}
 	}
@@ -157,7 +159,8 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 	r := parts[0].Record
 	var ends ask.Listed
 	md, err := ask.Topics(ctx, source, r.Topic)
-	if err = cmp.Or(err, md.Topic(r.Topic).Err); err == nil {
+	err = cmp.Or(err, md.Topic(r.Topic).Err)
+	if err == nil {
 		starts, ends, err = ask.Bounds(ctx, source, logread.HighWatermark, r.Topic)
 	}
 	if err != nil {
@@ -193,7 +196,8 @@ func (s *Session) olderHere(ctx context.Context, topic string, starts ask.Listed
 		if i < 0 {
 			return nil
 		}
-		if n := parts[i].Partition; !backoff.Sleep(ctx, 100*time.Millisecond) {
+		n := parts[i].Partition
+		if !backoff.Sleep(ctx, 100*time.Millisecond) {
 			return []string{fmt.Sprintf("only the copy still has the records of partition %d below offset %d: save them, and add --discard-local", n, starts.Of(topic, n).Offset)}
 		}
 	}

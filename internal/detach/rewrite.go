@@ -44,7 +44,8 @@ func (s *Session) rewrite(ctx context.Context, topic string, leaving bool) error
 	}
 	job := rewriting{topic: topic, conf: now, leaving: leaving, unheld: len(now.unheld(original)) > 0}
 	if original == nil {
-		if original, err = s.originals(ctx, topic, now); err != nil {
+		original, err = s.originals(ctx, topic, now)
+		if err != nil {
 			return err
 		}
 		if err := s.forgetTries(ctx, topic); err != nil {
@@ -115,7 +116,8 @@ func (s *Session) prepare(ctx context.Context, job rewriting, partition int32) (
 	var l *log
 	err := retry(ctx, func() (err error) {
 		var written int64
-		if l, err = s.open(ctx, job.topic, partition); err == nil {
+		l, err = s.open(ctx, job.topic, partition)
+		if err == nil {
 			err = l.listOffset(ctx, logread.LogEnd, &written)
 		}
 		switch {
@@ -223,7 +225,8 @@ func (l *log) trim(ctx context.Context, below int64) error {
 			return err
 		}
 		answers, err := l.s.adm.DeleteRecords(ctx, at)
-		if err = errors.Join(err, answers.Error()); errors.Is(err, kerr.PolicyViolation) {
+		err = errors.Join(err, answers.Error())
+		if errors.Is(err, kerr.PolicyViolation) {
 			return passingError{err} // the leader has not heard of the new cleanup.policy yet
 		}
 		return err

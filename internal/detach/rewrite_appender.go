@@ -54,7 +54,8 @@ func (l *log) appending(ctx context.Context, f func(*appender) error) (err error
 		return err
 	}
 	defer a.cl.Close()
-	if err = f(a); err == nil && a.held != nil {
+	err = f(a)
+	if err == nil && a.held != nil {
 		return a.confirm(ctx)
 	}
 	for len(a.answers) > 0 { // the next try must find the log at rest
@@ -65,7 +66,8 @@ func (l *log) appending(ctx context.Context, f func(*appender) error) (err error
 
 // add takes a batch that must land at physical offset at. It keeps b.
 func (a *appender) add(ctx context.Context, b protocol.Batch, at int64) (err error) {
-	switch a.bytes += len(a.held); {
+	a.bytes += len(a.held)
+	switch {
 	case a.held == nil:
 	case a.bytes >= unconfirmed:
 		err = a.confirm(ctx)
@@ -102,7 +104,8 @@ func (a *appender) send(ctx context.Context) error {
 func (a *appender) await(left int) error {
 	for len(a.answers) > left || len(a.answers) > 0 && len(a.answers[0]) > 0 {
 		err := <-a.answers[0]
-		if a.answers = a.answers[1:]; err != nil {
+		a.answers = a.answers[1:]
+		if err != nil {
 			return err
 		}
 	}
@@ -112,11 +115,13 @@ func (a *appender) await(left int) error {
 // confirm sends the held batch after all others, and waits for the replicas.
 func (a *appender) confirm(ctx context.Context) (err error) {
 	for len(a.answers) > 0 {
-		if failed := a.await(0); err == nil {
+		failed := a.await(0)
+		if err == nil {
 			err = failed
 		}
 	}
-	if err = errors.Join(err, a.s.inCharge(ctx, a.Topic)); err != nil {
+	err = errors.Join(err, a.s.inCharge(ctx, a.Topic))
+	if err != nil {
 		return err
 	}
 	a.bytes = 0

@@ -190,7 +190,8 @@ func (s *Session) restore(ctx context.Context, topic string, original map[string
 	// the topic still has both.
 	if now, failure := s.configs(ctx, topic); failure == nil && !now.policy("compact") && strings.Contains(now.policyAfter(original), "compact") {
 		compact := map[string]string{"cleanup.policy": "compact"}
-		if err = s.setConfigs(ctx, topic, compact, compact); err == nil {
+		err = s.setConfigs(ctx, topic, compact, compact)
+		if err == nil {
 			err = s.setConfigs(ctx, topic, original, original)
 		}
 	}

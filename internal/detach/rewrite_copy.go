@@ -41,7 +41,8 @@ type copier struct {
 func (l *log) copier(job rewriting) (c *copier, err error) {
 	c = &copier{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), chain: l.Log.Chain}
 	_, c.compacted = job.original["cleanup.policy"]
-	if c.limit, err = strconv.Atoi(job.conf.get("max.message.bytes")); err != nil {
+	c.limit, err = strconv.Atoi(job.conf.get("max.message.bytes"))
+	if err != nil {
 		return nil, fmt.Errorf("max.message.bytes of topic %s: %w", c.Topic, err)
 	}
 	// The generation stays, because the notes about producers refer to it. Its late writes can't become live, as each
@@ -98,7 +99,8 @@ func (c *copier) copy(ctx context.Context, a *appender) error {
 		}
 		return splitter.Runs(shown, from, func(run protocol.Batch) error { return c.gather(ctx, a, run, b.Epoch) })
 	})
-	switch c.read = all; {
+	c.read = all
+	switch {
 	case err != nil:
 		return err
 	case early != c.expected:
@@ -150,7 +152,8 @@ func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, lead
 // flush writes the gathered batches, as one if that fits.
 func (c *copier) flush(ctx context.Context, a *appender) (err error) {
 	list := c.gathered
-	if c.gathered, c.size = nil, 0; len(list) > 1 {
+	c.gathered, c.size = nil, 0
+	if len(list) > 1 {
 		switch merged, err := c.recoder.Merge(list); {
 		case err == nil && len(merged) <= c.limit:
 			list = []protocol.Batch{slices.Clone(merged)}
@@ -162,9 +165,11 @@ func (c *copier) flush(ctx context.Context, a *appender) (err error) {
 		stamp := c.stamp
 		stamp.V = b.BaseOffset()
 		stamp.Hole = uint8(min(stamp.V-c.v, int64(epoch.HoleMore)))
-		if c.v = stamp.V + int64(b.NumRecords()); b.LogAppendTime() {
+		c.v = stamp.V + int64(b.NumRecords())
+		if b.LogAppendTime() {
 			stamp.Flags = epoch.FlagLogAppend
-			if b, err = c.recoder.Densify(b, true); err != nil {
+			b, err = c.recoder.Densify(b, true)
+			if err != nil {
 				return err
 			}
 			b = slices.Clone(b)

@@ -63,7 +63,8 @@ func (c *copier) choose(ctx context.Context, first *firstTry, found *survey, unh
 		}
 	}
 	c.first = first
-	if c.expected, _, err = c.digest(ctx, nil, first.End, nil); err != nil {
+	c.expected, _, err = c.digest(ctx, nil, first.End, nil)
+	if err != nil {
 		return err
 	}
 	if len(first.Copies) == 0 {
@@ -71,11 +72,13 @@ func (c *copier) choose(ctx context.Context, first *firstTry, found *survey, unh
 	}
 	if c.expected != first.Tally {
 		c.earlier = first.Copies
-		if c.expected, _, err = c.digest(ctx, c.earlier, first.End, nil); err != nil {
+		c.expected, _, err = c.digest(ctx, c.earlier, first.End, nil)
+		if err != nil {
 			return err
 		}
 	}
-	if first.Keep = c.expected != first.Tally; first.Keep && !c.s.o.AsIs {
+	first.Keep = c.expected != first.Tally
+	if first.Keep && !c.s.o.AsIs {
 		return c.changed()
 	}
 	first.Copies = append(slices.Clone(first.Copies), c.end)
@@ -166,7 +169,8 @@ func (l *log) digest(ctx context.Context, copies []int64, below int64, f eachSho
 		}
 		return take(l, b)
 	})
-	if all = now(); early.Sum == "" {
+	all = now()
+	if early.Sum == "" {
 		early = all
 	}
 	return early, all, err

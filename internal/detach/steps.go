@@ -83,7 +83,8 @@ func (s *Session) dropStops(ctx context.Context, detached []*Report) {
 func (s *Session) conclude(reports []*Report) {
 	behind := map[string]string{}
 	for _, r := range reports {
-		if s.look(r); len(r.Obstacles) > 0 {
+		s.look(r)
+		if len(r.Obstacles) > 0 {
 			for _, g := range r.groups {
 				behind[g.Group] = r.Topic
 			}
@@ -179,7 +180,8 @@ func (s *Session) undo(ctx context.Context, r *Report) (err error) {
 		}
 	}
 	// A command that has just lost the topic may have stored more.
-	if r.Groups, err = s.moves(r.Topic); err != nil {
+	r.Groups, err = s.moves(r.Topic)
+	if err != nil {
 		return err
 	}
 	if err := s.commitAll(ctx, r.Topic, r.Groups, true); err != nil {
@@ -205,14 +207,16 @@ func (s *Session) takeCharge(ctx context.Context, reports []*Report, step ledger
 			return errTakenOver
 		}
 		d := s.view.Detachment(r.Topic)
-		if d.Run, d.TopicID = s.run, s.view.TopicIDs(r.Topic).Own; d.Step != ledger.Rewriting {
+		d.Run, d.TopicID = s.run, s.view.TopicIDs(r.Topic).Own
+		if d.Step != ledger.Rewriting {
 			d.Step = step
 		}
 		ctx, cancel := context.WithTimeout(ctx, patience)
 		defer cancel()
 		return s.writer.PutNotes(ctx, ledger.DetachedNote.New(r.Topic, d))
 	})
-	if reports = unhindered(reports); err != nil || len(reports) == 0 {
+	reports = unhindered(reports)
+	if err != nil || len(reports) == 0 {
 		return err
 	}
 	s.say("waiting until every instance has closed %s", plural.Of(len(reports), "topic"))

@@ -248,7 +248,8 @@ func (r *Record) Encode() ([]byte, error) {
 	if err == nil && k.Kind != KindRecord {
 		err = fmt.Errorf("%q is no topic", r.Topic)
 	}
-	if err = cmp.Or(err, r.validate()); err != nil {
+	err = cmp.Or(err, r.validate())
+	if err != nil {
 		return nil, fmt.Errorf("not written: ledger entry %q: %w", key, err)
 	}
 	return marshal(KindRecord, key, &recordJSON{

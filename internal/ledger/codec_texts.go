@@ -62,11 +62,13 @@ func decodeOrigin(text string) Origin {
 	if number, ok := strings.CutPrefix(text, markPrefix); ok {
 		o.Mark, _ = strconv.ParseInt(number, 10, 64) // what is no number is no mark
 	} else if before, number, ok := strings.Cut(text, keptMark); ok {
-		if o.Mark, _ = strconv.ParseInt(number, 10, 64); o.Mark != 0 {
+		o.Mark, _ = strconv.ParseInt(number, 10, 64)
+		if o.Mark != 0 {
 			name = before
 		}
 	}
-	if o.Verb, o.Who, _ = strings.Cut(name, " "); o.Verb == VerbSwitch {
+	o.Verb, o.Who, _ = strings.Cut(name, " ")
+	if o.Verb == VerbSwitch {
 		o.Who = ""
 	}
 	if o.usual() != text {

@@ -176,7 +176,8 @@ func (s *idSet) count(id ID, topic string, by int) (changed bool) {
 		s.uses = map[ID]int{}
 	}
 	before := s.uses[id]
-	if s.uses[id] += by; before > 0 && s.uses[id] > 0 {
+	s.uses[id] += by
+	if before > 0 && s.uses[id] > 0 {
 		return false
 	}
 	next := map[ID]string{}

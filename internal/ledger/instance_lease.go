@@ -154,7 +154,8 @@ func (r *Registrar) renew(ctx context.Context) error {
 }
 
 func (r *Registrar) deregister(ctx context.Context) {
-	if r.o.View.ServeUntil(time.Now()); r.stay.Load() {
+	r.o.View.ServeUntil(time.Now())
+	if r.stay.Load() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)

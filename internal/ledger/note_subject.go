@@ -56,7 +56,8 @@ func (s Subject[T]) Name() string { return s.name }
 // partOf returns what subject has in place of the * in pattern.
 func partOf(pattern, subject string) (part string, ok bool) {
 	before, after, _ := strings.Cut(pattern, "*")
-	if part, ok = strings.CutPrefix(subject, before); ok {
+	part, ok = strings.CutPrefix(subject, before)
+	if ok {
 		part, ok = strings.CutSuffix(part, after)
 	}
 	return part, ok
@@ -65,7 +66,8 @@ func partOf(pattern, subject string) (part string, ok bool) {
 // New makes a note for [Writer.PutNotes], which reports it if the value can't be encoded.
 func (s Subject[T]) New(id string, value T) *Note {
 	n := s.Tombstone(id)
-	if n.Value, n.err = json.Marshal(value); n.err != nil {
+	n.Value, n.err = json.Marshal(value)
+	if n.err != nil {
 		n.err = fmt.Errorf("ledger entry %q: %w", n.Key(), n.err)
 	}
 	return n
@@ -144,7 +146,8 @@ func (s Subject[T]) Shared(v Notes, id string) (*T, error) {
 	value, ok := n.shared.Load().(*T)
 	if !ok {
 		var err error
-		if value, err = s.Read(n); err != nil {
+		value, err = s.Read(n)
+		if err != nil {
 			return nil, err
 		}
 		n.shared.Store(value)

@@ -104,7 +104,8 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 	if err != nil {
 		next = &Switch{Switch: epoch.Switch{Seq: seq, Step: epoch.SwitchFenced}, Err: err}
 	}
-	if next.offset = offset; next.Step == epoch.SwitchHeld && next.Side == epoch.SideSource {
+	next.offset = offset
+	if next.Step == epoch.SwitchHeld && next.Side == epoch.SideSource {
 		s.arrived.Store(max(s.arrived.Load(), next.At.UnixMilli()))
 	}
 	s.states.Store(k.id, &readSwitch{*next, time.Now()})

@@ -53,7 +53,8 @@ func (c Clients) Under(mark int64) sites.Partition { return sites.Under(c.state,
 // Of returns the role of a partition that has a record.
 func (c Clients) Of(p *Partition) sites.Partition {
 	r := c.Under(p.Mark())
-	if r.State = p.Record.State; p.Command != nil {
+	r.State = p.Record.State
+	if p.Command != nil {
 		r.Asked, r.Pending = p.Command.Desired, p.Pending()
 		r.Prepared = r.Mark > 0 && p.Command.By.Prepared
 	}

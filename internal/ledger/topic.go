@@ -130,7 +130,8 @@ func Look(ctx context.Context, adm *kadm.Client, name string, rf int) Place {
 	// Asking for the authorised operations bypasses kadm's cache, which can be 5 s old.
 	md, err := adm.Metadata(kadm.WithAuthorizedOps(ctx), name)
 	p := Place{TopicDetail: md.Topics[name], Name: name, Replicas: Replicas(rf, len(md.Brokers))}
-	if p.Err = cmp.Or(err, p.Err); p.Err == nil && len(p.Partitions) == 0 {
+	p.Err = cmp.Or(err, p.Err)
+	if p.Err == nil && len(p.Partitions) == 0 {
 		p.Err = kerr.UnknownTopicOrPartition
 	}
 	return p
@@ -199,9 +200,11 @@ func (p Place) ensure(ctx context.Context, adm *kadm.Client) (done bool, err err
 		resp, err := adm.CreateTopic(ctx, p.partitions(), int16(rf), pointers(configs), p.Name)
 		return trial.Explained(err, resp.ErrMessage)
 	}
-	if err = create(topicConfigs(rf)); trial.Refused(err) {
+	err = create(topicConfigs(rf))
+	if trial.Refused(err) {
 		var granted map[string]string
-		if granted, _, err = p.Try(ctx, adm); err == nil {
+		granted, _, err = p.Try(ctx, adm)
+		if err == nil {
 			err = create(granted)
 		}
 	}
@@ -234,7 +237,8 @@ func (p Place) Try(ctx context.Context, adm *kadm.Client) (granted map[string]st
 	granted, refused, err = trial.Configs(policy, wanted, func(configs map[string]string) error {
 		all, err := adm.ValidateCreateTopics(ctx, p.partitions(), int16(p.Replicas), pointers(configs), p.Name)
 		resp := all[p.Name]
-		if err = cmp.Or(err, trial.Explained(resp.Err, resp.ErrMessage)); err == nil {
+		err = cmp.Or(err, trial.Explained(resp.Err, resp.ErrMessage))
+		if err == nil {
 			outcome = resp.Configs
 		}
 		return err

@@ -132,7 +132,8 @@ func (v *View) Entries() ([]Entry, error) {
 		if p.Record == nil {
 			return
 		}
-		if all = append(all, p.Record); p.Checkpoint != nil {
+		all = append(all, p.Record)
+		if p.Checkpoint != nil {
 			all = append(all, p.Checkpoint)
 		}
 		if p.Command != nil {
@@ -157,7 +158,8 @@ func (v *View) Entries() ([]Entry, error) {
 	out := make([]Entry, len(all))
 	for i, x := range all {
 		var err error
-		if out[i], err = EntryOf(x); err != nil {
+		out[i], err = EntryOf(x)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -192,7 +194,8 @@ func (w *Writer) PutEntries(ctx context.Context, entries ...Entry) error {
 	var ends [Partitions]int64
 	for n, es := range by {
 		var err error
-		if ends[n], err = w.plain(ctx, int32(n), es...); err != nil {
+		ends[n], err = w.plain(ctx, int32(n), es...)
+		if err != nil {
 			return err
 		}
 	}
@@ -206,7 +209,8 @@ func (w *Writer) PutOwned(ctx context.Context, n int32, entries []Entry) error {
 	size := 0
 	for i, e := range entries {
 		some = append(some, entry{key: e.Key, value: e.Value})
-		if size += some[len(some)-1].size(); i+1 < len(entries) && size+len(entries[i+1].Value) < groupBytes {
+		size += some[len(some)-1].size()
+		if i+1 < len(entries) && size+len(entries[i+1].Value) < groupBytes {
 			continue
 		}
 		if err := w.submit(ctx, n, nil, some...); err != nil {

@@ -106,7 +106,8 @@ func choose(ctx context.Context, adm *kadm.Client, former, own sight) (string, e
 
 func isEmpty(ctx context.Context, adm *kadm.Client, topic string) (empty bool, err error) {
 	ends, err := adm.ListEndOffsets(ctx, topic)
-	if err = errors.Join(err, ends.Error()); err != nil {
+	err = errors.Join(err, ends.Error())
+	if err != nil {
 		return false, fmt.Errorf("list the offsets of topic %s: %w", topic, err)
 	}
 	empty = true
@@ -163,7 +164,8 @@ const deniedLooks = 7
 // look returns the metadata of the view's topic, after finding out that this is still the cluster's ledger.
 func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 	v, names := r.v, Names()
-	if r.skip--; v.opts.Topic != "" || r.skip >= 0 && !v.Gone() {
+	r.skip--
+	if v.opts.Topic != "" || r.skip >= 0 && !v.Gone() {
 		names = []string{v.name}
 	}
 	md, err := askFor(ctx, r.cl, names...)
@@ -200,7 +202,8 @@ func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 		v.sawTopic(nil, false)
 	case s.err == nil && v.opts.Guard == nil:
 		// The view's offsets mean nothing in another topic, and it would skip that one's first entries unnoticed.
-		if r.topicID = cmp.Or(r.topicID, ID(t.ID)); r.topicID != ID(t.ID) && !ID(t.ID).IsZero() {
+		r.topicID = cmp.Or(r.topicID, ID(t.ID))
+		if r.topicID != ID(t.ID) && !ID(t.ID).IsZero() {
 			return nil, &TopicError{Cause: "it was deleted and created again", Remedy: "try again"}
 		}
 	case s.err == nil:
@@ -212,7 +215,8 @@ func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 func (v *View) sawTwo(err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.fresh.Store(nil); !v.twice.Swap(true) {
+	v.fresh.Store(nil)
+	if !v.twice.Swap(true) {
 		v.log.Warn("mirror topics are refused until the ledger has moved", "why", err)
 	}
 }

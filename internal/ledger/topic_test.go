@@ -75,7 +75,8 @@ func TestEnsureTopicWaitsForBrokers(t *testing.T) {
 		c := newFake(t)
 		refuse := func(n int) {
 			c.fake.ControlKey(int16(kmsg.CreateTopics), func(kreq kmsg.Request) (kmsg.Response, error, bool) {
-				if n--; n < 0 {
+				n--
+				if n < 0 {
 					return nil, nil, false
 				}
 				c.fake.KeepControl()

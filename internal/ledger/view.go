@@ -107,7 +107,8 @@ func Follow(ctx context.Context, o ViewOptions) (v *View, end func(), err error)
 	ctx, fail := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { fail(v.Run(life)) }) // a topic that is no ledger ends the wait, too
-	if err = v.WaitReady(ctx); errors.As(err, new(*TopicError)) {
+	err = v.WaitReady(ctx)
+	if errors.As(err, new(*TopicError)) {
 		err = context.Cause(ctx)
 	}
 	return v, func() { stop(); wg.Wait() }, err

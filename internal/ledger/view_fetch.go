@@ -195,7 +195,8 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 		}
 		quota.passed()
 		if err != nil && ctx.Err() == nil {
-			if failed++; !told && failed >= triesUnsaid(err, r.loading(broker)) {
+			failed++
+			if !told && failed >= triesUnsaid(err, r.loading(broker)) {
 				told = true
 				r.v.log.Warn("ledger: can't read", "broker", broker, "partitions", n, "err", err)
 			}
@@ -381,7 +382,8 @@ func (v *View) takeAll(broker int32, all []*stretch, sent time.Time) (moved bool
 			moved = v.take(s, sent) || moved
 		}
 	}
-	if v.markFresh(); moved { // wake WaitFor
+	v.markFresh()
+	if moved { // wake WaitFor
 		close(v.moved)
 		v.moved = make(chan struct{})
 	}

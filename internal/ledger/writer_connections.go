@@ -132,10 +132,12 @@ func (b *broker) borrow(ctx context.Context) (cl *kgo.Client, joined func(), err
 			mayOpen = b.joining
 		case mayOpen <- struct{}{}:
 			joined, mayOpen = sync.OnceFunc(func() { <-b.joining }), nil
-			if cl, err = b.open(joined); cl != nil {
+			cl, err = b.open(joined)
+			if cl != nil {
 				return cl, joined, nil
 			}
-			if joined(); err != nil {
+			joined()
+			if err != nil {
 				return nil, nil, err
 			}
 		case <-late:

@@ -306,7 +306,8 @@ func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
 			return err
 		}
 		target := logread.Target{Topic: w.view.Name(), Partition: n, Epoch: -1}
-		if end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, target); err != nil {
+		end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, target)
+		if err != nil {
 			w.forget(n)
 		}
 		return err
@@ -344,7 +345,8 @@ func (w *Writer) leader(ctx context.Context, n int32) (*broker, error) {
 			delete(w.leaders, int32(i))
 		}
 	}
-	if b, ok = w.leaders[n]; !ok {
+	b, ok = w.leaders[n]
+	if !ok {
 		return nil, kerr.LeaderNotAvailable
 	}
 	return b, nil

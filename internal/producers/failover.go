@@ -65,7 +65,8 @@ func (s *Stop) Written(b protocol.Batch) (offset int64, ok bool) {
 	}
 	sent := batchOf(b)
 	for _, had := range p.Batches {
-		if sent.Offset = had.Offset; sent == had && s.has(had) {
+		sent.Offset = had.Offset
+		if sent == had && s.has(had) {
 			return had.Offset, true
 		}
 	}

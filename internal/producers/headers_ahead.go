@@ -47,7 +47,8 @@ func (a *ahead) changed(from int64) {
 	}
 	news := a.unsent == 0
 	a.unsent = lower(a.unsent, from+1)
-	if a.publish(); news {
+	a.publish()
+	if news {
 		a.wake()
 	}
 }
@@ -57,7 +58,8 @@ func (t *Table) SaveAhead(wake func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.ahead.wake, t.ahead.unsent = wake, 0
-	if t.ahead.publish(); t.next > 0 {
+	t.ahead.publish()
+	if t.next > 0 {
 		t.ahead.changed(t.first)
 	}
 }
@@ -93,7 +95,8 @@ func (t *Table) Unsent() *Headers {
 func (t *Table) Failed(h *Headers, waive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ahead.waived, t.ahead.sending = waive, 0; t.next > 0 {
+	t.ahead.waived, t.ahead.sending = waive, 0
+	if t.next > 0 {
 		t.ahead.changed(max(h.From, t.first))
 	}
 	t.ahead.publish()

@@ -190,7 +190,8 @@ func FuzzStoredStop(f *testing.F) {
 		s.Written(wire(1, Batch{}))
 		Recall(slices.Values([]*Stop{&s}), Txn{ProducerID: 1})
 		require.Positive(t, s.IDFor(1))
-		if again, _ := json.Marshal(s); text == stored {
+		again, _ := json.Marshal(s)
+		if text == stored {
 			require.JSONEq(t, stored, string(again))
 		}
 	})

@@ -52,7 +52,8 @@ func (d *debt) owe(n int, rate int64) {
 // until returns how long it takes to pay up to a mark.
 func (d *debt) until(mark float64, rate int64) time.Duration {
 	// Bytes that were booked before the mark may have been given back, and nobody pays for those.
-	if mark = min(mark, d.taken); mark <= d.paid {
+	mark = min(mark, d.taken)
+	if mark <= d.paid {
 		return 0
 	}
 	return max(time.Duration(min((mark-d.paid)/float64(rate), recheck.Seconds())*float64(time.Second)), time.Millisecond)
@@ -73,7 +74,8 @@ type Limiter struct {
 func (l *Limiter) Set(r Rates, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.pay(now); r == (Rates{}) {
+	l.pay(now)
+	if r == (Rates{}) {
 		l.live.paid, l.all.paid, l.held = l.live.taken, l.all.taken, time.Time{}
 	} else {
 		r = Rates{max(r.Live, 1), max(r.All, 1)}
@@ -102,7 +104,8 @@ func (l *Limiter) Use() (liveBytes int64, held time.Time) {
 func (l *Limiter) Charge(now time.Time, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.liveBytes += int64(n); l.pay(now) {
+	l.liveBytes += int64(n)
+	if l.pay(now) {
 		l.live.owe(n, l.rates.Live)
 		l.all.owe(n, l.rates.All)
 	}
@@ -190,8 +193,10 @@ func (r *Reader) permit(now time.Time, backlog bool, least, most int) Permit {
 	p.MaxBytes = int32(size(l.rates.Live))
 	p.Again = l.live.until(l.live.taken, l.rates.Live)
 	p.Live = p.Again == 0
-	if p.Backlog = backlog && p.Live; p.Backlog {
-		if p.Again = l.all.until(r.turn, l.rates.All); p.Again > 0 {
+	p.Backlog = backlog && p.Live
+	if p.Backlog {
+		p.Again = l.all.until(r.turn, l.rates.All)
+		if p.Again > 0 {
 			p.Backlog = false
 		} else {
 			p.MaxBytes = int32(r.booked)
@@ -211,7 +216,8 @@ func (r *Reader) Done(now time.Time, p Permit, live, backlog int) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.liveBytes += int64(live); !l.pay(now) {
+	l.liveBytes += int64(live)
+	if !l.pay(now) {
 		return
 	}
 	if p.Backlog {

@@ -86,7 +86,8 @@ func (s sets) of(name string) string {
 }
 
 func (s sets) join(a, b string) {
-	if a, b = s.of(a), s.of(b); a != b {
+	a, b = s.of(a), s.of(b)
+	if a != b {
 		s[max(a, b)] = min(a, b)
 	}
 }

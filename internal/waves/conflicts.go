@@ -45,7 +45,8 @@ func (e *Estate) Conflicts(mirror string) (found []Conflict) {
 		} else if wave := e.named(u.Name); u.Kind == Joins && wave != "" {
 			c.Other = wave
 		} else if with, shared := own[u.fact()]; shared {
-			if c.Other, c.With = mirror, with.Client; with.Last.Before(u.Last) {
+			c.Other, c.With = mirror, with.Client
+			if with.Last.Before(u.Last) {
 				c.Last = with.Last
 			}
 		}

@@ -232,7 +232,8 @@ func (g *graph) planned(c component) Planned {
 			p.Topics = append(p.Topics, g.topics[n-len(g.apps)])
 		}
 	}
-	if slices.Sort(p.Topics); len(p.Applications) >= Large {
+	slices.Sort(p.Topics)
+	if len(p.Applications) >= Large {
 		p.Holder = g.holder(c.nodes)
 	}
 	return p

@@ -37,7 +37,8 @@ func Leaving(st epoch.Switch) bool {
 
 // Close adds what another mirror of the front's source has taken away, in the state that its switch has.
 func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []string) {
-	if r.Siblings = true; !Leaving(st) {
+	r.Siblings = true
+	if !Leaving(st) {
 		return
 	}
 	if r.Topics == nil {

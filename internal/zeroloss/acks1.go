@@ -20,7 +20,8 @@ func (s *State) Weakest(earlier map[string]bool) string {
 	slices.Sort(ids)
 	for _, id := range ids {
 		holds, known := earlier[id]
-		if w := s.Fronts[id]; !known {
+		w := s.Fronts[id]
+		if !known {
 			holds = w.holdsAcks1() || w.Process == "" // a front that has given no word has another cause
 		}
 		if !holds {
@@ -32,7 +33,8 @@ func (s *State) Weakest(earlier map[string]bool) string {
 
 // lose notes that a process has ended or another has begun. was is the front's last word, or nil.
 func (s *State) lose(was *Word) {
-	if s.Forgot = s.At; s.Weak == 0 || was != nil && !was.holdsAcks1() { // 0 would look like an earlier release's snapshot
+	s.Forgot = s.At
+	if s.Weak == 0 || was != nil && !was.holdsAcks1() { // 0 would look like an earlier release's snapshot
 		s.Weak = s.At
 	}
 }

@@ -105,7 +105,8 @@ func (m *model) mirror(o *modelOwner) {
 	if m.journal.Wanted(o.key) && m.IntN(2) == 0 {
 		o.probe.at, o.probe.end = m.journal.At, m.end[o.key]
 	}
-	if o.end += m.Int64N(m.end[o.key] - o.end + 1); m.live[o.key] == o {
+	o.end += m.Int64N(m.end[o.key] - o.end + 1)
+	if m.live[o.key] == o {
 		m.copied[o.key] = o.end
 	}
 	mark := Mark{Topic: o.key.Topic, Token: o.token, Safe: o.end, Stable: o.end}
@@ -182,7 +183,8 @@ func (m *model) order() {
 		m.lasting = 0
 	default:
 		m.lift.Auto++
-		if m.ordered.Auto = m.lift.Auto; n == 4 {
+		m.ordered.Auto = m.lift.Auto
+		if n == 4 {
 			m.lasting = m.lift.Auto
 		}
 	}

@@ -89,7 +89,8 @@ func (s *State) thin() {
 			}
 		}
 	}
-	if s.Thinned = s.At; len(answered) <= mostWriters {
+	s.Thinned = s.At
+	if len(answered) <= mostWriters {
 		return
 	}
 	slices.SortFunc(answered, func(a, b writer) int { return cmp.Compare(b.heard, a.heard) })

@@ -161,7 +161,8 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 		for i, n := range numbers {
 			k, x := partkey.Of(topic, n), &parts[i]
 			p, has := s.Part(k), kept(k)
-			if x.End = told[topic][n]; has != nil {
+			x.End = told[topic][n]
+			if has != nil {
 				x.Copy = completeness.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
 			}
 			x.Copy.Oldest = completeness.OldestKept // a copy that is known to lack them is not Kept
@@ -187,11 +188,13 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 		for _, k := range found.Of(completeness.Differs) {
 			r.Lost = append(r.Lost, Loss{topic, numbers[k.Partition], parts[k.Partition].Copy.End, parts[k.Partition].End - 1})
 		}
-		if unknown.Name = topic; unknown.Cause != "" { // also beside a known loss, which may not be all
+		unknown.Name = topic
+		if unknown.Cause != "" { // also beside a known loss, which may not be all
 			r.Unknown = append(r.Unknown, unknown)
 		}
 		if found.Whole() {
-			if r.Whole, r.Conditional = append(r.Whole, topic), r.Conditional || conditional; undecided {
+			r.Whole, r.Conditional = append(r.Whole, topic), r.Conditional || conditional
+			if undecided {
 				r.Undecided = append(r.Undecided, topic)
 			}
 		}

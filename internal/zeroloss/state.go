@@ -105,7 +105,8 @@ func (s *State) Wanted(k partkey.Key) bool {
 
 // Apply takes in the entries at the next position.
 func (s *State) Apply(at int64, entries ...Entry) {
-	if s.At = at; s.Parts == nil {
+	s.At = at
+	if s.Parts == nil {
 		s.Parts = map[string]map[int32]*Part{}
 	}
 	for i := range entries {
@@ -205,14 +206,16 @@ func (s *State) mark(m Mark) {
 func (s *State) word(w Word) {
 	was := s.Fronts[w.Front]
 	if was == nil || was.Process != w.Process {
-		if s.lose(was); w.Owes {
+		s.lose(was)
+		if w.Owes {
 			s.Need = s.At
 		}
 	}
 	if was != nil {
 		s.caughtOn(was, w.Seen)
 	}
-	if s.Heard = s.Heard.Join(w.Lift); s.Fronts == nil {
+	s.Heard = s.Heard.Join(w.Lift)
+	if s.Fronts == nil {
 		s.Fronts = map[string]*Word{}
 	}
 	s.Fronts[w.Front] = &w
@@ -241,7 +244,8 @@ func (s *State) begin(b *Begin) {
 	}
 	s.Begun, s.Changed, s.Terms, s.Ended = s.At, s.At, b.Terms, s.Ended.Join(b.Lift)
 	s.beginTxns()
-	if s.Restore(); b.Terms.None() {
+	s.Restore()
+	if b.Terms.None() {
 		s.From, s.Parts, s.Fronts = 0, map[string]map[int32]*Part{}, nil
 		return
 	}
@@ -255,7 +259,8 @@ func (s *State) begin(b *Begin) {
 	}
 	for topic, n := range b.Behind {
 		for i := int32(0); i < n && (anew || !before.Covers(topic)); i++ {
-			if s.part(partkey.Of(topic, i)).Behind = true; anew {
+			s.part(partkey.Of(topic, i)).Behind = true
+			if anew {
 				s.From = 0
 			}
 		}

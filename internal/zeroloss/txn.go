@@ -182,7 +182,8 @@ func (s *State) step(st *Step) {
 	case st.Since < s.Begun, p == nil && st.Since < s.Forgotten, p != nil && st.Since < p.Changed:
 		return
 	}
-	if p = s.touch(st.ID); s.undecided(st.ID, st.Identity) == nil {
+	p = s.touch(st.ID)
+	if s.undecided(st.ID, st.Identity) == nil {
 		p.Txns = append(p.Txns, Txn{Identity: st.Identity, Began: s.At})
 	}
 	t := s.undecided(st.ID, st.Identity)
@@ -230,7 +231,8 @@ func (s *State) decide(st *Step) {
 		t.Outcome, t.Offsets = st.Outcome, nil
 		s.touch(st.ID)
 	case t == nil && st.Outcome == Aborted: // this voids the late steps of what was aborted
-		if p := s.touch(st.ID); st.Fenced {
+		p := s.touch(st.ID)
+		if st.Fenced {
 			p.Txns = append(p.Txns, Txn{Identity: st.Identity, Began: s.At, Outcome: Aborted})
 		}
 	}

@@ -262,7 +262,8 @@ func (m *txnModel) serve(w *worker) {
 		w.request = &request{step: step, waiting: true, sent: true}
 	case q == nil:
 		if w.wants == Undecided {
-			if w.wants = Aborted; w.offsets && m.IntN(8) > 0 {
+			w.wants = Aborted
+			if w.offsets && m.IntN(8) > 0 {
 				w.wants = Committed
 			}
 		}
@@ -276,7 +277,8 @@ func (m *txnModel) serve(w *worker) {
 			q.at = m.journal.At
 		}
 	case q.waiting:
-		if q.waiting = false; !m.journal.Has(&q.step, q.at) {
+		q.waiting = false
+		if !m.journal.Has(&q.step, q.at) {
 			w.request = nil
 		}
 	case !q.sent:
@@ -289,7 +291,8 @@ func (m *txnModel) serve(w *worker) {
 		} else {
 			w.position = nil
 		}
-		if w.txn, w.request = nil, nil; m.ownEpoch {
+		w.txn, w.request = nil, nil
+		if m.ownEpoch {
 			w.who.Epoch++
 		}
 	}
@@ -303,7 +306,8 @@ func (m *txnModel) endTxn(w *worker, step Step) {
 	if w.ongoing() && w.who == w.Identity {
 		w.end(w.wants, m.ownEpoch)
 	}
-	if step.Outcome = w.wants; w.txn.outcome != w.wants {
+	step.Outcome = w.wants
+	if w.txn.outcome != w.wants {
 		m.replace(w.stage)
 		return
 	}
@@ -333,7 +337,8 @@ func (m *txnModel) mirror(k partkey.Key) {
 	for i := range l.runs {
 		if r := &l.runs[i]; !r.free && r.Marker < l.fetched {
 			var step *Step
-			if r.free, step = m.journal.Index().Release(k, r.Run, true); m.without == "release after the outcome" {
+			r.free, step = m.journal.Index().Release(k, r.Run, true)
+			if m.without == "release after the outcome" {
 				r.free = true
 			}
 			if step != nil && m.IntN(3) == 0 {
@@ -389,7 +394,8 @@ func (m *txnModel) actors() (all []func()) {
 	add(2, func() {
 		if len(m.flying) > 0 {
 			i := m.IntN(len(m.flying))
-			if m.append(m.flying[i]); m.IntN(4) > 0 {
+			m.append(m.flying[i])
+			if m.IntN(4) > 0 {
 				m.flying = slices.Delete(m.flying, i, i+1)
 			}
 		}
@@ -473,12 +479,14 @@ func (m *txnModel) judge() error {
 			consumed = append(consumed, int(n))
 		}
 		for i, k := range sinks[stage] {
-			if produced = append(produced, m.kept(k, NoMarker, there, absent, leftOut)...); stage == 1 {
+			produced = append(produced, m.kept(k, NoMarker, there, absent, leftOut)...)
+			if stage == 1 {
 				consumed = append(consumed, m.kept(middle[i], offsets[middle[i]], there, absent, map[Identity]map[partkey.Key][]int64{})...)
 			}
 		}
 		slices.Sort(consumed)
-		if slices.Sort(produced); !slices.Equal(consumed, produced) {
+		slices.Sort(produced)
+		if !slices.Equal(consumed, produced) {
 			return fmt.Errorf("stage %d has consumed %v, and produced %v", stage, consumed, produced)
 		}
 	}
@@ -513,7 +521,8 @@ func playTxns(seed uint64, without string) (*txnModel, error) {
 	for range 12 {
 		actors := m.actors()
 		for n := range 100 {
-			if actors[m.IntN(len(actors))](); n%4 > 0 {
+			actors[m.IntN(len(actors))]()
+			if n%4 > 0 {
 				continue
 			}
 			if err := m.judge(); err != nil {

@@ -109,7 +109,8 @@ func (s *State) ReportTransactions(r *Report, o Others, claim int64, kept func(p
 			t.Groups = append(t.Groups, group)
 		}
 	}
-	switch r.Transactions = t; {
+	r.Transactions = t
+	switch {
 	case !standing.Protected:
 		t.Cause, t.Front = standing.Cause, standing.Front
 	case !s.Trusted:

@@ -64,7 +64,8 @@ func TestTheReportChecksWhatBecameOfTransactions(t *testing.T) {
 			m.append(Entry{Step: &commit})
 		}
 		var o Others
-		if m.journal.Terms.GoOn = c.goOn; c.lifted {
+		m.journal.Terms.GoOn = c.goOn
+		if c.lifted {
 			o.Lift.Claim = 1
 		}
 		m.append(Entry{Seal: &Seal{Seq: 5, Lift: o.Lift}})

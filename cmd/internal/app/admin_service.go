@@ -24,7 +24,8 @@ func newControl(c *config.Config, h *half) *control.Service {
 		Shared:     func(ctx context.Context, recs []*ledger.Record) ([]int64, error) { return m().Shared(ctx, recs) },
 		GroupHooks: control.GroupHooks{Off: func(name string) bool { return m().LeavesGroups(name) }},
 	}
-	if o.Mirrors = declared(c); c.Paired() {
+	o.Mirrors = declared(c)
+	if c.Paired() {
 		o.Left, o.LeftAt, o.LeftWith = h.left, h.leftAt, h.leftWith
 	}
 	return control.New(o)

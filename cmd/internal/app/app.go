@@ -115,7 +115,8 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 			a.discard()
 		}
 	}()
-	if a.users, err = users.Open(c); err != nil {
+	a.users, err = users.Open(c)
+	if err != nil {
 		return nil, err
 	}
 	for i, cluster := range c.Ledgers() {
@@ -123,17 +124,20 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 		if c.Named() {
 			h.log = halfLog(a.log, c.Names()[1-cluster], h.name)
 		}
-		if a.halves = append(a.halves, h); err == nil {
+		a.halves = append(a.halves, h)
+		if err == nil {
 			err = h.connect(h.config(c))
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	if a.proxy, err = newProxy(c, a); err != nil {
+	a.proxy, err = newProxy(c, a)
+	if err != nil {
 		return nil, err
 	}
-	if err = a.newProver(c); err != nil {
+	err = a.newProver(c)
+	if err != nil {
 		return nil, err
 	}
 	for _, h := range a.halves {
@@ -143,10 +147,11 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	}
 	a.newSwitch(c)
 	if c.Admin.Address != "" {
-		if a.admin, err = admin.New(admin.Options{
+		a.admin, err = admin.New(admin.Options{
 			Address: c.Admin.Address, HealthAddress: c.Admin.HealthAddress, TokenFile: c.Admin.TokenFile, ReadTokenFile: c.Admin.ReadTokenFile,
 			Gatherer: prometheus.GathererFunc(a.gather), Ready: a.ready, Routes: a.routes(c), Listen: p.listen,
-		}); err != nil {
+		})
+		if err != nil {
 			return nil, err
 		}
 		page.Mount(a.admin.Public)

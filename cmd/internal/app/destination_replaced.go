@@ -86,16 +86,19 @@ func (h *half) watchDestination(ctx context.Context) error {
 			h.log.Info("starting over, because the ledger has moved", "to", ledger.Topic)
 			return &replacedError{of: h.name, was: known, now: now, at: time.Now(), onlyLedger: true}
 		case now.cluster == known.cluster && h.mirrorTopicRemains(ctx, now, topics.ids):
-			if looks = 0; now.hasLedger && h.view.Gone() {
+			looks = 0
+			if now.hasLedger && h.view.Gone() {
 				h.log.Error("starting over, because the ledger's topic was deleted and created again")
 				e := &replacedError{of: h.name, was: known, now: now, at: time.Now(), onlyLedger: true}
-				if e.entries, err = h.view.Entries(); err != nil {
+				e.entries, err = h.view.Entries()
+				if err != nil {
 					h.log.Error("the old ledger's entries can't be kept for an export", "err", err)
 				}
 				return e
 			}
 		default:
-			if looks++; looks == replacedLooks {
+			looks++
+			if looks == replacedLooks {
 				e := &replacedError{of: h.name, was: known, now: now, at: time.Now()}
 				h.log.Error("starting over with a new destination", "why", e)
 				return e
@@ -111,10 +114,12 @@ func (h *half) goneUnread(ctx context.Context) bool {
 	for looks := 0; looks < replacedLooks; {
 		brief, cancel := context.WithTimeout(ctx, destinationEvery)
 		ready := h.waitView(brief)
-		if cancel(); ready || ctx.Err() != nil {
+		cancel()
+		if ready || ctx.Err() != nil {
 			return false
 		}
-		if looks++; !h.view.Gone() {
+		looks++
+		if !h.view.Gone() {
 			looks = 0
 		}
 	}

@@ -39,7 +39,8 @@ func Look(ctx context.Context, d config.Destination, patience time.Duration) (op
 	end = func() { p.Hurry(); cancel(); wg.Wait() }
 	ctx, stop := transit.WithTimeout(ctx, patience)
 	defer stop()
-	if err = view.WaitReady(ctx); err == nil {
+	err = view.WaitReady(ctx)
+	if err == nil {
 		d.TLS = config.TLS{}
 		opts, _, err = brokerlogin.Destination(inward{on, p.Dialer(sec.TLSFor())}, d)
 	}

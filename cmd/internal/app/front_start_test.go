@@ -29,7 +29,8 @@ func TestFrontStartsWithoutTheDestination(t *testing.T) {
 		src, dst := cluster(t, "S"), cluster(t, "D")
 		var down atomic.Bool
 		dst.Control(func(kmsg.Request) (kmsg.Response, error, bool) {
-			if dst.KeepControl(); down.Load() {
+			dst.KeepControl()
+			if down.Load() {
 				return nil, errors.New("down"), true
 			}
 			return nil, nil, false

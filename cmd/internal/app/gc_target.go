@@ -39,7 +39,8 @@ func fitHeap(ctx context.Context, view *ledger.View, set func(percent int)) {
 		}
 		want, wait := roomyGCPercent, roomyFor-time.Since(commanded)
 		if commanded.IsZero() || wait <= 0 {
-			if wait = time.Hour; partitions >= tightFrom {
+			wait = time.Hour
+			if partitions >= tightFrom {
 				want = tightGCPercent
 			}
 		}

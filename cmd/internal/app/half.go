@@ -59,18 +59,21 @@ func (h *half) config(c *config.Config) *config.Config { return c.Into(h.index) 
 
 // connect makes the clients of the half's cluster.
 func (h *half) connect(c *config.Config) (err error) {
-	if h.opts, h.sec, err = brokerlogin.Destination(h.process.net, c.Destination); err != nil {
+	h.opts, h.sec, err = brokerlogin.Destination(h.process.net, c.Destination)
+	if err != nil {
 		return err
 	}
 	h.follow(h.sec)
-	if h.client, err = transit.NewClient(h.opts...); err != nil {
+	h.client, err = transit.NewClient(h.opts...)
+	if err != nil {
 		return fmt.Errorf("client for the destination: %w", err)
 	}
 	h.closes = append(h.closes, h.client.Close)
 	h.adm, h.rf = kadm.NewClient(h.client), c.Destination.LedgerReplicationFactor
 	h.view = ledger.NewView(ledger.ViewOptions{Client: h.opts, Logger: h.log, Guard: h.surveyLedger})
 	for _, w := range []**ledger.Writer{&h.writer, &h.urgent} {
-		if *w, err = ledger.NewWriter(ledger.WriterOptions{Client: h.opts, View: h.view, Logger: h.log}); err != nil {
+		*w, err = ledger.NewWriter(ledger.WriterOptions{Client: h.opts, View: h.view, Logger: h.log})
+		if err != nil {
 			return err
 		}
 		h.closes = append(h.closes, (*w).Close)

@@ -47,7 +47,8 @@ func (a *app) routes(c *config.Config) admin.Routes {
 		}
 	}
 	routes["POST "+keeper.PathLift] = admin.Action(a.lift)
-	if maps.Copy(routes, a.attempts.Routes()); c.Paired() {
+	maps.Copy(routes, a.attempts.Routes())
+	if c.Paired() {
 		routes["POST /v1/instances/forget"] = admin.Action(a.forget)
 		routes["GET "+switchover.PathClusters] = admin.Query(func(context.Context, url.Values) (switchover.Sites, error) { return a.fronts.Sites(), nil })
 	}
@@ -78,7 +79,8 @@ func (a *app) asked(c *config.Config, r *http.Request) (*half, error) {
 	q := r.URL.Query()
 	name := q.Get("cluster")
 	q.Del("cluster")
-	if r.URL.RawQuery = q.Encode(); name == "" {
+	r.URL.RawQuery = q.Encode()
+	if name == "" {
 		return a.idle(cmp.Or(admin.WaveOf(r), a.waveOf(admin.TopicOf(r)))), nil
 	}
 	i, err := c.ClusterNamed(name)

@@ -61,7 +61,8 @@ func (h *half) tendPolicy(ctx context.Context) *wrongPolicy {
 		return nil
 	}
 	w.err = h.setPolicy(ctx, name, changes)
-	if h.policy.found.Store(w); w.err == nil {
+	h.policy.found.Store(w)
+	if w.err == nil {
 		h.log.Warn("the ledger's topic had configs under which it loses entries, and Lockstep has set them back", "had", w.has)
 	} else if before == nil || before.err == nil {
 		h.log.Error("the ledger's topic has configs under which it loses entries, and they were not set back", "has", w.has, "needs", w.needs, "err", w.err)

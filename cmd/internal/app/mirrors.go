@@ -218,7 +218,8 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		mo, err := mirrorOptions(c, &m)
 		if _, known := ways[m.Whole()]; !known {
 			on, client, sec, failed := h.source(&m)
-			if err = cmp.Or(failed, err); err == nil {
+			err = cmp.Or(failed, err)
+			if err == nil {
 				ways[m.Whole()] = mirror.Access{Client: client, Dialer: dialer(on, sec)}
 			}
 			if sec.TLS != nil {
@@ -235,7 +236,8 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		o.Mirrors, set.switchable[m.Name] = append(o.Mirrors, mo), h.switchable(c, &m, &mo)
 	}
 	var err error
-	if set.manager, err = mirror.New(o); err != nil {
+	set.manager, err = mirror.New(o)
+	if err != nil {
 		return nil, err
 	}
 	return set, nil

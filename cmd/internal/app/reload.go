@@ -148,7 +148,8 @@ func (a *app) replaceMirrors(c *config.Config) (err error) {
 		}
 	}
 	if err == nil {
-		if err = a.noteOwnNames(c); err == nil {
+		err = a.noteOwnNames(c)
+		if err == nil {
 			err = a.reloadFronts(c)
 		}
 	}

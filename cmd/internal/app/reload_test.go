@@ -106,7 +106,8 @@ func reloads(t *testing.T, n int) {
 			r.mirrored("a-1", 2)
 			for same := 0; same < 20; {
 				g, f := count()
-				if same++; g > g0 || f > f0 {
+				same++
+				if g > g0 || f > f0 {
 					g0, f0, same = max(g0, g), max(f0, f), 0
 				}
 				time.Sleep(20 * time.Millisecond)

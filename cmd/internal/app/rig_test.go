@@ -36,7 +36,8 @@ func ports(t testing.TB, n int) int {
 		var err error
 		for i := 0; i < n && err == nil; i++ {
 			var ln net.Listener
-			if ln, err = network.Of(t.Context()).Listen("tcp", fmt.Sprintf("127.0.0.1:%d", p+i)); err == nil {
+			ln, err = network.Of(t.Context()).Listen("tcp", fmt.Sprintf("127.0.0.1:%d", p+i))
+			if err == nil {
 				lns = append(lns, ln)
 			}
 		}

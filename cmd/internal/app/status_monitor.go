@@ -34,7 +34,8 @@ func (a *app) newProver(c *config.Config) (err error) {
 	for _, h := range a.halves {
 		o.Own[h.cluster().Side()] = h.client
 	}
-	if a.prover, err = usercheck.New(o); a.prover != nil {
+	a.prover, err = usercheck.New(o)
+	if a.prover != nil {
 		a.tls = append(a.tls, a.prover.Files...)
 	}
 	return err

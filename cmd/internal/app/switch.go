@@ -61,7 +61,8 @@ func (a *app) newSwitch(c *config.Config) {
 	for _, h := range a.halves {
 		h.waves = halves[h.cluster()]
 		a.closes = append(a.closes, func() { h.waves.SetMirrors(nil) })
-		if h.waves.SetMirrors(h.mirrors.now.switchable); c.Paired() {
+		h.waves.SetMirrors(h.mirrors.now.switchable)
+		if c.Paired() {
 			h.monitor.Join(monitor.Pair{Other: h.other().monitor, Sites: a.fronts.Sites, ZeroLoss: h.keeper.Status, Migration: c.Mirrors[0].SameOffsets.Enabled})
 		}
 	}

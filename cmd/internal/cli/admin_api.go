@@ -63,7 +63,8 @@ func (t *target) flags(cmd *cobra.Command) {
 // client makes the client; with --admin no configuration is needed.
 func (t *target) client(cmd *cobra.Command) (*admin.Client, error) {
 	c, err := t.connect(cmd)
-	if s := sittingOf(cmd.Context()); err == nil {
+	s := sittingOf(cmd.Context())
+	if err == nil {
 		c.About(cmp.Or(s.cluster, s.way.To), s.mirror, &s.way)
 		c.AboutTopic(s.topic)
 	}

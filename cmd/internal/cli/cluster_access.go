@@ -85,11 +85,13 @@ func (d *partitionFlags) suggest(verb string) problem.Command {
 // load checks the flags, and returns the configuration and the destination's client options.
 func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo.Opt, err error) {
 	if d.sel.Regex != "" {
-		if d.regex, err = regexp.Compile("^(?:" + d.sel.Regex + ")$"); err != nil {
+		d.regex, err = regexp.Compile("^(?:" + d.sel.Regex + ")$")
+		if err != nil {
 			return nil, nil, &usageError{fmt.Errorf("--regex: %w", err)}
 		}
 	}
-	if c, err = config.Load(d.config); err == nil {
+	c, err = config.Load(d.config)
+	if err == nil {
 		c, err = half(ctx, c, d.role)
 	}
 	if err != nil {
@@ -142,7 +144,8 @@ func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Contex
 		to := verbatim(cmd.OutOrStdout())
 		var f *outputFile
 		if *output != "" {
-			if f, err = createOutput(*output); err != nil {
+			f, err = createOutput(*output)
+			if err != nil {
 				return err
 			}
 			defer f.discard()
@@ -152,7 +155,8 @@ func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Contex
 		lines := &lineCounter{to: out}
 		e := json.NewEncoder(lines)
 		e.SetEscapeHTML(false)
-		if err = errors.Join(write(cmd.Context(), e), out.Flush()); f == nil {
+		err = errors.Join(write(cmd.Context(), e), out.Flush())
+		if f == nil {
 			return err
 		} else if err != nil {
 			return f.salvage(err)

@@ -91,7 +91,8 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 	var err error
 	switch {
 	case s.cluster != "":
-		if i, err = c.ClusterNamed(s.cluster); err != nil {
+		i, err = c.ClusterNamed(s.cluster)
+		if err != nil {
 			return nil, &usageError{fmt.Errorf("--cluster: %w", err)}
 		}
 	case !c.Paired(): // there is only one ledger
@@ -102,7 +103,8 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 		if err != nil {
 			return nil, err
 		}
-		if i = int(at); r == following {
+		i = int(at)
+		if r == following {
 			i = int(at.Other())
 		}
 		s.other = views[1-i]
@@ -131,7 +133,8 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 			if err == nil {
 				v, err = ledger.ReadOnce(transit.Observe(ctx, reading.Moved), ledger.ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)})
 			}
-			if errs[i] = err; err == nil {
+			errs[i] = err
+			if err == nil {
 				views[i], errs[i] = v, v.Clients(mirror).Err
 				oneRead.Do(func() {
 					late, end := transit.WithTimeout(ctx, secondLedgerWait)
@@ -167,7 +170,8 @@ const lookWait = 30 * time.Second
 
 func look(ctx context.Context, d config.Destination) ([]kgo.Opt, error) {
 	opts, end, err := app.Look(ctx, d, lookWait)
-	if s := sittingOf(ctx); err == nil {
+	s := sittingOf(ctx)
+	if err == nil {
 		s.ends = append(s.ends, end)
 	}
 	return opts, err

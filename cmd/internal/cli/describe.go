@@ -114,7 +114,8 @@ func partitionsDescribed(ps []control.Partition) (t problem.Text) {
 		if p.State == epoch.StateMirroring && (p.LagUnknown || p.Unselected) {
 			idle++
 		}
-		switch count[p.State]++; {
+		count[p.State]++
+		switch {
 		case p.State == epoch.StateStopped:
 		case p.Lag < 0:
 			unmeasured++
@@ -153,7 +154,8 @@ func addTopics(a *answer, ts []control.Topic, unlisted int, asked bool) {
 		why := t.Text
 		a.commands.Add(stored.Topic(why, t.Mirror, t.Topic, t.State, t.Reason)...)
 		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, why})
-		if why = fmt.Sprintf("%s (%s)", why, strings.TrimSuffix(t.State+", "+t.Reason, ", ")); t.State != stateExcluded {
+		why = fmt.Sprintf("%s (%s)", why, strings.TrimSuffix(t.State+", "+t.Reason, ", "))
+		if t.State != stateExcluded {
 			failed.add("topic "+t.Topic, why)
 		} else if asked {
 			excluded.add("topic "+t.Topic, why)
@@ -201,7 +203,8 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 			continue
 		}
 		// Partitions with one cause share an entry, so it leaves out what differs only by count or topic.
-		if p.Retries = 0; p.Error != "" {
+		p.Retries = 0
+		if p.Error != "" {
 			p.Cut = nil
 		}
 		remarks.add(nameOf(p), a.commands.Keep(notesWith(p, problem.Run("diverged list"))))
@@ -224,7 +227,8 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch), a.commands.Keep(notes(p)),
 		})
 	}
-	switch short := []int{1, 2, 3, 4, 5, 6}; {
+	short := []int{1, 2, 3, 4, 5, 6}
+	switch {
 	case a.wide:
 		a.table(header, rows, 11)
 		return

@@ -62,7 +62,8 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 			failures.add("group "+problem.Quoted(r.Group), r.Error)
 		}
 	}
-	switch short := []int{1, 2, 3, 4, 5, 7, 8}; {
+	short := []int{1, 2, 3, 4, 5, 7, 8}
+	switch {
 	case a.wide:
 		a.table(header, rows, 11)
 	case named:
@@ -89,7 +90,8 @@ func groupsDescribed(offsets []control.Group, sourceAway bool) string {
 	all, mirrored, out := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for i := range offsets {
 		g := &offsets[i]
-		if all[g.Group] = true; g.State != mirror.GroupStopped.String() {
+		all[g.Group] = true
+		if g.State != mirror.GroupStopped.String() {
 			mirrored[g.Group] = true
 		}
 		if outOfStep(g) {

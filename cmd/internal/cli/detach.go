@@ -92,7 +92,8 @@ func detachCommand() *cobra.Command {
 func (d *detachFlags) session(cmd *cobra.Command, f func(context.Context, *cobra.Command, *detach.Session, []*ledger.Partition) error) (err error) {
 	d.role = inUse
 	var c *config.Config
-	if c, d.options.Destination, err = d.load(cmd.Context()); err != nil {
+	c, d.options.Destination, err = d.load(cmd.Context())
+	if err != nil {
 		return err
 	}
 	d.swapped = swapsAtDestination(c)
@@ -132,7 +133,8 @@ func (d *detachFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 		return err
 	}
 	if !d.check {
-		if reports, err = change(ctx, reports); err != nil {
+		reports, err = change(ctx, reports)
+		if err != nil {
 			return problem.Errorf("%w\n%s", err, d.unfinished())
 		}
 	}

@@ -199,7 +199,8 @@ func differenceText(r *detach.Report) string {
 	for _, d := range r.Differences {
 		kinds = append(kinds, meaningOf(d.Kind))
 	}
-	if slices.Sort(kinds); len(kinds) == 0 {
+	slices.Sort(kinds)
+	if len(kinds) == 0 {
 		return ""
 	}
 	return "a reader that begins at the start at the brokers also gets " + strings.Join(slices.Compact(kinds), "; ")

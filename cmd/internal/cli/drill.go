@@ -95,10 +95,12 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	}
 	var res *ledger.DrillResult
 	err = withView(cmd.Context(), dest, func(view *ledger.View) (err error) {
-		if o.Topics, err = d.topics(view); err != nil {
+		o.Topics, err = d.topics(view)
+		if err != nil {
 			return err
 		}
-		if o.Writer, err = ledger.NewWriter(ledger.WriterOptions{Client: dest, View: view, Logger: slog.New(slog.DiscardHandler)}); err != nil {
+		o.Writer, err = ledger.NewWriter(ledger.WriterOptions{Client: dest, View: view, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
 			return err
 		}
 		defer o.Writer.Close()

@@ -46,7 +46,8 @@ func printStartPreview(cmd *cobra.Command, p *control.Preview) error {
 		if p.Elsewhere != nil && i == len(p.Effects)-1 {
 			effect = "  $ " + effect // it is for the other side, so this side's flags must not be added
 		}
-		if a.say("%s", effect); i == 0 {
+		a.say("%s", effect)
+		if i == 0 {
 			addCuts(a, p.Cuts)
 		}
 	}

@@ -176,7 +176,8 @@ func skipAdvice(a *answer, offsets []control.GroupOffset) string {
 			groups, records = append(groups, o.Group), records+o.Skips
 		}
 	}
-	if groups = slices.Compact(groups); len(groups) == 0 {
+	groups = slices.Compact(groups)
+	if len(groups) == 0 {
 		return ""
 	}
 	return a.commands.Sprintf("%s %s, because clients have committed here beyond the source's offset. Unless they have read those records, run %s before the consumers start.",

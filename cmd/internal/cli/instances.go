@@ -59,7 +59,8 @@ func addInstances(a *answer, is []control.Instance) {
 			name += " (answers this)"
 		}
 		rows = append(rows, table.Row{name, state, i.Address, i.Version, utc(i.Lease), behind(i.Behind)})
-		if awaited := strings.Join(i.Awaited, ", "); i.AwaitedCount > 0 {
+		awaited := strings.Join(i.Awaited, ", ")
+		if i.AwaitedCount > 0 {
 			if more := i.AwaitedCount - len(i.Awaited); more > 0 {
 				awaited += fmt.Sprintf(" and %d more", more)
 			}
@@ -67,7 +68,8 @@ func addInstances(a *answer, is []control.Instance) {
 		}
 	}
 	header := table.Row{"instance", "state", "admin address", "version", "live until", "unread in the ledger"}
-	if short := []int{0, 1, 2, 3}; !a.wide {
+	short := []int{0, 1, 2, 3}
+	if !a.wide {
 		header, rows = columns(header, short), columnsOf(rows, short)
 	}
 	a.wholeTable(header, rows, 4)

@@ -119,7 +119,8 @@ func (t *target) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Op
 	if !lost {
 		if err := withView(ctx, dest, func(v *ledger.View) (err error) {
 			for _, p := range v.All() {
-				if lost = lost || p.Lost() != nil; p.Err != nil {
+				lost = lost || p.Lost() != nil
+				if p.Err != nil {
 					unreadable = append(unreadable, partkey.Of(p.Topic, p.Partition).String())
 				}
 			}
@@ -242,7 +243,8 @@ func printRescued(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, do
 		err = newAnswer(cmd, "No partition is lost, so nothing was changed.").print()
 	default:
 		a := newAnswer(cmd, "Brought back %d of %s.", len(rows), plural.Of(len(outcomes), "lost partition"))
-		if a.list(markBad, problems); len(problems) > 0 {
+		a.list(markBad, problems)
+		if len(problems) > 0 {
 			a.say("%s", left)
 		}
 		if a.wide {

@@ -108,7 +108,8 @@ func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *led
 				continue
 			}
 			out[topic] = rescue.Origin{Mirror: m.Name, Cluster: source.Cluster, TopicID: ledger.ID(source.Topics[topic].ID)}
-			if claims[topic]++; claims[topic] > 1 {
+			claims[topic]++
+			if claims[topic] > 1 {
 				out[topic] = rescue.Origin{}
 			}
 		}

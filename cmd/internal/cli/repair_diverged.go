@@ -81,7 +81,8 @@ func divergedListCommand() *cobra.Command {
 				trs = append(trs, table.Row{r.Topic, r.Partition, r.First, r.Last, r.Epoch, r.Records, r.Origin, timestamp(r.MinTime), timestamp(r.MaxTime)})
 			}
 			a := newAnswer(cmd, "Lockstep hides %s from clients.", plural.Of(records, "diverged record"))
-			if short := []int{0, 1, 2, 3, 5, 6}; !a.wide {
+			short := []int{0, 1, 2, 3, 5, 6}
+			if !a.wide {
 				header, trs = columns(header, short), columnsOf(trs, short)
 			}
 			a.table(header, trs)

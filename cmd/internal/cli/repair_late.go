@@ -54,7 +54,8 @@ func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Sou
 	ctx := cmd.Context()
 	l := lateRun{partitionFlags: d, rows: []lateRow{}, brief: isTerminal(cmd.ErrOrStderr()) && !isWide(cmd)}
 	d.role = inUse
-	if l.conf, l.dest, err = d.load(cmd.Context()); err != nil {
+	l.conf, l.dest, err = d.load(cmd.Context())
+	if err != nil {
 		return nil, err
 	}
 	cl, err := kgo.NewClient(l.dest...)
@@ -197,7 +198,8 @@ func lateRowOf(g late.Range) lateRow {
 
 func (r *lateRow) count(rec *kgo.Record) {
 	ts := rec.Timestamp.UnixMilli()
-	if r.Records++; r.lateRange == nil {
+	r.Records++
+	if r.lateRange == nil {
 		r.lateRange = &lateRange{First: rec.Offset, MinTime: ts, MaxTime: ts}
 	}
 	r.Last, r.MinTime, r.MaxTime = rec.Offset, min(r.MinTime, ts), max(r.MaxTime, ts)
@@ -286,7 +288,8 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 			trs = append(trs, table.Row{r.Topic, r.Partition, r.Records, r.First, r.Last, timestamp(r.MinTime), timestamp(r.MaxTime)})
 		}
 	}
-	if short := []int{0, 1, 2, 3, 4}; !a.wide {
+	short := []int{0, 1, 2, 3, 4}
+	if !a.wide {
 		header, trs = columns(header, short), columnsOf(trs, short)
 	}
 	a.table(header, trs)

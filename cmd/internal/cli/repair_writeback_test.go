@@ -58,7 +58,8 @@ func (c *side) committed(topic string) (n int) {
 		got := cl.PollFetches(c.t.Context())
 		require.NoError(c.t, got.Err())
 		for r := range got.RecordsAll() {
-			if next = r.Offset + 1; !r.Attrs.IsControl() {
+			next = r.Offset + 1
+			if !r.Attrs.IsControl() {
 				n++
 			}
 		}

@@ -148,7 +148,8 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 func (v *verb) headline(r *control.Result, waiting bool) problem.Text {
 	var all, left []string
 	for _, o := range r.Partitions {
-		if all = append(all, o.Topic); o.Outcome != control.OutcomeDone {
+		all = append(all, o.Topic)
+		if o.Outcome != control.OutcomeDone {
 			left = append(left, o.Topic)
 		}
 	}

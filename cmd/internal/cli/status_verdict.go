@@ -201,7 +201,8 @@ func frame(lines []string, width, height int) string {
 	var b strings.Builder
 	b.WriteString("\x1b[H\x1b[J")
 	for i, line := range lines {
-		if height -= max(text.StringWidth(line)-1, 0)/width + 1; height <= 0 && i > 0 {
+		height -= max(text.StringWidth(line)-1, 0)/width + 1
+		if height <= 0 && i > 0 {
 			break
 		}
 		b.WriteString(line + "\n")

@@ -115,7 +115,8 @@ func addChecks(a *answer, o *monitor.Overview) {
 			continue
 		}
 		if inWaves(o, c.Mirror) {
-			if gates = slices.DeleteFunc(slices.Clone(gates), func(g switchover.Gate) bool { return g.Level == switchover.OK }); len(gates) == 0 {
+			gates = slices.DeleteFunc(slices.Clone(gates), func(g switchover.Gate) bool { return g.Level == switchover.OK })
+			if len(gates) == 0 {
 				continue
 			}
 		}

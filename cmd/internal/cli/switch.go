@@ -146,7 +146,8 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 		return err
 	}
 	sittingOf(cmd.Context()).way = a.report.Way
-	if err = a.follow(ctx); err == nil {
+	err = a.follow(ctx)
+	if err == nil {
 		a.lookAtClients(ctx)
 	}
 	switch {
@@ -173,7 +174,8 @@ func (v *switchVerb) runCheck(cmd *cobra.Command, c *admin.Client) error {
 	}
 	var check switchover.Check
 	var err error
-	if v.req.MaxPauseMillis = v.maxPause.Milliseconds(); v.tryLogins {
+	v.req.MaxPauseMillis = v.maxPause.Milliseconds()
+	if v.tryLogins {
 		fmt.Fprintln(cmd.ErrOrStderr(), "Waiting for the clients to log in again, for up to 20 s")
 		err = c.Post(cmd.Context(), switchover.PathLogins, v.req, &check)
 	} else {
@@ -273,7 +275,8 @@ func (a *switchAttempt) ask(ctx context.Context) (r switchover.Report, err error
 	defer cancel()
 	if a.cmd.Context().Err() != nil && !a.cancelled {
 		err = a.client.Post(ctx, switchover.PathCancel, switchover.Cancel{Mirror: a.report.Mirror, Attempt: a.report.Attempt, To: a.report.To, By: a.req.By}, &r)
-		if a.cancelled = err == nil; a.cancelled {
+		a.cancelled = err == nil
+		if a.cancelled {
 			return r, nil
 		}
 	}

@@ -85,7 +85,8 @@ func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 			moved = append(moved, w.Name)
 			continue
 		}
-		if apps, proposed = apps+len(w.Applications), proposed+1; w.Step != step {
+		apps, proposed = apps+len(w.Applications), proposed+1
+		if w.Step != step {
 			step = w.Step
 			comment(&body, "  ", "Step %d. Its waves can move in any order.", step)
 		}

@@ -155,7 +155,8 @@ func warnings(gains []problem.Problem) []problem.Problem {
 
 // Alone returns the findings of an instance that has no front, but swaps logins or has ports of its own.
 func (s *Service) Alone() (found verdict.Findings) {
-	if now, p := time.Now(), s.o.Prover.Proof(); p != nil && !s.o.Fronts {
+	now, p := time.Now(), s.o.Prover.Proof()
+	if p != nil && !s.o.Fronts {
 		for _, t := range needs.Troubles(needs.Alone(p.Of(s.o.ID), now), now) {
 			found.Add("", "", t)
 		}

@@ -73,7 +73,8 @@ func (s *Service) followTrials(ctx context.Context) {
 		// A request that is read late, as after a cut link or an import, has nobody waiting for it.
 		if t := s.lastTrial(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {
 			s.o.Prover.Again(t.At)
-			if last = t; !t.FileOnly {
+			last = t
+			if !t.FileOnly {
 				end()
 				end = s.beginTrial(ctx, t.Mirror)
 			}

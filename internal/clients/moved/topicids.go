@@ -29,7 +29,8 @@ func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 		}
 	} else {
 		var changed bool
-		if asked, changed = translate(ids, found); !changed && (key == protocol.KeyProduce || key == protocol.KeyFetch) {
+		asked, changed = translate(ids, found)
+		if !changed && (key == protocol.KeyProduce || key == protocol.KeyFetch) {
 			return nil
 		}
 	}

@@ -71,7 +71,8 @@ func All(v *ledger.View, now time.Time) (all []Told) {
 // Seen returns the note's rows. Its connections are open, and its proof holds, for as long as its process runs.
 func (t Told) Seen(now time.Time) needs.Seen {
 	s := t.stored.Seen
-	if s.Rows = slices.Clone(s.Rows); t.Running {
+	s.Rows = slices.Clone(s.Rows)
+	if t.Running {
 		s.Proofs = []needs.Proof{t.stored.Proof.Of(t.ID)}
 	}
 	for i := range s.Rows {
@@ -97,7 +98,8 @@ const firstNote = 15 * time.Second
 func Read(v *ledger.View, self string, now time.Time) needs.Seen {
 	parts, told := []needs.Seen{{}}, map[string]bool{self: true}
 	for _, t := range All(v, now) {
-		if told[t.ID] = told[t.ID] || t.Running; t.ID != self || !t.Running {
+		told[t.ID] = told[t.ID] || t.Running
+		if t.ID != self || !t.Running {
 			parts = append(parts, t.Seen(now))
 		}
 	}

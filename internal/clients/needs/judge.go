@@ -197,7 +197,8 @@ func who(rows []Row) string {
 	var clients, groups []string
 	more := false
 	for _, r := range rows {
-		if more = more || r.More; len(r.Clients) == 0 {
+		more = more || r.More
+		if len(r.Clients) == 0 {
 			groups = append(groups, quoted(r.Name))
 		}
 		for _, c := range r.Clients {

@@ -148,7 +148,8 @@ func (j *judge) logins() {
 		return r.Mechanism == "" && (r.Subject+way.Subject != "" && way.TLS || way.Port != 0)
 	})
 	each(where(slices.Concat(j.needs[LogsIn], withoutSASL), j.passes), j.standing, func(s standing, rows []Row) {
-		switch first := rows[0]; s {
+		first := rows[0]
+		switch s {
 		case delegated:
 			j.unmet(GateUsers, what, rows, "delegation tokens are valid only on the source", "Give those clients a login of their own, or end them for the switch.", nil)
 		case absent:

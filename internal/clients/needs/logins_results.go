@@ -192,7 +192,8 @@ func (t *Tally) Add(l Login, r Result) {
 		i, t.outcomes, t.marks = len(t.outcomes), append(t.outcomes, Outcome{Result: r}), append(t.marks, nil)
 	}
 	o := &t.outcomes[i]
-	if o.Count++; r.State != Accepted && len(o.Names) < mostNames {
+	o.Count++
+	if r.State != Accepted && len(o.Names) < mostNames {
 		o.Names = append(o.Names, quoted(cmp.Or(l.User, l.Subject)))
 	}
 	if r.Seen && t.marked < mostMarks {

@@ -76,8 +76,10 @@ func (j *judge) doubts(rows []Row, side epoch.Side) (all []shared[doubt]) {
 			if its := p.Ways.of(r.Login); !swaps(its) || its[side].Swap != got.Swap {
 				continue // alike names that instance
 			}
-			if got.State, got.Why = p.resultOf(markOf(r.Login), side); got.State != Accepted {
-				if by[got] = append(by[got], r); len(by[got]) == 1 {
+			got.State, got.Why = p.resultOf(markOf(r.Login), side)
+			if got.State != Accepted {
+				by[got] = append(by[got], r)
+				if len(by[got]) == 1 {
 					results = append(results, got)
 				}
 			}

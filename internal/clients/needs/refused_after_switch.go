@@ -29,7 +29,8 @@ func answersOf(rows []Row, side epoch.Side) answers {
 	a := answers{map[Need]time.Time{}, map[Need]Row{}, map[Need]bool{}, map[Login]bool{}}
 	accept := func(n Need, at time.Time) { a.accepted[n] = later(a.accepted[n], at) }
 	for _, r := range rows {
-		switch n := r.Gist(); {
+		n := r.Gist()
+		switch {
 		case r.Side != side, r.Refusal == Closed:
 		case r.Refusal == Withheld:
 			a.withheld[n] = true

@@ -68,7 +68,8 @@ func (t *Table) entry(k Key, at time.Time) *entry {
 }
 
 func (t *Table) changed(urgent bool) {
-	if t.version.Any++; urgent {
+	t.version.Any++
+	if urgent {
 		t.version.Urgent++
 	}
 }
@@ -92,7 +93,8 @@ func (t *Table) Note(k Key, c Sighting, held Held) {
 		e.count(c.At)
 		t.refused = c.At
 	} else if _, has := held[e]; !has && held != nil && k.Kind.held() {
-		if held[e], e.open = struct{}{}, e.open+1; e.open == 1 {
+		held[e], e.open = struct{}{}, e.open+1
+		if e.open == 1 {
 			t.changed(false)
 		}
 	}
@@ -123,7 +125,8 @@ func (t *Table) Release(held Held, at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for e := range held {
-		if e.open, e.Last = e.open-1, at; e.open == 0 {
+		e.open, e.Last = e.open-1, at
+		if e.open == 0 {
 			t.changed(false)
 		}
 	}
@@ -155,7 +158,8 @@ func (t *Table) Seen(now time.Time) Seen {
 	defer t.mu.Unlock()
 	s := Seen{Rows: make([]Row, 0, len(t.rows)), Missed: t.missed}
 	for _, e := range t.rows {
-		if e.Open = e.open > 0; e.Open {
+		e.Open = e.open > 0
+		if e.Open {
 			e.Last = now
 		}
 		s.Rows = append(s.Rows, e.Row)

@@ -143,7 +143,8 @@ var (
 func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
 	for a := range strings.FieldsFuncSeq(r.resolve(p, p.value), func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
 		if scheme, rest, ok := strings.Cut(a, "://"); ok && !strings.HasPrefix(strings.ToLower(scheme), "http") {
-			if a = strings.TrimSuffix(rest, "/"); slices.Contains(protocols, strings.ToUpper(scheme)) {
+			a = strings.TrimSuffix(rest, "/")
+			if slices.Contains(protocols, strings.ToUpper(scheme)) {
 				protocol = scheme
 			}
 		}

@@ -57,7 +57,8 @@ func TestNoSettingIsDroppedInSilence(t *testing.T) {
 	read := func(f form, text string) (result, notes string) {
 		var err error
 		flow := &Flow{}
-		if path := write(t, "file", text); f.name == "client" {
+		path := write(t, "file", text)
+		if f.name == "client" {
 			flow.Source, err = Read([]string{path})
 		} else {
 			flow, err = ReadMirrorMaker(path, "", "")

@@ -99,7 +99,8 @@ func parseSection(text, mechanism string) (jaas, error) {
 		return jaas{}, err
 	}
 	j := entries[max(0, slices.IndexFunc(entries, func(j jaas) bool {
-		switch _, hasUser := j.options["username"]; mechanism {
+		_, hasUser := j.options["username"]
+		switch mechanism {
 		case "", "GSSAPI":
 			return strings.HasSuffix(j.module, "Krb5LoginModule")
 		case "OAUTHBEARER":

@@ -48,12 +48,14 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 	var from, to, own settings
 	switch {
 	case ofConnector(s):
-		if source, target, err = f.connector(s, path, source, target); err != nil {
+		source, target, err = f.connector(s, path, source, target)
+		if err != nil {
 			return nil, err
 		}
 		from, to, own = s.under("source.cluster.", "consumer.", "source.consumer."), s.under("target.cluster."), s
 	case s["clusters"] != nil:
-		if source, target, err = f.choose(s, source, target); err != nil {
+		source, target, err = f.choose(s, source, target)
+		if err != nil {
 			return nil, err
 		}
 		flow := source + "->" + target + "."
@@ -61,10 +63,12 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 	default:
 		return nil, fmt.Errorf("%s has neither clusters nor source.cluster.bootstrap.servers, so it is no file of MirrorMaker 2: give a client's file with --source or --destination", path)
 	}
-	if f.Source, err = translate(newReader(from, s)); err != nil {
+	f.Source, err = translate(newReader(from, s))
+	if err != nil {
 		return nil, fmt.Errorf("cluster %s: %w", source, err)
 	}
-	if f.Destination, err = translate(newReader(to, s)); err != nil {
+	f.Destination, err = translate(newReader(to, s))
+	if err != nil {
 		return nil, fmt.Errorf("cluster %s: %w", target, err)
 	}
 	r := newReader(own, s)
@@ -72,7 +76,8 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 	if p := s.find("clusters"); p != nil {
 		aliases = append(aliases, list(p.value)...)
 	}
-	if f.selection(r, source, target, aliases); r.err != nil {
+	f.selection(r, source, target, aliases)
+	if r.err != nil {
 		return nil, r.err
 	}
 	// A value for all clusters or flows that this one has replaced needs no mention.
@@ -167,12 +172,14 @@ var unsafeInName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 // selection translates what the flow copies, and says wherever that differs from MirrorMaker's choice.
 func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 	m := &f.Mirror
-	if m.Name = unsafeInName.ReplaceAllString(source, "-"); m.Name != source {
+	m.Name = unsafeInName.ReplaceAllString(source, "-")
+	if m.Name != source {
 		f.note("The mirror is named %s, because %q can't be a mirror's name", m.Name, source)
 	}
 	m.Topics.Include = f.patterns(r, []string{".*"}, "topics")
 	m.Groups.Include = f.patterns(r, m.Groups.Include, "groups")
-	if m.Groups.Enabled = len(m.Groups.Include) > 0; !m.Groups.Enabled {
+	m.Groups.Enabled = len(m.Groups.Include) > 0
+	if !m.Groups.Enabled {
 		f.note("No group is selected, so groups.enabled is false, and consumers that move start without their offsets")
 	}
 	m.Groups.Exclude = f.patterns(r, nil, "groups.exclude", "groups.blacklist")

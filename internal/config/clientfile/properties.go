@@ -91,7 +91,8 @@ func javaProperties(text string) (out []*property, _ error) {
 			if len(logical) == 0 && (line == "" || line[0] == '#' || line[0] == '!') {
 				break
 			}
-			if logical = append(logical, line...); (len(line)-len(strings.TrimRight(line, `\`)))%2 == 0 {
+			logical = append(logical, line...)
+			if (len(line)-len(strings.TrimRight(line, `\`)))%2 == 0 {
 				break
 			}
 			logical = logical[:len(logical)-1]
@@ -125,7 +126,8 @@ func unescape(s string) (_ string, ok bool) {
 		r := in[0]
 		if r == '\\' && len(in) > 1 {
 			in = in[1:]
-			if r = in[0]; r == 'u' {
+			r = in[0]
+			if r == 'u' {
 				unit, err := strconv.ParseUint(string(in[1:min(5, len(in))]), 16, 16)
 				if err != nil || len(in) < 5 {
 					return "", false
@@ -145,7 +147,8 @@ func unescape(s string) (_ string, ok bool) {
 // librdkafkaProperties reads a file as kcat does, which knows neither escapes nor continued lines.
 func librdkafkaProperties(text string) (out []*property) {
 	for i, line := range lines(text) {
-		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
+		line = strings.TrimSpace(line)
+		if line != "" && line[0] != '#' {
 			key, value, _ := strings.Cut(line, "=")
 			out = append(out, &property{key: strings.TrimSpace(key), value: value, line: i + 1})
 		}

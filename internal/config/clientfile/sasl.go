@@ -32,7 +32,8 @@ func newCredentials(r *reader, mechanism string) *credentials {
 		return c
 	}
 	var err error
-	if c.jaas, err = parse(c.entry.value); err != nil { // a variable may stand for more than one value
+	c.jaas, err = parse(c.entry.value)
+	if err != nil { // a variable may stand for more than one value
 		c.jaas, err = parse(r.resolve(c.entry, c.entry.value))
 	}
 	if err != nil {
@@ -80,7 +81,8 @@ var shellVariable = regexp.MustCompile(`^\$\{\w+\}$`)
 func (c *Cluster) secret(from *credentials, name string, names ...string) (file, env string) {
 	raw, p := from.take(names...)
 	// Lockstep would take the escapes in a variable for a part of the secret.
-	if env = from.envName(raw); env != "" && (p != from.entry || !strings.Contains(os.Getenv(env), `\`)) {
+	env = from.envName(raw)
+	if env != "" && (p != from.entry || !strings.Contains(os.Getenv(env), `\`)) {
 		return "", env
 	}
 	value := from.resolve(p, raw)
@@ -191,7 +193,8 @@ func (c *Cluster) kerberos(from *credentials, protocol *property) {
 		s.Kerberos.Service = service
 	}
 	cache := from.text("ticketCache")
-	if keytab, p := from.take("keyTab", "sasl.kerberos.keytab"); !noKeytab {
+	keytab, p := from.take("keyTab", "sasl.kerberos.keytab")
+	if !noKeytab {
 		s.Kerberos.KeytabFile = from.absolute(p, withoutType(from.resolve(p, keytab)))
 	}
 	if s.Kerberos.KeytabFile == "" {

@@ -80,7 +80,8 @@ func (s settings) first(keys ...string) *property {
 // list splits a value as Kafka splits a list.
 func list(value string) (out []string) {
 	for item := range strings.SplitSeq(value, ",") {
-		if item = strings.TrimSpace(item); item != "" {
+		item = strings.TrimSpace(item)
+		if item != "" {
 			out = append(out, item)
 		}
 	}
@@ -198,7 +199,8 @@ func (r *reader) resolveAs(p *property, text string, read func(string) string) s
 			return variable
 		}
 		value, err := "", fmt.Errorf("one value may have at most %d variables", maxVariables)
-		if count++; count <= maxVariables {
+		count++
+		if count <= maxVariables {
 			value, err = provide(class, m[2], m[3])
 		}
 		if err != nil {

@@ -39,10 +39,12 @@ func (c *Cluster) tls(r *reader) {
 		t.SkipHostNameCheck = true
 		c.note("As in the file, the names in the brokers' certificates are not checked, only their chains (tls.skip_host_name_check)")
 	}
-	if t.InsecureSkipVerify = strings.EqualFold(r.get("enable.ssl.certificate.verification"), "false"); t.InsecureSkipVerify {
+	t.InsecureSkipVerify = strings.EqualFold(r.get("enable.ssl.certificate.verification"), "false")
+	if t.InsecureSkipVerify {
 		c.note("As in the file, the brokers' certificates are not verified. Replace tls.insecure_skip_verify with tls.ca_file before you rely on it")
 	}
-	if r.find("ssl.protocol"); r.get("ssl.enabled.protocols") == "TLSv1.3" {
+	r.find("ssl.protocol")
+	if r.get("ssl.enabled.protocols") == "TLSv1.3" {
 		t.MinVersion = config.TLS13
 	}
 }

@@ -45,7 +45,8 @@ func handshake(t *testing.T, server, client *tls.Config) (s, c tls.ConnectionSta
 		}
 		done <- err
 	}()
-	if err = cc.Handshake(); err == nil {
+	err = cc.Handshake()
+	if err == nil {
 		_, err = cc.Read(make([]byte, 1))
 	} else {
 		b.Close()

@@ -57,7 +57,8 @@ func API(s *control.Service) Routes {
 			q.Del("group")
 			q.Del("group_regex")
 			var err error
-			if sel.Selection, err = selected(q); err != nil {
+			sel.Selection, err = selected(q)
+			if err != nil {
 				answer(w, nil, err)
 				return
 			}

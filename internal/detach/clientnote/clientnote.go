@@ -87,7 +87,8 @@ func All(v *ledger.View, now time.Time) Census {
 			all.Left = c.Left
 		}
 	}
-	if all.sort(); len(all.Clients) > 0 {
+	all.sort()
+	if len(all.Clients) > 0 {
 		all.Left = time.Time{}
 	}
 	return all
@@ -103,7 +104,8 @@ func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, t
 		c, now := take(), time.Now()
 		c.sort()
 		c.Clients = c.Clients[:min(len(c.Clients), Most)]
-		if c.At = last.At; reflect.DeepEqual(c, last) && now.Sub(last.At) < renew {
+		c.At = last.At
+		if reflect.DeepEqual(c, last) && now.Sub(last.At) < renew {
 			continue
 		}
 		c.At = now

@@ -30,7 +30,8 @@ func Holes(ctx context.Context, source *kgo.Client, topic string) (bool, error) 
 	var all kadm.TopicsSet
 	var filled []int32
 	for k, end := range ends.Known() {
-		if all.Add(topic, k.Partition); starts.Of(topic, k.Partition).Offset < end {
+		all.Add(topic, k.Partition)
+		if starts.Of(topic, k.Partition).Offset < end {
 			filled = append(filled, k.Partition)
 		}
 	}
@@ -144,7 +145,8 @@ func (p Pace) Peak(fills []int64) int64 {
 		if n >= Long {
 			begun = &long
 		}
-		if *begun++; *begun <= AtOnce {
+		*begun++
+		if *begun <= AtOnce {
 			unfinished += min(Bytes(n), segment)
 		}
 	}

@@ -76,10 +76,12 @@ func (l leader) stale() bool { return max(time.Since(l.asked), time.Since(l.aske
 
 // look asks where the log begins and ends.
 func (p Partition) look(ctx context.Context) (l leader, err error) {
-	if l.Requestor, l.Target, err = ask.Leader(ctx, p.Client, p.Topic, p.Partition); err != nil {
+	l.Requestor, l.Target, err = ask.Leader(ctx, p.Client, p.Topic, p.Partition)
+	if err != nil {
 		return l, err
 	}
-	if l.start, err = logread.OffsetOf(ctx, l.Requestor, logread.Start, l.Target); err != nil {
+	l.start, err = logread.OffsetOf(ctx, l.Requestor, logread.Start, l.Target)
+	if err != nil {
 		return l, err
 	}
 	l.asked = time.Now()
@@ -122,7 +124,8 @@ func (p Partition) clear(ctx context.Context) (leader, error) {
 	case written > l.end:
 		return l, fmt.Errorf("a write waits for the replicas: %w", kerr.OffsetNotAvailable)
 	}
-	if _, err = l.fillerEnd(ctx, max(l.start, p.Discard)); err == nil && l.start < l.end {
+	_, err = l.fillerEnd(ctx, max(l.start, p.Discard))
+	if err == nil && l.start < l.end {
 		err = l.delete(ctx, l.end, followers)
 	}
 	return l, err
@@ -135,7 +138,8 @@ func (p Partition) Sweep(ctx context.Context) (start int64, _ error) {
 	if err != nil {
 		return 0, err
 	}
-	if start, err = l.fillerEnd(ctx, l.start); err != nil && !errors.Is(err, ErrForeign) {
+	start, err = l.fillerEnd(ctx, l.start)
+	if err != nil && !errors.Is(err, ErrForeign) {
 		return 0, err
 	}
 	if start <= l.start {
@@ -175,7 +179,8 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 		case err != nil:
 			return 0, fmt.Errorf("write filler at offset %d: %w", l.end, err)
 		}
-		if l.end, l.asked = l.end+n, sent; turn.Err() != nil {
+		l.end, l.asked = l.end+n, sent
+		if turn.Err() != nil {
 			break
 		}
 	}
@@ -259,7 +264,8 @@ type batch struct{ kmsg.RecordBatch }
 
 // build gives the batch n records. They have an empty key, because a compacted topic refuses records without one.
 func (b *batch) build(n int32, timestamp int64) error {
-	if b.FirstTimestamp, b.MaxTimestamp = timestamp, timestamp; b.NumRecords == n {
+	b.FirstTimestamp, b.MaxTimestamp = timestamp, timestamp
+	if b.NumRecords == n {
 		return nil
 	}
 	var plain, rec []byte

@@ -76,7 +76,8 @@ func (l leader) measure(ctx context.Context, c Copy) (size, span int64, _ error)
 			return errOthers
 		}
 		oldest, newest = min(oldest, b.MaxTimestamp()), max(newest, b.MaxTimestamp())
-		if size += int64(b.Size()); size > mostReplaced {
+		size += int64(b.Size())
+		if size > mostReplaced {
 			return errLarge
 		}
 		return nil

@@ -84,7 +84,8 @@ func parse(r io.Reader) (s ruleSet, err error) {
 		default:
 			return s, fmt.Errorf("limits.txt:%d: %q is none of: packages P..., allocs NAME MAX, ratio NAME OTHER MAX", n, in.Text())
 		}
-		if x.most, err = strconv.ParseFloat(f[len(f)-1], 64); err != nil {
+		x.most, err = strconv.ParseFloat(f[len(f)-1], 64)
+		if err != nil {
 			return s, fmt.Errorf("limits.txt:%d: %w", n, err)
 		}
 		s.rules = append(s.rules, x)

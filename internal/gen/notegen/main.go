@@ -131,7 +131,8 @@ func generate(root fs.FS) (map[string]string, error) {
 	all, err := declarations(root)
 	legend, errLegend := fs.ReadFile(root, ledgerDir+"/note_subject.go")
 	page, errPage := fs.ReadFile(root, notesPage)
-	if err = errors.Join(err, errLegend, errPage); err != nil {
+	err = errors.Join(err, errLegend, errPage)
+	if err != nil {
 		return nil, err
 	}
 	var exact, patterns, meanings, rows string
@@ -142,7 +143,8 @@ func generate(root fs.FS) (map[string]string, error) {
 			if s.scope != scope[1] {
 				continue
 			}
-			if rows += fmt.Sprintf("| `%s` | %s | `%s` | %s |\n", s.name, s.holds, s.scope, s.since); !strings.Contains(s.name, "*") {
+			rows += fmt.Sprintf("| `%s` | %s | `%s` | %s |\n", s.name, s.holds, s.scope, s.since)
+			if !strings.Contains(s.name, "*") {
 				names = append(names, fmt.Sprintf("%q", s.name))
 			}
 		}

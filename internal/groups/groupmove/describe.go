@@ -42,7 +42,8 @@ func describeClassic(ctx context.Context, cl *kgo.Client, names []string) ([]Gro
 // sharded asks the groups' coordinators, and returns the groups of those that have answered.
 func sharded[A kmsg.Response](ctx context.Context, cl *kgo.Client, q kmsg.Request, groups func(A) []Group) (out []Group, err error) {
 	for _, shard := range cl.RequestSharded(ctx, q) {
-		if err = cmp.Or(err, shard.Err); shard.Err == nil {
+		err = cmp.Or(err, shard.Err)
+		if shard.Err == nil {
 			out = append(out, groups(shard.Resp.(A))...)
 		}
 	}
@@ -53,7 +54,8 @@ func classic(d kmsg.DescribeGroupsResponseGroup) Group {
 	g := Group{Name: d.Group, Kind: Classic, Classic: d, err: kerr.ErrorForCode(d.ErrorCode)}
 	g.hidden = g.Consumes() && !seats.Stable(d)
 	for _, m := range d.Members {
-		if g.Members = append(g.Members, m.MemberID); !g.Consumes() {
+		g.Members = append(g.Members, m.MemberID)
+		if !g.Consumes() {
 			continue
 		}
 		// Some clients name a version whose later fields they don't write. The topics come first.
@@ -115,7 +117,8 @@ func describeStreams(ctx context.Context, cl *kgo.Client, name string) Group {
 	}
 	for _, d := range resp.Groups {
 		sources := map[string][]string{}
-		if g.err = kerr.ErrorForCode(d.ErrorCode); d.Topology != nil {
+		g.err = kerr.ErrorForCode(d.ErrorCode)
+		if d.Topology != nil {
 			for _, s := range d.Topology.Subtopologies {
 				g.topics, sources[s.SubtopologyID] = append(g.topics, s.SourceTopics...), s.SourceTopics
 			}

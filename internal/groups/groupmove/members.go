@@ -98,7 +98,8 @@ func Running(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Gr
 			} else {
 				failed = cmp.Or(failed, ofGroup(g.Name, g.err))
 			}
-			if g.Kind = kind; len(g.Members) > 0 || g.Denied() {
+			g.Kind = kind
+			if len(g.Members) > 0 || g.Denied() {
 				found = append(found, g)
 			}
 		}

@@ -38,7 +38,8 @@ func Remove(ctx context.Context, cl *kgo.Client, groups []Group) (members int, _
 		all.Go(func() error {
 			n, err := g.dismiss(ctx, cl)
 			removed.Add(int64(n))
-			if err = ofGroup(g.Name, err); err != nil {
+			err = ofGroup(g.Name, err)
+			if err != nil {
 				return fmt.Errorf("remove the members of %w", err)
 			}
 			return nil

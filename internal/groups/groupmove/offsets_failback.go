@@ -174,7 +174,8 @@ func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.T
 			if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 				return ofGroup(name, err)
 			}
-			if maps.DeleteFunc(partitions, func(t string, _ map[int32]struct{}) bool { return !slices.Contains(topics, t) }); len(partitions) == 0 {
+			maps.DeleteFunc(partitions, func(t string, _ map[int32]struct{}) bool { return !slices.Contains(topics, t) })
+			if len(partitions) == 0 {
 				return nil
 			}
 			return ofGroup(name, groupdelete.Offsets(ctx, to, name, partitions, len(left) == 0, func(none kadm.Offsets) error {

@@ -81,7 +81,8 @@ func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(
 	}
 	ends, err := ask.Offsets(ctx, from, logread.Stable, slices.Compact(slices.Sorted(slices.Values(topics)))...)
 	ours, theirs, failed := Way{From: from, To: to, Group: group, Topic: topic}.read(ctx, startsOf)
-	if err = cmp.Or(err, failed); err != nil {
+	err = cmp.Or(err, failed)
+	if err != nil {
 		return nil, err
 	}
 	for name, of := range ours {

@@ -53,13 +53,15 @@ func Starts(ctx context.Context, cl *kgo.Client, groups []string, topic func(str
 				for i := 0; topic(t.Topic) && i < len(t.Partitions); i++ {
 					p := t.Partitions[i]
 					start := kadm.Offset{Topic: t.Topic, Partition: p.Partition, At: p.StartOffset, LeaderEpoch: -1}
-					if code = cmp.Or(code, p.ErrorCode); p.StartOffset >= 0 && p.Lag == 0 {
+					code = cmp.Or(code, p.ErrorCode)
+					if p.StartOffset >= 0 && p.Lag == 0 {
 						start.Metadata = noLag
 					}
 					starts.Add(start)
 				}
 			}
-			if failed[g.GroupID] = kerr.ErrorForCode(code); code == 0 && len(starts) > 0 {
+			failed[g.GroupID] = kerr.ErrorForCode(code)
+			if code == 0 && len(starts) > 0 {
 				out[g.GroupID] = starts
 			}
 		}
@@ -88,7 +90,8 @@ func (o Offsets) translated(ctx context.Context, cl *kgo.Client, logs Logs, by f
 		starts.Each(func(s kadm.Offset) {
 			all.Go(func() (err error) {
 				if l := logs(s.Topic, s.Partition); s.At >= 0 && l != nil && len(l.Spans) > 0 {
-					if s.At, err = by(translate.Partition{Client: cl, Topic: s.Topic, Partition: s.Partition, Log: l}, ctx, s.At); err != nil {
+					s.At, err = by(translate.Partition{Client: cl, Topic: s.Topic, Partition: s.Partition, Log: l}, ctx, s.At)
+					if err != nil {
 						return ofGroup(name, err)
 					}
 				}
@@ -155,7 +158,8 @@ func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, there
 		if !asked {
 			atEnd, _ = sharereset.AtEnd(ctx, cl, group) // the other cluster's config decides then
 		}
-		if asked = true; atEnd {
+		asked = true
+		if atEnd {
 			starts.AddOffset(o.Topic, o.Partition, epoch.MaxVirtualOffset, -1) // fit lowers it
 		}
 	})
@@ -167,7 +171,8 @@ func deleteShares(ctx context.Context, w Way, group string, topics []string) err
 	topics, err := existing(ctx, w.From, topics)
 	left, failed := Starts(ctx, w.From, []string{group}, func(string) bool { return true })
 	topics = slices.DeleteFunc(topics, func(t string) bool { return len(left[group][t]) > 0 })
-	if err = cmp.Or(err, failed[group]); err != nil || len(topics) == 0 {
+	err = cmp.Or(err, failed[group])
+	if err != nil || len(topics) == 0 {
 		return err
 	}
 	return groupdelete.ShareOffsets(ctx, w.To, group, topics, len(left) == 0)

@@ -31,7 +31,8 @@ func NewCopies(groups map[Hash]int64, stop *Stop) *Copies {
 	c := &Copies{Stop: stop}
 	sorted := slices.SortedFunc(maps.Keys(groups), func(a, b Hash) int { return bytes.Compare(a[:], b[:]) })
 	for _, h := range sorted[:min(len(sorted), maxCopies)] {
-		if c.Names = append(c.Names, h[:]...); stop != nil {
+		c.Names = append(c.Names, h[:]...)
+		if stop != nil {
 			c.At = append(c.At, groups[h])
 		}
 	}
@@ -48,7 +49,8 @@ func (c *Copies) With(groups []string) *Copies {
 		return NewCopies(all, nil)
 	}
 	for i, h := range slices.Collect(c.All()) {
-		if all[h] = -1; i < len(c.At) {
+		all[h] = -1
+		if i < len(c.At) {
 			all[h] = c.At[i]
 		}
 	}
@@ -96,7 +98,8 @@ func (c *Copies) AtStop(group string, l *epoch.Log) int64 {
 func (c *Copies) AllAtStop(l *epoch.Log) (all map[Hash]int64, stopped bool) {
 	all, stopped = map[Hash]int64{}, c != nil && c.Stop.opened(l)
 	for i, h := range slices.Collect(c.All()) {
-		if all[h] = -1; stopped && i < len(c.At) {
+		all[h] = -1
+		if stopped && i < len(c.At) {
 			all[h] = c.At[i]
 		}
 	}

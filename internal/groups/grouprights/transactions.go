@@ -28,7 +28,8 @@ func ProbeTransactions(ctx context.Context, cl *kgo.Client) (hidden bool, err er
 	req.TransactionalIDs = []string{"lockstep-probe"}
 	for _, b := range brokers {
 		var resp *kmsg.DescribeTransactionsResponse
-		if resp, err = req.RequestWith(ctx, b); err == nil && len(resp.TransactionStates) == 1 {
+		resp, err = req.RequestWith(ctx, b)
+		if err == nil && len(resp.TransactionStates) == 1 {
 			return errors.Is(kerr.ErrorForCode(resp.TransactionStates[0].ErrorCode), kerr.TransactionalIDAuthorizationFailed), nil
 		}
 	}

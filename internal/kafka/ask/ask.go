@@ -134,7 +134,8 @@ func Any(ctx context.Context, cl *kgo.Client) (*Picture, error) {
 		case p := <-answers:
 			return p, nil
 		case err := <-errs:
-			if failed++; failed == len(brokers) {
+			failed++
+			if failed == len(brokers) {
 				return &Picture{}, kconn.OfClient(cl, err)
 			}
 		case <-time.After(nextBrokerAfter):

@@ -55,7 +55,8 @@ func newRig(t *bubble.T) *rig {
 // refuse has broker 1 answer so many ListOffsets requests with an error.
 func (r *rig) refuse(times int, with *kerr.Error) {
 	r.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		if r.KeepControl(); r.CurrentNode() != 1 || times == 0 {
+		r.KeepControl()
+		if r.CurrentNode() != 1 || times == 0 {
 			return nil, nil, false
 		}
 		times--

@@ -48,14 +48,16 @@ func Share(cl *kgo.Client) *Shared { return &Shared{cl: cl, known: map[string]*m
 // The zero time accepts any earlier answer.
 func (s *Shared) Topics(ctx context.Context, since time.Time, names ...string) (*Picture, error) {
 	p := &Picture{Asked: time.Now(), cl: s.cl, Metadata: kadm.Metadata{Topics: make(kadm.TopicDetails, len(names))}}
-	if names = s.recall(p, since, names); len(names) == 0 {
+	names = s.recall(p, since, names)
+	if len(names) == 0 {
 		return p, nil
 	}
 	r := s.join(names)
 	err := s.asking.Take(ctx)
 	if err == nil {
 		defer s.asking.End()
-		if names = s.recall(p, since, names); len(names) == 0 {
+		names = s.recall(p, since, names)
+		if len(names) == 0 {
 			return p, nil
 		}
 		err = s.send(ctx, r)
@@ -83,7 +85,8 @@ func (s *Shared) recall(p *Picture, since time.Time, names []string) (lacking []
 			lacking = append(lacking, name)
 			continue
 		}
-		if p.Topics[name], m.used = m.topic, now; m.asked.Before(p.Asked) {
+		p.Topics[name], m.used = m.topic, now
+		if m.asked.Before(p.Asked) {
 			p.Asked = m.asked
 		}
 	}
@@ -114,7 +117,8 @@ func (s *Shared) send(ctx context.Context, r *round) error {
 	if err != nil && ctx.Err() != nil {
 		return err // the others have their own deadlines, so the next one asks again
 	}
-	if r.p, r.err = p, err; err != nil {
+	r.p, r.err = p, err
+	if err != nil {
 		return err
 	}
 	s.mu.Lock()

@@ -134,7 +134,8 @@ func (p *Picture) Offsets(ctx context.Context, m logread.Which, keys []partkey.K
 			}
 		})
 	}
-	if asking.Wait(); m.Timed() {
+	asking.Wait()
+	if m.Timed() {
 		old := slices.DeleteFunc(out.Failed(), func(k partkey.Key) bool { return !errors.Is(out.of[k].Err, logread.ErrNoOffset) })
 		maps.Copy(out.of, p.Offsets(ctx, logread.HighWatermark, old).of)
 	}

@@ -24,7 +24,8 @@ func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) boo
 
 // Doubled returns first doubled n times, but no more than most.
 func Doubled(n int, first, most time.Duration) time.Duration {
-	if n = max(n, 0); first > most>>n {
+	n = max(n, 0)
+	if first > most>>n {
 		return most
 	}
 	return first << n

@@ -84,8 +84,10 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	err = c.apiVersions(ctx, v)
 	if errors.Is(err, ErrClosed) && ctx.Err() == nil {
 		// Some brokers close the connection on a version they don't know.
-		if c, err = d.open(ctx, addr); err == nil {
-			if err = c.apiVersions(ctx, 0); errors.Is(err, ErrClosed) && d.TLS == nil {
+		c, err = d.open(ctx, addr)
+		if err == nil {
+			err = c.apiVersions(ctx, 0)
+			if errors.Is(err, ErrClosed) && d.TLS == nil {
 				err = fmt.Errorf("%w (a port that wants TLS does this too)", err)
 			}
 		}
@@ -118,7 +120,8 @@ func (d *Dialer) open(ctx context.Context, addr string) (*Conn, error) {
 		nc = newSocket(nc)
 	}
 	link := transit.Wrap(nc)
-	if nc = link; d.TLS != nil {
+	nc = link
+	if d.TLS != nil {
 		tc := tls.Client(nc, d.TLS(addr))
 		if err := tc.HandshakeContext(ctx); err != nil {
 			nc.Close()

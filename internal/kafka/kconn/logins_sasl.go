@@ -82,7 +82,8 @@ func (b Broker) tokens(ctx context.Context, mechanism string, session sasl.Sessi
 		if done {
 			break
 		}
-		if done, msg, err = session.Challenge(resp.SASLAuthBytes); err != nil {
+		done, msg, err = session.Challenge(resp.SASLAuthBytes)
+		if err != nil {
 			return 0, fmt.Errorf("%w: %s: %w", ErrCredentials, mechanism, err)
 		}
 	}

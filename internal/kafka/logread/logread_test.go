@@ -38,7 +38,8 @@ func (l *tieredLog) answer(req kmsg.Request) kmsg.Response {
 	if !ok {
 		return &kmsg.ListOffsetsResponse{Version: 8, Topics: []kmsg.ListOffsetsResponseTopic{{Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: l.local}}}}}
 	}
-	if l.throttled--; l.throttled >= 0 {
+	l.throttled--
+	if l.throttled >= 0 {
 		return &kmsg.FetchResponse{ThrottleMillis: 1}
 	}
 	a := kmsg.NewFetchResponseTopicPartition()

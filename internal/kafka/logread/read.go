@@ -76,7 +76,8 @@ func Read(ctx context.Context, broker kmsg.Requestor, q Query, from, to int64) (
 	c := Chunk{Records: a.RecordBatches, Aborted: a.AbortedTransactions, Next: from, End: end}
 	for rest := c.Records; ; {
 		var b protocol.Batch
-		if b, rest, err = protocol.NextBatch(rest); err != nil {
+		b, rest, err = protocol.NextBatch(rest)
+		if err != nil {
 			break
 		}
 		c.Next = max(c.Next, b.NextOffset())
@@ -102,7 +103,8 @@ func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protoco
 		txns := protocol.NewAbortedTxns(c.Aborted)
 		for rest := c.Records; from < c.Next; {
 			var b protocol.Batch
-			if b, rest, err = protocol.NextBatch(rest); err != nil || b.BaseOffset() >= to {
+			b, rest, err = protocol.NextBatch(rest)
+			if err != nil || b.BaseOffset() >= to {
 				break
 			}
 			aborted := txns.Pass(b)

@@ -17,7 +17,8 @@ func Restore(r *protocol.Recoder, b protocol.Batch, v int64, e int32) (out proto
 		return b, false, nil
 	}
 	logAppend := s.Flags&epoch.FlagLogAppend != 0
-	if out, err = r.Undensify(b, v, e, logAppend); err != nil {
+	out, err = r.Undensify(b, v, e, logAppend)
+	if err != nil {
 		return nil, false, err
 	}
 	return out, logAppend && !out.LogAppendTime() && out.NumRecords() > 0, nil

@@ -145,13 +145,16 @@ type reader struct {
 func (t Partition) reader(ctx context.Context, span int) (r reader, err error) {
 	s := t.Log.Spans[span]
 	r = reader{log: t.Log, query: logread.Query{MaxBytes: 64 << 10}, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), vStart: s.VStart}
-	if r.broker, r.query.Target, err = ask.Leader(ctx, t.Client, t.Topic, t.Partition); err != nil {
+	r.broker, r.query.Target, err = ask.Leader(ctx, t.Client, t.Topic, t.Partition)
+	if err != nil {
 		return r, err
 	}
-	if r.start, err = logread.OffsetOf(ctx, r.broker, logread.Start, r.query.Target); err != nil {
+	r.start, err = logread.OffsetOf(ctx, r.broker, logread.Start, r.query.Target)
+	if err != nil {
 		return r, err
 	}
-	if r.start = max(r.start, s.PStart); span+1 < len(t.Log.Spans) {
+	r.start = max(r.start, s.PStart)
+	if span+1 < len(t.Log.Spans) {
 		r.end, r.vEnd = t.liveEnd(span), t.Log.Spans[span+1].VStart
 		return r, nil
 	}

@@ -46,7 +46,8 @@ func TestEveryOffsetNamesTheSameRecord(t *testing.T) {
 				vs, ps = append(vs, v+delta), append(ps, p+int64(i))
 			}
 		}
-		if p += int64(len(deltas)); gen != 9 {
+		p += int64(len(deltas))
+		if gen != 9 {
 			v += int64(records)
 		}
 	}
@@ -56,7 +57,8 @@ func TestEveryOffsetNamesTheSameRecord(t *testing.T) {
 	l := &epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PStart: p}}}
 	for range 40 {
 		v += random.Int64N(3)
-		if write(1+random.IntN(4), 1); random.IntN(8) == 0 {
+		write(1+random.IntN(4), 1)
+		if random.IntN(8) == 0 {
 			write(2, 9)
 		}
 	}

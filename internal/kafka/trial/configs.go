@@ -32,7 +32,8 @@ func Configs(needed, wanted map[string]string, validate func(map[string]string) 
 		return all, nil, err
 	}
 	granted = with(needed, nil)
-	if err = validate(granted); err != nil && !Refused(err) {
+	err = validate(granted)
+	if err != nil && !Refused(err) {
 		return nil, nil, err
 	}
 	// A policy may also demand a config, such as min.insync.replicas. Then the others get a second try after that one.

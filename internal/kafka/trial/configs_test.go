@@ -41,7 +41,8 @@ func TestConfigs(t *testing.T) {
 func TestConfigsKeepsOtherErrors(t *testing.T) {
 	calls := 0
 	_, _, err := Configs(nil, map[string]string{"a": "1"}, func(map[string]string) error {
-		if calls++; calls < 3 {
+		calls++
+		if calls < 3 {
 			return map[int]error{1: kerr.InvalidConfig}[calls]
 		}
 		return kerr.RequestTimedOut

@@ -45,7 +45,8 @@ func NewExport(ctx context.Context, cl *kgo.Client, read func() (entries []ledge
 	}
 	logs := logsOf(ctx, md)
 	x := &Export{Format: exportFormat, Cluster: md.Cluster, At: time.Now().UTC(), Ends: map[string]int64{}}
-	if x.Entries, x.Remembered, err = read(); err != nil {
+	x.Entries, x.Remembered, err = read()
+	if err != nil {
 		return nil, err
 	}
 	for _, e := range x.Entries {
@@ -219,7 +220,8 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 		case later(h.Gen, l.LastGen):
 			return fmt.Errorf("its mirroring was restarted or cut after the export, at the brokers' offset %d", h.P)
 		case open.Kind == epoch.Mirrored && h.Gen == open.Gen:
-			if unseen = false; h.Epoch > l.Chain.Newest() { // the generation has lasted through whatever is gone
+			unseen = false
+			if h.Epoch > l.Chain.Newest() { // the generation has lasted through whatever is gone
 				*l = *l.WithEpoch(h.Epoch, h.V).Raised(h.Epoch, at.Epoch, epoch.FenceHeadroom)
 			}
 		}

@@ -161,9 +161,11 @@ func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
 	var records []*kgo.Record
 	for key, s := range due {
 		r := &kgo.Record{Topic: ledger.StopsTopic, Key: []byte(key)}
-		if records = append(records, r); s != nil {
+		records = append(records, r)
+		if s != nil {
 			var err error
-			if r.Value, err = json.Marshal(s); err != nil {
+			r.Value, err = json.Marshal(s)
+			if err != nil {
 				return err
 			}
 		}

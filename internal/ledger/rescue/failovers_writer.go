@@ -61,12 +61,14 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 		case finish := <-working:
 			working = nil
 			err := finish()
-			if failing = err != nil && ctx.Err() == nil; !failing {
+			failing = err != nil && ctx.Err() == nil
+			if !failing {
 				pauses = backoff.New(200*time.Millisecond, time.Minute)
 				break
 			}
 			wait := pauses.Next()
-			if pause = time.After(wait); wait > time.Second && len(k.due) > 0 {
+			pause = time.After(wait)
+			if wait > time.Second && len(k.due) > 0 {
 				log.Warn("failovers are not described outside the ledger yet, so their topics could not be rebuilt if it were lost", "err", err, "retry_in", wait)
 			}
 		case <-ctx.Done():
@@ -74,7 +76,8 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 				_ = (<-working)() // what it has not written is due again
 			}
 			feed.Take(k.see)
-			if k.seeDetached(); !failing {
+			k.seeDetached()
+			if !failing {
 				last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWait)
 				_ = k.due.write(last, s.Client, rf) // otherwise the next instance makes up for it
 				cancel()

@@ -47,7 +47,8 @@ func (s Site) Survey(ctx context.Context, remembered []ledger.Entry, safe func()
 	switch inUse := slices.ContainsFunc(s.View.All(), func(p *ledger.Partition) bool { return p.Record != nil }); {
 	case len(remembered) > 0, err != nil:
 	case last != nil && last.Deleted == deleted:
-		if err = s.View.WaitForAll(ctx, last.Marks); err == nil {
+		err = s.View.WaitForAll(ctx, last.Marks)
+		if err == nil {
 			safe()
 		}
 		return nil, err
@@ -60,10 +61,12 @@ func (s Site) Survey(ctx context.Context, remembered []ledger.Entry, safe func()
 	}
 	next := survey{Deleted: deleted}
 	if len(found) > 0 {
-		if lost, err = s.mark(ctx, found); err != nil {
+		lost, err = s.mark(ctx, found)
+		if err != nil {
 			return nil, err
 		}
-		if next.Marks, _, err = s.ledgerEnds(ctx); err != nil {
+		next.Marks, _, err = s.ledgerEnds(ctx)
+		if err != nil {
 			return lost, err
 		}
 	}
@@ -189,11 +192,13 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 			if by[i] != nil {
 				continue
 			}
-			if by[i], err = lostOf(logs[name], samples, stops, unknown(view, name)); err != nil {
+			by[i], err = lostOf(logs[name], samples, stops, unknown(view, name))
+			if err != nil {
 				return nil, err
 			}
 		}
-		if found = slices.Concat(by...); len(found) == 0 {
+		found = slices.Concat(by...)
+		if len(found) == 0 {
 			return nil, nil
 		}
 	}

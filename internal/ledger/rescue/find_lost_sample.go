@@ -38,7 +38,8 @@ func sampleAll(ctx context.Context, cl *kgo.Client, logs []*physical, places int
 	g.SetLimit(samplers)
 	out := make(map[*physical]*sample, len(logs))
 	for i, l := range logs {
-		if out[l] = samples[i]; out[l] != nil {
+		out[l] = samples[i]
+		if out[l] != nil {
 			continue
 		}
 		s := &sample{}

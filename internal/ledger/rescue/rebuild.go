@@ -59,7 +59,8 @@ func (s Site) Rebuild(ctx context.Context, topics map[string]Origin, asIs bool) 
 				return
 			}
 			x := &part{Outcome: Outcome{Topic: name, Partition: p.Partition}}
-			if by[i] = append(by[i], x); int(p.Partition) < len(logs[name]) && ledger.ID(details.Topic(name).ID) == p.Lost().TopicID {
+			by[i] = append(by[i], x)
+			if int(p.Partition) < len(logs[name]) && ledger.ID(details.Topic(name).ID) == p.Lost().TopicID {
 				x.at, x.stops = logs[name][p.Partition], stops.Of(p.Lost().TopicID, p.Partition)
 			}
 		})
@@ -109,7 +110,8 @@ func (x *part) read(ctx context.Context) (err error) {
 		case h.VCount == 0 && b.NumRecords() > 0:
 			h.VCount, err = protocol.VirtualCount(b)
 		}
-		if h.VCount = max(h.VCount, h.Count); err != nil {
+		h.VCount = max(h.VCount, h.Count)
+		if err != nil {
 			return err
 		}
 		return r.add(h, stop)

@@ -57,7 +57,8 @@ type Mover struct {
 
 // Move returns false if the cluster has no ledger under the former name.
 func (m *Mover) Move(ctx context.Context) (done bool, err error) {
-	if m.cl, err = kgo.NewClient(m.Destination...); err != nil {
+	m.cl, err = kgo.NewClient(m.Destination...)
+	if err != nil {
 		return false, err
 	}
 	defer m.cl.Close()
@@ -111,7 +112,8 @@ func (m *Mover) follow(ctx context.Context, f func(context.Context) error) (err 
 	quiet := slog.New(slog.DiscardHandler)
 	m.from = ledger.NewView(ledger.ViewOptions{Client: m.Destination, Logger: quiet, Topic: ledger.FormerTopic})
 	m.to = ledger.NewView(ledger.ViewOptions{Client: m.Destination, Logger: quiet, Topic: ledger.Topic})
-	if m.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: m.Destination, View: m.to, Logger: quiet}); err != nil {
+	m.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: m.Destination, View: m.to, Logger: quiet})
+	if err != nil {
 		return err
 	}
 	defer m.writer.Close()

@@ -134,7 +134,8 @@ func (r *replay) live(b epoch.Batch, v int64, e int32) {
 // continued takes a batch that begins no generation, by the rules of epoch.Walker.
 func (r *replay) continued(b epoch.Batch) {
 	if s, hole := r.open(), b.V-r.chainEnd; s.Kind == epoch.Mirrored && s.Gen == b.Gen && s.PEpoch == b.PEpoch && hole >= 0 && !r.broken {
-		if r.broken = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole); !r.broken {
+		r.broken = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole)
+		if !r.broken {
 			r.live(b, b.V, b.Epoch)
 			return
 		}

@@ -42,7 +42,8 @@ func newAWSMock(t *testing.T) *awsMock {
 
 func (m *awsMock) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	key, ends := fmt.Sprint("KEY", m.asked.Add(1)), time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
-	switch action, container := r.FormValue("Action"), r.URL.Path == "/container"; {
+	action, container := r.FormValue("Action"), r.URL.Path == "/container"
+	switch {
 	case m.refuse.Load() && container:
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusForbidden)

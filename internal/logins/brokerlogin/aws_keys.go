@@ -27,7 +27,8 @@ func awsKeys(c config.AWS) (a aws.Auth, err error) {
 		if !ok || section != profile || strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";") {
 			continue
 		}
-		switch value = strings.TrimSpace(value); strings.TrimSpace(key) {
+		value = strings.TrimSpace(value)
+		switch strings.TrimSpace(key) {
 		case "aws_access_key_id":
 			a.AccessKey = value
 		case "aws_secret_access_key":

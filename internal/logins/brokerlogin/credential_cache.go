@@ -63,7 +63,8 @@ func (r *renewed[T]) renew(ctx context.Context, ask issuer[T]) {
 	limited, cancel := context.WithTimeout(ctx, endpointTimeout)
 	defer cancel()
 	have, ends, err := ask(limited)
-	if r.err = err; err != nil {
+	r.err = err
+	if err != nil {
 		if !errors.Is(ctx.Err(), context.Canceled) { // that is not the issuer's fault
 			r.wait = backoff.After(r.wait, endpointMinWait, endpointMaxWait)
 			r.next = time.Now().Add(backoff.Spread(r.wait, 2))

@@ -65,11 +65,13 @@ func (k kdc) try() error {
 // settings reads krb5.conf, and returns a ticket that has only its client.
 func (k kdc) settings() (conf *krb5conf.Config, me ticket, err error) {
 	path := cmp.Or(k.ConfigFile, os.Getenv("KRB5_CONFIG"), "/etc/krb5.conf")
-	if conf, err = krb5conf.Read(path); err != nil {
+	conf, err = krb5conf.Read(path)
+	if err != nil {
 		return nil, me, fmt.Errorf("sasl.kerberos.config_file: %w", err)
 	}
 	me.client, me.realm = types.ParseSPNString(k.principal)
-	switch me.realm = cmp.Or(me.realm, conf.LibDefaults.DefaultRealm); {
+	me.realm = cmp.Or(me.realm, conf.LibDefaults.DefaultRealm)
+	switch {
 	case me.realm == "":
 		err = fmt.Errorf("sasl.username has no realm, and %s has no default_realm: write %s@REALM", path, k.principal)
 	case len(conf.KDCs(me.realm)) == 0 && !conf.LibDefaults.DNSLookupKDC:
@@ -142,7 +144,8 @@ func (k kdc) logIn() (ticket, error) {
 		return me, err
 	}
 	if k.KeytabFile == "" {
-		if me, err = k.cached(me); err == nil && time.Now().After(me.ends) {
+		me, err = k.cached(me)
+		if err == nil && time.Now().After(me.ends) {
 			err = fmt.Errorf("sasl.kerberos.ticket_cache_file: the ticket in %s has expired: get a new one with kinit, or use a keytab", k.TicketCacheFile)
 		}
 		return me, err

@@ -53,7 +53,8 @@ func (s Security) dial(ctx context.Context, on network.Net, addr string) (net.Co
 	if err != nil {
 		return nil, err
 	}
-	if c = transit.Wrap(c); s.TLS == nil {
+	c = transit.Wrap(c)
+	if s.TLS == nil {
 		return c, nil
 	}
 	secured := tls.Client(c, s.TLS.Config(addr))

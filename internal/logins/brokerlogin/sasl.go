@@ -38,7 +38,8 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 			p, err := password()
 			return scram.Auth{User: s.Username, Pass: p}, err
 		}
-		if m = scram.Sha256(login); s.Mechanism == "SCRAM-SHA-512" {
+		m = scram.Sha256(login)
+		if s.Mechanism == "SCRAM-SHA-512" {
 			m = scram.Sha512(login)
 		}
 		try = func() error { _, err := password(); return err }

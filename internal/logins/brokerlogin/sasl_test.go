@@ -355,7 +355,8 @@ func serve(c net.Conn, mechanism string, check func([]byte) error) error {
 		}
 	case *kmsg.SASLHandshakeRequest:
 		h := resp.(*kmsg.SASLHandshakeResponse)
-		if h.SupportedMechanisms = []string{mechanism}; r.Mechanism != mechanism {
+		h.SupportedMechanisms = []string{mechanism}
+		if r.Mechanism != mechanism {
 			h.ErrorCode = 33
 		}
 	case *kmsg.SASLAuthenticateRequest:

@@ -198,7 +198,8 @@ func (in *login) Failed(err error, refused bool) {
 	l := in.of
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.end(in); refused { // also one that was overdue, so that the broker's word replaces the guess
+	l.end(in)
+	if refused { // also one that was overdue, so that the broker's word replaces the guess
 		l.refuse(time.Now(), err)
 	}
 }

@@ -70,7 +70,8 @@ var errMalformed = errors.New("a request of the client's login is malformed")
 func (s *Server) Take(ctx context.Context, frame []byte) (r Result) {
 	if s.bare {
 		answer, user, err := s.proof.Step(ctx, string(frame))
-		if r.User, r.Err = user, err; err == nil {
+		r.User, r.Err = user, err
+		if err == nil {
 			r.answer(nil, []byte(answer))
 		}
 		return r
@@ -80,13 +81,15 @@ func (s *Server) Take(ctx context.Context, frame []byte) (r Result) {
 		return Result{Err: errMalformed}
 	}
 	var answer kmsg.Response
-	switch body := frame[hdr.HeaderLen:]; {
+	body := frame[hdr.HeaderLen:]
+	switch {
 	case hdr.Key == protocol.KeySaslHandshake && !s.Begun():
 		answer, r.Err = s.handshake(hdr.Version, body)
 	case hdr.Key == protocol.KeySaslAuthenticate && s.Begun():
 		answer, r.User, r.Err = s.authenticate(ctx, hdr.Version, body)
 	default:
-		if r.Err = fmt.Errorf("the client has sent %s in the middle of its login", kmsg.NameForKey(hdr.Key)); hdr.Key == protocol.KeySaslHandshake {
+		r.Err = fmt.Errorf("the client has sent %s in the middle of its login", kmsg.NameForKey(hdr.Key))
+		if hdr.Key == protocol.KeySaslHandshake {
 			answer = OutOfTurn(hdr.Key, hdr.Version)
 		}
 	}
@@ -107,7 +110,8 @@ func (s *Server) handshake(version int16, body []byte) (kmsg.Response, error) {
 		return nil, errMalformed
 	}
 	answer := &kmsg.SASLHandshakeResponse{SupportedMechanisms: users.Mechanisms()}
-	if s.proof = s.Users.NewProof(q.Mechanism, s.From); s.proof == nil {
+	s.proof = s.Users.NewProof(q.Mechanism, s.From)
+	if s.proof == nil {
 		answer.ErrorCode = kerr.UnsupportedSaslMechanism.Code
 		return answer, fmt.Errorf("only brokers can verify the mechanism %.20q: give such clients a listener with client_logins: pass", q.Mechanism)
 	}

@@ -42,11 +42,13 @@ func outcome(err error) (refusal string, known bool) {
 // enter connects, and names the mechanism if the login has one.
 func (t Trial) enter(ctx context.Context) (c *kconn.Conn, err error) {
 	d := &kconn.Dialer{ClientID: clientid.Proxy, DialFunc: t.Dial, DialTimeout: dialLimit, MaxFrame: 1 << 20}
-	if d.TLS, err = t.TLS(); err != nil {
+	d.TLS, err = t.TLS()
+	if err != nil {
 		return nil, err
 	}
 	for _, addr := range t.Bootstrap {
-		if c, err = d.Init().Dial(ctx, addr); err == nil {
+		c, err = d.Init().Dial(ctx, addr)
+		if err == nil {
 			break
 		}
 		if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
@@ -94,7 +96,8 @@ func (t Trial) withoutSASL(ctx context.Context, c *kconn.Conn) error {
 		return err
 	}
 	t.Bootstrap = []string{c.Broker().Addr}
-	if c, err = t.enter(ctx); err != nil {
+	c, err = t.enter(ctx)
+	if err != nil {
 		return err
 	}
 	c.Close()

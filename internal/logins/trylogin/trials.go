@@ -71,7 +71,8 @@ func (ts *Trials) claim(k needs.Key) bool {
 	if now.Before(ts.next[k]) || len(ts.next) >= 2*needs.MostRows {
 		return false
 	}
-	if ts.next[k] = now.Add(afterSilence); ts.requests[k] != nil {
+	ts.next[k] = now.Add(afterSilence)
+	if ts.requests[k] != nil {
 		ts.requests[k].begun = true
 	}
 	return true
@@ -130,7 +131,8 @@ func (ts *Trials) Open() {
 func (ts *Trials) Close() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if ts.open--; ts.open == 0 {
+	ts.open--
+	if ts.open == 0 {
 		ts.requests = nil
 	}
 }
@@ -148,7 +150,8 @@ func (ts *Trials) Want(k needs.Key, c clients.Client, pause time.Duration) bool 
 		r = &request{clients: map[clients.Client]bool{}}
 		ts.requests[k] = r
 	}
-	if r.clients[c] = true; r.begun || time.Since(r.wanted) < pause {
+	r.clients[c] = true
+	if r.begun || time.Since(r.wanted) < pause {
 		return false
 	}
 	r.wanted = time.Now()

@@ -111,7 +111,8 @@ func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
 		first = max(slices.Index(addrs, *last), 0)
 	}
 	for _, addr := range slices.Concat(addrs[first:], addrs[:first]) {
-		if c, err = w.dial(ctx, network.WithPort(addr, w.Port)); err == nil {
+		c, err = w.dial(ctx, network.WithPort(addr, w.Port))
+		if err == nil {
 			w.answered.Store(&addr)
 			break
 		}
@@ -148,7 +149,8 @@ func (w *way) tryPort(ctx context.Context, own *kgo.Client) result {
 		wg.Go(func() {
 			var shut error
 			for range 2 { // a broker may start between the two questions
-				if shut = w.knock(ctx, addrs[i]); shut == nil {
+				shut = w.knock(ctx, addrs[i])
+				if shut == nil {
 					results[i].state = needs.Accepted
 					return
 				}

@@ -59,7 +59,8 @@ func (t *task) account() *users.Account {
 
 // take notes a result. A cluster that does not answer leaves the one before in force.
 func (t *task) take(r result, now time.Time) {
-	if t.repeats++; r.state != t.last {
+	t.repeats++
+	if r.state != t.last {
 		t.last, t.repeats = r.state, 0
 	}
 	if r.state != needs.Pending || t.state == needs.Pending {
@@ -98,7 +99,8 @@ func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 	seen := map[*users.User]bool{}
 	for _, l := range slices.SortedFunc(maps.Keys(claims), compareLogins) {
 		u := table.Find(idOf(l))
-		if seen[u] = true; u == nil {
+		seen[u] = true
+		if u == nil {
 			r.missing = append(r.missing, l)
 			continue
 		}

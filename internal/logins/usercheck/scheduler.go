@@ -123,7 +123,8 @@ func (r *run) work(ctx context.Context, once bool) {
 			if e.got.state != needs.Pending && !e.begun.Before(stepped) { // a dead cluster is not asked any faster than the pace
 				begin(e.lane())
 			}
-			if running--; running == 0 {
+			running--
+			if running == 0 {
 				r.publish()
 			}
 		}
@@ -146,7 +147,8 @@ func (r *run) end(e ending, now time.Time) {
 		e.attempts = slices.Concat(e.attempts[1:], e.attempts[:1])
 	}
 	e.running, e.tried = false, e.begun
-	if e.take(e.got, now); e.account() != nil && e.got.state != needs.Pending {
+	e.take(e.got, now)
+	if e.account() != nil && e.got.state != needs.Pending {
 		r.heard[e.account()] = e.account().Last().At
 	}
 	r.stale = r.stale || r.standing(e.task) != before

@@ -74,9 +74,11 @@ func (w *way) logIn(ctx context.Context, a *users.Account) result {
 		r, broke = request(ctx, q)
 		return r, broke
 	}
-	if _, err = a.LogIn(ctx, b); a.Mechanism() == "" {
+	_, err = a.LogIn(ctx, b)
+	if a.Mechanism() == "" {
 		q := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}
-		if q.Version, err = c.Version(q.Key(), 1, 12); err == nil {
+		q.Version, err = c.Version(q.Key(), 1, 12)
+		if err == nil {
 			_, err = b.Request(ctx, q)
 		}
 		closed += ", as it does if it demands SASL"

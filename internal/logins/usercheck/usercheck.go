@@ -105,7 +105,8 @@ func (e entries) Principal(l needs.Login, side epoch.Side) string {
 func (e entries) Principals(side epoch.Side) map[string]bool {
 	all := map[string]bool{}
 	for _, u := range e.All() {
-		if all[u.Principals[side]] = true; u.Accounts[side] == nil {
+		all[u.Principals[side]] = true
+		if u.Accounts[side] == nil {
 			all["User:"+u.Username] = true
 		}
 	}

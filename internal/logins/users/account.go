@@ -70,7 +70,8 @@ func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration
 	}
 	request, broke := b.Request, error(nil)
 	b.Request = func(ctx context.Context, q kmsg.Request) (r kmsg.Response, _ error) {
-		if r, broke = request(ctx, q); broke != nil {
+		r, broke = request(ctx, q)
+		if broke != nil {
 			return nil, errBroke
 		}
 		if no, ok := r.(*kmsg.SASLAuthenticateResponse); ok && no.ErrorCode != 0 {

@@ -264,7 +264,8 @@ func (r *reader) add(u *User, e config.User, badSecret func(error)) (err error) 
 			err = r.claimLogin(u, side, identityOf(c.SASL))
 		}
 		name := u.setPrincipal(side, e.Client, at, swapped)
-		if err = cmp.Or(err, r.claimPrincipal(u, side, name)); err != nil {
+		err = cmp.Or(err, r.claimPrincipal(u, side, name))
+		if err != nil {
 			return fmt.Errorf("at.%s: %w", c.Name, err)
 		}
 	}

@@ -141,7 +141,8 @@ func TestRename(t *testing.T) {
 		got, ok := table.Rename(old, epoch.SideDestination)
 		require.Equal(t, want, got)
 		require.Equal(t, want != "", ok)
-		if back, _ := table.Rename(got, epoch.SideSource); ok {
+		back, _ := table.Rename(got, epoch.SideSource)
+		if ok {
 			require.Equal(t, old, back)
 		}
 	}

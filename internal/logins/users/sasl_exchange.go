@@ -71,7 +71,8 @@ func (p *Proof) Step(ctx context.Context, message string) (answer string, proven
 	default:
 		answer, proven, err = p.scramFinal(ctx, message)
 	}
-	if p.over = proven != nil || err != nil; err != nil {
+	p.over = proven != nil || err != nil
+	if err != nil {
 		backoff.Sleep(ctx, RefusalDelay-time.Since(began))
 		return "", nil, err
 	}
@@ -95,7 +96,8 @@ func (p *Proof) plain(ctx context.Context, message string) (*Client, error) {
 	if len(parts) != 3 {
 		return nil, errMalformed
 	}
-	if p.name = parts[1]; parts[0] != "" && parts[0] != p.name {
+	p.name = parts[1]
+	if parts[0] != "" && parts[0] != p.name {
 		return nil, errForeign
 	}
 	mark := binary.BigEndian.Uint64(p.hash("mark", message))
@@ -111,7 +113,8 @@ func (p *Proof) scramFirst(message string) (string, error) {
 	if err != nil {
 		return "", errMalformed
 	}
-	switch p.name, p.challenge = talk.Username(), challenge; {
+	p.name, p.challenge = talk.Username(), challenge
+	switch {
 	case talk.AuthzID() != "" && talk.AuthzID() != p.name:
 		return "", errForeign
 	case strings.Contains(strings.ToLower(message), ",tokenauth=true"):
@@ -126,7 +129,8 @@ func (p *Proof) scramFinal(ctx context.Context, message string) (answer string, 
 	}
 	u, keys := p.claimed(), map[*password]scram.StoredCredentials{}
 	for _, known := range slices.Concat(u.passwords, u.former) {
-		if keys[known], err = p.derive(ctx, known); err != nil {
+		keys[known], err = p.derive(ctx, known)
+		if err != nil {
 			return "", nil, err
 		}
 	}

@@ -24,7 +24,8 @@ func converse(t testing.TB, f *Files, m sasl.Mechanism) (sent []string, u *Clien
 		require.Nil(t, u, "a user before the last message")
 		var answer string
 		sent = append(sent, string(token))
-		if answer, u, err = p.Step(t.Context(), string(token)); err != nil {
+		answer, u, err = p.Step(t.Context(), string(token))
+		if err != nil {
 			require.Nil(t, u)
 			require.NotContains(t, err.Error(), "hush")
 			return sent, nil, err

@@ -69,7 +69,8 @@ func request[A kmsg.Response](ctx context.Context, c *coordinators, group, clien
 	conn, err := c.connect(ctx, group)
 	if err == nil {
 		var a kmsg.Response
-		if a, err = conn.RequestAs(ctx, client, q); err == nil {
+		a, err = conn.RequestAs(ctx, client, q)
+		if err == nil {
 			answer = a.(A)
 			err = kerr.ErrorForCode(code(answer))
 		}

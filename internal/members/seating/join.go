@@ -99,7 +99,8 @@ func (c *coordinators) rejoin(ctx context.Context, s *seated, round int32, membe
 	if err != nil {
 		return err
 	}
-	if s.generation = a.Generation; a.LeaderID != a.MemberID || len(a.Members) != members {
+	s.generation = a.Generation
+	if a.LeaderID != a.MemberID || len(a.Members) != members {
 		return errOccupied
 	}
 	return nil
@@ -154,7 +155,8 @@ func (c *coordinators) remove(ctx context.Context, group string, ids []string) e
 // forGood says why another try would fail too, or returns nil. A seat can be removed while it joins, by an instance that is still
 // cleaning up after the clients' last stay.
 func forGood(err error) error {
-	switch e, _ := errors.AsType[*kerr.Error](err); {
+	e, _ := errors.AsType[*kerr.Error](err)
+	switch {
 	case errors.Is(err, errOccupied), errors.Is(err, errNoUpgrade), errors.Is(err, errReassigned):
 		return err
 	case !refused(err), errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.RebalanceInProgress), errors.Is(err, kerr.IllegalGeneration):

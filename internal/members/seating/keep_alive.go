@@ -52,7 +52,8 @@ func (m *Move) keep(ctx context.Context, needed func(left time.Duration) bool) {
 				if age := time.Since(beaten); age < session/beatsASession || !needed(session-age) {
 					continue
 				}
-				if m.beaten[s.ids[i]] = time.Now(); beaten.IsZero() { // it has just joined
+				m.beaten[s.ids[i]] = time.Now()
+				if beaten.IsZero() { // it has just joined
 					continue
 				}
 				all.Go(func() error {

@@ -92,7 +92,8 @@ func (l *Look) Any(moves func(group string) bool) bool {
 func (m *Move) Look(ctx context.Context) (*Look, error) {
 	l := &Look{to: map[string]groupmove.Group{}}
 	return l, persist(ctx, func(ctx context.Context) (err error) {
-		if l.from, err = groupmove.Running(ctx, m.From.Client, ofClients); err != nil || len(l.from) == 0 {
+		l.from, err = groupmove.Running(ctx, m.From.Client, ofClients)
+		if err != nil || len(l.from) == 0 {
 			return err
 		}
 		there, err := groupmove.Running(ctx, m.To.Client, func(name string) bool { return groupmove.Among(l.from, name) })
@@ -114,7 +115,8 @@ func persist(ctx context.Context, try func(context.Context) error) error {
 // meanwhile. unheard says that one may get seats when its members next send a heartbeat.
 func (m *Move) Prepare(ctx context.Context, l *Look, moves func(group string) bool, until time.Time) (fresh, unheard bool, err error) {
 	if m.owners == nil {
-		if m.owners, err = m.readOwners(ctx); err != nil {
+		m.owners, err = m.readOwners(ctx)
+		if err != nil {
 			return false, false, err
 		}
 	}
@@ -170,7 +172,8 @@ func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats
 		p, err := m.planOf(g, own.plan)
 		switch {
 		case err != nil:
-			if m.failed[g.Name] = err; m.From.matters(g) {
+			m.failed[g.Name] = err
+			if m.From.matters(g) {
 				unheard = true
 			}
 		case m.From.occupied(l.to[g.Name], own.ids) && (own.plan != nil || !m.To.Book.Vacant(g.Name)):
@@ -248,7 +251,8 @@ func (m *Move) follow(ctx, timely context.Context, name string, p *seats.Plan, x
 	var failure error
 	if p != nil {
 		var s *seated
-		if s, failure = m.build(timely, p, x); failure == nil {
+		s, failure = m.build(timely, p, x)
+		if failure == nil {
 			g := m.note(name)
 			g.Chart, g.Sealed = p.Chart(s.ids, s.generation), x.sealed
 			if n := g.Note(); len(n.Value) <= ledger.MaxNoteBytes {
@@ -279,7 +283,8 @@ func (m *Move) unseat(ctx context.Context, name string, ids []string, failure er
 		return err
 	}
 	m.mu.Lock()
-	if delete(m.noted, name); failure != nil {
+	delete(m.noted, name)
+	if failure != nil {
 		m.failed[name] = failure
 	}
 	m.mu.Unlock()

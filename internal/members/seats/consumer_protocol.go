@@ -189,7 +189,8 @@ func (p *Plan) Replace(member int, id string) *kmsg.ConsumerGroupHeartbeatReques
 	m := p.Upgrade.members[member]
 	q := p.enter(id, m.topics)
 	q.RebalanceTimeoutMillis = p.Members[member].RebalanceMillis
-	if q.InstanceID, q.RackID = p.Members[member].Instance, m.rack; p.Upgrade.assignor != "" {
+	q.InstanceID, q.RackID = p.Members[member].Instance, m.rack
+	if p.Upgrade.assignor != "" {
 		q.ServerAssignor = &p.Upgrade.assignor
 	}
 	return q

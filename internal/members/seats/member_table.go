@@ -107,7 +107,8 @@ func (r *Roll) sweep(now time.Time) {
 		return
 	}
 	kept := keptSilent
-	if r.swept = now; r.bytes > rollBytes/2 {
+	r.swept = now
+	if r.bytes > rollBytes/2 {
 		kept = keptWhenFull
 	}
 	for k, m := range r.members {

@@ -145,7 +145,8 @@ func (p *Plan) fillHidden(earlier *Plan) error {
 	nothing := new(kmsg.ConsumerMemberMetadata).AppendTo(nil)
 	for i := range p.Members {
 		m := &p.Members[i]
-		if m.Metadata = metadata[m.Names[0].ID]; m.Metadata == nil || slices.Equal(m.Metadata, nothing) {
+		m.Metadata = metadata[m.Names[0].ID]
+		if m.Metadata == nil || slices.Equal(m.Metadata, nothing) {
 			m.Metadata = nothing
 			if m.Instance != nil { // an absent static member outlasts a rebalance, but no assignor may see this subscription
 				m.RebalanceMillis = max(m.RebalanceMillis, 2*m.SessionMillis)

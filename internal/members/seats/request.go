@@ -79,17 +79,20 @@ func Read(key, version int16, body []byte) *Request {
 	if key == protocol.KeyOffsetFetch && r.CompactArrayLen() != 1 { // a member asks only about its own group
 		return nil
 	}
-	switch q.Group = r.text(); kmsg.Key(key) {
+	q.Group = r.text()
+	switch kmsg.Key(key) {
 	case kmsg.TxnOffsetCommit: // that was the transactional id
 		q.Group = r.text()
 		r.Span(8 + 2) // the producer's id and epoch
 	case kmsg.JoinGroup:
 		q.terms.SessionMillis = r.Int32()
-		if q.terms.RebalanceMillis = q.terms.SessionMillis; version >= 1 {
+		q.terms.RebalanceMillis = q.terms.SessionMillis
+		if version >= 1 {
 			q.terms.RebalanceMillis = r.Int32()
 		}
 	}
-	if q.from = len(body) - len(r.Src); q.generationFirst() {
+	q.from = len(body) - len(r.Src)
+	if q.generationFirst() {
 		q.Client.Generation = r.Int32()
 	}
 	if !q.listsMembers() {
@@ -275,14 +278,17 @@ func (q *Request) hasThrottleTime() bool {
 
 func (q *Request) joined(r *reader) *Sighting {
 	s := &Sighting{Group: q.Group, Terms: q.terms}
-	if s.Generation = r.Int32(); q.version >= 7 {
+	s.Generation = r.Int32()
+	if q.version >= 7 {
 		r.text() // the protocol's type
 	}
 	r.text() // its name
-	if s.Leader = r.text(); q.version >= 9 {
+	s.Leader = r.text()
+	if q.version >= 9 {
 		r.Bool() // whether to skip the assignment
 	}
-	if s.ID = r.text(); !r.Ok() {
+	s.ID = r.text()
+	if !r.Ok() {
 		return nil
 	}
 	return s

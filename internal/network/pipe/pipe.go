@@ -48,7 +48,8 @@ type end struct {
 
 // wake tells whoever uses this end that a call may no longer have to wait. mu is held.
 func (e *end) wake() {
-	if e.changed.Broadcast(); e.notify != nil {
+	e.changed.Broadcast()
+	if e.notify != nil {
 		e.notify()
 	}
 }
@@ -154,7 +155,8 @@ func (e *end) Write(b []byte) (done int, _ error) {
 	defer e.mu.Unlock()
 	for !passed(e.writeBy) {
 		n, err := e.write(b[done:])
-		switch done += n; {
+		done += n
+		switch {
 		case err != nil && !errors.Is(err, syscall.EAGAIN):
 			return done, failed("write", err)
 		case done == len(b):

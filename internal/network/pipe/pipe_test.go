@@ -95,13 +95,15 @@ func echo(t *testing.T, s network.Socket, r *rand.Rand) {
 		case ev.Write && len(out) > 0:
 			cut := r.IntN(len(out))
 			n, err := s.TryWrite(out[:cut], out[cut:])
-			if out = out[n:]; !assert.NoError(t, err) {
+			out = out[n:]
+			if !assert.NoError(t, err) {
 				return
 			}
 		case ev.Read && len(out) == 0:
 			out = make([]byte, anySize(r))
 			n, err := s.TryRead(out)
-			if out, eof = out[:n], n == 0; !assert.NoError(t, err) {
+			out, eof = out[:n], n == 0
+			if !assert.NoError(t, err) {
 				return
 			}
 		default:
@@ -125,7 +127,8 @@ func TestEveryByteArrivesOnceAndInOrder(t *testing.T) {
 			others.Go(func() {
 				for rest, r := sent, random(1); len(rest) > 0; {
 					n, err := client.Write(rest[:min(len(rest), anySize(r))])
-					if rest = rest[n:]; !assert.NoError(t, err) {
+					rest = rest[n:]
+					if !assert.NoError(t, err) {
 						break
 					}
 				}
@@ -136,7 +139,8 @@ func TestEveryByteArrivesOnceAndInOrder(t *testing.T) {
 				time.Sleep(time.Duration(r.IntN(2))) // after a sleep, the others wait for this reader
 				b := make([]byte, anySize(r))
 				n, err := client.Read(b)
-				if got = append(got, b[:n]...); errors.Is(err, io.EOF) {
+				got = append(got, b[:n]...)
+				if errors.Is(err, io.EOF) {
 					break
 				}
 				require.NoError(t, err)

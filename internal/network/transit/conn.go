@@ -61,7 +61,8 @@ func (d *deadline) putOff(from, to time.Time) bool {
 	if !d.armed.After(to) {
 		return false
 	}
-	if d.excuse(from, to); d.due.Sub(d.armed) < slack {
+	d.excuse(from, to)
+	if d.due.Sub(d.armed) < slack {
 		return false
 	}
 	d.armed = d.due
@@ -140,7 +141,8 @@ func (c *Conn) Write(b []byte) (done int, _ error) {
 	for done < len(b) {
 		from := time.Now()
 		n, err := c.Conn.Write(b[done:min(done+most, len(b))])
-		if done += n; err != nil {
+		done += n
+		if err != nil {
 			return done, err
 		}
 		c.excuse(from, time.Now())
@@ -188,7 +190,8 @@ func (c *Conn) lookAtWrite() {
 // Close is that of net.Conn.
 func (c *Conn) Close() error {
 	c.mu.Lock()
-	if c.sent = (time.Time{}); c.look != nil {
+	c.sent = (time.Time{})
+	if c.look != nil {
 		c.look.Stop()
 	}
 	c.mu.Unlock()

@@ -78,7 +78,8 @@ func (t *timeout) Err() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.err == nil {
-		if t.err = t.Context.Err(); t.err != nil {
+		t.err = t.Context.Err()
+		if t.err != nil {
 			t.timer.Stop()
 			close(t.done)
 		}

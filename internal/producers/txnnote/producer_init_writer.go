@@ -73,7 +73,8 @@ func (s *Scribe) write(ctx context.Context) {
 		for _, w := range due {
 			close(w.stored)
 		}
-		if s.untidy += len(due); s.untidy > mostTaken/10 || time.Since(s.tidied) > tidyEvery {
+		s.untidy += len(due)
+		if s.untidy > mostTaken/10 || time.Since(s.tidied) > tidyEvery {
 			s.tidy(ctx)
 		}
 	}

@@ -51,7 +51,8 @@ func (b Book) Stay(side epoch.Side) (*Stay, error) {
 
 // PutStay stores a stay. It first takes out the ids that don't fit into a note, and returns how many those are.
 func (b Book) PutStay(ctx context.Context, side epoch.Side, s *Stay) (dropped int, err error) {
-	if dropped, err = s.trim(ledger.MaxNoteBytes - 1024); err != nil {
+	dropped, err = s.trim(ledger.MaxNoteBytes - 1024)
+	if err != nil {
 		return 0, err
 	}
 	return dropped, b.Writer.PutNotes(ctx, stayNote.With(side.String()).New(b.Mirror, *s))
@@ -83,7 +84,8 @@ func (s *Stay) lastUses() map[string]int64 {
 	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(s.IDs[a].There.ProducerID, s.IDs[b].There.ProducerID) })
 	used, last := map[string]int64{}, int64(0)
 	for _, id := range ids {
-		if last++; s.IDs[id].There.StartMillis > 0 {
+		last++
+		if s.IDs[id].There.StartMillis > 0 {
 			last = s.IDs[id].There.StartMillis
 		}
 		used[id] = last

@@ -99,7 +99,8 @@ type Adoption struct {
 
 // After returns the passage of a producer that has been adopted.
 func (p Passage) After(a Adoption) Passage {
-	if p.expected, p.Client = p.Client, &a.Client; a.Aborted {
+	p.expected, p.Client = p.Client, &a.Client
+	if a.Aborted {
 		p.Next, p.Partial = nil, true
 	}
 	return p

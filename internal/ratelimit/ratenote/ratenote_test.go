@@ -17,7 +17,8 @@ func (all notes) Note(subject, id string) *ledger.Note { return all[[2]string{su
 
 func (all notes) PutNotes(_ context.Context, list ...*ledger.Note) error {
 	for _, n := range list {
-		if all[[2]string{n.Subject, n.ID}] = n; n.Value == nil {
+		all[[2]string{n.Subject, n.ID}] = n
+		if n.Value == nil {
 			delete(all, [2]string{n.Subject, n.ID})
 		}
 	}

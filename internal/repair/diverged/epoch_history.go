@@ -84,7 +84,8 @@ func (b *branch) foreign(d *dead) bool {
 // take learns from the next physical batch, which may be a marker.
 func (b *branch) take(h epoch.Batch, d *dead, live bool) {
 	if d.adopted {
-		if b.adoptedEnd = d.vEnd; !h.Control {
+		b.adoptedEnd = d.vEnd
+		if !h.Control {
 			b.adoptedData = d.vEnd
 		}
 	}

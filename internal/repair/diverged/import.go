@@ -79,7 +79,8 @@ const (
 // Run checks the whole file before it writes the first record, and a dry run ends after the same checks. After an error,
 // Records counts those that are known to be committed.
 func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
-	if im.cl, err = kgo.NewClient(im.Destination...); err != nil {
+	im.cl, err = kgo.NewClient(im.Destination...)
+	if err != nil {
 		return Imported{}, err
 	}
 	defer im.cl.Close()
@@ -205,7 +206,8 @@ func (im *Import) survey(ctx context.Context) error {
 		if stop == nil {
 			return err
 		}
-		if im.splits.Add(r, chosen); chosen {
+		im.splits.Add(r, chosen)
+		if chosen {
 			k := partkey.Of(l.Topic, l.Partition)
 			if stops[k] == nil {
 				stops[k], im.retries[k] = stop, &writeback.Retries{}
@@ -331,7 +333,8 @@ func (im *Import) judge(ctx context.Context, stop *ledger.Record, r writeback.Re
 	case im.splits.Has(r):
 		n.Split++
 	default:
-		if n.Records++; transactional {
+		n.Records++
+		if transactional {
 			n.Transactional++
 		}
 		return write, nil
@@ -385,7 +388,8 @@ func (im *Import) original(ctx context.Context, r writeback.Record, otherwise er
 func (im *Import) source(ctx context.Context, mirror string) (_ *Source, err error) {
 	s, asked := im.sources[mirror]
 	if !asked {
-		if s, err = im.Source(ctx, mirror); err != nil {
+		s, err = im.Source(ctx, mirror)
+		if err != nil {
 			return nil, err
 		}
 		if s != nil && s.Ledger != nil {

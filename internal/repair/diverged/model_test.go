@@ -192,7 +192,8 @@ func (w *world) mirror(n int) {
 	for range n {
 		e := w.next()
 		if e != nil {
-			if w.position = e.end(); e.counts() {
+			w.position = e.end()
+			if e.counts() {
 				b, into := w.stamp(e), w.shown
 				if w.book.Shadow != nil {
 					into = w.shadow
@@ -272,7 +273,8 @@ func (w *world) loseTail(t int64) {
 func (w *world) failover(level bool) {
 	w.keep(w.position)
 	e := epoch.End{V: w.position, P: w.phys.End, Leader: w.phys.Epoch, Last: -1, Compacted: w.compacted}
-	if _, e.LivePEnd = w.liveEnds(); len(w.phys.All) > 0 {
+	_, e.LivePEnd = w.liveEnds()
+	if len(w.phys.All) > 0 {
 		e.Last = w.phys.All[len(w.phys.All)-1].PartitionLeaderEpoch()
 	}
 	l, err := w.book.Log.OpenAtEnd(e, 1000)
@@ -320,7 +322,8 @@ func (w *world) failback(lmo int64) {
 	w.epoch, w.highest = w.highest+100, w.highest+100
 	live := w.cutTo(t)
 	w.book.Self, w.cut = w.book.Self.Renew(w.name(), w.position), &ledger.Cut{From: w.position, End: end}
-	if w.started(); live && w.compacted {
+	w.started()
+	if live && w.compacted {
 		w.rebuild()
 	}
 }

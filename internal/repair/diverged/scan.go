@@ -137,7 +137,8 @@ func (s *scan) take(b protocol.Batch) {
 		if d.origin == Direct {
 			s.unknown++
 		}
-		if d.undone = d.origin != Mirrored && b.IsTransactional(); d.undone {
+		d.undone = d.origin != Mirrored && b.IsTransactional()
+		if d.undone {
 			s.open[b.ProducerID()] = append(s.open[b.ProducerID()], len(s.dead))
 		}
 		s.live.interrupt()

@@ -78,7 +78,8 @@ func (s *Source) Append(ctx context.Context, a Appender) (bad []Range, _ error) 
 		}
 		err := run.bundle(ctx, bundle)
 		for _, g := range bundle {
-			if a.Done(*g, run.appended[g]); g.Err != nil {
+			a.Done(*g, run.appended[g])
+			if g.Err != nil {
 				bad = append(bad, *g)
 			}
 		}

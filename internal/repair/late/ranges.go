@@ -69,7 +69,8 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	l.start, l.high = list(ctx, p, topics, logread.Start), list(ctx, p, topics, logread.HighWatermark)
 	l.forks = latenote.Forks(ctx, kadm.NewClient(cl), led)
 	// Its ledger is read after the ends, so it knows of any failback that moved them.
-	if l.ledger, err = SourceLedger(ctx, s.Client); err != nil {
+	l.ledger, err = SourceLedger(ctx, s.Client)
+	if err != nil {
 		return nil, err
 	}
 	var out []Range
@@ -233,7 +234,8 @@ func (g *Range) place(l *look, e int32) {
 		from = min(from, t.First)
 	}
 	// A new leader may have lost appended records and given their offsets to others. Then only the records can tell.
-	if g.leaderEpoch = l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch; g.leaderEpoch == e {
+	g.leaderEpoch = l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch
+	if g.leaderEpoch == e {
 		from = max(from, done.Next)
 	}
 	g.From, g.Appended = max(from, start), done.Records
@@ -260,11 +262,13 @@ func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad
 			if seen[key] {
 				continue
 			}
-			if seen[key] = true; g.Err == nil && !g.empty() {
+			seen[key] = true
+			if g.Err == nil && !g.empty() {
 				g.Err = failed[g.Topic]
 			}
 			if g.Err == nil {
-				if g.Err = s.survey(ctx, c, here, &g); g.Err == nil {
+				g.Err = s.survey(ctx, c, here, &g)
+				if g.Err == nil {
 					g.Err = f(&g)
 				}
 				again = g.Err != nil

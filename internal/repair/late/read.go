@@ -94,10 +94,12 @@ func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ erro
 type clients struct{ source, destination *kgo.Client }
 
 func (s *Source) connect() (c clients, err error) {
-	if c.source, err = kgo.NewClient(s.Client...); err != nil {
+	c.source, err = kgo.NewClient(s.Client...)
+	if err != nil {
 		return c, err
 	}
-	if c.destination, err = kgo.NewClient(s.Destination...); err != nil {
+	c.destination, err = kgo.NewClient(s.Destination...)
+	if err != nil {
 		c.source.Close()
 	}
 	return c, err
@@ -155,7 +157,8 @@ func ReadCommitted(ctx context.Context, source []kgo.Opt, topic string, partitio
 			return fmt.Errorf("read %s from the source at offset %d: %w", partkey.Of(topic, partition), next, err)
 		}
 		for r := range got.RecordsAll() {
-			if next = r.Offset + 1; r.Offset < to && !r.Attrs.IsControl() {
+			next = r.Offset + 1
+			if r.Offset < to && !r.Attrs.IsControl() {
 				if err := f(r); err != nil {
 					return err
 				}

@@ -56,7 +56,8 @@ func (w *failedOver) write(producer int64, n int) {
 	b := &sent{Batch: memlog.Batch{Records: slices.Repeat([]memlog.Record{{Key: "k", Value: "v"}}, n), Time: 1000, Producer: producer, Sequence: w.sequences[producer]}}
 	b.Idempotent, b.Transactional = producer == 1 || producer == 2, producer > 2
 	b.offset = w.source.Append(b.Bytes())
-	if w.sequences[producer] += int32(n); b.Transactional {
+	w.sequences[producer] += int32(n)
+	if b.Transactional {
 		if w.open[producer] == nil {
 			w.open[producer] = &txn{Txn: epoch.Txn{Producer: producer, First: b.offset}, marker: -1}
 		}
@@ -80,7 +81,8 @@ func (w *failedOver) act(t *rapid.T) {
 func (w *failedOver) stop() {
 	w.fork = w.source.End
 	for _, b := range w.batches {
-		if b.here = b.txn == nil || b.txn.marker >= 0; !b.here && b.offset == b.txn.First {
+		b.here = b.txn == nil || b.txn.marker >= 0
+		if !b.here && b.offset == b.txn.First {
 			w.leftOut = append(w.leftOut, b.txn.Txn)
 		}
 	}

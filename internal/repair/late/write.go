@@ -49,7 +49,8 @@ func (a *appending) bundle(ctx context.Context, all []*Range) error {
 		if err := a.prepare(ctx); err != nil {
 			return err
 		}
-		if culprit, a.last = a.write(ctx, all); a.last == nil {
+		culprit, a.last = a.write(ctx, all)
+		if a.last == nil {
 			return nil
 		}
 		a.close()
@@ -94,7 +95,8 @@ func (a *appending) write(ctx context.Context, all []*Range) (at int, err error)
 	var open []*tally
 	for i, g := range all {
 		t := &tally{g: g}
-		if t.noted, err = g.done(); err != nil { // another run may have gone on until the writer fenced it
+		t.noted, err = g.done()
+		if err != nil { // another run may have gone on until the writer fenced it
 			return i, err
 		}
 		g.Appended, t.next, open = t.noted.Records, min(t.noted.Next, g.To), append(open, t)
@@ -119,7 +121,8 @@ func (a *appending) write(ctx context.Context, all []*Range) (at int, err error)
 		if err != nil {
 			return i, err
 		}
-		if t.next = g.To; g.found != nil {
+		t.next = g.To
+		if g.found != nil {
 			t.next = g.found.decided
 		}
 	}

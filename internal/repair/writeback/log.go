@@ -34,7 +34,8 @@ type remoteLog struct {
 
 func (l remoteLog) Ends(ctx context.Context) (start, end int64, err error) {
 	err = l.ask(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
-		if start, err = logread.OffsetOf(ctx, leader, logread.Start, t); err == nil {
+		start, err = logread.OffsetOf(ctx, leader, logread.Start, t)
+		if err == nil {
 			end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, t)
 		}
 		return err

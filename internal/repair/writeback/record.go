@@ -58,15 +58,17 @@ func Records(b protocol.Batch, commit int64, f func(Record) error) error {
 		if b.ProducerID() >= 0 && b.BaseSequence() >= 0 {
 			r.Producer = &Producer{ID: producers.Sender(b.ProducerID()), Epoch: b.ProducerEpoch(), Sequence: sequenceAt(b, v.OffsetDelta), Commit: commit}
 		}
-		if unread = v.EachHeader(func(key, value []byte) bool {
+		unread = v.EachHeader(func(key, value []byte) bool {
 			r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(key), Value: value})
 			return true
-		}); unread == nil {
+		})
+		if unread == nil {
 			stopped = f(r)
 		}
 		return stopped == nil && unread == nil
 	})
-	if err = cmp.Or(err, unread); err != nil {
+	err = cmp.Or(err, unread)
+	if err != nil {
 		return fmt.Errorf("the batch at offset %d: %w", b.BaseOffset(), err)
 	}
 	return stopped

@@ -168,7 +168,8 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 		case last < s.first:
 			return nil
 		case first > s.last && first-s.last < math.MaxInt32/2:
-			if beyond[who] = true; len(beyond) == len(x.wanted) {
+			beyond[who] = true
+			if len(beyond) == len(x.wanted) {
 				return errEnough
 			}
 			return nil

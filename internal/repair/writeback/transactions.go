@@ -45,18 +45,21 @@ func partOf(r Record) (sender, part) {
 // Add takes the next record.
 func (u *Units) Add(r Record) {
 	from := u.bytes
-	if u.bytes += int64(r.size()); !r.transactional() {
+	u.bytes += int64(r.size())
+	if !r.transactional() {
 		return
 	}
 	who, p := partOf(r)
 	w := u.of[who]
 	if w == nil {
-		if w = (&writings{parts: map[part]*extent{}, any: p.Key}); u.of == nil {
+		w = (&writings{parts: map[part]*extent{}, any: p.Key})
+		if u.of == nil {
 			u.of = map[sender]*writings{}
 		}
 		u.of[who] = w
 	}
-	if w.spread = w.spread || p.Key != w.any; w.parts[p] == nil {
+	w.spread = w.spread || p.Key != w.any
+	if w.parts[p] == nil {
 		w.parts[p] = &extent{from: from}
 	}
 	w.parts[p].to, w.parts[p].last = u.bytes, r.Offset

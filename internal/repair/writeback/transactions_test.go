@@ -44,7 +44,8 @@ func TestH20NoCommitSplitsATransaction(t *testing.T) {
 				return slices.ContainsFunc(all[i+1:], func(b Record) bool { return together(a, b) })
 			})
 			require.Equal(t, split, len(p.open) > 0, "after record %d", i)
-			if stretch += r.size(); split {
+			stretch += r.size()
+			if split {
 				require.Greater(t, u.longest(), int64(stretch))
 			} else {
 				stretch = 0

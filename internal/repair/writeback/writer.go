@@ -91,13 +91,15 @@ func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string
 	}
 	w.passage = newPassage(units)
 	for timeout := timeoutFor(units.longest()); ; timeout = max(timeout/2, ledger.TransactionTimeout) {
-		if w.cl, err = kgo.NewClient(append(slices.Clone(dest),
+		w.cl, err = kgo.NewClient(append(slices.Clone(dest),
 			kgo.TransactionalID(TransactionalID), kgo.TransactionTimeout(timeout),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytesFn(w.batchLimit),
-		)...); err != nil {
+		)...)
+		if err != nil {
 			return nil, err
 		}
-		if err = w.fence(ctx); err == nil {
+		err = w.fence(ctx)
+		if err == nil {
 			return w, nil
 		}
 		w.cl.Close()

@@ -86,7 +86,8 @@ func (m *Monitor) name(o *Overview) {
 			g.Text, g.Remedy, g.Commands = w.Text(g.Text, g.Commands...), w.Text(g.Remedy, g.Commands...), w.Commands(g.Commands)
 		}
 	}
-	if o.Events = worded(o.Events, m.o.Way()); m.pair != nil {
+	o.Events = worded(o.Events, m.o.Way())
+	if m.pair != nil {
 		o.Events = m.pair.events(o.Events)
 	}
 	w := m.o.Way().Wording()

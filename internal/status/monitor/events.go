@@ -92,7 +92,8 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 	}
 	if to := &j.events[i]; p != nil && !to.counted[p.Live] {
 		to.counted[p.Live] = true
-		if to.Partitions++; len(to.Topics) < 3 && !slices.Contains(to.Topics, p.Topic) {
+		to.Partitions++
+		if len(to.Topics) < 3 && !slices.Contains(to.Topics, p.Topic) {
 			to.Topics = append(slices.Clip(to.Topics), p.Topic)
 		}
 	}

@@ -74,7 +74,8 @@ func (m *Monitor) sumUp(l *look) {
 	l.own = &verdict.Report{Instance: m.o.ID, At: l.now, Shares: map[string]verdict.Share{}, Findings: m.o.Own()}
 	for i := range l.samples {
 		share := l.samples[i].Sum(m.o.ID, earlier, l.now)
-		if l.own.Shares[l.samples[i].Mirror] = share; share.Mirrored > 0 {
+		l.own.Shares[l.samples[i].Mirror] = share
+		if share.Mirrored > 0 {
 			m.own = l.own
 		}
 	}
@@ -121,7 +122,8 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		c, e := by[mirror], verdict.Entry{Partition: p, Held: view.Held(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
 		e.Kept, e.Restarts = e.Held && view.Role(p).Kept(), e.Held && view.Role(p).Restarts()
 		if verdict.Measured(p) && p.Topic != topic {
-			if topic, unselected = p.Topic, mirrors != nil && mirrors.Unselected(r); unselected {
+			topic, unselected = p.Topic, mirrors != nil && mirrors.Unselected(r)
+			if unselected {
 				c.Findings.Add("topic", topic, verdict.Trouble{
 					Kind: verdict.KindConfig, Title: "no longer selected", Cause: "topics.include or topics.exclude leaves it out, so it is neither mirrored nor writable",
 					Remedy: "The verdict doesn't cover it. Select it again, or fail it over.", Command: problem.Run("failover --topic", topic),
@@ -155,7 +157,8 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		}
 		m.fills[name].Time(by[name], l.now)
 		by[name].Settling = m.first.see(name, place{first: by[name].First}, l.now) < verdict.StillAfter
-		if f.Mirrors = append(f.Mirrors, by[name]); by[name].Empty() && f.LedgerFresh {
+		f.Mirrors = append(f.Mirrors, by[name])
+		if by[name].Empty() && f.LedgerFresh {
 			by[name].Bare = m.bare.see(name, place{}, l.now)
 		}
 	}

@@ -179,7 +179,8 @@ func (m *Monitor) glance(ledgerChanged bool) *look {
 	defer m.mu.Unlock()
 	l, mirrors := &look{brief: true, instances: m.o.View.Instances()}, m.o.Mirrors()
 	if mirrors != nil {
-		if l.samples = mirrors.Glance(); l.samples == nil {
+		l.samples = mirrors.Glance()
+		if l.samples == nil {
 			return nil
 		}
 	}
@@ -237,7 +238,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 		case whole.otherAnswers != m.otherAnswers():
 		case !slices.Equal(live, liveIDs(whole.instances, whole.now)), shared && len(whole.own.Shares) > 0 && time.Now().After(out.details):
 		default:
-			if l = m.glance(changed); l != nil && !changed && outlineOf(l) != outlineOf(whole) {
+			l = m.glance(changed)
+			if l != nil && !changed && outlineOf(l) != outlineOf(whole) {
 				l = nil // the events need a look
 			}
 		}
@@ -245,7 +247,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 			l, changed = m.look(), false
 			whole = &look{Result: l.Result, now: l.now, entries: l.entries, instances: l.instances, own: l.own, otherAnswers: l.otherAnswers}
 		}
-		if last = l.now; l.current() {
+		last = l.now
+		if l.current() {
 			out.publish(ctx, l, shared)
 		}
 	}

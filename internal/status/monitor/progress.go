@@ -41,7 +41,8 @@ func (s standstills) see(name string, at place, now time.Time) time.Duration {
 
 // sweep forgets what was not seen at now.
 func (s *standstills) sweep(now time.Time) {
-	if maps.DeleteFunc(*s, func(_ string, x sighting) bool { return !x.last.Equal(now) }); len(*s) == 0 {
+	maps.DeleteFunc(*s, func(_ string, x sighting) bool { return !x.last.Equal(now) })
+	if len(*s) == 0 {
 		*s = standstills{} // a map keeps the memory of its largest size
 	}
 }

@@ -91,7 +91,8 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	for _, x := range res.Mirrors {
 		at.Lately = at.Lately || l.now.Sub(p.Other.o.View.Switch(x.Name).At) < verdict.StillAfter
 	}
-	if p.absences(m, l, s, at); at.Follows {
+	p.absences(m, l, s, at)
+	if at.Follows {
 		z, troubles := p.ZeroLoss()
 		res.ZeroLoss, at.Troubles = z, slices.Concat(at.Troubles, p.othersTroubles(m, s), troubles)
 	}
@@ -197,7 +198,8 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 		if t.Kind == verdict.KindLate && m.o.View.Fresh() && !p.hasLateRecords(m) {
 			continue
 		}
-		if t = w.Problem(t); t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach && t.Kind != needs.KindRefused {
+		t = w.Problem(t)
+		if t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach && t.Kind != needs.KindRefused {
 			t.Command = t.Command.With("--cluster", p.way().From)
 		}
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {
@@ -223,7 +225,8 @@ func (p *Pair) events(own []Event) []Event {
 // stand adds the standing to an overview, and the checks of the waves that would switch in the other direction.
 func (p *Pair) stand(o *Overview) {
 	s := p.Sites()
-	if o.Clusters = &s; len(s.Apart) > 0 {
+	o.Clusters = &s
+	if len(s.Apart) > 0 {
 		o.Switches = slices.DeleteFunc(append(o.Switches, p.Other.o.Checks()...), func(c switchover.Check) bool { return s.On(c.Mirror) != c.From })
 	}
 }

@@ -109,7 +109,8 @@ func (m *Monitor) standsFor(d control.Mirror) string {
 }
 
 func (w *Wave) place(clusters [2]string, moved bool) {
-	if w.On, w.To, w.Moved = clusters[0], clusters[1], moved; moved {
+	w.On, w.To, w.Moved = clusters[0], clusters[1], moved
+	if moved {
 		w.On, w.To = w.To, w.On
 	}
 }

@@ -23,7 +23,8 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 	inWaves := c.WaveOf != ""
 	for _, d := range declared {
 		if d.Whole == c.Name && d.Name != c.Name {
-			if inWaves = true; !arrived(d.Name) {
+			inWaves = true
+			if !arrived(d.Name) {
 				return // the clients of that wave may create and write topics that no wave names
 			}
 		}

@@ -57,7 +57,8 @@ func Judge(f *Facts) *Result {
 }
 
 func (res *Result) sumUp() {
-	if res.Verdict = overall(res.Mirrors); res.State == Ready && !res.Serious && len(res.Troubles) > 0 {
+	res.Verdict = overall(res.Mirrors)
+	if res.State == Ready && !res.Serious && len(res.Troubles) > 0 {
 		if res.Next.Text == nothingToDo {
 			res.Next.Text = "Look at what needs attention below."
 		}
@@ -98,7 +99,8 @@ func withoutLedger(res *Result, f *Facts) *Result {
 		Cause:  "the ledger can't be read or written: brokers of the destination are down or cut off, a disk is full, or a right is missing",
 		Remedy: "Bring the destination back if it is down. Otherwise test this instance's connections and rights.", Command: problem.Run("check"),
 	}}
-	if t := &res.Troubles[0]; f.LedgerGone {
+	t := &res.Troubles[0]
+	if f.LedgerGone {
 		t.Cause = "the brokers no longer have the ledger's topic, and only the ledger knows the offsets of mirror topics"
 		t.Remedy = "Keep this instance running, and keep the topics. Save the instance's copy of the ledger, and import that."
 		t.Command = problem.Run("ledger export --output ledger.json")
@@ -137,14 +139,16 @@ func join(c *Census, reports []*Report, now time.Time) *joined {
 	for _, r := range slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return b.At.Compare(a.At) }) {
 		s, owns := r.Shares[c.Name], 0
 		for home, n := range s.Homes {
-			if n = min(n, left[home]); n > 0 && j.Owners[int32(home)] == "" {
+			n = min(n, left[home])
+			if n > 0 && j.Owners[int32(home)] == "" {
 				j.Owners[int32(home)], left[home], owns = r.Instance, left[home]-n, owns+n
 			}
 		}
 		j.add(r, &s, owns, now)
 	}
 	for _, r := range byInstance(reports) {
-		if s := r.Shares[c.Name]; now.Sub(r.At) <= timing.ReportLife {
+		s := r.Shares[c.Name]
+		if now.Sub(r.At) <= timing.ReportLife {
 			j.away, j.alive, j.empty = cmp.Or(j.away, s.Away), j.alive || s.Alive, j.empty || s.Empty
 			for _, f := range s.Findings {
 				j.findings.join(f)

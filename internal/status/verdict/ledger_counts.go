@@ -57,7 +57,8 @@ func (f *FirstCopy) count(e Entry) {
 	if caughtUpBefore(e.Partition) {
 		return
 	}
-	if f.Partitions++; e.Checkpoint != nil {
+	f.Partitions++
+	if e.Checkpoint != nil {
 		f.offsets += e.Checkpoint.Position
 	}
 	if e.Fill != nil {
@@ -134,7 +135,8 @@ func (c *Census) Count(e Entry) {
 		c.First.count(e)
 	default:
 		c.topics.add(e.Topic)
-		if c.stopping++; e.Restarts {
+		c.stopping++
+		if e.Restarts {
 			c.First.Partitions++
 		}
 	}

@@ -130,7 +130,8 @@ func held(r *Reading, now time.Time) Trouble {
 	who, hangs := "a producer", false
 	if len(h.Transactions) > 0 {
 		x := h.Transactions[0]
-		if who, hangs = fmt.Sprintf("producer %d", x.ProducerID), x.Hanging; x.TransactionalID != "" {
+		who, hangs = fmt.Sprintf("producer %d", x.ProducerID), x.Hanging
+		if x.TransactionalID != "" {
 			who += fmt.Sprintf(" (%s)", problem.Name(x.TransactionalID, 100))
 		}
 	}

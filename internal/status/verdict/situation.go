@@ -82,7 +82,8 @@ func (j *joined) decide(findings Findings, young bool) {
 	if c.Front {
 		failover = c.Run("switch")
 	}
-	switch j.State = NotNow; {
+	j.State = NotNow
+	switch {
 	case j.Partitions == 0 && j.StoppedTopics == 0:
 		j.withoutPartitions(blockers)
 	case j.Partitions == 0:
@@ -91,7 +92,8 @@ func (j *joined) decide(findings Findings, young bool) {
 	case c.measured == 0 && (len(j.serious) > 0 || len(blockers) == 0):
 		j.say(IsNotReady, "Failing over", titles(others), Step{Text: "Wait, unless the first problem below says that nothing has moved."})
 	case len(gone) > 0:
-		if j.State = SourceGone; c.Front {
+		j.State = SourceGone
+		if c.Front {
 			failover = failover.With("--source-lost")
 		}
 		j.say(IsGone, capital(gone[0].Title), j.costInSilence()+also(others), j.advise(ifDown, failover))
@@ -281,7 +283,8 @@ func (v *Verdict) restate(s *Sites, blocked bool) {
 		v.State = NotNow
 		v.advise("Let "+s.To+" follow again. This cuts what only "+s.To+" has, which can be exported afterwards:", problem.Run("failback --all"))
 	case !s.Read && s.Follows && s.FromReadable:
-		if v.State = NotNow; s.Apart && v.Situation != IsStarting {
+		v.State = NotNow
+		if s.Apart && v.Situation != IsStarting {
 			v.advise("If it is down for those too, bring them to "+s.From+":", problem.Run("switch --to", s.From, "--lost"))
 		}
 	}

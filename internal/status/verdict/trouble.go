@@ -110,7 +110,8 @@ func (f *Finding) Names() []string { return f.names }
 
 // bounded makes a cause fit for a report.
 func bounded(cause string) string {
-	if cause = plain.Cause(cause); len(cause) > maxText {
+	cause = plain.Cause(cause)
+	if len(cause) > maxText {
 		return strings.ToValidUTF8(cause[:maxText], "") + "…"
 	}
 	return cause
@@ -163,7 +164,8 @@ func (fs *Findings) blocks() bool {
 func (fs *Findings) blockers() []Trouble {
 	var joined Findings
 	for _, f := range *fs {
-		if f.Cause, f.Where = "", nil; f.Blocks {
+		f.Cause, f.Where = "", nil
+		if f.Blocks {
 			joined.join(f)
 		}
 	}
@@ -193,7 +195,8 @@ func recalled(t Trouble) problem.Commands {
 func (fs *Findings) troubles(mirror string) []Trouble {
 	out := make([]Trouble, 0, len(*fs))
 	for _, f := range *fs {
-		if f.Mirror = mirror; f.Noun != "" {
+		f.Mirror = mirror
+		if f.Noun != "" {
 			f.Title = plural.Of(f.Count, f.Noun) + " " + f.Title
 		}
 		f.Named.Add(recalled(f.Trouble)...)

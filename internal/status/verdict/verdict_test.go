@@ -227,7 +227,8 @@ func FuzzReport(f *testing.F) {
 	f.Add(seed)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		facts := newWorld().facts()
-		if facts.Reports[1] = new(Report); json.Unmarshal(raw, facts.Reports[1]) != nil {
+		facts.Reports[1] = new(Report)
+		if json.Unmarshal(raw, facts.Reports[1]) != nil {
 			return
 		}
 		facts.Reports[1].Arrived(facts.Now)

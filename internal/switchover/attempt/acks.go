@@ -112,7 +112,8 @@ func (s *leader) instancesNow(mirror string) switchover.Gate {
 	g, to := s.obeyed().instancesGate(mirror, false), s.Names[s.Cluster]
 	near, alive := false, false
 	for _, i := range s.View.Instances() {
-		if site, _ := i.Site(); time.Now().Before(i.Lease) {
+		site, _ := i.Site()
+		if time.Now().Before(i.Lease) {
 			near, alive = near || site == "" || site == to, true
 		}
 	}

@@ -98,7 +98,8 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		a.orders.Without, a.orders.Foretold = append(a.orders.Without, g.Broken...), append(a.orders.Foretold, g.Replaced...)
 	}
 	a.orders.Force, a.orders.Without = r.Force, slices.Compact(slices.Sorted(slices.Values(a.orders.Without)))
-	if a.st.By, a.st.LimitMillis = r.By, switchover.ArmLimit.Milliseconds(); !r.Lost {
+	a.st.By, a.st.LimitMillis = r.By, switchover.ArmLimit.Milliseconds()
+	if !r.Lost {
 		a.st.LimitMillis, a.ahead = (switchover.ArmLimit + r.MaxPause).Milliseconds(), a.readProducersAhead(ctx)
 	}
 	if err := a.other.arm(ctx, a, p); err != nil {
@@ -140,7 +141,8 @@ func (s *leader) warmUp(ctx context.Context, r request, m *switchover.Mirror) (e
 	if m.RenewProofs != nil && s.awaitsClients(r) && !r.Force {
 		err = m.RenewProofs(ctx)
 	}
-	if ask.Connect(ctx, clients...); err == nil && s.awaitsClients(r) {
+	ask.Connect(ctx, clients...)
+	if err == nil && s.awaitsClients(r) {
 		s.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
 	}
 	return err
@@ -168,10 +170,12 @@ func (a *attempt) run(ctx context.Context) {
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	undecided, decide := context.WithCancel(ctx)
-	if a.noteStaying(ctx); a.seats != nil {
+	a.noteStaying(ctx)
+	if a.seats != nil {
 		keeping.Go(func() { a.keepSeats(ctx, undecided) })
 	}
-	if a.loseWaves(ctx); !a.st.Settled() {
+	a.loseWaves(ctx)
+	if !a.st.Settled() {
 		a.s.While(ctx, a.m.Mirror, func(st ledger.Switch) bool { return st.Attempt == number && !st.Settled() && st.Leader == "" }, func(ctx context.Context) {
 			err = a.drive(ctx)
 		})
@@ -217,7 +221,8 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 	a.deadline = a.fenced.Add(limit)
 	ctx, cancel := context.WithDeadline(ctx, a.deadline)
 	defer cancel()
-	if step("fence", a.fence); err != nil {
+	step("fence", a.fence)
+	if err != nil {
 		return a.overdue(ctx, limit, err)
 	}
 	var got arrived
@@ -229,7 +234,8 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 	all.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
 	all.Go(func() (err error) { a.along, err = a.escort.bringAlong(shared); return err })
 	all.Go(func() (err error) { look, err = a.lookAtMembers(shared); return err })
-	if err = all.Wait(); a.seats != nil {
+	err = all.Wait()
+	if a.seats != nil {
 		step("members", func(ctx context.Context) error { return a.finishSeats(ctx, look, got) })
 	}
 	raise := max(got.raise, a.along.raise)
@@ -252,7 +258,8 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 func (a *attempt) arm(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
-	if err = a.announce(ctx); err == nil {
+	err = a.announce(ctx)
+	if err == nil {
 		a.armed, err = a.spread(ctx)
 	}
 	return err
@@ -319,7 +326,8 @@ func (a *attempt) conclude(ctx context.Context) {
 
 // sumUp puts what the steps behind the fence have found into the report. done says that none has failed.
 func (a *attempt) sumUp(got arrived, done bool) {
-	if got.Warnings = slices.Concat(got.Warnings, a.along.Warnings, a.behind.warnings); len(a.along.Warnings) > 0 {
+	got.Warnings = slices.Concat(got.Warnings, a.along.Warnings, a.behind.warnings)
+	if len(a.along.Warnings) > 0 {
 		got.Data = cmp.Or(got.Facts, got.Data)
 	}
 	if a.behind.found {

@@ -102,7 +102,8 @@ func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Swi
 			return a, err
 		}
 	}
-	if a.judgeLoss(ctx); st.Lost && len(a.complete) == 0 { // only its stop says what a partition may have lost
+	a.judgeLoss(ctx)
+	if st.Lost && len(a.complete) == 0 { // only its stop says what a partition may have lost
 		a.describeLoss()
 	}
 	return a, nil
@@ -150,7 +151,8 @@ func (a *arrival) awaitStill(ctx context.Context) error {
 			return err
 		}
 		backoff.Sleep(ctx, stillTime-time.Since(before.At))
-		if now, err = a.first.read(ctx); err != nil {
+		now, err = a.first.read(ctx)
+		if err != nil {
 			return unreadEnds(err)
 		}
 		if err := a.takeStill(ctx, now); err != nil {
@@ -235,7 +237,8 @@ func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) err
 		// Without a new mark, giving up can't cut records that clients wrote here earlier.
 		if _, given := a.given[keyOf(p)]; !given && (p.Desired() != epoch.StateStopped || p.Mark() > a.st.Keep) {
 			c := stopCommand(p, a.st.Seq, now)
-			if c.CatchUp = catchUp && !a.without.has(keyOf(p)); prepared && c.CatchUp && preparable(p) {
+			c.CatchUp = catchUp && !a.without.has(keyOf(p))
+			if prepared && c.CatchUp && preparable(p) {
 				c.By = ledger.Preparing(a.st.Seq, true)
 			}
 			a.commands, a.given[keyOf(p)] = append(a.commands, c), p.Record.TopicID
@@ -323,7 +326,8 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 			skips[o.Group] += o.Skips
 			continue
 		}
-		switch name := fmt.Sprintf("%s (%s)", switchover.Quote(o.Group), control.GroupStateText(o.State)); o.State {
+		name := fmt.Sprintf("%s (%s)", switchover.Quote(o.Group), control.GroupStateText(o.State))
+		switch o.State {
 		case control.GroupMovedHere, control.GroupGarbled, control.GroupShare: // no later attempt would do better, and the gates have named them
 			apart[name] = true
 		default:

@@ -74,7 +74,8 @@ func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
 // compare fails unless the copies are whole, as far as that can be known before the decision.
 func (a *arrival) compare(ctx context.Context) (err error) {
 	backoff.Sleep(ctx, stillTime-time.Since(a.still.At))
-	if a.last, err = a.lastEnds(ctx); err != nil {
+	a.last, err = a.lastEnds(ctx)
+	if err != nil {
 		return unreadEnds(err)
 	}
 	c := comparison{all: a.last.Topics, listed: true, end: func(k partkey.Key) (int64, bool) {
@@ -86,7 +87,8 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 	c.oldest = func(partkey.Key) completeness.Oldest { return completeness.OldestKept } // that stops no attempt, so it is left to the report
 	// The fronts have closed the topics that moved before, and the check has just looked at them.
 	c.topics = putOff(a.s.places(a.m, c.all.Topics), completeness.Moved)
-	if c.echoes, err = a.echoes(ctx, c.all); err != nil {
+	c.echoes, err = a.echoes(ctx, c.all)
+	if err != nil {
 		return err
 	}
 	a.noteMoving(c)
@@ -159,7 +161,8 @@ func (a *arrival) judge(ctx context.Context, c comparison) {
 			e.Topics = append(e.Topics, completeness.Topic{Name: name, Gone: true})
 		}
 	}
-	if a.found = completeness.Judge(e); len(grown) > 0 {
+	a.found = completeness.Judge(e)
+	if len(grown) > 0 {
 		a.Writers = writers(ctx, a.m.Source, grown, a.still.At, c.all.Asked)
 	}
 }
@@ -172,7 +175,8 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 	t.Replaced, t.Foretold = a.orphans[name], slices.Contains(a.foretold, name)
 	for _, was := range a.moving[name] {
 		p := a.newest(was)
-		if t.Replaced = t.Replaced || !copies(p.Record, there); int(p.Partition) < len(t.Partitions) {
+		t.Replaced = t.Replaced || !copies(p.Record, there)
+		if int(p.Partition) < len(t.Partitions) {
 			t.Partitions[p.Partition].Copy = copyOf(a.s.View, p, c.oldest(keyOf(p)))
 		}
 	}
@@ -253,7 +257,8 @@ func (a *arrival) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
 				answer := told.Of(k.Topic, k.Partition)
 				switch _, ownEnd := echoed(k.Topic, k.Partition); {
 				case ownEnd >= 0:
-					if offsets[k] = ownEnd; a.atFence(k) != nil { // a cut doesn't count the markers at the end
+					offsets[k] = ownEnd
+					if a.atFence(k) != nil { // a cut doesn't count the markers at the end
 						offsets[k] = max(ownEnd, a.atFence(k).Log)
 					}
 				case answer.Err == nil:

@@ -76,7 +76,8 @@ func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last swit
 	}
 	// Many small records take their time too, however few bytes they have.
 	catchUp := max(millis(m.CatchUpMillis), time.Duration(m.Behind)*offsetPause)
-	if e.pause += catchUp; catchUp >= time.Second {
+	e.pause += catchUp
+	if catchUp >= time.Second {
 		e.basis += " and for the backlog"
 	}
 

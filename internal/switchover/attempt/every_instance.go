@@ -101,7 +101,8 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 		if err := s.Writer.PutCommands(ctx, append(starts, paced[:n]...)...); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("the mirror is not started again yet", "mirror", mirror, "err", err)
 		}
-		if waiting += len(paced) - n; waiting == 0 {
+		waiting += len(paced) - n
+		if waiting == 0 {
 			pauses.Sleep(ctx)
 			continue
 		}
@@ -119,7 +120,8 @@ func (s *leader) dismiss(ctx context.Context, mirror string) {
 	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() }) {
 		_, err = groupmove.Dismiss(ctx, m.Destination, s.Apart(m).Group, m.Topic)
 	}
-	if err = cmp.Or(err, s.DismissAlong(ctx, mirror, epoch.SideDestination)); err != nil && ctx.Err() == nil {
+	err = cmp.Or(err, s.DismissAlong(ctx, mirror, epoch.SideDestination))
+	if err != nil && ctx.Err() == nil {
 		s.Logger.Warn("the clients that have left stay members of their groups here until their sessions end", "mirror", mirror, "err", err)
 	}
 }
@@ -129,7 +131,8 @@ func (s *leader) afterLeaving(ctx context.Context, mirror string) {
 	s.dismiss(ctx, mirror)
 	// A mirror that is still empty has not reached its source, which has just taken the clients with their topics.
 	for pauses := backoff.New(switchover.RetryPause, time.Minute); ; {
-		if s.Control.LookAtSource(ctx, mirror); len(s.Partitions(mirror)) > 0 || s.Mirrors()[mirror] == nil || !pauses.Sleep(ctx) {
+		s.Control.LookAtSource(ctx, mirror)
+		if len(s.Partitions(mirror)) > 0 || s.Mirrors()[mirror] == nil || !pauses.Sleep(ctx) {
 			return
 		}
 	}

@@ -94,7 +94,8 @@ func (f *finalEnds) get(ctx context.Context) (ends.Cluster, error) {
 		marking.Go(func() { waited, unmarked = awaitMarkers(ctx, f.Client) })
 		if f.survey != nil { // hardly any transaction has begun since, and a marker that is missing keeps its log unstable
 			e, err := f.read(ctx)
-			if marking.Wait(); err == nil && waited && unmarked == nil {
+			marking.Wait()
+			if err == nil && waited && unmarked == nil {
 				e, err = f.read(ctx)
 			}
 			if err == nil && unmarked == nil {
@@ -102,7 +103,8 @@ func (f *finalEnds) get(ctx context.Context) (ends.Cluster, error) {
 			}
 		}
 		e, err := f.ReadAfter(ctx, marking.Wait)
-		if marking.Wait(); err != nil {
+		marking.Wait()
+		if err != nil {
 			err = unreadEnds(err)
 		}
 		return e, cmp.Or(unmarked, err)
@@ -130,7 +132,8 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 			_, was := awaited[id]
 			return !first && !was || strings.HasPrefix(id, ledger.TransactionalIDPrefix)
 		})
-		if awaited = ending; len(awaited) == 0 {
+		awaited = ending
+		if len(awaited) == 0 {
 			return !first, nil
 		}
 		if !backoff.Sleep(ctx, switchover.QuickPause) {
@@ -153,7 +156,8 @@ func writers(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, b
 	found, _ := kadm.NewClient(cl).DescribeProducers(ctx, set)
 	ids := map[string]ledger.Writing{}
 	found.EachProducer(func(p kadm.DescribedProducer) {
-		if w := ids[p.Topic]; p.LastTimestamp >= before.UnixMilli() {
+		w := ids[p.Topic]
+		if p.LastTimestamp >= before.UnixMilli() {
 			w.Add(ledger.Writing{Producers: []int64{p.ProducerID}})
 			ids[p.Topic] = w
 		}

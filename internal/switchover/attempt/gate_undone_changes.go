@@ -23,7 +23,8 @@ func (s *leader) changesGate(ctx context.Context, m *switchover.Mirror) switchov
 	const name = "changed settings"
 	here, errHere := readShapes(ctx, m.Destination, s.Concerns(m))
 	there, err := readShapes(ctx, m.Source, s.Concerns(m))
-	if err = cmp.Or(errHere, err); err != nil {
+	err = cmp.Or(errHere, err)
+	if err != nil {
 		return switchover.NotKnown(name, "whether topics were changed here", err, "compare the topics of both clusters")
 	}
 	undone := map[string][]string{}

@@ -52,7 +52,8 @@ func (a *attempt) keepSeats(ctx, undecided context.Context) {
 
 // seat makes the seats.
 func (a *attempt) seat(ctx context.Context) error {
-	if a.s.clearSeats(ctx); a.seats.From.Unable != "" {
+	a.s.clearSeats(ctx)
+	if a.seats.From.Unable != "" {
 		return nil
 	}
 	for began, rounds, done := time.Now(), 1, false; ; {
@@ -185,7 +186,8 @@ func (a *attempt) evictions(ctx context.Context, look *seating.Look, moves func(
 		return nil, fmt.Errorf("it is not known whether consumers would skip records: %w", err)
 	}
 	for _, p := range seats.Tell(evicted) {
-		if warnings = append(warnings, p.Cause); p.Blocks && !a.req.Force {
+		warnings = append(warnings, p.Cause)
+		if p.Blocks && !a.req.Force {
 			return nil, fmt.Errorf("%s: %s", p.Cause, p.Remedy)
 		}
 	}

@@ -100,7 +100,8 @@ func (s *leader) keepSeatsTidy(ctx context.Context) {
 		if !s.View.Fresh() {
 			continue
 		}
-		if s.clearSeats(ctx); time.Since(swept) >= sweepEvery {
+		s.clearSeats(ctx)
+		if time.Since(swept) >= sweepEvery {
 			try, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 			_ = s.seatCluster().Sweep(try) // a note that stays does no harm
 			_ = s.seatCluster().SweepTimeouts(try)

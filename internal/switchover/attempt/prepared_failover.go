@@ -74,7 +74,8 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 		return at, a.tellDrained(ctx, d)
 	}
 	for name, t := range a.quiet {
-		if d.At = t.parts[0].Command.At; !served {
+		d.At = t.parts[0].Command.At
+		if !served {
 			a.rouse(name)
 		}
 	}
@@ -98,7 +99,8 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 			}
 		}
 	}
-	if slices.Sort(d.Busy); len(a.commands)+len(a.quiet) == 0 {
+	slices.Sort(d.Busy)
+	if len(a.commands)+len(a.quiet) == 0 {
 		return at, nil
 	}
 	return d.At, a.tellDrained(ctx, d)
@@ -148,7 +150,8 @@ func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*led
 	parts = slices.Clone(parts)
 	for moved := time.Now(); ; {
 		before := len(parts)
-		if parts = s.stillDue(parts); len(parts) < before {
+		parts = s.stillDue(parts)
+		if len(parts) < before {
 			moved = time.Now()
 		}
 		if len(parts) == 0 || time.Since(moved) > stopsWait || !backoff.Sleep(ctx, switchover.QuickPause+min(time.Duration(len(parts))*200*time.Microsecond, 2*time.Second)) {
@@ -175,7 +178,8 @@ func (a *arrival) conclude(ctx context.Context) {
 	} else { // the stops don't get on, and one wait for that is enough
 		due = a.s.stillDue(slices.Concat(due, quiet))
 	}
-	if looking.Wait(); len(due) > 0 {
+	looking.Wait()
+	if len(due) > 0 {
 		a.opened = 0
 		a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s take no writes yet, such as %v: %s shows why",
 			plural.Of(len(due), "partition"), keyOf(due[0]), problem.Run("describe --topic", due[0].Topic)))
@@ -187,11 +191,13 @@ func (a *arrival) conclude(ctx context.Context) {
 			short = append(short, keyOf(was).String())
 		}
 	}
-	if slices.Sort(short); len(short) > 0 {
+	slices.Sort(short)
+	if len(short) > 0 {
 		a.Warnings = append(a.Warnings, a.Commands.Sprintf("the destination has lost records of partition %s just after the switch: %s shows where each ends", switchover.Some(short), problem.Run("describe")))
 	}
 	a.Warnings = append(a.Warnings, confignote.Await(ctx, a.s.View, parts)...)
-	if a.concluded = true; a.st.Lost {
+	a.concluded = true
+	if a.st.Lost {
 		a.describeLoss()
 	} else {
 		a.judge(ctx, last)

@@ -39,7 +39,8 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 		if _, err := final.get(ctx); err != nil { // it waits for the markers
 			return h, err
 		}
-		if there, tells, err = describeTransactions(ctx, a.from.client); err == nil {
+		there, tells, err = describeTransactions(ctx, a.from.client)
+		if err == nil {
 			h.aborted, err = a.openTransactions(ctx, there, true, final)
 		}
 		if err != nil {
@@ -107,7 +108,8 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 	for _, id := range slices.Compact(ids) {
 		l := txnnote.Leaving{Holder: holder(there, id), Lost: lost, Before: h.ending.IDs[id]}
 		var err error
-		if l.Adoption, err = book.Adoption(h.ending, id); l.Adoption != nil {
+		l.Adoption, err = book.Adoption(h.ending, id)
+		if l.Adoption != nil {
 			h.adopted = append(h.adopted, id)
 			if l.Before.After(*l.Adoption).Partial {
 				l.First, err = book.AllFirst(h.ending, id)

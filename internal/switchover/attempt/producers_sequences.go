@@ -58,7 +58,8 @@ func (a *attempt) sequences(ctx context.Context, final *finalEnds) (map[txnnote.
 	}
 	out := map[txnnote.Identity]txnnote.Sequences{}
 	add := func(p kadm.DescribedProducer) {
-		if who := (txnnote.Identity{ID: p.ProducerID, Epoch: p.ProducerEpoch}); p.LastSequence >= 0 {
+		who := (txnnote.Identity{ID: p.ProducerID, Epoch: p.ProducerEpoch})
+		if p.LastSequence >= 0 {
 			if out[who] == nil {
 				out[who] = txnnote.Sequences{}
 			}

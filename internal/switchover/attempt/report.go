@@ -107,7 +107,8 @@ func (a *attempt) finish(ctx context.Context) {
 	}
 	if a.req.Lost {
 		a.callFronts(ctx, st)
-		if r.Silent = a.silent; len(a.silent) > 0 && a.staying == nil {
+		r.Silent = a.silent
+		if len(a.silent) > 0 && a.staying == nil {
 			r.Warnings = append([]string{silentWarning(a.silent)}, r.Warnings...)
 		}
 	}

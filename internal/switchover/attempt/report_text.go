@@ -23,7 +23,8 @@ const noTopic = "It has no topic of its own."
 // that have moved, and the error names the gravest.
 func (a *arrival) told(failed error) arrived {
 	got := a.arrived
-	if got.Instance = a.s.ID; a.st.Lost || failed != nil {
+	got.Instance = a.s.ID
+	if a.st.Lost || failed != nil {
 		return got
 	}
 	var parts []*ledger.Partition
@@ -115,7 +116,8 @@ func (s *leader) heldUp(mirror string, k partkey.Key, what string) error {
 		return problem.Errorf("%s %s%s", behind, what, toDo)
 	}
 	if p := s.View.Partition(k.Topic, k.Partition); p != nil && p.Record != nil {
-		if what += ", and stands in " + string(p.Record.State); p.Record.Error != "" {
+		what += ", and stands in " + string(p.Record.State)
+		if p.Record.Error != "" {
 			what += " (" + p.Record.Error + ")"
 		}
 	}

@@ -95,7 +95,8 @@ func (ordered) arrive(ctx context.Context, a *attempt, _ *finalEnds) (_ arrived,
 }
 
 func (ordered) hold(ctx context.Context, a *attempt, taken []string) (err error) {
-	if err = a.advance(ctx); err == nil {
+	err = a.advance(ctx)
+	if err == nil {
 		_, err = a.tell(ctx, order{Topics: taken})
 	}
 	return err
@@ -113,13 +114,15 @@ func (ordered) conclude(ctx context.Context, a *attempt) {
 			if n == concludeTries { // any instance can wait for the stops
 				o.Instance = ""
 			}
-			if got, err = a.orderArrival(ctx, o); err != nil || got.Instance == o.Instance || o.Instance == "" {
+			got, err = a.orderArrival(ctx, o)
+			if err != nil || got.Instance == o.Instance || o.Instance == "" {
 				return err
 			}
 		}
 	})
 	if got.Data == "" {
-		if got = a.there; got.Instance != "" {
+		got = a.there
+		if got.Instance != "" {
 			got.Warnings = append(got.Warnings, got.Commands.Sprintf("it is not known whether every copy is whole, because instance %s did not compare the clusters after the decision: %s names records that have stayed behind",
 				got.Instance, problem.Run("status")))
 		}

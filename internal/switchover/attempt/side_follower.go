@@ -71,7 +71,8 @@ func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
 }
 
 func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a *answer) (err error) {
-	if a.Cluster, err = clusterID(ctx, m.Destination); err != nil {
+	a.Cluster, err = clusterID(ctx, m.Destination)
+	if err != nil {
 		return fmt.Errorf("its cluster does not answer: %w", err)
 	}
 	switch source, err := clusterID(ctx, m.Source); {
@@ -108,12 +109,14 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 		return nil
 	}
 	s.While(ctx, m.Mirror, func(now ledger.Switch) bool { return now.Seq == st.Seq }, func(ctx context.Context) {
-		if err = s.acknowledged(ctx, m.Mirror, st); err != nil || !o.Arrive || st.Side != epoch.SideSource {
+		err = s.acknowledged(ctx, m.Mirror, st)
+		if err != nil || !o.Arrive || st.Side != epoch.SideSource {
 			a.Watched = s.watchedAt(m.Mirror, st)
 			return
 		}
 		if st.Step == epoch.SwitchArmed {
-			if err = s.prepare(ctx, m, st, o.Without); err == nil {
+			err = s.prepare(ctx, m, st, o.Without)
+			if err == nil {
 				s.surveyFor(ctx, m, st, o.Without)
 			}
 			return

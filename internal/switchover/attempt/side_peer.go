@@ -28,7 +28,8 @@ func (s *leader) orderedByPeer(ctx context.Context, o order) (answer, error) {
 
 func (o *peer) ask(ctx context.Context, m *switchover.Mirror, asked order) (a answer, err error) {
 	if o.leader == "" {
-		if o.leader, err = clusterID(ctx, m.Destination); err != nil {
+		o.leader, err = clusterID(ctx, m.Destination)
+		if err != nil {
 			return a, fmt.Errorf("the destination does not answer: %w", err)
 		}
 	}

@@ -91,7 +91,8 @@ func (s *leader) unpaired() (ids []string) {
 
 func (o otherHalf) arm(ctx context.Context, a *attempt, p *plan) error {
 	s, next := o.s, &a.st.Switch
-	if a.st.Peer, a.returning = true, s.wereHere(a.m.Mirror); !a.req.Lost {
+	a.st.Peer, a.returning = true, s.wereHere(a.m.Mirror)
+	if !a.req.Lost {
 		*next = p.states.Arm(s.Cluster)
 		a.seats = seating.New(seating.Options{
 			Attempt: seatnote.Attempt{Mirror: a.m.Mirror, Number: next.Attempt}, From: s.seatSource(a.m), To: s.seatCluster(), Dialer: s.Dialer,
@@ -103,7 +104,8 @@ func (o otherHalf) arm(ctx context.Context, a *attempt, p *plan) error {
 	}
 	*next = p.states.Claim(s.Cluster, time.Now().UnixMilli())
 	next.Seq = max(next.Seq, a.req.joint.seq)
-	if next.Claim = next.Seq; len(s.unpaired()) > 0 {
+	next.Claim = next.Seq
+	if len(s.unpaired()) > 0 {
 		next.Claim = 0 // an earlier release would refuse the state, and shut its front
 	}
 	switch {
@@ -151,7 +153,8 @@ type unfollowed struct {
 
 // raise looks for such partitions, because their clients need one.
 func (otherHalf) raise(ctx context.Context, a *attempt) int32 {
-	if a.behind.warnings, a.behind.found = a.s.noteReturn(ctx, a.m, a.st.Seq, a.req.Lost && a.returning); !a.behind.found {
+	a.behind.warnings, a.behind.found = a.s.noteReturn(ctx, a.m, a.st.Seq, a.req.Lost && a.returning)
+	if !a.behind.found {
 		return a.req.joint.raise
 	}
 	return max(a.req.joint.raise, raiseAbove(a.m, a.s.States(a.m.Mirror)))
@@ -213,7 +216,8 @@ func (s *leader) jointClaim(m *switchover.Mirror) (j joint) {
 		j.seq, j.raise = max(j.seq, states.Claim(s.Cluster, time.Now().UnixMilli()).Seq), max(j.raise, raiseAbove(m, states))
 		stayed, moved = stayed || states.Says(s.Cluster) == s.Cluster, moved || states.Says(s.Cluster) != s.Cluster
 	}
-	if j.moves = moved; s.Cluster != sites.First || !stayed || !moved {
+	j.moves = moved
+	if s.Cluster != sites.First || !stayed || !moved {
 		j.raise = 0
 	}
 	return j

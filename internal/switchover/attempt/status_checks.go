@@ -48,7 +48,8 @@ func (s *leader) regular(mirror string, st ledger.Switch) request {
 func (s *Service) Checks(half sites.Cluster) []switchover.Check {
 	l, out, driven := s.leaders[half], []switchover.Check{}, s.Fronts.Driven()
 	for _, mirror := range l.View.Switched() {
-		if c, _ := l.lastCheck(mirror); l.HasFront(mirror) && slices.Contains(driven, mirror) {
+		c, _ := l.lastCheck(mirror)
+		if l.HasFront(mirror) && slices.Contains(driven, mirror) {
 			out = append(out, c)
 		}
 	}
@@ -130,7 +131,8 @@ const (
 // checkPause bounds the pause before a regular check. The checks of waves begin at whole seconds, so that they can share a measurement.
 func (s *leader) checkPause(mirror string, pause time.Duration) time.Duration {
 	n := len(s.Selection(mirror).Waves())
-	if pause = min(pause, max(checkEvery, time.Duration(n)*checkEach)); n == 0 {
+	pause = min(pause, max(checkEvery, time.Duration(n)*checkEach))
+	if n == 0 {
 		return pause
 	}
 	now := time.Now()

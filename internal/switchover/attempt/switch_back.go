@@ -57,7 +57,8 @@ type local struct {
 }
 
 func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local, err error) {
-	if l.ends, err = ends.Read(ctx, m.Destination, s.Concerns(m)); err != nil {
+	l.ends, err = ends.Read(ctx, m.Destination, s.Concerns(m))
+	if err != nil {
 		return l, fmt.Errorf("the destination's ends can't be read: %w", err)
 	}
 	written, own := map[string]bool{}, map[string]bool{}
@@ -86,7 +87,8 @@ func writtenHere(r *ledger.Record, end int64) bool {
 func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived, err error) {
 	var l local
 	if err := a.step(ctx, "ends", func(ctx context.Context) error {
-		if l, err = a.s.localWrites(ctx, a.m); err != nil {
+		l, err = a.s.localWrites(ctx, a.m)
+		if err != nil {
 			return err
 		}
 		if len(l.written) > 0 && !a.req.DiscardLocal {
@@ -148,7 +150,8 @@ func (s *leader) noteCopies(ctx context.Context, carried groupmove.Offsets) erro
 	for k, names := range groups {
 		id := ledger.RecordKey(k.Topic, k.Partition)
 		had, err := groupreport.CopiesNote.Get(s.View, id) // one that can't be read stays as it is
-		if names = slices.DeleteFunc(names, had.Has); err == nil && len(names) > 0 {
+		names = slices.DeleteFunc(names, had.Has)
+		if err == nil && len(names) > 0 {
 			notes = append(notes, groupreport.CopiesNote.New(id, *had.With(names)))
 		}
 	}
@@ -197,7 +200,8 @@ func (s *leader) takesWrites(ctx context.Context, m *switchover.Mirror) error {
 	mirrored := false
 	for _, own := range s.Partitions(m.Mirror) {
 		if p := theirs.Partition(own.Topic, own.Partition); p != nil && switchover.Moves(m, own) {
-			if mirrored = true; p.Record == nil || !p.Stopped() || theirs.Held(p) {
+			mirrored = true
+			if p.Record == nil || !p.Stopped() || theirs.Held(p) {
 				return fmt.Errorf("a Lockstep in front of the source keeps %s read-only: set the mirror's source_admin to its admin address", p.Topic)
 			}
 		}

@@ -96,7 +96,8 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	warn := func(topics []string, text, remedy string) {
-		if slices.Sort(topics); len(topics) > 0 {
+		slices.Sort(topics)
+		if len(topics) > 0 {
 			gates = append(gates, switchover.Warn("changed topics", "topic "+switchover.Some(topics)+text, remedy))
 		}
 	}

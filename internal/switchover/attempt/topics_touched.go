@@ -29,7 +29,8 @@ func (s *leader) watchedAt(mirror string, st ledger.Switch) *watched {
 	acks := s.awaited(mirror, false)
 	w := &watched{Instances: slices.Sorted(maps.Keys(acks))}
 	for id, ack := range acks {
-		if w.Touched.All = w.Touched.All || ack.Seq != st.Seq; st.Step == epoch.SwitchFenced {
+		w.Touched.All = w.Touched.All || ack.Seq != st.Seq
+		if st.Step == epoch.SwitchFenced {
 			w.Touched.Join(s.View.Touched(mirror, id, st.Seq))
 		}
 	}

@@ -31,7 +31,8 @@ func (a *attempt) loseWaves(ctx context.Context) {
 			r := a.req
 			r.Mirror, r.along = name, true
 			var err error
-			if a.waves[i], err = a.s.begin(ctx, r); err != nil {
+			a.waves[i], err = a.s.begin(ctx, r)
+			if err != nil {
 				a.waves[i] = &switchover.Report{Mirror: name, Outcome: switchover.Refused, Why: err.Error(), Commands: problem.CommandsOf(err)}
 			}
 		})

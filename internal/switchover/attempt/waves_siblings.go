@@ -55,7 +55,8 @@ func (a *attempt) announce(ctx context.Context) error {
 	if s.IsWave(m.Mirror) && a.req.Lost {
 		listed, _ = kadm.NewClient(a.to.client).ListGroups(ctx) // nothing may keep clients on a lost source
 	} else if s.IsWave(m.Mirror) {
-		if listed, err = kadm.NewClient(a.from.client).ListGroups(ctx); err != nil {
+		listed, err = kadm.NewClient(a.from.client).ListGroups(ctx)
+		if err != nil {
 			return fmt.Errorf("the cluster that clients leave does not list its groups: %w", err)
 		}
 	}
@@ -98,7 +99,8 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	if len(c.Groups) > 0 {
 		places, err = groupmove.Find(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
 	}
-	if places.Seats = a.seats; err == nil && a.m.Group != nil { // the offsets of a group that is not mirrored may never have been on both clusters
+	places.Seats = a.seats
+	if err == nil && a.m.Group != nil { // the offsets of a group that is not mirrored may never have been on both clusters
 		err = places.Clear(ctx, from, to, a.m.Group)
 	}
 	for _, of := range places.All() {
@@ -108,7 +110,8 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 			}
 		}
 	}
-	if c.Inputs = slices.Sorted(maps.Keys(c.Read)); len(c.Inputs) > 0 {
+	c.Inputs = slices.Sorted(maps.Keys(c.Read))
+	if len(c.Inputs) > 0 {
 		if err := meet(ctx, c, places.All(), &got); err != nil {
 			return got, err
 		}
@@ -165,7 +168,8 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 	}
 	needs := map[partkey.Key]int64{}
 	for k, e := range there.Of {
-		if needs[k] = e.Stable; c.Read[k.Topic] {
+		needs[k] = e.Stable
+		if c.Read[k.Topic] {
 			needs[k] = e.High
 		}
 	}
@@ -204,7 +208,8 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 	for began := time.Now(); !copied() && ctx.Err() == nil; {
 		moment, cancel := context.WithTimeout(ctx, time.Second)
 		view.Until(moment, copied)
-		if cancel(); copied() {
+		cancel()
+		if copied() {
 			break
 		}
 		err := a.failedInput(c, needs)
@@ -221,7 +226,8 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 	if len(needs) > 0 {
 		return a.lacking(c, needs, last)
 	}
-	if slices.Sort(skipped); len(skipped) > 0 {
+	slices.Sort(skipped)
+	if len(skipped) > 0 {
 		got.Warnings = append(got.Warnings, "the copy of "+switchover.Some(skipped)+" is behind its readers, which may reset")
 	}
 	return nil

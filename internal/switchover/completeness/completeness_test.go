@@ -68,7 +68,8 @@ func TestJudge(t *testing.T) {
 		for k := Differs; k < kinds; k++ {
 			require.Equal(t, k == c.want, len(r.Of(k)) > 0, "%s: kind %d", name, k)
 		}
-		switch seen[c.want] = true; c.want {
+		seen[c.want] = true
+		switch c.want {
 		case whole:
 			require.Equal(t, "Nothing is missing.", r.Assurance(), name)
 		case LeftOut, Begun:

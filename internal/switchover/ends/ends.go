@@ -102,7 +102,8 @@ func (e Cluster) takeStable(ctx context.Context, keys []partkey.Key, stable ask.
 	var unstable []partkey.Key
 	for _, k := range keys {
 		x := e.Of[k]
-		if x.Stable, x.High = stable.Of(k.Topic, k.Partition).Offset, x.Log; x.Stable != x.Log {
+		x.Stable, x.High = stable.Of(k.Topic, k.Partition).Offset, x.Log
+		if x.Stable != x.Log {
 			unstable = append(unstable, k)
 		}
 	}
@@ -130,7 +131,8 @@ func (r Reading) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (
 	}
 	now := Cluster{At: time.Now(), Of: maps.Clone(was.Of), Topics: was.Topics}
 	err := now.readLogs(ctx, keys)
-	if asking.Wait(); err == nil && r.Stable {
+	asking.Wait()
+	if err == nil && r.Stable {
 		err = now.takeStable(ctx, keys, stable)
 	}
 	return now, err
@@ -143,7 +145,8 @@ func (r Reading) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cl
 	var listing sync.WaitGroup
 	listing.Go(func() { all, unlisted = ask.All(ctx, r.Client) })
 	now, err := r.refresh(ctx, was, keys)
-	if listing.Wait(); err != nil || unlisted != nil || r.changed(was.Topics, all) {
+	listing.Wait()
+	if err != nil || unlisted != nil || r.changed(was.Topics, all) {
 		return r.Read(ctx)
 	}
 	now.Topics = all

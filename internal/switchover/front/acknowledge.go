@@ -17,7 +17,8 @@ import (
 func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	c := h.Cluster
 	d.register(ctx, h)
-	if d.awaitBirth(ctx, h); d.front != nil && h == cmp.Or(d.halves[:]...) { // a front on the first cluster obeys this ledger
+	d.awaitBirth(ctx, h)
+	if d.front != nil && h == cmp.Or(d.halves[:]...) { // a front on the first cluster obeys this ledger
 		d.meetSiblings(ctx, h)
 	}
 	d.listed[c].Store(ctx.Err() == nil)
@@ -85,7 +86,8 @@ func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
 	sel := h.Selection(d.mirror)
 	// The wave's note shares a ledger partition with the acknowledgement, so a view that has that one would have it too.
 	for met := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
-		if met = met || store(ctx, h, d.mirror, ledger.Member{}) == nil; !met {
+		met = met || store(ctx, h, d.mirror, ledger.Member{}) == nil
+		if !met {
 			continue
 		}
 		if wavenote.WaveNote.Find(h.View, d.mirror) != nil {
@@ -93,7 +95,8 @@ func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
 		}
 		try, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 		err := d.cutOut(try, h, d.mirror, sel.Mirror())
-		if cancel(); err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
+		cancel()
+		if err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
 			h.Logger.Warn("a wave is not cut out of its mirror yet", "wave", d.mirror, "err", err)
 			backoff.Sleep(ctx, switchover.RetryPause)
 		}
@@ -105,7 +108,8 @@ func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
 func (d *driver) meetSiblings(ctx context.Context, h *routing.Service) {
 	for _, name := range h.Siblings(d.mirror) {
 		for _, met := h.View.Members(name)[d.ID]; !met && ctx.Err() == nil; {
-			if met = store(ctx, h, name, ledger.Member{Front: h.Front(name) != nil}) == nil; !met {
+			met = store(ctx, h, name, ledger.Member{Front: h.Front(name) != nil}) == nil
+			if !met {
 				backoff.Sleep(ctx, switchover.RetryPause)
 			}
 		}

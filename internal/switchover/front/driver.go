@@ -188,7 +188,8 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 		return nil
 	}
 	d.open.Store(true)
-	if d.front.Open(c.At.Side(), c.Raise); armed {
+	d.front.Open(c.At.Side(), c.Raise)
+	if armed {
 		// A transaction that begins later than that is found behind the fence.
 		holding, cancel := context.WithTimeout(ctx, time.Second)
 		d.front.HoldTransactions(holding)
@@ -207,13 +208,15 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 // fence returns nil when nothing that this instance has passed on can change the cluster that clients leave.
 func (d *driver) fence(ctx context.Context, c sites.Course) error {
 	d.open.Store(false)
-	if d.fenced = true; d.front != nil {
+	d.fenced = true
+	if d.front != nil {
 		if err := d.front.Fence(ctx); err != nil {
 			return err
 		}
 	}
 	if len(d.halves[c.By].Siblings(d.mirror)) > 0 {
-		if seq := d.Stored(d.mirror, sites.First).LeaderSeq; c.By == sites.First { // the rules follow from the second ledger
+		seq := d.Stored(d.mirror, sites.First).LeaderSeq
+		if c.By == sites.First { // the rules follow from the second ledger
 			d.second.View.UntilSwitch(ctx, func() bool { return d.Stored(d.mirror, sites.Second).Seq >= seq })
 			d.second.SetRules()
 		}
@@ -226,12 +229,14 @@ func (d *driver) fence(ctx context.Context, c sites.Course) error {
 
 // abandon shuts a front whose cluster may never answer.
 func (d *driver) abandon(ctx context.Context) {
-	if d.open.Store(false); !d.shown {
+	d.open.Store(false)
+	if !d.shown {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.LostAnswers)
 	defer cancel()
-	if d.fenced = true; d.front.Fence(ctx) != nil {
+	d.fenced = true
+	if d.front.Fence(ctx) != nil {
 		d.front.Drop()
 	}
 }

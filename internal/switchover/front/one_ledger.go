@@ -65,7 +65,8 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 	for first := true; ctx.Err() == nil; first = false {
 		soon, cancel := context.WithTimeout(ctx, unreadWait)
 		err := s.second.View.WaitReady(soon)
-		if cancel(); err == nil || s.proving.Take(ctx) != nil {
+		cancel()
+		if err == nil || s.proving.Take(ctx) != nil {
 			return
 		}
 		for mirror := range s.second.AllFronts() {

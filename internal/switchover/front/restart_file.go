@@ -45,13 +45,15 @@ func (d *driver) voidProofs(ctx context.Context, c sites.Course) (provable bool)
 		return false
 	}
 	stay, err := d.second.Book(d.mirror).Stay(epoch.SideSource)
-	if provable = err == nil && d.front != nil && c.Step == epoch.SwitchSettled && c.At == sites.First; stay != nil {
+	provable = err == nil && d.front != nil && c.Step == epoch.SwitchSettled && c.At == sites.First
+	if stay != nil {
 		for _, p := range stay.IDs {
 			provable = provable && p.Client == nil
 		}
 	}
 	for ctx.Err() == nil {
-		if err = d.dropProofs(ctx, d.mirror, provable); err == nil {
+		err = d.dropProofs(ctx, d.mirror, provable)
+		if err == nil {
 			break
 		}
 		d.o.Logger.Error("this instance takes no part in the switch until a file can be removed", "mirror", d.mirror, "err", err)

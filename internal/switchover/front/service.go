@@ -99,7 +99,8 @@ func (s *Service) arrange() (all []*driver) {
 			d = newDriver(s, name, fronts[name], isWave)
 			d.watch.settled = read && d.front == nil && s.driver(name) == nil // the ledger had no state then
 		}
-		if all = append(all, d); name == s.Whole {
+		all = append(all, d)
+		if name == s.Whole {
 			all[0], all[len(all)-1] = d, all[0]
 		}
 	}

@@ -47,7 +47,8 @@ func (s *Service) Sites() switchover.Sites {
 	for _, x := range *s.drivers.Load() {
 		states := s.States(x.mirror)
 		_, agreed := states.Later()
-		if out.Disputed = out.Disputed || !agreed; x.inUse() != at {
+		out.Disputed = out.Disputed || !agreed
+		if x.inUse() != at {
 			out.Apart = append(out.Apart, x.mirror)
 		}
 		out.Shut = cmp.Or(out.Shut, string(x.effect.Load().Shut))

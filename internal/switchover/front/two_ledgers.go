@@ -52,7 +52,8 @@ func (twoLedgers) attend(ctx context.Context, d *driver, h *routing.Service) {
 func (twoLedgers) cutOut(ctx context.Context, h *routing.Service, wave, mirror string) error {
 	brief, cancel := context.WithTimeout(ctx, timing.UnheardAfter)
 	_ = h.Halves[h.Cluster.Other()].View.WaitReady(brief) // a wave can begin while the other site is away
-	switch cancel(); {
+	cancel()
+	switch {
 	case !h.Inherits(wave, h.Cluster): // the other ledger's decision counts
 		return h.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 	case h.State(mirror).Seq == 0:

@@ -24,7 +24,8 @@ const (
 
 // rules returns the set of a cluster's ACLs, which is nil if it has no authorizer.
 func (c *cluster) rules(ctx context.Context) (rules map[string]bool, err error) {
-	if c.offer.Rights, err = offer.Rights(ctx, c.cl); err != nil || !c.offer.Rights.Checked {
+	c.offer.Rights, err = offer.Rights(ctx, c.cl)
+	if err != nil || !c.offer.Rights.Checked {
 		return nil, err
 	}
 	rules = map[string]bool{}
@@ -46,7 +47,8 @@ func (c *cluster) rules(ctx context.Context) (rules map[string]bool, err error) 
 func (s *survey) rights(ctx context.Context, f *findings) {
 	here, errHere := s.dst.rules(ctx)
 	there, err := s.src.rules(ctx)
-	switch err = cmp.Or(errHere, err); {
+	err = cmp.Or(errHere, err)
+	switch {
 	case err != nil:
 	case here == nil && there == nil:
 		f.well = "neither cluster checks rights"

@@ -41,7 +41,8 @@ func (c *cluster) settings(ctx context.Context) (map[string]needs.Setting, error
 func (s *survey) settings(ctx context.Context, f *findings) {
 	for _, c := range []*cluster{s.dst, s.src} {
 		var err error
-		if c.offer.Settings, err = c.settings(ctx); err != nil {
+		c.offer.Settings, err = c.settings(ctx)
+		if err != nil {
 			f.unknown("which limits the brokers of the "+c.name+" set for clients", err, s.Parity.GrantSettings(c.name))
 		}
 	}
@@ -59,7 +60,8 @@ func (s *survey) safety(ctx context.Context, f *findings) {
 	}
 	for _, c := range []*cluster{s.src, s.dst} {
 		var err error
-		if c.offer.Keeping, err = offer.Keeping(ctx, c.cl, c.meta.Topics, s.Topic); err != nil {
+		c.offer.Keeping, err = offer.Keeping(ctx, c.cl, c.meta.Topics, s.Topic)
+		if err != nil {
 			f.unknown("how safely the "+c.name+" keeps its topics", err, f.askCheck())
 		}
 	}

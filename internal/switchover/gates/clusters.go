@@ -69,7 +69,8 @@ func (s *survey) destination(ctx context.Context, f *findings) {
 // greet reads a cluster's metadata and asks each broker for its versions.
 func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
 	p, err := ask.All(ctx, c.cl)
-	if c.meta = p.Metadata; err != nil {
+	c.meta = p.Metadata
+	if err != nil {
 		return fmt.Errorf("the %s does not answer (%w)", c.name, err)
 	}
 	f.well = fmt.Sprintf("cluster %s answers with %s", c.meta.Cluster, plural.Of(len(c.meta.Brokers), "broker"))
@@ -90,7 +91,8 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
 		})
 	}
 	wg.Wait()
-	if *c.offer = s.Parity.Offer(c.name, c.meta, apis); len(apis) == 0 {
+	*c.offer = s.Parity.Offer(c.name, c.meta, apis)
+	if len(apis) == 0 {
 		return fmt.Errorf("the %s does not answer at the addresses that it advertises", c.name)
 	}
 	f.RoundTripMicros = c.roundTrip(ctx).Microseconds()
@@ -161,7 +163,8 @@ func (s *survey) rebalance(ctx context.Context, f *findings) {
 		}
 		longest = max(longest, ms)
 	}
-	if f.RebalanceMillis = int64(longest); longest > 0 {
+	f.RebalanceMillis = int64(longest)
+	if longest > 0 {
 		f.warn(fmt.Sprintf("consumers of classic groups will wait at least %v longer than producers", time.Duration(longest)*time.Millisecond), remedy)
 	}
 }

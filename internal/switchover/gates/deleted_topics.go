@@ -45,7 +45,8 @@ func (s *survey) deletedTopics(f *findings) {
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Again, lost: o.Cause == deletenote.Disaster}
 		k.follows = after > 0 && !k.lost && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
-		if by[k] = append(by[k], topic); o.Again {
+		by[k] = append(by[k], topic)
+		if o.Again {
 			f.replaced = append(f.replaced, topic)
 		}
 	}

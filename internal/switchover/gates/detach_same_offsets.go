@@ -42,7 +42,8 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		case lead < 0 && deletenote.Of(view, p.Topic).Over():
 			filling = append(filling, p.Topic) // the operator has just had it copied again
 		case lead < 0:
-			if behind = append(behind, p.Topic); note != nil && note.Kept != "" {
+			behind = append(behind, p.Topic)
+			if note != nil && note.Kept != "" {
 				kept = "; Lockstep doesn't do that by itself for " + partitionName(p.Topic, p.Partition) + ", because " + note.Kept
 			}
 		case note.Tight(lead):
@@ -61,7 +62,8 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	}
 	if len(filling) > 0 {
 		progress := f.named.Sprintf("%s shows the progress, or why there is none", problem.Run("status"))
-		if text := someThat("topic", filling, "is", "are") + " still being filled"; fill.Usual(fill.AtOnce).Takes(left, most) <= shortFill {
+		text := someThat("topic", filling, "is", "are") + " still being filled"
+		if fill.Usual(fill.AtOnce).Takes(left, most) <= shortFill {
 			f.notYet(text, "a switch waits for that; "+progress)
 		} else {
 			f.no(text, progress)

@@ -110,7 +110,8 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	// The destination comes first, so that a commit between the two reads can't make it look ahead.
 	here, errHere := groupmove.Committed(ctx, s.Destination, group, s.Topic)
 	there, err := groupmove.Committed(ctx, s.Source, group, s.Topic)
-	if err = cmp.Or(errHere, err); err != nil {
+	err = cmp.Or(errHere, err)
+	if err != nil {
 		f.no(fmt.Sprintf("the groups can't be compared (%v)", err), f.askCheck())
 		return
 	}
@@ -146,7 +147,8 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
 			_, mirrored := starts.Lookup(o.Topic, o.Partition) // no sync could set the group back in any other partition
 			behind = behind || mirrored && o.At >= 0 && (!ok || n < 0)
-			if lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition); ok && n > 0 && mirrored && !copied(name, o) {
+			lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition)
+			if ok && n > 0 && mirrored && !copied(name, o) {
 				skipped += n
 			}
 		})
@@ -206,7 +208,8 @@ func (s *survey) refusedOffsets(f *findings, group func(string) bool) {
 func (s *survey) members(ctx context.Context, f *findings) {
 	here, errHere := s.occupied(ctx, s.dst)
 	there, err := s.occupied(ctx, s.src)
-	if err = cmp.Or(errHere, err); err != nil {
+	err = cmp.Or(errHere, err)
+	if err != nil {
 		f.unknown("which groups have members", err, f.askCheck())
 	}
 	f.well = "no group has members on both clusters"

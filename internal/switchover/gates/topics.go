@@ -117,7 +117,8 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 			note(p.Topic, p.Partition, t)
 		}
 	})
-	if f.well = fmt.Sprintf("every partition is MIRRORING (%d in all)", all); len(arriving) > 0 {
+	f.well = fmt.Sprintf("every partition is MIRRORING (%d in all)", all)
+	if len(arriving) > 0 {
 		f.well = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(arriving), "new partition"), all)
 	}
 	if len(arriving) > mostArriving || len(arriving) > 0 && len(s.parts) == 0 { // nothing shows yet that the mirror works
@@ -252,14 +253,16 @@ func (s *survey) lag(ctx context.Context, f *findings) {
 		if n > 0 || by == checkpoint { // a bound of 0 is exact
 			basis = max(basis, by)
 		}
-		if total += n; n > nearOffsets {
+		total += n
+		if n > nearOffsets {
 			far = append(far, partitionName(p.Topic, p.Partition))
 			keepsUp = keepsUp && p.Checkpoint != nil && time.Since(p.Checkpoint.CaughtUp) < keepsUpWithin
 		}
 	}
 	for k, end := range ends.Known() {
 		if name := partitionName(k.Topic, k.Partition); s.entries[name] == nil && s.arriving(k.Topic, k.Partition) {
-			if total += end; end > nearOffsets {
+			total += end
+			if end > nearOffsets {
 				far, keepsUp = append(far, name), false
 			}
 		}

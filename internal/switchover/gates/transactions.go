@@ -74,7 +74,8 @@ func (s *survey) longTransactions(ctx context.Context, f *findings, listed kadm.
 			continue
 		}
 		age := time.Since(time.UnixMilli(t.StartTimestamp))
-		if f.OpenMillis = max(f.OpenMillis, age.Milliseconds()); age >= longOpen {
+		f.OpenMillis = max(f.OpenMillis, age.Milliseconds())
+		if age >= longOpen {
 			left = max(left, time.Duration(t.TimeoutMillis)*time.Millisecond-age)
 			long = append(long, fmt.Sprintf("%s, open for %v", quoted(id), age.Round(time.Second)))
 		}

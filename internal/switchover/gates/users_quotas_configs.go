@@ -48,7 +48,8 @@ func (f *findings) take(what string, r needs.Comparison, err error) {
 func (s *survey) users(ctx context.Context, f *findings) {
 	seen := needs.Logins(s.known)
 	r, err := s.Parity.Users(ctx, &s.offers, s.known)
-	switch f.take("whether the destination has the source's users", r, err); {
+	f.take("whether the destination has the source's users", r, err)
+	switch {
 	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0 || !s.known.Ways.Pass():
 	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
 		f.notKnown(needs.UnknownLogins, "it is not known whether the destination accepts the clients' logins, because no front has seen one", "run the clients through the front before the switch")
@@ -83,7 +84,8 @@ func (s *survey) tiering(ctx context.Context, f *findings) {
 		}
 	}
 	r, _, err := s.Parity.Tiering(ctx, tiered)
-	if f.take(what, r, err); unread != nil {
+	f.take(what, r, err)
+	if unread != nil {
 		f.unknown(what, unread, "ask an instance of the newest release")
 	}
 }

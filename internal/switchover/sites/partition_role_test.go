@@ -61,7 +61,8 @@ func TestNoPartitionIsBothWrittenAndCut(t *testing.T) {
 func TestADuePartitionFollowsNobodyAndTakesNoWritesW35(t *testing.T) {
 	found := 0
 	for p := range eachPartition {
-		if p.Prepared = p.Mark > 0 && p.Asked == epoch.StateStopped; !p.Due() {
+		p.Prepared = p.Mark > 0 && p.Asked == epoch.StateStopped
+		if !p.Due() {
 			continue
 		}
 		found++

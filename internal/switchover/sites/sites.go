@@ -96,7 +96,8 @@ func (s States) Claim(to Cluster, now int64) epoch.Switch {
 	if s[to].Seq == 0 {
 		next.Seq = max(next.Seq, now) // the other ledger may know states of a lost predecessor
 	}
-	if next.Claim, next.Raise = next.Seq, s.Raise(to); !next.Settled() {
+	next.Claim, next.Raise = next.Seq, s.Raise(to)
+	if !next.Settled() {
 		next.Raise = max(next.Raise, s.Raise(to.Other()))
 	}
 	return next
@@ -122,7 +123,8 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 		return own, false
 	}
 	if here && side == epoch.SideSource {
-		if own.Unfenced = own.Step != epoch.SwitchHeld; own.Unfenced {
+		own.Unfenced = own.Step != epoch.SwitchHeld
+		if own.Unfenced {
 			own.Keep = own.Seq
 		}
 	}

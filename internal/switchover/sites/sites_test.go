@@ -72,7 +72,8 @@ func (m *model) step(c Cluster) {
 		return
 	}
 	if !own.Lost {
-		if m.copy(c.Other(), own); m.last(c.Other()).Leader == "" || m.last(c.Other()).LeaderSeq != own.Seq {
+		m.copy(c.Other(), own)
+		if m.last(c.Other()).Leader == "" || m.last(c.Other()).LeaderSeq != own.Seq {
 			return
 		}
 	}
@@ -170,7 +171,8 @@ func TestAClusterThatComesBackEmpty(t *testing.T) {
 	for _, empty := range []Cluster{First, Second} {
 		for _, clients := range []Cluster{First, Second} {
 			m := started()
-			if m.move(Second); clients == First {
+			m.move(Second)
+			if clients == First {
 				m.move(First)
 			}
 			m.log[empty] = []version{{}}

@@ -71,7 +71,8 @@ func (w Way) command(c problem.Command) problem.Command {
 	for i := 2; i < len(c); i++ {
 		switch c[i] {
 		case "--mirror":
-			if i++; w.Whole != "" && i < len(c) && c[i] != w.Whole && !slices.Contains(c, "--source-lost") {
+			i++
+			if w.Whole != "" && i < len(c) && c[i] != w.Whole && !slices.Contains(c, "--source-lost") {
 				rest = append(rest, "--mirror", c[i])
 			}
 		case "--back":

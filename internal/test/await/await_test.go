@@ -19,7 +19,8 @@ func TestForEndsWithSuccessTheLimitOrAHopelessError(t *testing.T) {
 		third := func(last error) func(context.Context) error {
 			looks := 0
 			return func(context.Context) error {
-				if looks++; looks == 3 {
+				looks++
+				if looks == 3 {
 					return last
 				}
 				return fmt.Errorf("look %d", looks)

@@ -54,7 +54,8 @@ func (c *Crowd) CreateTopics(ctx context.Context, bootstrap string) error {
 	defer adm.Close()
 	adm.SetTimeoutMillis(int32(c.o.Patience.Milliseconds()))
 	made, err := adm.CreateTopics(ctx, int32(c.o.Partitions), -1, nil, c.Topics()...)
-	if err = errors.Join(err, made.Error()); err != nil {
+	err = errors.Join(err, made.Error())
+	if err != nil {
 		return fmt.Errorf("create the crowd's topics: %w", err)
 	}
 	return c.settled(ctx, adm)

@@ -96,10 +96,12 @@ func (ds *Drivers) Start(r Run) (err error) {
 		if r.Patient {
 			cmd.Env = append(os.Environ(), "CROWD_PATIENT=1")
 		}
-		if d.input, err = cmd.StdinPipe(); err != nil {
+		d.input, err = cmd.StdinPipe()
+		if err != nil {
 			return err
 		}
-		if d.process, err = testkafka.StartProcess(cmd, d.log); err != nil {
+		d.process, err = testkafka.StartProcess(cmd, d.log)
+		if err != nil {
 			return err
 		}
 	}

@@ -97,7 +97,8 @@ func (h *history) parse(text string) (r record, sent int64, err error) {
 	}
 	var n [5]int64
 	for i, word := range words[1:] {
-		if n[i], err = strconv.ParseInt(word, 10, 64); err != nil {
+		n[i], err = strconv.ParseInt(word, 10, 64)
+		if err != nil {
 			return r, 0, fmt.Errorf("no producer has written %q: %w", text, err)
 		}
 	}
@@ -154,7 +155,8 @@ func (h *history) acknowledged(a ack) {
 }
 
 func (h *history) consumed(g *group, r record, at int64) {
-	if g.saw[r] = true; g.read[r.id] {
+	g.saw[r] = true
+	if g.read[r.id] {
 		h.move(at).ReadAgain++
 		if at > g.confirmed && r.offset < g.committed[r.partition] {
 			h.rewound = append(h.rewound, fmt.Sprintf("%s got %v", g.name, r))

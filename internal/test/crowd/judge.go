@@ -106,7 +106,8 @@ func (h *history) judge(log []record) Verdict {
 	v.Records = h.judgePlaces(v, log)
 	h.move(math.MaxInt64 - 1) // a move of which no client has spoken is listed too
 	for i, m := range h.moves[1:] {
-		if v.Moves = append(v.Moves, *m); m.MostAborts() > 1 {
+		v.Moves = append(v.Moves, *m)
+		if m.MostAborts() > 1 {
 			v.add(Aborts, "move %d: %v", i+1, m.Aborts)
 		}
 	}

@@ -140,7 +140,8 @@ func TallyOf(inputs, outputs []string) (t Tally) {
 		var n, count int
 		fields, _ := fmt.Sscan(out, &n, &count) // not all write a count
 		_, known := seen[n]
-		if known = known && fields > 0; known {
+		known = known && fields > 0
+		if known {
 			seen[n]++
 		}
 		key := [2]int{n % 10, count}

@@ -340,7 +340,8 @@ func (c *Checker) streams(ctx context.Context, p string, got []Line) error {
 		if err != nil {
 			return fmt.Errorf("count of %q: %w", l.Key, err)
 		}
-		if seen[string(l.Key)]++; seen[string(l.Key)] != n {
+		seen[string(l.Key)]++
+		if seen[string(l.Key)] != n {
 			return fmt.Errorf("%q: count %d, want %d", l.Key, n, seen[string(l.Key)])
 		}
 	}

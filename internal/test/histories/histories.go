@@ -19,12 +19,14 @@ func Check(t *testing.T, property func(*rapid.T)) {
 	var long time.Duration
 	if v := os.Getenv("LOCKSTEP_HISTORIES"); v != "" {
 		var err error
-		if long, err = time.ParseDuration(v); err != nil {
+		long, err = time.ParseDuration(v)
+		if err != nil {
 			t.Fatalf("LOCKSTEP_HISTORIES: %v", err)
 		}
 	}
 	for end := time.Now().Add(long); ; {
-		if rapid.Check(quiet{t}, property); !time.Now().Before(end) {
+		rapid.Check(quiet{t}, property)
+		if !time.Now().Before(end) {
 			return
 		}
 	}

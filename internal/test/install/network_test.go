@@ -31,10 +31,12 @@ type network struct{ file *os.File }
 func newNetwork(t *testing.T, reachable []string) (*network, error) {
 	n := &network{}
 	err := onThread(func() (err error) {
-		if err = unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		err = unix.Unshare(unix.CLONE_NEWNET)
+		if err != nil {
 			return err
 		}
-		if n.file, err = os.Open(threadNetwork); err != nil {
+		n.file, err = os.Open(threadNetwork)
+		if err != nil {
 			return err
 		}
 		t.Cleanup(func() { _ = n.file.Close() })

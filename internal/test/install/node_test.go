@@ -173,7 +173,8 @@ func (n *node) start(ctx context.Context, o podObject) (err error) {
 	if err != nil {
 		return err
 	}
-	if p.cmd, p.done, err = p.start(n.t, n.log); err != nil {
+	p.cmd, p.done, err = p.start(n.t, n.log)
+	if err != nil {
 		return err
 	}
 	n.note("start", p)
@@ -297,7 +298,8 @@ func (n *node) syncRoutes(ctx context.Context) error {
 	for _, slice := range endpoints.Items {
 		for _, e := range slice.Endpoints {
 			for _, p := range slice.Ports {
-				if number := numbers[p.Name]; e.Conditions.Ready {
+				number := numbers[p.Name]
+				if e.Conditions.Ready {
 					now.targets[number] = append(now.targets[number], netip.AddrPortFrom(e.Addresses[0], p.Port))
 				}
 			}

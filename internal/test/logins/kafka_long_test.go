@@ -48,7 +48,8 @@ func startKafka(t *testing.T) *kafka {
 	out, outErr := cmd.StdoutPipe()
 	t.Cleanup(func() {
 		cancel()
-		if _ = cmd.Wait(); t.Failed() {
+		_ = cmd.Wait()
+		if t.Failed() {
 			t.Log(testkafka.Tail(log.String(), 20))
 		}
 	})

@@ -89,7 +89,8 @@ func shake(t *testing.T, port int, side func(net.Conn, *tls.Config) *tls.Conn, c
 	c, err := net.Dial("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 	require.NoError(t, err)
 	defer c.Close()
-	if err = side(c, cfg).HandshakeContext(t.Context()); err == nil {
+	err = side(c, cfg).HandshakeContext(t.Context())
+	if err == nil {
 		_, _ = io.Copy(io.Discard, c) // a close with unread bytes would reset the connection
 	}
 	return err

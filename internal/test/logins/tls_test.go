@@ -183,7 +183,8 @@ func truststores(t *testing.T, r reader) {
 				var why error
 				for _, other := range others {
 					err := trusts(other.Certificate)
-					if why = errors.Join(why, err); err == nil {
+					why = errors.Join(why, err)
+					if err == nil {
 						trusted = append(trusted, other.name)
 					}
 				}

@@ -21,7 +21,8 @@ func Frames(client, server net.Conn, request, answer func(frame []byte) []byte) 
 			if _, err := io.ReadFull(from, f); err != nil {
 				return
 			}
-			if f = change(f); f == nil {
+			f = change(f)
+			if f == nil {
 				return
 			}
 			if _, err := to.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(f))), f...)); err != nil {

@@ -41,7 +41,8 @@ func (h *Host) Kill() {
 // SetDown is like Kill, but the process can come up again with the listeners that it had.
 func (h *Host) SetDown(down bool) {
 	h.n.change(func() {
-		if h.down = down; down {
+		h.down = down
+		if down {
 			h.resetAll()
 		}
 	})

@@ -153,7 +153,8 @@ func (b *Browser) Await(script, pattern string) string {
 	b.t.Helper()
 	re, got := regexp.MustCompile(pattern), ""
 	err := await.Poll{Every: 200 * time.Millisecond, Limit: patience}.For(b.t.Context(), func(context.Context) error {
-		if got = b.Eval(script); !re.MatchString(got) {
+		got = b.Eval(script)
+		if !re.MatchString(got) {
 			return fmt.Errorf("%s\nis %q, and doesn't match %s", script, got, pattern)
 		}
 		return nil

@@ -392,7 +392,8 @@ func withoutFrames(log string) string {
 	frames := 0
 	for line := range strings.Lines(log) {
 		if strings.HasPrefix(line, "\tat ") || strings.HasPrefix(line, "\t... ") {
-			if frames++; frames > 2 {
+			frames++
+			if frames > 2 {
 				continue
 			}
 		} else {

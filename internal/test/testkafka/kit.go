@@ -80,7 +80,8 @@ func (k kit) jvm(o Options) []string {
 	if k.archive != "" {
 		a = append(a, "-XX:SharedArchiveFile="+k.archive, "-Xlog:cds=off", "-Xlog:cds+dynamic=off", "-Xlog:class+path=off")
 	}
-	if a = append(a, o.JVMArgs...); o.Classes != "" {
+	a = append(a, o.JVMArgs...)
+	if o.Classes != "" {
 		k.classpath += string(os.PathListSeparator) + o.Classes
 	}
 	return append(a, "-cp", k.classpath)

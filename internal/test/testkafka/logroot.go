@@ -29,7 +29,8 @@ func LogRoot(name string, need uint64) (dir, where string, remove func(), err er
 		return dir, fmt.Sprintf("%s (%s)", root, LogRootEnv), remove, err
 	}
 	if inMemory(memoryFolder) && min(FreeIn(memoryFolder), available()) >= need+spare {
-		if dir, remove, err = scratchIn(memoryFolder, name); err == nil {
+		dir, remove, err = scratchIn(memoryFolder, name)
+		if err == nil {
 			return dir, memoryFolder + ", in memory", remove, nil
 		}
 	}

@@ -19,13 +19,15 @@ func Scratch(name string) (dir string, remove func(), err error) {
 
 func scratchIn(root, name string) (dir string, remove func(), err error) {
 	sweep(root, name)
-	if dir, err = os.MkdirTemp(root, name+"-"); err != nil {
+	dir, err = os.MkdirTemp(root, name+"-")
+	if err != nil {
 		return "", nil, fmt.Errorf("testkafka: scratch folder: %w", err)
 	}
 	// Locked before it has its name: a lock file that nobody holds is always a dead process's.
 	lock, err := os.CreateTemp(dir, scratchLock)
 	if err == nil {
-		if err = syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err == nil {
+		err = syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		if err == nil {
 			err = os.Rename(lock.Name(), filepath.Join(dir, scratchLock))
 		}
 		if err != nil {

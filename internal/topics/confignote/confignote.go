@@ -100,7 +100,8 @@ func Missed(v *ledger.View, parts []*ledger.Partition) (texts []string) {
 		if told[f] {
 			continue
 		}
-		if told[f] = true; f.ACLs != "" {
+		told[f] = true
+		if f.ACLs != "" {
 			texts = append(texts, "the destination may lack the source's latest ACLs: "+f.ACLs)
 		}
 		for key, why := range f.Topics {
@@ -158,7 +159,8 @@ const maxTexts = 5
 
 func tidy(texts []string) []string {
 	slices.Sort(texts)
-	if texts = slices.Compact(texts); len(texts) > maxTexts {
+	texts = slices.Compact(texts)
+	if len(texts) > maxTexts {
 		return append(texts[:maxTexts:maxTexts], fmt.Sprintf("Lockstep's log has %d more such warnings about configs", len(texts)-maxTexts))
 	}
 	return texts

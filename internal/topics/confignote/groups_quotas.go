@@ -83,7 +83,8 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 		if s.Set == nil {
 			*s = Entities{From: e.From, Set: Values{}, Was: Values{}}
 		}
-		if s.Set[entity] = values; len(e.Was[entity]) > 0 {
+		s.Set[entity] = values
+		if len(e.Was[entity]) > 0 {
 			s.Was[entity] = e.Was[entity]
 		}
 	}

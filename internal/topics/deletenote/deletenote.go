@@ -99,7 +99,8 @@ func All(v *ledger.View) (out []*Fate) {
 func (f Fate) Leftovers(v *ledger.View) (out []*ledger.Note) {
 	for n := range v.EachNote {
 		ends := false
-		switch about, _, _ := strings.Cut(n.ID, "/"); n.Scope() {
+		about, _, _ := strings.Cut(n.ID, "/")
+		switch n.Scope() {
 		case ledger.PerTopic, ledger.PerPartition:
 			ends = about == f.Topic
 		case ledger.PerOriginal:

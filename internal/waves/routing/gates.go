@@ -24,7 +24,8 @@ import (
 // Gates says whether the waves allow a planned switch. It asks each ledger, because the topics change hands in all.
 func (s *Service) Gates(r switchover.Move, m *switchover.Mirror) (found []switchover.Gate) {
 	for h := range s.Ledgers {
-		if found = s.halves[h.Cluster].wavesGate(m); len(found) > 0 {
+		found = s.halves[h.Cluster].wavesGate(m)
+		if len(found) > 0 {
 			break
 		}
 	}
@@ -238,7 +239,8 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 			}
 		})
 	}
-	if slices.Sort(stuck); len(stuck) > 0 {
+	slices.Sort(stuck)
+	if len(stuck) > 0 {
 		p := problem.Problem{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now"}
 		p.Advise("ask %s why", problem.Run("describe"))
 		found = append(found, p)

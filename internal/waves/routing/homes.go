@@ -51,7 +51,8 @@ func (h homes) Topic(name string, id [16]byte) waves.Home {
 	switch p, sel := view.Partition(name, 0), h.s.Selection(h.mirror); {
 	case p != nil && p.Record != nil:
 		home := h.of(p.Record.Mirror)
-		if home.Copied = p.Record.Begun(); topicOf(view, p).Follows { // the source may have got it after the switch
+		home.Copied = p.Record.Begun()
+		if topicOf(view, p).Follows { // the source may have got it after the switch
 			home.Side = epoch.SideSource
 		} else if p.Mark() == 0 { // an operator has failed it over, so each cluster has its own
 			return waves.Home{}

@@ -111,7 +111,8 @@ func (s *Service) putBack(ctx context.Context) error {
 		// Its clients have seen the raised epochs (W11), and a partition takes writes only from the state on that has stopped it.
 		next, own, left := s.State(mirror), s.State(wave), len(s.Partitions(wave)) > 0
 		if next.Raise < own.Raise || left && next.Side == epoch.SideDestination && next.Seq < own.Seq {
-			if next.Seq, next.Raise = next.Seq+1, max(next.Raise, own.Raise); next.Side == epoch.SideDestination {
+			next.Seq, next.Raise = next.Seq+1, max(next.Raise, own.Raise)
+			if next.Side == epoch.SideDestination {
 				next.Seq = max(next.Seq, own.Seq)
 			}
 			if err := s.Store(ctx, mirror, next); err != nil {

@@ -34,11 +34,13 @@ func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 		e := second.estate(second.families(), mirror, nil)
 		places, err := groupmove.Find(try, m.Destination, m.Source, c.Has, func(topic string) bool { return e.Staying(mirror, topic) })
 		if err == nil && len(places.All()) > 0 && !reflect.DeepEqual(places, carried) {
-			if err = s.awaitOutput(try, mirror); err == nil {
+			err = s.awaitOutput(try, mirror)
+			if err == nil {
 				err = places.CommitBack(try, m.Destination, m.Source, second.LogOf)
 			}
 		}
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			carried = places
 		} else if !failing && ctx.Err() == nil {
 			s.Logger.Warn("the offsets of moved groups in the topics that stay are not copied now, so they would read more again after a failover", "mirror", mirror, "err", err)

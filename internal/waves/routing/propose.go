@@ -34,7 +34,8 @@ func (s *Service) wholes(name string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if name = m.Waves.Mirror(); !hasFront(name) {
+	name = m.Waves.Mirror()
+	if !hasFront(name) {
 		return nil, &control.Error{Kind: control.Refused, Cause: "no listener is a front of mirror " + name + ", so nothing sees its clients", Remedy: "add a listener with `switch: " + name + "`"}
 	}
 	return []string{name}, nil

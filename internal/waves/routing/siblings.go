@@ -128,7 +128,8 @@ func (s *Service) keepRules(ctx context.Context) {
 	fenced := func(mirror string) bool { return s.State(mirror).Step == epoch.SwitchFenced }
 	for ctx.Err() == nil {
 		changed, pause := s.View.SwitchChanged(), switchover.RetryPause
-		if s.watching.Store(s.SetRules()); s.watching.Load() && slices.ContainsFunc(s.View.Switched(), fenced) {
+		s.watching.Store(s.SetRules())
+		if s.watching.Load() && slices.ContainsFunc(s.View.Switched(), fenced) {
 			pause = switchover.QuickPause
 		}
 		backoff.SleepOrWake(ctx, pause, changed)

@@ -140,7 +140,8 @@ func (c *claim) heedAdoptions() {
 // heedSource leaves a topic where it is. Adoptions come first, because at two sites the source gets copies of those topics.
 func (c *claim) heedSource(ctx context.Context) error {
 	there, err := ask.Topics(ctx, c.m.Source, c.open...)
-	if c.heedAdoptions(); err == nil {
+	c.heedAdoptions()
+	if err == nil {
 		err = there.Unsure()
 	}
 	if err != nil {
@@ -160,7 +161,8 @@ func (c *claim) stake(ctx context.Context) (own map[string]*ledger.Note, now led
 			notes = append(notes, own[topic])
 		}
 	}
-	if err = c.s.Writer.PutNotes(ctx, notes...); err == nil && len(notes) > 0 {
+	err = c.s.Writer.PutNotes(ctx, notes...)
+	if err == nil && len(notes) > 0 {
 		now, err = c.s.View.Sync(ctx, time.Now())
 	}
 	return own, now, err
@@ -276,7 +278,8 @@ func (w *watcher) endClaims(ctx context.Context) error {
 	s.mu.Unlock()
 	var over []*ledger.Note
 	for _, n := range slices.Concat(wavenote.Claims(s.View, epoch.SideSource), wavenote.Claims(s.View, epoch.SideDestination)) {
-		if seen[n.ID] = cmp.Or(w.claims[n.ID], time.Now()); time.Since(seen[n.ID]) >= timing.ClaimLife {
+		seen[n.ID] = cmp.Or(w.claims[n.ID], time.Now())
+		if time.Since(seen[n.ID]) >= timing.ClaimLife {
 			over = append(over, n.Tombstone())
 		}
 	}

@@ -135,7 +135,8 @@ func All(v *ledger.View) (all []Stored) {
 			continue
 		}
 		var err error
-		if s.value, err = subject.Shared(v, n.ID); s.value != nil || err != nil {
+		s.value, err = subject.Shared(v, n.ID)
+		if s.value != nil || err != nil {
 			all = append(all, s)
 		}
 	}

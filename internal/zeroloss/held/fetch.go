@@ -29,7 +29,8 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
-			if number++; p.ErrorCode != 0 && len(p.Records) == 0 {
+			number++
+			if p.ErrorCode != 0 && len(p.Records) == 0 {
 				continue
 			}
 			// A reader that gets nothing stands at its end of the log.
@@ -38,14 +39,16 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
 				reader = p.HighWatermark
 			}
 			if len(p.Records) > 0 && len(p.Records[0]) > 0 {
-				if n.Safe = endOf(p.Records[0], p.HighWatermark); !a.uncommitted {
+				n.Safe = endOf(p.Records[0], p.HighWatermark)
+				if !a.uncommitted {
 					n.Stable = min(n.Safe, p.LastStableOffset)
 				}
 				start, end := startOf(p.Records[0]), n.Safe
 				if unmet := f(number, n); unmet != nil {
 					p.Records[0] = a.safePart(p.Records[0], *unmet)
 				}
-				if a.gives = a.gives || len(p.Records[0]) > 0; last { // until then, all of them may become safe
+				a.gives = a.gives || len(p.Records[0]) > 0
+				if last { // until then, all of them may become safe
 					end = endOf(p.Records[0], p.HighWatermark)
 				}
 				reader = max(start, end)

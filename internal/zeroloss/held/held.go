@@ -74,7 +74,8 @@ type place struct {
 // Read finds out what a body must wait for.
 func (a *Answer) Read(body []byte) error {
 	_, err := a.walk(body, false, func(number int, n zeroloss.Need) *zeroloss.Need {
-		if n.Since, n.Timeout = a.Since, a.Timeout; a.Gate.Passes(&n) {
+		n.Since, n.Timeout = a.Since, a.Timeout
+		if a.Gate.Passes(&n) {
 			return nil
 		}
 		a.unmet = append(a.unmet, place{number, n})
@@ -132,7 +133,8 @@ func (a *Answer) Safe(body []byte) ([][]byte, error) {
 			return nil
 		}
 		n := &a.unmet[0].Need
-		if a.unmet = a.unmet[1:]; a.Gate.Passes(n) {
+		a.unmet = a.unmet[1:]
+		if a.Gate.Passes(n) {
 			return nil
 		}
 		return n
@@ -149,7 +151,8 @@ func (a *Answer) walk(body []byte, last bool, f visit) ([][]byte, error) {
 		if err := r.Decode(a.Version, body); err != nil {
 			return nil, err
 		}
-		if a.fetch(&r, f, last); !last {
+		a.fetch(&r, f, last)
+		if !last {
 			return nil, nil
 		}
 		var parts protocol.Parts
@@ -162,7 +165,8 @@ func (a *Answer) walk(body []byte, last bool, f visit) ([][]byte, error) {
 	}
 	switch r := r.(type) {
 	case *kmsg.ProduceResponse:
-		if a.produce(r, f); last {
+		a.produce(r, f)
+		if last {
 			a.failDropped(r)
 		}
 	case *kmsg.ListOffsetsResponse:

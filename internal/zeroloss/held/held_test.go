@@ -137,7 +137,8 @@ func TestAFetchShowsALogThatEndsAtTheSafeOffset(t *testing.T) {
 			q := read(&kmsg.FetchRequest{Version: version, ReplicaID: -1, MaxWaitMillis: -1, MinBytes: -1, MaxBytes: -1, IsolationLevel: c.committed, SessionID: -1})
 			require.Equal(t, c.waits, hold(t, &c.gate, q, r), name)
 			got := r.Topics[0].Partitions[0]
-			if want := slices.Concat(batches[:c.gets]...); c.gets < len(batches) {
+			want := slices.Concat(batches[:c.gets]...)
+			if c.gets < len(batches) {
 				require.Equal(t, string(want), string(got.RecordBatches), name)
 			} else {
 				require.Equal(t, records, got.RecordBatches, name)
@@ -182,7 +183,8 @@ func TestListOffsetsAnswersAsIfTheLogEndedAtTheSafeOffset(t *testing.T) {
 			}}})
 			r := &kmsg.ListOffsetsResponse{Version: version, Topics: []kmsg.ListOffsetsResponseTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: c.has}}}}}
 			require.Equal(t, c.waits, hold(t, &c.gate, q, r), name)
-			if got := r.Topics[0].Partitions[0]; c.answer == fails {
+			got := r.Topics[0].Partitions[0]
+			if c.answer == fails {
 				require.True(t, kerr.IsRetriable(kerr.ErrorForCode(got.ErrorCode)), name)
 			} else {
 				require.Zero(t, got.ErrorCode, name)

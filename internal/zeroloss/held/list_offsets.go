@@ -50,7 +50,8 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 			if !a.uncommitted && (isLatest || found) {
 				n.Stable = n.Safe
 			}
-			if number++; p.ErrorCode != 0 || n.Safe <= 0 {
+			number++
+			if p.ErrorCode != 0 || n.Safe <= 0 {
 				continue
 			}
 			if unmet := f(number, n); unmet != nil {

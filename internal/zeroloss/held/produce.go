@@ -28,7 +28,8 @@ func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 			p := &t.Partitions[i]
 			n := zeroloss.Need{Key: partkey.Of(t.Topic, p.Partition), ID: t.TopicID, Safe: p.BaseOffset + 1, End: p.BaseOffset}
 			// Clients take a duplicate for a success.
-			if number++; p.ErrorCode == kerr.DuplicateSequenceNumber.Code || p.ErrorCode == 0 && p.BaseOffset < 0 {
+			number++
+			if p.ErrorCode == kerr.DuplicateSequenceNumber.Code || p.ErrorCode == 0 && p.BaseOffset < 0 {
 				n.Safe, n.End, n.Blind = 0, -1, true
 			} else if p.ErrorCode != 0 {
 				a.failed, a.refused = true, a.refused || p.ErrorCode == kerr.NotEnoughReplicas.Code

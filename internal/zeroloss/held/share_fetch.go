@@ -22,7 +22,8 @@ func (a *Answer) shareFetch(r *kmsg.ShareFetchResponse, f visit, last bool) {
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
-			if number++; len(p.AcquiredRecords) == 0 {
+			number++
+			if len(p.AcquiredRecords) == 0 {
 				continue
 			}
 			n := zeroloss.Need{Key: partkey.Of("", p.Partition), ID: t.TopicID, End: -1, Unsure: transactional(p.Records)}
@@ -35,7 +36,8 @@ func (a *Answer) shareFetch(r *kmsg.ShareFetchResponse, f visit, last bool) {
 			if unmet := f(number, n); unmet != nil {
 				w := Withheld{Need: *unmet}
 				p.Records = a.safePart(p.Records, *unmet)
-				if p.AcquiredRecords, w.Ranges = split(p.AcquiredRecords, endOf(p.Records, 0)); last && a.Withheld != nil {
+				p.AcquiredRecords, w.Ranges = split(p.AcquiredRecords, endOf(p.Records, 0))
+				if last && a.Withheld != nil {
 					a.Withheld(w)
 				}
 			}
@@ -51,7 +53,8 @@ func split(all []acquired, end int64) (below, rest []acquired) {
 			below = append(below, r)
 			below[len(below)-1].LastOffset = min(r.LastOffset, end-1)
 		}
-		if r.FirstOffset = max(r.FirstOffset, end); r.FirstOffset <= r.LastOffset {
+		r.FirstOffset = max(r.FirstOffset, end)
+		if r.FirstOffset <= r.LastOffset {
 			rest = append(rest, r)
 		}
 	}
@@ -62,7 +65,8 @@ func split(all []acquired, end int64) (below, rest []acquired) {
 func transactional(records []byte) bool {
 	for {
 		b, rest, err := protocol.NextBatch(records)
-		if records = rest; err != nil || b.IsTransactional() {
+		records = rest
+		if err != nil || b.IsTransactional() {
 			return err == nil
 		}
 	}

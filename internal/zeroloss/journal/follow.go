@@ -70,7 +70,8 @@ func (f *follower) step(ctx context.Context) (err error) {
 	defer cancel()
 	l := f.j.leader.Load()
 	if l == nil {
-		if l, err = f.find(ctx); err != nil {
+		l, err = f.find(ctx)
+		if err != nil {
 			return err
 		}
 		f.j.leader.Store(l)
@@ -93,7 +94,8 @@ func (f *follower) step(ctx context.Context) (err error) {
 		return err
 	}
 	l.trip.note(asked)
-	if err = f.take(a, asked); err == nil && f.load == nil {
+	err = f.take(a, asked)
+	if err == nil && f.load == nil {
 		f.j.followed.Store(&followed{l, f.j.state})
 	}
 	return err
@@ -153,7 +155,8 @@ func (j *Journal) apply(s *zeroloss.State, records []placed) {
 		if r.at <= s.At {
 			continue
 		}
-		if s.Apply(r.at, r.Entries...); r.State != nil && r.State.At < r.at {
+		s.Apply(r.at, r.Entries...)
+		if r.State != nil && r.State.At < r.at {
 			j.snapshot, j.snapped = r.State.At, time.Now()
 		}
 	}
@@ -188,14 +191,16 @@ func decodeFrom(batches []byte, next int64) (records []placed, _ error) {
 			}
 			return records, err
 		}
-		if batches = rest; b.NextOffset() <= next {
+		batches = rest
+		if b.NextOffset() <= next {
 			continue
 		}
 		r := placed{at: b.NextOffset()}
 		if b.NumRecords() == 1 && !b.IsControl() { // no other batch is Lockstep's
 			var newer error
 			err = protocol.Records(b, func(v protocol.RecordView) bool { r.record, newer = decode(v.Value); return false })
-			if err = errors.Join(err, newer); err != nil {
+			err = errors.Join(err, newer)
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -97,7 +97,8 @@ func (j *Journal) publish(change func()) {
 	change()
 	j.at.Store(j.state.At)
 	close(j.moved)
-	if j.moved = make(chan struct{}); j.state != was || j.state.Stirred != stirred {
+	j.moved = make(chan struct{})
+	if j.state != was || j.state.Stirred != stirred {
 		close(j.stirred)
 		j.stirred = make(chan struct{})
 	}

@@ -41,7 +41,8 @@ func fieldsOf(t reflect.Type) (names []string) {
 	case reflect.Struct:
 		for f := range t.Fields() {
 			if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); f.IsExported() && name != "-" {
-				if names = append(names, fieldsOf(f.Type)...); name != "" {
+				names = append(names, fieldsOf(f.Type)...)
+				if name != "" {
 					names = append(names, name)
 				}
 			}

@@ -133,7 +133,8 @@ func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
 			continue
 		}
 		// The records since the older snapshot stay, for a reader that is a little behind.
-		if _, err = j.produce(ctx, value); err == nil && older > 0 {
+		_, err = j.produce(ctx, value)
+		if err == nil && older > 0 {
 			err = trim(ctx, cl, older)
 		}
 		if err != nil && ctx.Err() == nil {

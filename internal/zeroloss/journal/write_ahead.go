@@ -47,7 +47,8 @@ func (a *Ahead) Write(ctx context.Context, entries ...zeroloss.Entry) error {
 		}
 		a.leader = &leader{broker: broker, target: target}
 	}
-	if _, err = a.leader.produce(ctx, value); err != nil {
+	_, err = a.leader.produce(ctx, value)
+	if err != nil {
 		a.leader = nil
 	}
 	return err

@@ -54,7 +54,8 @@ func (k *Keeper) keepBound(ctx context.Context) {
 		if leaving, _ := k.leaving(); err != nil && !failing && !leaving && note.Value == nil && ctx.Err() == nil {
 			k.o.Logger.Warn("the answers about protected topics wait until this instance can write to the source's ledger", "err", err)
 		}
-		if failing = err != nil; failing {
+		failing = err != nil
+		if failing {
 			backoff.Sleep(ctx, pace)
 			continue
 		}
@@ -80,7 +81,8 @@ func (k *Keeper) dueBound(idle bool) *ledger.Note {
 		}
 		// The state can't move on during this call, so no answer passes by a later one.
 		k.bound.pending.CompareAndSwap(0, s.At)
-		if b.At = s.At; quiet {
+		b.At = s.At
+		if quiet {
 			b = k.front(s).Bound()
 		}
 	})

@@ -58,7 +58,8 @@ func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zer
 	here := fetchOffsets(ctx, adm, offsets)
 	for _, o := range offsets {
 		at, known := here(o)
-		if done = done && known; known && at < o.Offset {
+		done = done && known
+		if known && at < o.Offset {
 			own := due[o.Group]
 			own.Add(kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.Offset, LeaderEpoch: -1, Metadata: o.Metadata})
 			due[o.Group] = own

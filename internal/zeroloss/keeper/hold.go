@@ -45,18 +45,21 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 	k.journal.Read(func(s *zeroloss.State) {
 		f := k.front(s)
 		covered := s.Covers(n.Topic) || f.Promise.Covers(n.Topic) || k.file.Load().covers.Covers(n.Topic)
-		if passes = !covered; passes {
+		passes = !covered
+		if passes {
 			return
 		}
 		free, safe := k.mayShow(s), s.Meets(n) || k.ends.bounds.Load().Meet(s, n)
-		if passes = safe && (free || !f.Holds(n.Key)) || k.copied(n.Topic); passes || safe {
+		passes = safe && (free || !f.Holds(n.Key)) || k.copied(n.Topic)
+		if passes || safe {
 			return
 		}
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		// A failover's report counts on this front's last word, which is taken under the same lock.
 		if leaving, _ := k.leaving(); !f.Holds(n.Key) && !leaving {
-			if k.released.Raise(n.Key, n.Safe); n.Stable > s.Part(n.Key).Stable {
+			k.released.Raise(n.Key, n.Safe)
+			if n.Stable > s.Part(n.Key).Stable {
 				k.released.Raise(n.Key, n.End) // a reader relies on markers that may lie anywhere below it
 			}
 			passes, k.blind = true, k.blind || n.Blind
@@ -89,7 +92,8 @@ func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
 	}
 	w, now := k.waits[n.Key], time.Now()
 	if w == nil || w.over(s) {
-		if w = (&wait{Need: *n, since: now}); n.Unsure { // an open transaction is no stall
+		w = (&wait{Need: *n, since: now})
+		if n.Unsure { // an open transaction is no stall
 			w.Stable = 0
 		}
 		k.waits[n.Key] = w
@@ -147,14 +151,16 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 				delete(k.waits, key)
 				continue
 			}
-			if k.askIfNew(s, w); w.checked == nil && time.Since(w.since) >= zeroloss.LagsAfter {
+			k.askIfNew(s, w)
+			if w.checked == nil && time.Since(w.since) >= zeroloss.LagsAfter {
 				w.checked, k.asks[key] = k.askedAt, true
 			}
 			if time.Since(w.since) >= timing.StalledAfter {
 				keys = append(keys, key)
 			}
 		}
-		if goOn = f.GoesOn(); len(k.asks) > 0 {
+		goOn = f.GoesOn()
+		if len(k.asks) > 0 {
 			wake(k.asked)
 		}
 	})
@@ -174,7 +180,8 @@ func (k *Keeper) watch(ctx context.Context) {
 	for ctx.Err() == nil && k.Active() {
 		here, there := k.o.Source.SwitchChanged(), k.o.Destination.SwitchChanged()
 		keys, goOn := k.stalled()
-		if k.noteStalls(len(keys) > 0); len(keys) > 0 && goOn {
+		k.noteStalls(len(keys) > 0)
+		if len(keys) > 0 && goOn {
 			k.goOn(ctx, keys[0])
 		}
 		if l, p := k.lift(), k.promise(); l != lift || p != promise {

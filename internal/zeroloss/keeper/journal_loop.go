@@ -37,7 +37,8 @@ func (k *Keeper) keepJournal(ctx context.Context) {
 			}
 			limit, cancel := context.WithTimeout(ctx, requestLimit)
 			err := step(limit)
-			if cancel(); err != nil {
+			cancel()
+			if err != nil {
 				k.o.Logger.Debug("a step of zero_loss will be tried again", "err", err)
 				stirred = nil
 				break
@@ -99,12 +100,14 @@ func (u *upkeep) judge(f func(zeroloss.Upkeep)) {
 	known := zeroloss.Upkeep{Agreed: u.agreed(), Registered: u.registered()}
 	for s := range u.o.States {
 		own := s[u.o.Cluster]
-		if known.InUse = known.InUse || own.Side == epoch.SideDestination; !own.Settled() {
+		known.InUse = known.InUse || own.Side == epoch.SideDestination
+		if !own.Settled() {
 			return
 		}
 	}
 	u.journal.Read(func(s *zeroloss.State) {
-		if known.Front = u.front(s); known.Lift.Claim == st.Claim {
+		known.Front = u.front(s)
+		if known.Lift.Claim == st.Claim {
 			if l := u.lasts(); l != nil {
 				known.Lasting = l.Lift
 			}
@@ -140,7 +143,8 @@ func (u *upkeep) promiseAndBegin(ctx context.Context) error {
 	if inUse {
 		var err error
 		covered := zeroloss.Select(b.Terms)
-		if b.Behind, err = u.list(ctx, func(topic string) bool { return covered.Covers(topic) && !u.copied(topic) }); err != nil {
+		b.Behind, err = u.list(ctx, func(topic string) bool { return covered.Covers(topic) && !u.copied(topic) })
+		if err != nil {
 			return err
 		}
 	}
@@ -174,11 +178,13 @@ func (u *upkeep) callRoll(ctx context.Context) error {
 		}
 		source, there := u.o.Source.Since(since)
 		destination, here := u.o.Destination.Since(since)
-		if missed[e.Gone.Front] = since; there && here && u.hasLeft(source, destination, e.Gone.Front) {
+		missed[e.Gone.Front] = since
+		if there && here && u.hasLeft(source, destination, e.Gone.Front) {
 			entries = append(entries, e)
 		}
 	}
-	if u.missed = missed; len(entries) == 0 {
+	u.missed = missed
+	if len(entries) == 0 {
 		return nil
 	}
 	return u.journal.Append(ctx, entries...)
@@ -218,10 +224,12 @@ func (u *upkeep) dropDeleted(ctx context.Context) error {
 		return nil
 	}
 	found, err := u.list(ctx, func(string) bool { return true })
-	if topics = slices.DeleteFunc(topics, func(name string) bool { _, ok := found[name]; return ok }); err != nil || len(topics) == 0 {
+	topics = slices.DeleteFunc(topics, func(name string) bool { _, ok := found[name]; return ok })
+	if err != nil || len(topics) == 0 {
 		return err
 	}
-	if topics, err = u.uncopied(ctx, topics); err != nil || len(topics) == 0 {
+	topics, err = u.uncopied(ctx, topics)
+	if err != nil || len(topics) == 0 {
 		return err
 	}
 	return u.journal.Append(ctx, zeroloss.Entry{Drop: topics})

@@ -41,7 +41,8 @@ func (k *Keeper) Lag(n *zeroloss.Need) (lag time.Duration) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if w := k.waits[n.Key]; w != nil && !w.over(s) {
-			if lag = time.Since(w.since); lag >= zeroloss.LagsAfter {
+			lag = time.Since(w.since)
+			if lag >= zeroloss.LagsAfter {
 				w.renew(time.Now())
 			}
 		}

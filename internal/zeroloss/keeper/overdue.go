@@ -48,7 +48,8 @@ func (k *Keeper) tellOverdue(ctx context.Context) {
 		default:
 			notes = append(notes, overdueNote.New(k.ownNote, own))
 		}
-		if pause = time.Hour; k.putNotes(ctx, notes...) != nil {
+		pause = time.Hour
+		if k.putNotes(ctx, notes...) != nil {
 			pause = pace
 		}
 		backoff.Sleep(ctx, time.Duration(len(own))*pausePerBatch)

@@ -30,7 +30,8 @@ func (k *Keeper) earlierReleases() map[string]bool {
 	all, holds := slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances()), map[string]bool{}
 	slices.SortFunc(all, func(a, b *ledger.Instance) int { return a.Lease.Compare(b.Lease) })
 	for _, i := range all { // an instance's newer entry counts
-		if holds[i.ID] = i.KeepsLifts(); i.KeepsBounds() {
+		holds[i.ID] = i.KeepsLifts()
+		if i.KeepsBounds() {
 			delete(holds, i.ID)
 		}
 	}
@@ -90,8 +91,10 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 			t.Cause = k.judgeCopy(t.Name)
 			t.Protected = t.Cause == ""
 		}
-		if k.warnOfSettings(*t, &troubles); t.Protected {
-			if protected = append(protected, t.Name); unheard {
+		k.warnOfSettings(*t, &troubles)
+		if t.Protected {
+			protected = append(protected, t.Name)
+			if unheard {
 				t.Protected, t.Cause = false, zeroloss.Unheard
 			}
 		}
@@ -108,7 +111,8 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 		}
 		troubles.Add("", "", t)
 	}
-	if z.Text = summary(protected, len(z.Topics)); unheard && len(protected) > 0 {
+	z.Text = summary(protected, len(z.Topics))
+	if unheard && len(protected) > 0 {
 		z.Text = "Zero loss: " + plural.Of(len(protected), "topic") + " protected (" + some(protected) + ")" + unlessLifted(heard) + "."
 	}
 	if k.apart() {

@@ -53,11 +53,13 @@ func (k *Keeper) findNames(ctx context.Context) {
 	for pause := time.Duration(0); backoff.SleepOrWake(ctx, cmp.Or(pause, time.Minute), k.names.wake); {
 		req := kmsg.NewPtrMetadataRequest()
 		for id, since := range k.names.wanted.Range {
-			if req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{TopicID: id.([16]byte)}); time.Since(since.(time.Time)) > timing.StalledAfter {
+			req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{TopicID: id.([16]byte)})
+			if time.Since(since.(time.Time)) > timing.StalledAfter {
 				k.names.wanted.Delete(id)
 			}
 		}
-		if pause = 0; len(req.Topics) > 0 {
+		pause = 0
+		if len(req.Topics) > 0 {
 			k.askNames(ctx, req)
 			pause = pace / 4
 		}

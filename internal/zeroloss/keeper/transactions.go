@@ -101,11 +101,13 @@ func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 	var held int64
 	u.judge(func(known zeroloss.Upkeep) {
 		s := known.Journal
-		if due = s.ExactDue() && !s.Ended.After(known.Lift); !due || !known.InUse || e.at < max(s.Begun, s.Need, s.Forgot) || e.at > s.At {
+		due = s.ExactDue() && !s.Ended.After(known.Lift)
+		if !due || !known.InUse || e.at < max(s.Begun, s.Need, s.Forgot) || e.at > s.At {
 			*e = earlier{}
 		}
 		// Only a planned switch brings clients without a lift, and that leaves nothing behind.
-		if idle = !known.InUse; due && e.at == 0 && (idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered}, u.deleted)) {
+		idle = !known.InUse
+		if due && e.at == 0 && (idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered}, u.deleted)) {
 			held = s.At
 		}
 	})
@@ -128,7 +130,8 @@ func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 	if len(e.ends) > 0 || time.Since(e.asked) < groupsEvery {
 		return nil
 	}
-	if e.asked = time.Now(); !u.o.GroupsCarried().After(e.ended) {
+	e.asked = time.Now()
+	if !u.o.GroupsCarried().After(e.ended) {
 		return nil
 	}
 	return u.journal.Append(ctx, zeroloss.Entry{Exact: e.at})
@@ -153,7 +156,8 @@ func (u *txnUpkeep) awaitEnded(ctx context.Context, held int64) error {
 		was := e.open[id]
 		return held == 0 && (t.ProducerID != was.ProducerID || t.StartTimestamp != was.StartTimestamp)
 	})
-	if e.at, e.open = max(e.at, held), open; len(open) > 0 {
+	e.at, e.open = max(e.at, held), open
+	if len(open) > 0 {
 		return nil
 	}
 	if lingers, err := u.membersLinger(ctx); lingers || err != nil {
@@ -255,7 +259,8 @@ func (u *txnUpkeep) forgetProducers(ctx context.Context) error {
 	var f zeroloss.Forget
 	u.since(&u.producers, producersEvery, func(s *zeroloss.State, at int64) { f.Producers, f.Since, u.old = s.Idle(at), at, at })
 	open, err := u.describe(ctx, f.Producers)
-	if f.Producers = slices.DeleteFunc(f.Producers, func(id string) bool { _, ok := open[id]; return ok }); err != nil || len(f.Producers) == 0 {
+	f.Producers = slices.DeleteFunc(f.Producers, func(id string) bool { _, ok := open[id]; return ok })
+	if err != nil || len(f.Producers) == 0 {
 		return err
 	}
 	return u.journal.Append(ctx, zeroloss.Entry{Forget: &f})

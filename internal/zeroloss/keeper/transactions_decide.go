@@ -37,7 +37,8 @@ func (k *Keeper) Record(ctx context.Context, st zeroloss.Step) bool {
 		if k.lifted(ctx, since) {
 			return true
 		}
-		if named = named || k.name(st.Offsets); named {
+		named = named || k.name(st.Offsets)
+		if named {
 			if has, err := k.record(ctx, &st); err == nil {
 				return has
 			}
@@ -86,7 +87,8 @@ func valid(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 func (k *Keeper) name(offsets []zeroloss.Offset) bool {
 	for i := range offsets {
 		o := &offsets[i]
-		if o.Group, o.Metadata = valid(o.Group), valid(o.Metadata); o.Topic == "" {
+		o.Group, o.Metadata = valid(o.Group), valid(o.Metadata)
+		if o.Topic == "" {
 			o.Topic = k.nameOf(o.TopicID)
 		}
 	}
@@ -118,7 +120,8 @@ func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
 		}
 		limit, cancel := context.WithTimeout(ctx, requestLimit)
 		err = k.journal.Append(limit, zeroloss.Entry{Seal: &zeroloss.Seal{Seq: seq, Lift: k.lift()}})
-		if cancel(); err != nil && !backoff.Sleep(ctx, pace/4) {
+		cancel()
+		if err != nil && !backoff.Sleep(ctx, pace/4) {
 			return err
 		}
 	}
@@ -134,7 +137,8 @@ func (k *Keeper) Fate(id string, who zeroloss.Identity, ownEpoch bool) (fate zer
 	k.o.Destination.Each(func(p *ledger.Partition) {
 		if r := p.Record; r != nil && r.State == epoch.StateStopped && r.Left != nil {
 			for _, t := range r.Left.Open {
-				if key := partkey.Of(p.Topic, p.Partition); t.Producer == who.Producer && !earlierEpoch(k.o.Destination.StopOf(r), t, who.Epoch) {
+				key := partkey.Of(p.Topic, p.Partition)
+				if t.Producer == who.Producer && !earlierEpoch(k.o.Destination.StopOf(r), t, who.Epoch) {
 					leftOut[key] = append(leftOut[key], t.First)
 				}
 			}

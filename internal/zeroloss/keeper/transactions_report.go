@@ -29,7 +29,8 @@ func (k *Keeper) statusOfTransactions(z *verdict.ZeroLoss, troubles *verdict.Fin
 	if i := slices.IndexFunc(z.Topics, func(t zeroloss.Topic) bool { return t.Cause.OfCopy() }); i >= 0 && standing.Protected {
 		standing = zeroloss.TxnProtection{Cause: z.Topics[i].Cause} // a transaction may span all topics
 	}
-	if z.Transactions = &standing; standing.Protected && unheard { // the topics have that trouble too
+	z.Transactions = &standing
+	if standing.Protected && unheard { // the topics have that trouble too
 		standing = zeroloss.TxnProtection{Cause: zeroloss.Unheard}
 		z.Text += " So are transactions."
 		return
@@ -39,7 +40,8 @@ func (k *Keeper) statusOfTransactions(z *verdict.ZeroLoss, troubles *verdict.Fin
 		return
 	}
 	t := k.unprotected(zeroloss.Topic{Cause: standing.Cause, Front: standing.Front})
-	if t.Title = "transactions are not protected"; standing.Cause == zeroloss.Earlier {
+	t.Title = "transactions are not protected"
+	if standing.Cause == zeroloss.Earlier {
 		t.Remedy = "Protection begins by itself when all topics are protected, those transactions have ended, and the groups are in step."
 	}
 	z.Text += " Transactions are not protected now."
@@ -75,7 +77,8 @@ func (k *Keeper) uncovered() string {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(k.o.Destination.Topics())), func(topic string) bool {
 		return zeroloss.Coverable(topic) || ledger.DrillTopic(topic)
 	})
-	if slices.Sort(names); len(names) == 0 {
+	slices.Sort(names)
+	if len(names) == 0 {
 		return ""
 	}
 	return ", except in " + some(names)

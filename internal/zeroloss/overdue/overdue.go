@@ -102,7 +102,8 @@ func (t *Table) Add(batches ...Batch) {
 	t.mu.Lock()
 	defer t.unlock()
 	for _, b := range batches {
-		if b.At, b.heard = cmp.Or(b.At, time.Now().Unix()), time.Now(); b.Ended || len(t.find(b)) == 0 {
+		b.At, b.heard = cmp.Or(b.At, time.Now().Unix()), time.Now()
+		if b.Ended || len(t.find(b)) == 0 {
 			t.put(b)
 		}
 	}
@@ -110,7 +111,8 @@ func (t *Table) Add(batches ...Batch) {
 
 func (t *Table) put(b Batch) {
 	list := append(slices.DeleteFunc(t.own[b.Stream], b.samePlace), b)
-	if t.own[b.Stream] = list[max(len(list)-perStream, 0):]; len(t.own) > mostStreams {
+	t.own[b.Stream] = list[max(len(list)-perStream, 0):]
+	if len(t.own) > mostStreams {
 		all := t.sorted()
 		for _, old := range all[:len(all)/4] {
 			delete(t.own, old.Stream)
@@ -157,7 +159,8 @@ func (t *Table) remove(s Stream, over func(Batch) bool) {
 	if !slices.ContainsFunc(t.own[s], over) {
 		return
 	}
-	if t.own[s] = slices.DeleteFunc(t.own[s], over); len(t.own[s]) == 0 {
+	t.own[s] = slices.DeleteFunc(t.own[s], over)
+	if len(t.own[s]) == 0 {
 		delete(t.own, s)
 	}
 	turn.Wake(t.changed)
@@ -178,7 +181,8 @@ func (t *Table) End(owner Owner, producer int64, epoch int16, came time.Time) {
 	}
 	for _, b := range all {
 		concerned := b.Owner.mayBe(owner) && b.Epoch == epoch && b.precedes(came)
-		if b.Ended = true; concerned && !slices.ContainsFunc(t.find(b), func(o Batch) bool { return o.Ended }) {
+		b.Ended = true
+		if concerned && !slices.ContainsFunc(t.find(b), func(o Batch) bool { return o.Ended }) {
 			t.put(b)
 		}
 	}

@@ -46,7 +46,8 @@ func NewRenamedPlan(n principals.Names, want, have, memory []ledger.ACL, held fu
 		noted[bare(r)], denied[of("", r)] = r, denies(r)
 	}
 	for _, r := range p.Memory {
-		if r.Wanted = noted[bare(r)].Wanted; r.Added {
+		r.Wanted = noted[bare(r)].Wanted
+		if r.Added {
 			noted[bare(r)] = r
 		}
 	}
@@ -66,7 +67,8 @@ func NewRenamedPlan(n principals.Names, want, have, memory []ledger.ACL, held fu
 func WithoutStale(n principals.Names, rules, theirs []ledger.ACL) []ledger.ACL {
 	copies, originals := map[ledger.ACL]bool{}, map[ledger.ACL]bool{}
 	for _, r := range theirs {
-		if copies[bare(r)] = r.Added; r.Wanted {
+		copies[bare(r)] = r.Added
+		if r.Wanted {
 			for _, part := range append(readOnly(r), r) {
 				originals[bare(part)] = true
 			}
@@ -87,7 +89,8 @@ func Problems(n principals.Names, unnamed []ledger.ACL) (found []problem.Problem
 	}
 	var freed, others []string
 	for _, principal := range slices.Sorted(maps.Keys(denied)) {
-		if name := problem.Name(principal, 200); denied[principal] && n.MayMove(principal) {
+		name := problem.Name(principal, 200)
+		if denied[principal] && n.MayMove(principal) {
 			freed = append(freed, name)
 		} else {
 			others = append(others, name)

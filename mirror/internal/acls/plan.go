@@ -30,7 +30,8 @@ func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 		list []string
 		to   *[]*regexp.Regexp
 	}{{include, &o.Include}, {exclude, &o.Exclude}, {users, &o.Users}} {
-		if *x.to, err = topicrules.WholeNames("ACL", x.list); err != nil {
+		*x.to, err = topicrules.WholeNames("ACL", x.list)
+		if err != nil {
 			return o, err
 		}
 	}
@@ -156,7 +157,8 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 	}
 	for _, r := range memory {
 		was := r.Added
-		switch r = bare(r); {
+		r = bare(r)
+		switch {
 		case !was || added[r]:
 		case given[r]: // and there
 			added[r] = true

@@ -71,7 +71,8 @@ func (m *Member[T]) Mark(r Reason, has bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	was := m.reasons
-	if m.reasons &^= r; has {
+	m.reasons &^= r
+	if has {
 		m.reasons |= r
 	}
 	switch {

@@ -28,7 +28,8 @@ func TestAgainstAModel(t *testing.T) {
 			lost = [2]bool{true, true}
 		case step < 7:
 			r, has := Reason(rng.IntN(3)), rng.IntN(3) == 0
-			if reasons[n] &^= r; has {
+			reasons[n] &^= r
+			if has {
 				reasons[n] |= r
 			}
 			m.Mark(r, has)

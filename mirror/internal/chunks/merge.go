@@ -117,7 +117,8 @@ func (r *Run) Add(c Chunk, sparse bool) {
 // Take empties the run and returns it as one chunk. parts are the batches that have
 // to be merged for that, or nil if there is only one.
 func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
-	if all = r.list[0]; len(r.list) > 1 {
+	all = r.list[0]
+	if len(r.list) > 1 {
 		parts = append(make([]protocol.Batch, 0, len(r.list)), all.Batch)
 	}
 	for _, c := range r.list[1:] {

@@ -281,7 +281,8 @@ func BenchmarkTakeIn(b *testing.B) {
 			source := append([]byte(nil), answer...)
 			seen := 0
 			take := func(c Chunk) {
-				if c.Stamp.Gen = 1; c.Batch.WriteStamp(c.Stamp) == nil {
+				c.Stamp.Gen = 1
+				if c.Batch.WriteStamp(c.Stamp) == nil {
 					seen++
 				}
 			}

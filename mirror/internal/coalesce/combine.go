@@ -61,7 +61,8 @@ func (l *Lines[K, T]) Do(ctx context.Context, key K, item T, send func(context.C
 		_ = before.wait(ctx) // its own callers get its error
 	}
 	items := l.begin(b)
-	if b.err = ctx.Err(); b.err == nil {
+	b.err = ctx.Err()
+	if b.err == nil {
 		b.err = send(ctx, items...)
 	}
 	close(b.done)

@@ -18,7 +18,8 @@ func TestWaitingCallersShareTheNextRequest(t *testing.T) {
 		var l Lines[string, int]
 		sizes := make(chan int)
 		send := func(_ context.Context, items ...int) error {
-			if sizes <- len(items); len(items) > 1 {
+			sizes <- len(items)
+			if len(items) > 1 {
 				return io.EOF
 			}
 			return nil

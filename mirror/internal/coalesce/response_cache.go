@@ -29,7 +29,8 @@ func (r *Recent[T]) Get(ctx context.Context, now func() time.Time, since time.Ti
 		return r.value, r.asked, r.err
 	}
 	asked = now()
-	if value, err = ask(); err == nil || ctx.Err() == nil { // the others have their own deadlines
+	value, err = ask()
+	if err == nil || ctx.Err() == nil { // the others have their own deadlines
 		r.asked, r.value, r.err, r.ended = asked, value, err, now()
 	}
 	return value, asked, err

@@ -85,7 +85,8 @@ func (s *shared) Request(ctx context.Context, req kmsg.Request) (resp kmsg.Respo
 				return q.answer, nil
 			}
 		}
-		if s.endTurn, err = s.pool.turn(ctx, s.addr); err != nil {
+		s.endTurn, err = s.pool.turn(ctx, s.addr)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -112,7 +113,8 @@ func (s *shared) subjectOf(req kmsg.Request) (_ subject, ok bool) {
 			return subject{topic: r.Topics[0].Topic, partition: r.Topics[0].Partitions[0].Partition}, true
 		}
 	case *kmsg.FetchRequest:
-		if s.reads++; len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.IsolationLevel == 0 && r.MaxWaitMillis == 0 && s.reads <= sharedReads {
+		s.reads++
+		if len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.IsolationLevel == 0 && r.MaxWaitMillis == 0 && s.reads <= sharedReads {
 			t := &r.Topics[0]
 			if r.Version >= 13 {
 				return subject{id: t.TopicID, partition: t.Partitions[0].Partition}, true
@@ -152,7 +154,8 @@ func merged(all []*question) kmsg.Request {
 	places := map[subject]int{}
 	place := func(q *question) (i int, known bool) {
 		topic := subject{topic: q.about.topic, id: q.about.id}
-		if i, known = places[topic]; !known {
+		i, known = places[topic]
+		if !known {
 			i = len(places)
 			places[topic] = i
 		}
@@ -166,17 +169,20 @@ func merged(all []*question) kmsg.Request {
 		i, known := place(q)
 		switch r := q.req.(type) {
 		case *kmsg.ListOffsetsRequest:
-			if req = offsets; !known {
+			req = offsets
+			if !known {
 				offsets.Topics = append(offsets.Topics, kmsg.ListOffsetsRequestTopic{Topic: q.about.topic})
 			}
 			offsets.Topics[i].Partitions = append(offsets.Topics[i].Partitions, r.Topics[0].Partitions[0])
 		case *kmsg.OffsetForLeaderEpochRequest:
-			if req = epochs; !known {
+			req = epochs
+			if !known {
 				epochs.Topics = append(epochs.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: q.about.topic})
 			}
 			epochs.Topics[i].Partitions = append(epochs.Topics[i].Partitions, r.Topics[0].Partitions[0])
 		case *kmsg.FetchRequest:
-			if req = fetch; !known {
+			req = fetch
+			if !known {
 				fetch.Topics = append(fetch.Topics, kmsg.FetchRequestTopic{Topic: q.about.topic, TopicID: q.about.id})
 			}
 			p := r.Topics[0].Partitions[0]

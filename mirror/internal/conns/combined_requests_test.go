@@ -58,15 +58,18 @@ func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
 			wg.Go(func() {
 				var high, end, read int64
 				err := pool.Share(ctx, c.ListenAddrs()[0], func(b Broker) (err error) {
-					if high, err = ListOffset(ctx, b, at.Topic, at.Partition, 0, Latest); err != nil {
+					high, err = ListOffset(ctx, b, at.Topic, at.Partition, 0, Latest)
+					if err != nil {
 						return err
 					}
-					if _, end, err = EndOfEpoch(ctx, b, at.Topic, at.Partition, 0, 0); err != nil {
+					_, end, err = EndOfEpoch(ctx, b, at.Topic, at.Partition, 0, 0)
+					if err != nil {
 						return err
 					}
 					return ReadBatches(ctx, b, at, 0, high, func(b protocol.Batch) error { read += int64(b.NumRecords()); return nil })
 				})
-				if want := int64(i) + 1; at.Partition == n {
+				want := int64(i) + 1
+				if at.Partition == n {
 					assert.ErrorIs(t, err, kerr.UnknownTopicOrPartition)
 				} else if assert.NoError(t, err) {
 					assert.Equal(t, []int64{want, want, want}, []int64{high, end, read})

@@ -76,7 +76,8 @@ func (d *Reader) Look(ctx context.Context, c conns.Broker, l *epoch.Log, dst con
 	}
 	// The leader's own epoch ends at its log end, above the high watermark. Only the leader of that epoch answers.
 	_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, dst.Epoch)
-	if o.PEnd = end; end < 0 { // the epoch has no batch
+	o.PEnd = end
+	if end < 0 { // the epoch has no batch
 		o.PEnd = read.PEnd
 	}
 	return o, err
@@ -97,7 +98,8 @@ func (d *Reader) LocalLog(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 	if s := l.Spans[0]; s.Kind == epoch.Native && ph.Start > s.PStart {
 		out.VStart = max(out.VStart, s.VStart+ph.Start-s.PStart)
 	}
-	if out.Broker, err = d.NativeChain(ctx, c, o, dst, ph); err != nil {
+	out.Broker, err = d.NativeChain(ctx, c, o, dst, ph)
+	if err != nil {
 		return nil, err
 	}
 	out.VEnd = l.NativeEnd(ph.End)

@@ -83,7 +83,8 @@ func (d *Reader) liveAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst c
 		if err := CountV(raw, &b); err != nil {
 			return err
 		}
-		if pl, _ = l.Classify(b); pl.VEnd <= v {
+		pl, _ = l.Classify(b)
+		if pl.VEnd <= v {
 			end = pl.PEnd
 			return nil
 		}
@@ -114,7 +115,8 @@ func (d *Reader) RoundDown(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		hi = min(lo+1, hi)
 	} else {
 		var err error
-		if lo, err = d.bisect(ctx, c, l, dst, lo, hi, t); err != nil {
+		lo, err = d.bisect(ctx, c, l, dst, lo, hi, t)
+		if err != nil {
 			return 0, err
 		}
 	}
@@ -128,7 +130,8 @@ func (d *Reader) RoundDown(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		if err := CountV(raw, &b); err != nil {
 			return err
 		}
-		if pl, _ = l.Classify(b); pl.V < t && t < pl.VEnd {
+		pl, _ = l.Classify(b)
+		if pl.V < t && t < pl.VEnd {
 			r = pl.V
 		}
 		if pl.VEnd <= t {

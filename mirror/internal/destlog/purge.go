@@ -45,7 +45,8 @@ func (d *Reader) PurgeEnd(ctx context.Context, c conns.Broker, r *ledger.Record,
 		if place.V <= l.Start {
 			to = b.P
 		}
-		if final = place.VEnd > l.Start; final {
+		final = place.VEnd > l.Start
+		if final {
 			return errFound
 		}
 		return nil
@@ -71,7 +72,8 @@ func (d *Reader) keptCut(ctx context.Context, c conns.Broker, r *ledger.Record, 
 		return 0, false, nil
 	}
 	if i > 0 {
-		if from = spans[i-1].PStart; spans[i-1].Kind == epoch.Native {
+		from = spans[i-1].PStart
+		if spans[i-1].Kind == epoch.Native {
 			from += r.Cut.From - spans[i-1].VStart
 		}
 	}

@@ -65,7 +65,8 @@ type Ends struct {
 
 // NativeEnds returns the physical start and end of the log, without regard to writes of the mirror.
 func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leader) (ph Ends, err error) {
-	if ph.Start, err = conns.ListOffset(ctx, c, d.Topic, d.Partition, dst.Epoch, conns.Earliest); err != nil {
+	ph.Start, err = conns.ListOffset(ctx, c, d.Topic, d.Partition, dst.Epoch, conns.Earliest)
+	if err != nil {
 		return ph, err
 	}
 	ph.End, err = conns.ListOffset(ctx, c, d.Topic, d.Partition, dst.Epoch, conns.Latest)
@@ -79,7 +80,8 @@ func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leade
 // It borrows a connection to the destination, so the caller must not hold one ([conns.Pool.With]).
 func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m Written, cp *ledger.Checkpoint) (ph Ends, err error) {
 	ends := d.Offsets
-	if ph.Start, err = ends.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Earliest); err != nil {
+	ph.Start, err = ends.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Earliest)
+	if err != nil {
 		return ph, err
 	}
 	// A new leader's high watermark may lag behind acknowledged batches. They count as lost only after a short wait.
@@ -91,7 +93,8 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 		confirmed = cp.P
 	}
 	for try := 0; ; try++ {
-		if ph.End, err = ends.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest); err != nil {
+		ph.End, err = ends.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest)
+		if err != nil {
 			return ph, err
 		}
 		if ph.End >= confirmed || try >= 4 {

@@ -207,7 +207,8 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Lea
 // Passed adds to a reading the offsets that this owner has passed without writing a batch. If it remembers nothing, those of
 // the checkpoint count, which may be nil. Readers have been taken that far. rec is needed only with a checkpoint.
 func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Checkpoint, got *epoch.Recovered) {
-	switch t := m.Tail; {
+	t := m.Tail
+	switch {
 	case l.Open() == nil || l.Open().Kind != epoch.Mirrored:
 	case m.Known:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})

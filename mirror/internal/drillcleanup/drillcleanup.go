@@ -153,7 +153,8 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 	if err != nil {
 		return err
 	}
-	if err = s.remove(ctx, read, d); errors.Is(err, errRecordsLeft) {
+	err = s.remove(ctx, read, d)
+	if errors.Is(err, errRecordsLeft) {
 		return nil // the next look drops them
 	}
 	if err == nil && w.swept && end.Removed {

@@ -202,7 +202,8 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	adopts := l.Open() == nil && ph.End > 0 // the topic existed before the mirror, so all of it is native
 	stable := int64(-1)
 	if !adopts {
-		if stable, err = p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch); err != nil {
+		stable, err = p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
+		if err != nil {
 			return err
 		}
 	}
@@ -313,7 +314,8 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	t.OpenAt = !anew && (step.Same > step.T && len(step.Pair.LeftOut()) > 0 || step.Pair.Part() && step.Holder == epoch.HeldByUs)
 	if step.Shadow {
 		s := epoch.ShadowStart{From: start, Target: o.VStart, PEnd: end, PEpoch: dst.Epoch}
-		if b, t, err = p.besideAt(ctx, nil, b, s, dst, destlog.Ends{End: end}); err != nil {
+		b, t, err = p.besideAt(ctx, nil, b, s, dst, destlog.Ends{End: end})
+		if err != nil {
 			return err
 		}
 	}

@@ -230,7 +230,8 @@ func TestStartSurvivesKills(t *testing.T) {
 			left := n
 			killed := make(chan struct{})
 			b.store.hook(func(r *ledger.Record) error {
-				if left--; left == 0 {
+				left--
+				if left == 0 {
 					close(killed)
 				}
 				if left <= 0 {
@@ -363,7 +364,8 @@ func TestStartWhoseAnswerIsLost(t *testing.T) {
 		b.is(epoch.StateStopped)
 		n := 0
 		b.store.hook(func(r *ledger.Record) error {
-			switch n++; n {
+			n++
+			switch n {
 			case 1:
 				return fmt.Errorf("put: %w", ledger.ErrUnknownOutcome) // it lands
 			case 2:

@@ -93,7 +93,8 @@ func TestBackoffStartsAnewWithTheCause(t *testing.T) {
 func TestBackoffOfTwoCauses(t *testing.T) {
 	n := 0
 	all := triesOf(t, 5*time.Minute, func(time.Duration) error {
-		if n++; n%2 == 0 {
+		n++
+		if n%2 == 0 {
 			return kerr.OffsetNotAvailable
 		}
 		return kerr.UnknownLeaderEpoch

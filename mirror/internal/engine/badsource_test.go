@@ -222,7 +222,8 @@ func TestOneGarbledAnswer(t *testing.T) {
 		}
 		r.src.mu.Lock()
 		r.src.garble = func(_ int32, b []byte) []byte {
-			if n++; n <= len(garbled) && len(b) > 0 {
+			n++
+			if n <= len(garbled) && len(b) > 0 {
 				return garbled[n-1](b)
 			}
 			return b

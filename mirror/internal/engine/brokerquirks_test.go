@@ -24,7 +24,8 @@ func TestRecoveryOutlastsLateRemoteReads(t *testing.T) {
 		reads := 0
 		r.dst.with("t", 0, func(*fakeLog) {
 			r.dst.garble = func(_ int32, records []byte) []byte {
-				if reads++; reads%3 == 1 { // each read's first try; then come the probe and the repetition
+				reads++
+				if reads%3 == 1 { // each read's first try; then come the probe and the repetition
 					return nil
 				}
 				return records

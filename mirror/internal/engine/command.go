@@ -126,7 +126,8 @@ func (p *Partition) obey(ctx context.Context) error {
 			return st.watch(ctx) // clients may be waiting for this check, so a held start must not delay it
 		}
 		var err error
-		if refused, err = st.rehearse(ctx, cmd != nil && cmd.DiscardLocal); err != nil {
+		refused, err = st.rehearse(ctx, cmd != nil && cmd.DiscardLocal)
+		if err != nil {
 			return err
 		}
 	}

@@ -24,7 +24,8 @@ func TestCommandBeforeAFailure(t *testing.T) {
 		defer cancel()
 		puts := 0
 		store.hook(func(*ledger.Record) error {
-			if puts++; puts == 1000 {
+			puts++
+			if puts == 1000 {
 				cancel() // time stands still here while it is busy
 			}
 			return kerr.TopicAuthorizationFailed

@@ -60,7 +60,8 @@ func TestH1StopRepairsWithoutTheSource(t *testing.T) {
 					died := make(chan struct{})
 					n := 0
 					b.store.hook(func(*ledger.Record) error {
-						if n++; crash > 0 && n >= crash {
+						n++
+						if crash > 0 && n >= crash {
 							if n == crash {
 								close(died)
 							}
@@ -215,7 +216,8 @@ func TestH1StopBeforeTheCopyOfALateWrite(t *testing.T) {
 				p := b.eng.Partition("t", 0)
 				eventually(t, "a checkpoint", func() bool {
 					cp, ok := p.checkpoint(false, false)
-					if ok = ok && cp.V == 2; ok {
+					ok = ok && cp.V == 2
+					if ok {
 						b.store.checkpoint(cp)
 					}
 					return ok

@@ -73,16 +73,19 @@ func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoc
 }
 
 func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s epoch.ShadowStart, dst conns.Leader, ph destlog.Ends) (_ epoch.Book, t destlog.Tail, err error) {
-	if s.Gen, err = b.NextGeneration(-1); err != nil {
+	s.Gen, err = b.NextGeneration(-1)
+	if err != nil {
 		return b, t, fault.ForGood(fault.Ledger, "%w", err)
 	}
-	if b, err = b.Beside(s); err != nil {
+	b, err = b.Beside(s)
+	if err != nil {
 		return b, t, fault.New(fault.Ledger, "%w", err)
 	}
 	o := b.Work().Open()
 	t = destlog.Tail{VEnd: o.VStart, ChainEnd: o.VStart, P: ph.End, Position: o.VStart, Epoch: -1, Gen: -1}
 	if s.Keep {
-		if t, err = p.dest.LastBelow(ctx, c, b.Work(), dst, ph); err != nil {
+		t, err = p.dest.LastBelow(ctx, c, b.Work(), dst, ph)
+		if err != nil {
 			return b, t, err
 		}
 		t.Position, t.Epoch = max(o.VStart, b.Work().Start), b.Work().Chain.Newest()
@@ -185,7 +188,8 @@ func (p *running) switchOver(ctx context.Context) error {
 	case epoch.TruncFail:
 		return p.truncated(step)
 	case epoch.TruncGoOn:
-		if p.pipe.Advance(pipeline.Done{Compared: true}); p.pipe.Snapshot().Tail.Position < rec.Shadow.Target {
+		p.pipe.Advance(pipeline.Done{Compared: true})
+		if p.pipe.Snapshot().Tail.Position < rec.Shadow.Target {
 			return nil
 		}
 	case epoch.TruncRestart:
@@ -203,7 +207,8 @@ func (p *running) switchOver(ctx context.Context) error {
 		return nil
 	}
 	live := step.Do == epoch.TruncULE || step.Do == epoch.TruncShadow
-	if b, err = b.Switch(t); err != nil {
+	b, err = b.Switch(t)
+	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
 	release := p.pipe.HoldWrites()
@@ -304,7 +309,8 @@ func (p *running) inspect(ctx context.Context) error {
 				return err
 			}
 			d := deadBehind(chain, b, s.From, s.V)
-			if dead = dead.merge(d); d == nil && b.P >= s.From && b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0 {
+			dead = dead.merge(d)
+			if d == nil && b.P >= s.From && b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0 {
 				awaits = max(awaits, b.V+max(b.Count, b.VCount, 1))
 			}
 			return nil

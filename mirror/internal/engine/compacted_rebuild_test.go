@@ -169,7 +169,8 @@ func TestH15ShadowSurvivesCrashes(t *testing.T) {
 					a, b := shadowed(t, 5, 3)
 					n, died := 0, make(chan struct{})
 					die := func() bool {
-						if n++; n == k {
+						n++
+						if n == k {
 							close(died)
 							return true
 						}

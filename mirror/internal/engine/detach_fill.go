@@ -108,7 +108,8 @@ type seat struct {
 // take reports whether the partition has kept its seat, or has got one in time.
 func (s *seat) take(ctx context.Context, of chan struct{}) bool {
 	kept := s.idle != nil && s.idle.Stop()
-	if s.idle = nil; !kept {
+	s.idle = nil
+	if !kept {
 		s.of = of
 	}
 	return kept || enter(ctx, of)
@@ -246,7 +247,8 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 		if err := f.Writer.PutNotes(ctx, ledger.FillNote.New(ledger.RecordKey(p.topic, p.partition), note)); err != nil {
 			return end, false, err
 		}
-		if p.filling.noted = time.Now(); end < note.Target && (was == nil || was.Target != note.Target) {
+		p.filling.noted = time.Now()
+		if end < note.Target && (was == nil || was.Target != note.Target) {
 			p.slog.Info("filling", "from", end, "to", note.Target, "room", note.Room)
 		}
 	}
@@ -279,7 +281,8 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 	if p.HeldStop() == nil && !p.pipe.Held() {
 		log.Limit = &p.eng.workers.Limit
 	}
-	if end, err = log.Advance(ctx, note.Target, fillTurn); errors.Is(err, kerr.PolicyViolation) {
+	end, err = log.Advance(ctx, note.Target, fillTurn)
+	if errors.Is(err, kerr.PolicyViolation) {
 		p.eng.Configs.SyncSoon() // a compacted topic has yet to get the policy for this
 	}
 	return end, err == nil && end >= note.Target, err
@@ -315,7 +318,8 @@ func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64,
 	if known != id { // or the topics' sync would take the filler for somebody's records
 		return false, p.put(ctx, func(r *ledger.Record) { r.TopicID = id })
 	}
-	if al.Local.PEnd, done, err = f.advance(ctx, p.Partition, id, start, al.Local.PEnd); err != nil {
+	al.Local.PEnd, done, err = f.advance(ctx, p.Partition, id, start, al.Local.PEnd)
+	if err != nil {
 		al.Local = nil
 	}
 	return done, err
@@ -345,7 +349,8 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 		p.filling.round, p.filling.discard = round, end
 		return false, nil
 	}
-	if _, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end); errors.Is(err, fill.ErrForeign) {
+	_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end)
+	if errors.Is(err, fill.ErrForeign) {
 		p.filling.round = 0 // a write of the old log has landed late, or there is a successor
 	}
 	return done, err

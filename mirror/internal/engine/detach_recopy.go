@@ -51,7 +51,8 @@ func (p *Partition) seekRoom(s pipeline.Snapshot) {
 	if !p.eng.filler.noteOf(p).AwaitsRoom(open, max(s.Tail.P, open.PStart)-max(s.Tail.Position, open.VStart)) {
 		return
 	}
-	if p.touchIn(roomAgain); p.undisturbed() {
+	p.touchIn(roomAgain)
+	if p.undisturbed() {
 		r.short = true
 		p.wake.Wake()
 	}
@@ -100,7 +101,8 @@ func (p *Partition) planRoom(ctx context.Context, src conns.Leader) *ledger.Fill
 	if kept, ok := errors.AsType[fill.KeptError](err); ok {
 		p.slog.Warn("the log has no room for its holes, and is not copied again without a command", "why", kept)
 		why := ledger.HolesNote.New(ledger.RecordKey(p.topic, p.partition), ledger.Holes{TopicID: was.TopicID, Kept: string(kept)})
-		if err = f.Writer.PutNotes(ctx, why); err == nil {
+		err = f.Writer.PutNotes(ctx, why)
+		if err == nil {
 			return nil
 		}
 	}

@@ -234,7 +234,8 @@ func New(o Options) *Engine {
 		e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
 	}
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
-	if e.workers = pipeline.NewWorkers(e.workersConfig()); beside != nil {
+	e.workers = pipeline.NewWorkers(e.workersConfig())
+	if beside != nil {
 		e.workers.Join(beside)
 	}
 	return e
@@ -338,7 +339,8 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 		return cp, false
 	}
 	delete(e.parts, k)
-	if count(e.topics, topic, -1); e.topics[topic] == 0 {
+	count(e.topics, topic, -1)
+	if e.topics[topic] == 0 {
 		delete(e.counters, topic)
 	}
 	p.member.Remove()
@@ -353,7 +355,8 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 
 // count changes a number in a map that holds no zeros.
 func count(m map[string]int, key string, by int) {
-	if m[key] += by; m[key] == 0 {
+	m[key] += by
+	if m[key] == 0 {
 		delete(m, key)
 	}
 }

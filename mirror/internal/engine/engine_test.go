@@ -133,7 +133,8 @@ func TestRefusedKeepsGeneration(t *testing.T) {
 		r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1})
 		n := 0
 		r.dst.onProduce = func(partkey.Key, *fakeLog, protocol.Batch) (int16, bool) {
-			if n++; n == 2 || n == 3 {
+			n++
+			if n == 2 || n == 3 {
 				return kerr.NotEnoughReplicas.Code, true
 			}
 			return 0, false
@@ -268,7 +269,8 @@ func TestLedgerDownThenUp(t *testing.T) {
 		r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1, epoch: 1})
 		fails := 3
 		r.store.onPut = func(*ledger.Record) error {
-			if fails--; fails >= 0 {
+			fails--
+			if fails >= 0 {
 				return errLedgerDown
 			}
 			return nil

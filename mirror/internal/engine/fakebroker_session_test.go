@@ -69,13 +69,15 @@ func (c *fakeSessions) expand(r *kmsg.FetchRequest) (s *fakeSession, code int16)
 	for _, t := range r.Topics {
 		c.named += len(t.Partitions)
 	}
-	switch s = c.byID[r.SessionID]; {
+	s = c.byID[r.SessionID]
+	switch {
 	case r.SessionEpoch <= 0:
 		delete(c.byID, r.SessionID)
 		if r.SessionEpoch < 0 || c.full || c.throttle {
 			return nil, 0
 		}
-		if c.opened++; c.byID == nil {
+		c.opened++
+		if c.byID == nil {
 			c.byID = map[int32]*fakeSession{}
 		}
 		s = &fakeSession{id: c.opened}

@@ -174,7 +174,8 @@ func (b *fakeBroker) accept(ln net.Listener) {
 			return
 		}
 		b.mu.Lock()
-		if b.open[c] = true; b.mostOpen > 0 && len(b.open) > b.mostOpen {
+		b.open[c] = true
+		if b.mostOpen > 0 && len(b.open) > b.mostOpen {
 			c.Close()
 		}
 		b.mu.Unlock()
@@ -431,7 +432,8 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 			}
 			l := b.log(b.name(t.Topic, t.TopicID), p.Partition)
 			if b.answerMax > 0 { // in the order of the request, until it is full
-				if p.PartitionMaxBytes = min(p.PartitionMaxBytes, int32(b.answerMax-used)); p.PartitionMaxBytes <= 0 {
+				p.PartitionMaxBytes = min(p.PartitionMaxBytes, int32(b.answerMax-used))
+				if p.PartitionMaxBytes <= 0 {
 					p.FetchOffset = l.end()
 				}
 			}

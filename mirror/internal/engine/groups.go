@@ -79,7 +79,8 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	final.Due = p.due()
 	p.mu.Unlock()
 	var err error
-	if p.groupsNotes, err = p.eng.LastGroups(ctx, p.Key(), final); err != nil && ctx.Err() == nil {
+	p.groupsNotes, err = p.eng.LastGroups(ctx, p.Key(), final)
+	if err != nil && ctx.Err() == nil {
 		p.slog.Warn("group offsets are not synced up to the failover: the offsets of the last sync remain", "err", err)
 	}
 	return false

@@ -25,7 +25,8 @@ func TestPlacesInTheOwnLog(t *testing.T) {
 		r.write(0, bs...)
 		n := 0
 		r.dst.onProduce = func(_ partkey.Key, l *fakeLog, b protocol.Batch) (int16, bool) {
-			if n++; n%3 != 2 {
+			n++
+			if n%3 != 2 {
 				return 0, false
 			}
 			l.land(b) // but the connection breaks

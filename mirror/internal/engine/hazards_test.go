@@ -34,7 +34,8 @@ func lateWrite(t testing.TB, compacted bool) {
 	var late []protocol.Batch
 	n := 0
 	r.dst.onProduce = func(_ partkey.Key, l *fakeLog, b protocol.Batch) (int16, bool) {
-		switch n++; n {
+		n++
+		switch n {
 		case 2: // timed out; lands later
 			late = append(late, b)
 			return kerr.RequestTimedOut.Code, true
@@ -117,7 +118,8 @@ func TestH2TimedOutIsANewGeneration(t *testing.T) {
 				}
 				n := 0
 				r.dst.onProduce = func(_ partkey.Key, l *fakeLog, b protocol.Batch) (int16, bool) {
-					switch n++; {
+					n++
+					switch {
 					case n == 2 && landed:
 						land(l, b)
 						return kerr.RequestTimedOut.Code, true
@@ -216,7 +218,8 @@ func TestF3BaseBelowExpected(t *testing.T) {
 		r.write(0, rawBatch{base: 0, n: 2}, rawBatch{base: 2, n: 1}, rawBatch{base: 3, n: 1})
 		n := 0
 		r.dst.onProduce = func(_ partkey.Key, l *fakeLog, _ protocol.Batch) (int16, bool) {
-			if n++; n == 3 {
+			n++
+			if n == 3 {
 				l.truncate(2)
 			}
 			return 0, false
@@ -519,7 +522,8 @@ func TestH17Undecided(t *testing.T) {
 			r.start()
 			r.reached(0, 5)
 			r.src.with("t", 0, func(l *fakeLog) {
-				if l.lso = 3; session { // with the same high watermark, only the election's epoch shows it at once
+				l.lso = 3
+				if session { // with the same high watermark, only the election's epoch shows it at once
 					l.epoch++
 				}
 			})

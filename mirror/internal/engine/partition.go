@@ -280,7 +280,8 @@ func (p *Partition) position(s pipeline.Snapshot, final, clean bool) (cp ledger.
 
 // checkpointOf is checkpoint for one moment of the pipeline. mu is held.
 func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
-	if cp, ok = p.position(s, final, clean); !ok {
+	cp, ok = p.position(s, final, clean)
+	if !ok {
 		return cp, false
 	}
 	if p.compacted && !final {
@@ -300,7 +301,8 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 		cp.CaughtUp = s.Vouched
 	}
 	p.saved = cp
-	if cp.CaughtUp = s.Vouched; s.Vouched.IsZero() { // it tells an owner that never reaches the source when that was last heard
+	cp.CaughtUp = s.Vouched
+	if s.Vouched.IsZero() { // it tells an owner that never reaches the source when that was last heard
 		cp.CaughtUp = p.caughtUpEarlier(cp)
 	}
 	cp.At = time.Now()

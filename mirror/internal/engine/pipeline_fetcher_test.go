@@ -63,7 +63,8 @@ func TestABusySourceIsNotTakenForADistantOne(t *testing.T) {
 		r.src.dial = r.dst.dial // which has no distance
 		r.src.delay = func(req kmsg.Request) time.Duration {
 			if _, is := req.(*kmsg.ApiVersionsRequest); is {
-				if small++; small%12 == 0 {
+				small++
+				if small%12 == 0 {
 					return time.Millisecond
 				}
 			}

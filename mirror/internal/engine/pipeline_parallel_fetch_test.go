@@ -64,7 +64,8 @@ func (r *farRig) copies(part float64) int {
 		r.held = max(r.held, r.eng.Memory.Used())
 		for _, s := range r.specs {
 			now := r.eng.Partition("t", s.Partition).pipe.Snapshot()
-			if n += int(now.Bytes); now.TCPWindow.Bytes > 0 {
+			n += int(now.Bytes)
+			if now.TCPWindow.Bytes > 0 {
 				r.window = now.TCPWindow
 			}
 		}
@@ -168,7 +169,8 @@ func (s shaken) write(l *fakeLog, bytes int) {
 			b.PID, b.Txn, open[pid] = pid, true, 0
 		}
 		l.append(b.Bytes())
-		if bytes -= b.N * farRecord; b.Txn && s.IntN(8) == 0 {
+		bytes -= b.N * farRecord
+		if b.Txn && s.IntN(8) == 0 {
 			end(b.PID)
 		}
 	}

@@ -38,7 +38,8 @@ func TestABacklogFillsADistantLink(t *testing.T) {
 				require.LessOrEqual(t, t.Net.Connections("far", "test"), min(int(c.parts), 16)+2)
 			})
 		}
-		if slices.Sort(rates); len(rates) > 0 { // -run may have left the case out
+		slices.Sort(rates)
+		if len(rates) > 0 { // -run may have left the case out
 			require.Greater(t, rates[len(rates)/2], c.times*oneConnection, "%v", c)
 		}
 	}

@@ -134,7 +134,8 @@ func (p *Partition) audit(since active.Cursor) string {
 	cp, ok := p.position(p.look(), false, false)
 	was := p.audited
 	p.audited = audited{since, maphash.Comparable(p.eng.seed, groups.Scope{Bounds: bounds, Why: why})}
-	switch cp.CaughtUp = p.saved.CaughtUp; {
+	cp.CaughtUp = p.saved.CaughtUp
+	switch {
 	case was.since == since && was != p.audited:
 		return "its bounds for groups have changed"
 	case p.dueJob() != nil && !p.claimDue(), p.isPending(): // nothing announces a claim; see FollowJournal

@@ -114,19 +114,22 @@ func (p *recovering) step(ctx context.Context) error {
 		p.missedTombstones(r, rec, cp)
 		p.nowCompacted(r, rec)
 		var anchor *epoch.Checkpoint
-		if got, anchor, err = p.reread(ctx, c, l, dst, ph, cp, m); err == nil && p.compacted && !m.Known && !r.hasRestart {
+		got, anchor, err = p.reread(ctx, c, l, dst, ph, cp, m)
+		if err == nil && p.compacted && !m.Known && !r.hasRestart {
 			err = p.givenUpBefore(ctx, c, l, dst, ph, cp, &got)
 		}
 		if err != nil {
 			return err
 		}
 		m.Passed(l, ph, rec, cp, &got)
-		if next, t, err = p.continued(ctx, c, r, l, dst, ph, got, anchor); err != nil {
+		next, t, err = p.continued(ctx, c, r, l, dst, ph, got, anchor)
+		if err != nil {
 			return err
 		}
 		b, next = p.takenOn(rec, l, next, dst)
 		if rec.Shadow != nil {
-			if b, lost, err = p.viewLost(ctx, c, b, dst, ph); err != nil {
+			b, lost, err = p.viewLost(ctx, c, b, dst, ph)
+			if err != nil {
 				return err
 			}
 		}
@@ -288,7 +291,8 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		r.rebuild = r.rebuild.merge(&rebuild{keep: got.Dead.Foreign == 0 && got.Dead.LowestV >= 0, from: got.Dead.LowestV})
 	}
 	if r.rebuild != nil && r.rebuild.keep {
-		if r.rebuild.from, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, r.rebuild.from); err != nil {
+		r.rebuild.from, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, r.rebuild.from)
+		if err != nil {
 			return nil, t, err
 		}
 	}
@@ -313,8 +317,10 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 	}
 	cut := t.Position
 	if r.hasCut {
-		if cut = min(cut, r.cut); cut < got.VEnd {
-			if cut, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, cut); err != nil {
+		cut = min(cut, r.cut)
+		if cut < got.VEnd {
+			cut, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, cut)
+			if err != nil {
 				return nil, t, err
 			}
 		}
@@ -334,7 +340,8 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		n = &c
 	}
 	if t.VEnd > vs { // live records were cut: the last live batch is another one
-		if t, err = p.dest.LastBelow(ctx, c, n, dst, ph); err != nil {
+		t, err = p.dest.LastBelow(ctx, c, n, dst, ph)
+		if err != nil {
 			return nil, t, err
 		}
 	} else if !r.hasCut {

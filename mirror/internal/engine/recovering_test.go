@@ -34,7 +34,8 @@ func TestH25LandedBatchIsKept(t *testing.T) {
 					if writes.Add(1) != 2 {
 						return 0, false
 					}
-					if l.land(b); x.elected {
+					l.land(b)
+					if x.elected {
 						l.epoch++
 					}
 					if x.lagging {

@@ -95,7 +95,8 @@ func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, beside 
 		}
 		asking.Wait()
 		for addr, b := range w.brokers {
-			if w.take(ctx, b); len(b.kept) == 0 && !e.isDestBroker(addr) {
+			w.take(ctx, b)
+			if len(b.kept) == 0 && !e.isDestBroker(addr) {
 				delete(w.brokers, addr)
 			}
 		}
@@ -209,7 +210,8 @@ type unread struct {
 // judge reads a partition's newest stretch of another writer, which may be nil. It returns false if the next round must try again.
 func (w *watch) judge(ctx context.Context, p *Partition, dst conns.Leader, newest *pipeline.Stretch) bool {
 	u, due := w.unread[p]
-	if delete(w.unread, p); p.past.read.Swap(newest) != newest {
+	delete(w.unread, p)
+	if p.past.read.Swap(newest) != newest {
 		if !due {
 			u.Stretch = *newest
 		}
@@ -218,7 +220,8 @@ func (w *watch) judge(ctx context.Context, p *Partition, dst conns.Leader, newes
 	if !due || p.readForeign(ctx, dst, u.From, u.To) {
 		return true
 	}
-	if u.tries++; u.tries < directTries {
+	u.tries++
+	if u.tries < directTries {
 		w.unread[p] = u
 		w.RefreshDest()
 		return false
@@ -231,7 +234,8 @@ var errUnvouched = errors.New("the answer says nothing about the partitions that
 
 // ask sends one request, if there is anything to ask.
 func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
-	if b.high, b.err = map[int]int64{}, errUnvouched; len(b.want)+len(b.kept) == 0 {
+	b.high, b.err = map[int]int64{}, errUnvouched
+	if len(b.want)+len(b.kept) == 0 {
 		return
 	}
 	ctx, cancel := transit.WithTimeout(ctx, directLimit)
@@ -268,7 +272,8 @@ func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
 // take acts on an answer. The metadata poll covers whatever no session keeps afterwards.
 func (w *watch) take(ctx context.Context, b *brokerWatch) {
 	parts := b.parts
-	if b.parts, b.want = nil, nil; b.err != nil {
+	b.parts, b.want = nil, nil
+	if b.err != nil {
 		if len(b.kept) > 0 {
 			w.RefreshDest()
 		}
@@ -327,7 +332,8 @@ func (p *Partition) readForeign(ctx context.Context, dst conns.Leader, from, to 
 			}
 			return nil
 		})
-		if found = errors.Is(err, errDirect); found {
+		found = errors.Is(err, errDirect)
+		if found {
 			return nil // the connection is well
 		}
 		return err

@@ -426,7 +426,8 @@ func (s *said) Write(b []byte) (int, error) {
 	if bytes.Contains(b, []byte("level=WARN")) {
 		s.text.Write(b)
 	}
-	if s.last = append(s.last, string(b)); len(s.last) > saidLast {
+	s.last = append(s.last, string(b))
+	if len(s.last) > saidLast {
 		s.last = s.last[1:]
 	}
 	return len(b), nil

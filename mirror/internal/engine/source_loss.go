@@ -56,7 +56,8 @@ func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (e
 	if p.eng.Swept != nil && end > start && 2*(to-start) > end-start && !lossnote.Transient(p.topic) && !p.lossAccepted() {
 		swept, err = p.eng.Swept(ctx, p.topic)
 	}
-	if p.keepsStart.Store(swept); swept {
+	p.keepsStart.Store(swept)
+	if swept {
 		return p.lostMuch(fmt.Sprintf("it has deleted the records below offset %d, and most of those of its other topics, before their retention had passed", to), "")
 	}
 	return err

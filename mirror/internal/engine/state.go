@@ -146,7 +146,8 @@ func (p *Partition) enter(why string) {
 	if rests || !copies || !p.mayFail() {
 		p.pipe.Fail(nil) // a failure that waits concerns only a state that goes on copying
 	}
-	if p.waiting, p.stepping, p.state = nil, "", (&idle{}); rests {
+	p.waiting, p.stepping, p.state = nil, "", (&idle{})
+	if rests {
 		return
 	}
 	switch p.rec.State {

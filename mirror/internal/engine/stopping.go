@@ -111,7 +111,8 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 	switch step.Do {
 	case epoch.StopRead:
-		if st.Opened = nil; step.Landing {
+		st.Opened = nil
+		if step.Landing {
 			st.Waited++
 			p.waitFor(ctx, []string{"writes that have reached the destination's leader"}, awaitPause)
 		}
@@ -189,10 +190,12 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) (err error) {
 		r := &epoch.StopReading{PEpoch: dst.Epoch, PEnd: ph.End}
 		if l.Open().Kind == epoch.Native {
-			if r.Broker, err = p.dest.NativeChain(ctx, c, l.Open(), dst, ph); err != nil {
+			r.Broker, err = p.dest.NativeChain(ctx, c, l.Open(), dst, ph)
+			if err != nil {
 				return err
 			}
-			if lost = l.NativeLost(r.Broker, ph.End); lost != nil {
+			lost = l.NativeLost(r.Broker, ph.End)
+			if lost != nil {
 				return nil
 			}
 			v := l.NativeEnd(ph.End)
@@ -200,7 +203,8 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 		} else if r.Recovered, _, err = p.reread(ctx, c, l, dst, ph, cp, m); err != nil {
 			return err
 		} else if p.compacted {
-			if err = p.dest.GivenUp(ctx, c, l, dst, ph, 0, &r.Recovered); err != nil {
+			err = p.dest.GivenUp(ctx, c, l, dst, ph, 0, &r.Recovered)
+			if err != nil {
 				return err
 			}
 			if awaits > r.Recovered.Position {
@@ -312,7 +316,8 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 			return
 		}
 		// If nothing was written since the last stop, that one knew more of the source.
-		if r.Checked = st.Opened.PEpoch; !st.Away || r.Left == nil || r.Left.Offset != left.Offset {
+		r.Checked = st.Opened.PEpoch
+		if !st.Away || r.Left == nil || r.Left.Offset != left.Offset {
 			r.Left = left
 		}
 	})

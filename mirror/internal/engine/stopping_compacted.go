@@ -41,12 +41,14 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 		}
 		from := step.From
 		if step.Keep {
-			if from, err = p.dest.RoundDown(ctx, c, b.Log, dst, ph.End, read.Recovered.VEnd, from); err != nil {
+			from, err = p.dest.RoundDown(ctx, c, b.Log, dst, ph.End, read.Recovered.VEnd, from)
+			if err != nil {
 				return err
 			}
 		}
 		gen, err := b.NextGeneration(-1)
-		switch cut := (epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}); {
+		cut := (epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen})
+		switch {
 		case err != nil:
 		case b.Shadow == nil:
 			b, err = b.Cut(cut)
@@ -86,7 +88,8 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 		rec := p.rec // on a retry it has the previous try's generation, whose last write may still land
 		p.mu.Unlock()
 		x := &localCopy{p: p.Partition, c: c, dst: dst, unheld: unheld, heldAt: time.Now()}
-		if x.rec, err = p.copyOn(ctx, c, rec, dst, x); err != nil {
+		x.rec, err = p.copyOn(ctx, c, rec, dst, x)
+		if err != nil {
 			return err
 		}
 		done, err = x.run(ctx)
@@ -159,7 +162,8 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 	case err != nil:
 	case clean:
 		var n *epoch.Log
-		if n, err = work.Cut(got.Position, ph.End, dst.Epoch, gen); err == nil {
+		n, err = work.Cut(got.Position, ph.End, dst.Epoch, gen)
+		if err == nil {
 			b = b.WithWork(n)
 		}
 	default:
@@ -231,7 +235,8 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 			return err
 		}
 		base := b.BaseOffset()
-		if b, err = x.latest.thin(rec, b); err == nil && b != nil && is.merged {
+		b, err = x.latest.thin(rec, b)
+		if err == nil && b != nil && is.merged {
 			b, err = rec.ByAppendTime(b, 0)
 		}
 		if err != nil {

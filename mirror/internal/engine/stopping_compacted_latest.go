@@ -17,7 +17,8 @@ import (
 
 // holdForCopy suspends compaction. unheld reports that the copy can't rely on that.
 func (p *Partition) holdForCopy(ctx context.Context) (unheld bool, err error) {
-	if err = p.tryHold(ctx); errors.Is(err, ErrNoHold) || errors.Is(err, ErrHoldContested) {
+	err = p.tryHold(ctx)
+	if errors.Is(err, ErrNoHold) || errors.Is(err, ErrHoldContested) {
 		p.slog.Warn("the failover copies only the latest record of each key, because the cleaner may run meanwhile", "why", err)
 		return true, nil
 	}
@@ -27,7 +28,8 @@ func (p *Partition) holdForCopy(ctx context.Context) (unheld bool, err error) {
 // outrunCleaner renews the hold, or else finds the latest records among those that are not copied yet.
 func (x *localCopy) outrunCleaner(ctx context.Context) (err error) {
 	if !x.unheld && time.Since(x.heldAt) >= topics.GuardEvery {
-		if x.unheld, err = x.p.holdForCopy(ctx); err != nil {
+		x.unheld, err = x.p.holdForCopy(ctx)
+		if err != nil {
 			return err
 		}
 		x.heldAt = time.Now()

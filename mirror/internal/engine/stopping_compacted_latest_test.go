@@ -131,7 +131,8 @@ func TestH1ACopyThatStartsOverLosesNoKey(t *testing.T) {
 					if s, _ := x.ReadStamp(); s.Flags&epoch.FlagHidden != 0 {
 						return 0, false
 					}
-					if copied = append(copied, slices.Clone(x)); len(copied) == 3 {
+					copied = append(copied, slices.Clone(x))
+					if len(copied) == 3 {
 						l.land(slices.Clone(x))
 						l.clean(t)
 						l.land(late(copied[0]))

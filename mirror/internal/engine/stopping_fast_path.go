@@ -55,7 +55,8 @@ func (p *Partition) stopClean(cmd *ledger.Command) bool {
 	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 || v.Seq != cmd.Seq {
 		return false
 	}
-	if p.look(); !is[complete](p.state) && (!is[running](p.state) || p.forLostSource(cmd.By.Mark) || !v.Asked || v.Why != "") {
+	p.look()
+	if !is[complete](p.state) && (!is[running](p.state) || p.forLostSource(cmd.By.Mark) || !v.Asked || v.Why != "") {
 		return false
 	}
 	at := p.cleanEnd()
@@ -120,7 +121,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	ph := destlog.Ends{End: at.end, Bound: at.end}
 	// The log start matters only if more than the last batch is read. If retention has taken that, the read fails.
 	if at.end > 0 && (p.compacted || at.tail.Gen != l.Open().Gen || at.tail.P != at.end) {
-		if ph.Start, err = p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest); err != nil {
+		ph.Start, err = p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -134,7 +136,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		if err != nil {
 			return err
 		}
-		if m.Passed(l, ph, nil, nil, &got.Recovered); got.Foreign > 0 || got.Lost || max(got.Position, l.Start) != at.tail.Position {
+		m.Passed(l, ph, nil, nil, &got.Recovered)
+		if got.Foreign > 0 || got.Lost || max(got.Position, l.Start) != at.tail.Position {
 			return errNotClean
 		}
 		r.read.Recovered, r.lastTS = got.Recovered, got.LastTS
@@ -143,7 +146,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		if err != nil {
 			return err
 		}
-		if r.opened = *opened; opened.PEnd != at.end {
+		r.opened = *opened
+		if opened.PEnd != at.end {
 			return errNotClean
 		}
 		return nil

@@ -132,7 +132,8 @@ func (x *windowCopy) run(ctx context.Context) error {
 	var records []byte
 	for x.walk.Position < x.end {
 		var err error
-		if records, err = x.p.pipe.ReadLeftover(ctx, records[:0], x.walk.Position, x.end); err != nil {
+		records, err = x.p.pipe.ReadLeftover(ctx, records[:0], x.walk.Position, x.end)
+		if err != nil {
 			return x.p.spoolBlocks(err)
 		}
 		var list []chunks.Chunk
@@ -173,7 +174,8 @@ func (x *windowCopy) gather(ctx context.Context, c chunks.Chunk) error {
 		}
 		sparse = chunks.Holed(c)
 	}
-	if r.Add(c, sparse); alone {
+	r.Add(c, sparse)
+	if alone {
 		return x.flush(ctx)
 	}
 	return nil

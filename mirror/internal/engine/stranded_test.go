@@ -44,7 +44,8 @@ func TestH31ConfirmedUnderANewEpoch(t *testing.T) {
 		"a failed ledger write": func(b *site) {
 			puts := 0
 			b.store.hook(func(*ledger.Record) error {
-				if puts++; puts == 2 { // the copy is written by then
+				puts++
+				if puts == 2 { // the copy is written by then
 					return errors.New("no")
 				}
 				return nil

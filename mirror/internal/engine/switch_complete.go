@@ -62,7 +62,8 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 		p.wake.Wake() // it recovers
 		return false, false
 	}
-	if v.Asked = !d.Lost(); v.Asked {
+	v.Asked = !d.Lost()
+	if v.Asked {
 		p.probe.high = heardEnd{offset: end, at: d.Read}
 	}
 	p.probe.stop, p.state, p.audited = v, &complete{p, v.Seq, time.Now()}, audited{}

@@ -141,7 +141,8 @@ func (s *site) reads(offsets ...int64) {
 func (s *site) follows() {
 	s.t.Helper()
 	for end, pause := time.Now().Add(patience), 2*time.Millisecond; ; pause += pause / 4 { // a look at a long log is costly
-		if s.meta(); s.rec().State == epoch.StateMirroring && s.rec().Shadow == nil && slices.Equal(s.records(), s.src.records()) {
+		s.meta()
+		if s.rec().State == epoch.StateMirroring && s.rec().Shadow == nil && slices.Equal(s.records(), s.src.records()) {
 			return
 		}
 		if time.Now().After(end) {

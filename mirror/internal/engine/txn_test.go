@@ -152,7 +152,8 @@ func TestT6NextOwnerWithoutTheSource(t *testing.T) {
 				a.cutOff()
 				b.run()
 				left := b.stopped().Left
-				if require.Equal(t, how == "killed", left.Part); left.Part {
+				require.Equal(t, how == "killed", left.Part)
+				if left.Part {
 					require.Equal(t, []int64{0, 1}, b.offsets())
 					return
 				}
@@ -210,7 +211,8 @@ func TestR5LostAnswerIsANewGeneration(t *testing.T) {
 		var gens []int16
 		b.phys.hook(func(_ partkey.Key, _ *fakeLog, x protocol.Batch) (int16, bool) {
 			if s, _ := x.ReadStamp(); s.V == 3 {
-				if gens = append(gens, s.Gen); len(gens) == 1 {
+				gens = append(gens, s.Gen)
+				if len(gens) == 1 {
 					return -1, false
 				}
 			}
@@ -300,7 +302,8 @@ func TestR2MarkerThatNeverComes(t *testing.T) {
 				b.mirrors(a)
 				b.holdsAll()
 				a.phys.with("t", 0, func(l *fakeLog) {
-					switch l.lso = -1; outcome {
+					l.lso = -1
+					switch outcome {
 					case "aborted":
 						l.aborted = aborted('a', 1)
 					case "aborted and cleaned": // the producer's next marker is a commit

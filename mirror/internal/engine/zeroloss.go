@@ -76,7 +76,8 @@ func (p *Partition) claimFirst() bool {
 func (p *Partition) claimNow(ctx context.Context) error {
 	p.mu.Lock()
 	history := historyOf(p.rec)
-	if p.claimed.token = 0; p.claimed.failing.IsZero() {
+	p.claimed.token = 0
+	if p.claimed.failing.IsZero() {
 		p.claimed.failing = time.Now()
 	}
 	p.mu.Unlock()
@@ -99,7 +100,8 @@ func (p *Partition) claimNow(ctx context.Context) error {
 func (p *Partition) FollowJournal() (protected bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch p.tellDemand(); {
+	p.tellDemand()
+	switch {
 	case is[closed](p.state):
 		return false
 	case p.claimDue():

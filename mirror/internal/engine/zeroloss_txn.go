@@ -41,7 +41,8 @@ func (p *stopping) seal(ctx context.Context) error {
 	limit, cancel := context.WithTimeout(ctx, sealPatience)
 	defer cancel()
 	err := p.eng.Journal.Seal(limit, mark)
-	if p.sealed = ctx.Err() == nil; err != nil && p.sealed {
+	p.sealed = ctx.Err() == nil
+	if err != nil && p.sealed {
 		p.slog.Error("the partition fails over without the journal's outcomes, so transactions may be torn", "err", err)
 	}
 	return ctx.Err()

@@ -120,12 +120,14 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 	}}
 	var here reading
 	if len(f.there)+len(before.Set)+len(f.Copied) > 0 {
-		if here, err = k.destination(ctx, m.Destination, f.there, before.Set, f.Copied); err != nil {
+		here, err = k.destination(ctx, m.Destination, f.there, before.Set, f.Copied)
+		if err != nil {
 			return blind(destination, err)
 		}
 	}
 	// Another instance may have noted and set a value meanwhile, which must not pass for the destination's own.
-	if f.memory, err = k.memory(m, here.values); err != nil {
+	f.memory, err = k.memory(m, here.values)
+	if err != nil {
 		r := reason{cause: "%s don't follow, because it is not known which ones Lockstep has set: " + err.Error(), remedy: "run the release that wrote that entry", fault: true}
 		return &Diff{Blind: true, Gaps: gaps{r: {string(k.Name)}}.list()}, nil //nolint:nilerr // it is a gap
 	}

@@ -73,7 +73,8 @@ func (g *groups) list(ctx context.Context, cl *kgo.Client, known Values) (names 
 	if err == nil && resp.Version < 1 { // that lists something else
 		err = errors.New("its brokers have different versions")
 	}
-	if g.lists.Store(err == nil); err != nil {
+	g.lists.Store(err == nil)
+	if err != nil {
 		return nil, err
 	}
 	for _, r := range resp.ConfigResources {

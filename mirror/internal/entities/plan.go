@@ -136,11 +136,13 @@ func (k *Kind) gone(f facts, ours Values) (gone []string) {
 		if f.moved[entity] || !k.selects(entity) {
 			continue
 		}
-		if all++; len(f.there[entity]) == 0 {
+		all++
+		if len(f.there[entity]) == 0 {
 			gone = append(gone, entity)
 		}
 	}
-	if slices.Sort(gone); !f.holds(len(gone), all) {
+	slices.Sort(gone)
+	if !f.holds(len(gone), all) {
 		return nil
 	}
 	return gone
@@ -157,7 +159,8 @@ func (p *plan) without(entity, key string) {
 			delete(p.memory.Set, entity)
 		}
 	}
-	if c = c.Without(key); len(c.Alter)+len(c.Drop) > 0 {
+	c = c.Without(key)
+	if len(c.Alter)+len(c.Drop) > 0 {
 		p.changes[entity] = c
 	} else {
 		delete(p.changes, entity)

@@ -36,7 +36,8 @@ func clone(v Values) Values {
 }
 
 func (s *side) drop(entity, key string) {
-	if delete(s.values[entity], key); len(s.values[entity]) == 0 {
+	delete(s.values[entity], key)
+	if len(s.values[entity]) == 0 {
 		delete(s.values, entity)
 	}
 }
@@ -173,7 +174,8 @@ func TestChangesComeBack(t *testing.T) {
 			from, to := newSide(Values{"user=a": {"x": "0"}}), newSide(nil)
 			for range 10 {
 				for range rnd.IntN(4) {
-					if entity, key := "user="+"ab"[rnd.IntN(2):][:1], "xy"[rnd.IntN(2):][:1]; rnd.IntN(3) == 0 {
+					entity, key := "user="+"ab"[rnd.IntN(2):][:1], "xy"[rnd.IntN(2):][:1]
+					if rnd.IntN(3) == 0 {
 						from.drop(entity, key)
 					} else {
 						from.values.Put(entity, key, fmt.Sprint(rnd.Int()))

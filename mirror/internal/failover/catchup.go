@@ -110,12 +110,14 @@ func (c *catchUp) run(ctx context.Context) {
 	if c.plan.Fenced { // nothing changes behind a fence, so the comparison can run beside the catching up
 		telling.Start(&c.fence, func() { c.carry(carrying) })
 	}
-	if c.gather(ctx); c.drained != nil && !c.drained.Lost() {
+	c.gather(ctx)
+	if c.drained != nil && !c.drained.Lost() {
 		_, held := c.members()
 		c.complete(carrying, held, Permit{})
 	}
 	c.catchUp(carrying, &telling)
-	if c.vouching.Wait(); c.vouched { // a changed config may have restarted partitions, and a topic may be quiet no more
+	c.vouching.Wait()
+	if c.vouched { // a changed config may have restarted partitions, and a topic may be quiet no more
 		c.catchUp(carrying, &telling)
 	}
 }
@@ -340,7 +342,8 @@ func (c *catchUp) nameWriters(ctx context.Context, held map[Partition]int64) {
 	c.producers = map[partkey.Key][]int64{}
 	since := max(c.at.UnixMilli(), time.Now().Add(-catchup.Grace).UnixMilli())
 	found.EachProducer(func(x kadm.DescribedProducer) {
-		if k := partkey.Of(x.Topic, x.Partition); x.LastTimestamp >= since {
+		k := partkey.Of(x.Topic, x.Partition)
+		if x.LastTimestamp >= since {
 			c.producers[k] = append(c.producers[k], x.ProducerID)
 		}
 	})

@@ -104,7 +104,8 @@ func (r *rig) Ends(_ context.Context, recs []*ledger.Record, _ Patience) *Ends {
 	defer r.mu.Unlock()
 	e := &Ends{At: time.Now(), High: map[partkey.Key]int64{}, Silent: map[partkey.Key]error{}}
 	for _, rec := range recs {
-		if k := partkey.Of(rec.Topic, rec.Partition); r.high >= 0 {
+		k := partkey.Of(rec.Topic, rec.Partition)
+		if r.high >= 0 {
 			e.High[k] = r.high
 		} else {
 			e.Err = errors.New("it is gone")

@@ -105,7 +105,8 @@ func (w *orderWork) run(ctx context.Context) error {
 			w.answer.Error, w.answer.New = err.Error(), nil
 			break
 		}
-		if err = w.carry(ctx, all); err == nil {
+		err = w.carry(ctx, all)
+		if err == nil {
 			break
 		}
 		if !errors.Is(err, errListOutdated) {

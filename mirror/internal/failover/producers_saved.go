@@ -110,7 +110,8 @@ func (v *tableSaver) copy(t *tables, p Partition, left bool) {
 	t.copied[p] = next
 	s := &savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt, left: left}
 	s.Saved = v.co.withSaved(p.Key(), table, next).Save()
-	if s.Producers.Keep(savedProducers); len(s.Producers) > 0 {
+	s.Producers.Keep(savedProducers)
+	if len(s.Producers) > 0 {
 		v.co.Unsaved.put(p.Key(), s)
 	}
 }
@@ -149,7 +150,8 @@ func (v *tableSaver) save(ctx context.Context) {
 
 // Finish saves what the partitions have seen since Run ended. Call it when none of them runs any more.
 func (co *Coordinator) Finish(ctx context.Context) {
-	if co.saver.look(true); !co.saver.failing { // the process must not wait twice for a ledger that is away
+	co.saver.look(true)
+	if !co.saver.failing { // the process must not wait twice for a ledger that is away
 		co.saver.save(ctx)
 	}
 }

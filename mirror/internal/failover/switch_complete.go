@@ -103,7 +103,8 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	var beside sync.WaitGroup
 	beside.Go(func() { c.store(ctx, slices.Clone(parts)) })
 	synced, err := c.s.Host.CompleteGroups(ctx, parts, c.quiet.now())
-	if beside.Wait(); !c.drained.Lost() {
+	beside.Wait()
+	if !c.drained.Lost() {
 		c.carry(ctx)
 	}
 	shapes := c.s.shapers()
@@ -140,7 +141,8 @@ func (c *catchUp) stopFirst(p Partition) {
 func (c *catchUp) store(ctx context.Context, parts []Partition) {
 	var begun time.Time
 	for c.s.undecided(c.drained) {
-		if parts = slices.DeleteFunc(parts, func(p Partition) bool { return p.Standing() != Unstored }); len(parts) == 0 {
+		parts = slices.DeleteFunc(parts, func(p Partition) bool { return p.Standing() != Unstored })
+		if len(parts) == 0 {
 			return
 		}
 		if time.Since(begun) >= checkpointPace {

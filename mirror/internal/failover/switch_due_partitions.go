@@ -29,7 +29,8 @@ const (
 func (s *Mirror) followDue(ctx context.Context) {
 	view := s.co.View
 	for seen := (ledger.Clients{}); view.UntilSwitch(ctx, func() bool { return view.Clients(s.Name) != seen }); {
-		if seen = view.Clients(s.Name); !seen.Moving || seen.Here {
+		seen = view.Clients(s.Name)
+		if !seen.Moving || seen.Here {
 			s.stopDue(ctx)
 		}
 	}
@@ -58,7 +59,8 @@ func (s *Mirror) stopDue(ctx context.Context) {
 		first, quiet = append(first, quiet...), nil
 	}
 	s.Host.ExpectStops(len(first))
-	if s.stopTogether(ctx, first); len(quiet) > 0 && !drained.Lost() {
+	s.stopTogether(ctx, first)
+	if len(quiet) > 0 && !drained.Lost() {
 		backoff.Sleep(ctx, clientsFirst)
 	}
 	slices.SortFunc(quiet, func(a, b *ledger.Partition) int { return cmp.Compare(a.Home, b.Home) })

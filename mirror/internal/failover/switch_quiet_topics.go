@@ -31,7 +31,8 @@ func (co *Coordinator) Survey(mirror string) {
 	maps.DeleteFunc(q.names, func(topic string, _ bool) bool {
 		busy := unsynced[topic] || shapes(topic)
 		co.View.EachOf(topic, func(e *ledger.Partition) {
-			if busy = busy || e.Record == nil || e.Record.Mirror != mirror; !busy && q.mine[e.Home] {
+			busy = busy || e.Record == nil || e.Record.Mirror != mirror
+			if !busy && q.mine[e.Home] {
 				p := s.Host.Partition(topic, e.Partition)
 				busy = p == nil || !p.Quiet()
 			}

@@ -64,11 +64,13 @@ func (s *Session) setKept(e *entry, kept bool) {
 		return
 	}
 	by := -1
-	if e.kept = kept; kept {
+	e.kept = kept
+	if kept {
 		by = 1
 		s.weigh(e)
 	}
-	if s.kept += by; e.sent.TopicID == [16]byte{} {
+	s.kept += by
+	if e.sent.TopicID == [16]byte{} {
 		s.idless += by
 	}
 }
@@ -126,7 +128,8 @@ func (s *Session) lighten(req *kmsg.FetchRequest, now time.Time) {
 		return
 	}
 	s.heavy = slices.DeleteFunc(s.heavy, func(e *entry) bool {
-		if e.heavy = e.kept && e.asked > s.lightAfter; e.kept && !e.heavy {
+		e.heavy = e.kept && e.asked > s.lightAfter
+		if e.kept && !e.heavy {
 			p := e.sent
 			p.LastEpoch, e.light = -1, true
 			s.add(req, &p)

@@ -161,7 +161,8 @@ func (s *Session) forget(req *kmsg.FetchRequest) {
 			continue
 		}
 		delete(s.entries, e.key())
-		if s.sorted = nil; s.epoch > 0 {
+		s.sorted = nil
+		if s.epoch > 0 {
 			if topics == nil {
 				topics = map[Partition][]int32{}
 			}
@@ -208,7 +209,8 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) er
 			}
 			news := !e.kept || len(a.RecordBatches) > 0 || !settled(a) || a.HighWatermark != e.high || a.LogStartOffset != e.start
 			e.told, e.high, e.stable, e.start, e.settled = s.request, a.HighWatermark, a.LastStableOffset, a.LogStartOffset, settled(a)
-			if inStep = inStep && e.settled; !news {
+			inStep = inStep && e.settled
+			if !news {
 				continue
 			}
 			if e.kept {

@@ -127,7 +127,8 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		if !ok {
 			at.Offset = noOffset
 		}
-		if e.unsure = at.code != 0; !e.unsure {
+		e.unsure = at.code != 0
+		if !e.unsure {
 			e.see(at.Offset, g.members)
 			own = own || !e.follows && e.dst.At >= 0 && e.dst.At != e.src.At
 		}
@@ -149,7 +150,8 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		}
 		d := s.decideEntry(g, e, x)
 		if !p.bounds.Local {
-			if e.skips = 0; d.Reason == Moved || d.Reason == Active && e.src.At >= 0 {
+			e.skips = 0
+			if d.Reason == Moved || d.Reason == Active && e.src.At >= 0 {
 				e.skips = p.bounds.skips(e.src, e.dst)
 			}
 		}
@@ -163,7 +165,8 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		}
 		switch {
 		case !d.Commit:
-			if e.looked = s.cycles; d.Reason == Synced {
+			e.looked = s.cycles
+			if d.Reason == Synced {
 				e.inStep(now, d.To)
 			}
 			if g.members && !p.stopped {

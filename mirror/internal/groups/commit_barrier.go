@@ -203,7 +203,8 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 			st = &standing{excused: !r.Switched && (!first || r.Stored < 0), target: unknownEnd}
 			t.standings[k] = st
 		}
-		if st.paused = r.Motion == Paused; r.Motion == Resting || r.Motion == Ended && !r.Switched {
+		st.paused = r.Motion == Paused
+		if r.Motion == Resting || r.Motion == Ended && !r.Switched {
 			st.excused, st.target = true, unknownEnd
 		}
 		t.recovering = t.recovering || st.excused && r.Motion == Moving || !st.lost && r.Motion == Stalled
@@ -291,7 +292,8 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 func (s *Sync) passRounds(reach map[partkey.Key]Reach, x pass) (worst Motion) {
 	passed, jumps := 0, 0
 	for i, r := range s.gate.rounds {
-		switch worst = r.needs.check(reach); {
+		worst = r.needs.check(reach)
+		switch {
 		case r.asked.IsZero():
 		case len(r.needs) == 0:
 			passed = i + 1

@@ -59,7 +59,8 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 					s.inheritFailed++
 				}
 			}
-			if asked = true; theirErr != nil && s.inheritFailed < inheritTries {
+			asked = true
+			if theirErr != nil && s.inheritFailed < inheritTries {
 				s.recallDue = s.now().Add(recallPause)
 				continue
 			}
@@ -68,7 +69,8 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 			}
 		}
 		p.copies = own
-		if all = slices.DeleteFunc(all, func(c *groupreport.Copies) bool { return c == nil }); len(all) > 0 {
+		all = slices.DeleteFunc(all, func(c *groupreport.Copies) bool { return c == nil })
+		if len(all) > 0 {
 			noted[p] = all
 		} else {
 			p.recalled = true
@@ -166,7 +168,8 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 			e := &g.entries[i]
 			if _, kept := groups[e.part][h]; e.follows && groups[e.part] != nil && !kept {
 				raised := e.read.At < e.dst.At && e.dst.At <= e.part.bounds.Start // both read from the log start
-				if groups[e.part][h] = -1; e.dst.At == e.read.At || raised {
+				groups[e.part][h] = -1
+				if e.dst.At == e.read.At || raised {
 					groups[e.part][h] = e.read.At
 				}
 			}

@@ -97,7 +97,8 @@ type Rebuild struct {
 // physical offsets differ by a constant in such a span.
 func nativeCutOf(l *epoch.Log) (cut, upTo int64) {
 	for i := len(l.Spans) - 2; i >= 0; i-- {
-		if s, next := &l.Spans[i], &l.Spans[i+1]; s.Kind == epoch.Native {
+		s, next := &l.Spans[i], &l.Spans[i+1]
+		if s.Kind == epoch.Native {
 			if n := next.PStart - s.PStart; n > next.VStart-s.VStart {
 				return next.VStart, s.VStart + n
 			}

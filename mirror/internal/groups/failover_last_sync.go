@@ -187,7 +187,8 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 		s.log.Warn("the source can't be asked for group offsets, so the newest known ones count", "err", err, "cause", errorCode(err))
 		cancel()
 	}
-	if beside.Wait(); here.whole {
+	beside.Wait()
+	if here.whole {
 		s.here, x.listed = here.listing, true
 	}
 	if stopping {

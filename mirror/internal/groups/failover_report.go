@@ -64,7 +64,8 @@ func (s *Sync) listBehind(parts partSet) {
 	for _, g := range s.groups {
 		g.each(parts.has, func(e *entry) {
 			row, behind := s.row(g, e)
-			if e.owed = row.Owed; behind {
+			e.owed = row.Owed
+			if behind {
 				lists[e.part] = append(lists[e.part], row)
 			}
 		})
@@ -78,7 +79,8 @@ func (s *Sync) listBehind(parts partSet) {
 		n, room := 0, min(max(reportsBytes/len(parts), minListBytes), maxListBytes)
 		for ; n < len(list); n++ {
 			encoded, _ := json.Marshal(&list[n]) // it holds only strings and numbers
-			if room -= len(encoded) + 1; room < 0 {
+			room -= len(encoded) + 1
+			if room < 0 {
 				break
 			}
 		}
@@ -106,7 +108,8 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 	case d.Commit && d.To.At != e.dst.At, e.unsure && (d.Commit || reason == Synced):
 		row.Owed, row.Error = d.To.At >= 0, g.err // after the stop nothing is deleted
 		row.Source = groupreport.Commit{Offset: d.To.At, Epoch: d.To.Epoch, Metadata: e.text}
-		if reason = e.reason; reason == Synced || reason == Null || reason == 0 {
+		reason = e.reason
+		if reason == Synced || reason == Null || reason == 0 {
 			reason = NoAnswerHere
 		}
 	case d.Commit: // only the leader epoch differs

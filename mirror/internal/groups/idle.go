@@ -102,7 +102,8 @@ func (s *Sync) observe() map[partkey.Key]Reach {
 	reach := s.reach()
 	t.observe(reach, now)
 	next.anyMove = true
-	if t.rest = next; !t.recovering {
+	t.rest = next
+	if !t.recovering {
 		return nil
 	}
 	return reach

@@ -18,7 +18,8 @@ func (s *Sync) holdStarts(x pass) {
 		if !x.scope(p) || p.bounds.NextStart == p.heldStart {
 			continue
 		}
-		if p.heldStart = p.bounds.NextStart; p.heldStart > 0 {
+		p.heldStart = p.bounds.NextStart
+		if p.heldStart > 0 {
 			r := s.gate.newest(s.now())
 			r.starts[p], r.unscreened = p.heldStart, s.now()
 		}
@@ -32,7 +33,8 @@ func (s *Sync) passStarts(r *round, keep func(p *Part, start int64) bool) {
 			continue
 		}
 		delete(r.starts, p)
-		if start = min(start, p.heldStart); start == 0 || p.gone { // the source's start has fallen, or no longer counts
+		start = min(start, p.heldStart)
+		if start == 0 || p.gone { // the source's start has fallen, or no longer counts
 			continue
 		}
 		s.o.PassStart(p.Key, start)

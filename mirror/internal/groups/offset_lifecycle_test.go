@@ -371,7 +371,8 @@ func TestOffsetsFromBeforeAStopDoNotComeBack(t *testing.T) {
 				r.after(time.Second, 10)
 				r.deleteGroup(r.b)
 				r.src.Close()
-				if r.looks[input] = mirrored; seen {
+				r.looks[input] = mirrored
+				if seen {
 					r.s.look()
 				}
 				require.False(t, r.stop().Asked)

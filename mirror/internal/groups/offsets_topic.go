@@ -269,7 +269,8 @@ func (s *Sync) knows(name string, h hint) bool {
 // checkHint drops a group's hint once a read has found it. mu is held.
 func (s *Sync) checkHint(name string) {
 	h, ok := s.hints[name]
-	if h.reads++; ok && h.reads < hintReads && !s.knows(name, h) {
+	h.reads++
+	if ok && h.reads < hintReads && !s.knows(name, h) {
 		s.hints[name] = h
 	} else {
 		delete(s.hints, name)

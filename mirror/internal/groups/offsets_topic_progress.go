@@ -50,7 +50,8 @@ func (s *Sync) askFeedEnds(ctx context.Context) {
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p.asked = s.contact.greeted; err == nil {
+	p.asked = s.contact.greeted
+	if err == nil {
 		p.ends = ends
 	}
 }

@@ -75,7 +75,8 @@ func (s *Sync) publishReach(ctx context.Context) {
 			}
 		}
 		next = max(pace, 2*perItem*time.Duration(len(reach)))
-		if idle.anyMove = !shared; !shared || len(own) == 0 {
+		idle.anyMove = !shared
+		if !shared || len(own) == 0 {
 			continue
 		}
 		note := reachNote.New(s.reachID(lowest), own)

@@ -113,7 +113,8 @@ func (s *Sync) listHereSince(ctx context.Context, since time.Time) error {
 // hidden from the user.
 func (s *Sync) watchListed(l listed, err error) (added []string, _ error) {
 	groups, missing := l.groups, l.missing
-	if s.plan.whole = missing == nil && err == nil; err != nil {
+	s.plan.whole = missing == nil && err == nil
+	if err != nil {
 		return nil, fmt.Errorf("source: %w", err)
 	}
 	if missing != nil {
@@ -150,7 +151,8 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		if err != nil {
 			return err
 		}
-		if p.listed = now; begin {
+		p.listed = now
+		if begin {
 			p.sweep, p.began, p.cycle, p.seeks, p.again = p.names, now, s.cycles, p.again, false
 			s.src.forgetVersions()
 			s.dst.forgetVersions()
@@ -188,7 +190,8 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		s.swept(p.began)
 	}
 	// The verdict vouches for this time, so it passes no commit that a listing, a sweep, a hint or a poll has yet to find.
-	if known = earlier(known, p.lastLap); answered && p.whole && !p.misses() && !s.feed.gap.Load() && known.After(s.contact.heard) {
+	known = earlier(known, p.lastLap)
+	if answered && p.whole && !p.misses() && !s.feed.gap.Load() && known.After(s.contact.heard) {
 		s.contact.heard = known
 	}
 	return nil

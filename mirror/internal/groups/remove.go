@@ -37,7 +37,8 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askLimit)
 		defer cancel()
 		w := s.plan.watched[j.g.name]
-		if whole := w == nil || w.offsets == 0; j.g.share {
+		whole := w == nil || w.offsets == 0
+		if j.g.share {
 			err = groupdelete.ShareOffsets(ctx, s.dst.cl, j.g.name, doomed.Topics(), whole)
 		} else {
 			err = groupdelete.Offsets(ctx, s.dst.cl, j.g.name, doomed, whole, func(none kadm.Offsets) error {

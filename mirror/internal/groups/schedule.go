@@ -97,7 +97,8 @@ func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 	budget := pollBudget * 3 / 4
 	take := func(next *int, want func(*watched) bool) (wrapped bool) {
 		for n := len(p.names); n > 0 && budget > 0; n-- {
-			if *next++; *next >= len(p.names) {
+			*next++
+			if *next >= len(p.names) {
 				*next, wrapped = 0, true
 			}
 			if w := p.watched[p.names[*next]]; w != nil && (!fed || w.share || w.failed) && want(w) {

@@ -32,7 +32,8 @@ func (s *Sync) spare(ctx context.Context, jobs []job) {
 			continue
 		}
 		for _, at := range j.gone {
-			if e := &j.g.entries[at]; err != nil {
+			e := &j.g.entries[at]
+			if err != nil {
 				e.mark(NoAnswer, s.now())
 				j.g.err = err.Error()
 			} else {

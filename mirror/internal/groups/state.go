@@ -124,7 +124,8 @@ func (e *entry) see(dst Offset, members bool) {
 		e.claim(false)
 		e.usedHere = true
 	}
-	if e.news = e.news && e.held && !members; moved {
+	e.news = e.news && e.held && !members
+	if moved {
 		e.skips = 0
 	}
 }
@@ -203,7 +204,8 @@ func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool)
 	if e.echo() {
 		return false
 	}
-	if e.unread = 0; a.ErrorCode != 0 {
+	e.unread = 0
+	if a.ErrorCode != 0 {
 		e.unread = sourceReason(kerr.ErrorForCode(a.ErrorCode))
 		return false
 	}
@@ -212,7 +214,8 @@ func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool)
 		e.news = c.At >= 0 && (e.told || swept)
 	}
 	known := c.same(e.read) && !e.outdated
-	if e.told, e.outdated, e.absent = true, false, false; known {
+	e.told, e.outdated, e.absent = true, false, false
+	if known {
 		return false
 	}
 	if c.meta != 0 {
@@ -284,7 +287,8 @@ func (g *group) due(now time.Time, active bool) (due, waits bool) {
 			due, waits = due || now.Sub(g.tried) >= retryPause, true
 		}
 	}
-	if g.touched = false; due {
+	g.touched = false
+	if due {
 		g.tried = now
 	}
 	return due, waits

@@ -12,7 +12,8 @@ import (
 
 // missed returns how many offsets the group has yet to read on the source that are not here.
 func (e *entry) missed() int64 {
-	if b := &e.part.bounds; e.src.At >= 0 {
+	b := &e.part.bounds
+	if e.src.At >= 0 {
 		return max(min(b.Start-e.src.At, b.Omitted), 0)
 	}
 	return 0

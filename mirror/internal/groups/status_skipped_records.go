@@ -33,7 +33,8 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 		g, found := s.groups[name], false
 		for i := 0; g != nil && i < len(g.entries); i++ {
 			e, sum := &g.entries[i], &sums[count(g.members)]
-			if found = found || e.skips > 0; e.skips == 0 || e.part.stopped {
+			found = found || e.skips > 0
+			if e.skips == 0 || e.part.stopped {
 				continue
 			}
 			if sum.groups == nil {

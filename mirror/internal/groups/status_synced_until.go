@@ -42,7 +42,8 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	if lost {
 		c.Safe = time.Time{}
 	}
-	if c.Why = why; cycleErr != nil && !s.contact.down {
+	c.Why = why
+	if cycleErr != nil && !s.contact.down {
 		c.Why = cycleErr.Error()
 	}
 	// Only a whole sweep finds every commit of a new partition. In a recopy, a cycle may find no partition at all, and the verdict
@@ -170,11 +171,13 @@ func (s *Sync) Sums() []verdict.Group {
 			if e.dst.At < 0 || e.part.stopped {
 				again, lag = -1, -1
 			}
-			if sum.Again, sum.Lag = verdict.Add(sum.Again, again), verdict.Add(sum.Lag, lag); reason == Synced {
+			sum.Again, sum.Lag = verdict.Add(sum.Again, again), verdict.Add(sum.Lag, lag)
+			if reason == Synced {
 				reason = s.shown(e)
 			}
 		}
-		if sum.State = reason.String(); !ledger.DrillTopic(name) {
+		sum.State = reason.String()
+		if !ledger.DrillTopic(name) {
 			out = append(out, sum)
 		}
 	}

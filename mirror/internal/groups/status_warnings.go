@@ -118,7 +118,8 @@ func (s *Sync) review() {
 		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0].Text)
 	}
 	if rounds := s.gate.rounds; len(rounds) > 0 && s.feed.wanted.Load() {
-		if held = s.now().Sub(rounds[0].since); held >= heldWarned && len(rounds[0].needs) > 0 {
+		held = s.now().Sub(rounds[0].since)
+		if held >= heldWarned && len(rounds[0].needs) > 0 {
 			warnings = append(warnings, Warning{"group offsets held back", s.waitsFor(rounds[0].needs, held)})
 		}
 	}

@@ -42,11 +42,13 @@ func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 		r := p.report
 		delete(parts, p)
 		names.Merge(r.Names)
-		if r.unsaved = false; len(r.Behind)+r.Unlisted > 0 || r.Heard.IsZero() || last.fenced && !r.Asked {
+		r.unsaved = false
+		if len(r.Behind)+r.Unlisted > 0 || r.Heard.IsZero() || last.fenced && !r.Asked {
 			x.result.Behind[p.Key] = true
 			continue
 		}
-		if sum.Asked = sum.Asked && r.Asked; sum.Heard.IsZero() || r.Heard.Before(sum.Heard) {
+		sum.Asked = sum.Asked && r.Asked
+		if sum.Heard.IsZero() || r.Heard.Before(sum.Heard) {
 			sum.Heard = r.Heard
 		}
 		if r.Warnings != nil { // all have the same

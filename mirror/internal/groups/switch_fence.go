@@ -108,7 +108,8 @@ func (s *Sync) awaitMarkers(ctx context.Context) bool {
 		backoff.Sleep(ctx, markerWait)
 	}
 	for until := time.Now().Add(fencedWait); len(first) > 0; {
-		if backoff.Sleep(ctx, fencedPoll); ctx.Err() != nil || !s.fenced() || time.Now().After(until) {
+		backoff.Sleep(ctx, fencedPoll)
+		if ctx.Err() != nil || !s.fenced() || time.Now().After(until) {
 			return false
 		}
 		if still, _ := s.src.committing(ctx); still != nil {
@@ -126,7 +127,8 @@ func (c *cluster) committing(ctx context.Context) (ids map[string]bool, complete
 	hidden := make(chan bool)
 	go func() { hidden <- grouprights.HidesTransactions(ctx, c.cl) }()
 	listed, err := kadm.NewClient(c.cl).ListTransactions(ctx, nil, []string{"PrepareCommit"})
-	if complete = !<-hidden; err != nil {
+	complete = !<-hidden
+	if err != nil {
 		return nil, false
 	}
 	ids = map[string]bool{}
@@ -149,7 +151,8 @@ func (s *Sync) releaseFenced(ctx context.Context, x pass) {
 	var reach map[partkey.Key]Reach
 	for until := time.Now().Add(fencedWait); ; backoff.Sleep(ctx, fencedPoll+perItem/10*time.Duration(len(reach))) {
 		if last.asked.IsZero() || slices.Contains(slices.Collect(maps.Values(last.needs)), unknownEnd) {
-			if last.asked = (time.Time{}); s.awaitMarkers(ctx) {
+			last.asked = (time.Time{})
+			if s.awaitMarkers(ctx) {
 				s.askEnds(ctx, s.withPeers(s.fencedReach()), x)
 			}
 		}

@@ -40,7 +40,8 @@ func TestFencedSyncWaitsForAnotherInstance(t *testing.T) {
 		r.reach[output] = Reach{Motion: Ending, Stop: 1, StateEpoch: 7}
 		looks := 0
 		r.s.o.Reach = func() map[partkey.Key]Reach {
-			if looks++; looks == 10 {
+			looks++
+			if looks == 10 {
 				r.put(reachNote.New("m/3", toldReach{"out": {0: {1, 7}}}))
 			}
 			return maps.Clone(r.reach)

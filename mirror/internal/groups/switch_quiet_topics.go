@@ -40,7 +40,8 @@ func (s *Sync) endQuiet(x *lastSync) partSet {
 				continue
 			}
 			reports[i] = report{Report: groupreport.Report{Asked: true, Heard: now.UTC()}, complete: true}
-			if p.reason, p.stopped, p.since, p.report = Stopped, true, now.Unix(), &reports[i]; first || p.unsaved {
+			p.reason, p.stopped, p.since, p.report = Stopped, true, now.Unix(), &reports[i]
+			if first || p.unsaved {
 				telling[p], first = true, false
 			}
 		}
@@ -53,7 +54,8 @@ func (s *Sync) endQuiet(x *lastSync) partSet {
 
 // inStep returns those of some topics whose offsets are the same on both clusters.
 func (s *Sync) inStep(topics map[string]bool) map[string]bool {
-	if topics = maps.Clone(topics); len(topics) == 0 {
+	topics = maps.Clone(topics)
+	if len(topics) == 0 {
 		return nil
 	}
 	if s.outcomes != nil {

@@ -174,7 +174,8 @@ func (s *Sync) Run(ctx context.Context) error {
 			}
 			yield = began.Add(pause)
 		}
-		if wasFenced = fenced; stopping {
+		wasFenced = fenced
+		if stopping {
 			cancel()
 			s.finish(ctx)
 			continue

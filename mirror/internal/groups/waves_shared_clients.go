@@ -30,7 +30,8 @@ func NewCommon(source, destination []kgo.Opt, waves bool) (_ *Common, err error)
 		clusters = append(clusters, &c.urgentSrc, &c.urgentDst)
 	}
 	for i, to := range clusters {
-		if *to, err = newCluster([][]kgo.Opt{source, destination}[i%2]); err != nil {
+		*to, err = newCluster([][]kgo.Opt{source, destination}[i%2])
+		if err != nil {
 			c.Close()
 			return nil, err
 		}

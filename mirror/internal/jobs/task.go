@@ -62,11 +62,13 @@ func (t *Task) Wake() {
 	c := t.crew
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if t.Woken.Wake(); t.due || t.ended {
+	t.Woken.Wake()
+	if t.due || t.ended {
 		return
 	}
 	t.due = true
-	if t.busy(true); c.ctx == nil {
+	t.busy(true)
+	if c.ctx == nil {
 		c.early = append(c.early, t)
 		return
 	}

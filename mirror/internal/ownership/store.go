@@ -242,7 +242,8 @@ func (o *Store) write(ctx context.Context, n int32, put func() error) error {
 	}
 	err := put()
 	if errors.Is(err, ledger.ErrNotAcquired) && !errors.Is(err, ledger.ErrFenced) {
-		if err = o.writer.Renew(ctx, n); err == nil {
+		err = o.writer.Renew(ctx, n)
+		if err == nil {
 			err = put()
 		}
 	}

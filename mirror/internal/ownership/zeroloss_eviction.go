@@ -186,7 +186,8 @@ func (w *Owner) evict(ctx context.Context, b *beater, others silences, members [
 	}
 	for _, m := range resp.Members {
 		if s := others[m.MemberID]; s != nil {
-			if s.over = true; m.ErrorCode == 0 {
+			s.over = true
+			if m.ErrorCode == 0 {
 				w.log.Warn("an instance has fallen silent, so its partitions are taken over", "group", b.group, "member", m.MemberID)
 			}
 		}
@@ -211,7 +212,8 @@ func (b *beater) whileCoordinator(ctx context.Context) (context.Context, context
 		for pause := lateAfter; backoff.Sleep(ctx, pause); pause = beatPace {
 			limit, done := context.WithTimeout(ctx, lateAfter) // it may have reached the silent broker
 			node, err := b.lookUp(limit, b.aside)
-			if done(); err == nil && node != b.node {
+			done()
+			if err == nil && node != b.node {
 				cancel()
 			}
 		}
@@ -252,7 +254,8 @@ func (b *beater) exchange(ctx context.Context, own beat, generation, partition i
 func (b *beater) find(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*lateAfter)
 	defer cancel()
-	if b.node, err = b.lookUp(ctx, b.cl); err != nil {
+	b.node, err = b.lookUp(ctx, b.cl)
+	if err != nil {
 		return err
 	}
 	b.coordinator = b.cl.Broker(int(b.node))

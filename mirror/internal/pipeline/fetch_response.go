@@ -56,7 +56,8 @@ func (p *Pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *k
 // noteWork names the pipeline's writer in due, if that has work. mu is held.
 func (p *Pipeline) noteWork(due *wakeUps) {
 	if len(p.queue) > 0 || p.txns.window != nil {
-		if k := p.ws.writerKey(p, p.dst.Broker); due.trickle != nil {
+		k := p.ws.writerKey(p, p.dst.Broker)
+		if due.trickle != nil {
 			due.trickle.fed = append(due.trickle.fed, fed{p, k})
 		} else {
 			due.writers = including(due.writers, k)
@@ -92,7 +93,8 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	}
 	if a.LogStartOffset >= 0 {
 		p.heardStart(a.LogStartOffset)
-		if p.start.overtaken = false; time.Since(p.advanced) >= advanceEvery {
+		p.start.overtaken = false
+		if time.Since(p.advanced) >= advanceEvery {
 			p.followStart()
 		}
 	}

@@ -64,7 +64,8 @@ func (f *fetcher) run(ctx context.Context) {
 			f.setBehind(false)
 			f.rouseAll() // a broker that was restarted may have lost the end of a log
 			conn, err = f.dial(ctx)
-			if f.dialled.Store(true); err != nil {
+			f.dialled.Store(true)
+			if err != nil {
 				f.broken(ctx, err, try, f.seated())
 				try++
 				continue
@@ -84,7 +85,8 @@ func (f *fetcher) run(ctx context.Context) {
 			continue
 		}
 		f.pace.quiet = quiet > 0
-		if asked, wait = f.pace.admit(asked, wait, min(f.maxBytes(), cmp.Or(f.fit, farBytes)), time.Now()); len(asked) == 0 && !f.pace.admitsQuiet() {
+		asked, wait = f.pace.admit(asked, wait, min(f.maxBytes(), cmp.Or(f.fit, farBytes)), time.Now())
+		if len(asked) == 0 && !f.pace.admitsQuiet() {
 			backoff.SleepOrWake(ctx, wait, f.wake)
 			continue
 		}
@@ -169,7 +171,8 @@ func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
 	}
 	if c == nil {
 		var err error
-		if c, err = f.connect(ctx); err != nil {
+		c, err = f.connect(ctx)
+		if err != nil {
 			f.changeLink(func(l *link) { l.makeWay(time.Now()) })
 			return nil, err
 		}
@@ -291,7 +294,8 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 	limit := func(ps []*Pipeline) int { return 2 * int(f.partitionBytes(conn, len(ps))) }
 	iso.prune(all)
 	for ; len(iso.groups) > 0; iso.groups = iso.groups[1:] {
-		if list, _, _ = f.ready(nil, iso.groups[0], 0, r.Max >= 12, limit(iso.groups[0]), now); len(list) > 0 {
+		list, _, _ = f.ready(nil, iso.groups[0], 0, r.Max >= 12, limit(iso.groups[0]), now)
+		if len(list) > 0 {
 			return list, fetchGroup, busyWait, 0
 		}
 	}
@@ -301,7 +305,8 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 		return f.list, fetchAll, wait, again
 	}
 	list, wait, again = f.ready(nil, slices.DeleteFunc(slices.Clone(ps), iso.apart), turn, r.Max >= 12, limit(all), now)
-	if iso.others = !iso.others; iso.others && len(list) > 0 {
+	iso.others = !iso.others
+	if iso.others && len(list) > 0 {
 		return list, fetchAll, wait, again // common and isolated requests alternate, so that neither starves
 	}
 	for p, l := range iso.alone {

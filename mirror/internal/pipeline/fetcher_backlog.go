@@ -61,7 +61,8 @@ func (f *fetcher) weigh(q *asked, a *fetchsession.Answer) {
 
 // sizeFor is called before each request.
 func (f *fetcher) sizeFor(rtt time.Duration) {
-	if f.stalled, f.heavy = 0, (heaviest{}); rtt <= f.ws.Tuning.FarAway {
+	f.stalled, f.heavy = 0, (heaviest{})
+	if rtt <= f.ws.Tuning.FarAway {
 		f.fit = 0
 	} else if f.fit == 0 {
 		f.fit = singleBatch // nothing is known of the batches yet
@@ -74,7 +75,8 @@ func (f *fetcher) measure(list []asked, took, rtt time.Duration) {
 	each, atHand := perTrip(f.brought, took, rtt), f.behind
 	f.skipped = f.fit > 0 && slices.ContainsFunc(list, func(a asked) bool { return a.spec.lags && !a.fed })
 	full := f.fit > 0 && (f.heavy.p != nil || f.skipped || f.brought >= max(int(f.fit), leastAnswer)) && f.brought >= largeBatch/2
-	if f.setBehind(full); !full {
+	f.setBehind(full)
+	if !full {
 		f.fit, f.best, f.capped = max(f.fit, leastAnswer), 0, false
 		return
 	}
@@ -90,7 +92,8 @@ func (f *fetcher) measure(list []asked, took, rtt time.Duration) {
 	}
 	if atHand {
 		f.changeLink(func(l *link) {
-			if l.resize(perTrip(f.brought, took-f.stalled, rtt)); narrow {
+			l.resize(perTrip(f.brought, took-f.stalled, rtt))
+			if narrow {
 				l.widen(time.Now())
 			}
 			l.sawAnswer(f.brought, took, rtt, time.Now())

@@ -52,7 +52,8 @@ func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) err
 			c.Close()
 			return err
 		}
-		if alike++; (time.Since(sent) - shortest).Abs() > shortest/10 {
+		alike++
+		if (time.Since(sent) - shortest).Abs() > shortest/10 {
 			alike = 0
 		}
 	}

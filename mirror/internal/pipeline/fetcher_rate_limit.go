@@ -99,7 +99,8 @@ func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Tim
 	if has[hurried] {
 		p.MaxBytes = most
 	}
-	if c.permit, c.bytes = p, [hurried + 1]int{}; !p.Limited {
+	c.permit, c.bytes = p, [hurried + 1]int{}
+	if !p.Limited {
 		return list, wait
 	}
 	allowed := [...]bool{live: p.Live, backlog: due, hurried: true}

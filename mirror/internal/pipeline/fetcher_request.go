@@ -52,7 +52,8 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, kin
 	defer buf.Release()
 	resp := kmsg.NewPtrFetchResponse()
 	resp.Version = v
-	switch err = resp.ReadFrom(buf.Bytes()); { // record bytes alias buf
+	err = resp.ReadFrom(buf.Bytes())
+	switch { // record bytes alias buf
 	case err != nil:
 	case session.Lost(resp):
 		return list, -1, nil
@@ -132,18 +133,21 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
 		list = f.withNews(session, list, sent)
 		a := &list[i]
-		if a.fed = len(rp.RecordBatches) > 0; a.fed {
+		a.fed = len(rp.RecordBatches) > 0
+		if a.fed {
 			last = max(last, i)
 		}
 		f.pace.bytes[a.spec.rank] += len(rp.RecordBatches)
-		if a.told = true; a.spec.uncommitted {
+		a.told = true
+		if a.spec.uncommitted {
 			a.end = endOf(rp, a.spec.offset)
 		}
 		f.trickles = f.trickles && endOf(rp, a.spec.offset).atHigh
 		f.weigh(a, rp)
 		a.p.fetched(a, rp, buf, now, &due)
 	})
-	if list = f.withNews(session, list, sent); err != nil || kconn.Throttled(resp) {
+	list = f.withNews(session, list, sent)
+	if err != nil || kconn.Throttled(resp) {
 		return list, last, err
 	}
 	if session == &f.session {
@@ -157,7 +161,8 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 	for i := range list {
 		a := &list[i]
 		var ok bool
-		if same, ok = session.Unchanged(i); ok {
+		same, ok = session.Unchanged(i)
+		if ok {
 			a.p.fetched(a, &same, buf, now, &due)
 		} else if !a.told && last < 0 { // an answer with records may just have been full
 			a.p.leftOut(a.token)

@@ -72,7 +72,8 @@ func batchesUpTo(records []byte, end int64) int {
 		if n == 0 {
 			base = b.BaseOffset()
 		}
-		if n, next = n+1, b.NextOffset(); n == sample {
+		n, next = n+1, b.NextOffset()
+		if n == sample {
 			break
 		}
 	}
@@ -82,7 +83,8 @@ func batchesUpTo(records []byte, end int64) int {
 // gather queues c, or holds it back to merge it with the following chunks. The caller must call endGathering after the
 // last one. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
-	if p.gathered.Pressed = p.backlogged() && p.mayPress(); p.gathered.Pressed && c.Batch == nil && p.gathered.Size() > 0 && p.skipped.Next == 0 {
+	p.gathered.Pressed = p.backlogged() && p.mayPress()
+	if p.gathered.Pressed && c.Batch == nil && p.gathered.Size() > 0 && p.skipped.Next == 0 {
 		p.skipped = c // the next batch may be merged across it
 		return nil
 	}

@@ -40,7 +40,8 @@ type link struct {
 func (ws *Workers) linkTo(k laneKey) *link {
 	ws.linksMu.Lock()
 	defer ws.linksMu.Unlock()
-	if k = (laneKey{broker: k.broker, level: k.level}); ws.links[k] == nil {
+	k = (laneKey{broker: k.broker, level: k.level})
+	if ws.links[k] == nil {
 		ws.links[k] = &link{room: fewLanes}
 	}
 	return ws.links[k]
@@ -87,7 +88,8 @@ func (f *fetcher) changeLink(change func(*link)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	had := l.lanes(givesWay)
-	if change(l); l.lanes(givesWay) != had {
+	change(l)
+	if l.lanes(givesWay) != had {
 		f.ws.routeSoon()
 	}
 }
@@ -95,7 +97,8 @@ func (f *fetcher) changeLink(change func(*link)) {
 // resize takes the bytes that one busy connection has got in each round trip. mu is held.
 func (l *link) resize(perTrip int) {
 	busy := l.behind + l.lent
-	if fit := busy * perTrip / laneBytes; perTrip >= laneBytes {
+	fit := busy * perTrip / laneBytes
+	if perTrip >= laneBytes {
 		l.room = min(max(l.room, fit, busy+1, leastShare), mostBusy)
 	} else if perTrip < laneBytes/2 {
 		l.room = max(min(l.room, fit), fewLanes)

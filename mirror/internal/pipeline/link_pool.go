@@ -57,7 +57,8 @@ func (l *link) makeWay(now time.Time) {
 func (l *link) borrow(addr string) *kconn.Conn {
 	for l.lent++; len(l.idle) > 0; {
 		c := l.idle[len(l.idle)-1].Conn
-		if l.idle = slices.Delete(l.idle, len(l.idle)-1, len(l.idle)); c.Addr() == addr {
+		l.idle = slices.Delete(l.idle, len(l.idle)-1, len(l.idle))
+		if c.Addr() == addr {
 			return c
 		}
 		c.Close()
@@ -66,7 +67,8 @@ func (l *link) borrow(addr string) *kconn.Conn {
 }
 
 func (l *link) giveBack(c *kconn.Conn, now time.Time) {
-	switch l.lent--; {
+	l.lent--
+	switch {
 	case c == nil, c.Closed():
 	case l.lent+len(l.idle) >= l.most(now):
 		c.Close()

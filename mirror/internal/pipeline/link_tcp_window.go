@@ -22,14 +22,16 @@ func (l *link) sawAnswer(bytes int, took, rtt time.Duration, now time.Time) {
 	if now.Sub(l.heard) > evidenceFor {
 		l.evidence = evidence{}
 	}
-	if l.heard = now; perTrip(bytes, took, rtt) > l.window.Bytes {
+	l.heard = now
+	if perTrip(bytes, took, rtt) > l.window.Bytes {
 		l.window = tcpwindow.Window{Bytes: perTrip(bytes, took, rtt), RoundTrip: rtt}
 	}
 	if l.behind+l.lent < farLanes/2 || bytes < l.window.Bytes*3/2 { // the window has not held such an answer up
 		return
 	}
 	expected := float64(bytes)/float64(l.window.Bytes) + 1
-	if l.kept *= 1 - weight; took.Seconds() < expected*slack*rtt.Seconds() {
+	l.kept *= 1 - weight
+	if took.Seconds() < expected*slack*rtt.Seconds() {
 		l.kept += weight
 	}
 }

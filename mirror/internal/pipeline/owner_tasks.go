@@ -207,7 +207,8 @@ func (p *Pipeline) logChanged(d Done) {
 func (p *Pipeline) Fail(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.todo.err = err; err != nil {
+	p.todo.err = err
+	if err != nil {
 		p.wake()
 	}
 }

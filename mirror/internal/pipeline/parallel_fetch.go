@@ -58,7 +58,8 @@ type marks struct {
 func (m *marks) raise(q *rangeRequest) {
 	a := q.answer
 	m.start, m.stable, m.high = max(m.start, a.LogStartOffset), max(m.stable, a.LastStableOffset), max(m.high, a.HighWatermark)
-	if m.arrived = time.Now(); q.spec.asked.After(m.asked) {
+	m.arrived = time.Now()
+	if q.spec.asked.After(m.asked) {
 		m.asked = q.spec.asked
 	}
 }
@@ -266,7 +267,8 @@ func plain(a *fetchsession.Answer) bool {
 
 func (r *reader) forget(q *rangeRequest) {
 	r.plan.Remove(q.Range)
-	if delete(r.requests, q.Range); q.buf != nil {
+	delete(r.requests, q.Range)
+	if q.buf != nil {
 		q.buf.Release()
 	}
 }

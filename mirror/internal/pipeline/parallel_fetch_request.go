@@ -40,8 +40,10 @@ type rangeRequest struct {
 
 // fetch runs beside the reader's goroutine, and changes only q.
 func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
-	if q.warm = q.conn != nil; !q.warm {
-		if q.conn, err = r.f.connect(ctx); err != nil {
+	q.warm = q.conn != nil
+	if !q.warm {
+		q.conn, err = r.f.connect(ctx)
+		if err != nil {
 			return err
 		}
 	}
@@ -62,14 +64,16 @@ func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 
 	session, req := fetchsession.Session{Off: true}, kmsg.NewFetchRequest()
 	want := []fetchsession.Partition{r.p.wanted(q.spec, q.MaxBytes)}
-	if req.Version, err = q.conn.Version(int16(kmsg.Fetch), fencesFrom, session.Newest(want)); err != nil {
+	req.Version, err = q.conn.Version(int16(kmsg.Fetch), fencesFrom, session.Newest(want))
+	if err != nil {
 		return err
 	}
 	req.ReplicaID, req.MaxBytes, req.IsolationLevel = -1, min(q.MaxBytes, r.f.ws.mostBytes()), 1
 	req.MinBytes, req.MaxWaitMillis = 1, int32(r.f.ws.Tuning.FetchWaitMax.Milliseconds())
 	sent := time.Now()
 	session.Fill(&req, want, sent)
-	if q.buf, err = q.conn.RoundTripRaw(ctx, req.Key(), req.Version, net.Buffers{req.AppendTo(nil)}, r.f.ws.Tuning.FetchWaitMax); err != nil {
+	q.buf, err = q.conn.RoundTripRaw(ctx, req.Key(), req.Version, net.Buffers{req.AppendTo(nil)}, r.f.ws.Tuning.FetchWaitMax)
+	if err != nil {
 		return err
 	}
 	q.brought, q.took = len(q.buf.Bytes()), time.Since(sent)
@@ -78,7 +82,8 @@ func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 		q.conn.Close()
 		return err
 	}
-	if r.f.ws.SourceQuota.Note(resp.ThrottleMillis); kconn.Throttled(resp) {
+	r.f.ws.SourceQuota.Note(resp.ThrottleMillis)
+	if kconn.Throttled(resp) {
 		return errThrottled
 	}
 	return session.Read(resp, func(_ int, a *fetchsession.Answer) { q.answer = a })

@@ -87,7 +87,8 @@ func New(ws *Workers, o Options) *Pipeline {
 		compaction: compaction{keepTombs: o.KeepTombs},
 		stats:      Stats{SourceStart: -1, SourceEnd: -1, SourceHigh: -1, Verified: -1, CaughtUp: time.Now()},
 	}
-	if p.stirred = o.Stirred; p.stirred == nil {
+	p.stirred = o.Stirred
+	if p.stirred == nil {
 		p.stirred = func(bool) {}
 	}
 	ws.add(p)
@@ -105,7 +106,8 @@ func (p *Pipeline) SetRecord(rec *ledger.Record, live *ledger.Live) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rouse()
-	if p.rec, p.live = rec, live; rec != nil {
+	p.rec, p.live = rec, live
+	if rec != nil {
 		p.log = rec.Work()
 	}
 	p.prioritize()

@@ -108,7 +108,8 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		return true
 	case base > p.expected:
 		between := &Stretch{p.expected, base, it.base}
-		if p.intruded(between); p.compacted {
+		p.intruded(between)
+		if p.compacted {
 			p.suspect = between
 			p.wake()
 		}
@@ -185,7 +186,8 @@ func (p *Pipeline) brokeOff(it *item, err error) {
 	if p.cutOff.base != it.base || p.cutOff.times == 0 {
 		p.cutOff = cutOff{base: it.base}
 	}
-	if p.cutOff.times++; p.cutOff.times >= cutOffTimes {
+	p.cutOff.times++
+	if p.cutOff.times >= cutOffTimes {
 		p.fail(fault.New(fault.Rejected, "the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: \"InvalidReceiveException\"): %w", p.cutOff.times, it.size, it.base, err))
 	}
 }

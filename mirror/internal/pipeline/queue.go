@@ -216,7 +216,8 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	}
 	p.advance()
 	if p.txns.window != nil {
-		if p.queueReleased(); !p.flowing || p.todo.err != nil {
+		p.queueReleased()
+		if !p.flowing || p.todo.err != nil {
 			return nil, conns.Leader{}, false
 		}
 		p.advance()

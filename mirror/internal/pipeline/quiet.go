@@ -66,7 +66,8 @@ func (p *Pipeline) move(side int, l *brokerLoop) {
 	if s.loop != nil {
 		s.member.Remove()
 	}
-	if *s = (seat{loop: l}); l != nil {
+	*s = (seat{loop: l})
+	if l != nil {
 		s.member = l.awake.Add(p)
 	}
 	p.rouse()

@@ -64,7 +64,8 @@ func (s *slowPool) next() (slowJob, bool) {
 	line := s.jobs[level]
 	j := line[0]
 	line[0], s.jobs[level] = slowJob{}, line[1:]
-	if s.waiting--; s.waiting > 0 {
+	s.waiting--
+	if s.waiting > 0 {
 		s.wake.Wake() // another worker may help
 	}
 	return j, true
@@ -77,7 +78,8 @@ func (s *slowPool) work(ctx context.Context) {
 		j, ok := s.next()
 		switch {
 		case ok && ctx.Err() != nil:
-			if j.release(); j.trickle != nil { // other waves may go on
+			j.release()
+			if j.trickle != nil { // other waves may go on
 				j.trickle.release(j.p.ws)
 			}
 			s.busy.Add(-1)

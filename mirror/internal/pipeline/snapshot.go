@@ -87,7 +87,8 @@ func (p *Pipeline) snapshot() Snapshot {
 		Caught: p.caught, Suspect: p.suspect, Foreign: p.foreign, PassedStart: p.start.passed, AllowedStart: p.allowedStart(),
 		Held: p.heldStatus(), Limited: p.limited(time.Now()), Singly: p.singly(), Distant: p.distant(), Window: WindowState{SpoolErr: p.spoolErr()},
 	}
-	if s.Vouched = p.exposure.Safe(s.Kept); s.Caught.Before(s.Vouched) {
+	s.Vouched = p.exposure.Safe(s.Kept)
+	if s.Caught.Before(s.Vouched) {
 		s.Vouched = s.Caught
 	}
 	if behind := p.flowing && p.walk.Position < p.stats.SourceEnd; behind && (!s.Busy || p.ranged && p.queued < aheadQueue/2) {

@@ -149,7 +149,8 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	var key spoolKey
 	if w != nil {
 		key = spoolKey{V: spoolFormat, Lineage: p.rec.Lineage, Owner: p.rec.StateEpoch}
-		if key.Entry, ok = w.Spill(); !ok {
+		key.Entry, ok = w.Spill()
+		if !ok {
 			w.Evict()
 		}
 	}
@@ -168,7 +169,8 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	defer p.kick()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.spoolDone(err); err != nil {
+	p.spoolDone(err)
+	if err != nil {
 		return false
 	}
 	if at < p.txns.spool.end { // the topic was created again
@@ -219,7 +221,8 @@ func (p *Pipeline) trimSpool(ctx context.Context) error {
 	if SpoolGone(err) {
 		err = nil
 	}
-	if p.spoolDone(err); err == nil {
+	p.spoolDone(err)
+	if err == nil {
 		s.start, s.unused, s.trimAt = max(from, to), p.spoolUnused(), time.Now().Add(spoolTrimEvery)
 	}
 	return nil
@@ -288,7 +291,8 @@ func (p *Pipeline) loadWanted(ctx context.Context) error {
 	defer p.kick()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.txns.wanted = nil; err != nil {
+	p.txns.wanted = nil
+	if err != nil {
 		p.spoolDone(err)
 		p.setWindow(nil)
 	}
@@ -306,7 +310,8 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 	p.mu.Unlock()
 	var start, end int64
 	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) (err error) {
-		if start, err = conns.ListOffset(ctx, c, topic, p.partition, l.Epoch, conns.Earliest); err == nil {
+		start, err = conns.ListOffset(ctx, c, topic, p.partition, l.Epoch, conns.Earliest)
+		if err == nil {
 			end, err = conns.ListOffset(ctx, c, topic, p.partition, l.Epoch, conns.Latest)
 		}
 		return err

@@ -15,7 +15,8 @@ import (
 // Join makes ws share the fetchers and writers of others, which have the same clusters and settings. It must precede the first
 // pipeline and the Run of both, and the two must end together.
 func (ws *Workers) Join(others *Workers) {
-	if ws.routes = others.routes; ws.common == ws.first {
+	ws.routes = others.routes
+	if ws.common == ws.first {
 		ws.common = &Workers{Config: ws.first.Config, routes: ws.routes}
 	}
 }

@@ -35,7 +35,8 @@ func BenchmarkWindow(b *testing.B) {
 			b.SetBytes(int64(len(source)))
 			for b.Loop() {
 				a.RecordBatches = append(buf.Empty(), source...)
-				if p.took(p.token, fetchSpec{}, &a, buf, time.Now()); p.walk.Position != end {
+				p.took(p.token, fetchSpec{}, &a, buf, time.Now())
+				if p.walk.Position != end {
 					b.Fatalf("the queue ends at %d, not at %d", p.walk.Position, end)
 				}
 				p.dropQueue()

@@ -51,7 +51,8 @@ func (ws *Workers) route() {
 	}
 	for k, ps := range led {
 		for lane, some := range deal(ps, ws.mostLanes(k)) {
-			if k.lane = lane; len(some) > 0 {
+			k.lane = lane
+			if len(some) > 0 {
 				fetch[k] = some
 			}
 		}

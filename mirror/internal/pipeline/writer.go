@@ -119,7 +119,8 @@ func (w *writer) run(ctx context.Context) {
 			list[i].it.free()
 			list[i] = sent{}
 		}
-		if w.sendHome(guests); err != nil && ctx.Err() == nil {
+		w.sendHome(guests)
+		if err != nil && ctx.Err() == nil {
 			backoff.Sleep(ctx, fault.Pause(try-1, fault.PauseMin, fault.PauseMax))
 		}
 	}
@@ -155,7 +156,8 @@ func (w *writer) collect(list []sent, turn int, guests []*Pipeline) []sent {
 			continue
 		}
 		list = append(list, sent{p: p, it: it, at: at})
-		if room -= it.size; room <= 0 || it.alone {
+		room -= it.size
+		if room <= 0 || it.alone {
 			break
 		}
 	}

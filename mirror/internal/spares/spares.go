@@ -102,7 +102,8 @@ func (w *Weaver) step(ctx context.Context, end int64, emit func(protocol.Batch) 
 	for i, r := range all {
 		to := end
 		if i+1 < len(all) {
-			if to = all[i+1].offset; all[i+1].batch == r.batch {
+			to = all[i+1].offset
+			if all[i+1].batch == r.batch {
 				continue
 			}
 		}
@@ -136,11 +137,13 @@ func (w *Weaver) take(ctx context.Context, p int64) error {
 
 // part emits the records of b between two offsets.
 func (w *Weaver) part(b protocol.Batch, from, to int64, emit func(protocol.Batch) error) (err error) {
-	switch from, to = max(from, b.BaseOffset()), min(to, b.NextOffset()); {
+	from, to = max(from, b.BaseOffset()), min(to, b.NextOffset())
+	switch {
 	case from >= to || b.NumRecords() == 0:
 		return nil
 	case from > b.BaseOffset() || to < b.NextOffset():
-		if b, err = w.rec.Slice(b, from, to); b == nil {
+		b, err = w.rec.Slice(b, from, to)
+		if b == nil {
 			return err
 		}
 	}

@@ -33,7 +33,8 @@ func TestEveryRecordThatIsLeftComesOnce(t *testing.T) {
 				require.NoError(t, err)
 				b, err = rec.Thin(b, func(protocol.RecordView) bool { return rapid.Bool().Draw(t, "kept") })
 				require.NoError(t, err)
-				if v = next; b != nil {
+				v = next
+				if b != nil {
 					out, want = append(out, b), append(want, offsets(b)...)
 				}
 			}

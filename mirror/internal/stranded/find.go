@@ -66,11 +66,13 @@ func (r *run) takes(raw protocol.Batch) bool {
 	}
 	vague := b.Hole == epoch.HoleMore && b.PEpoch != r.pEpoch
 	altered := raw.NumRecords() == 0 || raw.HasHoles() || raw.LogAppendTime() // by the cleaner, or by the broker's clock
-	if r.ended = altered || min(b.V-r.chainEnd, int64(epoch.HoleMore)) != int64(b.Hole) || vague && b.P != r.pEnd; r.ended {
+	r.ended = altered || min(b.V-r.chainEnd, int64(epoch.HoleMore)) != int64(b.Hole) || vague && b.P != r.pEnd
+	if r.ended {
 		return false
 	}
 	r.chainEnd, r.pEnd, r.pEpoch = b.ChainEnd(), b.PEnd(), b.PEpoch
-	if r.unproven = (r.unproven || vague) && !slices.Contains(r.confirmed, confirmed{r.pEnd, r.chainEnd}); !r.unproven {
+	r.unproven = (r.unproven || vague) && !slices.Contains(r.confirmed, confirmed{r.pEnd, r.chainEnd})
+	if !r.unproven {
 		r.proven = r.pEnd
 	}
 	return true

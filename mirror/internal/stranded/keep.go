@@ -81,7 +81,8 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 		k.unused = &x.log.Open().Gen
 	}
 	if f, ok := errors.AsType[*fault.Error](err); ok && (f.Kind == fault.Rejected || f.Kind == fault.SourceData) {
-		if k.unmerged, k.givenUp = true, !o.Merges; k.givenUp {
+		k.unmerged, k.givenUp = true, !o.Merges
+		if k.givenUp {
 			o.Logger.Error("batches that were confirmed under a new leader epoch can't be written again, so only the source has them", "from", r.Recovered.Position, "err", err)
 		}
 	}
@@ -198,7 +199,8 @@ func (x *copier) gather(ctx context.Context, raw protocol.Batch) error {
 			return err
 		}
 	}
-	if x.gathered.Add(c, false); alone {
+	x.gathered.Add(c, false)
+	if alone {
 		return x.flush(ctx)
 	}
 	return nil

@@ -79,7 +79,8 @@ func (a *Admin) Ensure(ctx context.Context, w Wish, have *kadm.TopicDetail) (_ *
 		if err := a.grow(ctx, w.Topic, n); err != nil {
 			return nil, err
 		}
-		if have, err = a.await(ctx, w.Topic, n); err != nil {
+		have, err = a.await(ctx, w.Topic, n)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -101,7 +102,8 @@ func (a *Admin) configure(ctx context.Context, w Wish, d *Topic) (*Topic, error)
 	if both := plan.Alter["cleanup.policy"]; trial.Refused(err) && !d.Configs.Compacted() && strings.Contains(both, "compact") && strings.Contains(both, "delete") {
 		plan.Alter = maps.Clone(plan.Alter)
 		plan.Alter["cleanup.policy"] = "compact"
-		if d.Refused, err = a.apply(ctx, w, plan); err == nil {
+		d.Refused, err = a.apply(ctx, w, plan)
+		if err == nil {
 			err = a.alter(ctx, w.Topic, topicrules.Plan{Alter: map[string]string{"cleanup.policy": both}})
 		}
 	}
@@ -161,7 +163,8 @@ func Inherits(ctx context.Context, dst *kadm.Client, topic string) topicrules.Co
 // that the destination refuses.
 func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refused map[string]string, err error) {
 	required, each := plan.Without(w.Optional...), plan.ByKey()
-	if err = a.alter(ctx, w.Topic, plan); !RefusedConfig(err) || len(required.ByKey()) == len(each) {
+	err = a.alter(ctx, w.Topic, plan)
+	if !RefusedConfig(err) || len(required.ByKey()) == len(each) {
 		return nil, err
 	}
 	refused = map[string]string{}

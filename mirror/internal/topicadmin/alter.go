@@ -70,7 +70,8 @@ func (rs Resources) Describe(ctx context.Context, from kmsg.Requestor, names []s
 			if c.Value != nil {
 				e.Value = *c.Value
 			}
-			if d.Configs[c.Name] = e; !e.Dynamic {
+			d.Configs[c.Name] = e
+			if !e.Dynamic {
 				d.Inherits[c.Name] = e
 			} else if v, ok := inherited(c.ConfigSynonyms); ok {
 				d.Inherits[c.Name] = topicrules.Entry{Value: v}
@@ -86,7 +87,8 @@ func (rs Resources) Describe(ctx context.Context, from kmsg.Requestor, names []s
 func Defaults(ctx context.Context, cl *kgo.Client, topic string) (topicrules.Configs, error) {
 	found, err := Describe(ctx, cl, []string{topic})
 	d := found[topic]
-	if err = cmp.Or(err, d.Err); err != nil {
+	err = cmp.Or(err, d.Err)
+	if err != nil {
 		return nil, fmt.Errorf("the destination: describe configs of topic %s (needs DescribeConfigs on it): %w", topic, err)
 	}
 	maps.Copy(d.Configs, d.Inherits)

@@ -30,7 +30,8 @@ func CreateWithMost(ctx context.Context, adm *kadm.Client, topic string, partiti
 	}
 	best, taken := map[string]*string{}, map[string]*string{}
 	for _, c := range choices {
-		if best[c.Key] = &c.Values[0]; c.Needed {
+		best[c.Key] = &c.Values[0]
+		if c.Needed {
 			taken[c.Key] = &c.Values[len(c.Values)-1]
 		}
 	}
@@ -42,7 +43,8 @@ func CreateWithMost(ctx context.Context, adm *kadm.Client, topic string, partiti
 			try := maps.Clone(taken)
 			try[c.Key] = &v
 			rs, err := adm.ValidateCreateTopics(ctx, partitions, rf, try, topic)
-			if err = cmp.Or(err, rs.Error()); err == nil {
+			err = cmp.Or(err, rs.Error())
+			if err == nil {
 				taken = try
 				break
 			} else if !RefusedConfig(err) {

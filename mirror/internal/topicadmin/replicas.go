@@ -32,7 +32,8 @@ func (a *Admin) replicasFor(ctx context.Context, w Wish) (ask int16, n int, err 
 	usual, err := a.tryReplicas(ctx, w, -1)
 	for n := w.Replicas; n > max(usual, 1) && err == nil; n-- {
 		var got int
-		if got, err = a.tryReplicas(ctx, w, int16(n)); got != 0 {
+		got, err = a.tryReplicas(ctx, w, int16(n))
+		if got != 0 {
 			return int16(n), n, nil
 		}
 	}

@@ -40,7 +40,8 @@ func TestNewTopicIsServed(t *testing.T) {
 			ps = append(ps, p.Partition)
 		}
 		resp.Topics = append(resp.Topics, rt)
-		if asked = append(asked, ps); len(asked) == enough {
+		asked = append(asked, ps)
+		if len(asked) == enough {
 			stop()
 		}
 		return resp, nil, true

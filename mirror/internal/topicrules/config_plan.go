@@ -166,7 +166,8 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 			return have, true
 		}
 		// The room was rounded up. Whole segments of dead batches go on counting, so their room stays.
-		if room -= max(f.Source.Int("segment.bytes"), 1); room > 0 {
+		room -= max(f.Source.Int("segment.bytes"), 1)
+		if room > 0 {
 			return Entry{strconv.FormatInt(keep+room, 10), true}, true
 		}
 	case boundBefore, boundAfter:

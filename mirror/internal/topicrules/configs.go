@@ -62,7 +62,8 @@ type ConfigFilter struct{ include, exclude []*regexp.Regexp }
 
 // NewConfigFilter compiles the expressions.
 func NewConfigFilter(include, exclude []string) (f ConfigFilter, err error) {
-	if f.include, err = WholeNames("config", include); err != nil {
+	f.include, err = WholeNames("config", include)
+	if err != nil {
 		return f, err
 	}
 	f.exclude, err = WholeNames("config", exclude)

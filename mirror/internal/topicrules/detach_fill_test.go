@@ -19,7 +19,8 @@ func TestACompactedTopicDeletesOnlyFiller(t *testing.T) {
 		for k, v := range p.Alter {
 			f.Topic[k] = Entry{v, true}
 		}
-		if f.Set = p.Set; p.Alter["cleanup.policy"] == fillPolicy {
+		f.Set = p.Set
+		if p.Alter["cleanup.policy"] == fillPolicy {
 			require.Equal(t, "-1", p.Alter["retention.ms"], "another instance may have changed it since it was described")
 		}
 		require.Equal(t, [2]string{policy, retention}, [2]string{f.Topic["cleanup.policy"].Value, f.Topic["retention.ms"].Value})

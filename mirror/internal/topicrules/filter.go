@@ -24,10 +24,12 @@ type TopicFilter struct {
 func NewTopicFilter(include, exclude []string) (*TopicFilter, error) {
 	f := &TopicFilter{named: map[string]bool{}, written: [2][]string{include, exclude}}
 	var err error
-	if f.include, err = WholeNames("topic", include); err != nil {
+	f.include, err = WholeNames("topic", include)
+	if err != nil {
 		return nil, err
 	}
-	if f.exclude, err = WholeNames("topic", exclude); err != nil {
+	f.exclude, err = WholeNames("topic", exclude)
+	if err != nil {
 		return nil, err
 	}
 	for _, x := range include {

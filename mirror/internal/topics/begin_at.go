@@ -60,7 +60,8 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 		}
 		return nil
 	}
-	if s.begin.seen = (time.Time{}); !s.local.Owned.Has(ledger.PartitionFor(s.o.Name, ledger.Partitions)) {
+	s.begin.seen = (time.Time{})
+	if !s.local.Owned.Has(ledger.PartitionFor(s.o.Name, ledger.Partitions)) {
 		return ErrPending
 	}
 	names, err := s.newlySelected(ctx, l, was)

@@ -86,10 +86,12 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		if now != nil {
 			stored = view.TopicConfigs(name)
 		}
-		if facts.Set = stored; note == nil || note.Restored {
+		facts.Set = stored
+		if note == nil || note.Restored {
 			facts.Set = s.ownAtStart(name, now, stored, note)
 		}
-		if facts.Room, err = s.roomForDead(ctx, name, len(t.Source.Partitions), src, now); err != nil {
+		facts.Room, err = s.roomForDead(ctx, name, len(t.Source.Partitions), src, now)
+		if err != nil {
 			return topicrules.Plan{}, err
 		}
 		facts.Filling = s.filling(name)

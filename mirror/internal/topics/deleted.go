@@ -228,11 +228,13 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool
 	drop, unproven, err := s.review(ctx, r)
 	if len(drop) > 0 {
 		now, unread := s.current(ctx, time.Now())
-		if err = errors.Join(err, unread); unread == nil {
+		err = errors.Join(err, unread)
+		if unread == nil {
 			err = errors.Join(err, s.dropCopies(ctx, now, drop))
 		}
 	}
-	if err = errors.Join(err, s.dropOldWitnesses(ctx, r)); err != nil && ctx.Err() == nil {
+	err = errors.Join(err, s.dropOldWitnesses(ctx, r))
+	if err != nil && ctx.Err() == nil {
 		s.log.Warn("a deletion on the source is not noted in the ledger yet", "err", err)
 	}
 	return unproven || err != nil
@@ -242,7 +244,8 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool
 func (s *Syncer) dropCopies(ctx context.Context, now ledger.Current, drop []deletenote.Fate) (err error) {
 	for _, f := range drop {
 		was := lifeOf(now.View(), f.Topic)
-		if f.Step, f.Error = deletenote.Dropping, ""; f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
+		f.Step, f.Error = deletenote.Dropping, ""
+		if f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
 			s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
 			err = errors.Join(err, s.local.renote(ctx, was, &f))
 		}
@@ -319,7 +322,8 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 	if r.fenced && s.o.DeleteAfter > 0 {
 		s.AwaitWitnesses(ctx)
 	}
-	if s.keepOriginals(ctx, r); !r.fenced {
+	s.keepOriginals(ctx, r)
+	if !r.fenced {
 		_, _, err = s.review(ctx, r)
 		return nil, err // a stop keeps every copy, and its commands may still be on their way
 	}

@@ -145,7 +145,8 @@ func (lc *Local) wakeForEnded(notes []*deletenote.Fate, told map[string]ending) 
 		if f.Step != deletenote.Ended {
 			continue
 		}
-		if next[f.Topic] = (ending{f.At.UnixNano(), f.Barred(lc.View)}); told[f.Topic] != next[f.Topic] {
+		next[f.Topic] = (ending{f.At.UnixNano(), f.Barred(lc.View)})
+		if told[f.Topic] != next[f.Topic] {
 			for _, s := range lc.syncers {
 				s.Soon()
 			}

@@ -47,7 +47,8 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	if want.IsZero() {
 		n = n.Tombstone()
 	}
-	if err = s.local.Writer.PutNotes(ctx, n); err == nil && began {
+	err = s.local.Writer.PutNotes(ctx, n)
+	if err == nil && began {
 		s.log.Info("clients see the source's topic id from now on", "topic", name, "id", want)
 	}
 	return err

@@ -24,7 +24,8 @@ var errReplaced = errors.New("deleted and created again on the source")
 func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDetail, sure bool) (err error) {
 	t.onlyRecorded(l)
 	if t.Dest == nil {
-		if t.Dest, err = s.destinationOnly(ctx, have); err != nil {
+		t.Dest, err = s.destinationOnly(ctx, have)
+		if err != nil {
 			return err
 		}
 	}

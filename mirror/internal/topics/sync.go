@@ -198,7 +198,8 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	switch next {
 	case Mirror:
 	case TakeOver:
-		if began, err = s.ownOrTaken(ctx, t, have, listed); err != nil {
+		began, err = s.ownOrTaken(ctx, t, have, listed)
+		if err != nil {
 			return err
 		}
 	case Rest, Adopt:
@@ -270,7 +271,8 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 
 // rest plans a topic that is STOPPED, and changes nothing on the destination.
 func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm.TopicDetail) (err error) {
-	if t.rested = true; f.Source == Same {
+	t.rested = true
+	if f.Source == Same {
 		err = s.closeNote(ctx, l)
 	}
 	if here, there := len(have.Partitions), len(t.Source.Partitions); here > there {

@@ -79,7 +79,8 @@ func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
 			return nil
 		})
 	}
-	if _ = g.Wait(); doubt.Load() {
+	_ = g.Wait()
+	if doubt.Load() {
 		return false
 	}
 	s.publish(func(st *State) { st.Topics = next })

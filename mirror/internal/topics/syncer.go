@@ -250,7 +250,8 @@ func (s *Syncer) Run(ctx context.Context) {
 			if !unfinished {
 				pauses.Reset()
 			}
-			if pending = s.Pending(); pending {
+			pending = s.Pending()
+			if pending {
 				again = time.After(PendingPause)
 			} else if unfinished {
 				again = time.After(pauses.Next())

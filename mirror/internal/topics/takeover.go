@@ -177,7 +177,8 @@ func Elsewhere(err error) bool {
 // ownOrTaken calls takeOver, but ignores its refusal if mirroring has begun meanwhile, because the records that it
 // found are then the mirror's own. began reports that case.
 func (s *Syncer) ownOrTaken(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) (began bool, err error) {
-	if err = s.takeOver(ctx, t, have, since); err != nil && s.begun(t.Source.Topic) {
+	err = s.takeOver(ctx, t, have, since)
+	if err != nil && s.begun(t.Source.Topic) {
 		t.taken = nil
 		return true, nil
 	}

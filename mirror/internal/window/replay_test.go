@@ -58,7 +58,8 @@ func TestZ3OwnersShareASpool(t *testing.T) {
 				if e, ok := w.Spill(); ok {
 					late = append(late, e)
 				}
-				if w = replayed(spool, at()); w == nil {
+				w = replayed(spool, at())
+				if w == nil {
 					w = begin()
 				}
 				if rapid.Bool().Draw(t, "lands") {

@@ -175,7 +175,8 @@ func (w *Window) Add(a Answer, now time.Time) bool {
 	if w.end >= a.High {
 		w.grew = now
 	}
-	if w.stable, w.high = a.Stable, a.High; a.Stable < a.High {
+	w.stable, w.high = a.Stable, a.High
+	if a.Stable < a.High {
 		w.lastTxn.at = now
 	}
 	return w.settle(a, now)

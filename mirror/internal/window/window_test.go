@@ -88,7 +88,8 @@ func read(w *Window, spool []Entry, from, to int64) (offsets []int64, end int64)
 			return offsets, from
 		}
 		for _, b := range batches {
-			if from = b.NextOffset(); !b.IsControl() && b.NumRecords() > 0 {
+			from = b.NextOffset()
+			if !b.IsControl() && b.NumRecords() > 0 {
 				offsets = append(offsets, b.BaseOffset())
 			}
 		}

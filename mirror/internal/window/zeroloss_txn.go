@@ -45,7 +45,8 @@ func (w *Window) Settle(keeps func(r zeroloss.Run, end int64) bool) {
 			continue
 		}
 		// An aborted one is named too. Its producer may not know of that, and must not be told that it has committed.
-		if x.dropped = append(x.dropped, epoch.Txn{Producer: r.Producer, First: r.First}); r.Commit {
+		x.dropped = append(x.dropped, epoch.Txn{Producer: r.Producer, First: r.First})
+		if r.Commit {
 			x.aborted[r.Producer] = append(x.aborted[r.Producer], offsets{r.First, r.Marker})
 			slices.SortFunc(x.aborted[r.Producer], func(a, b offsets) int { return cmp.Compare(a.from, b.from) })
 		}

@@ -44,7 +44,8 @@ func openPoller() (*poller, error) {
 		return nil, os.NewSyscallError("fcntl", err)
 	}
 	p := &poller{set: set, file: os.NewFile(uintptr(set), "epoll"), wake: -1}
-	if err = p.file.SetReadDeadline(time.Time{}); err == nil { // else the runtime can't wait for it
+	err = p.file.SetReadDeadline(time.Time{})
+	if err == nil { // else the runtime can't wait for it
 		p.wait, err = p.file.SyscallConn()
 	}
 	if err == nil {
@@ -96,7 +97,8 @@ func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IO
 	// finds no event.
 	look := func(uintptr) bool {
 		for {
-			if busy++; busy < busyLooks {
+			busy++
+			if busy < busyLooks {
 				n, failed = rawio.EpollNow(p.set, events[:])
 			} else {
 				n, failed = unix.EpollWait(p.set, events[:], 0)

@@ -64,7 +64,8 @@ func TestPollerLosesNoWakeUp(t *testing.T) {
 				return // drained by the event before
 			}
 			if count {
-				if n++; n == rounds {
+				n++
+				if n == rounds {
 					close(turns)
 					return
 				}

@@ -22,7 +22,8 @@ func (q *taskQueue) Close() error { return nil }
 func (q *taskQueue) Trigger(task func() error) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.tasks = append(q.tasks, task); len(q.tasks) == 1 {
+	q.tasks = append(q.tasks, task)
+	if len(q.tasks) == 1 {
 		q.woken <- struct{}{} // it has room, because Polling takes the wake-up before the tasks
 	}
 	return nil

@@ -166,7 +166,8 @@ func decide(x Exchange, req kmsg.Request, topic func(name string, id [16]byte) *
 		s.topic = far.offsetsIn
 	}
 	if sc&(leading|later) != 0 {
-		if s.first = cmp.Or(ofSubject(req), ofClosedGroup(closed, req)); s.first == nil {
+		s.first = cmp.Or(ofSubject(req), ofClosedGroup(closed, req))
+		if s.first == nil {
 			s.first = far.group(subjectGroup(req))
 		}
 	}
@@ -182,7 +183,8 @@ func (s *sifter) refuse(x Exchange, req kmsg.Request) {
 		}
 		return nil
 	}
-	if s.final(s.first); s.first == nil && s.topic != nil {
+	s.final(s.first)
+	if s.first == nil && s.topic != nil {
 		s.sift(reflect.ValueOf(req).Elem(), reflect.ValueOf(req.ResponseKind()).Elem())
 	}
 	if len(found) == 0 {

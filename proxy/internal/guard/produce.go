@@ -164,7 +164,8 @@ func (p *Produce) readNumber(b []byte) (rest []byte) {
 		} else {
 			p.number |= uint32(c&0x7f) << (7 * p.digits)
 		}
-		if p.digits++; width > 0 && p.digits < width || width == 0 && c >= 0x80 && p.digits < 5 {
+		p.digits++
+		if width > 0 && p.digits < width || width == 0 && c >= 0x80 && p.digits < 5 {
 			continue
 		}
 		n := int(int32(p.number))
@@ -258,7 +259,8 @@ func (p *Produce) tagsThen(next field) {
 }
 
 func (p *Produce) nextTag() {
-	if p.tags--; p.tags < 0 {
+	p.tags--
+	if p.tags < 0 {
 		p.enter(p.afterTags)
 		return
 	}
@@ -293,7 +295,8 @@ func (p *Produce) toTopics() {
 }
 
 func (p *Produce) expect(f field, size int) {
-	if p.field, p.have, p.all = f, 0, size; size == 0 {
+	p.field, p.have, p.all = f, 0, size
+	if size == 0 {
 		p.readText(nil)
 	}
 }
@@ -302,7 +305,8 @@ func (p *Produce) expect(f field, size int) {
 func (p *Produce) readText(b []byte) (rest []byte) {
 	n := min(p.all-p.have, len(b))
 	copy(p.text[min(p.have, maxName):], b[:n])
-	if p.have += n; p.have < p.all {
+	p.have += n
+	if p.have < p.all {
 		return nil
 	}
 	text := p.text[:min(p.all, maxName)]
@@ -367,7 +371,8 @@ func (p *Produce) judge(text []byte, last *byte) {
 // End ends the request. If any of it was refused, it names one such thing, and returns the change to the broker's answer.
 func (p *Produce) End() (first Refusal, answer moved.Edit) {
 	refused, version := p.refused, p.version
-	if p.field, p.refused = atEnd, nil; len(refused) == 0 {
+	p.field, p.refused = atEnd, nil
+	if len(refused) == 0 {
 		return first, nil
 	}
 	return refused[0].no.told(), answerProduce(version, refused)

@@ -31,7 +31,8 @@ func (h *Headers) Feed(b []byte) {
 			h.readHeader(b)
 		}
 		n := min(p.skip, len(b))
-		if b, p.skip = b[n:], p.skip-n; len(b) == 0 {
+		b, p.skip = b[n:], p.skip-n
+		if len(b) == 0 {
 			return
 		}
 		switch p.field {
@@ -40,13 +41,15 @@ func (h *Headers) Feed(b []byte) {
 		case atTransaction:
 			n = min(p.all-p.have, len(b))
 			h.next.Owner = h.next.Owner.With(b[:n])
-			if b, p.have = b[n:], p.have+n; p.have == p.all {
+			b, p.have = b[n:], p.have+n
+			if p.have == p.all {
 				p.toTopics()
 			}
 		case atTopic:
 			n = min(p.all-p.have, len(b))
 			copy(p.text[min(p.have, maxName):], b[:n])
-			if b, p.have = b[n:], p.have+n; p.have == p.all {
+			b, p.have = b[n:], p.have+n
+			if p.have == p.all {
 				h.next.Topic, p.field = ledger.HashTopic(p.text[:min(p.all, maxName)]), atPartitionCount
 			}
 		case atPartition:
@@ -54,7 +57,8 @@ func (h *Headers) Feed(b []byte) {
 			p.readNumber(b[:1])
 			b = b[1:]
 		case atRecordsSize:
-			if b = p.readNumber(b); p.skip >= len(h.next.Bytes) {
+			b = p.readNumber(b)
+			if p.skip >= len(h.next.Bytes) {
 				h.size, h.missing = p.skip, len(h.next.Bytes)
 			}
 		default:

@@ -40,7 +40,8 @@ func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 		q.Version = int16(seed) % (api.Max + 1)
 		own := make([]bool, len(q.Topics))
 		for i := range q.Topics {
-			switch topic := &q.Topics[i]; rnd.IntN(3) {
+			topic := &q.Topics[i]
+			switch rnd.IntN(3) {
 			case 0:
 				topic.Topic, own[i] = names[rnd.IntN(len(names))], true
 			case 1:
@@ -60,7 +61,8 @@ func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 		got, refused := kmsg.NewPtrProduceRequest(), 0
 		require.NoError(t, protocol.DecodeBody(q.Version, frame[len(head):], got), "seed %d", seed)
 		for i := range got.Topics {
-			if topic := &got.Topics[i]; own[i] {
+			topic := &got.Topics[i]
+			if own[i] {
 				require.Empty(t, ids.name(topic.TopicID), "seed %d", seed)
 				require.True(t, q.Version >= ByID || strings.HasSuffix(topic.Topic, "!"), "seed %d", seed)
 				topic.Topic, topic.TopicID = q.Topics[i].Topic, q.Topics[i].TopicID

@@ -107,7 +107,8 @@ func (s *sifter) judge(list string, entry reflect.Value) *refusal {
 	case "Groups", "GroupIDs":
 		return s.group(groupOf(entry))
 	case "Resources":
-		switch name := text(entry, "ResourceName"); kmsg.ConfigResourceType(entry.FieldByName("ResourceType").Int()) {
+		name := text(entry, "ResourceName")
+		switch kmsg.ConfigResourceType(entry.FieldByName("ResourceType").Int()) {
 		case kmsg.ConfigResourceTypeTopic:
 			return s.topic(name, [16]byte{})
 		case kmsg.ConfigResourceTypeGroupConfig:
@@ -194,7 +195,8 @@ func identify(q, a reflect.Value) {
 
 // assign bridges the difference between a string that may be null and one that may not.
 func assign(to, from reflect.Value) {
-	if from = reflect.Indirect(from); !from.IsValid() {
+	from = reflect.Indirect(from)
+	if !from.IsValid() {
 		return
 	}
 	if to.Kind() == reflect.Pointer {

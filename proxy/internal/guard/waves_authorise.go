@@ -136,7 +136,8 @@ func dryRun(req kmsg.Request) kmsg.Request {
 	try := kmsg.RequestForKey(req.Key())
 	to := reflect.ValueOf(try).Elem()
 	to.Set(q)
-	if to.FieldByName("ValidateOnly").SetBool(true); req.Key() == kmsg.CreateTopics.Int16() {
+	to.FieldByName("ValidateOnly").SetBool(true)
+	if req.Key() == kmsg.CreateTopics.Int16() {
 		try.SetVersion(max(req.GetVersion(), validates))
 	}
 	return try

@@ -53,7 +53,8 @@ func refOf(byID bool, topic []byte) topicRef {
 // houseWrites admits a Produce once each of its topics has a home, and refuses those whose home is the source.
 func houseWrites(x Housed) {
 	l := &located{Housed: x, topics: map[string]*refusal{}}
-	if l.homes, l.side = x.Homes(); l.homes == nil {
+	l.homes, l.side = x.Homes()
+	if l.homes == nil {
 		x.Admit(nil, nil)
 		return
 	}

@@ -55,7 +55,8 @@ type located struct {
 // locate calls then with an exchange that knows what the request may not change, or not ask about.
 func locate(x Exchange, req kmsg.Request, then func(Exchange)) {
 	l := &located{groups: map[string]*refusal{}, topics: map[string]*refusal{}}
-	if l.Housed, _ = x.(Housed); l.Housed != nil {
+	l.Housed, _ = x.(Housed)
+	if l.Housed != nil {
 		l.homes, l.side = l.Homes()
 	}
 	if l.homes == nil || !NeedsHomes(req.Key(), l.side) {
@@ -99,7 +100,8 @@ func (l *located) find(unsure, deleted []string, then func()) {
 	}, func() {
 		for _, group := range slices.Concat(unsure, deleted) {
 			home, told := found[group]
-			switch l.groups[group] = l.ofHome(home, "group", group); {
+			l.groups[group] = l.ofHome(home, "group", group)
+			switch {
 			case anchors[group] != "":
 				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, so it can be deleted once it has moved too", maxName, group, anchors[group])
 				l.groups[group] = fromAfar(kerr.GroupAuthorizationFailed, subject{"group", group}, why)
@@ -167,7 +169,8 @@ func fromAfar(err *kerr.Error, about subject, why string) *refusal {
 // said tells the log and the status of a refusal that the client gets.
 func (l *located) said(no *refusal) *refusal {
 	if no != nil && no.afar {
-		if l.RefusedFromAfar(no.why); no.stray {
+		l.RefusedFromAfar(no.why)
+		if no.stray {
 			virtual.TurnAway(l.Housed, no.about.String())
 		}
 	}

@@ -136,7 +136,8 @@ func configsOf(req kmsg.Request, key string) kmsg.Response {
 // code returns the first error code of the answer, or 0 if the request was admitted.
 func (f *movedFront) code(t *testing.T) int16 {
 	t.Helper()
-	if Handle(f); f.admitted {
+	Handle(f)
+	if f.admitted {
 		return 0
 	}
 	answer := f.req.ResponseKind()

@@ -55,7 +55,8 @@ func (p *Produce) atDoor(byID bool, text []byte) *refusal {
 
 // see adds a fact to the request's news, unless the door knows it.
 func (p *Produce) see(kind waves.Kind, byID bool, name []byte) (known bool) {
-	if known = p.Door.Knows(kind, byID, name); !known && len(p.News) < maxRefused {
+	known = p.Door.Knows(kind, byID, name)
+	if !known && len(p.News) < maxRefused {
 		p.News = append(p.News, waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
 	}
 	return known
@@ -151,7 +152,8 @@ func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
 	for _, t := range q.Topics {
 		found = append(found, ofClosed(x.Closed(), protocol.KeyFetch, "", t.TopicID))
 	}
-	if refused = cmp.Or(found...) != nil; refused {
+	refused = cmp.Or(found...) != nil
+	if refused {
 		vet(x, q, found, func(vetted func(*refusal) *refusal) { answerShareFetch(x, q, found, vetted) })
 	}
 	return refused
@@ -182,7 +184,8 @@ func ofNone(string, [16]byte) *refusal { return nil }
 // Allowed returns those of a request's facts that the answer does not deny, or leave undecided.
 func Allowed(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
 	answer := kmsg.ResponseForKey(key)
-	if answer.SetVersion(version); answer.ReadFrom(body) != nil {
+	answer.SetVersion(version)
+	if answer.ReadFrom(body) != nil {
 		return nil
 	}
 	a, denied := reflect.ValueOf(answer).Elem(), map[string]bool{}

@@ -183,7 +183,8 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 	}
 	r := q.ResponseKind().(*kmsg.FetchResponse)
 	if s.Throttle != nil {
-		if r.ThrottleMillis = s.Throttle(); r.ThrottleMillis > 0 {
+		r.ThrottleMillis = s.Throttle()
+		if r.ThrottleMillis > 0 {
 			return r
 		}
 	}
@@ -226,7 +227,8 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 			if code == 0 && a.DivergingEpoch.EndOffset < 0 && (p.FetchOffset < part.Start || p.FetchOffset > part.End()) {
 				code = kerr.OffsetOutOfRange.Code
 			}
-			if a.ErrorCode = code; code == 0 && a.DivergingEpoch.EndOffset < 0 {
+			a.ErrorCode = code
+			if code == 0 && a.DivergingEpoch.EndOffset < 0 {
 				a.HighWatermark, a.LastStableOffset, a.LogStartOffset = part.high(), part.stable(), part.Start
 				if q.Version >= 11 && (q.Rack != "" || !s.ByRack) {
 					a.PreferredReadReplica = part.Preferred
@@ -283,7 +285,8 @@ func (s *Broker) listOffsets(q *kmsg.ListOffsetsRequest) kmsg.Response {
 			if part != nil && q.ReplicaID == debugReplica {
 				code = 0
 			}
-			if a.ErrorCode = code; code == 0 {
+			a.ErrorCode = code
+			if code == 0 {
 				s.offsetOf(part, q, p.Timestamp, &a)
 			}
 			rt.Partitions = append(rt.Partitions, a)
@@ -297,7 +300,8 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 	a.LeaderEpoch = p.Epoch
 	switch ts {
 	case protocol.TimestampLatest:
-		if a.Offset = p.high(); q.IsolationLevel == 1 {
+		a.Offset = p.high()
+		if q.IsolationLevel == 1 {
 			a.Offset = p.stable()
 		}
 		if q.ReplicaID == debugReplica {
@@ -305,7 +309,8 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 		}
 		return
 	case protocol.TimestampEarliest, protocol.TimestampEarliestLocal:
-		if a.Offset = p.Start; ts == protocol.TimestampEarliestLocal {
+		a.Offset = p.Start
+		if ts == protocol.TimestampEarliestLocal {
 			a.Offset = max(p.Start, p.EmptyBelow)
 		}
 		p.endFor(0)
@@ -376,7 +381,8 @@ func (s *Broker) produce(q *kmsg.ProduceRequest) kmsg.Response {
 			if code == 0 && len(p.Records) == 0 {
 				code = kerr.InvalidRecord.Code // ProduceRequest.validateRecords
 			}
-			if a.ErrorCode = code; code == 0 {
+			a.ErrorCode = code
+			if code == 0 {
 				b, _, err := protocol.NextBatch(append([]byte(nil), p.Records...))
 				require.NoError(s.t, err)
 				if s.Base != nil {
@@ -402,7 +408,8 @@ func (s *Broker) deleteRecords(q *kmsg.DeleteRecordsRequest) kmsg.Response {
 			a := kmsg.NewDeleteRecordsResponseTopicPartition()
 			a.Partition, a.LowWatermark = p.Partition, -1
 			part, code := s.refusal(t.Topic, 21, p.Partition)
-			if a.ErrorCode = code; code == 0 {
+			a.ErrorCode = code
+			if code == 0 {
 				if p.Offset == -1 {
 					p.Offset = part.high()
 				}

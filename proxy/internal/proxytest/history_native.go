@@ -102,7 +102,8 @@ func (h *History) StartAgain(t int64) {
 // LoseNative simulates that an unclean election takes the last n batches. Below the native
 // span the owner opens a new one.
 func (h *History) LoseNative(n int) {
-	if h.LoseOnly(n); h.Lost {
+	h.LoseOnly(n)
+	if h.Lost {
 		h.Repair()
 	}
 }
@@ -114,7 +115,8 @@ func (h *History) LoseOnly(n int) {
 	h.Live = slices.DeleteFunc(h.Live, func(r LiveRecord) bool { return r.P >= end })
 	h.Part.Lead(h.Part.Epoch + 1)
 	o := h.Log.Open()
-	if h.Lost = end < o.PStart; !h.Lost {
+	h.Lost = end < o.PStart
+	if !h.Lost {
 		h.Markers = slices.DeleteFunc(h.Markers, func(v int64) bool { return v >= end-o.PStart+o.VStart })
 		h.Sync()
 	}

@@ -181,7 +181,8 @@ func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.Sh
 			if o.Done || o.Owner != "" {
 				continue
 			}
-			if o.Owner, o.Deliveries = member, o.Deliveries+1; at >= b.BaseOffset() {
+			o.Owner, o.Deliveries = member, o.Deliveries+1
+			if at >= b.BaseOffset() {
 				most--
 			}
 			if n := len(a.AcquiredRecords) - 1; n >= 0 && a.AcquiredRecords[n].LastOffset == at-1 && a.AcquiredRecords[n].DeliveryCount == o.Deliveries {

@@ -43,7 +43,8 @@ func Later(hdr protocol.RequestHeader, frame []byte) []byte {
 // Resigned returns the body of the answer that a member gets when its broker ceases to be the coordinator. It is
 // nil for other requests. A closed connection is no substitute, because sarama hands its EOF to the application.
 func Resigned(key, version int16) []byte {
-	switch code := kerr.NotCoordinator.Code; key {
+	code := kerr.NotCoordinator.Code
+	switch key {
 	case protocol.KeyJoinGroup:
 		return (&kmsg.JoinGroupResponse{Version: version, ErrorCode: code, Generation: -1}).AppendTo(nil)
 	case protocol.KeySyncGroup:

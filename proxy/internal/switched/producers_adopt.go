@@ -103,7 +103,8 @@ func (a *arrival) look() {
 		taken := producers.Handover{Here: a.p.Here}.Taken(now)
 		history, recalled := a.recall()
 		return func() {
-			switch a.history = history; {
+			a.history = history
+			switch {
 			case err != nil && !hidden, !recalled && !taken:
 				a.x.After(arrivalPoll, a.look)
 			case a.adopted():

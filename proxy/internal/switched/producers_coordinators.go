@@ -58,7 +58,8 @@ func TakeCensus(of Coordinators) *Census {
 	c := &Census{of: of}
 	of.Go(func(ctx context.Context) {
 		var err error
-		if c.holders, err = of.describe(ctx); err != nil && ctx.Err() == nil {
+		c.holders, err = of.describe(ctx)
+		if err != nil && ctx.Err() == nil {
 			of.Log.Info("the cluster did not describe its transactional ids, so a transactional producer that returns to a cluster may need a restart", "err", err)
 		}
 		c.done.Store(true)

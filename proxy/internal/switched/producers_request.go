@@ -97,7 +97,8 @@ func (q *request) answer(x virtual.Exchange, code int16) {
 	body := q.answerBody(code)
 	if edit := moved.TransactionErrors(x.Header()); edit != nil {
 		var err error
-		if body, err = edit(body); err != nil {
+		body, err = edit(body)
+		if err != nil {
 			x.Close(virtual.FaultBadFrame, err)
 			return
 		}

@@ -35,7 +35,8 @@ func (r *Return) batches(q *protocol.ProduceRequest) iter.Seq[returning] {
 					continue
 				}
 				who := placeOf(t.Name, t.ID, p.Partition)
-				if who.ID = producers.Returning(b.ProducerID(), r.raise); !yield(returning{who, p, b}) {
+				who.ID = producers.Returning(b.ProducerID(), r.raise)
+				if !yield(returning{who, p, b}) {
 					return
 				}
 			}
@@ -85,7 +86,8 @@ func (r *Return) Handle(x virtual.Exchange) {
 	}
 	sent := map[producers.Arrival]producers.Arrival{} // by placeOf
 	for b := range r.batches(q) {
-		if b.batch.SetProducerID(b.who.ID); r.order.Admits(b.who, b.batch, false, time.Now()) {
+		b.batch.SetProducerID(b.who.ID)
+		if r.order.Admits(b.who, b.batch, false, time.Now()) {
 			sent[producers.Arrival{Topic: b.who.Topic, Partition: b.who.Partition}] = b.who
 		} else {
 			b.part.Refuse(kerr.NotLeaderForPartition.Code, virtual.SendOldestFirst)

@@ -75,7 +75,8 @@ func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
 		}
 		p := &fetchPart{wanted: w}
 		var name string
-		if name, p.mirror = h.mirrorTopic(w.topic, w.id); p.mirror {
+		name, p.mirror = h.mirrorTopic(w.topic, w.id)
+		if p.mirror {
 			p.partKey = partkey.Of(name, w.partition)
 		}
 		p.refuse(0)
@@ -104,7 +105,8 @@ func (f *fetch) ask() {
 	var main, side, tiny []*fetchPart
 	wait := f.brokerWait()
 	for _, p := range f.parts {
-		switch p.uncommitted = false; {
+		p.uncommitted = false
+		switch {
 		case p.mirror && p.decided():
 			tiny = append(tiny, p)
 			wait = 0

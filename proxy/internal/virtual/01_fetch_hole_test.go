@@ -37,7 +37,8 @@ func readByRecords(t *testing.T, b *bench, version int16, level int8) (position,
 		for rest := p.RecordBatches; len(rest) > 0; {
 			x, after, err := protocol.NextBatch(rest)
 			require.NoError(t, err)
-			if rest = after; x.NumRecords() > 0 {
+			rest = after
+			if x.NumRecords() > 0 {
 				position = x.NextOffset()
 			}
 			if x.IsControl() {
@@ -89,7 +90,8 @@ func TestH11RecordsAndMarkersLeadToEveryEnd(t *testing.T) {
 			h.Append(4, 0)
 			cp := h.Checkpoint()
 			c.story(h)
-			if cp.Position = c.told; c.told > 6 {
+			cp.Position = c.told
+			if c.told > 6 {
 				cp.Under = h.Gen()
 			}
 			h.Show(b.Destination)

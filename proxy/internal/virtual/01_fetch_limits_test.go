@@ -41,7 +41,8 @@ func TestAnswersKeepBothLimits(t *testing.T) {
 		for _, topic := range []string{"m", "n"} {
 			h := proxytest.NewHistory(rt, b.Broker.Part(topic, 0))
 			for range rapid.IntRange(1, 6).Draw(rt, "batches") {
-				switch hole := rapid.SampledFrom([]int64{0, 1, 300}).Draw(rt, "hole"); rapid.IntRange(0, 5).Draw(rt, "kind") {
+				hole := rapid.SampledFrom([]int64{0, 1, 300}).Draw(rt, "hole")
+				switch rapid.IntRange(0, 5).Draw(rt, "kind") {
 				case 2:
 					h.Append(3, hole)
 				case 3:

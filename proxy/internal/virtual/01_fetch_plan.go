@@ -101,7 +101,8 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 	parts, forgotten := wantedOf(q)
 	version, mirrored := h.view.TopicsVersion(), false // read first, so that a topic added meanwhile changes it
 	for i := range parts {
-		if _, mirrored = h.mirrorTopic(parts[i].topic, parts[i].id); mirrored {
+		_, mirrored = h.mirrorTopic(parts[i].topic, parts[i].id)
+		if mirrored {
 			break
 		}
 	}
@@ -326,7 +327,8 @@ func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
 // If that fails, the client gets a retriable error.
 func (f *fetch) confirm(p *fetchPart, done func()) {
 	f.h.reread(f.x, func(ok bool) {
-		if p.log = f.h.partition(p.partKey, p.id); !ok || p.log == nil {
+		p.log = f.h.partition(p.partKey, p.id)
+		if !ok || p.log == nil {
 			p.refuse(retryLater)
 			done()
 			return
@@ -397,7 +399,8 @@ func (f *fetch) settleNative(p *fetchPart, r *reader, e ends, start int64, done 
 func (f *fetch) settle(p *fetchPart, r *reader, e ends, start int64, done func()) {
 	answer, split := p.check(e, start)
 	c := f.x.State().cursor(p.partKey, p.log)
-	if c.early = (time.Time{}); answer == epoch.FetchNotAvailable {
+	c.early = (time.Time{})
+	if answer == epoch.FetchNotAvailable {
 		c.early = f.h.now()
 	}
 	switch answer {

@@ -53,7 +53,8 @@ func (p *fetchPart) fill(r *protocol.Recoder, out *pick, room room) (err error) 
 // restore replaces the copy of a renumbered batch by what the client gets of it, and reports whether the rest of it had room.
 func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bool, _ error) {
 	stored := s.slow
-	if s.slow = nil; !room.fits(protocol.BatchHeaderSize) {
+	s.slow = nil
+	if !room.fits(protocol.BatchHeaderSize) {
 		return false, nil
 	}
 	b, merged, err := logread.Restore(r, stored, s.at.V, s.at.Epoch)
@@ -61,11 +62,13 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bo
 		return false, err
 	}
 	b = p.stretched(b, s.at)
-	if s.at.VEnd = b.NextOffset(); s.at.VEnd <= p.offset {
+	s.at.VEnd = b.NextOffset()
+	if s.at.VEnd <= p.offset {
 		return true, nil
 	}
 	add := func(one protocol.Batch) bool {
-		if whole = room.take(len(one)); whole {
+		whole = room.take(len(one))
+		if whole {
 			s.slow, s.at.VEnd = append(s.slow, one...), one.NextOffset()
 		}
 		return whole

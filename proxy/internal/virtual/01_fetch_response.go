@@ -204,7 +204,8 @@ func (p *fetchPart) choose(records []byte) pick {
 	if p.chain >= 0 {
 		w = l.Walk(p.chain, true)
 	}
-	if w.Lenient(confirmed(p.log)); p.inJump { // the stamps don't count from the reader's offset
+	w.Lenient(confirmed(p.log))
+	if p.inJump { // the stamps don't count from the reader's offset
 		w = l.Walk(0, false).Lenient(maxOffset)
 	}
 	out := pick{next: p.p, chain: p.chain, deadPE: -1}

@@ -214,7 +214,8 @@ func TestM3MirrorWhileAskedForWithAnother(t *testing.T) {
 	r := b.fetch(sessionFetch(0, 0, wants("m", 0, 0), wants("other", 0, 0)))
 	require.NotZero(t, r.SessionID)
 	for _, rt := range r.Topics {
-		if p := rt.Partitions[0]; rt.Topic == "other" {
+		p := rt.Partitions[0]
+		if rt.Topic == "other" {
 			require.Equal(t, retryLater, p.ErrorCode)
 			require.Empty(t, p.RecordBatches)
 		} else {
@@ -312,7 +313,8 @@ func TestH16OpenTransactionInMirroredSpan(t *testing.T) {
 				continue
 			}
 			require.Empty(t, rt.Partitions[0].AbortedTransactions)
-			if got = append(got, recs...); next > pos {
+			got = append(got, recs...)
+			if next > pos {
 				pos = next
 			}
 		}

@@ -249,7 +249,8 @@ func TestH11TwoEnds(t *testing.T) {
 			continue
 		}
 		require.Len(t, batches, 1)
-		if require.Equal(t, v > 0, batches[0].Control()); v > 0 {
+		require.Equal(t, v > 0, batches[0].Control())
+		if v > 0 {
 			aborts, err := batches[0].AbortMarker()
 			require.NoError(t, err)
 			require.False(t, aborts)

@@ -56,7 +56,8 @@ func (c *commit) prepare(left time.Duration, send func()) {
 			open = append(open, o)
 		}
 	}
-	if c.all = open; len(open)+len(c.refused) == 0 {
+	c.all = open
+	if len(open)+len(c.refused) == 0 {
 		c.x.Forward()
 		return
 	}

@@ -64,7 +64,8 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 					t.Partitions[i].Offset, t.Partitions[i].ErrorCode = -1, code // versions below 2 have no other field
 				}
 			}
-			if r.ErrorCode = code; r.Version >= 2 {
+			r.ErrorCode = code
+			if r.Version >= 2 {
 				r.Topics = nil
 			}
 		}

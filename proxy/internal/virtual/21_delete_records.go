@@ -86,7 +86,8 @@ func (f *deleteRecords) translate(d *deletion, next func()) {
 func (f *deleteRecords) look(d *deletion, next func()) {
 	r := &reader{h: f.h, x: f.x, key: d.key, spent: &f.spent}
 	f.find(d, r, func(p, v int64, code int16) {
-		if d.physical, d.code = p, code; code != 0 {
+		d.physical, d.code = p, code
+		if code != 0 {
 			next()
 			return
 		}
@@ -180,12 +181,14 @@ func (f *deleteRecords) authorise() {
 		}
 		waiting := len(asked)
 		finish := func() {
-			if waiting--; waiting == 0 {
+			waiting--
+			if waiting == 0 {
 				f.send()
 			}
 		}
 		for _, d := range asked {
-			if d.code, ok = allowed[d.key]; !ok {
+			d.code, ok = allowed[d.key]
+			if !ok {
 				d.code = retryLater
 			}
 			if d.code == kerr.OffsetOutOfRange.Code { // a broker may say so of an offset below its start
@@ -218,7 +221,8 @@ func (f *deleteRecords) send() {
 		case !f.h.writable(now):
 			d.code = f.h.readOnly(now)
 		}
-		if d.p.Offset = 0; d.code == 0 {
+		d.p.Offset = 0
+		if d.code == 0 {
 			d.p.Offset = d.physical
 		}
 	}

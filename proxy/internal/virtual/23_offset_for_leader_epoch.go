@@ -89,7 +89,8 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 				// The broker answers (-1, -1) if the epoch is above the one shown. For an epoch of
 				// the open native span, the broker also knows the end.
 				p.LeaderEpoch = max(l.asked-l.log.Log.Bump, 0)
-				if l.native = asksBroker(l.log.Log, l.asked); l.native {
+				l.native = asksBroker(l.log.Log, l.asked)
+				if l.native {
 					p.LeaderEpoch = l.asked - l.log.Log.Open().Bump
 				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.asked < l.log.Log.Chain.Newest() {
 					p.LeaderEpoch, l.anchor = s.PEpoch, s
@@ -214,7 +215,8 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		return
 	}
 	if l.ending {
-		if l.epoch, l.end = l.log.Log.Chain.Newest(), l.log.Position(); l.epoch < 0 {
+		l.epoch, l.end = l.log.Log.Chain.Newest(), l.log.Position()
+		if l.epoch < 0 {
 			l.epoch = l.asked
 		}
 		next()
@@ -288,7 +290,8 @@ func (f *epochLookups) lookUp(l *epochLookup, r *reader, done func()) {
 				return
 			}
 			r.tail(l.log, r.end, func(e ends, code int16) {
-				if l.code = code; code == 0 && !f.renew(l) {
+				l.code = code
+				if code == 0 && !f.renew(l) {
 					l.code = retryLater
 				} else if code == 0 {
 					// The mirror copies a tail again that the destination has lost. So the newest
@@ -319,7 +322,8 @@ func (f *epochLookups) renew(l *epochLookup) (ok bool) {
 // and makes another cluster's mirror drop its whole log (H12).
 func (f *epochLookups) confirm(l *epochLookup, r *reader, done func()) {
 	f.h.reread(f.x, func(ok bool) {
-		if l.log = f.h.partition(l.key, [16]byte{}); !ok || l.log == nil {
+		l.log = f.h.partition(l.key, [16]byte{})
+		if !ok || l.log == nil {
 			l.code = retryLater
 			done()
 			return

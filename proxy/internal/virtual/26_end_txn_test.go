@@ -76,7 +76,8 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 				return kerr.ErrorForCode(a.ErrorCode)
 			}
 			require.NoError(t, commits("orders"), "any other producer gets the source's answer")
-			if err := commits("job-0-7"); c.near == "" {
+			err := commits("job-0-7")
+			if c.near == "" {
 				require.NoError(t, err)
 			} else {
 				require.ErrorIs(t, err, kerr.InvalidProducerIDMapping)

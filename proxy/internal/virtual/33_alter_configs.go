@@ -59,7 +59,8 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 	ask(x, &trial, func(r *kmsg.AlterConfigsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, a := range r.Resources {
-			if no := refused[a.ResourceName]; a.ErrorCode == 0 {
+			no := refused[a.ResourceName]
+			if a.ErrorCode == 0 {
 				a.ErrorCode, a.ErrorMessage = no.code, &no.message
 			}
 			given[place{a.ResourceType, a.ResourceName}] = a

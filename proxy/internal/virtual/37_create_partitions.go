@@ -53,7 +53,8 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 		ask(x, &rest, func(r *kmsg.CreatePartitionsResponse) {
 			resp.ThrottleMillis = max(resp.ThrottleMillis, r.ThrottleMillis)
 			for _, t := range r.Topics {
-				if given[t.Topic] = t; t.ErrorCode != 0 {
+				given[t.Topic] = t
+				if t.ErrorCode != 0 {
 					delete(grown, t.Topic)
 				}
 			}
@@ -67,7 +68,8 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 	ask(x, &trial, func(r *kmsg.CreatePartitionsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, t := range r.Topics {
-			if no := refused[t.Topic]; t.ErrorCode == 0 {
+			no := refused[t.Topic]
+			if t.ErrorCode == 0 {
 				t.ErrorCode, t.ErrorMessage = no.code, &no.message
 			}
 			given[t.Topic] = t

@@ -120,7 +120,8 @@ func (f *incremental) answer(rest, trial *kmsg.IncrementalAlterConfigsRequest, r
 	ask(f.x, trial, func(r *kmsg.IncrementalAlterConfigsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, a := range r.Resources {
-			if no := refused[a.ResourceName]; a.ErrorCode == 0 {
+			no := refused[a.ResourceName]
+			if a.ErrorCode == 0 {
 				a.ErrorCode, a.ErrorMessage = no.code, &no.message
 			}
 			given[place{a.ResourceType, a.ResourceName}] = a

@@ -31,7 +31,8 @@ func (h *Handlers) describeProducers(version int16, body []byte) ([]byte, error)
 				if p != nil {
 					v, ok = nativeOffset(p, *at)
 				}
-				if *at = v; !ok {
+				*at = v
+				if !ok {
 					*at = -1
 				}
 			}

@@ -41,7 +41,8 @@ func (p *sharePart) serve(a *kmsg.ShareFetchResponseTopicPartition, room *room) 
 	a.Records, a.AcquiredRecords = s.records[:n], nil
 	left := sorter{ranges: s.ranges}
 	left.below(end, func(r acquiredRange) { a.AcquiredRecords = append(a.AcquiredRecords, r) })
-	if s.records, s.ranges = s.records[n:], left.ranges; len(s.records) == 0 {
+	s.records, s.ranges = s.records[n:], left.ranges
+	if len(s.records) == 0 {
 		p.surplus = nil
 	}
 }

@@ -132,7 +132,8 @@ func (f *shareFetch) decode(done func()) {
 			if err != nil {
 				continue
 			}
-			if b.runs, err = translate.Runs(r, b.batch, epoch.Placed{P: e.P, PEnd: e.PEnd(), V: e.V, Epoch: e.Epoch}, e.Flags); err == nil {
+			b.runs, err = translate.Runs(r, b.batch, epoch.Placed{P: e.P, PEnd: e.PEnd(), V: e.V, Epoch: e.Epoch}, e.Flags)
+			if err == nil {
 				b.restored = whole
 			}
 		}
@@ -249,11 +250,13 @@ func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
 		default:
 			some := false
 			for _, run := range b.restore(at) {
-				if run = clip(run, g.log.Log.Start, maxOffset); run.N > 0 && s.show(run) {
+				run = clip(run, g.log.Log.Start, maxOffset)
+				if run.N > 0 && s.show(run) {
 					some = true
 				}
 			}
-			if from = at.VEnd; some {
+			from = at.VEnd
+			if some {
 				records = appendAcquired(records, b.restored, s.shown)
 			}
 		}
@@ -275,7 +278,8 @@ func appendAcquired(records, batches []byte, ranges []acquiredRange) []byte {
 			return records
 		}
 		i := sort.Search(len(ranges), func(i int) bool { return ranges[i].LastOffset >= b.BaseOffset() })
-		if batches = rest; i < len(ranges) && ranges[i].FirstOffset < b.NextOffset() {
+		batches = rest
+		if i < len(ranges) && ranges[i].FirstOffset < b.NextOffset() {
 			records = append(records, b...)
 		}
 	}

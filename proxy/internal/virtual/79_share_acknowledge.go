@@ -56,7 +56,8 @@ func (c *shareCall) acknowledged(r *kmsg.ShareAcknowledgeResponse) {
 			answers[shareKey{t.TopicID, a.Partition}] = a
 		}
 	}
-	if r.Topics = nil; r.ErrorCode == 0 {
+	r.Topics = nil
+	if r.ErrorCode == 0 {
 		places := map[[16]byte]int{}
 		for p, acks := range c.acks {
 			a, ok := answers[p.shareKey]

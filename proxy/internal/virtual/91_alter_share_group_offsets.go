@@ -89,7 +89,8 @@ var errNotCopied = errors.New("the copy has not reached the offset")
 // copy's end and the start. The group would get those, so the client must retry until they are here.
 func (o *groupOffset) startWithin(ctx context.Context, t Translator, k partkey.Key, at int64) (int64, error) {
 	hw, err := t.End(ctx, k)
-	if at = min(at, hw); err != nil || o.log.Open().Kind != epoch.Mirrored {
+	at = min(at, hw)
+	if err != nil || o.log.Open().Kind != epoch.Mirrored {
 		return at, err
 	}
 	reached, err := t.Translate(ctx, k, o.log, at, false)

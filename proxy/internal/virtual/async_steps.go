@@ -20,7 +20,8 @@ type turns struct {
 }
 
 func (t *turns) run() {
-	if t.again = true; t.inside {
+	t.again = true
+	if t.inside {
 		return
 	}
 	for t.inside = true; t.again; {

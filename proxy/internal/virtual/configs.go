@@ -49,7 +49,8 @@ func (h *Handlers) deadBehindLive(topic string) bool {
 // max.message.bytes.
 func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code int16, message string) {
 	if guarded[name] || name == maxMessageBytes && lowers {
-		if code, message = h.notStopped(topic, "changing "+name); code != 0 {
+		code, message = h.notStopped(topic, "changing "+name)
+		if code != 0 {
 			return code, message
 		}
 	}

@@ -111,7 +111,8 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 		if !o.old && d.InJump(o.partition, p.Log, *o.offset) {
 			continue
 		}
-		if o.log, o.given = p.Log, *o.offset; !toBrokers {
+		o.log, o.given = p.Log, *o.offset
+		if !toBrokers {
 			o.move = ledger.MoveNote.Find(g.h.detach, g.h.detach.MoveID(o.topic, o.group))
 		}
 		due, topics[o.topic] = append(due, o), true
@@ -226,7 +227,8 @@ func (f *fetch) straggling(p *fetchPart) {
 	if s.seen == nil {
 		s.seen = map[clientnote.Straggler]time.Time{}
 	}
-	if delete(s.seen, who); !level && len(s.seen) < clientnote.Most {
+	delete(s.seen, who)
+	if !level && len(s.seen) < clientnote.Most {
 		s.seen[who] = f.h.now()
 	}
 }

@@ -220,7 +220,8 @@ func (r *reader) virtualStart(p *ledger.Partition, cb func(v int64, code int16))
 	r.derivedStart(p, func(v int64, code int16) {
 		v, err := r.h.shownStart(r.key, r.chart(p), p.Record, r.start, v)
 		if err != nil {
-			if code = cmp.Or(code, retryLater); r.h.refusals.first(refusedWrite{topic: r.key.Topic}, r.h.now()) {
+			code = cmp.Or(code, retryLater)
+			if r.h.refusals.first(refusedWrite{topic: r.key.Topic}, r.h.now()) {
 				r.x.Log().Warn("clients are not told where a log starts", "topic", r.key.Topic, "err", err)
 			}
 		}

@@ -61,7 +61,8 @@ func (c *follower) validated(h *proxytest.History) {
 		require.FailNow(c.t, "unexpected", "%v", kerr.ErrorForCode(a.ErrorCode))
 	}
 	require.GreaterOrEqual(c.t, a.EndOffset, int64(0), "at %d, epoch %d: truncation that nobody can place", c.pos, c.last)
-	if c.validate = false; a.EndOffset < c.pos || a.LeaderEpoch < c.last {
+	c.validate = false
+	if a.EndOffset < c.pos || a.LeaderEpoch < c.last {
 		c.truncate(a.LeaderEpoch, a.EndOffset)
 	}
 }

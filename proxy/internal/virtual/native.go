@@ -49,7 +49,8 @@ func (h *Handlers) neighbours(x Exchange, k partkey.Key, now time.Time) (out []*
 	if !recent(r.since, now) {
 		*r = checkRate{since: now}
 	}
-	if r.n++; h.view.Partition(k.Topic, r.n*roundTripWorth) != nil {
+	r.n++
+	if h.view.Partition(k.Topic, r.n*roundTripWorth) != nil {
 		return nil
 	}
 	for i := range r.n * roundTripWorth {
@@ -85,7 +86,8 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 			return
 		}
 		c.code = kerr.UnknownServerError.Code
-		if asked[c.key] = append(asked[c.key], c); len(asked[c.key]) > 1 {
+		asked[c.key] = append(asked[c.key], c)
+		if len(asked[c.key]) > 1 {
 			return
 		}
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
@@ -99,7 +101,8 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 		done()
 		return
 	}
-	if last := q.Topics[len(q.Topics)-1]; !anew {
+	last := q.Topics[len(q.Topics)-1]
+	if !anew {
 		for _, c := range h.neighbours(x, partkey.Of(last.Topic, last.Partitions[0].Partition), now) {
 			add(c)
 		}
@@ -187,7 +190,8 @@ func joined(l *epoch.Log, s *epoch.Span, e int32, end int64) (int32, int64) {
 	if end < 0 {
 		return -1, -1
 	}
-	if e += s.Bump; e < l.Chain.Newest() { // an epoch from before the span ends no later than the span's start
+	e += s.Bump
+	if e < l.Chain.Newest() { // an epoch from before the span ends no later than the span's start
 		return l.Chain.Newest(), s.VStart
 	}
 	return e, max(end, s.PStart) - s.PStart + s.VStart

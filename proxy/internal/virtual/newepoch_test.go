@@ -20,7 +20,8 @@ type movingView struct {
 
 func (v *movingView) Partition(t string, p int32) *ledger.Partition {
 	now := v.View.Partition(t, p)
-	if v.left--; v.left == 0 {
+	v.left--
+	if v.left == 0 {
 		v.on()
 	}
 	return now

@@ -120,7 +120,8 @@ func (c *shareCall) begin() {
 	}
 	c.s.own = 0
 	for k, p := range c.s.parts {
-		if p.wanted, p.fetched = false, false; c.outdated(p) {
+		p.wanted, p.fetched = false, false
+		if c.outdated(p) {
 			delete(c.s.parts, k)
 		}
 	}
@@ -166,7 +167,8 @@ func (c *shareCall) acknowledge(p *sharePart, given []acknowledgement) {
 		return
 	}
 	a := &shareAcks{given: given, physical: given}
-	if c.acks[p] = a; p.topic != "" {
+	c.acks[p] = a
+	if p.topic != "" {
 		a.physical, a.code = p.held.physical(given)
 	}
 }

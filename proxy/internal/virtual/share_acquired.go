@@ -91,7 +91,8 @@ func (h held) physical(acks []acknowledgement) (out []acknowledgement, code int1
 		at := a.FirstOffset
 		i, j := h.overlap(at, last+1)
 		for _, r := range h[i:j] {
-			if r = clip(r, at, last+1); claims(at, r.V) {
+			r = clip(r, at, last+1)
+			if claims(at, r.V) {
 				return nil, kerr.InvalidRecordState.Code
 			}
 			at = r.V + r.N
@@ -114,7 +115,8 @@ func (h *held) settle(acks []acknowledgement) {
 			continue
 		}
 		for i, t := range a.AcknowledgeTypes {
-			if v := a.FirstOffset + int64(i); t != ackRenew {
+			v := a.FirstOffset + int64(i)
+			if t != ackRenew {
 				h.replace(v, v+1)
 			}
 		}

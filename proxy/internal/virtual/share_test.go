@@ -45,7 +45,8 @@ func shareBench(t *testing.T) (*bench, *proxytest.History, *sharer) {
 func (m *sharer) fetchRequest(most int32, acks ...acknowledgement) *kmsg.ShareFetchRequest {
 	q := kmsg.NewPtrShareFetchRequest()
 	q.Version, q.GroupID, q.MemberID, q.ShareSessionEpoch, q.MaxRecords, q.MaxWaitMillis = 2, new("g"), &m.name, m.epoch, most, 500
-	if p := (kmsg.ShareFetchRequestTopicPartition{}); m.epoch == 0 || len(acks) > 0 {
+	p := (kmsg.ShareFetchRequestTopicPartition{})
+	if m.epoch == 0 || len(acks) > 0 {
 		for _, a := range acks {
 			p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
 		}
@@ -57,7 +58,8 @@ func (m *sharer) fetchRequest(most int32, acks ...acknowledgement) *kmsg.ShareFe
 
 // went reports whether the session goes on after an answer.
 func (m *sharer) went(code int16) bool {
-	if m.epoch++; code != 0 {
+	m.epoch++
+	if code != 0 {
 		require.Equal(m.t, kerr.ShareSessionNotFound.Code, code)
 		m.epoch = 0
 		clear(m.has)
@@ -81,7 +83,8 @@ func (m *sharer) fetch(most int32, acks ...acknowledgement) (got []proxytest.Liv
 		for last = span.FirstOffset - 1; last < span.LastOffset; {
 			last++
 			i := slices.IndexFunc(records, func(r proxytest.LiveRecord) bool { return r.V == last })
-			if m.has[last], m.counts[last] = i >= 0, span.DeliveryCount; i >= 0 {
+			m.has[last], m.counts[last] = i >= 0, span.DeliveryCount
+			if i >= 0 {
 				got = append(got, records[i])
 			}
 		}
@@ -200,10 +203,12 @@ func TestM12ShareGroups(t *testing.T) {
 			}
 		}
 		for range rapid.IntRange(0, 40).Draw(rt, "steps") {
-			switch m, op := members[rapid.IntRange(0, 1).Draw(rt, "member")], rapid.IntRange(0, 9).Draw(rt, "step"); {
+			m, op := members[rapid.IntRange(0, 1).Draw(rt, "member")], rapid.IntRange(0, 9).Draw(rt, "step")
+			switch {
 			case op < 6:
 				native := h.Native
-				if drawShareStep(rt, h); native && !h.Native {
+				drawShareStep(rt, h)
+				if native && !h.Native {
 					h.Show(b.Destination) // a failback waits for every instance (H10)
 				}
 				for _, r := range h.Live {
@@ -225,7 +230,8 @@ func TestM12ShareGroups(t *testing.T) {
 		var before proxytest.LiveRecord
 		var p int64
 		for i, r := range h.Live {
-			if p++; i == 0 || r.P != before.P {
+			p++
+			if i == 0 || r.P != before.P {
 				p = r.P
 			}
 			before = r
@@ -430,7 +436,8 @@ func TestHeldOffsets(t *testing.T) {
 				}
 			}
 			out, code := h.physical([]acknowledgement{a})
-			if require.Equal(rt, valid, code == 0); !valid {
+			require.Equal(rt, valid, code == 0)
+			if !valid {
 				continue
 			}
 			for _, o := range out {
@@ -459,7 +466,8 @@ func (*ahead) Go(work func(context.Context)) bool                { work(context.
 func (a *ahead) End(context.Context, partkey.Key) (int64, error) { return 20, a.err }
 
 func (a *ahead) Translate(_ context.Context, _ partkey.Key, _ *epoch.Log, offset int64, toBrokers bool) (int64, error) {
-	if a.looks++; toBrokers {
+	a.looks++
+	if toBrokers {
 		return offset + 3, a.err
 	}
 	return offset - 3, a.err

@@ -306,7 +306,8 @@ func TestDeadStretchLongerThanAFetch(t *testing.T) {
 	for range 4 {
 		q := proxytest.FetchOne(11, "m", [16]byte{}, 2, 1)
 		q.MaxWaitMillis = 0
-		if recs, _ = readBatches(t, respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0].RecordBatches); len(recs) > 0 {
+		recs, _ = readBatches(t, respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0].RecordBatches)
+		if len(recs) > 0 {
 			break
 		}
 	}

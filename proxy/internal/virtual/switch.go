@@ -89,11 +89,13 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 		name, ok := f.h.mirrorTopic(t.Name, t.ID)
 		for i := 0; ok && i < len(t.Partitions); i++ {
 			p := f.h.snapshot(partkey.Of(name, t.Partitions[i].Partition), t.ID)
-			if waits = waits || p != nil && f.h.levelling(p); p == nil || f.h.writable(p) {
+			waits = waits || p != nil && f.h.levelling(p)
+			if p == nil || f.h.writable(p) {
 				continue
 			}
 			role := f.h.clientsOf(p).Of(p)
-			if waits = f.mayOpen(p) && !role.Leaving() || waits; waited == 0 && role.Due() && !f.h.switches.Provisional(p) {
+			waits = f.mayOpen(p) && !role.Leaving() || waits
+			if waited == 0 && role.Due() && !f.h.switches.Provisional(p) {
 				due = append(due, partkey.Of(name, p.Partition))
 			}
 		}

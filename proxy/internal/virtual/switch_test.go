@@ -71,7 +71,8 @@ func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), proxytest.Patience)
 		defer cancel()
 		require.NoError(t, b.h.DrainWrites(ctx), "a write that waits holds up no acknowledgement")
-		switch polls++; polls {
+		polls++
+		switch polls {
 		case 3:
 			read = b.now
 			b.switchIs(epoch.SideDestination, epoch.SwitchSettled)

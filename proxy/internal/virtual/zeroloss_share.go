@@ -113,7 +113,8 @@ func (f *shareFetch) release(p *sharePart) (acks []acknowledgement) {
 	for _, r := range w.Ranges {
 		acks = append(acks, acknowledgement{FirstOffset: r.FirstOffset, LastOffset: r.LastOffset, AcknowledgeTypes: []int8{ackRelease}})
 	}
-	if p.withheld = nil; p.topic == "" {
+	p.withheld = nil
+	if p.topic == "" {
 		return acks
 	}
 	physical, _ := p.held.physical(acks) // after a failure, the locks run out

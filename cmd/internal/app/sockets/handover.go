@@ -66,7 +66,8 @@ func receive(c *net.UnixConn) (fds []int, _ error) {
 			break
 		}
 		got, err := unix.ParseUnixRights(&msgs[0])
-		if fds = append(fds, got...); err != nil || kind[0] != msgSocket {
+		fds = append(fds, got...)
+		if err != nil || kind[0] != msgSocket {
 			break
 		}
 	}
@@ -182,7 +183,8 @@ func listenPrivately(path string) (*net.UnixListener, error) {
 		return nil, err
 	}
 	ln.SetUnlinkOnClose(false)
-	if err = os.Chmod(made, 0o600); err == nil {
+	err = os.Chmod(made, 0o600)
+	if err == nil {
 		err = os.Rename(made, path)
 	}
 	if err != nil {

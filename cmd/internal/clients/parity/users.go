@@ -49,11 +49,13 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 	if !known.Ways.Pass() {
 		return withoutEntry(moving, seen, len(known.Seen.Proofs)), nil
 	}
-	if into.Source.Users = there; errThere == nil && len(there)+len(seen) == 0 {
+	into.Source.Users = there
+	if errThere == nil && len(there)+len(seen) == 0 {
 		return needs.Comparison{Well: "the source has no SCRAM users"}, nil
 	}
 	here, err := logins(ctx, c.Destination)
-	switch into.Destination.Users = here; {
+	into.Destination.Users = here
+	switch {
 	case errThere != nil:
 		return r, c.unlisted(&r, rights.OnSource, errThere)
 	case err != nil && len(there) > 0:
@@ -123,7 +125,8 @@ func logins(ctx context.Context, cl *kgo.Client) (map[string][]string, error) {
 		return nil, cmp.Or(err, errNoSCRAM)
 	}
 	described, err := kadm.NewClient(cl).DescribeUserSCRAMs(ctx)
-	if err = cmp.Or(err, described.Error()); err != nil {
+	err = cmp.Or(err, described.Error())
+	if err != nil {
 		return nil, err
 	}
 	all := map[string][]string{}

@@ -8,7 +8,8 @@ import (
 
 func TestMain(m *testing.M) {
 	awstest.Isolate()
-	if m.Run(); built.remove != nil {
+	m.Run()
+	if built.remove != nil {
 		built.remove()
 	}
 }

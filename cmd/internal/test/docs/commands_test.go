@@ -221,7 +221,8 @@ func (w *workshop) launch(t *testing.T) {
 
 // begin makes sure that a page's first verb meets a Lockstep that mirrors.
 func (w *workshop) begin(t *testing.T) {
-	if w.launch(t); w.fresh {
+	w.launch(t)
+	if w.fresh {
 		return
 	}
 	w.fresh = true

@@ -301,7 +301,8 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 		files, err := os.ReadDir(dst.LogDir(1))
 		require.NoError(t, err)
 		for _, f := range files {
-			switch path := filepath.Join(dst.LogDir(1), f.Name()); f.Name() {
+			path := filepath.Join(dst.LogDir(1), f.Name())
+			switch f.Name() {
 			case "bootstrap.checkpoint":
 			case "meta.properties":
 				meta, err := os.ReadFile(path)

@@ -45,7 +45,8 @@ func groupClient(t *testing.T, bootstrap string, opts ...kgo.Opt) *kgo.Client {
 func atCoordinator[T any](ctx context.Context, t *testing.T, request func() (T, error)) (answer T) {
 	t.Helper()
 	require.NoError(t, await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(context.Context) (err error) {
-		if answer, err = request(); err != nil && !errors.Is(err, kerr.CoordinatorNotAvailable) {
+		answer, err = request()
+		if err != nil && !errors.Is(err, kerr.CoordinatorNotAvailable) {
 			return await.Hopeless(err)
 		}
 		return err

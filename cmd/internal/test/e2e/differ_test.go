@@ -68,7 +68,8 @@ func (k *scramKafka) requireClassified() {
 	keys := []string{needs.AllowEveryone} // brokers list the authorizer's keys only if they are set
 	for _, c := range described[0].Configs {
 		// A broker also lists the keys of its file that it does not know, and calls them sensitive.
-		if keys = append(keys, c.Key); !c.Sensitive || c.Source != kmsg.ConfigSourceStaticBrokerConfig {
+		keys = append(keys, c.Key)
+		if !c.Sensitive || c.Source != kmsg.ConfigSourceStaticBrokerConfig {
 			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key), "%s belongs into either broker_configs_table.go or other_settings.txt of internal/clients/needs", c.Key)
 		}
 	}

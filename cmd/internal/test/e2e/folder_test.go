@@ -67,7 +67,8 @@ func (h *firstHour) run(line string) string {
 func (h *firstHour) await(line string) (out []byte) {
 	h.Helper()
 	require.NoError(h, await.Poll{Every: 500 * time.Millisecond, Limit: 90 * time.Second}.For(h.ctx, func(context.Context) (err error) {
-		if out, err = h.shell(line).CombinedOutput(); err != nil {
+		out, err = h.shell(line).CombinedOutput()
+		if err != nil {
 			return fmt.Errorf("%s: %w\n%s", line, err, out)
 		}
 		return nil
@@ -81,7 +82,8 @@ func (h *firstHour) serve(line string) *testkafka.Process {
 	require.NoError(h, err)
 	h.Cleanup(func() {
 		require.NoError(h, p.Kill())
-		if b, _ := os.ReadFile(log); h.Failed() {
+		b, _ := os.ReadFile(log)
+		if h.Failed() {
 			h.Logf("%s:\n%s", line, b[max(len(b)-6000, 0):])
 		}
 	})

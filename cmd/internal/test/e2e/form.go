@@ -71,7 +71,8 @@ func (l *Lockstep) source() string {
 }
 
 func (l *Lockstep) mirrorConfig(p func(string, ...any)) {
-	if p("mirrors:\n  - name: dc1"); !l.paired() {
+	p("mirrors:\n  - name: dc1")
+	if !l.paired() {
 		p("    source:\n      bootstrap: [%s]", l.source())
 	}
 	p("    topics:\n      include: [\"%s\"]", strings.Join(l.setup.Include, `", "`))

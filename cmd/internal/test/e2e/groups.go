@@ -47,7 +47,8 @@ func (l *Lockstep) Groups(ctx context.Context, topic string) map[string]GroupSta
 func (l *Lockstep) WaitGroup(ctx context.Context, topic, group, state string, at int64) (g GroupStatus) {
 	l.t.Helper()
 	l.wait(ctx, func(ctx context.Context) error {
-		if g = l.Groups(ctx, topic)[group]; g.State != state || g.DestinationOffset != at {
+		g = l.Groups(ctx, topic)[group]
+		if g.State != state || g.DestinationOffset != at {
 			return fmt.Errorf("group %s is not %s at %d: %+v", group, state, at, g)
 		}
 		return nil

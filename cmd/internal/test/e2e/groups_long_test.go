@@ -90,7 +90,8 @@ func TestGroupsFollow(t *testing.T) {
 			r := read(c, src.Bootstrap())
 			change(c, &r)
 			g.Go(func() (err error) {
-				if results[i], err = c.Read(ctx, r); err != nil {
+				results[i], err = c.Read(ctx, r)
+				if err != nil {
 					err = fmt.Errorf("%s: %w", c.group, err)
 				}
 				return err

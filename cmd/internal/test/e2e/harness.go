@@ -44,7 +44,8 @@ type Binary struct {
 func (b *Binary) Path(t testing.TB) string {
 	t.Helper()
 	b.once.Do(func() {
-		if b.dir, b.remove, b.err = testkafka.Scratch("lockstep-e2e"); b.err != nil { // it outlives the test
+		b.dir, b.remove, b.err = testkafka.Scratch("lockstep-e2e")
+		if b.err != nil { // it outlives the test
 			return
 		}
 		args := []string{"build", "-o", filepath.Join(b.dir, "lockstep")}

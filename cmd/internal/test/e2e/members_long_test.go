@@ -53,7 +53,8 @@ func (g *runningGroups) join(ctx context.Context, group string, byHand bool, opt
 			if err == nil && byHand {
 				err = cl.CommitUncommittedOffsets(ctx)
 			}
-			if g.got.Add(int64(fetches.NumRecords())); err != nil {
+			g.got.Add(int64(fetches.NumRecords()))
+			if err != nil {
 				g.t.Log(group, err)
 				g.errors.Add(1)
 			}

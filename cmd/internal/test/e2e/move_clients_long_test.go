@@ -116,7 +116,8 @@ func (ms movers) run(t *testing.T, bootstrap string) (finish func()) {
 	var wg sync.WaitGroup
 	t.Cleanup(func() {
 		wg.Wait()
-		if drivers.Close(); t.Failed() {
+		drivers.Close()
+		if t.Failed() {
 			t.Log(drivers.Tail())
 		}
 	})

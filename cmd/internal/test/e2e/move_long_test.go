@@ -114,7 +114,8 @@ func (m *mover) written(ctx context.Context, t *testing.T, at string, first int)
 	}, time.Minute, 50*time.Millisecond, "%s has lost records", m.name)
 	offsets := map[string]int64{}
 	for i, r := range recs {
-		if offsets[string(r.Value)] = r.Offset; m.role != "plain" {
+		offsets[string(r.Value)] = r.Offset
+		if m.role != "plain" {
 			require.Equal(t, strconv.Itoa(first+i), strings.Fields(string(r.Value))[1], "%s at offset %d, after the aborts %q", m.name, r.Offset, m.aborts)
 		}
 	}

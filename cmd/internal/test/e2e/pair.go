@@ -200,7 +200,8 @@ func (l *Lockstep) Same(ctx context.Context, follower, leader, topic string, par
 	}))
 	var want []oracle.Rec
 	for _, iso := range levels {
-		if want, err = oracle.Dump(ctx, leader, topic, partition, oracle.ReadCommitted); err != nil {
+		want, err = oracle.Dump(ctx, leader, topic, partition, oracle.ReadCommitted)
+		if err != nil {
 			l.t.Fatal(err)
 		}
 		got, err := oracle.Dump(ctx, follower, topic, partition, iso)

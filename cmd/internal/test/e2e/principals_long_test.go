@@ -97,7 +97,8 @@ func (s *renamedSites) mayRead(ctx context.Context, user string, others ...strin
 	for _, topic := range s.topics {
 		cl := s.client(user, kgo.ConsumeTopics(topic))
 		got := cl.PollFetches(ctx)
-		if cl.Close(); topic == user+"s" || slices.Contains(others, topic) {
+		cl.Close()
+		if topic == user+"s" || slices.Contains(others, topic) {
 			require.NotEmpty(s.t, got.Records(), "%s reads %s: %v", user, topic, got.Err())
 		} else {
 			require.ErrorIs(s.t, got.Err(), kerr.TopicAuthorizationFailed, "%s reads %s", user, topic)

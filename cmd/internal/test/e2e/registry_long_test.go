@@ -48,7 +48,8 @@ func karapace(t *testing.T, bootstrap, topic string, standby bool) *registry {
 	p, err := testkafka.StartProcess(cmd, log)
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		if _ = p.Kill(); t.Failed() {
+		_ = p.Kill()
+		if t.Failed() {
 			said, _ := os.ReadFile(log)
 			t.Logf("%s", said[max(len(said)-4000, 0):])
 		}

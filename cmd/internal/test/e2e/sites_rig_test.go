@@ -142,7 +142,8 @@ func (c *country) dial(ctx context.Context, network, address string) (conn net.C
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
 	for _, p := range c.sites {
-		if conn, err = new(net.Dialer).DialContext(ctx, network, p.balancer.host+":"+port); err == nil {
+		conn, err = new(net.Dialer).DialContext(ctx, network, p.balancer.host+":"+port)
+		if err == nil {
 			break
 		}
 	}

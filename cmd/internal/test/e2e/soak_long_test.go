@@ -397,7 +397,8 @@ func (w *soakLoad) round(cl *kgo.Client, topic string, partitions int32, transac
 		if err != nil || i%4 == 0 {
 			how = kgo.TryAbort
 		}
-		if e := cl.EndTransaction(ctx, how); err == nil {
+		e := cl.EndTransaction(ctx, how)
+		if err == nil {
 			err = e
 		}
 	}

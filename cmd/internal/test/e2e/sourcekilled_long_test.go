@@ -146,7 +146,8 @@ func (r *killedRound) failOver() {
 	for p := range int32(killedParts) {
 		writers.Go(func() (err error) {
 			for ; r.ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
-				if first[p], err = content.Produce(r.ctx, r.l.Bootstrap(), r.topic, p, content.Batch(time.Now().UnixMilli(), "k", "local")); err == nil {
+				first[p], err = content.Produce(r.ctx, r.l.Bootstrap(), r.topic, p, content.Batch(time.Now().UnixMilli(), "k", "local"))
+				if err == nil {
 					break
 				}
 			}
@@ -182,7 +183,8 @@ func (r *killedRound) judgeRecords() {
 			require.NoError(t, err)
 			require.GreaterOrEqual(t, n, next[name], "%v is there twice or out of order", rec)
 			next[name], r.here[p][rec.Offset] = n+1, string(rec.Value)
-			if txn := n / (2 * killedParts); strings.Contains(name, "transactional") {
+			txn := n / (2 * killedParts)
+			if strings.Contains(name, "transactional") {
 				require.NotEqual(t, 6, txn%7, "%v was aborted", rec)
 				id := fmt.Sprint(name, " ", txn)
 				counts := txns[id]
@@ -194,7 +196,8 @@ func (r *killedRound) judgeRecords() {
 	// The source itself can die between a transaction's markers. judgeReport checks that the report names such a one.
 	for id, counts := range txns {
 		require.NotContains(t, counts, 1, "transaction %s is in a partition in part", id)
-		if r.sum.txns++; slices.Contains(counts[:], 0) {
+		r.sum.txns++
+		if slices.Contains(counts[:], 0) {
 			r.sum.split++
 			t.Logf("transaction %s has %v records in the partitions", id, counts)
 		}

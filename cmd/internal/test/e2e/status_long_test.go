@@ -150,7 +150,8 @@ func (s *troubledSite) named(title, cause string) {
 		out, _ := l.CLI(s.ctx, "status", "--check")
 		screen, rows := "", 0
 		for line := range strings.Lines(out) {
-			if rows += len(line)/80 + 1; rows < 24 {
+			rows += len(line)/80 + 1
+			if rows < 24 {
 				screen += line
 			}
 		}
@@ -201,7 +202,8 @@ func newTroubledSite(t *testing.T) *troubledSite {
 	setup.Mirror = append(setup.Mirror, "fetch_max_bytes: 256KiB", "fetch_partition_max_bytes: 256KiB")
 	s.fleet = e2e.StartFleet(t, &binary, setup, 2)
 	s.fleet.WaitSpread(s.ctx, "t-many", 12)
-	if s.well(); s.fleet[0].Owned(s.ctx, "t-one") > 0 { // most troubles then happen on the instance that is not asked
+	s.well()
+	if s.fleet[0].Owned(s.ctx, "t-one") > 0 { // most troubles then happen on the instance that is not asked
 		s.fleet[0], s.fleet[1] = s.fleet[1], s.fleet[0]
 	}
 	s.page.Open(s.fleet[0].Admin())

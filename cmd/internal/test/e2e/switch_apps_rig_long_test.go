@@ -271,7 +271,8 @@ func (s *appsSite) watch(ctx context.Context) {
 			if !o.at.IsZero() {
 				o.still = max(o.still, time.Since(o.at))
 			}
-			if o.at = time.Now(); r.Timestamp.After(o.written) {
+			o.at = time.Now()
+			if r.Timestamp.After(o.written) {
 				o.written = r.Timestamp
 			}
 			s.output[name] = o
@@ -326,7 +327,8 @@ func (s *appsSite) franz(ctx context.Context, say func(...any)) {
 		}
 		if err == nil && has != string(order) {
 			has = string(order)
-			if cl, err = s.client(kgo.TransactionalID("app.franz-go-"+has), kgo.DefaultProduceTopic("app.franz-go"), kgo.RecordPartitioner(kgo.ManualPartitioner())); err == nil {
+			cl, err = s.client(kgo.TransactionalID("app.franz-go-"+has), kgo.DefaultProduceTopic("app.franz-go"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			if err == nil {
 				context.AfterFunc(ctx, cl.Close)
 			}
 		}
@@ -334,7 +336,8 @@ func (s *appsSite) franz(ctx context.Context, say func(...any)) {
 			say("REPLACED", err)
 			return
 		}
-		if err = cl.BeginTransaction(); err == nil {
+		err = cl.BeginTransaction()
+		if err == nil {
 			value := fmt.Append(nil, n)
 			err = cl.ProduceSync(ctx, &kgo.Record{Partition: n % 3, Value: value}, &kgo.Record{Partition: (n + 1) % 3, Value: value}).FirstErr()
 		}
@@ -435,7 +438,8 @@ func (s *appsSite) tallies(ctx context.Context) (map[string]foreign.Tally, map[s
 	for _, name := range appFrameworks() {
 		assert.NoError(s.t, await.Poll{Every: time.Second, Limit: 30 * time.Second}.For(ctx, func(context.Context) error {
 			outputs[name] = s.read(ctx, name)
-			if tallies[name] = foreign.TallyOf(inputs, outputs[name]); len(tallies[name].Missing) > 0 {
+			tallies[name] = foreign.TallyOf(inputs, outputs[name])
+			if len(tallies[name].Missing) > 0 {
 				return fmt.Errorf("%s has skipped %v", name, tallies[name].Missing)
 			}
 			return nil

@@ -53,7 +53,8 @@ func newCrowdSite(ctx context.Context, t *testing.T, clients []crowd.Client, src
 	s.Crowd, err = crowd.New(ctx, o)
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		if s.Close(); t.Failed() {
+		s.Close()
+		if t.Failed() {
 			t.Log(s.Tail())
 		}
 	})

@@ -177,7 +177,8 @@ func TestW12W13SwitchWithFaults(t *testing.T) {
 		}, time.Minute, time.Millisecond)
 	}
 	ended := func() {
-		if await(func() bool { return false }); last.Outcome == switchover.Switched {
+		await(func() bool { return false })
+		if last.Outcome == switchover.Switched {
 			from, to = to, from
 		}
 	}

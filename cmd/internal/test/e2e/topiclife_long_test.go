@@ -152,7 +152,8 @@ func (c *lifeCase) ready(n int) (troubles []verdict.Trouble) {
 	defer func() { c.t.Log(body) }()
 	until(c.ctx, c.t, "a ready mirror", func() bool {
 		var v verdict.Result
-		if _, body, _ = c.b.Get(c.ctx, "/v1/verdict"); json.Unmarshal([]byte(body), &v) != nil {
+		_, body, _ = c.b.Get(c.ctx, "/v1/verdict")
+		if json.Unmarshal([]byte(body), &v) != nil {
 			return false
 		}
 		troubles = slices.DeleteFunc(v.Troubles, func(t verdict.Trouble) bool {
@@ -163,7 +164,8 @@ func (c *lifeCase) ready(n int) (troubles []verdict.Trouble) {
 			if t.Kind != verdict.KindTopicDeleted {
 				return false
 			}
-			if count += t.Count; strings.Contains(t.Title, "created again") { // the new topic is not mirrored
+			count += t.Count
+			if strings.Contains(t.Title, "created again") { // the new topic is not mirrored
 				state = verdict.NotNow
 			}
 		}

@@ -122,7 +122,8 @@ func (w *Traffic) transactions(ctx context.Context) error {
 		was := round
 		err = w.transact(ctx, cl, &round)
 		cl.Close()
-		if failed++; round > was {
+		failed++
+		if round > was {
 			failed = 0
 		}
 		if err != nil && failed > 10 {

@@ -159,7 +159,8 @@ func waitHeld(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string, 
 	err := await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(ctx context.Context) error {
 		all := l.Describe(ctx, topic)
 		if i := slices.IndexFunc(all, func(p e2e.PartitionStatus) bool { return p.Partition == partition }); i >= 0 {
-			if held = all[i].Held; held != nil && len(held.Transactions) > 0 {
+			held = all[i].Held
+			if held != nil && len(held.Transactions) > 0 {
 				return nil
 			}
 		}

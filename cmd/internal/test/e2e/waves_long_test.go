@@ -98,7 +98,8 @@ func (s *estateSite) comesTo(ctx context.Context, line string) (out string) {
 	s.t.Helper()
 	require.NoError(s.t, await.Poll{Every: time.Second, Limit: time.Minute}.For(ctx, func(ctx context.Context) error {
 		var code int
-		if out, code = s.CLI(ctx, strings.Fields(line)...); code != 0 {
+		out, code = s.CLI(ctx, strings.Fields(line)...)
+		if code != 0 {
 			return fmt.Errorf("lockstep %s: %s", line, out)
 		}
 		return nil

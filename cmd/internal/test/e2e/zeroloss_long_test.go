@@ -106,7 +106,8 @@ func (m *mortal) load(round int, heard map[told]bool) (end func()) {
 			mu.Lock()
 			defer mu.Unlock()
 			heard[toldOf(r)] = true
-			if n++; n == enough {
+			n++
+			if n == enough {
 				atWork.Add(1)
 			}
 		}
@@ -155,7 +156,8 @@ func (m *mortal) readAll(round int) map[told]bool {
 	there, ended := map[told]bool{}, map[int32]bool{}
 	for len(ended) < paymentPartitions {
 		cl.PollFetches(ctx).EachRecord(func(r *kgo.Record) {
-			if there[toldOf(r)] = true; string(r.Value) == last {
+			there[toldOf(r)] = true
+			if string(r.Value) == last {
 				ended[r.Partition] = true
 			}
 		})

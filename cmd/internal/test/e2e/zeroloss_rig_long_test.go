@@ -86,7 +86,8 @@ func (m *mortal) revive() {
 	props, err := os.ReadFile(dead.kafka.PropsFile(1))
 	require.NoError(m, err)
 	require.NoError(m, os.WriteFile(dead.kafka.PropsFile(1), append(props, "broker.session.timeout.ms=3000\n"...), 0o600))
-	if m.restore(dead); !dead.haproxy.Alive() {
+	m.restore(dead)
+	if !dead.haproxy.Alive() {
 		m.boot(dead)
 	}
 	m.agree(m.inUse)

@@ -139,7 +139,8 @@ func (m *mortal) startStreamsApp() *streamsApp {
 	}}.Start(m.ctx, m.address(), c.log)
 	require.NoError(m, err)
 	m.Cleanup(func() {
-		if _ = c.process.Kill(); m.Failed() {
+		_ = c.process.Kill()
+		if m.Failed() {
 			text, _ := os.ReadFile(c.log) // the test has failed anyway
 			m.Log(testkafka.Tail(string(text), 60))
 		}

@@ -270,7 +270,8 @@ func (c *Crowd) session(ctx context.Context, a App, succeeds bool) (again bool) 
 	}
 	for backoff.Sleep(ctx, 2*c.Pace) {
 		fetches := s.PollFetches(ctx)
-		if c.judge(ctx, a, fetches); fetches.NumRecords() == 0 {
+		c.judge(ctx, a, fetches)
+		if fetches.NumRecords() == 0 {
 			continue
 		}
 		if err := s.Begin(); err != nil {
@@ -363,7 +364,8 @@ func (c *Crowd) compare(want map[string][]string, have map[string]int) (lacks, w
 	unasked := maps.Clone(have)
 	for topic, values := range want {
 		for _, value := range values {
-			if delete(unasked, value); have[value] > 1 {
+			delete(unasked, value)
+			if have[value] > 1 {
 				return nil, fmt.Errorf("topic %s has %s %d times", topic, value, have[value])
 			} else if have[value] == 0 {
 				lacks = fmt.Errorf("topic %s lacks %s", topic, value)

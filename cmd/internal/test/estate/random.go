@@ -93,7 +93,8 @@ func (h *history) invent() {
 			a.Reads = slices.Compact([]string{pick(), pick()})
 		}
 		if len(a.Reads) == 0 || h.rnd.IntN(3) > 0 {
-			if a.Writes = []string{"of-" + a.ID}; i > 0 && h.rnd.IntN(5) == 0 {
+			a.Writes = []string{"of-" + a.ID}
+			if i > 0 && h.rnd.IntN(5) == 0 {
 				a.Writes = append(a.Writes, pick())
 			}
 			h.topics = append(h.topics, a.Writes[0])
@@ -127,7 +128,8 @@ func (h *history) asProposed() {
 	for _, p := range proposed[:max(len(proposed)-h.rnd.IntN(3), 1)] {
 		h.waves = append(h.waves, p.Wave())
 		h.configure()
-		if h.move(p.Name); h.Shape != world.Alone && h.rnd.IntN(3) == 0 {
+		h.move(p.Name)
+		if h.Shape != world.Alone && h.rnd.IntN(3) == 0 {
 			h.move(p.Name)
 			h.move(p.Name)
 		}

@@ -226,7 +226,8 @@ func TestGates(t *testing.T) {
 	lagging := func(cp *ledger.Checkpoint) func(*rig) {
 		return func(r *rig) {
 			r.src.produce(nearOffsets + 50)
-			if r.parts[0].Checkpoint = cp; cp != nil && cp.At.IsZero() {
+			r.parts[0].Checkpoint = cp
+			if cp != nil && cp.At.IsZero() {
 				cp.At, cp.CaughtUp = time.Now(), time.Now()
 			}
 		}

@@ -122,7 +122,8 @@ func TestDisturbedRewrite(t *testing.T) {
 		s.commit(ctx, "disturbed", topic, 1004, 0)
 		once := sync.OnceFunc(disturb)
 		err := s.run(ctx, detach.Options{Progress: func(step string) {
-			if t.Log(step); strings.HasSuffix(step, "copying") {
+			t.Log(step)
+			if strings.HasSuffix(step, "copying") {
 				once()
 			}
 		}}, false, topic)

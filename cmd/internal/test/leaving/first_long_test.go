@@ -65,7 +65,8 @@ func (s *site) killInCopy(ctx context.Context, topic string, batches int64) {
 	defer kill()
 	f := &fuse{blow: kill}
 	require.Error(s, s.run(dying, detach.Options{Destination: []kgo.Opt{kgo.WithHooks(f)}, Progress: func(step string) {
-		if require.NotContains(s, step, "comparing"); strings.HasSuffix(step, "copying") {
+		require.NotContains(s, step, "comparing")
+		if strings.HasSuffix(step, "copying") {
 			f.left.Store(batches)
 		}
 	}}, false, topic))

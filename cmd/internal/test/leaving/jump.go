@@ -72,7 +72,8 @@ func LagAfterTheJump(t testing.TB, on Stage) {
 		require.NoError(t, fetches.Err(), "after %v", got)
 		r := fetches.Records()[0]
 		require.Equal(t, want.Offset, r.Offset)
-		if got = append(got, string(r.Value)); i == 0 {
+		got = append(got, string(r.Value))
+		if i == 0 {
 			require.NoError(t, on.elect(busy))
 			s.write(ctx, s.broker, busy, 35, 36) // kfake knows no epoch without a batch
 		}

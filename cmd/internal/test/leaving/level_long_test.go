@@ -176,7 +176,8 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 		p, err := app.Start(ctx, at, filepath.Join(dir, name))
 		require.NoError(t, err)
 		t.Cleanup(func() {
-			if _ = p.Kill(); t.Failed() {
+			_ = p.Kill()
+			if t.Failed() {
 				said := logOf(name)
 				t.Logf("%s:\n%s", name, said[max(len(said)-6000, 0):])
 			}

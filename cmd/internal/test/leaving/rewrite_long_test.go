@@ -28,7 +28,8 @@ type pace struct {
 
 func (p *pace) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
 	if key == int16(kmsg.Produce) && p.on.Load() {
-		if p.sent.Add(1); p.open.Add(1) > 1 {
+		p.sent.Add(1)
+		if p.open.Add(1) > 1 {
 			p.overlap.Add(1)
 		}
 	}
@@ -72,7 +73,8 @@ func TestRewriteOfSmallBatches(t *testing.T) {
 	for topic, p := range paces {
 		var began time.Time
 		require.NoError(t, s.run(ctx, detach.Options{Destination: []kgo.Opt{kgo.WithHooks(p)}, Progress: func(step string) {
-			if p.on.Store(strings.HasSuffix(step, "copying")); p.on.Load() {
+			p.on.Store(strings.HasSuffix(step, "copying"))
+			if p.on.Load() {
 				began = time.Now()
 			} else if strings.HasSuffix(step, "comparing the copy") {
 				t.Logf("%s: %d requests in %v", topic, p.sent.Load(), time.Since(began))

@@ -23,7 +23,8 @@ func (s *site) each(what string, topics []string, f func(s *site, n int, topic s
 			})
 		})
 	}
-	if wg.Wait(); s.Failed() {
+	wg.Wait()
+	if s.Failed() {
 		s.FailNow()
 	}
 }

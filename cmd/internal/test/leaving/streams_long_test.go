@@ -122,7 +122,8 @@ func (a *apps) java(args ...string) *testkafka.Process {
 	require.NoError(a, err)
 	a.Cleanup(func() {
 		_ = p.Kill()
-		if said, _ := os.ReadFile(log); a.Failed() {
+		said, _ := os.ReadFile(log)
+		if a.Failed() {
 			a.Logf("%s:\n%s", args[0], said[max(0, len(said)-4000):])
 		}
 	})

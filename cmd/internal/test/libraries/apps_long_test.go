@@ -38,7 +38,8 @@ func TestAppsAtABroker(t *testing.T) {
 			app := foreign.App{Framework: f, ID: string(f), In: string(f) + "-in", Out: string(f) + "-out", Dir: t.TempDir()}
 			log := filepath.Join(app.Dir, "log")
 			t.Cleanup(func() {
-				if said, _ := os.ReadFile(log); t.Failed() {
+				said, _ := os.ReadFile(log)
+				if t.Failed() {
 					t.Log(string(said))
 				}
 			})

@@ -346,7 +346,8 @@ func (c *cast) fate(p part, s story) (f fate) {
 		case e.What == "REPLACED" && s.has(e.At):
 			f.replaced++
 		case (e.What == "FAILED" || e.What == "ERROR") && s.has(e.At):
-			if f.errors++; f.why == "" {
+			f.errors++
+			if f.why == "" {
 				f.why = e.Text
 			}
 		}

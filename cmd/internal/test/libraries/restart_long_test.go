@@ -267,7 +267,8 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 				assert.True(t, n == 0 || rejoins(g.members[0].Library) && known[g.library][kind], "%s, %s: %s", g.library, g.commits, cells(i))
 			}
 		}
-		if alike = append(alike, g.commits); i+1 == len(groups) || groups[i+1].library != g.library || cells(i+1) != cells(i) {
+		alike = append(alike, g.commits)
+		if i+1 == len(groups) || groups[i+1].library != g.library || cells(i+1) != cells(i) {
 			table, alike = table+fmt.Sprintf("| %s | %s | %s |\n", g.library, strings.Join(alike, ", "), cells(i)), nil
 		}
 	}

@@ -47,7 +47,8 @@ func newTwoSites(ctx context.Context, t *testing.T, doomed, keys string) *twoSit
 		sites = append(sites, &site{name: name, cluster: testkafka.Start(t, testkafka.Options{Name: name, Brokers: 2, Props: patient("min.insync.replicas", "2")})})
 	}
 	s.create(ctx, sites[0].cluster)
-	if s.doomed, s.survivor = sites[0], sites[1]; doomed != s.doomed.name {
+	s.doomed, s.survivor = sites[0], sites[1]
+	if doomed != s.doomed.name {
 		s.doomed, s.survivor = s.survivor, s.doomed
 	}
 	hosts := map[*site]string{s.doomed: "127.0.0.2", s.survivor: "127.0.0.3"}
@@ -166,7 +167,8 @@ func (s *twoSites) judge() string {
 	for _, st := range s.stories {
 		for _, p := range s.parts {
 			f, cell := s.fate(p, st), [2]string{p.library, st.title}
-			if line := fmt.Sprintf("%s, %v: %v", st.title, p, f); allowed(p, st, f) {
+			line := fmt.Sprintf("%s, %v: %v", st.title, p, f)
+			if allowed(p, st, f) {
 				s.t.Log(line)
 			} else {
 				s.t.Error("WRONG:", line)

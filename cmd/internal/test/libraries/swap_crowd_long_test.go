@@ -86,7 +86,8 @@ func (r *swapRig) insist(ctx context.Context, address string, l foreign.Login) {
 		if conn, err := (&tls.Dialer{Config: r.tls()}).DialContext(ctx, "tcp", address); err == nil {
 			w := &wire{Conn: conn, t: r.t}
 			served := w.logIn(ctx, 1, mechanismOf(l, "")) && w.served()
-			if _ = w.Close(); served {
+			_ = w.Close()
+			if served {
 				break
 			}
 		}

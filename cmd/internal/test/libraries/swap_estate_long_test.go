@@ -186,7 +186,8 @@ func newMixedEstate(ctx context.Context, t *testing.T) *mixedEstate {
 	e.allow(ctx, anonymous)
 	for name, mechanism := range map[string]string{"certified": scram, "plain": "PLAIN", "oauth": "OAUTHBEARER", "kerberos": "GSSAPI", "iam": "AWS_MSK_IAM"} {
 		client, first, second := "subject: CN=certified", loginOf(mechanism, "primary-"+name), loginOf(mechanism, "standby-"+name)
-		if options[name] = []kgo.Opt{kgo.SeedBrokers(swapped), kgo.DialTLSConfig(certified)}; name != "certified" {
+		options[name] = []kgo.Opt{kgo.SeedBrokers(swapped), kgo.DialTLSConfig(certified)}
+		if name != "certified" {
 			l := loginOf(scram256, name)
 			client, options[name] = e.password(l), append(options[name], kgo.SASL(mechanismOf(l, "")))
 		}

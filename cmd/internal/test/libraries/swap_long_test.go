@@ -118,7 +118,8 @@ func (r *swapRig) stage(ctx context.Context, built *e2e.Binary, s *twoSites, fro
 func (r *swapRig) enrol(c *cast, swaps [2]bool) (entries []string, known [2][]foreign.Login) {
 	add := func(p *part) {
 		// Like Kafka 4, Lockstep refuses the SCRAM nonce of librdkafka before 2.6.1.
-		if p.Login = loginOf(scram, p.Name); p.Role == foreign.Producer || p.Library == "librdkafka-old" {
+		p.Login = loginOf(scram, p.Name)
+		if p.Role == foreign.Producer || p.Library == "librdkafka-old" {
 			p.Login.Mechanism = "PLAIN"
 		}
 		p.Login.Authority = r.authority

@@ -96,7 +96,8 @@ func (w *wire) ask(q kmsg.Request) kmsg.Response {
 	case *kmsg.SASLHandshakeResponse:
 		w.note("SaslHandshake %d %v", a.ErrorCode, slices.Sorted(slices.Values(a.SupportedMechanisms)))
 	case *kmsg.SASLAuthenticateResponse:
-		if w.note("SaslAuthenticate %d", a.ErrorCode); a.ErrorCode != 0 && a.ErrorMessage != nil {
+		w.note("SaslAuthenticate %d", a.ErrorCode)
+		if a.ErrorCode != 0 && a.ErrorMessage != nil {
 			w.note("%s", *a.ErrorMessage)
 		}
 	case *kmsg.ProduceResponse:
@@ -116,8 +117,10 @@ func (w *wire) handshake(version int16, mechanism string) bool {
 }
 
 func (w *wire) token(token []byte) (answer []byte, ok bool) {
-	if w.tokens = append(w.tokens, token); w.bare {
-		if answer, ok = w.exchange(kbin.AppendBytes(nil, token)); ok {
+	w.tokens = append(w.tokens, token)
+	if w.bare {
+		answer, ok = w.exchange(kbin.AppendBytes(nil, token))
+		if ok {
 			w.note("token")
 		}
 		return answer, ok
@@ -134,7 +137,8 @@ func (w *wire) logIn(ctx context.Context, version int16, m sasl.Mechanism) bool 
 	require.NoError(w.t, err)
 	ok := w.handshake(version, m.Name())
 	for done := false; ok && !done; {
-		if token, ok = w.token(token); ok {
+		token, ok = w.token(token)
+		if ok {
 			done, token, err = talk.Challenge(token)
 			require.NoError(w.t, err)
 		}

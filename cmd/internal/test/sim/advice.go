@@ -46,7 +46,8 @@ func (r *run) follow(ctx context.Context, before advice, complaints []complaint)
 			case !again:
 				r.Note("%s", c.text)
 				out := r.operate(ctx, c.at.instances[0], line)
-				if before[key] = (tried{time.Now(), out}); out.code == 2 {
+				before[key] = (tried{time.Now(), out})
+				if out.code == 2 {
 					return plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out)
 				}
 				return nil

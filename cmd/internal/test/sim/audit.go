@@ -65,16 +65,19 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 		}
 		a := r.newAuditor(shown)
 		if r.detached {
-			if a.atBrokers, err = r.readAll(ctx, r.new.cluster.Addr(0)); err != nil {
+			a.atBrokers, err = r.readAll(ctx, r.new.cluster.Addr(0))
+			if err != nil {
 				return err
 			}
 		}
 		r.journal.mu.Lock()
-		if err = a.records(); err == nil { // the other rules count on a write for each record
+		err = a.records()
+		if err == nil { // the other rules count on a write for each record
 			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(), a.repeats(), a.shares(), a.outputs(), a.pipelines(), a.offsets())
 		}
 		r.journal.mu.Unlock()
-		if excuses = a.excuses; err != nil {
+		excuses = a.excuses
+		if err != nil {
 			return err
 		}
 		return r.auditCopy(ctx, shown)
@@ -247,7 +250,8 @@ func (a *auditor) outputs() error {
 	skipped, repeated := findings{kind: "the application skips an input"}, findings{kind: "the application repeats an output"}
 	outputs := map[string][]*write{}
 	for at, value := range a.shown {
-		if input, _, _ := strings.Cut(value, "/"); at.topic == outputTopic {
+		input, _, _ := strings.Cut(value, "/")
+		if at.topic == outputTopic {
 			outputs[input] = append(outputs[input], a.journal.writes[value])
 		}
 	}

@@ -137,7 +137,8 @@ func (c *crowd) amnesia() bool {
 
 // fatal reports an error after which a client can't go on.
 func (c *crowd) fatal(who string, err error) {
-	if c.Note("%s gets the fatal error %v", who, err); c.amnesia() {
+	c.Note("%s gets the fatal error %v", who, err)
+	if c.amnesia() {
 		c.Count(plot.Excuses, "a client fails on a cluster that has come back empty", 1)
 		return
 	}
@@ -159,7 +160,8 @@ func (c *crowd) transact(ctx context.Context, name, protocol string, cl *kgo.Cli
 			keep := context.AfterFunc(ctx, cl.Close) // nothing else ends a write that is in flight
 			failed := cl.ProduceSync(ctx, records...).FirstErr()
 			keep()
-			if c.pause(rnd); rnd.IntN(60) == 0 {
+			c.pause(rnd)
+			if rnd.IntN(60) == 0 {
 				c.Count(plot.Events, "a transaction stays open", 1)
 				open := time.Duration(3+rnd.IntN(10)) * time.Second
 				c.weather.add(&spell{cause: keptOpen, from: time.Now(), to: time.Now().Add(open)})
@@ -178,7 +180,8 @@ func (c *crowd) transact(ctx context.Context, name, protocol string, cl *kgo.Cli
 
 // end commits or aborts a transaction, as franz-go's manual says. It returns an error only if the abort fails.
 func (c *crowd) end(ctx context.Context, name string, cl *kgo.Client, records []*kgo.Record, failed error, commit bool) error {
-	if commit = commit && failed == nil; !commit {
+	commit = commit && failed == nil
+	if !commit {
 		c.journal.tell(aborted, records...)
 	} else if failed = cl.EndTransaction(ctx, kgo.TryCommit); failed == nil {
 		c.journal.tell(acknowledged, records...)
@@ -222,7 +225,8 @@ func (c *crowd) survives(ctx context.Context, name string, began time.Time, err 
 	case errors.Is(err, kerr.InvalidProducerIDMapping) && c.lostSince(began):
 		c.Count(plot.Excuses, "nobody can tell the outcome of a commit at a lost source", 1)
 	default:
-		if c.fatal(name, err); !c.amnesia() {
+		c.fatal(name, err)
+		if !c.amnesia() {
 			return false
 		}
 	}
@@ -284,10 +288,12 @@ func (c *crowd) transform(ctx context.Context) {
 		}
 		for err == nil && backoff.Sleep(ctx, 100*time.Millisecond) {
 			fetches := s.PollFetches(ctx)
-			if c.judge(name, fetches); fetches.NumRecords() == 0 {
+			c.judge(name, fetches)
+			if fetches.NumRecords() == 0 {
 				continue
 			}
-			if err = s.Begin(); err != nil {
+			err = s.Begin()
+			if err != nil {
 				break
 			}
 			began = time.Now()

@@ -28,7 +28,8 @@ func (r *run) beforeLoss(ctx context.Context, at *instance, lost *site) *loss {
 	if at != nil {
 		v, err := r.verdictAt(ctx, at)
 		l.protectedTxns, l.unready = v.ZeroLoss.Transactions.Protected, err != nil || v.State != "ready"
-		if l.protected = v.ZeroLoss.protected(); err == nil && v.State == "ready" {
+		l.protected = v.ZeroLoss.protected()
+		if err == nil && v.State == "ready" {
 			l.since, l.said = v.copied(), v.Text
 		}
 	}
@@ -94,7 +95,8 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 	r.truth.giveUp(ctx, r.other(to))
 	var rep report
 	if err := plot.Poll(ctx, 2*time.Second, func() error {
-		if rep = r.trySwitch(ctx, to.instances[0], line); rep.Outcome != "switched" {
+		rep = r.trySwitch(ctx, to.instances[0], line)
+		if rep.Outcome != "switched" {
 			return plot.Faultf("a lost source can't be left", "%s", rep.Why)
 		}
 		return nil

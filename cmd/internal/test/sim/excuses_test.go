@@ -96,7 +96,8 @@ func TestExcusesAreTiedToTheirRecords(t *testing.T) {
 			r, shown := afterLoss()
 			c.spoil(r, shown)
 			a := r.newAuditor(shown)
-			if err := c.rule(a); c.fault != "" {
+			err := c.rule(a)
+			if c.fault != "" {
 				require.ErrorContains(t, err, c.fault)
 			} else {
 				require.NoError(t, err)

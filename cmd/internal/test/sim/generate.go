@@ -22,7 +22,8 @@ func generate(seed uint64) plot.History {
 	if a.IntN(4) == 0 {
 		a.succession()
 	}
-	if a.lulls(); a.IntN(4) == 0 {
+	a.lulls()
+	if a.IntN(4) == 0 {
 		a.meddling()
 	}
 	a.Set("kip848", a.Has("sites") && a.IntN(3) == 0)
@@ -123,7 +124,8 @@ func (a *author) scene() {
 
 // faultsInSwitch breaks something during a switch, or before it.
 func (a *author) faultsInSwitch() {
-	if a.Add("settle"); a.IntN(4) == 0 {
+	a.Add("settle")
+	if a.IntN(4) == 0 {
 		a.fault()
 	}
 	a.beginSwitch()
@@ -142,7 +144,8 @@ func (a *author) disaster() {
 	}
 	verb := a.OneOf("lose", "lose", "sever")
 	a.Add(verb)
-	if a.onNew = true; verb == "sever" {
+	a.onNew = true
+	if verb == "sever" {
 		a.Add("probe")
 	}
 	if a.IntN(2) == 0 {

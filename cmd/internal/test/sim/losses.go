@@ -69,7 +69,8 @@ func (a *auditor) keptBy(l *loss, at place) kept {
 				continue
 			}
 			k := all[w.log()]
-			if k.end = max(k.end, w.offset+1); w.sent.After(k.sent) {
+			k.end = max(k.end, w.offset+1)
+			if w.sent.After(k.sent) {
 				k.sent = w.sent
 			}
 			all[w.log()] = k

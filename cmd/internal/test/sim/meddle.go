@@ -96,7 +96,8 @@ func (r *run) dropAside(ctx context.Context, topic string) error {
 	for _, at := range []*site{r.old, r.new, r.old, r.new} {
 		cl := r.crowd.client("administrator", kgo.SeedBrokers(at.cluster.Addrs()...))
 		_, err := kadm.NewClient(cl).DeleteTopic(ctx, topic)
-		if cl.Close(); err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) {
+		cl.Close()
+		if err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			return err
 		}
 		backoff.Sleep(ctx, time.Second) // a copy that was about to be created is there by then

@@ -326,7 +326,8 @@ func (r *run) detach(ctx context.Context, s plot.Step) error {
 	}
 	r.crowd.hurry(time.Second)
 	out := r.operate(ctx, r.new.instances[0], "lockstep detach --all")
-	if r.detached = out.code == 0; !r.detached {
+	r.detached = out.code == 0
+	if !r.detached {
 		r.Count(plot.Events, "a detach is refused", 1)
 		return nil
 	}

@@ -58,7 +58,8 @@ func (r *run) install() {
 	if r.Has("pair") {
 		each = 2
 	}
-	if p.Instances[1] = instanceNames()[:each]; r.goesBack() {
+	p.Instances[1] = instanceNames()[:each]
+	if r.goesBack() {
 		p.Shape, p.Instances[0] = world.WithPeer, instanceNames()[2:2+each]
 	}
 	if r.Has("sites") {
@@ -148,7 +149,8 @@ func (i *instance) balance(ctx context.Context, from *simnet.Host) {
 		if ready == was {
 			i.site.balancer.SetUp(i.ip, ready)
 		}
-		if was = ready; !backoff.Sleep(ctx, time.Second-time.Since(began)) {
+		was = ready
+		if !backoff.Sleep(ctx, time.Second-time.Since(began)) {
 			return
 		}
 	}

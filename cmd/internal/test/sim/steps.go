@@ -135,7 +135,8 @@ func (r *run) kill(_ context.Context, s plot.Step) error {
 	if i == nil {
 		return errIdle
 	}
-	if i.kill(); i.site == r.new || r.Has("sites") {
+	i.kill()
+	if i.site == r.new || r.Has("sites") {
 		r.kills = append(r.kills, time.Now())
 	}
 	return nil
@@ -190,7 +191,8 @@ func (r *run) spoil(_ context.Context, s plot.Step) error {
 	if s.Verb == "slow" {
 		link = simnet.Link{Delay: millis(s.Number(2))}
 	}
-	if r.w.Net.SetLink(s.Args[0], s.Args[1], link); s.Verb != "mute" {
+	r.w.Net.SetLink(s.Args[0], s.Args[1], link)
+	if s.Verb != "mute" {
 		r.w.Net.SetLink(s.Args[1], s.Args[0], link)
 	}
 	if r.old.lost || r.new.lost {

@@ -125,7 +125,8 @@ func (r *run) divide(context.Context, plot.Step) (err error) {
 	}
 	r.divided = true
 	for _, i := range r.instances {
-		if err = errors.Join(err, r.configure(i)); i.running != nil {
+		err = errors.Join(err, r.configure(i))
+		if i.running != nil {
 			err = errors.Join(err, i.running.Signal(syscall.SIGHUP))
 		}
 	}

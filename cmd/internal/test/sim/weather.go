@@ -109,7 +109,8 @@ func causedBy(causes ...string) func(spell) bool {
 // calmSince returns how much of the time since t has passed without a fault, and without the recovery from one.
 func (w *weather) calmSince(t time.Time) (calm time.Duration) {
 	for _, s := range w.between(t.Add(-recovery), time.Now(), anyFault) {
-		if calm += max(s.from.Sub(t), 0); s.to.IsZero() {
+		calm += max(s.from.Sub(t), 0)
+		if s.to.IsZero() {
 			return calm
 		}
 		if end := s.to.Add(recovery); end.After(t) {

@@ -93,7 +93,8 @@ func (r *run) standStill(ctx context.Context, s plot.Step) error {
 
 func (r *run) heldFor(ctx context.Context, d time.Duration) error {
 	since := time.Now()
-	if backoff.Sleep(ctx, d); r.journal.acknowledgedSince(since, eventsTopic, ordersTopic) {
+	backoff.Sleep(ctx, d)
+	if r.journal.acknowledgedSince(since, eventsTopic, ordersTopic) {
 		return plot.Faultf("a protected write is acknowledged without the other site", "after %s", clock(since))
 	}
 	return nil
@@ -139,7 +140,8 @@ func (r *run) hang(ctx context.Context, _ plot.Step) error {
 	for p := range int32(partitions) {
 		records = append(records, r.journal.send(eventsTopic, p, fmt.Sprint(name, ".", p)))
 	}
-	if r.journal.tell(aborted, records...); cl.BeginTransaction() != nil || cl.ProduceSync(ctx, records...).FirstErr() != nil {
+	r.journal.tell(aborted, records...)
+	if cl.BeginTransaction() != nil || cl.ProduceSync(ctx, records...).FirstErr() != nil {
 		return errIdle
 	}
 	r.crowd.hurry(150 * time.Millisecond)
@@ -162,7 +164,8 @@ func (r *run) noteAssurance(l *loss, rep report) {
 		if m := regexp.MustCompile(`lifted the hold .*? since (.*? UTC)`).FindStringSubmatch(rep.Data); m != nil {
 			l.heard, _ = time.Parse("2006-01-02 15:04:05 MST", m[1]) // no time bounds nothing
 		}
-		if l.unheardLift = r.lifted.After(l.heard); l.unheardLift {
+		l.unheardLift = r.lifted.After(l.heard)
+		if l.unheardLift {
 			r.Count(plot.Excuses, "the hold was lifted after the time that the report names", 1)
 		}
 	}

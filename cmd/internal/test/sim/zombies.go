@@ -99,13 +99,15 @@ func (r *run) haunt(ctx context.Context, _ plot.Step) error {
 		if refusal != nil && z.EndTransaction(try, kgo.TryAbort) == nil {
 			refusal = r.crowd.commit(try, z.Client, z.name+"-again")
 		}
-		if cancel(); refusal == nil {
+		cancel()
+		if refusal == nil {
 			return plot.Faultf("a producer commits although its successor had fenced it", "%s was fenced at %s", z.name, clock(z.fenced))
 		}
 		z.Close()
 		r.Note("the predecessor of %s gets %v", z.name, refusal)
 		r.journal.abort(z.name+"-fenced.0", z.name+"-fenced.1", z.name+"-again.0", z.name+"-again.1")
-		if err = nil; z.startHeir != nil {
+		err = nil
+		if z.startHeir != nil {
 			z.startHeir()
 		}
 	}

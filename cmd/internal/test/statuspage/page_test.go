@@ -178,7 +178,8 @@ func TestSwitchAfterItsGates(t *testing.T) {
 		o.Shows(".mirror h3, .mirror summary", `(?s)^Ready to switch: yes.*\n\d+ checks passed$`)
 		o.picture("switch", true)
 		o.Click("[data-action=switch]")
-		if result = o.Shows("dialog", "Clients wait while.*Ready to switch"); strings.Contains(result, "Ready to switch: yes") {
+		result = o.Shows("dialog", "Clients wait while.*Ready to switch")
+		if strings.Contains(result, "Ready to switch: yes") {
 			o.Click("[data-confirm]")
 			result = o.Shows("dialog", "Done|Not switched")
 		}

@@ -156,7 +156,8 @@ func TestEachWaveHasOneLine(t *testing.T) {
 		for result, tries := "", 0; !strings.Contains(result, "Done"); tries++ {
 			require.Less(t, tries, 10, result)
 			o.Click("[data-action=switch][data-mirror=" + wave + "]")
-			if result = o.Shows("dialog", "Ready to switch"); strings.Contains(result, "Ready to switch: yes") {
+			result = o.Shows("dialog", "Ready to switch")
+			if strings.Contains(result, "Ready to switch: yes") {
 				o.Click("[data-confirm]")
 				result = o.Shows("dialog", "Done|Not switched")
 			}

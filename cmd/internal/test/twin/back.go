@@ -30,7 +30,8 @@ func (r *run) backAlone(ctx context.Context) error {
 		if stay, err := r.heed(g, apart); stay || err != nil {
 			return err
 		}
-		if rep = r.trySwitch(ctx, r.switchLine()); rep.Outcome == "switched" {
+		rep = r.trySwitch(ctx, r.switchLine())
+		if rep.Outcome == "switched" {
 			return nil
 		}
 		if r.strayed {
@@ -63,7 +64,8 @@ func (r *run) changedHere(ctx context.Context) (topics []string, _ error) {
 	for _, name := range union(old.topics, r.now().topics) {
 		c := r.compare(old)
 		c.topic(name)
-		if c.configs(name); r.owns(name) && (c.kind != "" || !r.isCurrent(old, name)) {
+		c.configs(name)
+		if r.owns(name) && (c.kind != "" || !r.isCurrent(old, name)) {
 			topics = append(topics, name)
 		}
 	}

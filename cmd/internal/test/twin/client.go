@@ -59,7 +59,8 @@ func poll(ctx context.Context, try func() error) error {
 // once sends a request in the newest version up to a limit.
 func (c *client) once(ctx context.Context, req kmsg.Request, limit int16) (_ kmsg.Response, err error) {
 	if c.conn == nil {
-		if c.conn, err = oracle.DialAs(ctx, c.address, clientID+c.suffix); err != nil {
+		c.conn, err = oracle.DialAs(ctx, c.address, clientID+c.suffix)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -141,7 +142,8 @@ func (c *client) topics(ctx context.Context) (map[string]kmsg.MetadataResponseTo
 func (c *client) topic(ctx context.Context, name string, partition int32) (t kmsg.MetadataResponseTopic, err error) {
 	err = poll(ctx, func() error {
 		all, err := c.topics(ctx)
-		if t = all[name]; err == nil && int(partition) >= len(t.Partitions) {
+		t = all[name]
+		if err == nil && int(partition) >= len(t.Partitions) {
 			return c.sorted(kerr.UnknownTopicOrPartition)
 		}
 		return err

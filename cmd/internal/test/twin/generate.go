@@ -157,12 +157,14 @@ func (a *author) act() {
 		plot.Weighted(3, func() { a.create(a.where("create")) }),
 		plot.Weighted(3, func() {
 			a.Add(a.where("delete"), topic)
-			if a.partitions[topic] = 0; a.IntN(2) == 0 {
+			a.partitions[topic] = 0
+			if a.IntN(2) == 0 {
 				a.make(a.where("create"), topic)
 			}
 		}),
 		plot.Weighted(2, func() {
-			if a.Add(a.where("grow"), topic); a.partitions[topic] > 0 {
+			a.Add(a.where("grow"), topic)
+			if a.partitions[topic] > 0 {
 				a.Add("write", topic, a.partitions[topic], 1+a.IntN(4))
 				a.partitions[topic]++
 			}

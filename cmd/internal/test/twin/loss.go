@@ -40,7 +40,8 @@ func (r *run) lose(ctx context.Context, s plot.Step) error {
 		lost = " --lost"
 	}
 	if err := poll(ctx, func() error {
-		if rep = r.trySwitch(ctx, r.switchLine()+lost); rep.Outcome != "switched" {
+		rep = r.trySwitch(ctx, r.switchLine()+lost)
+		if rep.Outcome != "switched" {
 			return plot.Faultf("a lost source can't be left", "%s", rep.Why)
 		}
 		return nil
@@ -150,7 +151,8 @@ func (r *run) judgeRecords(c *comparison, unseen map[string]change, v verdict, r
 			where := fmt.Sprintf("%s-%d", name, i)
 			got := slices.DeleteFunc(slices.Clone(c.got.partition(name, int32(i)).records), func(r oracle.Rec) bool { return r.Offset < want.start })
 			kept := min(len(got), len(want.records))
-			if c.records(where, got, want.records[:kept]); kept == len(want.records) {
+			c.records(where, got, want.records[:kept])
+			if kept == len(want.records) {
 				for who, until := range promises {
 					then, end := r.since(until)[0], c.got.partition(name, int32(i)).end
 					if was := then.partition(name, int32(i)).end; covered && then.topics[name].id == t.id && end < was {

@@ -96,7 +96,8 @@ func (v *virtual) shell(ctx context.Context, dir, line string) (out output) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	spare := context.AfterFunc(ctx, func() { host.Kill(); end() })
-	if out.stdout, out.stderr, out.code = v.w.Shell(life, host, dir, line); !spare() {
+	out.stdout, out.stderr, out.code = v.w.Shell(life, host, dir, line)
+	if !spare() {
 		out.code = -1
 	}
 	return out

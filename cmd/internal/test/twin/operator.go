@@ -271,7 +271,8 @@ func (r *run) settle(ctx context.Context, _ plot.Step) error {
 		if p := r.follower(); r.Has(slow) && (p == nil || p.started.Before(c.at)) {
 			continue
 		}
-		if delete(r.unseen, topic); r.Has(sites) { // only the verdict tells there, and it may be as old as the last look at the topics
+		delete(r.unseen, topic)
+		if r.Has(sites) { // only the verdict tells there, and it may be as old as the last look at the topics
 			backoff.Sleep(ctx, time.Until(c.at.Add(3*metadataRefresh)))
 		}
 	}

@@ -112,7 +112,8 @@ func write(r records) act {
 			return err
 		}
 		if c.producer == nil {
-			if c.producer, err = c.newProducer(ctx, nil); err != nil {
+			c.producer, err = c.newProducer(ctx, nil)
+			if err != nil {
 				return err
 			}
 			c.sequences = map[place]int32{}

@@ -99,7 +99,8 @@ func (g rig) play(t testing.TB, h plot.History) plot.Outcome {
 
 func (r *run) takeAll(t testing.TB) (err error) {
 	ctx := network.With(t.Context(), r.machine.net())
-	if r.site, err = newSite(t, r.rig, r.History); err != nil {
+	r.site, err = newSite(t, r.rig, r.History)
+	if err != nil {
 		return err
 	}
 	if err := r.take(ctx, (*run).begin, plot.Step{}); err != nil {
@@ -156,7 +157,8 @@ func (r *run) begin(ctx context.Context, _ plot.Step) error {
 		if err == nil && address != r.New {
 			err = createTopic(anchor, 1)(ctx, c)
 		}
-		if c.close(); err != nil {
+		c.close()
+		if err != nil {
 			return err
 		}
 	}
@@ -298,7 +300,8 @@ func (r *run) lookAtBrokers(ctx context.Context, ofNew bool) (v view, err error)
 	c := &client{address: r.brokers(ofNew)}
 	defer c.close()
 	err = poll(ctx, func() error { // Lockstep may be deleting a topic there
-		if v, err = c.look(ctx); err != nil {
+		v, err = c.look(ctx)
+		if err != nil {
 			return fmt.Errorf("the brokers at %s don't show %w", c.address, err)
 		}
 		return nil

@@ -54,7 +54,8 @@ func newSite(t testing.TB, g rig, s plot.History) (_ *site, err error) {
 	at, c, n := &site{processes: map[string]*process{}}, g.Clusters, g.machine.net()
 	for _, name := range []string{first, second, peer} {
 		p := &process{name: name, machine: g.machine, dir: filepath.Join(g.dir, name), web: &http.Client{Transport: &http.Transport{DialContext: n.DialContext}}}
-		if p.firstPort, err = g.machine.reserve(t, adminPort+1); err != nil {
+		p.firstPort, err = g.machine.reserve(t, adminPort+1)
+		if err != nil {
 			return nil, err
 		}
 		t.Cleanup(func() { _ = p.kill() })
@@ -67,10 +68,12 @@ func newSite(t testing.TB, g rig, s plot.History) (_ *site, err error) {
 		}
 		return newLink(t, n, p.addr(proxyPort), p.addr(proxyPort+1+c.Broker))
 	}
-	if at.toNew, err = linkTo(at.processes[first], c.New); err != nil {
+	at.toNew, err = linkTo(at.processes[first], c.New)
+	if err != nil {
 		return nil, err
 	}
-	if at.toOld, err = linkTo(at.processes[peer], c.Old); err != nil {
+	at.toOld, err = linkTo(at.processes[peer], c.Old)
+	if err != nil {
 		return nil, err
 	}
 	for _, p := range at.processes {

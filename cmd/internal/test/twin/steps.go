@@ -31,7 +31,8 @@ func (r *run) administer(ctx context.Context, s plot.Step) error {
 	}
 	err := r.twice(ctx, s, a)
 	if len(r.now().topics[topic].partitions) != len(before.partitions) {
-		if r.changed(topic, intact); !r.now().has(topic, 0) {
+		r.changed(topic, intact)
+		if !r.now().has(topic, 0) {
 			delete(r.late, topic)
 			delete(r.hid, topic)
 			r.deletedAt[topic] = time.Now()

@@ -225,8 +225,10 @@ func (r *run) dropKept(ctx context.Context, when string, rep report, deleted map
 		if !got.has(topic, 0) || !strings.Contains(said, topic) {
 			continue
 		}
-		if c := r.compare(got); r.now().has(topic, 0) {
-			if c.topic(topic); c.kind != "" && strings.Contains(rep.Data, "Nothing is missing") {
+		c := r.compare(got)
+		if r.now().has(topic, 0) {
+			c.topic(topic)
+			if c.kind != "" && strings.Contains(rep.Data, "Nothing is missing") {
 				return plot.Faultf(when+": nothing is said to be missing", "%s\n%s", rep.Data, strings.Join(c.lines, "\n"))
 			}
 			if err := deleteTopic(topic)(ctx, r.plain); err != nil {

@@ -129,8 +129,10 @@ func (c *client) lookWithout(ctx context.Context, b blind) (view, error) {
 		return v, fmt.Errorf("its configs: %w", err)
 	}
 	var start, stable, end map[string][]int64
-	if start, err = c.offsets(ctx, counts, earliest, 0); err == nil {
-		if stable, err = c.offsets(ctx, counts, latest, 1); err == nil {
+	start, err = c.offsets(ctx, counts, earliest, 0)
+	if err == nil {
+		stable, err = c.offsets(ctx, counts, latest, 1)
+		if err == nil {
 			end, err = c.offsets(ctx, counts, latest, 0)
 		}
 	}

@@ -135,7 +135,8 @@ func (r *run) lookAtHomes(ctx context.Context) (view, error) {
 		foreign := func(topic string) bool { return r.ofTopic(topic) != w }
 		w.front.insist = true
 		v, err := w.front.lookWithout(ctx, blind{topic: foreign, group: func(group string) bool { return r.ofGroup(group) != w }})
-		if w.front.insist = false; err != nil {
+		w.front.insist = false
+		if err != nil {
 			return v, err
 		}
 		maps.Copy(all.topics, v.topics)

@@ -103,7 +103,8 @@ func (c *Cluster) Down() {
 func (c *Cluster) Up() {
 	c.w.Helper()
 	for id, h := range c.hosts {
-		if h.SetDown(false); c.gone[id] {
+		h.SetDown(false)
+		if c.gone[id] {
 			c.joined = id
 			_, _, err := c.AddNode(int32(id), 0)
 			require.NoError(c.w, err)

@@ -129,7 +129,8 @@ func (c *coordinator) initProducerID(r *kmsg.InitProducerIDRequest) kmsg.Respons
 		answer.ProducerID, answer.ProducerEpoch = h.id(), h.epoch() // it has not heard of the last raise
 		return answer
 	default:
-		if answer.ErrorCode = kerr.ProducerFenced.Code; r.Version < 4 {
+		answer.ErrorCode = kerr.ProducerFenced.Code
+		if r.Version < 4 {
 			answer.ErrorCode = kerr.InvalidProducerEpoch.Code
 		}
 		return answer

@@ -72,7 +72,8 @@ func (f File) String() string {
 		return `bootstrap: ["` + strings.Join(f.Bootstrap[n], `", "`) + `"]` + f.ClusterKeys + f.KeysOf[n]
 	}
 	instance, source := "id: "+f.ID, ""
-	if line("listeners:"); f.Shape == TwoSites || f.Shape == ReadOnly {
+	line("listeners:")
+	if f.Shape == TwoSites || f.Shape == ReadOnly {
 		first := cluster(0)
 		if f.Shape == ReadOnly {
 			first += ", read_only: true"
@@ -86,7 +87,8 @@ func (f File) String() string {
 			listener(front, ", cutover: "+f.Mirrors[n].Name) // every release knows this name of the key
 		}
 		line("destination: {%s}", cluster(f.At))
-		if source = ", source: {" + cluster(1-f.At) + "}"; f.Shape == WithPeer && f.At == 1 {
+		source = ", source: {" + cluster(1-f.At) + "}"
+		if f.Shape == WithPeer && f.At == 1 {
 			source += fmt.Sprintf(", source_admin: {address: %q}", f.PeerAdmin)
 		}
 	}

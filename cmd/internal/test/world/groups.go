@@ -167,7 +167,8 @@ func (u upgrader) describe(r *kmsg.ConsumerGroupDescribeRequest, asked func(stri
 			d.Epoch, d.AssignmentEpoch = int32(field(g, "groupEpoch").Int()), int32(field(g, "targetAssignmentEpoch").Int())
 			for _, m := range field(g, "consumerMembers").Seq2() {
 				member := u.member(m)
-				if d.Members = append(d.Members, member); member.MemberEpoch != d.Epoch || !field(m, "state").IsZero() {
+				d.Members = append(d.Members, member)
+				if member.MemberEpoch != d.Epoch || !field(m, "state").IsZero() {
 					d.State = "Reconciling"
 				}
 			}

@@ -87,7 +87,8 @@ func (w *World) Install(p Plan) *Installation {
 			s.Nodes = append(s.Nodes, &Node{ID: id, IP: ip(11 + n), Dir: filepath.Join(in.Dir, id), Site: s, in: in})
 			require.NoError(w, os.Mkdir(s.Nodes[n].Dir, 0o755))
 		}
-		switch in.Sites[at] = s; {
+		in.Sites[at] = s
+		switch {
 		case len(s.Nodes) == 0:
 		case !p.Balanced:
 			s.Host = s.Nodes[0].IP
@@ -105,7 +106,8 @@ func (in *Installation) Nodes() []*Node { return slices.Concat(in.Sites[1].Nodes
 
 func (in *Installation) showLogs() {
 	for _, n := range in.Nodes() {
-		if log := n.Logged(); in.w.Failed() {
+		log := n.Logged()
+		if in.w.Failed() {
 			in.w.Logf("the log of %s:\n%s", n.ID, log[max(len(log)-12000, 0):])
 		}
 	}
@@ -133,7 +135,8 @@ func (n *Node) File() File {
 		Mirrors: slices.Clone(in.Mirrors), ListenerKeys: in.ListenerKeys, ClusterKeys: in.ClusterKeys, Lines: slices.Clone(in.Lines),
 	}
 	for at, s := range in.Sites {
-		if f.Bootstrap[at] = s.Cluster.Addrs(); in.Shape == WithPeer && s != n.Site {
+		f.Bootstrap[at] = s.Cluster.Addrs()
+		if in.Shape == WithPeer && s != n.Site {
 			f.Bootstrap[at] = []string{s.Address(PlainPort)}
 		}
 	}

@@ -30,7 +30,8 @@ func TestTheCheckNamesASmallWindowAtADistance(t *testing.T) {
 			for _, far := range []string{"old", "new"} {
 				s.Net.Mend()
 				s.Net.SetLink(far, "clients", simnet.Link{Delay: 100 * time.Millisecond})
-				if said := s.Says("check --wide", 0, ""); small {
+				said := s.Says("check --wide", 0, "")
+				if small {
 					require.Regexp(s, `(?s)TCP window.*100\W+ms.*socket.send.buffer.bytes=-1\W+on\W+cluster\W+old`, said)
 				} else {
 					require.NotContains(s, said, tcpwindow.Setting)

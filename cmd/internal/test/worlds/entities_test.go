@@ -204,7 +204,8 @@ func TestARevokedACLStaysRevoked(t *testing.T) {
 		}
 		time.Sleep(70 * time.Second)
 		for _, site := range []string{primary, standby} {
-			if require.True(c, has(standby, site)); site == standby {
+			require.True(c, has(standby, site))
+			if site == standby {
 				c.switchTo(primary, standby)
 			}
 			_, err := kadm.NewClient(c.brokers[site]).DeleteACLs(c.Context(), rule(site))

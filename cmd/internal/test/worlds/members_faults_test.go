@@ -126,7 +126,8 @@ func (a *audience) notesOf(c *world.Cluster, subject string) map[string]bool {
 	defer cl.Close()
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		for r := range cl.PollFetches(a.ctx).RecordsAll() {
-			if delete(keys, string(r.Key)); r.Value != nil && strings.HasPrefix(string(r.Key), "n//"+subject) {
+			delete(keys, string(r.Key))
+			if r.Value != nil && strings.HasPrefix(string(r.Key), "n//"+subject) {
 				keys[string(r.Key)] = true
 			}
 		}

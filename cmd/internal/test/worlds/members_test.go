@@ -68,7 +68,8 @@ func (a *audience) join(group, name string, opts ...kgo.Opt) *kgo.Client {
 	}
 	callback := func(what string) func(context.Context, *kgo.Client, map[string][]int32) {
 		return func(ctx context.Context, cl *kgo.Client, _ map[string][]int32) {
-			if notice(what); what == "revoked" && cl.OptValue(kgo.DisableAutoCommit) == false {
+			notice(what)
+			if what == "revoked" && cl.OptValue(kgo.DisableAutoCommit) == false {
 				_ = cl.CommitUncommittedOffsets(ctx) // a failure shows as records that are read twice
 			}
 		}

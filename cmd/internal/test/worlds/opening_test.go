@@ -42,7 +42,8 @@ func TestTheStopsOfALedgerPartitionShareOneWrite(t *testing.T) {
 				return
 			}
 			batch := q.Topics[0].Partitions[0].Records
-			if notes := bytes.Count(batch, []byte(`"stop":{`)); bytes.Contains(batch, []byte(`"state":"STOPPED"`)) {
+			notes := bytes.Count(batch, []byte(`"stop":{`))
+			if bytes.Contains(batch, []byte(`"state":"STOPPED"`)) {
 				stops, with = stops+1, with+notes
 			} else {
 				apart += notes

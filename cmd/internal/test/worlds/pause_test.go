@@ -178,7 +178,8 @@ func (s *twoParts) count(cluster string, r kmsg.Request) {
 	case *kmsg.ProduceRequest:
 		switch batch := r.Topics[0].Partitions[0].Records; {
 		case r.TransactionID == nil:
-			if f.plain++; bytes.Contains(batch, []byte("n//switch-drained")) {
+			f.plain++
+			if bytes.Contains(batch, []byte("n//switch-drained")) {
 				f.drained = string(batch)
 			}
 		case bytes.Contains(batch, []byte(`"state":`)): // checkpoints come every 5 s, with or without a switch

@@ -31,7 +31,8 @@ func (s *twoSites) inNames(line, pattern string) {
 	s.Helper()
 	var said string
 	s.await(time.Minute, func() error {
-		if said, _ = s.try(standby, line); !regexp.MustCompile(pattern).MatchString(said) {
+		said, _ = s.try(standby, line)
+		if !regexp.MustCompile(pattern).MatchString(said) {
 			return fmt.Errorf("%s doesn't say %q: %s", line, pattern, said)
 		}
 		return nil

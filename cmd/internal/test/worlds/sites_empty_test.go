@@ -22,7 +22,8 @@ func TestFailbackOfAPartitionThatWasEmpty(t *testing.T) {
 				require.NoError(s, s.clusters[primary].CreateTopic("idle", 1, nil))
 				clients, left := s.begin(), otherSite(lost)
 				if lost == standby {
-					if s.switchTo(primary, standby); c.follows {
+					s.switchTo(primary, standby)
+					if c.follows {
 						s.awaitCheck(primary, primary)
 					}
 				}

@@ -143,7 +143,8 @@ func (s *twoSites) read(site string) (values []string) {
 	for {
 		ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
 		records := cl.PollFetches(ctx).Records()
-		if cancel(); len(records) == 0 {
+		cancel()
+		if len(records) == 0 {
 			return values
 		}
 		for _, r := range records {
@@ -275,7 +276,8 @@ func TestEitherSiteDies(t *testing.T) {
 						s.awaitCheck(left, primary)
 					}
 					s.lose(lost)
-					if began := time.Now(); lost == clientsOn {
+					began := time.Now()
+					if lost == clientsOn {
 						said := s.run(left, "switch --lost --to "+left)
 						require.Contains(s, said, "instance at-"+lost+" did not answer")
 						require.NotContains(s, said, "Nothing is missing")

@@ -26,7 +26,8 @@ func (s *twoSites) headsFor(site string, goal verdict.Situation, state verdict.S
 		require.Contains(s, append(onTheWay, goal), v.Situation, v.Text)
 		require.NotEmpty(s, v.Next.Text, v.Text)
 		last, _ = s.try(site, "status")
-		if all += last; v.Situation == goal && v.State == state {
+		all += last
+		if v.Situation == goal && v.State == state {
 			return all, last
 		}
 	}

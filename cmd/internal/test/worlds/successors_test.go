@@ -21,10 +21,12 @@ func (s *twoSites) work(cl *kgo.Client, value string) (err error) {
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 	defer cancel()
 	for range 3 {
-		if err = cl.BeginTransaction(); err != nil {
+		err = cl.BeginTransaction()
+		if err != nil {
 			return err
 		}
-		if err = cl.ProduceSync(ctx, &kgo.Record{Topic: "left", Value: []byte(value)}).FirstErr(); err == nil {
+		err = cl.ProduceSync(ctx, &kgo.Record{Topic: "left", Value: []byte(value)}).FirstErr()
+		if err == nil {
 			err = cl.EndTransaction(ctx, kgo.TryCommit)
 		}
 		if err == nil {
@@ -121,7 +123,8 @@ func TestW32FencedStaysFencedOnTheWayBack(t *testing.T) {
 					successor = s.idle(protocol)
 				}
 				s.switchTo(primary, standby)
-				if s.awaitExact(primary); !beforeTheSwitch {
+				s.awaitExact(primary)
+				if !beforeTheSwitch {
 					successor = s.idle(protocol)
 				}
 				s.clusters[standby].Down()
@@ -155,7 +158,8 @@ func TestW32FencedStaysFencedThroughTwoFailovers(t *testing.T) {
 						successor = s.idle(protocol)
 					}
 					s.switchTo(primary, standby)
-					if s.awaitExact(primary); !c.beforeTheSwitch {
+					s.awaitExact(primary)
+					if !c.beforeTheSwitch {
 						require.NoError(s, s.work(old, "moved"))
 						successor = s.idle(protocol)
 					}
@@ -166,7 +170,8 @@ func TestW32FencedStaysFencedThroughTwoFailovers(t *testing.T) {
 					s.clusters[standby].Up()
 					time.Sleep(20 * time.Second)
 					s.run(primary, "failback --all")
-					if s.awaitExact(standby); c.adopted {
+					s.awaitExact(standby)
+					if c.adopted {
 						require.NoError(s, successor.BeginTransaction())
 						require.Error(s, successor.ProduceSync(s.Context(), &kgo.Record{Topic: "left"}).FirstErr())
 						require.NoError(s, successor.EndTransaction(s.Context(), kgo.TryAbort))

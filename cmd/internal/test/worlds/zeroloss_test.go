@@ -102,7 +102,8 @@ func (s *twoSites) share(site string) (got func() []string) {
 		for ctx.Err() == nil {
 			for r := range cl.PollFetches(ctx).RecordsAll() {
 				mu.Lock()
-				if r.Ack(kgo.AckAccept); r.DeliveryCount() <= 2 {
+				r.Ack(kgo.AckAccept)
+				if r.DeliveryCount() <= 2 {
 					values = append(values, string(r.Value))
 				}
 				mu.Unlock()
@@ -292,7 +293,8 @@ func TestTheReportAfterClientsHaveGoneOn(t *testing.T) {
 				require.InDelta(s, 4.5, s.write(clients[primary], "waits at first").Seconds(), 0.5)
 				require.Less(s, s.write(clients[primary], "goes on"), 10*time.Millisecond)
 				time.Sleep(time.Second)
-				if s.clusters[primary].Down(); c.killed {
+				s.clusters[primary].Down()
+				if c.killed {
 					require.NoError(s, s.instances[primary].Kill())
 				}
 				s.clusters[standby].Up()

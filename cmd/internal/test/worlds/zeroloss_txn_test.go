@@ -40,7 +40,8 @@ func runTransacting(t *testing.T, keys string, f func(s *twoSites)) {
 			require.NoError(s, s.clusters[primary].CreateTopic(topic, 1, nil))
 		}
 		s.begin()
-		if s.awaitProtected(standby, "left", "right", "t"); strings.Contains(keys, "transactions") {
+		s.awaitProtected(standby, "left", "right", "t")
+		if strings.Contains(keys, "transactions") {
 			s.awaitExact(standby)
 		}
 		f(s)

@@ -82,7 +82,8 @@ func unreachable(ctx context.Context, addresses []string) (closed []string, _ er
 			ctx, cancel := context.WithTimeout(ctx, advertisedTimeout)
 			defer cancel()
 			c, err := network.Of(ctx).DialContext(ctx, "tcp", address)
-			if errs[i] = err; err == nil {
+			errs[i] = err
+			if err == nil {
 				c.Close()
 			}
 			return nil

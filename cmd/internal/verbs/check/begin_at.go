@@ -38,7 +38,8 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 		first, endsErr = ask.Offsets(ctx, src.cl, logread.After(at.UnixMilli()), names...)
 	}
 	here, hereErr := ask.Topics(ctx, dst.cl, names...)
-	if err = cmp.Or(err, endsErr, hereErr, here.Unsure()); err != nil {
+	err = cmp.Or(err, endsErr, hereErr, here.Unsure())
+	if err != nil {
 		k.add(Warn, m.Name, what, "what it leaves out is unknown: %v", err)
 		return nil
 	}
@@ -63,7 +64,8 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 	if late > 0 {
 		k.add(Warn, m.Name, what, "the copy of %s will lack about %s that the source has", plural.Of(late, "new topic"), plural.Of(offsets, "record"))
 	}
-	if slices.Sort(whole); len(whole) > 0 {
+	slices.Sort(whole)
+	if len(whole) > 0 {
 		k.add(OK, m.Name, what, "it does not apply to %s, such as %s, which would lack keys", plural.Of(len(whole), "compacted topic"), whole[0])
 	}
 	return shares

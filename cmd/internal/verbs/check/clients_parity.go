@@ -29,12 +29,14 @@ func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, 
 			return slices.ContainsFunc(rc.Configs, func(c kadm.Config) bool { return c.Key == key && c.MaybeValue() == "true" })
 		}
 		if on(confignote.RemoteStorage) {
-			if t.tiered = append(t.tiered, rc.Name); on("remote.log.copy.disable") {
+			t.tiered = append(t.tiered, rc.Name)
+			if on("remote.log.copy.disable") {
 				readOnly = append(readOnly, rc.Name)
 			}
 		}
 	}
-	if t.local = t.tiered; dst == nil {
+	t.local = t.tiered
+	if dst == nil {
 		return t
 	}
 	c := parity.Clusters{Config: m, Login: k.c.Destination, Source: src.cl, Destination: dst.cl}
@@ -47,7 +49,8 @@ func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, 
 	k.clients(ctx, c, src, dst)
 	if len(t.tiered) > 0 {
 		r, local, err := c.Tiering(ctx, t.tiered)
-		if k.report(m.Name, "tiered topics", r, err); err == nil {
+		k.report(m.Name, "tiered topics", r, err)
+		if err == nil {
 			t.local = append(local, readOnly...)
 		}
 	}

@@ -82,7 +82,8 @@ func onProbe(ctx context.Context, m *config.Mirror, dst *side, policy string, pa
 	}
 	// The brokers may still be deleting the topic of the previous probe.
 	for tries, pauses := 0, backoff.New(50*time.Millisecond, time.Second); ; tries++ {
-		if err = create(); !errors.Is(err, kerr.TopicAlreadyExists) || tries == 6 || !pauses.Sleep(limited) {
+		err = create()
+		if !errors.Is(err, kerr.TopicAlreadyExists) || tries == 6 || !pauses.Sleep(limited) {
 			break
 		}
 	}

@@ -57,7 +57,8 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 		return
 	}
 	targets, roomy, failure := fillTargets(ctx, m, src, due, omitted)
-	if err = cmp.Or(err, failure); err != nil {
+	err = cmp.Or(err, failure)
+	if err != nil {
 		k.add(Warn, m.Name, what, "its cost is unknown, and so is which topics keep their old offsets: %v", err)
 		return
 	}
@@ -137,7 +138,8 @@ func fillTargets(ctx context.Context, m *config.Mirror, src *side, due kadm.Topi
 		g.Go(func() (err error) {
 			holes := always.Match(topic) || configs[topic].Compacts()
 			if !holes {
-				if holes, err = fill.Holes(ctx, src.cl, topic); err != nil {
+				holes, err = fill.Holes(ctx, src.cl, topic)
+				if err != nil {
 					return fmt.Errorf("topic %s: %w", topic, err)
 				}
 			}
@@ -148,7 +150,8 @@ func fillTargets(ctx context.Context, m *config.Mirror, src *side, due kadm.Topi
 			}
 			for n := range due[topic] {
 				key, start, end := partkey.Of(topic, n), starts.Of(topic, n).Offset, ends.Of(topic, n).Offset
-				if targets[key] = start + int64(omitted[key]*float64(end-start)); holes {
+				targets[key] = start + int64(omitted[key]*float64(end-start))
+				if holes {
 					targets[key] = end + int64(m.SameOffsets.Room)
 				}
 			}

@@ -24,7 +24,8 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 	names := slices.Sorted(maps.Keys(full))
 	there, err := ask.Topics(ctx, src.cl, names...)
 	var v *ledger.View
-	if err = cmp.Or(err, there.Unsure()); err == nil {
+	err = cmp.Or(err, there.Unsure())
+	if err == nil {
 		v, err = src.ledger(ctx)
 	}
 	if err != nil {

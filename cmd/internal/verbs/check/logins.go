@@ -21,7 +21,8 @@ const loginTimeout = 30 * time.Millisecond
 // logins tries the users file and the listeners' ports from this machine, at each cluster that could be reached.
 func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) {
 	files, broken := users.Open(c)
-	if k.users = files; broken != nil {
+	k.users = files
+	if broken != nil {
 		k.add(Fail, "file", "users_file", "%s", broken.Error())
 	}
 	var seen []needs.Seen
@@ -30,12 +31,14 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 		if s == nil {
 			continue
 		}
-		if o.Own[i] = s.cl; s.view != nil && files != nil && c.Paired() {
+		o.Own[i] = s.cl
+		if s.view != nil && files != nil && c.Paired() {
 			seen = append(seen, neednote.Read(s.view, "", time.Now()).Current(time.Now()))
 		}
 	}
 	var err error
-	if k.prover, err = usercheck.New(o); err != nil {
+	k.prover, err = usercheck.New(o)
+	if err != nil {
 		k.add(Fail, "file", "logins", "%v", err)
 	}
 	if k.prover == nil {
@@ -55,7 +58,8 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 func (k *checker) proven(proof *needs.Proof, side epoch.Side, name string) {
 	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
 		level, p := Warn, problem.Problem{}
-		if p.Cause, p.Remedy = explain("cluster " + name); fails {
+		p.Cause, p.Remedy = explain("cluster " + name)
+		if fails {
 			level = Fail
 		} else if state == needs.Pending {
 			p.Remedy = "Check again when the brokers answer."

@@ -81,7 +81,8 @@ func bytesPerOffset(ctx context.Context, cl *kgo.Client, ranges []remoteRange) (
 			at -= ranges[n].to - ranges[n].from
 		}
 		each, err := sample(ctx, cl, ranges[n], ranges[n].from+at)
-		if failure = cmp.Or(failure, err); err == nil {
+		failure = cmp.Or(failure, err)
+		if err == nil {
 			sum, taken = sum+each, taken+1
 		}
 	}
@@ -100,7 +101,8 @@ func sample(ctx context.Context, cl *kgo.Client, r remoteRange, at int64) (bytes
 	var bytes, offsets int64
 	for rest := chunk.Records; err == nil; {
 		var b protocol.Batch
-		if b, rest, err = protocol.NextBatch(rest); err != nil || b.BaseOffset() >= r.to {
+		b, rest, err = protocol.NextBatch(rest)
+		if err != nil || b.BaseOffset() >= r.to {
 			err = nil // a chunk may end inside a batch
 			break
 		}

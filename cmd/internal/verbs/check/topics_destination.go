@@ -69,13 +69,15 @@ func (k *checker) policies(ctx context.Context, m *config.Mirror, filter mirror.
 		dispensable[err.Error()] = errors.Is(err, trial.ErrDispensable)
 	}
 	for _, why := range slices.Sorted(maps.Keys(topics)) {
-		if slices.Sort(topics[why]); dispensable[why] {
+		slices.Sort(topics[why])
+		if dispensable[why] {
 			k.add(Warn, m.Name, "destination topics", "%v: %s; allow it there, or name it in configs.exclude", topics[why], why)
 			continue
 		}
 		k.add(Fail, m.Name, "destination topics", "%v can't be created: %s; the records need that config, so allow it there, change it on the source, or exclude the topics", topics[why], why)
 	}
-	if slices.Sort(compacted); len(compacted) > 0 && trial.Refused(k.noHold) {
+	slices.Sort(compacted)
+	if len(compacted) > 0 && trial.Refused(k.noHold) {
 		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, because the brokers don't let their cleaner be switched off. "+
 			"A failover still works: %v", compacted, k.noHold)
 	}

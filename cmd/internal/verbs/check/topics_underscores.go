@@ -27,7 +27,8 @@ func (k *checker) underscores(m *config.Mirror, filter *mirror.TopicFilter, all 
 		case !filter.Match(name):
 			left = append(left, name)
 		default:
-			if mirrored = append(mirrored, name); asked.Match(name) && !zeroloss.Coverable(name) {
+			mirrored = append(mirrored, name)
+			if asked.Match(name) && !zeroloss.Coverable(name) {
 				unprotected = append(unprotected, name)
 			}
 		}

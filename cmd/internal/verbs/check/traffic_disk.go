@@ -40,7 +40,8 @@ func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetai
 	ctx, cancel = context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	sizes, err := partitionSizes(ctx, src.adm, set)
-	if k.disk(src, t, sizes, err, remote, unread); err != nil {
+	k.disk(src, t, sizes, err, remote, unread)
+	if err != nil {
 		return
 	}
 	var total, less float64
@@ -100,7 +101,8 @@ func partitionSizes(ctx context.Context, adm *kadm.Client, set kadm.TopicsSet) (
 	sizes := map[partkey.Key]float64{}
 	for _, broker := range dirs {
 		broker.EachPartition(func(p kadm.DescribedLogDirPartition) {
-			if key := partkey.Of(p.Topic, p.Partition); set.Lookup(p.Topic, p.Partition) {
+			key := partkey.Of(p.Topic, p.Partition)
+			if set.Lookup(p.Topic, p.Partition) {
 				sizes[key] = max(sizes[key], float64(p.Size))
 			}
 		})

@@ -24,7 +24,8 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	var views [2]*ledger.View
 	for i := range into {
 		k := checkerInto(c, i)
-		if into[i], found[i] = k, k.destination(ctx); found[i] == nil {
+		into[i], found[i] = k, k.destination(ctx)
+		if found[i] == nil {
 			continue
 		}
 		defer found[i].cl.Close()

@@ -19,7 +19,8 @@ func (k *checker) keepsRecords(ctx context.Context, m *config.Mirror, src, dst *
 		}
 		topics, err := replication.OfTopics(ctx, s.cl, names)
 		defaults, errDefaults := replication.Defaults(ctx, s.cl, s.meta.Brokers.NodeIDs())
-		if err = cmp.Or(err, errDefaults); err != nil {
+		err = cmp.Or(err, errDefaults)
+		if err != nil {
 			k.add(Warn, s.where, what, "it is not known whether the cluster allows unclean leader elections: %v", err)
 		}
 		if s == src {

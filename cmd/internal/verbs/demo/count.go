@@ -34,7 +34,8 @@ func tally(receipts []receipt, log logs) (lost, doubled int, _ error) {
 	places := map[int][]receipt{}
 	for _, r := range slices.Concat(log[:]...) {
 		if n, ours := number(r); ours {
-			if places[n] = append(places[n], receipt{n, r.Partition, r.Offset}); len(places[n]) == 2 {
+			places[n] = append(places[n], receipt{n, r.Partition, r.Offset})
+			if len(places[n]) == 2 {
 				doubled++
 			}
 		} else if string(r.Value) == aborted {
@@ -135,7 +136,8 @@ func readAll(ctx context.Context, way []kgo.Opt) (log logs, _ error) {
 				if r.Partition >= partitions {
 					continue
 				}
-				if next[r.Partition] = r.Offset + 1; !r.Attrs.IsControl() {
+				next[r.Partition] = r.Offset + 1
+				if !r.Attrs.IsControl() {
 					log[r.Partition] = append(log[r.Partition], r)
 				}
 			}

@@ -70,7 +70,8 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err := d.site.start(life); err != nil {
 		return err
 	}
-	if d.clients, err = newClients(d.scene.Front); err != nil {
+	d.clients, err = newClients(d.scene.Front)
+	if err != nil {
 		return err
 	}
 	defer d.clients.close()
@@ -84,7 +85,8 @@ func Run(ctx context.Context, o Options) (err error) {
 		wg.Go(func() { d.watchEnd(showing, c) })
 	}
 	wg.Go(func() { d.show(showing) })
-	if err = d.tell(ctx); err == nil && o.Duration == 0 && ctx.Err() == nil {
+	err = d.tell(ctx)
+	if err == nil && o.Duration == 0 && ctx.Err() == nil {
 		d.change(func(s *scene) { s.Stays = true })
 		<-ctx.Done()
 	}

@@ -68,12 +68,14 @@ type process struct {
 }
 
 func (s *site) start(ctx context.Context) (err error) {
-	if s.dir, err = os.MkdirTemp("", "lockstep-demo-"); err != nil {
+	s.dir, err = os.MkdirTemp("", "lockstep-demo-")
+	if err != nil {
 		return err
 	}
 	quiet := kfake.WithLogger(kfake.BasicLogger(io.Discard, kfake.LogLevelNone))
 	for c := range s.clusters {
-		if s.clusters[c], err = kfake.NewCluster(quiet, kfake.NumBrokers(brokers), kfake.ClusterID("demo-"+clusterName(c))); err != nil {
+		s.clusters[c], err = kfake.NewCluster(quiet, kfake.NumBrokers(brokers), kfake.ClusterID("demo-"+clusterName(c)))
+		if err != nil {
 			return fmt.Errorf("start the %s: %w", clusterName(c), err)
 		}
 		withoutAuthorizer(s.clusters[c])
@@ -81,7 +83,8 @@ func (s *site) start(ctx context.Context) (err error) {
 	if err := s.writePast(ctx); err != nil {
 		return fmt.Errorf("write the primary's past: %w", err)
 	}
-	if s.api, err = admin.NewClient(network.OS{}, address(s.o.Port+adminPort), ""); err != nil {
+	s.api, err = admin.NewClient(network.OS{}, address(s.o.Port+adminPort), "")
+	if err != nil {
 		return err
 	}
 	for c := range s.instances {

@@ -89,7 +89,8 @@ func (d *demo) fallBehind(ctx, pace context.Context) (string, error) {
 	d.until(pace, 0.11)
 	var s scene
 	if err := retry(ctx, func() error {
-		if s = d.now(); s.Written == 0 || s.Ends[standby] < 0 || s.Ends[primary] <= s.Ends[standby] {
+		s = d.now()
+		if s.Written == 0 || s.Ends[standby] < 0 || s.Ends[primary] <= s.Ends[standby] {
 			return errors.New("the primary does not get ahead")
 		}
 		return nil

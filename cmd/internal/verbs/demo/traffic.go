@@ -52,11 +52,13 @@ func dial(way []kgo.Opt, opts ...kgo.Opt) (*kgo.Client, error) {
 
 func newClients(front string) (_ *clients, err error) {
 	c := &clients{readings: map[int]int{}}
-	if c.producer, err = dial(at(front), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(1<<20)); err != nil {
+	c.producer, err = dial(at(front), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(1<<20))
+	if err != nil {
 		return nil, err
 	}
-	if c.consumer, err = dial(at(front), kgo.ConsumerGroup("shop"), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-		kgo.AutoCommitInterval(100*time.Millisecond), kgo.HeartbeatInterval(300*time.Millisecond)); err != nil {
+	c.consumer, err = dial(at(front), kgo.ConsumerGroup("shop"), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.AutoCommitInterval(100*time.Millisecond), kgo.HeartbeatInterval(300*time.Millisecond))
+	if err != nil {
 		c.producer.Close()
 		return nil, err
 	}
@@ -81,7 +83,8 @@ func (c *clients) write(ctx context.Context) {
 		}, func(r *kgo.Record, err error) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if c.refused = cmp.Or(c.refused, err); err == nil {
+			c.refused = cmp.Or(c.refused, err)
+			if err == nil {
 				c.receipts, c.waited = append(c.receipts, receipt{n, r.Partition, r.Offset}), max(c.waited, time.Since(sent))
 			}
 		})
@@ -98,7 +101,8 @@ func (c *clients) take(records []*kgo.Record) {
 		}
 		c.view[r.Partition] = append(below(c.view[r.Partition], r.Offset), r)
 		if n, ours := number(r); ours {
-			if c.readings[n]++; c.readings[n] == 2 {
+			c.readings[n]++
+			if c.readings[n] == 2 {
 				c.again++
 			}
 		}

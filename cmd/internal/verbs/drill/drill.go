@@ -96,11 +96,13 @@ func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 	}
 	producing := []kgo.Opt{kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.UnknownTopicRetries(-1)}
 	// Before Kafka 2.8, an idempotent producer needs a right on the whole cluster (KIP-679).
-	if d.source, err = kgo.NewClient(slices.Concat(o.Source, producing, []kgo.Opt{kgo.DisableIdempotentWrite()})...); err != nil {
+	d.source, err = kgo.NewClient(slices.Concat(o.Source, producing, []kgo.Opt{kgo.DisableIdempotentWrite()})...)
+	if err != nil {
 		return nil, err
 	}
 	defer d.source.Close()
-	if d.proxy, err = kgo.NewClient(slices.Concat(o.Proxy, producing, []kgo.Opt{kgo.AllowIdempotentProduceCancellation()})...); err != nil {
+	d.proxy, err = kgo.NewClient(slices.Concat(o.Proxy, producing, []kgo.Opt{kgo.AllowIdempotentProduceCancellation()})...)
+	if err != nil {
 		return nil, err
 	}
 	defer d.proxy.Close()
@@ -131,7 +133,8 @@ func (d *drill) rehearse(ctx context.Context) {
 	}
 	steps = append(steps, step{stepStop, d.stop}, step{"write", d.write}, step{"read back", d.readBack}, step{stepBack, d.failBack}, step{"verify", d.verify})
 	for _, s := range steps {
-		if d.do(ctx, s); !d.result.Passed {
+		d.do(ctx, s)
+		if !d.result.Passed {
 			return
 		}
 	}

@@ -124,7 +124,8 @@ func (d *drill) measure(ctx context.Context, topics []string) (string, error) {
 			n, end := d.count(ctx, o.Topic, o.Partition, from, to)
 			mu.Lock()
 			defer mu.Unlock()
-			if lost, undecided = lost+n, undecided+max(last-to, 0); end > from {
+			lost, undecided = lost+n, undecided+max(last-to, 0)
+			if end > from {
 				want.AddOffset(o.Topic, o.Partition, end, -1)
 			}
 			return nil
@@ -192,7 +193,8 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 		back, reads, lacks := int64(0), false, there[g].Err != nil
 		for _, topic := range topics {
 			for p, o := range there[g].Fetched[topic] {
-				if h, ok := here[g].Fetched.Lookup(topic, p); o.At >= 0 {
+				h, ok := here[g].Fetched.Lookup(topic, p)
+				if o.At >= 0 {
 					back, reads, lacks = back+max(o.At-h.At, 0), true, lacks || !ok || h.Err != nil || h.At < 0
 				}
 			}
@@ -201,7 +203,8 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 		case lacks:
 			unknown = append(unknown, g)
 		case reads:
-			if known++; back > most {
+			known++
+			if back > most {
 				worst, most = g, back
 			}
 		}

@@ -34,7 +34,8 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 	})
 	var waits []time.Duration
 	for err == nil && len(waits) < protectedWrites {
-		if err = d.produce(ctx, 1); err != nil {
+		err = d.produce(ctx, 1)
+		if err != nil {
 			break
 		}
 		acknowledged := time.Now()

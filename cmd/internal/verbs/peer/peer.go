@@ -22,7 +22,8 @@ const tokenFile = "/etc/lockstep/token"
 // File returns the peer's file for one mirror of first. The peer listens at address. Comments say what the first file
 // must change, and which rights the peer's users need.
 func File(first *config.Config, mirror, address string) (string, error) {
-	switch names := first.Names(); {
+	names := first.Names()
+	switch {
 	case first.Paired():
 		return "", fmt.Errorf("this file needs no peer, because every instance mirrors in both directions between %s and %s: run the same file at both sites",
 			names[0], names[1])

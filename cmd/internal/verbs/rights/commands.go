@@ -67,7 +67,8 @@ func Commands(role string, s config.Source, grants []Grant) []string {
 		if resources[tail] == "" {
 			order = append(order, tail)
 		}
-		if resources[tail] += " --" + string(g.Kind); g.Kind != Cluster {
+		resources[tail] += " --" + string(g.Kind)
+		if g.Kind != Cluster {
 			resources[tail] += " " + problem.QuoteAlone(g.Name)
 		}
 	}

@@ -67,7 +67,8 @@ func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Gra
 			}
 			has = func(string) bool { return allowed }
 		}
-		if g.Operations = slices.DeleteFunc(slices.Clone(g.Operations), has); len(g.Operations) > 0 {
+		g.Operations = slices.DeleteFunc(slices.Clone(g.Operations), has)
+		if len(g.Operations) > 0 {
 			missing = append(missing, g)
 		}
 	}
@@ -98,7 +99,8 @@ func try(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err er
 	}
 	if err == nil && g.Kind == Group && g.Prefix && slices.Contains(g.Operations, "All") {
 		var resp *kmsg.DeleteGroupsResponse
-		if resp, err = (&kmsg.DeleteGroupsRequest{Groups: []string{g.sample()}}).RequestWith(ctx, broker); err == nil {
+		resp, err = (&kmsg.DeleteGroupsRequest{Groups: []string{g.sample()}}).RequestWith(ctx, broker)
+		if err == nil {
 			return len(resp.Groups) == 1 && resp.Groups[0].ErrorCode != kerr.GroupAuthorizationFailed.Code, nil
 		}
 	}

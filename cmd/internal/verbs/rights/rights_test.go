@@ -44,13 +44,15 @@ func TestGrantsAreTheManuals(t *testing.T) {
 		want, have := map[right]bool{}, map[right]bool{}
 		for _, r := range row.FindAllStringSubmatch(table, -1) {
 			x := right{kind: Kind(strings.Replace(r[2], "transactional", "transactional-id", 1)), prefix: strings.Contains(r[1], "prefix")}
-			if named := name.FindStringSubmatch(r[1]); x.kind == Transaction && !x.prefix {
+			named := name.FindStringSubmatch(r[1])
+			if x.kind == Transaction && !x.prefix {
 				x.name = anyName
 			} else if named != nil {
 				x.name = named[1]
 			}
 			for x.op = range strings.SplitSeq(r[3], ", ") {
-				if want[x] = true; strings.Contains(r[1], "and groups") {
+				want[x] = true
+				if strings.Contains(r[1], "and groups") {
 					want[right{Group, x.name, x.op, x.prefix}] = true
 				}
 			}

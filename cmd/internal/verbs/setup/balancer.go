@@ -32,7 +32,8 @@ func parseHosts(values []string, names [2]string) ([]Site, error) {
 			return nil, fmt.Errorf("--hosts %q: there is no cluster %q, so write %s= or %s= before the machines", value, name, names[0], names[1])
 		}
 		for host := range strings.SplitSeq(list, ",") {
-			switch host = strings.TrimSpace(host); {
+			host = strings.TrimSpace(host)
+			switch {
 			case net.ParseIP(host).IsUnspecified(), net.ParseIP(host) == nil && !hostRE.MatchString(host):
 				return nil, fmt.Errorf("--hosts %q: %q is not a machine's name or address without a port", value, host)
 			case seen[strings.ToLower(host)]:

@@ -86,7 +86,8 @@ func (p *plan) listenerTLS(host string) (t config.ListenerTLS, err error) {
 	switch {
 	case p.CertFile != "":
 		t.Enabled = true
-		if t.CertFile, err = filepath.Abs(p.CertFile); err == nil {
+		t.CertFile, err = filepath.Abs(p.CertFile)
+		if err == nil {
 			t.KeyFile, err = filepath.Abs(p.KeyFile)
 		}
 		if err == nil && !p.Offline {
@@ -101,11 +102,13 @@ func (p *plan) listenerTLS(host string) (t config.ListenerTLS, err error) {
 	cert, _ := os.ReadFile(t.CertFile)
 	key, _ := os.ReadFile(t.KeyFile)
 	if had, bad := tls.X509KeyPair(cert, key); bad != nil || had.Leaf.VerifyHostname(host) != nil || time.Now().After(had.Leaf.NotAfter) {
-		if cert, key, err = selfSigned(host); err != nil {
+		cert, key, err = selfSigned(host)
+		if err != nil {
 			return t, fmt.Errorf("make a certificate for the listeners: %w", err)
 		}
 	}
-	if _, err = p.files.add(certificateName, cert); err == nil {
+	_, err = p.files.add(certificateName, cert)
+	if err == nil {
 		_, err = p.files.add(keyName, key)
 	}
 	return t, err
@@ -126,10 +129,12 @@ func selfSigned(host string) (cert, key []byte, _ error) {
 	} else {
 		c.DNSNames = []string{host}
 	}
-	if cert, err = x509.CreateCertificate(rand.Reader, c, c, &private.PublicKey, private); err != nil {
+	cert, err = x509.CreateCertificate(rand.Reader, c, c, &private.PublicKey, private)
+	if err != nil {
 		return nil, nil, err
 	}
-	if key, err = x509.MarshalPKCS8PrivateKey(private); err != nil {
+	key, err = x509.MarshalPKCS8PrivateKey(private)
+	if err != nil {
 		return nil, nil, err
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), nil
@@ -137,8 +142,10 @@ func selfSigned(host string) (cert, key []byte, _ error) {
 
 // admin adds a token if other machines can reach the admin address.
 func (p *plan) admin() (a config.Admin, err error) {
-	if a.Address = p.Admin; p.sites != nil {
-		if a.HealthAddress, err = p.healthAddress(); err != nil {
+	a.Address = p.Admin
+	if p.sites != nil {
+		a.HealthAddress, err = p.healthAddress()
+		if err != nil {
 			return a, err
 		}
 	}

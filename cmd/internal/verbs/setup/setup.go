@@ -118,7 +118,8 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	}
 	r := &Result{Mirror: p.mirror.Name, Front: p.Address, OneWay: p.OneWay, Sites: p.sites}
 	for i, s := range p.sides() {
-		if r.Clusters[i], err = p.report(ctx, s); err != nil {
+		r.Clusters[i], err = p.report(ctx, s)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -192,10 +193,12 @@ func read(o Options) (f *clientfile.Flow, err error) {
 	}
 	f = &clientfile.Flow{Mirror: config.NewMirror()}
 	f.Mirror.Name, f.Mirror.Topics.Include = "dc1", []string{".*"}
-	if f.Source, err = clientfile.Read(o.Source); err != nil {
+	f.Source, err = clientfile.Read(o.Source)
+	if err != nil {
 		return nil, fmt.Errorf("--source: %w", err)
 	}
-	if f.Destination, err = clientfile.Read(o.Destination); err != nil {
+	f.Destination, err = clientfile.Read(o.Destination)
+	if err != nil {
 		return nil, fmt.Errorf("--destination: %w", err)
 	}
 	return f, nil
@@ -206,10 +209,12 @@ func read(o Options) (f *clientfile.Flow, err error) {
 func (p *plan) render() (*config.Config, string, error) {
 	c := config.Default()
 	var err error
-	if c.Listeners, err = p.listeners(); err != nil {
+	c.Listeners, err = p.listeners()
+	if err != nil {
 		return nil, "", err
 	}
-	if c.Admin, err = p.admin(); err != nil {
+	c.Admin, err = p.admin()
+	if err != nil {
 		return nil, "", err
 	}
 	d := p.dst.With(filepath.Join(p.files.dir, "destination-"))

@@ -79,7 +79,8 @@ func (c *cluster) fetch(ctx context.Context, at partkey.Key, from, to int64) chu
 	err := c.retry(ctx, func() (err error) {
 		began := time.Now()
 		out.Chunk, err = c.fetchOnce(ctx, doubted, at, from, to)
-		if doubted = began; errors.Is(err, kerr.OffsetOutOfRange) {
+		doubted = began
+		if errors.Is(err, kerr.OffsetOutOfRange) {
 			return c.outOfRange(ctx, at, from)
 		}
 		return err

@@ -174,11 +174,13 @@ func (p *partition) walkShards(ctx context.Context, shards uint64) (seen epochsS
 	seed := maphash.MakeSeed()
 	for shard := range shards {
 		keys := newKeyTable(seed, p.maxKeys, shard, shards)
-		if seen, d, err = p.walk(ctx, keys); d != nil || err != nil {
+		seen, d, err = p.walk(ctx, keys)
+		if d != nil || err != nil {
 			return seen, d, err
 		}
 		p.report.OneSided = keys.count
-		if d, err = p.settle(ctx, keys); d != nil || err != nil {
+		d, err = p.settle(ctx, keys)
+		if d != nil || err != nil {
 			return seen, d, err
 		}
 	}

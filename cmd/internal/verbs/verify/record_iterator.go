@@ -133,7 +133,8 @@ func (w *walker) drop() { w.batch = nil }
 
 // pop goes past the next record.
 func (w *walker) pop() {
-	if w.at++; w.at == len(w.recs) {
+	w.at++
+	if w.at == len(w.recs) {
 		w.batch = nil
 	}
 }

@@ -73,16 +73,19 @@ func (r *run) connect(what string, opts []kgo.Opt) (*cluster, error) {
 
 func (r *run) run(ctx context.Context) error {
 	var err error
-	if r.report.Source, err = r.src.id(ctx); err != nil {
+	r.report.Source, err = r.src.id(ctx)
+	if err != nil {
 		return err
 	}
-	if r.report.Destination, err = r.dst.id(ctx); err != nil {
+	r.report.Destination, err = r.dst.id(ctx)
+	if err != nil {
 		return err
 	}
 	if id := r.report.Source; id != "" && id == r.report.Destination {
 		return fmt.Errorf("both addresses lead to cluster %s, so a comparison would say nothing: use a listener that is no front as the destination", id)
 	}
-	if r.keeper, err = openState(r.o.Resume, r.report.Source, r.report.Destination); err != nil {
+	r.keeper, err = openState(r.o.Resume, r.report.Source, r.report.Destination)
+	if err != nil {
 		return err
 	}
 	parts, err := r.plan(ctx)
@@ -147,7 +150,8 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 		r.partitions = nil
 		return nil, errors.Join(missing...)
 	}
-	if both = r.begun(ctx, both, dstTopics); len(both) == 0 {
+	both = r.begun(ctx, both, dstTopics)
+	if len(both) == 0 {
 		return nil, nil
 	}
 	srcConfigs, dstConfigs := r.src.configs(ctx, both), r.dst.configs(ctx, both)
@@ -161,7 +165,8 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 		if s == onDestination {
 			c = r.dst
 		}
-		if starts[s], ends[s], err = c.ends(ctx, both); err != nil {
+		starts[s], ends[s], err = c.ends(ctx, both)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -138,7 +138,8 @@ func bagsIn(part typed, passwords []string) (bags []typed, err error) {
 			return nil, err
 		}
 		var data []byte
-		if data, err = octets(e.Content.Data); err == nil {
+		data, err = octets(e.Content.Data)
+		if err == nil {
 			plain, err = opened(passwords, func(p string) ([]byte, error) { return decrypt(e.Content.Algorithm, data, p) })
 		}
 	default:
@@ -172,7 +173,8 @@ func entries(bags []typed, passwords []string) (c content, _ error) {
 		if err != nil {
 			cert = &x509.Certificate{Raw: der}
 		}
-		if certs = append(certs, certBag{bag, cert}); bag.attribute(oidTrusted) != nil {
+		certs = append(certs, certBag{bag, cert})
+		if bag.attribute(oidTrusted) != nil {
 			c.trusted = append(c.trusted, der)
 		}
 	}

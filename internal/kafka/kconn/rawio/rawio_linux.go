@@ -29,7 +29,8 @@ func Writev(fd int, bufs [][]byte) (int, error) {
 	var iov [maxBuffers]syscall.Iovec
 	size := 0
 	for i, b := range bufs {
-		if size += len(b); size > maxBytes || i == len(iov) {
+		size += len(b)
+		if size > maxBytes || i == len(iov) {
 			return unix.Writev(fd, bufs)
 		}
 		iov[i].Base = unsafe.SliceData(b)

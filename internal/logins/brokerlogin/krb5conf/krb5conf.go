@@ -54,7 +54,8 @@ func read(path string, file func(path string) ([]byte, error)) (*Config, error) 
 	c := &Config{Config: krbconfig.New(), Unread: p.unread}
 	c.libDefaults(p.settings)
 	for _, s := range p.settings {
-		switch host := strings.ToLower(s.name); {
+		host := strings.ToLower(s.name)
+		switch {
 		case slices.Equal(s.in, []string{"domain_realm"}):
 			c.DomainRealm[host] = cmp.Or(c.DomainRealm[host], s.value)
 		case len(s.in) == 2 && s.in[0] == "realms" && strings.EqualFold(s.name, "kdc"):
@@ -112,7 +113,8 @@ func (p *parser) include(path string, isDir bool) {
 	paths := []string{path}
 	if isDir {
 		entries, err := os.ReadDir(path)
-		if paths = nil; err != nil {
+		paths = nil
+		if err != nil {
 			p.unread = append(p.unread, err)
 		}
 		for _, e := range entries {

@@ -58,7 +58,8 @@ func (s saramaClient) toEnd(ctx context.Context, t topic, level int) (position, 
 		return 0, 0, err
 	}
 	defer cl.Close()
-	if told, err = cl.GetOffset(t.name, 0, sarama.OffsetNewest); err != nil {
+	told, err = cl.GetOffset(t.name, 0, sarama.OffsetNewest)
+	if err != nil {
 		return 0, 0, err
 	}
 	c, err := sarama.NewConsumerFromClient(cl)
@@ -74,7 +75,8 @@ func (s saramaClient) toEnd(ctx context.Context, t topic, level int) (position, 
 	for n := 0; ; {
 		select {
 		case m := <-p.Messages():
-			if n++; n == t.count {
+			n++
+			if n == t.count {
 				quiet = time.After(time.Second)
 			} else if n > t.count && level == 1 {
 				return m.Offset, told, errors.New("a record too many")
@@ -95,7 +97,8 @@ func (segmentio) toEnd(ctx context.Context, t topic, level int) (position, told 
 	defer r.Close()
 	for told, err = r.ReadLag(ctx); err == nil && position < told; position = r.Offset() {
 		var m kafka.Message
-		if m, err = r.ReadMessage(ctx); err == nil && m.Offset < position {
+		m, err = r.ReadMessage(ctx)
+		if err == nil && m.Offset < position {
 			return position, told, fmt.Errorf("offset %d comes again", m.Offset)
 		}
 	}

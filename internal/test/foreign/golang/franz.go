@@ -99,7 +99,8 @@ func (f franz) admin(ctx context.Context, create, mirrored string) (adminView, e
 			return v, ctx.Err()
 		case <-time.After(100 * time.Millisecond):
 		}
-		if meta, err = a.Metadata(ctx, create); err != nil {
+		meta, err = a.Metadata(ctx, create)
+		if err != nil {
 			return v, err
 		}
 	}

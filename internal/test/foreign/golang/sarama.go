@@ -158,10 +158,12 @@ func (s saramaClient) admin(_ context.Context, create, mirrored string) (adminVi
 	for g := range groups {
 		v.Groups = append(v.Groups, g)
 	}
-	if v.Start, err = cl.GetOffset(mirrored, 0, sarama.OffsetOldest); err != nil {
+	v.Start, err = cl.GetOffset(mirrored, 0, sarama.OffsetOldest)
+	if err != nil {
 		return v, err
 	}
-	if v.End, err = cl.GetOffset(mirrored, 0, sarama.OffsetNewest); err != nil {
+	v.End, err = cl.GetOffset(mirrored, 0, sarama.OffsetNewest)
+	if err != nil {
 		return v, err
 	}
 	return v, a.DeleteTopic(create)

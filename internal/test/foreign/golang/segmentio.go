@@ -70,7 +70,8 @@ func (segmentio) admin(ctx context.Context, create, mirrored string) (adminView,
 		if time.Now().After(until) {
 			return v, fmt.Errorf("metadata of %s: %+v", create, meta.Topics)
 		}
-		if meta, err = cl.Metadata(ctx, &kafka.MetadataRequest{Topics: []string{create}}); err != nil {
+		meta, err = cl.Metadata(ctx, &kafka.MetadataRequest{Topics: []string{create}})
+		if err != nil {
 			return v, err
 		}
 	}

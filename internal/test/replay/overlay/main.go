@@ -65,7 +65,8 @@ func main() {
 func write(dir string) (flag string, err error) {
 	var env struct{ GOROOT, GOVERSION, GOMOD, GOMODCACHE string }
 	out, err := exec.Command("go", "env", "-json").Output()
-	switch err = errors.Join(err, json.Unmarshal(out, &env), os.MkdirAll(dir, 0o755)); {
+	err = errors.Join(err, json.Unmarshal(out, &env), os.MkdirAll(dir, 0o755))
+	switch {
 	case err != nil:
 		return "", err
 	case !slices.Contains(tried, version.Lang(env.GOVERSION)):

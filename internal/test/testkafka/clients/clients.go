@@ -212,7 +212,8 @@ func readLines(out io.Reader, res *Result, each func(oracle.Rec) bool) (done boo
 			if err != nil {
 				return false, err
 			}
-			if res.Recs = append(res.Recs, rec); each(rec) {
+			res.Recs = append(res.Recs, rec)
+			if each(rec) {
 				return true, nil
 			}
 			continue

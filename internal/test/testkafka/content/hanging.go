@@ -32,7 +32,8 @@ func HangTransaction(ctx context.Context, bootstrap, topic string, partition int
 		return 0, 0, nil, fmt.Errorf("content: %w", err)
 	}
 	defer func() {
-		if on := verification("true"); err == nil {
+		on := verification("true")
+		if err == nil {
 			err = on
 		}
 	}()

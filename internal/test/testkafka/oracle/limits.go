@@ -15,7 +15,8 @@ func WithinLimits(q *kmsg.FetchRequest, r *kmsg.FetchResponse) error {
 		for _, p := range t.Partitions {
 			n := len(p.RecordBatches)
 			first := total == 0 && n >= batchHeader && n == 12+int(binary.BigEndian.Uint32(p.RecordBatches[8:]))
-			if total += n; n == 0 || first {
+			total += n
+			if n == 0 || first {
 				continue
 			}
 			if most := partitionLimit(q, t, p.Partition); n > most {

@@ -32,7 +32,8 @@ type pacer struct {
 
 // Rested takes the last moment of a time without a backlog, in which nobody may have measured. Rates then count from there.
 func (m *Meter) Rested(s Sighting) {
-	if m.level, m.pacer = s, nil; s.Bytes == m.rateBytes && s.At.Sub(m.rateAt) > ratePeriod {
+	m.level, m.pacer = s, nil
+	if s.Bytes == m.rateBytes && s.At.Sub(m.rateAt) > ratePeriod {
 		m.rate, m.rateAt = 0, s.At.Add(-ratePeriod)
 	}
 }

@@ -95,7 +95,8 @@ const ratePeriod = 2 * time.Second
 
 // Rate takes the bytes that were mirrored so far, and returns the recent bytes a second, or -1 at first.
 func (m *Meter) Rate(bytes int64, now time.Time) float64 {
-	if d := now.Sub(m.rateAt); m.rateAt.IsZero() {
+	d := now.Sub(m.rateAt)
+	if m.rateAt.IsZero() {
 		m.rate, m.rateBytes, m.rateAt = -1, bytes, now
 	} else if d >= ratePeriod {
 		m.rate, m.rateBytes, m.rateAt = float64(bytes-m.rateBytes)/d.Seconds(), bytes, now

@@ -38,7 +38,8 @@ func TestSafeNeverFlatters(t *testing.T) {
 			}
 			m.Told(int64(len(acked)), at(s), int64(position))
 			position = min(position+rapid.IntRange(0, pace).Draw(t, "mirrored"), len(acked))
-			if safe := m.Safe(int64(position)); position == len(acked) {
+			safe := m.Safe(int64(position))
+			if position == len(acked) {
 				require.Equal(t, at(s), safe)
 			} else {
 				require.False(t, acked[position].Before(safe))

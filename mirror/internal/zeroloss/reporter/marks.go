@@ -52,7 +52,8 @@ func (r *Reporter) lane(ctx context.Context, addr string) {
 	for {
 		r.mu.Lock()
 		parts := r.lanes[addr]
-		if r.lanes[addr] = (set{}); len(parts) == 0 || ctx.Err() != nil {
+		r.lanes[addr] = (set{})
+		if len(parts) == 0 || ctx.Err() != nil {
 			delete(r.lanes, addr)
 			r.mu.Unlock()
 			return

@@ -46,7 +46,8 @@ func (r *Reporter) sendHeaders(ctx context.Context) {
 		if err == nil && len(marks) > 0 {
 			err = ahead.Write(ctx, zeroloss.Entry{Marks: marks})
 		}
-		if r.wroteHeaders(parts, marks, err); err != nil {
+		r.wroteHeaders(parts, marks, err)
+		if err != nil {
 			backoff.Sleep(ctx, againAfter)
 		}
 	}

@@ -190,7 +190,8 @@ func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partit
 func (r *Reporter) lookForNew(after int64) (at int64) {
 	found := false
 	r.o.Journal.Read(func(s *zeroloss.State) {
-		if at = s.At; s.Stirred <= after {
+		at = s.At
+		if s.Stirred <= after {
 			return
 		}
 		for k, p := range s.Each {

@@ -35,7 +35,8 @@ func (r *Reporter) Ended(k partkey.Key) {
 // Keeps implements [engine.Outcomes].
 func (r *Reporter) Keeps(k partkey.Key) func(zeroloss.Run, int64) bool {
 	var trusted bool
-	if r.o.Journal.Read(func(s *zeroloss.State) { trusted = s.Trusted }); !trusted {
+	r.o.Journal.Read(func(s *zeroloss.State) { trusted = s.Trusted })
+	if !trusted {
 		return nil
 	}
 	return func(run zeroloss.Run, end int64) (keeps bool) {

@@ -42,7 +42,8 @@ func (e *Ear) handshake(mechanism string) {
 		if e.SASLOutranks {
 			e.Login.Subject = ""
 		}
-		if e.Login.Mechanism, e.sasl.library = mechanism, e.Library; !mechanismName.MatchString(mechanism) {
+		e.Login.Mechanism, e.sasl.library = mechanism, e.Library
+		if !mechanismName.MatchString(mechanism) {
 			e.Login.Mechanism = "an unknown mechanism"
 		}
 	}
@@ -72,10 +73,12 @@ func (e *Ear) Token(token []byte) {
 	if s.done {
 		return
 	}
-	switch s.tokens++; {
+	s.tokens++
+	switch {
 	case s.tokens == 1 && e.Login.SCRAM():
 		e.Login.User = userName(strings.NewReplacer("=2C", ",", "=3D", "=").Replace(attribute(token, "n=")))
-		if s.nonce = attribute(token, "r="); strings.EqualFold(attribute(token, "tokenauth="), "true") {
+		s.nonce = attribute(token, "r=")
+		if strings.EqualFold(attribute(token, "tokenauth="), "true") {
 			e.Login.User, s.oddity = "", needs.Delegated
 		} else if s.fragile() {
 			s.oddity = needs.Fragile
@@ -87,7 +90,8 @@ func (e *Ear) Token(token []byte) {
 		}
 		s.nonce = ""
 	case s.tokens == 1 && e.Login.Repeatable():
-		if e.Login.User = userName(userIn(e.Login.Mechanism, token)); len(token) > 0 && len(token) < MostBytes && e.To.Repeats() {
+		e.Login.User = userName(userIn(e.Login.Mechanism, token))
+		if len(token) > 0 && len(token) < MostBytes && e.To.Repeats() {
 			s.token = slices.Clone(token)
 		}
 	}
@@ -148,7 +152,8 @@ func (e *Ear) loginAnswered(key, version int16, body []byte) {
 func (e *Ear) TokenAnswered(size int) {
 	s := &e.sasl
 	// The answers are counted, because a client could send its second token before the first is answered.
-	if s.replies++; !s.done && (e.Login.Repeatable() && s.replies == 1 && size == 0 || e.Login.SCRAM() && s.replies == 2) {
+	s.replies++
+	if !s.done && (e.Login.Repeatable() && s.replies == 1 && size == 0 || e.Login.SCRAM() && s.replies == 2) {
 		e.admit()
 	}
 	e.Forget()
@@ -166,7 +171,8 @@ func (e *Ear) admit() {
 	}
 	token := e.sasl.token
 	e.admitted, e.sasl.done, e.sasl.token = true, true, nil
-	if e.To.Heard(e.Login.Entrance(), ""); e.Login.Mechanism != "" {
+	e.To.Heard(e.Login.Entrance(), "")
+	if e.Login.Mechanism != "" {
 		e.To.Heard(e.LogsIn(), "")
 	}
 	e.To.LetIn(token)

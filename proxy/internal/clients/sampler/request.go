@@ -62,7 +62,8 @@ func (e *Ear) read(hdr protocol.RequestHeader, body []byte) {
 		q := decoded[kmsg.MetadataRequest](hdr, body)
 		for _, t := range q.Topics {
 			if t.Topic != nil {
-				if e.use(needs.Finds, *t.Topic); q.AllowAutoTopicCreation || q.Version < 4 {
+				e.use(needs.Finds, *t.Topic)
+				if q.AllowAutoTopicCreation || q.Version < 4 {
 					e.use(needs.Creates, *t.Topic)
 				}
 			}
@@ -88,7 +89,8 @@ func (e *Ear) read(hdr protocol.RequestHeader, body []byte) {
 	case kmsg.JoinGroup:
 		e.amount(needs.SessionTimeout, int64(decoded[kmsg.JoinGroupRequest](hdr, body).SessionTimeoutMillis))
 	case kmsg.Heartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat, kmsg.ConsumerGroupHeartbeat:
-		if e.ask(needs.Need{Kind: needs.Protocol, API: hdr.Key}); key == kmsg.ConsumerGroupHeartbeat {
+		e.ask(needs.Need{Kind: needs.Protocol, API: hdr.Key})
+		if key == kmsg.ConsumerGroupHeartbeat {
 			if name := decoded[kmsg.ConsumerGroupHeartbeatRequest](hdr, body).ServerAssignor; name != nil {
 				e.use(needs.Assignor, *name)
 			}

@@ -61,7 +61,8 @@ func (e *Ear) collect(v reflect.Value, name string, into *errorCodes) {
 	}
 	if f := v.FieldByName("ErrorCode"); f.IsValid() && f.Int() != 0 {
 		code := int16(f.Int())
-		if into.by[name] = cmp.Or(into.by[name], code); refuses(code) != nil {
+		into.by[name] = cmp.Or(into.by[name], code)
+		if refuses(code) != nil {
 			into.refusal = cmp.Or(into.refusal, code)
 		}
 	}
@@ -136,7 +137,8 @@ func (e *Ear) Told(key, version int16, corr int32, body ...[]byte) {
 // take removes a question together with the older ones, which the front has answered itself.
 func (e *Ear) take(i int) question {
 	q := e.questions[i]
-	if e.questions = e.questions[i+1:]; len(e.questions) == 0 {
+	e.questions = e.questions[i+1:]
+	if len(e.questions) == 0 {
 		e.questions = nil
 	}
 	return q
@@ -186,7 +188,8 @@ func (e *Ear) speaks(r Request) needs.Need {
 // Closed says that the broker has ended the connection in place of an answer. That is how it refuses a client without a login, a
 // bare SASL token, and a version that it lacks.
 func (e *Ear) Closed(key int16, corr int32) {
-	switch i := e.find(key, corr); {
+	i := e.find(key, corr)
+	switch {
 	case key == protocol.KeyApiVersions, key == protocol.KeySaslHandshake:
 		// A broker answers these for anybody. So it is down, and a proxy in front of it has taken the connection.
 	case !e.admitted && e.sasl.tokens > 0:

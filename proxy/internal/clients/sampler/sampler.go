@@ -102,7 +102,8 @@ func (e *Ear) Wants(key int16, size int, now time.Time) bool {
 	taken := 0
 	for _, s := range e.sample {
 		if s.key == key {
-			if taken++; !rare && s.size == int32(size) {
+			taken++
+			if !rare && s.size == int32(size) {
 				return false
 			}
 		}
@@ -112,7 +113,8 @@ func (e *Ear) Wants(key int16, size int, now time.Time) bool {
 
 // Begin takes every request. frame is nil unless the ear wants it, and may end after [MostBytes].
 func (e *Ear) Begin(r Request, frame []byte) {
-	if e.current = r; r.Size > e.largest {
+	e.current = r
+	if r.Size > e.largest {
 		e.largest = r.Size
 		e.ask(needs.Need{Kind: needs.RequestBytes, Value: roundDown(r.Size)})
 	}
@@ -140,7 +142,8 @@ func (e *Ear) Writes(topic []byte, hash ledger.TopicHash) {
 	if e.current.Version >= guard.ByID && len(topic) == 16 {
 		name = e.topic("", [16]byte(topic))
 	}
-	if e.written[hash] = ""; len(name) <= longestName {
+	e.written[hash] = ""
+	if len(name) <= longestName {
 		e.written[hash] = name
 	}
 	e.use(needs.Writes, name)
@@ -150,7 +153,8 @@ func (e *Ear) topic(name string, id [16]byte) string {
 	if name != "" || id == [16]byte{} {
 		return name
 	}
-	if name = e.To.TopicName(id); name == "" {
+	name = e.To.TopicName(id)
+	if name == "" {
 		return needs.ByID + hex.EncodeToString(id[:])
 	}
 	return name

@@ -39,7 +39,8 @@ func (t *talk) send(key, version int16, body []byte) (sampled bool) {
 	t.corr++
 	frame := append(protocol.AppendRequestHeader(nil, key, version, t.corr, nil), body...)
 	r := Request{Key: key, Version: version, Corr: t.corr, Size: len(frame)}
-	if sampled = t.Wants(key, len(frame), t.now); !sampled {
+	sampled = t.Wants(key, len(frame), t.now)
+	if !sampled {
 		frame = nil
 	}
 	t.Begin(r, frame[:min(len(frame), MostBytes)])
@@ -48,10 +49,12 @@ func (t *talk) send(key, version int16, body []byte) (sampled bool) {
 
 // say sends a request. A nil answer stands for one without an error.
 func (t *talk) say(q kmsg.Request, answer kmsg.Response) {
-	if t.send(q.Key(), q.GetVersion(), q.AppendTo(nil)); answer == nil {
+	t.send(q.Key(), q.GetVersion(), q.AppendTo(nil))
+	if answer == nil {
 		answer = q.ResponseKind()
 	}
-	if answer.SetVersion(q.GetVersion()); t.Awaits(q.Key(), t.corr) {
+	answer.SetVersion(q.GetVersion())
+	if t.Awaits(q.Key(), t.corr) {
 		t.Answer(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
 		t.Told(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
 	}
@@ -198,7 +201,8 @@ func FuzzEar(f *testing.F) {
 		talk.handshake(mechanism)
 		for range 3 {
 			talk.Token(request)
-			if talk.send(key, version, request); talk.Awaits(key, talk.corr) {
+			talk.send(key, version, request)
+			if talk.Awaits(key, talk.corr) {
 				talk.Answer(key, version, talk.corr, answer)
 			}
 			talk.now = talk.now.Add(period)

@@ -24,7 +24,8 @@ func (s *saramaClient) openProducer() (err error) {
 	if s.role == "txn" {
 		c.Producer.Transaction.ID = s.topic + "-" + s.name
 	}
-	if s.producer, err = sarama.NewAsyncProducer(s.bootstrap, c); err != nil {
+	s.producer, err = sarama.NewAsyncProducer(s.bootstrap, c)
+	if err != nil {
 		return err
 	}
 	go s.answer() // it ends with the process

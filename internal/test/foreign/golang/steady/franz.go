@@ -49,20 +49,24 @@ func (f franz) transact(ctx context.Context) error {
 	defer cl.Close()
 	for work := context.WithoutCancel(ctx); ctx.Err() == nil; time.Sleep(2 * time.Second) {
 		n := f.number()
-		if err = cl.BeginTransaction(); err != nil {
+		err = cl.BeginTransaction()
+		if err != nil {
 			f.told(err, n)
 			f.say("REPLACED", err)
 			return nil
 		}
 		f.gate("send")
-		if err = cl.ProduceSync(work, kgo.StringRecord(n)).FirstErr(); err == nil {
+		err = cl.ProduceSync(work, kgo.StringRecord(n)).FirstErr()
+		if err == nil {
 			f.gate("commit")
 			err = cl.EndTransaction(work, kgo.TryCommit)
 		}
-		if f.told(err, n); err == nil {
+		f.told(err, n)
+		if err == nil {
 			continue
 		}
-		if err = cl.EndTransaction(work, kgo.TryAbort); err != nil {
+		err = cl.EndTransaction(work, kgo.TryAbort)
+		if err != nil {
 			f.say("REPLACED", err)
 			return nil
 		}
@@ -98,15 +102,18 @@ func (f franz) transform(ctx context.Context) error {
 		}
 		var committed bool
 		var failed error
-		if err = s.Begin(); err == nil {
+		err = s.Begin()
+		if err == nil {
 			failed = s.ProduceSync(work, records...).FirstErr()
 			f.gate("offsets")
 			committed, err = s.End(work, failed == nil)
 		}
-		if failed = errors.Join(failed, err); failed == nil && !committed {
+		failed = errors.Join(failed, err)
+		if failed == nil && !committed {
 			failed = errors.New("the session has aborted the transaction")
 		}
-		if f.told(failed, numbers...); err != nil {
+		f.told(failed, numbers...)
+		if err != nil {
 			f.say("REPLACED", err)
 			return nil
 		}

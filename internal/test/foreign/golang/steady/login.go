@@ -64,7 +64,8 @@ func (l login) segmentio() segmentiosasl.Mechanism {
 func (l login) sarama() *sarama.Config {
 	c := sarama.NewConfig()
 	c.Net.TLS.Enable, c.Net.TLS.Config = l.tls != nil, l.tls
-	if s := &c.Net.SASL; l.mechanism != "-" {
+	s := &c.Net.SASL
+	if l.mechanism != "-" {
 		s.Enable, s.Mechanism, s.User, s.Password = true, sarama.SASLMechanism(l.mechanism), l.user, l.password
 		s.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &conversation{} }
 	}

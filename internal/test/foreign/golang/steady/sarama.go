@@ -83,7 +83,8 @@ func (s *saramaClient) transaction(numbers []string, sendOffsets func() error) b
 		s.gate("commit")
 		err = s.producer.CommitTxn()
 	}
-	if s.told(err, numbers...); err == nil {
+	s.told(err, numbers...)
+	if err == nil {
 		return true
 	}
 	if err := s.producer.AbortTxn(); err != nil {

@@ -25,7 +25,8 @@ func (s segmentio) produce(ctx context.Context) error {
 		s.gate("send")
 		n := s.number()
 		err := w.WriteMessages(context.WithoutCancel(ctx), kafka.Message{Value: []byte(n)})
-		if s.told(err, n); err != nil {
+		s.told(err, n)
+		if err != nil {
 			time.Sleep(time.Second)
 		}
 	}
