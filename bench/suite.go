@@ -259,7 +259,10 @@ func (u *suite) turn(ctx context.Context, s *scenario.Scenario, r scenario.Run, 
 	_, stolen := measure.Share(before, after)
 	for i := range samples {
 		x := &samples[i]
-		x.Round, x.Peer, x.Load, x.Stolen = round+1, r.Peer, load, stolen
+		x.Round = round + 1
+		x.Peer = r.Peer
+		x.Load = load
+		x.Stolen = stolen
 		if round < 0 {
 			fmt.Printf("   warm-up  %-22s %s\n", x.Peer, line(s, *x))
 		} else {

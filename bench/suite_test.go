@@ -21,7 +21,9 @@ import (
 // turn a broker dies.
 func dying(t *testing.T, u *suite, kill func(), runs func(first scenario.Run, die func(context.Context)) []scenario.Run) (*scenario.Scenario, error) {
 	t.Helper()
-	u.s.budget, u.began, u.result = time.Hour, time.Now(), &report.Run{}
+	u.s.budget = time.Hour
+	u.began = time.Now()
+	u.result = &report.Run{}
 	first := scenario.Run{Peer: "first", Do: func(context.Context, int) ([]report.Sample, error) { return found(), nil }}
 	s := &scenario.Scenario{Rounds: 1, Runs: runs(first, func(ctx context.Context) {
 		kill()

@@ -217,13 +217,16 @@ func (a *Alignment) phaseOne() AlignStep {
 		away = a.AwaySource // until it stopped, the source got all its records from this cluster
 	}
 	if TombstonesMissed(a.Compacted, away, a.KeepTombs) {
-		s.Shadow, s.Why = true, "away longer than delete.retention.ms of the source: its tombstones may be gone"
+		s.Shadow = true
+		s.Why = "away longer than delete.retention.ms of the source: its tombstones may be gone"
 	}
 	switch {
 	case a.Compacted && a.Book.Lacks:
-		s.Shadow, s.Why = true, "the last failover rebuilt the log without the source, so values of keys may be missing"
+		s.Shadow = true
+		s.Why = "the last failover rebuilt the log without the source, so values of keys may be missing"
 	case a.Compacted && a.Book.Unlooked():
-		s.Shadow, s.Why = true, "the topic was not always compacted: dead records may lie behind live ones"
+		s.Shadow = true
+		s.Why = "the topic was not always compacted: dead records may lie behind live ones"
 	}
 	return s
 }

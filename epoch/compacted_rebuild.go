@@ -76,12 +76,16 @@ func (b Book) WithWork(l *Log) Book {
 	}
 	s, view := *b.Shadow, *b.Log
 	s.Log = *l
-	s.Log.Bump, s.Log.MaxEpoch = max(l.Bump, view.Bump), max(l.MaxEpoch, view.MaxEpoch)
+	s.Log.Bump = max(l.Bump, view.Bump)
+	s.Log.MaxEpoch = max(l.MaxEpoch, view.MaxEpoch)
 	if o := view.Open(); o != nil {
 		view = *view.AdvanceStart(min(l.Start, o.VStart))
 	}
-	view.Bump, view.MaxEpoch, view.LastGen = s.Log.Bump, s.Log.MaxEpoch, s.Log.LastGen
-	b.Log, b.Shadow = &view, &s
+	view.Bump = s.Log.Bump
+	view.MaxEpoch = s.Log.MaxEpoch
+	view.LastGen = s.Log.LastGen
+	b.Log = &view
+	b.Shadow = &s
 	return b
 }
 
@@ -170,7 +174,8 @@ func (b Book) Switch(t int64) (Book, error) {
 	if first := n.Spans[0]; first.Kind == Mirrored && !view.HasGeneration(first.Gen) { // the whole log was rebuilt
 		b.Plain = false
 	}
-	b.Log, b.Shadow = &n, nil
+	b.Log = &n
+	b.Shadow = nil
 	return b, nil
 }
 
@@ -185,7 +190,8 @@ func (s *Shadow) Validate(view *Log) error {
 	if err := s.Log.Validate(); err != nil {
 		return fmt.Errorf("shadow: %w", err)
 	}
-	o, w := view.Open(), s.Log.Open()
+	o := view.Open()
+	w := s.Log.Open()
 	switch {
 	case o == nil || o.Kind != Mirrored || w == nil || w.Kind != Mirrored:
 		return errors.New("epoch: the open spans of a shadow and of the log shown must both be mirrored")

@@ -114,7 +114,9 @@ func (w *shadowWorld) took(b Book, err error) {
 }
 
 func (w *shadowWorld) append(x keyed) {
-	x.P, x.PEpoch, x.Count = w.pEnd, w.pe, 1
+	x.P = w.pEnd
+	x.PEpoch = w.pe
+	x.Count = 1
 	w.phys = append(w.phys, x)
 	w.pEnd++
 }

@@ -56,7 +56,8 @@ func (l *Log) levelEmpty() (*Log, error) {
 			return nil, errors.New("it is not known where the mirrored records end: write one record to the partition first")
 		}
 	}
-	s.VStart, s.Unmarked = s.PStart, true
+	s.VStart = s.PStart
+	s.Unmarked = true
 	return n, n.Validate()
 }
 

@@ -15,7 +15,8 @@ func filled() *Log {
 }
 
 func TestLevelKeepsEveryRecordInPlace(t *testing.T) {
-	was, broker := filled(), Chain{{Epoch: 1, Start: 1010}, {Epoch: 3, Start: 1015}, {Epoch: 4, Start: 1020}}
+	was := filled()
+	broker := Chain{{Epoch: 1, Start: 1010}, {Epoch: 3, Start: 1015}, {Epoch: 4, Start: 1020}}
 	l, err := was.Level(1020, broker)
 	require.NoError(t, err)
 	require.Equal(t, filled(), was)

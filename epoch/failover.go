@@ -282,7 +282,8 @@ func (s *Stop) rebuild(keep bool, t int64, why string) StopStep {
 // a new one would vouch for records that were never compared (F1).
 func (s *Stop) unchanged(l *Log) StopStep {
 	b := s.Book
-	b.Log, b.State = l, StateStopped
+	b.Log = l
+	b.State = StateStopped
 	return StopStep{Do: StopWrite, Book: b, Pair: ValidPair(b.Pairs, s.Book.Source)}
 }
 
@@ -311,7 +312,8 @@ func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 			n.LastGen = gen
 		}
 	}
-	b.Log, b.State = n, StateStopped
+	b.Log = n
+	b.State = StateStopped
 	return StopStep{Do: StopWrite, Book: b, Pair: pair}
 }
 

@@ -201,7 +201,8 @@ func (x *TimeIndex) Add(p, maxTs int64) bool {
 	if x.any && p <= x.p {
 		return false
 	}
-	x.p, x.any = p, true
+	x.p = p
+	x.any = true
 	n := len(x.e)
 	if n > 0 && maxTs <= x.e[n-1].ts {
 		return true
@@ -212,7 +213,8 @@ func (x *TimeIndex) Add(p, maxTs int64) bool {
 		for i := 0; i < n; i += 2 {
 			m := x.e[i]
 			if i+1 < n {
-				m.last, m.ts = x.e[i+1].last, x.e[i+1].ts
+				m.last = x.e[i+1].last
+				m.ts = x.e[i+1].ts
 			}
 			out = append(out, m)
 		}
@@ -265,6 +267,7 @@ func (x *TimeIndex) DropFrom(p int64) int64 {
 		x.e = x.e[:n-1]
 	}
 	// The offset of the last remaining batch is unknown. from-1 lets Add accept every batch that can follow it.
-	x.p, x.any = from-1, len(x.e) > 0
+	x.p = from - 1
+	x.any = len(x.e) > 0
 	return from
 }

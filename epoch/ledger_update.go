@@ -110,8 +110,11 @@ func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 		return b, err
 	}
 	b.Pairs = LowerPairs(b.Pairs, nil, 0, true)
-	b.Self.Lineage, b.Self.Before = lineage, nil
-	b.Log, b.Lacks, b.Plain = n, false, false
+	b.Self.Lineage = lineage
+	b.Self.Before = nil
+	b.Log = n
+	b.Lacks = false
+	b.Plain = false
 	return b, nil
 }
 

@@ -189,10 +189,14 @@ func (s *scenario) alignTable(t *testing.T, d *datadriven.TestData) string {
 				a.Local.EpochEnd = &e
 			}
 		case "opt":
-			a.Discard, a.Compacted, a.Taken = w.has("discard-local"), w.has("compacted"), w.has("taken")
+			a.Discard = w.has("discard-local")
+			a.Compacted = w.has("compacted")
+			a.Taken = w.has("taken")
 			a.Book.Lacks, a.Book.Plain = w.has("lacks"), w.has("plain")
 			a.GateClosed = !w.has("gate-open")
-			a.Away, a.AwaySource, a.KeepTombs = w.n("away", -1), w.n("away", -1), w.n("keep", 0)
+			a.Away = w.n("away", -1)
+			a.AwaySource = w.n("away", -1)
+			a.KeepTombs = w.n("keep", 0)
 			if _, ok := w.kv["rounded"]; ok {
 				n := w.n("rounded", 0)
 				a.Rounded = &n

@@ -45,7 +45,9 @@ func (l *Log) Classify(b Batch) (Placed, Verdict) {
 func (l *Log) classify(i int, b *Batch) (Placed, Verdict) {
 	pl := Placed{Span: i, P: b.P, PEnd: b.P + b.Count, V: b.V, VEnd: b.V + b.Count, Epoch: b.Epoch}
 	if !b.Stamped {
-		pl.V, pl.VEnd, pl.Epoch = -1, -1, -1
+		pl.V = -1
+		pl.VEnd = -1
+		pl.Epoch = -1
 	} else if b.Flags&FlagRenumbered != 0 {
 		pl.VEnd = b.V + max(b.VCount, b.Count)
 	}
@@ -175,7 +177,9 @@ func (w *Walker) Next(b Batch) (Placed, Verdict) {
 		if pl.VEnd <= w.end {
 			return pl, Below
 		}
-		w.end, w.expect, w.loose = pl.VEnd, pl.VEnd, false
+		w.end = pl.VEnd
+		w.expect = pl.VEnd
+		w.loose = false
 		return pl, Live
 	}
 	return pl, w.chain(&b, pl.VEnd)
@@ -184,9 +188,12 @@ func (w *Walker) Next(b Batch) (Placed, Verdict) {
 // enter begins a span. Its chain starts at VStart, unless the reader's
 // position lies inside.
 func (w *Walker) enter(i int) {
-	w.span, w.broken, w.loose = i, false, w.start
+	w.span = i
+	w.broken = false
+	w.loose = w.start
 	if i >= 0 && w.end <= w.l.Spans[i].VStart {
-		w.expect, w.loose = w.l.Spans[i].VStart, true
+		w.expect = w.l.Spans[i].VStart
+		w.loose = true
 	}
 }
 
@@ -212,6 +219,8 @@ func (w *Walker) chain(b *Batch, vEnd int64) Verdict {
 		w.broken = true
 		return Gap
 	}
-	w.loose, w.expect, w.end = false, ends, vEnd
+	w.loose = false
+	w.expect = ends
+	w.end = vEnd
 	return Live
 }

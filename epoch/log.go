@@ -194,7 +194,8 @@ func (l *Log) Joined(broker Chain) Chain {
 		switch {
 		case e.Start <= s.PStart, stale && e.Epoch < least:
 		case stale:
-			out, stale = out.Assign(e.Epoch+s.Bump, s.VStart), false
+			out = out.Assign(e.Epoch+s.Bump, s.VStart)
+			stale = false
 		default:
 			out = out.Assign(e.Epoch+s.Bump, e.Start-s.PStart+s.VStart)
 		}

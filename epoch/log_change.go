@@ -81,7 +81,9 @@ func (l *Log) open(t, pEnd int64, s Span) (*Log, error) {
 	if keep > 0 && n.Spans[keep-1].PEnd > pEnd {
 		n.Spans[keep-1].PEnd = pEnd
 	}
-	s.VStart, s.PStart, s.PEnd = t, pEnd, -1
+	s.VStart = t
+	s.PStart = pEnd
+	s.PEnd = -1
 	n.Spans = append(n.Spans, s)
 	n.MaxEpoch = max(l.MaxEpoch, l.Chain.Newest())
 	n.Chain = l.Chain.Truncate(t)
@@ -104,7 +106,8 @@ func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
 		return nil, err
 	}
 	n.Spans = []Span{{Kind: Mirrored, Gen: gen, VStart: start, PStart: pEnd, PEpoch: pe, PEnd: -1}}
-	n.Chain, n.Start = nil, start
+	n.Chain = nil
+	n.Start = start
 	if len(l.Spans) > 0 {
 		n.Bump++
 	}

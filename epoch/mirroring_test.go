@@ -14,7 +14,10 @@ func (s *side) resume() {
 		return
 	}
 	o := s.own
-	o.ready, o.pos, o.chainEnd, o.last = true, r.Position, r.ChainEnd, r.LastEpoch
+	o.ready = true
+	o.pos = r.Position
+	o.chainEnd = r.ChainEnd
+	o.last = r.LastEpoch
 }
 
 // newGen opens a generation at t at most, never above what the log holds.

@@ -48,7 +48,8 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 		if err != nil {
 			return nil, err
 		}
-		n.Spans, n.LastGen = []Span{front, n.Spans[0]}, front.Gen
+		n.Spans = []Span{front, n.Spans[0]}
+		n.LastGen = front.Gen
 	}
 	closed := len(n.Spans) - 2
 	if closed >= 0 && n.Spans[closed].Kind == Mirrored {
@@ -95,7 +96,8 @@ func (l *Log) below(e End, anchor int32) (_ *Log, t int64, _ error) {
 		s.PEnd = live
 	}
 	dead, err := l.blank(first, live, anchor)
-	n.Spans, n.LastGen = append(n.Spans, dead), dead.Gen
+	n.Spans = append(n.Spans, dead)
+	n.LastGen = dead.Gen
 	return n, t, err
 }
 
@@ -119,7 +121,8 @@ func (l *Log) packedEnd(i int) int64 {
 // DeadAfter reports whether dead records may follow the live ones of the closed span i. The record with which earlier
 // releases opened a native span doesn't count, because it has a key of its own.
 func (l *Log) DeadAfter(i int) bool {
-	end, next := l.packedEnd(i), &l.Spans[i+1]
+	end := l.packedEnd(i)
+	next := &l.Spans[i+1]
 	if end >= 0 && next.Kind == Native && !next.Unmarked {
 		end++
 	}

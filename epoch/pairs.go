@@ -126,7 +126,8 @@ const (
 // ChoosePair returns the pair for phase one. It takes the larger of the source's valid pair for this log and this log's
 // valid pair for the source, since each proves a common prefix (M4).
 func ChoosePair(sources []Pair, us Identity, own []Pair, source Identity) (Pair, PairHolder) {
-	s, o := ValidPair(sources, us), ValidPair(own, source)
+	s := ValidPair(sources, us)
+	o := ValidPair(own, source)
 	switch {
 	case s.None() && o.None():
 		return NoPair(), HeldByNone
@@ -146,11 +147,14 @@ func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 		switch {
 		case p.None():
 		case emptied:
-			p.LME, p.LMO = -1, -1
+			p.LME = -1
+			p.LMO = -1
 		case t < p.LMO:
-			p.LME, p.LMO = min(p.LME, chain.At(t-1)), t
+			p.LME = min(p.LME, chain.At(t-1))
+			p.LMO = t
 			if p.LME < 0 || t <= 0 {
-				p.LME, p.LMO = -1, -1
+				p.LME = -1
+				p.LMO = -1
 			}
 		}
 		p.Unsettled = unsettled(p.LeftOut(), p.Part())
@@ -203,7 +207,9 @@ type SourceRecord struct {
 func (s SourceRecord) Identity(cluster, topicID string) Identity {
 	id := Identity{Cluster: cluster, TopicID: topicID}
 	if s.Reading == Present && s.TopicID == topicID {
-		id.Lineage, id.Before, id.OwnTopicID = s.Lineage, s.Past, s.OwnTopicID
+		id.Lineage = s.Lineage
+		id.Before = s.Past
+		id.OwnTopicID = s.OwnTopicID
 	}
 	return id
 }

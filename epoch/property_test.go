@@ -66,7 +66,9 @@ func bruteLive(l *Log, phys []dstBatch) []dstBatch {
 		fits := func(v, n int64) bool {
 			return v >= s.VStart && (si == len(l.Spans)-1 || v+n <= l.Spans[si+1].VStart)
 		}
-		next, begun, gap := s.VStart, false, false
+		next := s.VStart
+		begun := false
+		gap := false
 		for _, b := range phys {
 			switch {
 			case !inSpan(b):
@@ -299,7 +301,9 @@ func (w *world) takeover() {
 	clean := len(w.inflight) == 0 && !w.doubt && !r.NewGeneration && w.draw(2, "clean") == 0
 	w.inflight = nil
 	if clean {
-		w.pos, w.chainEnd, w.last = r.Position, r.ChainEnd, r.LastEpoch
+		w.pos = r.Position
+		w.chainEnd = r.ChainEnd
+		w.last = r.LastEpoch
 		return
 	}
 	w.newGen(MaxVirtualOffset)
@@ -373,7 +377,9 @@ func newWorld(t *rapid.T) *world {
 	}
 	n, err := w.l.Restart(w.srcStart, w.pEnd, w.pe, 1)
 	require.NoError(t, err)
-	w.l, w.pos, w.chainEnd = n, w.srcStart, w.srcStart
+	w.l = n
+	w.pos = w.srcStart
+	w.chainEnd = w.srcStart
 	return w
 }
 

@@ -209,10 +209,12 @@ func (r *Recovery) Next() (from, to int64, ok bool) {
 		}
 		from = max(s.PStart, r.in.PStart)
 		r.headless = r.in.PStart > s.PStart
-		r.anchored, r.verified = false, false
+		r.anchored = false
+		r.verified = false
 		v := s.VStart
 		if cp := r.in.Checkpoint; !r.distrust && r.cpSpan() == r.span && cp.P <= min(to, r.end) && cp.P > r.in.PStart {
-			r.anchored, from = true, cp.P-1
+			r.anchored = true
+			from = cp.P - 1
 		}
 		if from >= to {
 			continue
@@ -276,7 +278,8 @@ func (r *Recovery) live(b Batch) {
 	if b.VCount == 0 && b.Flags&FlagRenumbered == 0 {
 		b.VCount = b.Count
 	}
-	r.found, r.last = true, b
+	r.found = true
+	r.last = b
 	r.out.Last = pl
 	if b.Flags&FlagOpen == 0 {
 		r.out.ClosedV = pl.VEnd
@@ -363,7 +366,9 @@ func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 	o.VEnd = o.Position
 	if cpSpan >= 0 && cp.P <= r.in.PStart && cp.P <= r.in.PEnd && cp.V >= o.VEnd {
 		o.Basis = BasisCheckpoint
-		o.VEnd, o.ChainEnd, o.Position = cp.V, cp.ChainEnd, max(cp.V, min(cp.Position, r.cpLimit(cpSpan)))
+		o.VEnd = cp.V
+		o.ChainEnd = cp.ChainEnd
+		o.Position = max(cp.V, min(cp.Position, r.cpLimit(cpSpan)))
 		o.Open = cp.Open && o.Position == cp.Position
 	}
 }

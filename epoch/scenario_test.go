@@ -142,7 +142,9 @@ func (s *scenario) run(t *testing.T, d *datadriven.TestData) string {
 // shadow runs what is done to a log that is built beside s.l.
 func (s *scenario) shadow(t *testing.T, d *datadriven.TestData) string {
 	b, err := Book{Log: s.l, Shadow: s.sh}, error(nil)
-	pend, pe, gen := num(d, "pend", 0), int32(num(d, "pe", 0)), int16(num(d, "gen", 0))
+	pend := num(d, "pend", 0)
+	pe := int32(num(d, "pe", 0))
+	gen := int16(num(d, "gen", 0))
 	switch d.Cmd {
 	case "beside":
 		b, err = b.Beside(ShadowStart{From: num(d, "from", 0), Keep: d.HasArg("keep"), Local: d.HasArg("local"), Target: num(d, "target", 0), PEnd: pend, PEpoch: pe, Gen: gen})
@@ -169,7 +171,10 @@ func (s *scenario) shadow(t *testing.T, d *datadriven.TestData) string {
 }
 
 func (s *scenario) change(t *testing.T, d *datadriven.TestData) string {
-	at, end, pe, gen := num(d, "t", 0), num(d, "pend", 0), int32(num(d, "pe", 0)), int16(num(d, "gen", 0))
+	at := num(d, "t", 0)
+	end := num(d, "pend", 0)
+	pe := int32(num(d, "pe", 0))
+	gen := int16(num(d, "gen", 0))
 	before := fmt.Sprintf("%+v", *s.l)
 	var n *Log
 	var err error

@@ -353,7 +353,9 @@ func (s *side) align() bool {
 		s.w.no(err)
 		s.own.al = nil
 		s.resume()
-		b.Log, b.Pairs, b.Self = s.book.Log, s.book.Pairs, s.book.Self
+		b.Log = s.book.Log
+		b.Pairs = s.book.Pairs
+		b.Self = s.book.Self
 		s.put(b, "MIRRORING from %d", s.own.pos)
 	case AlignWait:
 		a.Record = nil
@@ -429,7 +431,9 @@ func (s *side) stopStep(stale bool) bool {
 		if d.Landing {
 			st.Waited++
 		}
-		st.Leader, st.Opened, s.own.readLoss = s.k.pe, nil, s.k.losses
+		st.Leader = s.k.pe
+		st.Opened = nil
+		s.own.readLoss = s.k.losses
 		st.Read = &StopReading{PEpoch: s.k.pe, PEnd: s.k.hw(), Broker: s.k.leader().epochs, Recovered: s.recovered(s.k.hw())}
 	case StopOpen:
 		x := s.k.append(kbatch{kind: 'o', Batch: Batch{Count: 1, Stamped: true, V: d.Opening.LMO, VCount: 1, Gen: d.Opening.Gen, Epoch: 0, Flags: FlagHidden}})

@@ -110,7 +110,9 @@ func (w *sides) check() {
 			w.that(s.k.losses > 0, "%s: span %v counts as lost without a loss", s.name, s.book.Log.Open())
 			continue // not shown before the owner has looked (F5)
 		}
-		end, epoch, chain := int64(-1), int32(-1), s.chain()
+		end := int64(-1)
+		epoch := int32(-1)
+		chain := s.chain()
 		seen := map[int]bool{}
 		for _, x := range s.live() {
 			w.that(x.V >= end, "%s: v%d after %d", s.name, x.V, end)

@@ -91,7 +91,8 @@ func (s Switch) Next() Switch {
 // GiveUp ends an attempt and leaves the clients where they are. Any instance may write it, unless there is a Leader.
 func (s Switch) GiveUp() Switch {
 	s.Seq++
-	s.Step, s.Lost = SwitchSettled, false
+	s.Step = SwitchSettled
+	s.Lost = false
 	return s
 }
 
@@ -100,9 +101,11 @@ func (s Switch) GiveUp() Switch {
 func (s Switch) SourceLost() Switch {
 	s = s.GiveUp()
 	s.Attempt++
-	s.Leader, s.LeaderSeq = "", 0
+	s.Leader = ""
+	s.LeaderSeq = 0
 	if s.Side == SideSource {
-		s.Step, s.Lost = SwitchArmed, true
+		s.Step = SwitchArmed
+		s.Lost = true
 	}
 	return s
 }
@@ -119,8 +122,11 @@ func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 		s.Keep = s.Seq // the clients have left without a fence
 	}
 	s.Seq++
-	s.Attempt, s.Side, s.Step = theirs.Attempt, side, theirs.Step
-	s.Leader, s.LeaderSeq = leader, theirs.Seq
+	s.Attempt = theirs.Attempt
+	s.Side = side
+	s.Step = theirs.Step
+	s.Leader = leader
+	s.LeaderSeq = theirs.Seq
 	return s, true
 }
 

@@ -87,7 +87,9 @@ func (m *switchModel) command(side epoch.Side, stop bool, mark int64) {
 			if !stop || !s.stopped {
 				s.records = slices.Clone(m.sites[side.Other()].records)
 			}
-			s.command, s.stopped, s.mark = number, stop, mark
+			s.command = number
+			s.stopped = stop
+			s.mark = mark
 		}
 	})
 }

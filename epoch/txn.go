@@ -42,7 +42,8 @@ func (p Pair) Part() bool { return p.Unsettled != nil && p.Unsettled.Part }
 // agreed returns the offset below which both logs agree on every transaction (R7). It is at most same, below which they
 // share offsets and epochs. If agreed needs an answer first, it returns the step that gets it.
 func (a *Alignment) agreed(pair Pair, holder PairHolder, same int64) (int64, AlignStep) {
-	t, leftOut := min(same, a.Local.LSO), pair.LeftOut()
+	t := min(same, a.Local.LSO)
+	leftOut := pair.LeftOut()
 	// An unclean election may have removed markers on which the other log relied.
 	spanning := same < pair.LMO || pair.Part()
 	switch {

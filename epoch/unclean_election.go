@@ -59,7 +59,10 @@ type Truncation struct {
 
 func (x *Truncation) begin() {
 	if !x.begun {
-		x.begun, x.t, x.ask, x.restart = true, x.Position, -1, -1
+		x.begun = true
+		x.t = x.Position
+		x.ask = -1
+		x.restart = -1
 	}
 }
 
@@ -75,7 +78,8 @@ func (x *Truncation) Diverging(epoch int32, end int64) {
 	}
 	t, again := c.TruncateTo(epoch, end, x.t)
 	if t < 0 {
-		x.lost, x.anew = true, x.VEnd <= x.Start
+		x.lost = true
+		x.anew = x.VEnd <= x.Start
 		x.ends = x.anew
 		return
 	}

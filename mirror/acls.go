@@ -75,7 +75,9 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 		return nil, err
 	}
 	d := p.diff
-	d.Create, d.Remove, d.Held = p.Create, p.Remove, p.Held
+	d.Create = p.Create
+	d.Remove = p.Remove
+	d.Held = p.Held
 	if d.SourceError == "" {
 		s.addGains(p, s.rereadACLBrokers(ctx))
 	}
@@ -92,7 +94,8 @@ func (s *source) followACLs(ctx context.Context) error {
 	var told string
 	var watch aclWatch
 	var asked *ledger.Note
-	due, names := true, s.o.ACLs.Renaming.now()
+	due := true
+	names := s.o.ACLs.Renaming.now()
 	for ctx.Err() == nil {
 		changed := s.m.opts.View.Changed()
 		now := s.mirrored()
@@ -277,7 +280,8 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 	want = acls.WithoutStale(names, acls.WithoutStale(names, want, before), after)
 	mirrored := s.mirrored()
 	p := acls.NewRenamedPlan(names, want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
-	d.InStep, p.Kept = p.InStep(), kept
+	d.InStep = p.InStep()
+	p.Kept = kept
 	d.Unnamed, d.Problems = p.Unnamed, acls.Problems(names, p.Unnamed)
 	return &aclPlan{Plan: p, diff: d, names: names, atSource: all, atDestination: have}, nil
 }
@@ -295,7 +299,8 @@ func (s *source) rememberACLs(ctx context.Context, memory []ledger.ACL) error {
 		}
 		return out
 	}
-	before, after := split(was), split(memory)
+	before := split(was)
+	after := split(memory)
 	for n := range after {
 		slices.SortFunc(before[n], acls.Compare)
 		slices.SortFunc(after[n], acls.Compare)

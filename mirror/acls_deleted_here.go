@@ -29,7 +29,8 @@ type aclWatch struct {
 
 func (w *aclWatch) see(p acls.Plan) {
 	gone := slices.DeleteFunc(slices.Clone(p.Create), func(r ledger.ACL) bool { return !w.there[r] })
-	w.there, w.seen = p.Standing(), time.Now()
+	w.there = p.Standing()
+	w.seen = time.Now()
 	if len(gone) > 0 {
 		w.undone = time.Now()
 		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %s. Lockstep adds them again, and until then clients are refused. "+

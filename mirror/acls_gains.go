@@ -131,7 +131,9 @@ func (c Comparison) Gains(ctx context.Context, o ACLOptions, filter *TopicFilter
 		brokers.destination.Open = true
 	}
 	both := o.clusters(c.Renaming.now(), filter, brokers)
-	both.Source, both.Destination, both.Topics = atSource, atDestination, slices.Sorted(slices.Values(topics))
+	both.Source = atSource
+	both.Destination = atDestination
+	both.Topics = slices.Sorted(slices.Values(topics))
 	words := acls.Wording{Mirror: c.Mirror, Tool: o.Tool, NoAuthorizer: unchecked, Returns: returns}
 	return append(words.Problems(both.Gains()), brokers.unknown()...), nil
 }

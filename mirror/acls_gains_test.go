@@ -131,8 +131,10 @@ func drawMove(t *rapid.T, files []drawnUsers) move {
 	pick := func(label string, all ...string) []string {
 		return strings.Fields(rapid.SampledFrom(all).Draw(t, label))
 	}
-	include, exclude := pick("include", "topic:.* group:.*", "topic:.*", `topic:\* group:x.*`), pick("exclude", "", "topic:xy.*")
-	excluded, topics := pick("excluded principals", "", "", "User:b"), pick("topics", ".*", "x xy")
+	include := pick("include", "topic:.* group:.*", "topic:.*", `topic:\* group:x.*`)
+	exclude := pick("exclude", "", "topic:xy.*")
+	excluded := pick("excluded principals", "", "", "User:b")
+	topics := pick("topics", ".*", "x xy")
 	var err error
 	m.options, err = NewACLOptions(include, exclude, excluded)
 	require.NoError(t, err)

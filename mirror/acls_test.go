@@ -29,7 +29,9 @@ func TestACLsFollow(t *testing.T) {
 		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(to), 0))
 		own := topicRule("t", "own", "READ")
 		require.NoError(t, acls.Create(t.Context(), to, []ledger.ACL{own}))
-		read, write, group := topicRule("t", "a", "READ"), topicRule("t", "a", "WRITE"), topicRule("g", "a", "READ")
+		read := topicRule("t", "a", "READ")
+		write := topicRule("t", "a", "WRITE")
+		group := topicRule("g", "a", "READ")
 		group.Resource = "GROUP"
 		require.NoError(t, acls.Create(t.Context(), from, []ledger.ACL{read, write, group, topicRule("other", "a", "READ")}))
 		opts := func(o *MirrorOptions) {

@@ -24,7 +24,10 @@ func (m *Manager) checkpoints(ctx context.Context) error {
 	var gap <-chan time.Time
 	var changed <-chan struct{}
 	var again <-chan time.Time
-	siblings := func() { changed, again = m.opts.View.SwitchChanged(), m.serveSiblings(ctx) }
+	siblings := func() {
+		changed = m.opts.View.SwitchChanged()
+		again = m.serveSiblings(ctx)
+	}
 	for siblings(); ; {
 		select {
 		case <-again:
@@ -47,7 +50,8 @@ func (m *Manager) checkpoints(ctx context.Context) error {
 			for _, s := range m.sources {
 				m.save(ctx, s, s.engine.CheckpointsIn(due[0]))
 			}
-			due, gap = due[1:], time.After(checkpointGap)
+			due = due[1:]
+			gap = time.After(checkpointGap)
 		}
 	}
 }

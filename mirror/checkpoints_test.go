@@ -20,7 +20,8 @@ func TestLedgerPartitionsTakeTurnsAtCheckpoints(t *testing.T) {
 		const parts = 30
 		src, dst := fakeCluster(t, kfake.SeedTopics(parts, "t")), fakeCluster(t)
 		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-		x, cl := startManaged(t, src, dst, "t"), fakeClient(t, src, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		x := startManaged(t, src, dst, "t")
+		cl := fakeClient(t, src, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		x.reaches(t, "t", epoch.StateMirroring)
 		time.Sleep(2 * checkpointEvery)
 		for p := range int32(parts) {

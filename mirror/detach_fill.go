@@ -46,9 +46,11 @@ func (x *sweeper) round(ctx context.Context, parts map[partkey.Key]*ledger.Parti
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	m := x.s.m
-	swept, mine := map[partkey.Key]int64{}, m.owned.Mine()
+	swept := map[partkey.Key]int64{}
+	mine := m.owned.Mine()
 	for k, e := range parts {
-		note, start := m.opts.View.Fill(k.Topic, k.Partition), starts.Of(k.Topic, k.Partition).Offset
+		note := m.opts.View.Fill(k.Topic, k.Partition)
+		start := starts.Of(k.Topic, k.Partition).Offset
 		if note == nil || start < 0 || !mine[e.Home] {
 			continue
 		}

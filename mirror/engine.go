@@ -105,8 +105,15 @@ func NewEngine(o EngineOptions) *Engine {
 		}
 	}
 	e := engine.New(inner)
-	o.Tuning, o.RefreshSource, o.RefreshDest, o.Clusters, o.Unclean = Tuning(e.Tuning), e.RefreshSource, e.RefreshDest, e.Clusters, e.Unclean
-	o.SourceLedger, o.EndTxns, o.Cleaner, o.Fenced = e.SourceLedger, e.EndTxns, e.Cleaner, e.Fenced
+	o.Tuning = Tuning(e.Tuning)
+	o.RefreshSource = e.RefreshSource
+	o.RefreshDest = e.RefreshDest
+	o.Clusters = e.Clusters
+	o.Unclean = e.Unclean
+	o.SourceLedger = e.SourceLedger
+	o.EndTxns = e.EndTxns
+	o.Cleaner = e.Cleaner
+	o.Fenced = e.Fenced
 	return &Engine{EngineOptions: o, engine: e}
 }
 

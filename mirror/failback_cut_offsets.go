@@ -16,7 +16,8 @@ import (
 // Shared returns for each STOPPED record the offset up to which its source has the same log, so that a start would cut
 // what lies above. It is -1 where the source would make a start fail. Any instance that runs the mirror can answer.
 func (m *Manager) Shared(ctx context.Context, recs []*ledger.Record) ([]int64, error) {
-	out, since := make([]int64, len(recs)), time.Now()
+	out := make([]int64, len(recs))
+	since := time.Now()
 	ids := map[string]*engine.Cluster{} // the sources' topics, by mirror
 	var topics []string
 	for _, r := range recs {

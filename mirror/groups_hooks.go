@@ -24,10 +24,14 @@ func (m *Manager) groupSyncOf(s *source) {
 		Logger: s.log, Metrics: m.groups, SourceID: s.cluster, Places: s.engine,
 		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
-	o.Fenced, o.Gone, o.SourceNotes, o.MirroredBack = s.behindFence, s.gone, s.sourceNotes, s.mirroredBack
+	o.Fenced = s.behindFence
+	o.Gone = s.gone
+	o.SourceNotes = s.sourceNotes
+	o.MirroredBack = s.mirroredBack
 	o.FailedBack = s.failedBack
 	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.reachOf(true) }
-	o.Left, o.Seats = s.goneGroups, seatnote.Book{View: m.opts.View}
+	o.Left = s.goneGroups
+	o.Seats = seatnote.Book{View: m.opts.View}
 	o.Warn = func(found []groups.Warning) {
 		list := make([]problem.Problem, len(found))
 		for i, w := range found {
@@ -41,7 +45,9 @@ func (m *Manager) groupSyncOf(s *source) {
 		}
 	}
 	looks := &groupLooks{s: s}
-	o.Look, o.Changed, o.Versions = looks.all, looks.changed, looks.versions
+	o.Look = looks.all
+	o.Changed = looks.changed
+	o.Versions = looks.versions
 	o.Tenure = func(k partkey.Key) int64 { return m.owned.Tenure(ledger.PartitionOf(k.Topic, k.Partition)) }
 	// A commit may come late. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
 	o.Mine = func(k partkey.Key, stopped bool) bool {

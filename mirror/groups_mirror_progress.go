@@ -18,12 +18,14 @@ func (s *source) groupReach() map[partkey.Key]groups.Reach { return s.reachOf(fa
 
 // reachOf can leave out the topics that a switch has found quiet.
 func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
-	out, mine := map[partkey.Key]groups.Reach{}, s.m.owned.Mine()
+	out := map[partkey.Key]groups.Reach{}
+	mine := s.m.owned.Mine()
 	if !onlyBusy {
 		out = make(map[partkey.Key]groups.Reach, s.reachSize.Load())
 		defer func() { s.reachSize.Store(int64(len(out))) }()
 	}
-	selected, fenced := map[string]bool{}, s.behindFence()
+	selected := map[string]bool{}
+	fenced := s.behindFence()
 	alongside := s.alongside(fenced)
 	drained, _ := completenote.DrainedNote.Shared(s.m.opts.View, s.o.Name) // without it, the source is asked for all ends
 	if drained != nil && (!fenced || drained.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
@@ -54,7 +56,8 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 			r.Quiet = !listed
 		}
 		if r.Motion == groups.Ended && s.m.opts.View.Role(e).Restarts() { // the clients write to it on the source already
-			r.Motion, r.Stop = groups.Stalled, 0
+			r.Motion = groups.Stalled
+			r.Stop = 0
 		}
 		if p := of.engine.Partition(e.Topic, e.Partition); p != nil && r.Mine && r.Motion != groups.Ended && !r.Quiet {
 			if kept, ok := p.Kept(fenced); ok {

@@ -73,7 +73,8 @@ func (t topicCleaner) hold(ctx context.Context, topic string, patience time.Dura
 		}
 		err = t.alter(ctx, topic, hold)
 		if topicadmin.RefusedConfig(err) {
-			refusals, err = append(refusals, err), nil
+			refusals = append(refusals, err)
+			err = nil
 			continue
 		}
 		pauses := backoff.New(10*time.Millisecond, time.Second)

@@ -33,7 +33,9 @@ func (r Renaming) now() principals.Names {
 
 // copied returns those of the source's rules that a mirror is to copy.
 func (o *ACLOptions) copied(all []ledger.ACL, n principals.Names, topics *TopicFilter) []ledger.ACL {
-	rules, filter, own := o.rules(), topics.rules(), principals.User+o.Quotas.SourceUser
+	rules := o.rules()
+	filter := topics.rules()
+	own := principals.User + o.Quotas.SourceUser
 	leftOut := func(principal string) bool {
 		// Lockstep's own user can have no entry, so nobody is asked for one.
 		isOwn := n.Differ() && principal == own && own != principals.Anonymous

@@ -270,7 +270,11 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 			}
 		}
 		eo.UnlessLost = s.unlessLost
-		eo.RefreshSource, eo.Clusters, eo.SourceLedger, eo.Unclean, eo.Unready = s.poll.refresh, s.clusters, s.sourceRecord, s.unclean, s.unready
+		eo.RefreshSource = s.poll.refresh
+		eo.Clusters = s.clusters
+		eo.SourceLedger = s.sourceRecord
+		eo.Unclean = s.unclean
+		eo.Unready = s.unready
 		eo.Configs, eo.Swept = (topicsHost{s}), newSweeps(s).swept
 		if len(s.parts) > 0 {
 			eo.Beside = s.parts[0].engine

@@ -111,7 +111,8 @@ func (p *poller) poll(ctx context.Context) error {
 			return nil
 		}
 	}
-	topics, anyPolled := map[*reader][]string{}, false
+	topics := map[*reader][]string{}
+	anyPolled := false
 	for _, r := range p.readers {
 		topics[r] = r.topics()
 		r.polled = len(topics[r]) > 0
@@ -128,9 +129,11 @@ func (p *poller) poll(ctx context.Context) error {
 	for _, t := range c.Topics {
 		partitions += len(t.Partitions)
 	}
-	p.brokers, p.wholeDue = c.Brokers, time.Now().Add(active.Pace(partitions))
+	p.brokers = c.Brokers
+	p.wholeDue = time.Now().Add(active.Pace(partitions))
 	for i, r := range p.readers {
-		own, text := about(c, each[i]), ""
+		own := about(c, each[i])
+		text := ""
 		if err := firstUnsure(own); err != nil {
 			text = err.Error()
 			if text != r.told { // reported once, because a right may be missing for a long time
@@ -154,7 +157,8 @@ func (p *poller) ask(ctx context.Context, of func(*reader) []string) (_ *engine.
 	for _, r := range p.readers {
 		own := map[string]bool{}
 		for _, topic := range of(r) {
-			own[topic], all[topic] = true, true
+			own[topic] = true
+			all[topic] = true
 		}
 		each = append(each, own)
 	}

@@ -273,7 +273,9 @@ func testSourceWithLedger(t testing.TB, made bool) {
 			resp.SetVersion(q.GetVersion())
 			addr := netip.MustParseAddrPort(src.ListenAddrs()[0])
 			b := kmsg.NewMetadataResponseBroker()
-			b.NodeID, b.Host, b.Port = 0, addr.Addr().String(), int32(addr.Port())
+			b.NodeID = 0
+			b.Host = addr.Addr().String()
+			b.Port = int32(addr.Port())
 			rt := kmsg.NewMetadataResponseTopic()
 			rt.Topic, rt.ErrorCode = kmsg.StringPtr(ledger.Topic), kerr.UnknownTopicOrPartition.Code
 			resp.Brokers, resp.Topics = append(resp.Brokers, b), append(resp.Topics, rt)

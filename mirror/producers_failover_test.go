@@ -60,7 +60,8 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 func TestW2OnlyNewTopicsGetTheSourcesID(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
-		src, dst := fakeCluster(t, kfake.SeedTopics(1, "new", "existing")), fakeCluster(t, kfake.SeedTopics(1, "existing"))
+		src := fakeCluster(t, kfake.SeedTopics(1, "new", "existing"))
+		dst := fakeCluster(t, kfake.SeedTopics(1, "existing"))
 		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 		x := startManaged(t, src, dst, ".*")
 		r := x.reaches(t, "new", epoch.StateMirroring)
@@ -81,7 +82,8 @@ func TestW2OnlyNewTopicsGetTheSourcesID(t *testing.T) {
 
 // Pairs hold whether they were written before or after a side began to show another id.
 func TestW1PairsNameEitherID(t *testing.T) {
-	ours, theirs := ledger.TopicIDs{Own: ledger.ID{1}, Shown: ledger.ID{3}}, ledger.TopicIDs{Own: ledger.ID{2}, Shown: ledger.ID{4}}
+	ours := ledger.TopicIDs{Own: ledger.ID{1}, Shown: ledger.ID{3}}
+	theirs := ledger.TopicIDs{Own: ledger.ID{2}, Shown: ledger.ID{4}}
 	for id, valid := range map[byte][2]bool{1: {true, false}, 3: {true, false}, 2: {false, true}, 4: {false, true}, 5: {}} {
 		pair := func(cluster string) []epoch.Pair {
 			return []epoch.Pair{{Cluster: cluster, TopicID: epochstate.IDText(ledger.ID{id}), LMO: 9}}

@@ -125,7 +125,8 @@ func (c *common) anyLeads() bool { return slices.ContainsFunc(c.parts, (*source)
 func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
 	for _, s := range c.parts {
 		st := view.Switch(s.o.Name)
-		attempts, now = attempts+st.Attempt, now || st.Step == epoch.SwitchArmed && !st.Lost
+		attempts += st.Attempt
+		now = now || st.Step == epoch.SwitchArmed && !st.Lost
 	}
 	return attempts, now
 }
@@ -154,13 +155,15 @@ func (e *entitySync) Follow(ctx context.Context) {
 	var served int64
 	var told string
 	for ctx.Err() == nil {
-		changed, at := view.SwitchChanged(), s.topics.State().At
+		changed := view.SwitchChanged()
+		at := s.topics.State().At
 		attempts, armed := s.armed(view)
 		armed = armed && attempts != served
 		switch {
 		case !s.m.owned.Has(ledger.ACLsOwner(s.o.Name)):
 			if !looked.IsZero() {
-				looked, synced = time.Time{}, time.Time{}
+				looked = time.Time{}
+				synced = time.Time{}
 				s.warn(e.warningKind())
 			}
 		case at.IsZero():
@@ -230,7 +233,8 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 		return nil, err
 	}
 	defer e.turn.End()
-	s, kind := e.s.whole(), e.kind()
+	s := e.s.whole()
+	kind := e.kind()
 	m := entities.Mirror{Name: s.o.Name, Waves: s.o.Waves.Waves(), Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
 	if e.name == lossnote.GroupConfigs { // a quota has no home, because its user may have clients in several waves
 		m.Moved = s.hasMoved()

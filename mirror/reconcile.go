@@ -42,7 +42,8 @@ func (s *source) wanted() map[partkey.Key]plan {
 
 // each calls f for every wanted partition, in no order, until f returns false.
 func (s *source) each(f func(partkey.Key, plan) bool) {
-	st, mine := s.topics.State(), s.m.owned.Mine()
+	st := s.topics.State()
+	mine := s.m.owned.Mine()
 	for name, t := range st.Topics {
 		if t.Dest == nil || st.Bare[name] {
 			continue
@@ -186,7 +187,8 @@ func (r *startRoom) admits(now time.Time, patience time.Duration) bool {
 	case r.last.IsZero():
 		r.last = now
 	case now.Sub(r.last) >= patience:
-		r.most, r.last = 2*r.most, now
+		r.most = 2 * r.most
+		r.last = now
 	}
 	return false
 }
@@ -216,7 +218,8 @@ func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, r
 		case r == nil:
 			start(k)
 		default:
-			adopted, records = append(adopted, k), append(records, r)
+			adopted = append(adopted, k)
+			records = append(records, r)
 		}
 	}
 	for i, err := range s.m.owned.PutAll(ctx, records) {

@@ -23,7 +23,8 @@ const auditLeast = time.Second
 func (m *Manager) notice(ctx context.Context) error {
 	feed := m.opts.View.Feed()
 	defer feed.Close()
-	tick, audit := time.NewTicker(metadataEvery), time.NewTimer(auditLeast)
+	tick := time.NewTicker(metadataEvery)
+	audit := time.NewTimer(auditLeast)
 	defer tick.Stop()
 	defer audit.Stop()
 	for fitted := m.fit(ctx, nil); backoff.Sleep(ctx, noticePause); {
@@ -124,7 +125,8 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.Feed, fitted *premises
 
 // noticed looks at the partitions that have changed in the ledger. It reports whether all run as planned.
 func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) (fit bool) {
-	mine, names := m.owned.Mine(), m.names()
+	mine := m.owned.Mine()
+	names := m.names()
 	keep, fit := false, true
 	feed.Take(func(topic string, partition int32, e *ledger.Partition) {
 		k := partkey.Of(topic, partition)

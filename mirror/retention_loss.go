@@ -79,7 +79,8 @@ type topicLoss struct {
 
 func (s *source) watchRetention(ctx context.Context) error {
 	w := &retentionWatch{s: s, wake: make(jobs.Wake, 1), fronts: map[partkey.Key]logFront{}, losses: map[partkey.Key]retentionLoss{}}
-	w.sweeper.s, w.starts = s, map[partkey.Key]sourceStart{}
+	w.sweeper.s = s
+	w.starts = map[partkey.Key]sourceStart{}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name:        "lockstep_mirror_retention_deleted_offsets",
 		Help:        "Offsets that the destination has deleted while the source still has them. on_source is kept, or expired if they are past the source's own retention too.",
@@ -129,12 +130,14 @@ func (s *source) refreshRetention(ctx context.Context) {
 // watched returns the partitions that are being mirrored, and forgets all others.
 func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, synced map[string]*topics.Topic) {
 	all := w.s.topics.State().Topics
-	parts, synced = map[partkey.Key]*ledger.Partition{}, map[string]*topics.Topic{}
+	parts = map[partkey.Key]*ledger.Partition{}
+	synced = map[string]*topics.Topic{}
 	w.s.m.opts.View.Each(func(e *ledger.Partition) {
 		t := all[e.Topic]
 		if t != nil && t.Dest != nil && t.Configs != nil && topics.Reason(t.Err) != fault.Recreated &&
 			topics.Bound(e) && e.Record.Mirror == w.s.o.Name && e.Log.Open() != nil {
-			parts[partkey.Of(e.Topic, e.Partition)], synced[e.Topic] = e, t
+			parts[partkey.Of(e.Topic, e.Partition)] = e
+			synced[e.Topic] = t
 		}
 	})
 	maps.DeleteFunc(w.fronts, func(k partkey.Key, _ logFront) bool { return parts[k] == nil })
@@ -208,7 +211,8 @@ func (w *retentionWatch) compareWithSource(ctx context.Context, parts map[partke
 		w.starts[x.Key] = sourceStart{parts[x.Key].Record.Lineage, start.Offset}
 		x.from = max(x.from, start.Offset)
 		if x.front.deleted > x.from {
-			still, names = append(still, x), append(names, x.Topic)
+			still = append(still, x)
+			names = append(names, x.Topic)
 		} else {
 			losses[x.Key] = retentionLoss{}
 		}
@@ -362,7 +366,8 @@ func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*
 	m := w.s.m
 	var notes []*ledger.Note
 	for k, e := range parts {
-		cp, physical := e.Checkpoint, starts.Of(k.Topic, k.Partition).Offset
+		cp := e.Checkpoint
+		physical := starts.Of(k.Topic, k.Partition).Offset
 		if !m.owned.Has(e.Home) || e.Log.Open().Kind != epoch.Mirrored || e.Record.Shadow != nil || physical <= e.Log.Spans[0].PStart ||
 			cp == nil || cp.Lineage != e.Record.Lineage || cp.StateEpoch < e.Record.CutAt || cp.P != physical {
 			continue

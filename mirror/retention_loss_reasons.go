@@ -112,13 +112,15 @@ func (w *retentionWatch) copySizes(ctx context.Context, source *ask.Picture, lat
 	var names []string
 	var keys []partkey.Key
 	for _, x := range late {
-		names, keys = append(names, x.Topic), append(keys, x.Key)
+		names = append(names, x.Topic)
+		keys = append(keys, x.Key)
 	}
 	here, err := ask.Topics(ctx, w.s.m.client, names...)
 	if err != nil {
 		return nil
 	}
-	copies, originals := here.Sizes(ctx, keys), source.Sizes(ctx, keys)
+	copies := here.Sizes(ctx, keys)
+	originals := source.Sizes(ctx, keys)
 	sizes := map[partkey.Key]int64{}
 	for _, x := range late {
 		onDisk, toldHere := copies[x.Key]

@@ -43,7 +43,8 @@ func purgeKey(r *ledger.Record) frontKey { return frontKey{r.Log.Start, r.Lineag
 // due returns the records of this instance's partitions whose start has moved since their last purge.
 func (x *purger) due() (recs []*ledger.Record, names map[string]bool) {
 	synced := x.s.topics.State().Topics
-	done, mine := map[partkey.Key]frontKey{}, x.s.m.owned.Mine()
+	done := map[partkey.Key]frontKey{}
+	mine := x.s.m.owned.Mine()
 	names = map[string]bool{}
 	x.s.m.opts.View.Each(func(e *ledger.Partition) {
 		t, r, k := synced[e.Topic], e.Record, partkey.Of(e.Topic, e.Partition)
@@ -53,7 +54,8 @@ func (x *purger) due() (recs []*ledger.Record, names map[string]bool) {
 		case x.done[k] == purgeKey(r):
 			done[k] = x.done[k]
 		default:
-			recs, names[e.Topic] = append(recs, r), true
+			recs = append(recs, r)
+			names[e.Topic] = true
 		}
 	})
 	x.done = done
@@ -75,7 +77,8 @@ func (x *purger) round(ctx context.Context) error {
 	var upTo kadm.Offsets
 	var errs []error
 	for _, r := range recs {
-		log, dst := x.s.engine.Reader(r.Topic, r.Partition, false), meta.Leader(r.Topic, r.Partition)
+		log := x.s.engine.Reader(r.Topic, r.Partition, false)
+		dst := meta.Leader(r.Topic, r.Partition)
 		if destlog.Reachable(r, dst) != nil {
 			continue
 		}

@@ -80,7 +80,8 @@ type shownRange struct {
 // shown returns the partitions with records, whoever owns them, by topic. It leaves out the topics whose records go all
 // the time, and those from which a client has deleted some through a front.
 func (w *sweeps) shown() map[string][]shownRange {
-	s, out := w.s, map[string][]shownRange{}
+	s := w.s
+	out := map[string][]shownRange{}
 	view := s.m.opts.View
 	view.Each(func(e *ledger.Partition) {
 		// The partitions of one failback don't start at the same moment.
@@ -126,7 +127,8 @@ func (w *sweeps) look(ctx context.Context) (map[string]bool, error) {
 		var here, there int64
 		for _, r := range parts {
 			o := starts.Of(topic, r.partition)
-			here, there = here+r.end-r.start, there+max(r.end-max(r.start, o.Offset), 0)
+			here = here + r.end - r.start
+			there = there + max(r.end-max(r.start, o.Offset), 0)
 		}
 		if 2*there < here {
 			left[topic] = there
@@ -152,8 +154,10 @@ func (w *sweeps) look(ctx context.Context) (map[string]bool, error) {
 // unexpired returns about how many records of each topic are here that the source's retention would keep. It leaves out
 // topics with a limit in bytes, which may remove records of any age.
 func (w *sweeps) unexpired(ctx context.Context, names []string) (map[string]int64, error) {
-	synced, here := w.s.topics.State().Topics, w.s.m.client
-	out, byAge := map[string]int64{}, map[int64][]string{}
+	synced := w.s.topics.State().Topics
+	here := w.s.m.client
+	out := map[string]int64{}
+	byAge := map[int64][]string{}
 	for _, name := range names {
 		if t := synced[name]; t != nil && t.Configs != nil && t.Configs.Retention().Bytes == topicrules.Unlimited {
 			age := t.Configs.Retention().Millis

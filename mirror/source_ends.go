@@ -62,7 +62,9 @@ func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.Record) map[s
 	}
 	by := map[string][]conns.Target{}
 	for _, r := range recs {
-		k, l, unsure := partkey.Of(r.Topic, r.Partition), meta.Leader(r.Topic, r.Partition), meta.Unsure[r.Topic]
+		k := partkey.Of(r.Topic, r.Partition)
+		l := meta.Leader(r.Topic, r.Partition)
+		unsure := meta.Unsure[r.Topic]
 		switch {
 		case resp.Cluster != "" && r.SourceCluster != "" && resp.Cluster != r.SourceCluster:
 			e.Absent[k] = fmt.Errorf("source.bootstrap leads to cluster %s, not to %s", resp.Cluster, r.SourceCluster)

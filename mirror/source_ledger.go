@@ -191,7 +191,10 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 			return nil, nil, context.Cause(ctx)
 		}
 		l.mu.Lock()
-		l.looked, l.proxied, l.bare, l.err = began, e.proxied, e.bare, err
+		l.looked = began
+		l.proxied = e.proxied
+		l.bare = e.bare
+		l.err = err
 		l.there = e.there || err != nil && l.there
 		if e.addrs != nil {
 			l.addrs = e.addrs
@@ -318,7 +321,8 @@ func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[
 // other side the id that the other side's Lockstep showed.
 func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
 	if r.TopicID != "" && !theirs.Shown.IsZero() {
-		r.OwnTopicID, r.TopicID = r.TopicID, epochstate.IDText(theirs.Shown)
+		r.OwnTopicID = r.TopicID
+		r.TopicID = epochstate.IDText(theirs.Shown)
 	}
 	for i := range r.Pairs {
 		if p := &r.Pairs[i]; p.Cluster == self && !ours.Shown.IsZero() && p.TopicID == epochstate.IDText(ours.Shown) {

@@ -34,7 +34,8 @@ func (m *Manager) EchoedUpTo(ctx context.Context, mirror string, since time.Time
 		if p == nil || p.Record == nil || p.Record.SourceCluster != self && !slices.Contains(p.Record.Path, self) {
 			return 0, -1
 		}
-		upTo, ownEnd = max(p.Position(), 0), -1
+		upTo = max(p.Position(), 0)
+		ownEnd = -1
 		if theirs.Role(p).Follows() {
 			upTo = math.MaxInt64
 		}

@@ -54,7 +54,8 @@ func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
 			clear(l.Found)
 			clear(l.Left)
 		}
-		l.Metadata, all.Topics = all, l.Found
+		l.Metadata = all
+		all.Topics = l.Found
 		for _, addr := range s.engine.Unfetched(clusterOf(l.Metadata)) {
 			s.m.wg.Go(func() { s.engine.SourcePool().Warm(s.m.life, addr) })
 		}

@@ -31,7 +31,8 @@ func (r *reach) tell(err error, fetched time.Time) {
 	defer r.mu.Unlock()
 	switch {
 	case err == nil:
-		r.heard, r.why = time.Now(), ""
+		r.heard = time.Now()
+		r.why = ""
 		return
 	case fetched.After(r.heard):
 		r.heard = fetched

@@ -42,14 +42,19 @@ func (m *measured) entry(topic string, partition int32) *ledger.Partition {
 // Measure returns, for each mirror, what a failover would cost those of the entries that this instance owns. It asks no
 // broker. entries are all of the ledger's, sorted.
 func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
-	mine, now := m.owned.Mine(), time.Now()
+	mine := m.owned.Mine()
+	now := time.Now()
 	out := make([]judged.Sample, 0, len(m.sources))
 	for _, s := range m.sources {
 		last := &s.measured
 		last.mu.Lock()
-		last.entries, last.mine, last.homes, last.single = entries, mine, [ledger.Partitions]int{}, map[partkey.Key]bool{}
+		last.entries = entries
+		last.mine = mine
+		last.homes = [ledger.Partitions]int{}
+		last.single = map[partkey.Key]bool{}
 		last.covered = covered{}
-		last.roster, last.seen = s.engine.Roster(), s.engine.Now()
+		last.roster = s.engine.Roster()
+		last.seen = s.engine.Now()
 		own := make([]*ledger.Partition, 0, len(entries)/len(m.sources))
 		last.elsewhere = false
 		for _, e := range entries {
@@ -71,7 +76,8 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 // Glance is [Manager.Measure] at the cost of what has changed since that was last called. The samples have no readings of
 // the other partitions. It returns nil if partitions have come or gone.
 func (m *Manager) Glance() []judged.Sample {
-	mine, now := m.owned.Mine(), time.Now()
+	mine := m.owned.Mine()
+	now := time.Now()
 	out := make([]judged.Sample, 0, len(m.sources))
 	for _, s := range m.sources {
 		x, ok := s.glance(mine, now)
@@ -212,7 +218,8 @@ func (s *source) findings() (out judged.Findings) {
 			out.Add("", "", t)
 		default:
 			if t.Kind == judged.KindRetention {
-				t.Title, t.Blocks = "trimmed by the destination", true
+				t.Title = "trimmed by the destination"
+				t.Blocks = true
 			}
 			out.Add("topic", t.Where[0], t)
 		}

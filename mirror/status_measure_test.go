@@ -28,7 +28,8 @@ func TestAGlanceSumsUpLikeAWholeSample(t *testing.T) {
 			time.Sleep(4100 * time.Millisecond)
 			glance := x.m.Glance()[0]
 			require.Len(t, glance.Partitions, readings)
-			got, want := glance.Sum("i", nil, time.Now()), x.m.Measure(x.view.All())[0].Sum("i", nil, time.Now())
+			got := glance.Sum("i", nil, time.Now())
+			want := x.m.Measure(x.view.All())[0].Sum("i", nil, time.Now())
 			require.Equal(t, want, got)
 		}
 		same(0)

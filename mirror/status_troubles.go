@@ -44,7 +44,9 @@ func (s *source) addUncovered(x *judged.Sample, lacking []uncopied, elsewhere bo
 				Remedy: "Correct the expression, or let Lockstep's user describe its topics. If they are yet to come, nothing is wrong.",
 			}
 			if i.Like != "" {
-				t.Blocks, t.Title, t.Cause = true, "of topics.include that may be misspelt", t.Cause+", and topic "+i.Like+" is not mirrored"
+				t.Blocks = true
+				t.Title = "of topics.include that may be misspelt"
+				t.Cause = t.Cause + ", and topic " + i.Like + " is not mirrored"
 				t.Remedy = "Correct the expression. If that topic is not meant, list it in topics.exclude."
 			}
 			x.Findings.Add("expression", i.Expression, t)

@@ -106,7 +106,9 @@ func (r *configRig) has(end int64) {
 
 func (r *configRig) tell(c ledger.Command) {
 	r.t.Helper()
-	c.Mirror, c.Topic, c.At = "m", "t", time.Now().UTC()
+	c.Mirror = "m"
+	c.Topic = "t"
+	c.At = time.Now().UTC()
 	c.Seq = r.view.Partition("t", 0).Record.CommandSeq + 1
 	require.NoError(r.t, r.writer.PutCommands(r.t.Context(), c))
 }

@@ -396,7 +396,9 @@ func TestTopicDeletedBeforeItsCopyBeganLeavesNothing(t *testing.T) {
 		eventually(t, "owned", func() bool { return len(x.m.owned.List()) == ledger.Partitions })
 		for p := range int32(3) {
 			next := x.view.Partition("t", p).Record.Next()
-			next.State, next.Log, next.TopicID = epoch.StateLogAlignment, epoch.Log{}, ledger.ID{}
+			next.State = epoch.StateLogAlignment
+			next.Log = epoch.Log{}
+			next.TopicID = ledger.ID{}
 			require.NoError(t, x.m.owned.Put(t.Context(), next))
 		}
 		x.end()

@@ -30,7 +30,8 @@ func syncedByHand(t testing.TB, src, dst *kfake.Cluster) (*managed, *source) {
 func TestRecreatedWithoutTopicIDs(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
-		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t"), kfake.MaxVersions(kversion.V2_7_0())), fakeCluster(t)
+		src := fakeCluster(t, kfake.SeedTopics(1, "t"), kfake.MaxVersions(kversion.V2_7_0()))
+		dst := fakeCluster(t)
 		cl := fakeClient(t, src)
 		there := kadm.NewClient(cl)
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())

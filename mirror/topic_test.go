@@ -82,7 +82,9 @@ func TestPA03OneTopicRefused(t *testing.T) {
 			}
 			resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
 			rt := kmsg.NewCreateTopicsResponseTopic()
-			rt.Topic, rt.ErrorCode, rt.ErrorMessage = "t07", kerr.PolicyViolation.Code, kmsg.StringPtr("no topics called t07 here")
+			rt.Topic = "t07"
+			rt.ErrorCode = kerr.PolicyViolation.Code
+			rt.ErrorMessage = kmsg.StringPtr("no topics called t07 here")
 			resp.Topics = append(resp.Topics, rt)
 			resp.SetVersion(req.GetVersion())
 			return resp, nil, true
@@ -142,7 +144,8 @@ func TestPA03RefusedLater(t *testing.T) {
 			resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 			rr := kmsg.NewIncrementalAlterConfigsResponseResource()
 			rr.ResourceType, rr.ResourceName = req.Resources[0].ResourceType, "t"
-			rr.ErrorCode, rr.ErrorMessage = kerr.PolicyViolation.Code, kmsg.StringPtr("batches are small here")
+			rr.ErrorCode = kerr.PolicyViolation.Code
+			rr.ErrorMessage = kmsg.StringPtr("batches are small here")
 			resp.Resources = append(resp.Resources, rr)
 			return resp, nil, true
 		})
@@ -154,7 +157,9 @@ func TestPA03RefusedLater(t *testing.T) {
 			}
 			resp := req.ResponseKind().(*kmsg.CreatePartitionsResponse)
 			rt := kmsg.NewCreatePartitionsResponseTopic()
-			rt.Topic, rt.ErrorCode, rt.ErrorMessage = "t", kerr.InvalidPartitions.Code, kmsg.StringPtr("one is enough here")
+			rt.Topic = "t"
+			rt.ErrorCode = kerr.InvalidPartitions.Code
+			rt.ErrorMessage = kmsg.StringPtr("one is enough here")
 			resp.Topics = append(resp.Topics, rt)
 			return resp, nil, true
 		})

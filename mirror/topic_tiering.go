@@ -22,7 +22,8 @@ func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16,
 	if err != nil {
 		return nil, fmt.Errorf("describe the destination's topics: %w", err)
 	}
-	refused, unknownKey := map[string]error{}, errors.New("its brokers have no tiered storage")
+	refused := map[string]error{}
+	unknownKey := errors.New("its brokers have no tiered storage")
 	var absent, plain []string
 	for _, d := range described {
 		have := topicadmin.ConfigsOf(d.Configs)

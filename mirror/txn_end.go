@@ -114,7 +114,8 @@ func (m *Manager) fence(ctx context.Context, id string) error {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.TransactionalID = &id
 	req.TransactionTimeoutMillis = producers.FenceTimeoutMillis
-	req.ProducerID, req.ProducerEpoch = -1, -1
+	req.ProducerID = -1
+	req.ProducerEpoch = -1
 	resp, err := req.RequestWith(ctx, m.client)
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)

@@ -60,7 +60,10 @@ func TestH9EndTransactions(t *testing.T) {
 					}
 					for _, id := range append(slices.Clone(open), 9) {
 						a := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
-						a.ProducerID, a.ProducerEpoch, a.CoordinatorEpoch, a.CurrentTxnStartOffset = id, int32(id), -1, 10*id
+						a.ProducerID = id
+						a.ProducerEpoch = int32(id)
+						a.CoordinatorEpoch = -1
+						a.CurrentTxnStartOffset = 10 * id
 						if id == 9 {
 							a.CurrentTxnStartOffset = -1
 						}
@@ -76,7 +79,9 @@ func TestH9EndTransactions(t *testing.T) {
 					resp.ErrorCode = x.code
 					for id, k := range x.known {
 						s := kmsg.NewListTransactionsResponseTransactionState()
-						s.TransactionalID, s.ProducerID, s.TransactionState = "t"+fmt.Sprint(int32(id)), id, k.state
+						s.TransactionalID = "t" + fmt.Sprint(int32(id))
+						s.ProducerID = id
+						s.TransactionState = k.state
 						resp.TransactionStates = append(resp.TransactionStates, s)
 					}
 					return resp, nil, true
@@ -86,7 +91,9 @@ func TestH9EndTransactions(t *testing.T) {
 					resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
 					for id, k := range x.known {
 						s := kmsg.NewDescribeTransactionsResponseTransactionState()
-						s.TransactionalID, s.ProducerID, s.State = "t"+fmt.Sprint(int32(id)), id, k.state
+						s.TransactionalID = "t" + fmt.Sprint(int32(id))
+						s.ProducerID = id
+						s.State = k.state
 						st := kmsg.NewDescribeTransactionsResponseTransactionStateTopic()
 						st.Topic, st.Partitions = "t", []int32{1}
 						if k.here {

@@ -46,7 +46,8 @@ func (s *source) followTxns(ctx context.Context) error {
 		err := lookUpTxns(ctx, s.client, held)
 		text := ""
 		if err != nil && ctx.Err() == nil {
-			rest, text = heldRest, err.Error()
+			rest = heldRest
+			text = err.Error()
 			if text != told {
 				s.log.Warn("the source doesn't say which transactions are open", "err", err, "cause", fault.Code(err))
 			}
@@ -95,7 +96,8 @@ type openProducer struct {
 // describeOpen asks the partitions' leaders for their open transactions. It avoids kadm, which fails the whole call if
 // one topic may not be read.
 func describeOpen(ctx context.Context, cl *kgo.Client, keys []partkey.Key) (open map[partkey.Key][]openProducer, failed map[partkey.Key]error) {
-	open, failed = map[partkey.Key][]openProducer{}, map[partkey.Key]error{}
+	open = map[partkey.Key][]openProducer{}
+	failed = map[partkey.Key]error{}
 	topics := map[string][]int32{}
 	for _, k := range keys {
 		topics[k.Topic] = append(topics[k.Topic], k.Partition)
@@ -104,7 +106,8 @@ func describeOpen(ctx context.Context, cl *kgo.Client, keys []partkey.Key) (open
 	req := kmsg.NewPtrDescribeProducersRequest()
 	for _, t := range sortedKeys(topics) {
 		rt := kmsg.NewDescribeProducersRequestTopic()
-		rt.Topic, rt.Partitions = t, topics[t]
+		rt.Topic = t
+		rt.Partitions = topics[t]
 		req.Topics = append(req.Topics, rt)
 	}
 	for _, shard := range cl.RequestSharded(ctx, req) {
@@ -180,7 +183,8 @@ func openTxnsOf(open []openProducer, known map[int64]kadm.DescribedTransaction, 
 			t.LastWrite = time.UnixMilli(x.LastTimestamp)
 		}
 		d, ok := known[x.ProducerID]
-		t.TransactionalID, t.State = d.TxnID, d.State
+		t.TransactionalID = d.TxnID
+		t.State = d.State
 		t.Hanging = sure && (!ok || !inTxn(d, x))
 		if d.StartTimestamp > 0 {
 			t.Started = time.UnixMilli(d.StartTimestamp)

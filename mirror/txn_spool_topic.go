@@ -90,7 +90,9 @@ func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) err
 	if len(m.Topic(topic).Partitions) == 0 {
 		return destlog.ErrNoTopic
 	}
-	admin, name, parts := kadm.NewClient(s.client), pipeline.SpoolTopic(topic), m.Topic(topic).Partitions
+	admin := kadm.NewClient(s.client)
+	name := pipeline.SpoolTopic(topic)
+	parts := m.Topic(topic).Partitions
 	if exists {
 		grown, err := admin.UpdatePartitions(ctx, len(parts), name)
 		if err != nil || errors.Is(grown.Error(), kerr.InvalidPartitions) { // another instance was first

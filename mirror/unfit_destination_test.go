@@ -24,7 +24,8 @@ import (
 func TestDU07ExactPrefix(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
-		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t", "u")), fakeCluster(t, kfake.SeedTopics(1, "t"))
+		src := fakeCluster(t, kfake.SeedTopics(1, "t", "u"))
+		dst := fakeCluster(t, kfake.SeedTopics(1, "t"))
 		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 		write := func(c *kfake.Cluster, values ...string) {
 			t.Helper()

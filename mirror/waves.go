@@ -55,7 +55,9 @@ func (s *source) misplaced() map[*ledger.Partition]string {
 	if sel == nil || len(wavenote.Dissenters(view, sel, time.Now())) > 0 {
 		return nil
 	}
-	out, wanted, mine := map[*ledger.Partition]string{}, map[string]string{}, s.m.owned.Mine()
+	out := map[*ledger.Partition]string{}
+	wanted := map[string]string{}
+	mine := s.m.owned.Mine()
 	view.Each(func(e *ledger.Partition) {
 		r := e.Record
 		if !mine[e.Home] || r == nil || ledger.DrillTopic(e.Topic) || r.Mirror != s.o.Name && (s.whole() != s || s.m.source(r.Mirror) != nil) {
@@ -77,7 +79,8 @@ func portable(view *ledger.View, e *ledger.Partition, to string) bool {
 	if !wavenote.Together(view, r.Mirror, to) || r.State == epoch.StateStopping || e.Pending() {
 		return false
 	}
-	was, now := view.Role(e), view.Clients(to).Of(e)
+	was := view.Role(e)
+	now := view.Clients(to).Of(e)
 	return r.State != epoch.StateStopped || was.Held() == now.Held() && !was.Restarts() && !now.Restarts()
 }
 
@@ -108,7 +111,8 @@ func (s *source) handOver(ctx context.Context) error {
 		r := e.Record.Next()
 		r.Mirror = to
 		if s.stranded(e, to) {
-			r.Desired, r.CommandSeq = epoch.StateMirroring, max(r.CommandSeq, e.Command.Seq)
+			r.Desired = epoch.StateMirroring
+			r.CommandSeq = max(r.CommandSeq, e.Command.Seq)
 		} else if !portable(s.m.opts.View, e, to) {
 			continue
 		}
@@ -131,7 +135,8 @@ func (c *common) followWaves(ctx context.Context) {
 	}
 	homes := map[string]string{} // the waves of the topics, by the file
 	for had := map[string]int(nil); backoff.Sleep(ctx, handsPace); {
-		has, strays := map[string]int{}, map[string]bool{}
+		has := map[string]int{}
+		strays := map[string]bool{}
 		if len(homes) > maxHomes {
 			clear(homes)
 		}

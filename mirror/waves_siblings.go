@@ -48,7 +48,8 @@ func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
 		for _, x := range s.siblings() {
 			raise = max(raise, x.Switch.Raise)
 			if st := x.Switch; st.Side == epoch.SideSource && st.Step == epoch.SwitchFenced && !st.Lost {
-				inputs, again = append(inputs, x.Inputs...), time.After(siblingPace)
+				inputs = append(inputs, x.Inputs...)
+				again = time.After(siblingPace)
 			}
 		}
 		s.engine.Outrank(raise)

@@ -46,13 +46,19 @@ type ProducePartition struct {
 // Refuse keeps the partition from being forwarded. Its answer carries code and, from v8, message. POLICY_VIOLATION (44)
 // fails a producer at once, while a retriable code keeps an idempotent one trying for ever.
 func (p *ProducePartition) Refuse(code int16, message string) {
-	p.refused, p.code, p.message, p.base = true, code, message, -1
+	p.refused = true
+	p.code = code
+	p.message = message
+	p.base = -1
 }
 
 // Acknowledge marks a partition whose batch is in the log already. Like a refused
 // one it is not sent on, and it is answered with the given base offset.
 func (p *ProducePartition) Acknowledge(base int64) {
-	p.refused, p.code, p.message, p.base = true, 0, "", base
+	p.refused = true
+	p.code = 0
+	p.message = ""
+	p.base = base
 }
 
 // Refused reports whether Refuse or Acknowledge was called.
@@ -112,9 +118,11 @@ func produceTopicMin(version int16) int {
 func (t *ProduceTopic) decode(version int16, r *wireReader) {
 	t.Partitions = t.Partitions[:0]
 	if version >= produceTopicIDs {
-		t.Name, t.ID = "", r.uuid()
+		t.Name = ""
+		t.ID = r.uuid()
 	} else {
-		t.Name, t.ID = keepString(t.Name, r.str()), [16]byte{}
+		t.Name = keepString(t.Name, r.str())
+		t.ID = [16]byte{}
 	}
 	n, _ := r.arrayLen(4 + 1)
 	for range n {
@@ -230,7 +238,8 @@ func (q *ProduceRequest) addRefused(resp *kmsg.ProduceResponse) {
 		}
 		if out == nil {
 			o := kmsg.NewProduceResponseTopic()
-			o.Topic, o.TopicID = t.Name, t.ID
+			o.Topic = t.Name
+			o.TopicID = t.ID
 			resp.Topics = append(resp.Topics, o)
 			out = &resp.Topics[len(resp.Topics)-1]
 		}
@@ -240,7 +249,9 @@ func (q *ProduceRequest) addRefused(resp *kmsg.ProduceResponse) {
 				continue
 			}
 			o := kmsg.NewProduceResponseTopicPartition()
-			o.Partition, o.ErrorCode, o.BaseOffset = p.Partition, p.code, p.base
+			o.Partition = p.Partition
+			o.ErrorCode = p.code
+			o.BaseOffset = p.base
 			if p.message != "" {
 				o.ErrorMessage = &p.message
 			}

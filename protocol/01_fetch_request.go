@@ -153,9 +153,11 @@ func fetchTopicMin(version int16) int {
 func (t *FetchRequestTopic) decode(version int16, r *wireReader) {
 	t.Partitions = t.Partitions[:0]
 	if version >= fetchTopicIDs {
-		t.Name, t.ID = "", r.uuid()
+		t.Name = ""
+		t.ID = r.uuid()
 	} else {
-		t.Name, t.ID = keepString(t.Name, r.str()), [16]byte{}
+		t.Name = keepString(t.Name, r.str())
+		t.ID = [16]byte{}
 	}
 	n, _ := r.arrayLen(16)
 	for range n {
@@ -183,9 +185,11 @@ func (t *FetchRequestTopic) decode(version int16, r *wireReader) {
 func (t *FetchForgottenTopic) decode(version int16, r *wireReader) {
 	t.Partitions = t.Partitions[:0]
 	if version >= fetchTopicIDs {
-		t.Name, t.ID = "", r.uuid()
+		t.Name = ""
+		t.ID = r.uuid()
 	} else {
-		t.Name, t.ID = keepString(t.Name, r.str()), [16]byte{}
+		t.Name = keepString(t.Name, r.str())
+		t.ID = [16]byte{}
 	}
 	n, _ := r.arrayLen(4)
 	for range n {

@@ -128,7 +128,8 @@ func (r *FetchResponse) MapEndpoints(f AddressFunc) {
 			continue
 		}
 		if h, p, ok := f(e.NodeID, e.Host, e.Port); ok {
-			e.Host, e.Port = h, p
+			e.Host = h
+			e.Port = p
 		}
 	}
 }
@@ -183,7 +184,8 @@ func (r *FetchResponse) decodeEndpoints(data []byte) error {
 		r.NodeEndpoints, e = grow(r.NodeEndpoints)
 		*e = NodeEndpoint{NodeID: w.i32(), Host: string(w.str()), Port: w.i32()}
 		if rack, ok := w.nullableString(); ok {
-			e.Rack, e.HasRack = string(rack), true
+			e.Rack = string(rack)
+			e.HasRack = true
 		}
 		e.Tags = w.tags()
 		if w.err != nil {
@@ -196,9 +198,11 @@ func (r *FetchResponse) decodeEndpoints(data []byte) error {
 func (t *FetchTopic) decode(version int16, w *wireReader) {
 	t.Partitions = t.Partitions[:0]
 	if version >= fetchTopicIDs {
-		t.Name, t.ID = "", w.uuid()
+		t.Name = ""
+		t.ID = w.uuid()
 	} else {
-		t.Name, t.ID = keepString(t.Name, w.str()), [16]byte{}
+		t.Name = keepString(t.Name, w.str())
+		t.ID = [16]byte{}
 	}
 	least := 4 + 2 + 8 + 4 // partition, error, high watermark, records
 	switch {

@@ -40,7 +40,9 @@ func IntersectApiVersions(body []byte, version int16, opts ApiVersionsOptions) (
 	keys := make([]byte, 0, 7*n)
 	kept := 0
 	for range n {
-		key, least, most := r.i16(), r.i16(), r.i16()
+		key := r.i16()
+		least := r.i16()
+		most := r.i16()
 		tags := r.tags()
 		if r.err != nil {
 			break

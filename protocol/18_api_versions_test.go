@@ -61,7 +61,9 @@ func TestApiVersionsEveryVersion(t *testing.T) {
 			require.False(t, has)
 
 			f := kmsg.NewApiVersionsResponseSupportedFeature()
-			f.Name, f.MinVersion, f.MaxVersion = FeatureName, 1, 1
+			f.Name = FeatureName
+			f.MinVersion = 1
+			f.MaxVersion = 1
 			want.SupportedFeatures = append(want.SupportedFeatures, f)
 			got, err := IntersectApiVersions(body, v, ApiVersionsOptions{})
 			require.NoError(t, err)

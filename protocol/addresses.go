@@ -183,7 +183,8 @@ func (t *tail) mapWith(f AddressFunc) (changed bool) {
 			continue
 		}
 		if h, p, ok := f(e.id, e.host, e.port); ok && (h != e.host || p != e.port) {
-			e.host, e.port = h, p
+			e.host = h
+			e.port = p
 			changed = true
 		}
 	}

@@ -33,7 +33,9 @@ func feedAll(rnd *rand.Rand, t *TailRewriter, body []byte) ([]byte, error) {
 
 func endpointsOf(resp kmsg.Response) (ids []int32, hosts []string, ports []int32) {
 	add := func(id int32, host string, port int32) {
-		ids, hosts, ports = append(ids, id), append(hosts, host), append(ports, port)
+		ids = append(ids, id)
+		hosts = append(hosts, host)
+		ports = append(ports, port)
 	}
 	switch r := resp.(type) {
 	case *kmsg.FetchResponse:

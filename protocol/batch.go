@@ -121,7 +121,8 @@ func NextBatch(b []byte) (Batch, []byte, error) {
 		return nil, b, ErrPartialBatch
 	}
 	batch := Batch(b[:size:size])
-	n, last := batch.NumRecords(), batch.LastOffsetDelta()
+	n := batch.NumRecords()
+	last := batch.LastOffsetDelta()
 	switch {
 	case batch.BaseOffset() < 0 || last < 0:
 		return nil, b, fmt.Errorf("%w: base offset %d, last offset delta %d", ErrCorruptBatch, batch.BaseOffset(), last)

@@ -50,7 +50,9 @@ func (r *Recoder) Slice(b Batch, from, to int64) (Batch, error) {
 	count, latest := int32(0), int64(-1)
 	err := r.rebuild(b, func(rec *RecordView) error {
 		if at := base + int64(rec.OffsetDelta); from <= at && at < to {
-			count, latest, rec.OffsetDelta = count+1, max(latest, b.Timestamp(*rec)), int32(at-from)
+			count++
+			latest = max(latest, b.Timestamp(*rec))
+			rec.OffsetDelta = int32(at - from)
 			r.appendRecord(rec, rec.Headers, nil)
 		}
 		return nil

@@ -26,7 +26,8 @@ func (r *Recoder) Runs(b Batch, from int64, f func(Batch) error) error {
 		out.putInt32(offNumRecords, count)
 		out.putInt64(offMaxTimestamp, newest)
 		out.renewCRC()
-		r.records, count = r.records[:0], 0
+		r.records = r.records[:0]
+		count = 0
 		return f(out)
 	}
 	err := r.rebuild(b, func(rec *RecordView) error {
@@ -41,7 +42,8 @@ func (r *Recoder) Runs(b Batch, from int64, f func(Batch) error) error {
 		if count == 0 {
 			first, newest = rec.OffsetDelta, math.MinInt64
 		}
-		newest, rec.OffsetDelta = max(newest, b.Timestamp(*rec)), count
+		newest = max(newest, b.Timestamp(*rec))
+		rec.OffsetDelta = count
 		count++
 		r.appendRecord(rec, rec.Headers, nil)
 		return nil

@@ -85,7 +85,10 @@ func takeApart(t testingT, b Batch) testBatch {
 		payload = payload[n:]
 	}
 	require.EqualValues(t, tb.head.NumRecords, len(tb.records))
-	tb.head.Records, tb.head.Length, tb.head.CRC, tb.head.NumRecords = nil, 0, 0, 0
+	tb.head.Records = nil
+	tb.head.Length = 0
+	tb.head.CRC = 0
+	tb.head.NumRecords = 0
 	return tb
 }
 

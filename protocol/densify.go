@@ -112,7 +112,8 @@ func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 	var value [2 * binary.MaxVarintLen32]byte
 	err := r.rebuild(b, func(rec *RecordView) error {
 		if logAppend && rec.TimestampDelta != appended {
-			rec.TimestampDelta, changed = appended, true
+			rec.TimestampDelta = appended
+			changed = true
 		}
 		var own []byte
 		if holes {
@@ -320,7 +321,8 @@ func (r *RecordView) cutDelta() (headers []byte, delta, last int32, err error) {
 		return nil, 0, 0, fmt.Errorf("%w: the last header of a renumbered record is %q, not %q", ErrCorruptBatch, key, DeltaHeader)
 	}
 	in = recReader{b: value}
-	d, l := in.uvarint(binary.MaxVarintLen32), in.uvarint(binary.MaxVarintLen32)
+	d := in.uvarint(binary.MaxVarintLen32)
+	l := in.uvarint(binary.MaxVarintLen32)
 	if in.bad || len(in.b) != 0 || d > l || l > math.MaxInt32 {
 		return nil, 0, 0, fmt.Errorf("%w: %s: %x", ErrCorruptBatch, DeltaHeader, value)
 	}

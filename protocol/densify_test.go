@@ -20,7 +20,9 @@ import (
 // asShown is what a client sees of a source batch: no producer, no transaction;
 // under LogAppendTime only maxTimestamp counts, so deltas and base are blanked.
 func asShown(tb testBatch) testBatch {
-	tb.head.ProducerID, tb.head.ProducerEpoch, tb.head.FirstSequence = -1, -1, -1
+	tb.head.ProducerID = -1
+	tb.head.ProducerEpoch = -1
+	tb.head.FirstSequence = -1
 	tb.head.Attributes &^= attrTransactional
 	if tb.head.Attributes&attrLogAppendTime != 0 {
 		tb.records = append([]kmsg.Record(nil), tb.records...)

@@ -41,7 +41,8 @@ func AdjustRequestEpochs(key, version int16, body []byte, f func(current, positi
 		return nil
 	}
 	a, _ := LookupAPI(key)
-	l, r := epochLayoutOf(key, version), wireReader{b: body, flex: a.Flexible(version)}
+	l := epochLayoutOf(key, version)
+	r := wireReader{b: body, flex: a.Flexible(version)}
 	r.span(l.head)
 	topics, _ := r.arrayLen(3)
 	for range topics {

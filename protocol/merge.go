@@ -84,7 +84,8 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	} else {
 		dst = r.records[:0]
 	}
-	offset, latest := int32(0), first.MaxTimestamp()
+	offset := int32(0)
+	latest := first.MaxTimestamp()
 	for _, b := range list {
 		if !b.CheckCRC() { // just before the copy, which then finds the batch in the processor's cache
 			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
@@ -174,7 +175,8 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 	if span > math.MaxInt32 {
 		return nil, fmt.Errorf("%w: %d offsets in one batch", ErrTooLarge, span)
 	}
-	latest, count := first.MaxTimestamp(), int32(0)
+	latest := first.MaxTimestamp()
+	count := int32(0)
 	var value [2 * binary.MaxVarintLen32]byte
 	records := r.records[:0]
 	for i, b := range list {

@@ -36,7 +36,8 @@ func neighbours() *rapid.Generator[[]Batch] {
 func TestMergeAsTakesAnyCodecs(t *testing.T) {
 	r := NewRecoder(DefaultMaxOut)
 	histories.Check(t, func(t *rapid.T) {
-		list, codec := neighbours().Draw(t, "list"), rapid.SampledFrom(allCodecs).Draw(t, "result")
+		list := neighbours().Draw(t, "list")
+		codec := rapid.SampledFrom(allCodecs).Draw(t, "result")
 		var mixed []Batch
 		for _, b := range list {
 			tb := takeApart(t, b)
@@ -180,7 +181,9 @@ func TestMergeSparseKeepsRecords(t *testing.T) {
 func TestMergeSparseRefuses(t *testing.T) {
 	build := func(base int64, attributes int16, change func(*testBatch)) Batch {
 		tb := testBatch{records: []kmsg.Record{testRecord(0, []byte("a")), testRecord(3, []byte("b"))}}
-		tb.head.FirstOffset, tb.head.LastOffsetDelta, tb.head.Attributes = base, 5, attributes
+		tb.head.FirstOffset = base
+		tb.head.LastOffsetDelta = 5
+		tb.head.Attributes = attributes
 		if change != nil {
 			change(&tb)
 		}
@@ -219,7 +222,9 @@ func TestMergeSparseRefuses(t *testing.T) {
 func TestMergeRefuses(t *testing.T) {
 	build := func(base int64, attributes int16, change func(*testBatch)) Batch {
 		tb := testBatch{records: []kmsg.Record{testRecord(0, []byte("a")), testRecord(1, []byte("b"))}}
-		tb.head.FirstOffset, tb.head.LastOffsetDelta, tb.head.Attributes = base, 1, attributes
+		tb.head.FirstOffset = base
+		tb.head.LastOffsetDelta = 1
+		tb.head.Attributes = attributes
 		if change != nil {
 			change(&tb)
 		}

@@ -30,7 +30,10 @@ func (r *Recoder) EachAppendTime(b Batch, from int64, f func(Batch) bool) error 
 	var first, last, count int32
 	var at int64
 	flush := func(last int32) error {
-		defer func() { r.records, count = r.records[:0], 0 }()
+		defer func() {
+			r.records = r.records[:0]
+			count = 0
+		}()
 		if b.BaseOffset()+int64(last) < from {
 			return nil
 		}
@@ -59,7 +62,8 @@ func (r *Recoder) EachAppendTime(b Batch, from int64, f func(Batch) bool) error 
 		if count == 0 {
 			first, at = rec.OffsetDelta, b.Timestamp(*rec)
 		}
-		last, rec.OffsetDelta = rec.OffsetDelta, rec.OffsetDelta-first
+		last = rec.OffsetDelta
+		rec.OffsetDelta -= first
 		count++
 		r.appendRecord(rec, rec.Headers, nil)
 		return nil

@@ -35,7 +35,9 @@ func mapStructs(v reflect.Value) {
 		if v.Type() == tagsType {
 			return
 		}
-		id, host, port := v.FieldByName("NodeID"), v.FieldByName("Host"), v.FieldByName("Port")
+		id := v.FieldByName("NodeID")
+		host := v.FieldByName("Host")
+		port := v.FieldByName("Port")
 		if id.IsValid() && host.IsValid() && port.IsValid() && id.Int() >= 0 && host.String() != "" {
 			if h, p, ok := mapAddress(int32(id.Int()), host.String(), int32(port.Int())); ok {
 				host.SetString(h)

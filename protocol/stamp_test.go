@@ -150,7 +150,8 @@ func TestCRCUpdateEqualsFullPass(t *testing.T) {
 func TestCRCShiftAddsUp(t *testing.T) {
 	histories.Check(t, func(t *rapid.T) {
 		crc := rapid.Uint32().Draw(t, "crc")
-		m, n := rapid.Uint64Range(0, 1<<32-1).Draw(t, "m"), rapid.Uint64Range(0, 1<<32-1).Draw(t, "n")
+		m := rapid.Uint64Range(0, 1<<32-1).Draw(t, "m")
+		n := rapid.Uint64Range(0, 1<<32-1).Draw(t, "n")
 		require.Equal(t, crcShift(crc, m+n), crcShift(crcShift(crc, m), n))
 	})
 }

@@ -106,7 +106,9 @@ func endpointShape(key, version int16) (shape []skimField, tagged bool) {
 
 func (s *skimmer) start(shape []skimField) {
 	s.stack = append(s.stack[:0], skimLevel{fields: shape, left: 1})
-	s.skip, s.v, s.shift = 0, 0, 0
+	s.skip = 0
+	s.v = 0
+	s.shift = 0
 }
 
 // feed consumes b up to the end of the shape and returns the number of bytes consumed. done reports whether it reached
@@ -147,7 +149,8 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 			if len(b)-n < 16 {
 				return n, false, ErrShort
 			}
-			s.ids, s.skip = append(s.ids, (*[16]byte)(b[n:])), 16
+			s.ids = append(s.ids, (*[16]byte)(b[n:]))
+			s.skip = 16
 			top.i++
 			continue
 		case skimOptional:
@@ -169,7 +172,8 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 			continue
 		}
 		v := s.v
-		s.v, s.shift = 0, 0
+		s.v = 0
+		s.shift = 0
 		if v > 1<<32-1 {
 			return n, false, fmt.Errorf("%w", ErrVarint)
 		}

@@ -29,7 +29,8 @@ func (v *versions) add(key, minVersion, maxVersion int16) {
 	if !ok || !api.Advertised() {
 		return
 	}
-	minVersion, maxVersion = max(minVersion, api.Min), min(maxVersion, api.Max)
+	minVersion = max(minVersion, api.Min)
+	maxVersion = min(maxVersion, api.Max)
 	if minVersion <= maxVersion {
 		v.ranges[key] = [2]int16{minVersion, maxVersion}
 	}

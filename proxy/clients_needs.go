@@ -45,9 +45,11 @@ func (h *hearing) name() {
 		h.Login.Subject = clientnote.Name(s.subject())
 		return
 	}
-	h.Login.Subject, h.Login.Listener = "", max(slices.Index(s.p.listeners, s.listener), 0)
+	h.Login.Subject = ""
+	h.Login.Listener = max(slices.Index(s.p.listeners, s.listener), 0)
 	if s.cert != nil && (s.listener.Identity != nil || s.listener.swapsAnywhere() && h.Login.Mechanism == "") {
-		h.Login.Subject, h.SASLOutranks = tlsconf.Subject(s.cert), s.listener.Identity == nil
+		h.Login.Subject = tlsconf.Subject(s.cert)
+		h.SASLOutranks = s.listener.Identity == nil
 	}
 }
 

@@ -31,7 +31,9 @@ func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 		frame++
 	}
 	if st.frame != frame || st.in-st.frameIn >= stallBytes {
-		st.frame, st.frameAt, st.frameIn = frame, now, st.in
+		st.frame = frame
+		st.frameAt = now
+		st.frameIn = st.in
 		return false
 	}
 	return now.Sub(st.frameAt) >= limit
@@ -47,7 +49,9 @@ func (s *session) slowConsumer(now time.Time, limit time.Duration) bool {
 		return false
 	}
 	if st.backlog == 0 || sent-st.backSent >= min(st.backlog, stallBytes) {
-		st.backlog, st.backAt, st.backSent = waits, now, sent
+		st.backlog = waits
+		st.backAt = now
+		st.backSent = sent
 		return false
 	}
 	return now.Sub(st.backAt) >= limit

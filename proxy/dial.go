@@ -99,7 +99,9 @@ func (s *session) dial() {
 	if s.route == nil {
 		return
 	}
-	to, through, id := s.route.cluster, s.route.through, s.brokerID
+	to := s.route.cluster
+	through := s.route.through
+	id := s.brokerID
 	s.certs.shown = s.subjectsShown(to) // before the handshake, so that a change in between is noticed
 	ctx, cancel := context.WithTimeout(s.p.ctx, s.p.limits().HandshakeTimeout)
 	s.dialing = cancel

@@ -81,7 +81,8 @@ const (
 
 // drainQuickly is drain after Hurry.
 func (p *Proxy) drainQuickly() {
-	began, timeout := time.Now(), p.limits().DrainTimeout
+	began := time.Now()
+	timeout := p.limits().DrainTimeout
 	p.log.Info("draining", "connections", p.open.Load(), "timeout", timeout, "at_once", true)
 	tick := time.NewTicker(hurryPoll)
 	defer tick.Stop()

@@ -290,7 +290,8 @@ func (x *exchange) Post(f func()) {
 
 // end ends the exchange. The session continues at its outermost leave.
 func (x *exchange) end() {
-	x.over, x.dropped = true, true
+	x.over = true
+	x.dropped = true
 	if x.s.x == x {
 		x.s.x = nil
 	}
@@ -306,7 +307,8 @@ func (x *exchange) release(reuse bool) {
 	for _, f := range x.ends {
 		f()
 	}
-	x.stops, x.ends = nil, nil
+	x.stops = nil
+	x.ends = nil
 	l := x.s.l
 	l.Later(func() {
 		for _, b := range append(x.bodies, x.frame) {
@@ -315,7 +317,8 @@ func (x *exchange) release(reuse bool) {
 				l.putFrame(b)
 			}
 		}
-		x.bodies, x.frame = nil, nil
+		x.bodies = nil
+		x.frame = nil
 	})
 }
 

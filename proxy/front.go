@@ -162,7 +162,8 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 		}
 		return
 	}
-	f.ahead, f.dropped = nil, false
+	f.ahead = nil
+	f.dropped = false
 	f.tally.end(to != was.route)
 	f.set(&routing{route: to, level: levelOpen})
 }
@@ -173,11 +174,14 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	if moving {
 		r.moved = time.Now()
 	}
-	at, as := f.sideOf(side), side
-	book, noted := at.book(f.mirror), side
+	at := f.sideOf(side)
+	as := side
+	book := at.book(f.mirror)
+	noted := side
 	switch {
 	case f.twin != nil:
-		r.handler, as = at.handlers, epoch.SideDestination
+		r.handler = at.handlers
+		as = epoch.SideDestination
 		f.p.readSeats(r)
 		if raise > 0 {
 			r.handler = switched.NewReturn(raise, moving, r.cluster).WithEnds(returnnote.Get(at.view, f.mirror))

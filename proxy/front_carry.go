@@ -48,9 +48,14 @@ func (s *session) carryOver() {
 	s.front.tally.routed.Add(-1)
 	s.log.Debug("the connection stays open, and gets a broker of the other cluster")
 
-	s.upstream, s.upstreamFull, s.route, s.known, s.state = nil, false, nil, nil, virtual.ConnState{}
+	s.upstream = nil
+	s.upstreamFull = false
+	s.route = nil
+	s.known = nil
+	s.state = virtual.ConnState{}
 	s.brokerID = s.visit.wanted
-	s.visit.departure, s.visit.throttle = departure{}, throttle{}
+	s.visit.departure = departure{}
+	s.visit.throttle = throttle{}
 }
 
 // endOfWait returns the answer that ends a request which brokers keep for long, or nil for any other request.

@@ -30,7 +30,9 @@ func frontBetween(t *testing.T, source, destination []string, change func(*Optio
 	first := freePorts(t, 3)
 	p := testProxy(t, "", func(o *Options) {
 		o.Listeners[0] = Listener{Address: "127.0.0.1:0", FirstPort: first, LastPort: first + 2, Cutover: "m"}
-		o.Dial, o.Bootstrap, o.Sources = nil, destination, map[string]Source{"m": {Bootstrap: source}}
+		o.Dial = nil
+		o.Bootstrap = destination
+		o.Sources = map[string]Source{"m": {Bootstrap: source}}
 		if change != nil {
 			change(o)
 		}

@@ -89,7 +89,8 @@ func (w *witness) Handle(x virtual.Exchange) {
 		w.requestHandler.Handle(x)
 		return
 	}
-	d, q := &deletion{exchange: own, w: w, ids: map[string]ledger.ID{}}, kmsg.NewPtrDeleteTopicsRequest()
+	d := &deletion{exchange: own, w: w, ids: map[string]ledger.ID{}}
+	q := kmsg.NewPtrDeleteTopicsRequest()
 	if hdr.Key == protocol.KeyDeleteACLs { // no other handler takes it
 		d.Forward()
 		return

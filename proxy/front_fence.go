@@ -218,7 +218,8 @@ func peekKind(b []byte) (kind switched.Kind, size int, ok bool) {
 	if len(b) < protocol.FrameSizeLen {
 		return 0, 0, false
 	}
-	n, frame := int(int32(binary.BigEndian.Uint32(b))), b[protocol.FrameSizeLen:]
+	n := int(int32(binary.BigEndian.Uint32(b)))
+	frame := b[protocol.FrameSizeLen:]
 	switch {
 	case n >= minRequest && len(frame) < minRequest:
 		return 0, 0, false

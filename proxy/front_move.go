@@ -60,7 +60,8 @@ func (v *visit) note(key int16, start []byte) {
 		v.beats = true
 	case protocol.KeyApiVersions, protocol.KeyJoinGroup, protocol.KeySyncGroup:
 	case protocol.KeyProduce:
-		v.works, v.produces = true, true
+		v.works = true
+		v.produces = true
 	case protocol.KeyFetch:
 		if sessionless, known := switched.Sessionless(start); known {
 			v.sessionless = sessionless
@@ -112,7 +113,8 @@ func (s *session) nextRoute() *route {
 	if asks && !s.visit.restless {
 		s.visit.restless = true
 		s.l.AfterFunc(newcomerWait, func() {
-			s.visit.restless, s.visit.impatient = false, true
+			s.visit.restless = false
+			s.visit.impatient = true
 			if !s.closed {
 				s.gateChanged()
 			}
@@ -169,7 +171,8 @@ func (s *session) move() {
 	if s.visit.due.IsZero() {
 		s.visit.due = time.Now()
 	}
-	late, patience := time.Since(s.visit.due), moveWait
+	late := time.Since(s.visit.due)
+	patience := moveWait
 	if s.portable() {
 		patience = carryWait
 		if s.onlyWaits() {
@@ -229,7 +232,9 @@ func (s *session) holdsAcks0() bool {
 // leaveFront accounts for a session that closes. The broker may still handle its writes, so a fence waits until the
 // broker has closed too.
 func (s *session) leaveFront() {
-	f, l, up := s.front, s.l, s.upstream
+	f := s.front
+	l := s.l
+	up := s.upstream
 	if f == nil {
 		return
 	}
@@ -247,7 +252,8 @@ func (s *session) leaveFront() {
 	l.orphans[up] = f
 	// A connection that is reset while its writes are young never hears when the broker is done, so they get their time anyway.
 	left, bounded := s.grace()
-	reset, done := time.Now().Add(left), s.active.Add(staleAfter)
+	reset := time.Now().Add(left)
+	done := s.active.Add(staleAfter)
 	if left > 0 {
 		done = time.Now().Add(s.p.limits().linger())
 	}
@@ -277,7 +283,9 @@ func (f *Front) lacks(ctx context.Context, c *cluster, id int32) bool {
 
 // watchStandIn ends a session that another broker serves, once the one that it asked for exists.
 func (s *session) watchStandIn(id int32) {
-	r, t, before := s.route, s.route.topology, s.requests
+	r := s.route
+	t := s.route.topology
+	before := s.requests
 	s.l.AfterFunc(t.gap, func() {
 		switch _, exists := t.known(id); {
 		case s.closed || s.route != r:

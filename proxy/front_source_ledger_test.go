@@ -39,7 +39,9 @@ func hopThrough(t *testing.T, twoSites bool) hop {
 		source.View, source.Writer = emptyLedger(t), new(ledger.Writer)
 	}
 	opts := testOptions(broker)
-	opts.Listeners[0].Cutover, opts.Sources, opts.ClientOptions = "m", map[string]Source{"m": source}, noOwnClient()
+	opts.Listeners[0].Cutover = "m"
+	opts.Sources = map[string]Source{"m": source}
+	opts.ClientOptions = noOwnClient()
 	opts.View = emptyLedger(t)
 	p, err := New(opts)
 	require.NoError(t, err)
@@ -51,7 +53,8 @@ func hopThrough(t *testing.T, twoSites bool) hop {
 	c, h := dialRaw(t, p), hop{buffers: map[int16]bool{}}
 	batch := kmsg.ProduceRequestTopic{Topic: "orders", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, 1000)}}}
 	for i, req := range []kmsg.Request{&kmsg.ProduceRequest{Version: 12, Acks: -1, Topics: []kmsg.ProduceRequestTopic{batch}}, &kmsg.FetchRequest{Version: 12}} {
-		frame, answer := request(req.Key(), req.GetVersion(), 1, nil, req.AppendTo(nil)), answerFrame(1, answers[req.Key()])
+		frame := request(req.Key(), req.GetVersion(), 1, nil, req.AppendTo(nil))
+		answer := answerFrame(1, answers[req.Key()])
 		h.allocs[i] = testing.AllocsPerRun(500, func() {
 			c.send(frame)
 			_, err := io.ReadFull(c.r, answer)

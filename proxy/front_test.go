@@ -69,8 +69,11 @@ func shutFront(t testing.TB) *frontRig {
 	r := &frontRig{t: t, src: newSlowBroker(t, "source"), dst: newSlowBroker(t, "destination")}
 	r.Front = testProxy(t, "", func(o *Options) {
 		o.Listeners[0].Cutover, o.Logger = "m", slog.New(slog.NewTextHandler(&r.log, nil))
-		o.Bootstrap, o.Sources = []string{r.dst.addr}, map[string]Source{"m": {Bootstrap: []string{r.src.addr}, ClientOptions: noOwnClient()}}
-		o.Dial, o.ClientOptions, o.Needs = nil, noOwnClient(), &needs.Table{}
+		o.Bootstrap = []string{r.dst.addr}
+		o.Sources = map[string]Source{"m": {Bootstrap: []string{r.src.addr}, ClientOptions: noOwnClient()}}
+		o.Dial = nil
+		o.ClientOptions = noOwnClient()
+		o.Needs = &needs.Table{}
 	}).Front("m")
 	return r
 }

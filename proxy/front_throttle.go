@@ -70,7 +70,8 @@ func (s *session) produceAnswered(version int16, body []byte) {
 		return
 	}
 	if w := &s.visit.watch; (w.missed || w.asked != nil) && !s.writing() {
-		w.missed, w.asked = false, nil
+		w.missed = false
+		w.asked = nil
 	}
 	d := throttleOf(version, body)
 	if d == 0 {
@@ -84,7 +85,8 @@ func (s *session) produceAnswered(version int16, body []byte) {
 			defer s.leave()
 		}
 	})
-	until, newest := t.until.Add(throttleMemory).UnixNano(), &s.front.root().throttled
+	until := t.until.Add(throttleMemory).UnixNano()
+	newest := &s.front.root().throttled
 	for was := newest.Load(); was < until && !newest.CompareAndSwap(was, until); was = newest.Load() {
 	}
 }

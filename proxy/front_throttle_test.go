@@ -67,7 +67,8 @@ func throttlingFront(t testing.TB, version int16, rules *waves.Rules) *quotaRig 
 	r.src.throttles.Store(true)
 	r.Front = testProxy(t, "", func(o *Options) {
 		o.Listeners[0].Cutover = "m"
-		o.Bootstrap, o.Sources = []string{r.dst.addr}, map[string]Source{"m": {Bootstrap: []string{r.src.addr}, ClientOptions: noOwnClient()}}
+		o.Bootstrap = []string{r.dst.addr}
+		o.Sources = map[string]Source{"m": {Bootstrap: []string{r.src.addr}, ClientOptions: noOwnClient()}}
 		o.Dial, o.ClientOptions = nil, noOwnClient()
 	}).Front("m")
 	r.SetRules(rules)

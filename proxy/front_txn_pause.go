@@ -77,7 +77,8 @@ func (s *session) beginning(h *hold) bool {
 
 // wouldBegin reports whether the frame at the start of b must wait, because it may begin a transaction.
 func (s *session) wouldBegin(h *hold, b []byte) bool {
-	q, number := s.inquiryOf(h), s.requests+1
+	q := s.inquiryOf(h)
+	number := s.requests + 1
 	kind, size, ok := peekKind(b)
 	if !ok || kind != switched.Writing || q.cleared == number {
 		return !ok

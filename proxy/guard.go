@@ -96,7 +96,8 @@ func (s *session) watchBuffered(x *exchange) error {
 		}
 	}
 	if h := s.homes(); h != nil && s.route.side == epoch.SideDestination {
-		p.Homes, p.Written = h, &s.visit.watch.written
+		p.Homes = h
+		p.Written = &s.visit.watch.written
 	}
 	s.brief(p)
 	if err := p.Feed(x.frame); err != nil {

@@ -205,7 +205,8 @@ func TestOwnTopicsSurviveClients(t *testing.T) {
 				o.Dial, o.Bootstrap = nil, cluster.ListenAddrs()
 				o.Listeners[0].FirstPort, o.Listeners[0].LastPort = first, first+1
 				if way != "plain" {
-					o.Listeners[0].Cutover, o.Sources = "m", map[string]Source{"m": {Bootstrap: cluster.ListenAddrs()}}
+					o.Listeners[0].Cutover = "m"
+					o.Sources = map[string]Source{"m": {Bootstrap: cluster.ListenAddrs()}}
 				}
 			})
 			shown := p.destination.cluster
@@ -221,7 +222,8 @@ func TestOwnTopicsSurviveClients(t *testing.T) {
 				t.Cleanup(cl.Close)
 				return cl
 			}
-			direct, cl := client(cluster.ListenAddrs()[0]), client(p.Addr().String(), kgo.ConsumeTopics(ledger))
+			direct := client(cluster.ListenAddrs()[0])
+			cl := client(p.Addr().String(), kgo.ConsumeTopics(ledger))
 			require.NoError(t, direct.ProduceSync(ctx, &kgo.Record{Topic: ledger, Value: []byte("state")}).FirstErr())
 			topics, err := kadm.NewClient(direct).ListTopics(ctx)
 			require.NoError(t, err)

@@ -52,7 +52,8 @@ func (f *Front) SourceDialer(settings func(addr string) *tls.Config) DialFunc {
 }
 
 func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Config) DialFunc {
-	r, ids := &route{cluster: c, handler: at.handlers}, &sync.Map{}
+	r := &route{cluster: c, handler: at.handlers}
+	ids := &sync.Map{}
 	var listeners [priority.Levels]*listener
 	for level := range priority.Levels {
 		listeners[level] = &listener{p: p, inner: &inner{route: r, ids: ids, level: level}}

@@ -91,7 +91,8 @@ func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 
 // meet reads the PROXY header, checks the limit per address and does the TLS handshake.
 func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, error) {
-	f, peer := a.listener, c.RemoteAddr()
+	f := a.listener
+	peer := c.RemoteAddr()
 	var early []byte
 	if f.ProxyProtocol != ProxyOff {
 		src, rest, err := readProxyHeader(c, f.ProxyProtocol)
@@ -101,7 +102,8 @@ func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.Net
 		case err != nil:
 			return nil, ReasonClientEOF, err
 		case src != nil:
-			a.name, peer = src.String(), src
+			a.name = src.String()
+			peer = src
 		}
 		early = rest
 	}
@@ -132,7 +134,8 @@ func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.Net
 	if f.names != nil {
 		a.brokerID, _ = f.names.brokerID(tc.ConnectionState().ServerName) // checked in the handshake
 	}
-	a.cert, a.certs = f.verified(tc), certificatesOf(tc, own)
+	a.cert = f.verified(tc)
+	a.certs = certificatesOf(tc, own)
 	client, err := eventloop.AdoptTLS(tc, pipe, a.name)
 	if err != nil {
 		return nil, ReasonInternal, err

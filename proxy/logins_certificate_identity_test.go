@@ -54,7 +54,9 @@ func TestIdentityAtTheBroker(t *testing.T) {
 	p := testProxy(t, broker, func(o *Options) {
 		resuming := trusting.Clone()
 		resuming.ClientSessionCache = tls.NewLRUClientSessionCache(1)
-		o.TLS, o.Loops, o.Listeners = fixedTLS(resuming), 1, nil
+		o.TLS = fixedTLS(resuming)
+		o.Loops = 1
+		o.Listeners = nil
 		for _, auth := range []tls.ClientAuthType{tls.VerifyClientCertIfGiven, tls.RequireAnyClientCert} {
 			settings := &tls.Config{Certificates: server, ClientAuth: auth, ClientCAs: clients.Pool}
 			o.Listeners = append(o.Listeners, Listener{Address: "127.0.0.1:0", TLS: func() *tls.Config { return settings }, Identity: identity})

@@ -57,7 +57,8 @@ func (s *session) screen() bool {
 	case s.fifo.len() > 0 || s.x != nil || s.waiting != nil: // The broker has yet to answer the handshake.
 		return false
 	}
-	w.screening, s.sasl = false, nil
+	w.screening = false
+	s.sasl = nil
 	w.takenOver.Store(true)
 	s.limitLogin()
 	return true
@@ -104,7 +105,11 @@ func (s *session) leaveHalfLogin() {
 	if s.front != nil {
 		s.front.tally.routed.Add(-1)
 	}
-	s.upstream, s.upstreamFull, s.route, s.known, s.state = nil, false, nil, nil, virtual.ConnState{}
+	s.upstream = nil
+	s.upstreamFull = false
+	s.route = nil
+	s.known = nil
+	s.state = virtual.ConnState{}
 	s.brokerID = s.visit.wanted
 }
 

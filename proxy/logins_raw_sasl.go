@@ -114,7 +114,8 @@ func (s *session) tokenBegun(h requestHead) {
 	if h.noAnswer {
 		// Kafka answers GSSAPI's last token with nothing, other brokers with an
 		// empty one.
-		s.sasl, s.emptyToken = nil, true
+		s.sasl = nil
+		s.emptyToken = true
 		return
 	}
 	s.sasl.tokens--
@@ -125,7 +126,8 @@ func (s *session) tokenBegun(h requestHead) {
 func (s *session) tokenAnswered(size int) {
 	switch {
 	case s.sasl.mechanism == saslBearer && size > 0 && !s.sasl.refused:
-		s.sasl.refused, s.sasl.tokens = true, 1
+		s.sasl.refused = true
+		s.sasl.tokens = 1
 	case s.sasl.tokens == 0:
 		s.sasl = nil
 	}

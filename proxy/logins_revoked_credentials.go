@@ -46,7 +46,8 @@ func (s *session) followUser() {
 		s.followPassed()
 		return
 	}
-	was, table := w.user.Load(), s.p.users.Table()
+	was := w.user.Load()
+	table := s.p.users.Table()
 	if was == nil || table == w.table {
 		return
 	}
@@ -56,7 +57,8 @@ func (s *session) followUser() {
 		w.user.Store(now)
 		return
 	}
-	s.draining, w.left = true, err
+	s.draining = true
+	w.left = err
 	// The client could keep a request open, such as a Fetch that waits for hours.
 	s.l.AfterFunc(s.p.limits().DrainTimeout, func() { s.close(ReasonLoginRefused, err) })
 }

@@ -44,7 +44,9 @@ func TestSessionsFollowTheUsersFile(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := swappingFront(t, nil)
 		write := r.follow(t)
-		ann, bob, idle := r.as("ann"), r.as("bob"), r.as("bob")
+		ann := r.as("ann")
+		bob := r.as("bob")
+		idle := r.as("bob")
 		write("users.yaml", "users:"+strings.Replace(passwordUser("ann"), "ann@new", "anna@new", 1))
 		ann.is("ann@old")
 		_, _ = bob.Write(produceFrame(2, 1)) // It may be closed by now.

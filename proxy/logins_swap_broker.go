@@ -90,7 +90,8 @@ func (s *session) logIn() {
 	}
 	ctx, cancel := context.WithCancel(s.p.ctx)
 	answers := make(chan []byte, 1)
-	b.running, b.answers = cancel, answers
+	b.running = cancel
+	b.answers = answers
 	onLoop := func(do func()) {
 		s.post(func() {
 			if s.upstream == up { // or else the session has moved meanwhile
@@ -141,7 +142,8 @@ func (s *session) askForLogin(q kmsg.Request) {
 // loginAnswered never blocks, because a login has one request at a time.
 func (s *session) loginAnswered(body []byte) {
 	b := &s.swap.broker
-	b.heard, b.refused = time.Now(), !bytes.HasPrefix(body, []byte{0, 0})
+	b.heard = time.Now()
+	b.refused = !bytes.HasPrefix(body, []byte{0, 0})
 	b.answers <- bytes.Clone(body)
 }
 
@@ -155,7 +157,8 @@ func (s *session) loggedIn(life time.Duration) {
 	s.passOn(b.queued)
 	*b = (brokerLogin{done: true})
 	if life > 0 {
-		b.soon, b.late = time.Now().Add(max(life/2, kconn.MinReauth)), time.Now().Add(max(life/4*3, kconn.MinReauth))
+		b.soon = time.Now().Add(max(life/2, kconn.MinReauth))
+		b.late = time.Now().Add(max(life/4*3, kconn.MinReauth))
 	}
 }
 

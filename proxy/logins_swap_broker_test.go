@@ -127,7 +127,10 @@ func TestHangingLoginInASecondSessionYieldsToAFence(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := hangingFront(t, new(atomic.Int64))
 		r.lead(noHandler{}, true)
-		ann, waits, unacknowledged, gone := r.as("ann"), r.as("hangs"), r.as("hangs"), r.as("hangs")
+		ann := r.as("ann")
+		waits := r.as("hangs")
+		unacknowledged := r.as("hangs")
+		gone := r.as("hangs")
 		ann.is("ann@old")
 		waits.send(produceFrame(2, 1))
 		unacknowledged.send(produceFrame(2, 0))
@@ -212,7 +215,9 @@ func manyLogins(t *bubble.T) {
 func TestListenerLeadsToAnotherPort(t *testing.T) {
 	var dialled []string
 	p := testProxy(t, "", func(o *Options) {
-		o.Bootstrap, o.ClientOptions, o.TLS = []string{"seed.test:9093"}, noOwnClient(), fixedTLS(nil)
+		o.Bootstrap = []string{"seed.test:9093"}
+		o.ClientOptions = noOwnClient()
+		o.TLS = fixedTLS(nil)
 		o.Listeners[0].At[epoch.SideDestination] = BrokerListener{Port: 9092, Plaintext: true}
 		o.Dial = func(_ context.Context, _, addr string) (net.Conn, error) {
 			dialled = append(dialled, addr)

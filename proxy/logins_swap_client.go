@@ -231,6 +231,7 @@ func (s *session) endSwap() {
 			}
 		}
 		s.l.Hold(-len(w.broker.queued))
-		w.broker, w.unlimit = brokerLogin{}, nil
+		w.broker = brokerLogin{}
+		w.unlimit = nil
 	}
 }

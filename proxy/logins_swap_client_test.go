@@ -62,7 +62,9 @@ func TestSwapTakesEachMechanism(t *testing.T) {
 
 // unprovenClients has what clients send that never prove who they are.
 func unprovenClients() map[string][]byte {
-	versions, shake, right := frameOf(&kmsg.ApiVersionsRequest{}), saslHandshake(1, 1, "PLAIN"), tokenFrame("\x00ann\x00secret-password")
+	versions := frameOf(&kmsg.ApiVersionsRequest{})
+	shake := saslHandshake(1, 1, "PLAIN")
+	right := tokenFrame("\x00ann\x00secret-password")
 	return map[string][]byte{
 		"no login":             nil,
 		"only versions":        versions,
@@ -121,7 +123,9 @@ func FuzzSwappedLogin(f *testing.F) {
 func TestSwappedLoginHasADeadline(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := swappingFront(t, func(o *Options) { o.Limits.HandshakeTimeout = time.Second })
-		idle, silent, busy := r.as("ann"), dialRaw(t, r.p), dialRaw(t, r.p)
+		idle := r.as("ann")
+		silent := dialRaw(t, r.p)
+		busy := dialRaw(t, r.p)
 		silent.asksVersions()
 		for range 15 {
 			_, _ = busy.Write(request(protocol.KeyApiVersions, 99, 1, nil, nil)) // it is closed on the way

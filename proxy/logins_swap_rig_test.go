@@ -52,14 +52,20 @@ func newStrictBroker(t testing.TB) *strictBroker {
 				shaken = true
 				return (&kmsg.SASLHandshakeResponse{}).AppendTo(nil)
 			case h.Key == protocol.KeySaslAuthenticate && shaken:
-				q, a := kmsg.SASLAuthenticateRequest{}, kmsg.SASLAuthenticateResponse{Version: h.Version, SessionLifetimeMillis: sessionLife.Milliseconds()}
+				q := kmsg.SASLAuthenticateRequest{}
+				a := kmsg.SASLAuthenticateResponse{Version: h.Version, SessionLifetimeMillis: sessionLife.Milliseconds()}
 				_ = protocol.DecodeBody(h.Version, frame[h.HeaderLen:], &q) // then it is refused
 				if name, ok := strings.CutSuffix(string(q.SASLAuthBytes), "\x00secret-key"); ok {
-					user, since, shaken = name[1:], time.Now(), false
+					user = name[1:]
+					since = time.Now()
+					shaken = false
 				} else if strings.Contains(name, "auth=Bearer secret-key") {
-					user, since, shaken = "bearer", time.Now(), false
+					user = "bearer"
+					since = time.Now()
+					shaken = false
 				} else {
-					a.ErrorCode, a.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(string(q.SASLAuthBytes))
+					a.ErrorCode = kerr.SaslAuthenticationFailed.Code
+					a.ErrorMessage = new(string(q.SASLAuthBytes))
 					_, _ = c.Write(answerFrame(h.CorrelationID, a.AppendTo(nil))) // the test misses it then
 					c.Close()
 				}
@@ -130,8 +136,11 @@ func swappingFront(t testing.TB, change func(*Options)) *swapRig {
 	r.Front = testProxy(t, "", func(o *Options) {
 		o.Listeners[0].Cutover, o.Listeners[0].At = "m", [2]BrokerListener{{Swap: true}, {Swap: true}}
 		o.Logger, o.Users = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelDebug})), usersIn(t, r.dir, "")
-		o.Bootstrap, o.Sources = []string{r.new.addr}, map[string]Source{"m": {Bootstrap: []string{r.old.addr}, ClientOptions: noOwnClient()}}
-		o.Dial, o.ClientOptions, o.Needs = nil, noOwnClient(), (&needs.Table{})
+		o.Bootstrap = []string{r.new.addr}
+		o.Sources = map[string]Source{"m": {Bootstrap: []string{r.old.addr}, ClientOptions: noOwnClient()}}
+		o.Dial = nil
+		o.ClientOptions = noOwnClient()
+		o.Needs = &needs.Table{}
 		if change != nil {
 			change(o)
 		}

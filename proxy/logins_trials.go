@@ -26,8 +26,11 @@ import (
 // trial describes one for a need of the session's client.
 func (h *hearing) trial(n needs.Need) trylogin.Trial {
 	s, other := h.s, h.side.Other()
-	to, l, cert := s.front.clusterOn(other), s.listener, s.cert
-	at, addrs := l.At[other], slices.Clone(to.bootstrap)
+	to := s.front.clusterOn(other)
+	l := s.listener
+	cert := s.cert
+	at := l.At[other]
+	addrs := slices.Clone(to.bootstrap)
 	if at.Port != 0 { // a balancer at the bootstrap address may lack that port
 		addrs = append(addrs, to.topology.addresses()...)
 	}
@@ -134,7 +137,8 @@ func (h *hearing) closeForTrial(pause time.Duration) {
 	}
 	s.enter()
 	defer s.leave()
-	h.closing, s.aged = true, true
+	h.closing = true
+	s.aged = true
 }
 
 // idleReason says why a session closes that was to end as soon as it is idle.

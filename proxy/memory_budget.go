@@ -52,7 +52,8 @@ func newBudget(e *engine, limit func() int64) *budget {
 
 // left returns the free bytes of the first half.
 func (b *budget) left() int64 {
-	limit, granted := b.limit(), b.granted.Load()
+	limit := b.limit()
+	granted := b.granted.Load()
 	return min(limit/2, limit-granted) - max(0, b.passing()-b.rest.Load())
 }
 
@@ -162,7 +163,8 @@ func frameCost(size int) int64 { return 2 * int64(size) }
 // claimFrame reports whether a frame may be buffered now. If not, resume runs on the loop once the room is granted, and
 // the next call returns true.
 func (s *session) claimFrame(h *holding, size int, resume func()) bool {
-	b, n := s.p.budget, frameCost(size)
+	b := s.p.budget
+	n := frameCost(size)
 	switch {
 	case size < freeFrameBytes:
 		return true
@@ -184,7 +186,8 @@ func (s *session) claimFrame(h *holding, size int, resume func()) bool {
 			}
 			s.enter()
 			defer s.leave()
-			h.claim, h.paid = nil, size
+			h.claim = nil
+			h.paid = size
 			s.gotRoom(h, n)
 			resume()
 		})
@@ -263,7 +266,9 @@ func (s *session) trim() {
 	need = min(need, room)
 	rest = min(rest, room-need)
 	s.p.budget.rest.Add(rest - s.answers.rest)
-	s.asked.room, s.answers.room, s.answers.rest = 0, need+rest, rest
+	s.asked.room = 0
+	s.answers.room = need + rest
+	s.answers.rest = rest
 	if left := room - need - rest; left > 0 {
 		s.p.budget.giveBack(left)
 	}
@@ -287,7 +292,8 @@ func (s *session) dropRoom(n int64) {
 // endClaims cancels the claims of a session that ends. Its room is freed when the client's socket closes, because bytes
 // may still be queued there.
 func (s *session) endClaims() {
-	room, rest := s.asked.room+s.answers.room, s.answers.rest
+	room := s.asked.room + s.answers.room
+	rest := s.answers.rest
 	for _, h := range []*holding{&s.asked, &s.answers} {
 		if h.claim != nil && !s.p.budget.cancel(h.claim) {
 			room += h.claim.n

@@ -41,7 +41,9 @@ func TestMaxAge(t *testing.T) {
 		lim.MaxAge, lim.DrainTimeout = age, drain
 		p.SetLimits(lim)
 	}
-	idle, waits, busy := dialRaw(t, p), dialRaw(t, p), dialRaw(t, p)
+	idle := dialRaw(t, p)
+	waits := dialRaw(t, p)
+	busy := dialRaw(t, p)
 	idle.send(request(keyHeartbeat, 0, 2, nil, nil))
 	idle.answer()
 	for _, c := range []*rawClient{waits, busy} {

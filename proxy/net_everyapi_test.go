@@ -122,7 +122,9 @@ func realApiVersions(rnd *rand.Rand, r *kmsg.ApiVersionsResponse) {
 	for key := int16(0); key < 120; key++ {
 		if rnd.IntN(3) > 0 {
 			k := kmsg.NewApiVersionsResponseApiKey()
-			k.ApiKey, k.MinVersion, k.MaxVersion = key, int16(rnd.IntN(3)), int16(rnd.IntN(30))
+			k.ApiKey = key
+			k.MinVersion = int16(rnd.IntN(3))
+			k.MaxVersion = int16(rnd.IntN(30))
 			r.ApiKeys = append(r.ApiKeys, k)
 		}
 	}
@@ -178,7 +180,9 @@ func mapBrokers(v reflect.Value, f protocol.AddressFunc) {
 			mapBrokers(v.Index(i), f)
 		}
 	case reflect.Struct:
-		id, host, port := v.FieldByName("NodeID"), v.FieldByName("Host"), v.FieldByName("Port")
+		id := v.FieldByName("NodeID")
+		host := v.FieldByName("Host")
+		port := v.FieldByName("Port")
 		if id.IsValid() && host.IsValid() && port.IsValid() && id.Int() >= 0 && host.String() != "" {
 			if h, p, ok := f(int32(id.Int()), host.String(), int32(port.Int())); ok {
 				host.SetString(h)

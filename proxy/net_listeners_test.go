@@ -211,7 +211,9 @@ func TestTLSRefusals(t *testing.T) {
 	unnamed := func(name string, version uint16) func(t *testing.T, c net.Conn) {
 		return func(t *testing.T, c net.Conn) {
 			cfg := good()
-			cfg.ServerName, cfg.InsecureSkipVerify, cfg.MaxVersion = name, true, version
+			cfg.ServerName = name
+			cfg.InsecureSkipVerify = true
+			cfg.MaxVersion = version
 			err := tls.Client(c, cfg).Handshake()
 			require.ErrorContains(t, err, "unrecognized name", "the alert that says so") // RFC 6066
 		}

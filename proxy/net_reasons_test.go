@@ -229,7 +229,9 @@ func TestCloseReasons(t *testing.T) {
 			}
 			opts := testOptions(scriptedBroker(t, broker))
 			opts.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-			opts.handler, opts.Needs, opts.Users = reasonsHandler{}, &needs.Table{}, usersIn(t, t.TempDir(), "")
+			opts.handler = reasonsHandler{}
+			opts.Needs = &needs.Table{}
+			opts.Users = usersIn(t, t.TempDir(), "")
 			opts.Sources = map[string]Source{"m": {Bootstrap: opts.Bootstrap}}
 			if row.handler != nil {
 				opts.handler = row.handler

@@ -42,7 +42,8 @@ func (t *takings) note(taking txnnote.Taking) (stored <-chan struct{}) {
 	if t == nil {
 		return nil
 	}
-	taking.At, taking.Stay = time.Now().UTC(), t.stay
+	taking.At = time.Now().UTC()
+	taking.Stay = t.stay
 	return t.scribe.Note(taking)
 }
 
@@ -100,7 +101,9 @@ func (t *taking) Forward() {
 // Reply holds a new producer's answer back where zero_loss protects transactions, because the producer relies on having fenced
 // all before it.
 func (t *taking) Reply(body [][]byte) {
-	x, answer, r := t.exchange, bytes.Join(body, nil), kmsg.NewPtrInitProducerIDResponse()
+	x := t.exchange
+	answer := bytes.Join(body, nil)
+	r := kmsg.NewPtrInitProducerIDResponse()
 	if protocol.DecodeBody(x.hdr.Version, answer, r) != nil || r.ErrorCode != 0 {
 		x.Reply([][]byte{answer})
 		return

@@ -220,7 +220,8 @@ func New(opts Options) (_ *Proxy, err error) {
 	}
 	if opts.View != nil && p.destination.handler == nil {
 		p.handlers = p.newHandlers(c, opts.View, opts.Writer, opts.FetchUpstreamMaxBytes)
-		p.destination.handler, p.view = p.handlers, opts.View
+		p.destination.handler = p.handlers
+		p.view = opts.View
 	}
 	for mirror, f := range p.fronts {
 		if s := opts.Sources[mirror]; s.View != nil {

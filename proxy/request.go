@@ -96,7 +96,8 @@ func (s *session) consume(b []byte) int {
 			run = i
 			if len(r.frame) == r.size {
 				frame := r.frame
-				r.frame, r.size = nil, 0
+				r.frame = nil
+				r.size = 0
 				s.frameComplete(r.head, frame)
 			}
 			continue
@@ -186,10 +187,12 @@ func (s *session) consume(b []byte) int {
 			r.dropCarry()
 		}
 		run = i
-		r.size, r.head = head.size, head
+		r.size = head.size
+		r.head = head
 		if len(r.frame) == r.size { // the carry was all of it
 			frame := r.frame
-			r.frame, r.size = nil, 0
+			r.frame = nil
+			r.size = 0
 			s.frameComplete(head, frame)
 		}
 	}
@@ -214,7 +217,8 @@ func (s *session) awaitAnswer(h requestHead, q held.Request, edit moved.Edit) {
 		a.topics = s.route.topicsVersion()
 	}
 	if edit != nil {
-		a.kind, a.edit = respRewrite, edit
+		a.kind = respRewrite
+		a.edit = edit
 	}
 	s.fifo.push(a)
 	s.watchLink(h.key)
@@ -305,7 +309,8 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 			// must not cost a pass over all of them each.
 			return protocol.FrameSizeLen + min(size, max(n, 2*len(frame))), h, nil
 		}
-		h.noAnswer, h.timeout = p.acks == 0, p.timeout
+		h.noAnswer = p.acks == 0
+		h.timeout = p.timeout
 	}
 	return 0, h, nil
 }

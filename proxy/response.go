@@ -261,7 +261,8 @@ func (s *session) bufferedAll() {
 	r := &s.resp
 	if len(r.frame) == r.size {
 		frame := r.frame
-		r.frame, r.size = nil, 0
+		r.frame = nil
+		r.size = 0
 		s.answerComplete(s.fifo.pop(), frame)
 	}
 }
@@ -347,7 +348,8 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		s.close(ReasonProtocolError, fmt.Errorf("answer to key %d version %d can't be rewritten: %w", a.key, a.version, err))
 		return
 	}
-	s.iov[0], s.iov[1] = append(protocol.AppendFrameSize(s.small[:0], n+len(body)), frame[:n]...), body
+	s.iov[0] = append(protocol.AppendFrameSize(s.small[:0], n+len(body)), frame[:n]...)
+	s.iov[1] = body
 	head := requestHead{key: a.key, version: a.version, corr: a.corr}
 	s.hearReply(head, body)
 	s.answer(head, a.request, s.iov[:2])

@@ -48,13 +48,15 @@ type fifo struct {
 func (f *fifo) len() int { return f.n }
 
 func (f *fifo) push(a awaited) {
-	a.proves, f.unproven = f.unproven, false
+	a.proves = f.unproven
+	f.unproven = false
 	if f.n == len(f.ring) {
 		bigger := make([]awaited, max(8, 2*len(f.ring)))
 		for i := range f.n {
 			bigger[i] = f.ring[(f.first+i)&(len(f.ring)-1)]
 		}
-		f.ring, f.first = bigger, 0
+		f.ring = bigger
+		f.first = 0
 	}
 	f.ring[(f.first+f.n)&(len(f.ring)-1)] = a
 	f.n++

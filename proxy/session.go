@@ -166,7 +166,8 @@ func (s *session) pump() {
 		s.trim()
 		switch {
 		case s.waiting != nil && s.x == nil && s.fifo.len() == 0 && !s.overMark(&s.clientFull, s.client) && !s.holdsMuch():
-			s.x, s.waiting = s.waiting, nil
+			s.x = s.waiting
+			s.waiting = nil
 			s.x.start()
 		case len(s.pending) > 0 && s.upstream != nil && !s.blocked() && (s.req.midFrame() || !s.waits(s.pending)):
 			s.dropPending(s.consume(s.pending))
@@ -277,9 +278,13 @@ func (s *session) updateReading() {
 
 // Room checks the mark before each read, because the mark falls when memory is short.
 func (s *session) Room(c eventloop.Conn) int {
-	to, full, whole := s.client, &s.clientFull, s.resp.size > 0
+	to := s.client
+	full := &s.clientFull
+	whole := s.resp.size > 0
 	if c == s.client {
-		to, full, whole = s.upstream, &s.upstreamFull, s.req.size > 0
+		to = s.upstream
+		full = &s.upstreamFull
+		whole = s.req.size > 0
 	}
 	if whole { // the frame already has its room
 		return eventloop.ReadBufferBytes
@@ -334,7 +339,8 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 		}
 		s.tellProgress()
 		if s.answers.claim != nil { // TLS may deliver the end together with the stashed bytes
-			s.brokerEOF, s.brokerErr = true, err
+			s.brokerEOF = true
+			s.brokerErr = err
 			return
 		}
 		if !s.loginRefused() {
@@ -376,7 +382,8 @@ func (s *session) watch() {
 
 // look closes a session that has stalled, or is too old.
 func (s *session) look() {
-	lim, now := s.p.limits(), time.Now()
+	lim := s.p.limits()
+	now := time.Now()
 	quiet := now.Sub(s.active)
 	waits := s.fifo.len()+len(s.held.list) > 0 || s.x != nil || s.waiting != nil || s.dialing != nil || s.visit.held
 	switch {
@@ -489,7 +496,8 @@ func (s *session) abandonRequests() {
 			x.release(false)
 		}
 	}
-	s.x, s.waiting = nil, nil
+	s.x = nil
+	s.waiting = nil
 }
 
 // release gives back what the session has buffered.

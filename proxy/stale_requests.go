@@ -50,7 +50,8 @@ func (s *session) stale(key int16) bool {
 		st.is = true
 	}
 	if now := time.Now(); !st.is && now.Sub(st.looked) >= staleAfter {
-		st.looked, st.is = now, s.client.HungUp() && eventloop.Silence(s.client) >= staleAfter
+		st.looked = now
+		st.is = s.client.HungUp() && eventloop.Silence(s.client) >= staleAfter
 	}
 	return st.is && !st.never
 }

@@ -77,7 +77,8 @@ func TestW21OldRequestsOfAClosedConnection(t *testing.T) {
 }
 
 func TestW21AStuckConnectionIsReset(t *testing.T) {
-	heartbeat, endTxn := request(keyHeartbeat, 0, 3, nil, nil), request(protocol.KeyEndTxn, 0, 3, nil, nil)
+	heartbeat := request(keyHeartbeat, 0, 3, nil, nil)
+	endTxn := request(protocol.KeyEndTxn, 0, 3, nil, nil)
 	handled := request(protocol.KeyListOffsets, 1, 3, nil, nil)
 	for _, c := range []struct {
 		name          string

@@ -46,7 +46,8 @@ func (s *session) Sends(c ledger.Count) {
 func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, error) {
 	var mu sync.Mutex
 	passed := ledger.Passed{Topics: map[ledger.TopicHash]ledger.Count{}}
-	runs, waits := map[*loop]string{}, map[*loop]*writesUnderWay{}
+	runs := map[*loop]string{}
+	waits := map[*loop]*writesUnderWay{}
 	_, err := p.onLoops(func(l *loop) int {
 		mu.Lock()
 		defer mu.Unlock()

@@ -22,7 +22,8 @@ func TestPassedNamesTheWritesThatTheBrokerHasNotHandled(t *testing.T) {
 		}}
 		return request(protocol.KeyProduce, 3, corr, nil, q.AppendTo(nil))
 	}
-	answered, underWay := ledger.HashTopic([]byte("answered")), ledger.HashTopic([]byte("under way"))
+	answered := ledger.HashTopic([]byte("answered"))
+	underWay := ledger.HashTopic([]byte("under way"))
 	for name, acks := range map[string]int16{"acks=all": -1, "acks=0": 0} {
 		bubble.Sub(t, name, func(t *bubble.T) {
 			r, c := openFront(t)

@@ -25,7 +25,8 @@ type split struct {
 func (f *Front) SetWaves(s *waves.Selection) map[string]*Front {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	next, had := &split{s, map[string]*Front{}}, f.waveFronts()
+	next := &split{s, map[string]*Front{}}
+	had := f.waveFronts()
 	for _, name := range s.Waves() {
 		next.fronts[name] = had[name]
 		if had[name] == nil {
@@ -107,7 +108,8 @@ func (s *session) join(f *Front) {
 			front.tally.routed.Add(by)
 		}
 	}
-	s.front, s.visit.settling = f, settling{}
+	s.front = f
+	s.visit.settling = settling{}
 	if s.swap != nil {
 		s.swap.front.Store(f)
 	}

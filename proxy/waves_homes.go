@@ -46,9 +46,11 @@ func (s *session) writesAfar(f waves.Fact) bool {
 	if h == nil || f.Kind != waves.Writes || s.route.side != epoch.SideDestination {
 		return false
 	}
-	name, id := f.Name, [16]byte{}
+	name := f.Name
+	id := [16]byte{}
 	if f.ByID {
-		name, id = "", [16]byte([]byte(f.Name))
+		name = ""
+		id = [16]byte([]byte(f.Name))
 	}
 	home := h.Topic(name, id)
 	return home.Mirror != "" && home.Side == epoch.SideSource

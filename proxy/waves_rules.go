@@ -106,7 +106,8 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 // producesAside reports whether the session is known to have written no topic that is leaving the source. Its records may
 // take long, as under a quota, and are no concern of that switch.
 func (s *session) producesAside() bool {
-	r, w := s.rules(), &s.visit.watch
+	r := s.rules()
+	w := &s.visit.watch
 	return r != nil && !w.missed && stayPut(r, w.facts) && stayPut(r, w.asked)
 }
 
@@ -119,9 +120,11 @@ func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 		if f.Kind != waves.Writes {
 			continue
 		}
-		name, id := f.Name, [16]byte{}
+		name := f.Name
+		id := [16]byte{}
 		if f.ByID {
-			name, id = "", [16]byte([]byte(f.Name))
+			name = ""
+			id = [16]byte([]byte(f.Name))
 		}
 		// Only the homes know a topic that is too new for the ledger.
 		if _, _, closed := r.Topic(name, id); closed || r.Homes != nil && r.Homes.Topic(name, id).Moving {
@@ -138,12 +141,14 @@ func (s *session) withholds(key int16) bool {
 	if f == nil || key != protocol.KeyFetch {
 		return false
 	}
-	r, g := f.rules.Load(), f.routing.Load()
+	r := f.rules.Load()
+	g := f.routing.Load()
 	return r != nil && r.Siblings && s.route.side == epoch.SideSource && (g.level == levelShut || g.route != s.route)
 }
 
 // withhold replaces the records of an answer that has not begun.
 func (s *session) withhold(a *awaited) {
 	version := a.version
-	a.kind, a.edit = respRewrite, func([]byte) ([]byte, error) { return s.noRecords(version), nil }
+	a.kind = respRewrite
+	a.edit = func([]byte) ([]byte, error) { return s.noRecords(version), nil }
 }

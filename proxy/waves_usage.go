@@ -70,7 +70,9 @@ func (x *exchange) Closed() *waves.Rules { return x.s.Closed() }
 
 // brief tells the guard of a Produce whom to tell what it sees, and what is closed.
 func (s *session) brief(p *guard.Produce) {
-	p.Writer, p.Door, p.Closed = s, nil, nil
+	p.Writer = s
+	p.Door = nil
+	p.Closed = nil
 	if s.rules() != nil {
 		p.Door, p.Closed = s, s.Closed()
 	} else {
@@ -124,7 +126,8 @@ func (s *session) noteWrites(p *guard.Produce, version int16, answered bool) mov
 func (s *session) noteFact(f waves.Fact) {
 	w := &s.visit.watch
 	if w.facts == nil {
-		w.facts, w.renewed = map[waves.Fact]struct{}{}, s.active
+		w.facts = map[waves.Fact]struct{}{}
+		w.renewed = s.active
 	}
 	if len(w.facts) < sessionFacts {
 		w.facts[f] = struct{}{}
@@ -144,7 +147,8 @@ func (s *session) renewFacts() {
 
 // looksInto reports whether a request must be buffered for lookInto.
 func (s *session) looksInto(h requestHead) bool {
-	r, w := s.rules(), &s.visit.watch
+	r := s.rules()
+	w := &s.visit.watch
 	if r == nil {
 		return false
 	}
@@ -163,7 +167,8 @@ func (s *session) looksInto(h requestHead) bool {
 
 func (w *watch) samples(h requestHead, now time.Time) bool {
 	if now.Sub(w.period) >= samplePeriod {
-		w.period, w.sample = now, w.sample[:0]
+		w.period = now
+		w.sample = w.sample[:0]
 	}
 	taken := 0
 	for _, shape := range w.sample {
@@ -179,7 +184,8 @@ func (w *watch) samples(h requestHead, now time.Time) bool {
 
 // lookInto notes what a whole request names, and decides whether the guard must see it.
 func (s *session) lookInto(x *exchange, h requestHead) {
-	r, w := s.rules(), &s.visit.watch
+	r := s.rules()
+	w := &s.visit.watch
 	if r == nil || !h.looked {
 		return
 	}
@@ -190,7 +196,8 @@ func (s *session) lookInto(x *exchange, h requestHead) {
 	if w.samples(h, s.active) {
 		w.sample = append(w.sample, requestShape{h.key, int32(h.size)})
 	}
-	body, closed := x.frame[x.hdr.HeaderLen:], s.Closed()
+	body := x.frame[x.hdr.HeaderLen:]
+	closed := s.Closed()
 	if h.key == protocol.KeyFetch {
 		s.lookIntoFetch(x, body, r)
 		return
@@ -200,7 +207,8 @@ func (s *session) lookInto(x *exchange, h requestHead) {
 		return
 	}
 	if h.key == protocol.KeyListOffsets {
-		x.guarded, x.amend = true, s.beforeFence(h.version)
+		x.guarded = true
+		x.amend = s.beforeFence(h.version)
 		return
 	}
 	group, transaction := guard.Names(x.hdr, body)
@@ -231,7 +239,8 @@ func (s *session) lookIntoFetch(x *exchange, body []byte, r *waves.Rules) {
 	})
 	w := &s.visit.watch
 	if q.SessionEpoch <= 0 {
-		w.rules, x.guarded = r, refused
+		w.rules = r
+		x.guarded = refused
 	} else if refused || w.rules != r {
 		x.local = noFetchSession(x.hdr.Version)
 		return
@@ -242,7 +251,8 @@ func (s *session) lookIntoFetch(x *exchange, body []byte, r *waves.Rules) {
 // lookIntoShareFetch ends a share session only if its topics are not known or one has moved, because its records are then
 // delivered again.
 func (s *session) lookIntoShareFetch(x *exchange, body []byte) {
-	q, w := kmsg.NewPtrShareFetchRequest(), &s.visit.watch
+	q := kmsg.NewPtrShareFetchRequest()
+	w := &s.visit.watch
 	if protocol.DecodeBody(x.hdr.Version, body, q) != nil || q.ShareSessionEpoch < 0 {
 		return
 	}

@@ -82,7 +82,8 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 		return
 	}
 	a := held.Answer{Gate: s.route.gate, Key: h.key, Version: h.version, Request: q}
-	body, own := pieces[len(pieces)-1], len(pieces) != 2
+	body := pieces[len(pieces)-1]
+	own := len(pieces) != 2
 	if own {
 		body = bytes.Join(pieces[1:], nil)
 	}
@@ -175,7 +176,8 @@ func (q *heldAnswers) due() time.Time {
 func (q *heldAnswers) waits() bool {
 	a, due := q.list[0], q.due()
 	if now := time.Now(); !due.After(now) && a.Key == protocol.KeyProduce && !a.graced {
-		a.due, a.graced = now.Add(a.Gate.Grace()), true
+		a.due = now.Add(a.Gate.Grace())
+		a.graced = true
 	}
 	return a.due.After(time.Now())
 }

@@ -49,7 +49,8 @@ func heldFront(t testing.TB, limits func(*Limits), record string) (f *Front, gat
 	}))
 	f = testProxy(t, "", func(o *Options) {
 		o.Listeners[0].Cutover = "m"
-		o.Bootstrap, o.Sources = []string{broker}, map[string]Source{"m": {Bootstrap: []string{broker}, ClientOptions: noOwnClient()}}
+		o.Bootstrap = []string{broker}
+		o.Sources = map[string]Source{"m": {Bootstrap: []string{broker}, ClientOptions: noOwnClient()}}
 		o.Dial, o.ClientOptions = nil, noOwnClient()
 		limits(&o.Limits)
 	}).Front("m")

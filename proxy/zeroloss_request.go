@@ -29,7 +29,8 @@ func (x *exchange) request(since int64) held.Request {
 	case x.s.route == nil || x.s.route.gate == nil:
 	case key == protocol.KeyProduce:
 		p, _ := x.produceHead() // the guard has read the request
-		q.Timeout, q.Headers = p.timeout, x.headers
+		q.Timeout = p.timeout
+		q.Headers = x.headers
 	case x.s.wantedByGate(key):
 		q.Read(key, x.hdr.Version, x.frame[x.hdr.HeaderLen:])
 	}
@@ -116,7 +117,8 @@ func (s *session) hearsAcks0() func(byID bool, topic []byte) {
 func (s *session) sawAcks0(byID bool, topic []byte) {
 	a := &s.visit.acks0
 	if a.told == nil || s.active.Sub(a.period) >= acks0Period {
-		a.period, a.told = s.active, map[string]bool{}
+		a.period = s.active
+		a.told = map[string]bool{}
 	}
 	if a.told[string(topic)] || len(a.told) >= acks0Topics {
 		return

@@ -60,7 +60,8 @@ type recording struct {
 // record sends the exchange's own request. done gets the broker's answer, or an error after which clients try again.
 func (x *exchange) record(version int16, bufs [][]byte, asked bool, done func([]byte, error)) {
 	r := &recording{x: x, version: version, body: bytes.Join(bufs, nil), asked: asked, done: done}
-	r.came, r.due = time.Now(), time.Now().Add(sendLimit)
+	r.came = time.Now()
+	r.due = time.Now().Add(sendLimit)
 	q := kmsg.RequestForKey(x.hdr.Key)
 	if err := protocol.DecodeBody(version, r.body, q); err != nil {
 		x.Close(virtual.FaultBadFrame, err)
@@ -68,9 +69,11 @@ func (x *exchange) record(version int16, bufs [][]byte, asked bool, done func([]
 	}
 	switch q := q.(type) {
 	case *kmsg.EndTxnRequest:
-		r.end, r.step = q, zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
+		r.end = q
+		r.step = zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
 	case *kmsg.TxnOffsetCommitRequest:
-		r.offsets, r.step = q, zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
+		r.offsets = q
+		r.step = zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
 	}
 	r.try()
 }
@@ -91,7 +94,8 @@ func (r *recording) try() {
 		return
 	}
 	intent := r.step
-	intent.Since, intent.Intent = r.x.decider.Position(), true
+	intent.Since = r.x.decider.Position()
+	intent.Intent = true
 	r.ifOpen(func(partitions []partkey.Key) {
 		intent.Partitions = partitions
 		r.write(intent, func() {
@@ -219,7 +223,8 @@ func accepted(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (
 				if p.Metadata != nil {
 					o.Metadata = *p.Metadata
 				}
-				offsets, done[at] = append(offsets, o), true
+				offsets = append(offsets, o)
+				done[at] = true
 			}
 		}
 	}

@@ -11,7 +11,9 @@ import (
 
 func segment(from, to, payload string) []byte {
 	ip, tcp := make([]byte, 12), make([]byte, 32)
-	ip[0], ip[9], tcp[12] = 0x45, 6, 8<<4
+	ip[0] = 0x45
+	ip[9] = 6
+	tcp[12] = 8 << 4
 	return slices.Concat(make([]byte, offloadHeader), ip, net.ParseIP(from).To4(), net.ParseIP(to).To4(), tcp, []byte(payload))
 }
 

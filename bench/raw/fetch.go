@@ -30,12 +30,19 @@ func NewReader(ctx context.Context, addr, topic string, partitions []int32, as *
 	}
 	r := &Reader{conn: c, req: kmsg.NewPtrFetchRequest(), Next: map[int32]int64{}}
 	r.req.SetVersion(fetchVersion)
-	r.req.ReplicaID, r.req.MaxWaitMillis, r.req.MinBytes, r.req.MaxBytes, r.req.SessionEpoch = -1, 500, 1, 8<<20, -1
+	r.req.ReplicaID = -1
+	r.req.MaxWaitMillis = 500
+	r.req.MinBytes = 1
+	r.req.MaxBytes = 8 << 20
+	r.req.SessionEpoch = -1
 	t := kmsg.NewFetchRequestTopic()
 	t.Topic = topic
 	for _, p := range partitions {
 		fp := kmsg.NewFetchRequestTopicPartition()
-		fp.Partition, fp.CurrentLeaderEpoch, fp.LastFetchedEpoch, fp.PartitionMaxBytes = p, -1, -1, 1<<20
+		fp.Partition = p
+		fp.CurrentLeaderEpoch = -1
+		fp.LastFetchedEpoch = -1
+		fp.PartitionMaxBytes = 1 << 20
 		t.Partitions = append(t.Partitions, fp)
 		r.Next[p] = 0
 	}
@@ -113,7 +120,9 @@ func EndOffset(ctx context.Context, addr, topic string, partition int32) (int64,
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic = topic
 	p := kmsg.NewListOffsetsRequestTopicPartition()
-	p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, -1, -1
+	p.Partition = partition
+	p.Timestamp = -1
+	p.CurrentLeaderEpoch = -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	resp, err := c.Request(ctx, req)

@@ -121,7 +121,9 @@ func (s *Scenario) bars(p *plot.Plot) (vg.Length, error) {
 		if err != nil {
 			return 0, err
 		}
-		bar.Horizontal, bar.XMin, bar.LineStyle.Width = true, float64(at), 0
+		bar.Horizontal = true
+		bar.XMin = float64(at)
+		bar.LineStyle.Width = 0
 		bar.Color = s.colour(r.peer)
 		// The value stands behind the bar.
 		label, err := plotter.NewLabels(plotter.XYLabels{XYs: []plotter.XY{{X: sp.Max, Y: float64(at)}}, Labels: []string{number(sp.Median, m.Digits)}})
@@ -160,10 +162,14 @@ func (s *Scenario) lines(p *plot.Plot) error {
 		}
 	}
 	m := Metrics()[s.Chart]
-	low, high, both := math.Inf(1), 0.0, m.Smaller
+	low := math.Inf(1)
+	high := 0.0
+	both := m.Smaller
 	for _, peer := range peers {
 		for _, q := range s.points(peer, s.Chart) {
-			low, high, both = min(low, q.Y), max(high, q.Y), both && q.X > 0 && q.Y > 0
+			low = min(low, q.Y)
+			high = max(high, q.Y)
+			both = both && q.X > 0 && q.Y > 0
 		}
 	}
 	// A decade at least, so that the slope of linear growth shows.
@@ -183,7 +189,9 @@ func (s *Scenario) lines(p *plot.Plot) error {
 			return err
 		}
 		line.Color, line.Width = s.colour(peer), vg.Points(2)
-		dots.Shape, dots.Color, dots.Radius = draw.CircleGlyph{}, s.colour(peer), vg.Points(3)
+		dots.Shape = draw.CircleGlyph{}
+		dots.Color = s.colour(peer)
+		dots.Radius = vg.Points(3)
 		if peer == Subject && both && len(pts) > 1 {
 			if err := linear(p, xys[0].X, xys[len(xys)-1], low); err != nil {
 				return err
@@ -239,7 +247,8 @@ func linear(p *plot.Plot, from float64, end plotter.XY, floor float64) error {
 	if err != nil {
 		return err
 	}
-	line.Color, line.Dashes = color.RGBA{0x99, 0x99, 0x99, 0xff}, []vg.Length{vg.Points(4), vg.Points(4)}
+	line.Color = color.RGBA{0x99, 0x99, 0x99, 0xff}
+	line.Dashes = []vg.Length{vg.Points(4), vg.Points(4)}
 	p.Add(line)
 	p.Legend.Add("linear growth", line)
 	return nil

@@ -121,7 +121,8 @@ func (f *frame) draw(w io.Writer, x float64, y int, scale float64, total int64) 
 	if width < flameLeast {
 		return nil
 	}
-	short, share := f.name[strings.LastIndexByte(f.name, '/')+1:], fmt.Sprintf(" %.0f%%", 100*float64(f.value)/float64(total))
+	short := f.name[strings.LastIndexByte(f.name, '/')+1:]
+	share := fmt.Sprintf(" %.0f%%", 100*float64(f.value)/float64(total))
 	switch fit := int(width / 6.8); {
 	case len(short)+len(share) <= fit:
 		short += share

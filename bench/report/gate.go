@@ -73,7 +73,8 @@ func (s *Scenario) against(peer string) []Ratio {
 
 // verdict judges a ratio of two figures whose medians lie so far apart.
 func (r Ratio) verdict(apart float64) string {
-	rose, fell := r.Min > eachRound && r.Median > inMedian, r.Max < 1/eachRound && r.Median < 1/inMedian
+	rose := r.Min > eachRound && r.Median > inMedian
+	fell := r.Max < 1/eachRound && r.Median < 1/inMedian
 	switch {
 	case r.N < GateRounds:
 		return undecided

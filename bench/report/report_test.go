@@ -287,7 +287,9 @@ func TestFlame(t *testing.T) {
 	fn := func(id uint64, name string) *profile.Location {
 		return &profile.Location{ID: id, Line: []profile.Line{{Function: &profile.Function{ID: id, Name: name}}}}
 	}
-	main, read, write := fn(1, "main.main"), fn(2, "x/y.(*T).read<int>"), fn(3, "write")
+	main := fn(1, "main.main")
+	read := fn(2, "x/y.(*T).read<int>")
+	write := fn(3, "write")
 	p := &profile.Profile{
 		SampleType: []*profile.ValueType{{Type: "samples", Unit: "count"}, {Type: "cpu", Unit: "nanoseconds"}},
 		Location:   []*profile.Location{main, read, write},

@@ -107,7 +107,9 @@ func (s *Scenario) ratioTable() table.Writer {
 	t.AppendHeader(table.Row{"", "Lockstep against", "rounds", "min", "median", "max", "better is", ""})
 	for _, r := range ratios {
 		m := Metrics()[r.Metric]
-		what, better, loses := m.Title, "above 1", ""
+		what := m.Title
+		better := "above 1"
+		loses := ""
 		if r.Case != "" {
 			what = r.Case + ": " + what
 		}

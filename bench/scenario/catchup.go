@@ -112,7 +112,9 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 		},
 	}
 	if k.whole {
-		s.Metrics, s.Ratios, s.Chart = []string{"seconds", "cpu_s", "rss_mb", "startup_s"}, []string{"seconds", "cpu_s"}, "seconds"
+		s.Metrics = []string{"seconds", "cpu_s", "rss_mb", "startup_s"}
+		s.Ratios = []string{"seconds", "cpu_s"}
+		s.Chart = "seconds"
 	}
 	watch := func(ctx context.Context, p *peer.Process, dst string, began time.Time, start time.Duration) (map[string]float64, error) {
 		return (&copying{l: l, proc: p, data: data, dst: dst, began: began, start: start, whole: k.whole}).watch(ctx)

@@ -129,7 +129,8 @@ func (c *copying) awaitAll(ctx context.Context) error {
 func (c *copying) figures(first, last reading) map[string]float64 {
 	v := map[string]float64{"rss_mb": float64(last.proc.Peak) / 1e6}
 	if !first.at.IsZero() {
-		v["startup_s"], v["startup_cpu_s"] = first.at.Sub(c.began).Seconds(), first.proc.CPU.Seconds()
+		v["startup_s"] = first.at.Sub(c.began).Seconds()
+		v["startup_cpu_s"] = first.proc.CPU.Seconds()
 	}
 	if c.whole {
 		v["seconds"], v["cpu_s"] = last.at.Sub(c.began).Seconds(), last.proc.CPU.Seconds()

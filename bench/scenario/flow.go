@@ -202,7 +202,9 @@ func (c *counting) run(ctx context.Context, producer *kgo.Client) (*latencies, e
 	}
 	offset := start.Sub(c.base)
 	for i := warm; i < len(c.records); i++ {
-		acked, arrived, planned := c.records[i].acked.Load(), c.records[i].arrived.Load(), int64(offset+due(i))
+		acked := c.records[i].acked.Load()
+		arrived := c.records[i].arrived.Load()
+		planned := int64(offset + due(i))
 		out.ackToArrival.Record(time.Duration(arrived - acked))
 		out.dueToArrival.Record(time.Duration(arrived - planned))
 		out.dueToAck.Record(time.Duration(acked - planned))

@@ -72,7 +72,8 @@ func (g *groups) follow(ctx context.Context, l *lab.Lab, lasts time.Duration) (o
 		s, d := source.Requests(), dest.Requests()
 		v, err := usageDuring(l, p.Process, func() error { return lab.Sleep(ctx, lasts) })
 		if err == nil {
-			v["source_requests_s"], v["dest_requests_s"] = float64(source.Requests()-s)/lasts.Seconds(), float64(dest.Requests()-d)/lasts.Seconds()
+			v["source_requests_s"] = float64(source.Requests()-s) / lasts.Seconds()
+			v["dest_requests_s"] = float64(dest.Requests()-d) / lasts.Seconds()
 			out = append(out, report.Sample{Case: name, Values: v})
 		}
 		return err

@@ -178,7 +178,9 @@ func appendToEach(ctx context.Context, l *lab.Lab, partitions int) (map[string]f
 	if _, err := lab.Produce(ctx, l.Dest.Addr(1), s); err != nil {
 		return nil, err
 	}
-	s.Bytes, s.Min, s.Max = int64(partitions)*int64(s.Record), 1, 1
+	s.Bytes = int64(partitions) * int64(s.Record)
+	s.Min = 1
+	s.Max = 1
 	began := time.Now()
 	_, err := lab.Produce(ctx, l.Dest.Addr(1), s)
 	return map[string]float64{"stop_s": time.Since(began).Seconds()}, err

@@ -33,7 +33,10 @@ func logins(l *lab.Lab) *Scenario {
 			return nil, err
 		}
 		// These are not read, because a Fetch is as large with small batches.
-		shape.Topic, shape.Bytes, shape.Min, shape.Max = shape.Topic+"-single", l.Count(8<<20, 1<<20), 1, 1
+		shape.Topic = shape.Topic + "-single"
+		shape.Bytes = l.Count(8<<20, 1<<20)
+		shape.Min = 1
+		shape.Max = 1
 		single, err := loggedIn(ctx, l, front, shape, 0)
 		if err != nil {
 			return nil, err

@@ -80,7 +80,10 @@ func usual(l *lab.Lab, o Options) *Scenario {
 			if err != nil {
 				return err
 			}
-			w.Lab, w.source, w.dest, w.ends = site, l.SecureSource, relays[0].Outer, append(w.ends, end)
+			w.Lab = site
+			w.source = l.SecureSource
+			w.dest = relays[0].Outer
+			w.ends = append(w.ends, end)
 			for _, at := range relays {
 				if err := w.relay(ctx, at, nearRoundTrip); err != nil {
 					return err

@@ -61,7 +61,10 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			if err != nil {
 				return err
 			}
-			reversed.OneWay, reversed.Front, reversed.Near, reversed.Profile = false, false, true, "sites"
+			reversed.OneWay = false
+			reversed.Front = false
+			reversed.Near = true
+			reversed.Profile = "sites"
 			sites, err = peer.StartLockstep(ctx, l, reversed)
 			if err != nil {
 				return err
@@ -173,7 +176,8 @@ func proxied(ctx context.Context, l *lab.Lab, topic, addr string, pid int, bytes
 			return nil, err
 		}
 		v["ack_p50_ms"], v["ack_p99_ms"] = lat.dueToAck.Quantile(0.5), lat.dueToAck.Quantile(0.99)
-		v["through_p50_ms"], v["through_p99_ms"] = lat.dueToArrival.Quantile(0.5), lat.dueToArrival.Quantile(0.99)
+		v["through_p50_ms"] = lat.dueToArrival.Quantile(0.5)
+		v["through_p99_ms"] = lat.dueToArrival.Quantile(0.99)
 	}
 	if pid != 0 && connections > 0 {
 		before, with, err := idle(ctx, addr, pid, connections)

@@ -281,9 +281,13 @@ func switchFigures(v crowd.Verdict) map[string]float64 {
 		p, _ := move.Producers.Longest()
 		c, _ := move.Consumers.Longest()
 		producers, consumers = append(producers, p.Seconds()), append(consumers, c.Seconds())
-		aborts, rejoins, again = max(aborts, move.MostAborts()), rejoins+move.Rejoins, again+move.ReadAgain
+		aborts = max(aborts, move.MostAborts())
+		rejoins += move.Rejoins
+		again += move.ReadAgain
 	}
-	p, c, n := report.SpreadOf(producers), report.SpreadOf(consumers), float64(len(v.Moves))
+	p := report.SpreadOf(producers)
+	c := report.SpreadOf(consumers)
+	n := float64(len(v.Moves))
 	count := func(kind crowd.Fault) float64 { return float64(len(v.Faults[kind])) }
 	return map[string]float64{
 		"switches": n, "producer_p50_s": p.Median, "producer_max_s": p.Max, "consumer_p50_s": c.Median, "consumer_max_s": c.Max,

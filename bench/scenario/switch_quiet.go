@@ -127,7 +127,8 @@ func (m *moving) loseSource(ctx context.Context, s *peer.Sites, values map[strin
 	})
 	err = w.await(ctx, 1)
 	w.mu.Lock()
-	values["lost_first_s"], values["lost_all_s"] = w.first.Sub(began).Seconds(), time.Since(began).Seconds()
+	values["lost_first_s"] = w.first.Sub(began).Seconds()
+	values["lost_all_s"] = time.Since(began).Seconds()
 	w.mu.Unlock()
 	return errors.Join(err, both.Wait())
 }

@@ -75,7 +75,10 @@ func (z sized) run(ctx context.Context, w *way) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	near.Topics, far.Topics, near.Profile, far.Profile = topics, topics, z.name+"-near", z.name+"-far"
+	near.Topics = topics
+	far.Topics = topics
+	near.Profile = z.name + "-near"
+	far.Profile = z.name + "-far"
 	s, err := z.install(ctx, w.Lab, near, far)
 	if err != nil {
 		return nil, err
@@ -100,7 +103,9 @@ func (z sized) run(ctx context.Context, w *way) (map[string]float64, error) {
 		if err != nil {
 			return nil, fmt.Errorf("switch %d: %w\n%s", i+1, err, s.Tail())
 		}
-		shut, waits, commands = append(shut, float64(r.PauseMillis)/1000), append(waits, wait.Seconds()), append(commands, r.Took.Seconds())
+		shut = append(shut, float64(r.PauseMillis)/1000)
+		waits = append(waits, wait.Seconds())
+		commands = append(commands, r.Took.Seconds())
 		steps.add(r)
 		w.Logf("switch %d of %d: shut for %.2f s, steps in ms %v; the producer waits %.2f s", i+1, z.times, shut[i], r.Steps, waits[i])
 	}

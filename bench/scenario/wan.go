@@ -54,7 +54,9 @@ func stockWAN() crossing {
 
 func securedWAN() crossing {
 	c := stockWAN()
-	c.Name, c.Title, c.oneTask = "wan-tls", "A stock source with TLS, 100 ms away", false
+	c.Name = "wan-tls"
+	c.Title = "A stock source with TLS, 100 ms away"
+	c.oneTask = false
 	c.About = "The same, but the peers log in to both clusters with SCRAM over TLS. A broker then sends in small pieces, for which its window is smaller."
 	c.lay = func(ctx context.Context, w *way) ([]backlog, error) {
 		site := *w.Lab
@@ -68,7 +70,10 @@ func securedWAN() crossing {
 
 func tunedWAN() crossing {
 	c := stockWAN()
-	c.Name, c.Title, c.narrow, c.oneTask = "wan-tuned", "A tuned source 100 ms away", false, false
+	c.Name = "wan-tuned"
+	c.Title = "A tuned source 100 ms away"
+	c.narrow = false
+	c.oneTask = false
 	c.About = "As without TLS, but the source has `socket.send.buffer.bytes=-1`, and the peers fetch up to 32 MiB at once."
 	c.lay = func(ctx context.Context, w *way) ([]backlog, error) {
 		if err := w.change(w.TunedSource(ctx)); err != nil {
@@ -145,7 +150,8 @@ func (c crossing) turn(ctx context.Context, w way, log backlog, name string) (_ 
 	if c.narrow {
 		fetch = 4 << 20
 	}
-	d, watched := log.data, &copying{l: w.Lab, data: log.data, dst: "copied", began: time.Now(), most: c.lasts, bursts: true, settles: c.settles}
+	d := log.data
+	watched := &copying{l: w.Lab, data: log.data, dst: "copied", began: time.Now(), most: c.lasts, bursts: true, settles: c.settles}
 	switch name {
 	case report.Subject:
 		return log.mirror(ctx, w, watched)

@@ -116,7 +116,8 @@ func (w *waving) start(ctx context.Context, l *lab.Lab) (err error) {
 		if _, err := adm.CreateTopic(ctx, int32(partitions), -1, nil, waveTopic(n)); err != nil {
 			return fmt.Errorf("create topic %s: %w", waveTopic(n), err)
 		}
-		topics, records = append(topics, waveTopic(n)), append(records, spread(waveTopic(n), partitions, partitions, make([]byte, 1<<10))...)
+		topics = append(topics, waveTopic(n))
+		records = append(records, spread(waveTopic(n), partitions, partitions, make([]byte, 1<<10))...)
 		entries = append(entries, fmt.Sprintf("{name: wave%d, clients: {ids: [client%[1]d]}, topics: [%s], groups: [of-%[2]s]}", n, waveTopic(n)))
 	}
 	if err := cl.ProduceSync(ctx, records...).FirstErr(); err != nil {

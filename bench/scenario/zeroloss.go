@@ -105,7 +105,8 @@ func (a *apart) prepare(ctx context.Context) error {
 func (a *apart) install(ctx context.Context) (front string, _ error) {
 	var both []*peer.Lockstep
 	for _, o := range []peer.LockstepOptions{{Dest: a.Near.Outer, Near: true, Profile: "zero-loss-front"}, {Source: a.FarSource.Outer, Profile: "zero-loss-owner"}} {
-		o.Topics, o.Extra = []string{protectedTopic, unprotectedTopic}, "zero_loss: {topics: ["+protectedTopic+"]}"
+		o.Topics = []string{protectedTopic, unprotectedTopic}
+		o.Extra = "zero_loss: {topics: [" + protectedTopic + "]}"
 		ls, err := peer.StartLockstep(ctx, a.Lab, o)
 		if err != nil {
 			return "", err

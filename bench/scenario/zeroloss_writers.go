@@ -111,7 +111,9 @@ func (w *writers) measure(ctx context.Context, lasts time.Duration, bytes int64)
 func (w *writers) waits(ctx context.Context, producers []*kgo.Client, lasts time.Duration) (*measure.Latency, error) {
 	const step = time.Second / steadyRate
 	total := int((steadyWarm + lasts) / step)
-	waits, answers, began := measure.NewLatency(), make(chan error, total), time.Now()
+	waits := measure.NewLatency()
+	answers := make(chan error, total)
+	began := time.Now()
 	for i := range total {
 		due := began.Add(time.Duration(i) * step)
 		if err := lab.Sleep(ctx, time.Until(due)); err != nil {

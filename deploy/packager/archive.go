@@ -38,7 +38,10 @@ func (r *release) tar(prefix string, files []file) ([]byte, error) {
 		}
 		h := &tar.Header{Name: name, Mode: int64(f.mode.Perm()), Size: int64(len(f.data)), ModTime: r.time}
 		if f.mode.IsDir() {
-			h.Name, h.Typeflag, h.Uid, h.Gid = name+"/", tar.TypeDir, imageUser, imageUser
+			h.Name = name + "/"
+			h.Typeflag = tar.TypeDir
+			h.Uid = imageUser
+			h.Gid = imageUser
 		}
 		if err := w.WriteHeader(h); err != nil {
 			return nil, err

@@ -46,7 +46,8 @@ func (r *release) compileAll(ctx context.Context) ([]*binary, error) {
 // run runs a program in the repository and returns its output.
 func (r *release) run(ctx context.Context, env []string, name string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Dir, cmd.Stderr = r.root, os.Stderr
+	cmd.Dir = r.root
+	cmd.Stderr = os.Stderr
 	cmd.Env = append(cmd.Environ(), env...)
 	out, err := cmd.Output()
 	if err != nil {

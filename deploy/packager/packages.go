@@ -39,22 +39,28 @@ func (r *release) pack(format, arch string, payload []file) ([]byte, error) {
 	var packager nfpm.Packager
 	switch format {
 	case "deb":
-		packager, info.Depends, info.Recommends = deb.Default, []string{"passwd"}, []string{"ca-certificates"}
+		packager = deb.Default
+		info.Depends = []string{"passwd"}
+		info.Recommends = []string{"ca-certificates"}
 		info.Scripts = nfpm.Scripts{
 			PostInstall: script(`if [ "$1" = configure ]; then if [ -z "$2" ]; then installed; else upgraded; fi; fi`),
 			PreRemove:   script(`if [ "$1" = remove ]; then removing; fi`),
 			PostRemove:  script(`case "$1" in remove) systemd daemon-reload ;; purge) purged ;; esac`),
 		}
 	case "rpm":
-		packager, info.RPM.BuildHost = rpm.DefaultRPM, "localhost"
-		info.RPM.Requires.Post, info.Recommends = []string{"/usr/sbin/useradd"}, []string{"ca-certificates"}
+		packager = rpm.DefaultRPM
+		info.RPM.BuildHost = "localhost"
+		info.RPM.Requires.Post = []string{"/usr/sbin/useradd"}
+		info.Recommends = []string{"ca-certificates"}
 		info.Scripts = nfpm.Scripts{
 			PostInstall: script(`if [ "$1" = 1 ]; then installed; else upgraded; fi`),
 			PreRemove:   script(`if [ "$1" = 0 ]; then removing; fi`),
 			PostRemove:  script(`if [ "$1" = 0 ]; then purged; fi`),
 		}
 	case "apk":
-		packager, info.Prerelease, info.Release = apk.Default, r.version.apkPre(), "0"
+		packager = apk.Default
+		info.Prerelease = r.version.apkPre()
+		info.Release = "0"
 		info.Scripts = nfpm.Scripts{PostInstall: script("installed"), PreRemove: script("removing"), PostRemove: script("purged")}
 		info.APK.Scripts.PostUpgrade = script("upgraded")
 	}

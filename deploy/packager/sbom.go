@@ -22,11 +22,13 @@ func (r *release) sbom(b *binary) ([]byte, error) {
 	for _, d := range b.info.Deps {
 		c := component(d.Path, d.Version)
 		c.Properties = &[]cdx.Property{{Name: "go.sum", Value: d.Sum}}
-		parts, refs = append(parts, c), append(refs, c.BOMRef)
+		parts = append(parts, c)
+		refs = append(refs, c.BOMRef)
 	}
 	bom := cdx.NewBOM()
 	bom.Metadata = &cdx.Metadata{Timestamp: r.time.Format(time.RFC3339), Component: &product}
-	bom.Components, bom.Dependencies = &parts, &[]cdx.Dependency{{Ref: product.BOMRef, Dependencies: &refs}}
+	bom.Components = &parts
+	bom.Dependencies = &[]cdx.Dependency{{Ref: product.BOMRef, Dependencies: &refs}}
 	var buf bytes.Buffer
 	err := cdx.NewBOMEncoder(&buf, cdx.BOMFileFormatJSON).SetPretty(true).EncodeVersion(bom, cdx.SpecVersion1_5)
 	return buf.Bytes(), err

@@ -79,15 +79,20 @@ func (c *Config) Into(i int) *Config {
 	if !c.Paired() {
 		return c
 	}
-	out, to, from := *c, c.Clusters[i], c.Clusters[1-i]
+	out := *c
+	to := c.Clusters[i]
+	from := c.Clusters[1-i]
 	out.Destination = to.destination()
-	out.Mirrors, out.Listeners = slices.Clone(c.Mirrors), slices.Clone(c.Listeners)
+	out.Mirrors = slices.Clone(c.Mirrors)
+	out.Listeners = slices.Clone(c.Listeners)
 	for j := range out.Mirrors {
 		m := &out.Mirrors[j]
 		m.Source = from.source()
 		if i == 0 { // these were meant for the second cluster
 			def := DefaultMirror()
-			m.ReplicationFactor, m.SameOffsets, m.Topics.BeginAt = 0, def.SameOffsets, def.Topics.BeginAt
+			m.ReplicationFactor = 0
+			m.SameOffsets = def.SameOffsets
+			m.Topics.BeginAt = def.Topics.BeginAt
 		}
 		for k := range out.Listeners {
 			out.Listeners[k].Cutover = m.Name
@@ -102,7 +107,8 @@ func (c *Config) withoutDerived() *Config {
 	d := c.Destination
 	switch {
 	case c.last.Name != "":
-		out.Clusters, out.Destination = []Cluster{c.last}, Destination{}
+		out.Clusters = []Cluster{c.last}
+		out.Destination = Destination{}
 	case c.oneWay != [2]string{}:
 		s := c.Mirrors[0].Source
 		out.Clusters = []Cluster{
@@ -113,7 +119,9 @@ func (c *Config) withoutDerived() *Config {
 	if len(out.Clusters) != 2 {
 		return &out
 	}
-	out.Destination, out.Mirrors, out.Listeners = Destination{}, slices.Clone(c.Mirrors), slices.Clone(c.Listeners)
+	out.Destination = Destination{}
+	out.Mirrors = slices.Clone(c.Mirrors)
+	out.Listeners = slices.Clone(c.Listeners)
 	for i := range out.Mirrors {
 		out.Mirrors[i].Source = Source{}
 	}
@@ -133,7 +141,8 @@ func (c *Config) checkClusters(bad report) bool {
 		if x.ReadOnly {
 			bad("clusters[0].read_only", "is for the first of two clusters: keep the cluster that the clients have moved to, and remove the other one")
 		}
-		c.Clusters, c.Destination = nil, x.destination()
+		c.Clusters = nil
+		c.Destination = x.destination()
 		if x.ClientLogins == LoginsSwap || slices.ContainsFunc(c.Listeners, func(l Listener) bool { return len(l.At) > 0 }) {
 			c.last = x // the older form has no place for these keys
 		}

@@ -136,7 +136,8 @@ mirrors:
 }
 
 func TestReadOnlyNeedsARestart(t *testing.T) {
-	c, both := mustParse(t, readOnly), mustParse(t, strings.Replace(readOnly, "read_only: true, ", "", 1))
+	c := mustParse(t, readOnly)
+	both := mustParse(t, strings.Replace(readOnly, "read_only: true, ", "", 1))
 	for _, x := range [][2]*Config{{c, both}, {both, c}, {c, mustParse(t, good)}} {
 		require.Equal(t, []string{"clusters"}, Changes(x[0], x[1]))
 		taken := x[0].Take(x[1])

@@ -27,8 +27,15 @@ func OfMirrors(key string) bool {
 // Take returns next, with the settings that are not [Reloadable] kept from c.
 func (c *Config) Take(next *Config) *Config {
 	out := *next
-	out.Listeners, out.Destination, out.Admin, out.Instance = c.Listeners, c.Destination, c.Admin, c.Instance
-	out.Log.Format, out.Clusters, out.last, out.oneWay, out.UsersFile = c.Log.Format, c.Clusters, c.last, c.oneWay, c.UsersFile
+	out.Listeners = c.Listeners
+	out.Destination = c.Destination
+	out.Admin = c.Admin
+	out.Instance = c.Instance
+	out.Log.Format = c.Log.Format
+	out.Clusters = c.Clusters
+	out.last = c.last
+	out.oneWay = c.oneWay
+	out.UsersFile = c.UsersFile
 	switch {
 	case reshaped(c, next):
 		out.Mirrors = c.Mirrors // the fronts belong to them
@@ -51,7 +58,8 @@ func Changes(a, b *Config) []string {
 	if reshaped(a, b) {
 		return []string{"clusters"}
 	}
-	a, b = a.withoutDerived(), b.withoutDerived()
+	a = a.withoutDerived()
+	b = b.withoutDerived()
 	differ(reflect.ValueOf(*a), reflect.ValueOf(*b), "", &keys)
 	in := func(c *Config, name string) *Mirror {
 		for i := range c.Mirrors {
@@ -62,7 +70,8 @@ func Changes(a, b *Config) []string {
 		return nil
 	}
 	for i := range a.Mirrors {
-		m, key := &a.Mirrors[i], "mirrors["+a.Mirrors[i].Name+"]"
+		m := &a.Mirrors[i]
+		key := "mirrors[" + a.Mirrors[i].Name + "]"
 		if n := in(b, m.Name); n != nil {
 			differ(reflect.ValueOf(*m), reflect.ValueOf(*n), key+".", &keys)
 		} else {
@@ -133,7 +142,8 @@ func (m *Mirror) Fingerprint() map[string]string {
 	}
 	if m.Topics.BeginAt.Late() {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", m.Topics.BeginFor))
-		out["topics.begin_at"], out["topics.begin_for"] = string(m.Topics.BeginAt), hex.EncodeToString(sum[:4])
+		out["topics.begin_at"] = string(m.Topics.BeginAt)
+		out["topics.begin_for"] = hex.EncodeToString(sum[:4])
 	}
 	if m.CopyQuotas == CopyQuotasAlways || m.CopyQuotas == CopyQuotasNever {
 		out["copy_quotas"] = string(m.CopyQuotas)

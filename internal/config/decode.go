@@ -130,7 +130,8 @@ func (d *decoder) into(e entry, v reflect.Value) error {
 func (d *decoder) list(e entry, v reflect.Value) error {
 	seq, ok := e.value.(*ast.SequenceNode)
 	if _, single := e.value.(ast.ScalarNode); single && e.key == "bootstrap" { // as in bootstrap.servers
-		seq, ok = &ast.SequenceNode{Values: []ast.Node{e.value}}, true
+		seq = &ast.SequenceNode{Values: []ast.Node{e.value}}
+		ok = true
 	}
 	if !ok {
 		return e.bad("it is a list: write [VALUE, …], or each value on a line of its own after a dash")
@@ -203,7 +204,8 @@ func (d *decoder) keys(e entry, v reflect.Value) error {
 	if v.Kind() == reflect.Map {
 		v.Set(reflect.MakeMap(v.Type()))
 	}
-	seen, set := map[string]bool{}, map[string]bool{}
+	seen := map[string]bool{}
+	set := map[string]bool{}
 	for i, x := range all {
 		if i > 0 && restOfPasted(all[i-1], x, v.Type()) {
 			return all[i-1].bad("its value is followed by a comma and something that is no key: it takes a name, in quotes if that has a comma")

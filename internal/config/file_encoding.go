@@ -60,7 +60,8 @@ func misleading(before, r rune) string {
 	}
 	name, remedy := "character", "delete it"
 	if unicode.IsSpace(r) {
-		name, remedy = "space", "replace it with an ordinary space, or delete it"
+		name = "space"
+		remedy = "replace it with an ordinary space, or delete it"
 	}
 	switch {
 	case r == '\u00a0', r == '\u202f':

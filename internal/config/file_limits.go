@@ -47,7 +47,10 @@ func ReadFile(path string) ([]byte, error) {
 
 // checkShape counts the entries, the open brackets, and the levels that one line can open without indenting.
 func checkShape(tokens token.Tokens, limit entryLimit) error {
-	entries, brackets, levels, line := 0, 0, 0, 0
+	entries := 0
+	brackets := 0
+	levels := 0
+	line := 0
 	for _, t := range tokens {
 		if t.Position.Line != line {
 			levels, line = 0, t.Position.Line

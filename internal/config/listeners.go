@@ -14,7 +14,8 @@ func (c *Config) checkListeners(bad report) {
 		bad("listeners", "one listener is needed at least: give address and broker_ports")
 	}
 	for i := range c.Listeners {
-		l, key := &c.Listeners[i], fmt.Sprintf("listeners[%d]", i)
+		l := &c.Listeners[i]
+		key := fmt.Sprintf("listeners[%d]", i)
 		l.check(key, bad)
 		if l.BrokerCertificate != (BrokerCertificate{}) {
 			c.checkBrokerCertificate(l, key+".broker_certificate", bad)
@@ -153,7 +154,8 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 			bad(key+".broker_ports", "%s and %s of %s have ports in common: choose a range without", l.BrokerPorts, o.BrokerPorts, other)
 		}
 	}
-	a, b := l.shown(), o.shown()
+	a := l.shown()
+	b := o.shown()
 	if strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost) && (a.First != b.First || l.Cutover != o.Cutover) && a.meets(b) {
 		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only", other, l.AdvertisedHost, a, b)
 	}

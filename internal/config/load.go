@@ -197,7 +197,8 @@ func (c *Config) problems() (ps []mistake) {
 	c.checkWaves(bad)
 	seen := map[string]bool{}
 	for i := range c.Mirrors {
-		m, key := &c.Mirrors[i], fmt.Sprintf("mirrors[%d]", i)
+		m := &c.Mirrors[i]
+		key := fmt.Sprintf("mirrors[%d]", i)
 		if seen[m.Name] {
 			bad(key+".name", "mirror %q stands twice: names must differ", m.Name)
 		}
@@ -229,7 +230,8 @@ func (c *Config) problems() (ps []mistake) {
 		bad("instance.session_timeout", "%s is below 1s", s)
 	}
 	c.Limits.check(bad)
-	c.Log.Level, c.Log.Format = strings.Replace(strings.ToLower(c.Log.Level), "warning", "warn", 1), strings.ToLower(c.Log.Format)
+	c.Log.Level = strings.Replace(strings.ToLower(c.Log.Level), "warning", "warn", 1)
+	c.Log.Format = strings.ToLower(c.Log.Format)
 	if !oneOf(c.Log.Level, "debug", "info", "warn", "error") {
 		bad("log.level", "%q: write debug, info, warn or error", c.Log.Level)
 	}
@@ -249,7 +251,8 @@ func (c *Config) checkEndpoints(bad report) {
 		bad("destination.ledger_replication_factor", "may not be negative: 0 chooses by the number of brokers")
 	}
 	for i := range c.Mirrors {
-		s, key := &c.Mirrors[i].Source, fmt.Sprintf("mirrors[%d].source", i)
+		s := &c.Mirrors[i].Source
+		key := fmt.Sprintf("mirrors[%d].source", i)
 		respell(key, &s.Bootstrap, &s.TLS, &s.SASL, bad)
 		checkEndpoint(key, s.Bootstrap, s.TLS, s.SASL, bad)
 	}

@@ -67,7 +67,8 @@ func (c *Config) checkLogins(bad report) {
 		bad("users_file", "%q is no file name or pattern, such as users/*.yaml", c.UsersFile)
 	}
 	for i := range c.Listeners {
-		l, key := &c.Listeners[i], fmt.Sprintf("listeners[%d]", i)
+		l := &c.Listeners[i]
+		key := fmt.Sprintf("listeners[%d]", i)
 		for name, at := range l.At {
 			key := key + ".at." + name
 			switch side := c.sideNamed(name, key, bad); {

@@ -96,7 +96,8 @@ func hasContent(text string) bool {
 }
 
 func (c *Config) checkUser(u *User, dir string, bad report) {
-	logsIn, sides := u.Client != Client{}, c.Sides()
+	logsIn := u.Client != Client{}
+	sides := c.Sides()
 	u.Client.check(bad)
 	inFolder(dir, &u.Client.PasswordFile)
 	for name, a := range u.At {

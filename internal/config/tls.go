@@ -60,7 +60,8 @@ func (t ListenerTLS) ServerWith(what string, issuer *tlsconf.Issuer) (*tlsconf.S
 
 // WithCertificate returns t with another certificate, or with none if c is zero.
 func (t TLS) WithCertificate(c BrokerCertificate) TLS {
-	t.CertFile, t.KeyFile = c.CertFile, c.KeyFile
+	t.CertFile = c.CertFile
+	t.KeyFile = c.KeyFile
 	return t
 }
 

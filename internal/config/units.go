@@ -110,7 +110,8 @@ func (p *PortRange) parse(t string) error {
 	if !ok || err1 != nil || err2 != nil || first < 1 || last > 65535 || first > last {
 		return fmt.Errorf("%q is not a port range: write FIRST-LAST, for example 19100-19149", t)
 	}
-	p.First, p.Last = first, last
+	p.First = first
+	p.Last = last
 	return nil
 }
 

@@ -43,7 +43,8 @@ func (w *writer) keys(keys yaml.MapSlice, path, lead, indent string) {
 			w.text = append(w.text, '\n')
 		}
 		w.comment(key, indent)
-		w.text, lead = fmt.Appendf(w.text, "%s%s:", lead, item.Key), indent
+		w.text = fmt.Appendf(w.text, "%s%s:", lead, item.Key)
+		lead = indent
 		switch v := item.Value.(type) {
 		case yaml.MapSlice:
 			w.text = append(w.text, '\n')
@@ -64,7 +65,8 @@ func (w *writer) keys(keys yaml.MapSlice, path, lead, indent string) {
 				style = yaml.Flow(true)
 			}
 			value, err := yaml.MarshalWithOptions(v, style)
-			w.text, w.err = fmt.Appendf(w.text, " %s\n", bytes.TrimSpace(value)), cmp.Or(w.err, err)
+			w.text = fmt.Appendf(w.text, " %s\n", bytes.TrimSpace(value))
+			w.err = cmp.Or(w.err, err)
 		}
 	}
 }

@@ -27,11 +27,13 @@ func TestZeroLossIsRefusedWhereItCannotHold(t *testing.T) {
 		require.ErrorContains(t, err, c[2], c[1])
 	}
 
-	without, with := parse(t, fmt.Sprintf(pair, "acks: all")), parse(t, fmt.Sprintf(pair, "zero_loss: {topics: [t]}"))
+	without := parse(t, fmt.Sprintf(pair, "acks: all"))
+	with := parse(t, fmt.Sprintf(pair, "zero_loss: {topics: [t]}"))
 	require.Equal(t, Hold, with.Mirrors[0].ZeroLoss.WithoutStandby)
 	require.NotContains(t, without.Mirrors[0].Fingerprint(), "zero_loss", "an earlier release would seem to differ")
 	require.Contains(t, with.Mirrors[0].Fingerprint(), "zero_loss")
-	all, exact := parse(t, fmt.Sprintf(pair, `zero_loss: {topics: [".*"]}`)), parse(t, fmt.Sprintf(pair, "zero_loss: {transactions: true}"))
+	all := parse(t, fmt.Sprintf(pair, `zero_loss: {topics: [".*"]}`))
+	exact := parse(t, fmt.Sprintf(pair, "zero_loss: {transactions: true}"))
 	require.NotEqual(t, all.Mirrors[0].Fingerprint(), exact.Mirrors[0].Fingerprint())
 	require.Equal(t, all.Mirrors[0].ZeroLoss.Covered(), exact.Mirrors[0].ZeroLoss.Covered())
 	for _, key := range Changes(with, exact) {

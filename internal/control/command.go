@@ -315,12 +315,17 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 	for {
 		changed := s.o.View.Changed()
 		now := make([]*ledger.Partition, 0, len(found))
-		left, failed, deleted := 0, false, false
-		outs, orphans := make([]Outcome, len(found)), map[string]string{}
+		left := 0
+		failed := false
+		deleted := false
+		outs := make([]Outcome, len(found))
+		orphans := map[string]string{}
 		for i, p := range found {
 			cur := s.o.View.Partition(p.Topic, p.Partition)
 			if cur == nil {
-				cur, deleted = p, deleted || p.Record != nil // the next poll selects without its topic
+				// the next poll selects without its topic
+				cur = p
+				deleted = deleted || p.Record != nil
 			}
 			now = append(now, cur)
 			o, text := outcome(r.Verb, cur, seqs[name(p)])
@@ -450,7 +455,8 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	}
 	mirrors := map[string]bool{}
 	for _, p := range found {
-		mirrors[mirrorOf(p)], mirrors[wavenote.Whole(s.o.View, mirrorOf(p))] = true, true
+		mirrors[mirrorOf(p)] = true
+		mirrors[wavenote.Whole(s.o.View, mirrorOf(p))] = true
 	}
 	for m := range mirrors {
 		if old := s.o.View.MirrorSettings(m); old != nil && old.Deleted {
@@ -472,7 +478,8 @@ func (s *Service) change(ctx context.Context, mirror, by string, f func(*ledger.
 		m = old.Clone()
 	}
 	f(m)
-	m.By, m.At = by, s.o.Now().UTC()
+	m.By = by
+	m.At = s.o.Now().UTC()
 	if err := s.o.Writer.PutMirrorSettings(ctx, m); err != nil {
 		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
 	}

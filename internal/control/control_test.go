@@ -118,7 +118,9 @@ func obey(r *ledger.Record, c *ledger.Command) {
 		r.State = c.Desired
 	}
 	if c.Recover && r.State == epoch.StateFailed {
-		r.State, r.Error, r.Retries = r.Previous, "", 0
+		r.State = r.Previous
+		r.Error = ""
+		r.Retries = 0
 	}
 }
 
@@ -173,10 +175,13 @@ func TestResumable(t *testing.T) {
 		go func() { // an owner comes
 			p := s.view.Partition("orders", 0)
 			r := p.Record.Next()
-			r.State, r.Desired, r.CommandSeq = epoch.StateStopping, epoch.StateStopped, first
+			r.State = epoch.StateStopping
+			r.Desired = epoch.StateStopped
+			r.CommandSeq = first
 			_ = s.writer.Put(context.Background(), r)
 			r = r.Next()
-			r.State, r.Left = epoch.StateStopped, &ledger.Left{Offset: 7, Epoch: 2, Timestamp: 99, SourceEnd: 11}
+			r.State = epoch.StateStopped
+			r.Left = &ledger.Left{Offset: 7, Epoch: 2, Timestamp: 99, SourceEnd: 11}
 			_ = s.writer.Put(context.Background(), r)
 		}()
 		res, err = s.do(Request{Verb: Stop})
@@ -268,7 +273,8 @@ func TestFailedAndRecover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateFailed, func(r *ledger.Record) {
-			r.Previous, r.Error = epoch.StateMirroring, "truncation: switch unclean_leader_election on"
+			r.Previous = epoch.StateMirroring
+			r.Error = "truncation: switch unclean_leader_election on"
 		})
 		s.partition("b", 0, epoch.StateMirroring)
 		s.owner = obey
@@ -279,7 +285,9 @@ func TestFailedAndRecover(t *testing.T) {
 		require.Nil(t, s.view.Partition("b", 0).Command)
 
 		s.owner = func(r *ledger.Record, _ *ledger.Command) {
-			r.Previous, r.State, r.Error = epoch.StateStopping, epoch.StateFailed, "compaction_order: no"
+			r.Previous = epoch.StateStopping
+			r.State = epoch.StateFailed
+			r.Error = "compaction_order: no"
 		}
 		res, err = s.do(Request{Verb: Stop, Selection: Selection{Topics: []string{"a"}}})
 		require.NoError(t, err)
@@ -345,7 +353,9 @@ func TestDescribe(t *testing.T) {
 		s := newStand(t)
 		now := time.Now()
 		s.partition("orders", 0, epoch.StateMirroring, func(r *ledger.Record) {
-			r.Log.Bump, r.Log.Chain, r.Log.MaxEpoch = 4, epoch.Chain{{Epoch: 3, Start: 5}}, 9
+			r.Log.Bump = 4
+			r.Log.Chain = epoch.Chain{{Epoch: 3, Start: 5}}
+			r.Log.MaxEpoch = 9
 			r.Pairs = []ledger.Pair{{Cluster: "X", Lineage: "x", LME: 7, LMO: 8}, {Cluster: "S", Lineage: "x", LME: 1, LMO: 2}}
 		})
 		s.partition("orders", 1, epoch.StateLogAlignment)

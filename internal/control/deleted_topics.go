@@ -73,9 +73,13 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 	for _, f := range chosen() {
 		o := Outcome{Partition: Partition{Mirror: f.Mirror, Topic: f.Topic, State: stateDeleted}, Outcome: OutcomeDone}
 		if err := s.drop(limit, *f); err != nil {
-			o.State, o.Outcome, o.Text, res.Done = epoch.StateUnknown, OutcomeWaiting, err.Error(), false
+			o.State = epoch.StateUnknown
+			o.Outcome = OutcomeWaiting
+			o.Text = err.Error()
+			res.Done = false
 			if errors.Is(err, deletenote.ErrKept) {
-				o.Outcome, res.Failed = OutcomeFailed, true
+				o.Outcome = OutcomeFailed
+				res.Failed = true
 			}
 		}
 		for o.Partition.Partition = 0; o.Partition.Partition < f.Partitions; o.Partition.Partition++ {

@@ -128,7 +128,8 @@ func (s *Service) describe(ctx context.Context, found []*ledger.Partition) []Par
 		if p.Log != nil {
 			if sp := openNative(p.Log); sp != nil { // STOPPED, or a start that has cut nothing yet
 				if end, ok := ends[p.Topic][p.Partition]; ok {
-					d.DestinationOffset, d.Lag = sp.VStart+max(end-sp.PStart, 0), -1
+					d.DestinationOffset = sp.VStart + max(end-sp.PStart, 0)
+					d.Lag = -1
 				}
 			}
 		}
@@ -158,7 +159,12 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		d.DestinationOffset = c.Position
 	}
 	if r := p.Record; r != nil {
-		d.Desired, d.Error, d.Retries, d.Bump, d.Spans, d.Left = r.Desired, r.Error, r.Retries, r.Log.Bump, len(r.Log.Spans), r.Left
+		d.Desired = r.Desired
+		d.Error = r.Error
+		d.Retries = r.Retries
+		d.Bump = r.Log.Bump
+		d.Spans = len(r.Log.Spans)
+		d.Left = r.Left
 		d.Lacks = r.Lacks
 		if r.State == epoch.StateStopped {
 			d.Error, d.Refused, d.Detach = "", r.Error, s.o.View.Detachment(p.Topic).Step
@@ -173,14 +179,17 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		}
 		for _, pair := range r.Pairs {
 			if pair.Cluster == r.SourceCluster {
-				d.LME, d.LMO = pair.LME, pair.LMO
+				d.LME = pair.LME
+				d.LMO = pair.LMO
 			}
 		}
 		c := p.Command
 		if p.Pending() {
-			d.Pending, d.CatchingUp = c.By.Verb, c.CatchUp
+			d.Pending = c.By.Verb
+			d.CatchingUp = c.CatchUp
 		}
-		d.WaitingFor, d.Filling = s.WaitingFor(p, instances), s.o.View.Filling(p) != nil
+		d.WaitingFor = s.WaitingFor(p, instances)
+		d.Filling = s.o.View.Filling(p) != nil
 		switch r.State {
 		case epoch.StateStopped:
 			if r.Left != nil {
@@ -198,14 +207,17 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		return d
 	}
 	if t := p.Live.Tail(); t.Known {
-		d.DestinationOffset, d.DestinationEpoch, d.Instance = t.Position, max(t.PEpoch, d.DestinationEpoch), s.o.ID
+		d.DestinationOffset = t.Position
+		d.DestinationEpoch = max(t.PEpoch, d.DestinationEpoch)
+		d.Instance = s.o.ID
 	}
 	st, ok := p.Live.Status()
 	if ok && d.Pending == string(Start) {
 		d.Error = st.Error // the reason why the start waits
 	}
 	if ok && d.State != epoch.StateStopped {
-		d.SourceOffset, d.SourceEpoch = st.SourceEnd, st.SourceEpoch
+		d.SourceOffset = st.SourceEnd
+		d.SourceEpoch = st.SourceEpoch
 		if d.State == epoch.StateMirroring {
 			d.Held = st.Held
 		}
@@ -214,7 +226,11 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		}
 	}
 	if p.Record != nil && s.o.Unselected(p.Record) {
-		d.Unselected, d.SourceOffset, d.SourceEpoch, d.Held, d.Instance = true, -1, -1, nil, ""
+		d.Unselected = true
+		d.SourceOffset = -1
+		d.SourceEpoch = -1
+		d.Held = nil
+		d.Instance = ""
 	}
 	s.measure(&d, p.Record)
 	if p.Log != nil && d.DestinationEpoch >= 0 {
@@ -287,11 +303,13 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 		x.Declared, x.Source, x.ConfiguredDifferently = true, m.Source, s.differing(m)
 		if s.o.SourceAway != nil {
 			if since, why := s.o.SourceAway(m.Name); !since.IsZero() {
-				x.SourceAway, x.SourceError = &since, why
+				x.SourceAway = &since
+				x.SourceError = why
 			}
 		}
 	}
-	topics, doubt := map[[2]string]bool{}, map[*MirrorStatus]bool{}
+	topics := map[[2]string]bool{}
+	doubt := map[*MirrorStatus]bool{}
 	for _, p := range parts {
 		x := get(p.Mirror)
 		x.Partitions++

@@ -95,7 +95,8 @@ func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partitio
 			}
 			continue
 		}
-		recs, places = append(recs, p.Record), append(places, i)
+		recs = append(recs, p.Record)
+		places = append(places, i)
 		if p.Record.Left != nil {
 			out[i] = max(p.Record.Left.Offset, 0)
 		}

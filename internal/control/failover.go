@@ -76,7 +76,8 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 	}
 	res := s.await(limit, r, found, seqs)
 	res.Done = res.Done && whole
-	res.StopReport, report.Listing = report, !whole
+	res.StopReport = report
+	report.Listing = !whole
 	if !res.Over() {
 		s.addProgress(report, found)
 		return res, nil
@@ -145,10 +146,12 @@ func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledg
 func (s *Service) awaitOrders(ctx context.Context, sel Selection, mirrors []string) (map[string]ledger.StopTopics, bool) {
 	var answers map[string]ledger.StopTopics
 	done := s.o.View.Until(ctx, func() (done bool) {
-		answers, done = map[string]ledger.StopTopics{}, true
+		answers = map[string]ledger.StopTopics{}
+		done = true
 		for _, m := range mirrors {
 			if o, a := s.o.View.StopOrder(orderID(m, sel), s.o.Now()); o != nil {
-				answers[m], done = a, done && a.Done
+				answers[m] = a
+				done = done && a.Done
 			}
 		}
 		return done

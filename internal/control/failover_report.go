@@ -52,7 +52,9 @@ func (p *Partition) Report() Report {
 	r := Report{Asked: l.Asked, Heard: l.Heard, SourceEnd: l.SourceEnd, Missing: -1}
 	switch {
 	case p.Late != nil:
-		r.SourceEnd, r.Missing, r.Heard = p.Late.SourceEnd, p.Late.Offsets, p.Late.Seen
+		r.SourceEnd = p.Late.SourceEnd
+		r.Missing = p.Late.Offsets
+		r.Heard = p.Late.Seen
 	case l.SourceEnd >= 0 && l.Offset >= 0:
 		r.Missing = max(l.SourceEnd-l.Offset, 0)
 	}

@@ -32,7 +32,8 @@ func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) {
-			r.Desired, r.Left = epoch.StateStopped, &ledger.Left{Offset: 5, SourceEnd: 5, Asked: true, Heard: time.Now()}
+			r.Desired = epoch.StateStopped
+			r.Left = &ledger.Left{Offset: 5, SourceEnd: 5, Asked: true, Heard: time.Now()}
 		})
 		s.svc.o.RunsMirrors = true
 		r := Request{Verb: Stop, Selection: Selection{All: true}}

@@ -159,15 +159,18 @@ func (s *Service) syncsGroups(p *ledger.Partition) bool {
 // groupReport sums up the partitions' current reports, for some groups or all. It
 // also reports whether each partition has a current one.
 func (s *Service) groupReport(parts []*ledger.Partition, only []string, current func(*ledger.Partition, *groupreport.Report) bool, inStep ...*groupreport.Report) (out *GroupReport, all bool) {
-	out, all = &GroupReport{Asked: true, Offsets: []GroupOffset{}}, true
-	known, behind := groupreport.Set{}, map[string]bool{}
+	out = &GroupReport{Asked: true, Offsets: []GroupOffset{}}
+	all = true
+	known := groupreport.Set{}
+	behind := map[string]bool{}
 	add := func(r *groupreport.Report) {
 		if r.Heard.IsZero() {
 			out.Unknown++
 		} else if out.Heard.IsZero() || r.Heard.Before(out.Heard) {
 			out.Heard = r.Heard
 		}
-		out.Asked, out.Waiting = out.Asked && r.Asked, out.Waiting || r.Waiting
+		out.Asked = out.Asked && r.Asked
+		out.Waiting = out.Waiting || r.Waiting
 		out.Unlisted += r.Unlisted
 		out.Warnings = append(out.Warnings, r.Warnings...)
 		known.Merge(r.Names)
@@ -182,7 +185,8 @@ func (s *Service) groupReport(parts []*ledger.Partition, only []string, current 
 				out.Off++
 				continue
 			}
-			r, all = &groupreport.Report{}, false
+			r = &groupreport.Report{}
+			all = false
 		}
 		add(r)
 		for _, o := range r.Behind {
@@ -211,7 +215,8 @@ func (s *Service) groupReport(parts []*ledger.Partition, only []string, current 
 		}
 		known = named
 	}
-	out.InStep, out.NotInStep = len(known)-len(behind), len(behind)
+	out.InStep = len(known) - len(behind)
+	out.NotInStep = len(behind)
 	out.Asked = out.Asked && out.Off < len(parts)+len(inStep)
 	slices.Sort(out.Warnings)
 	out.Warnings = slices.Compact(out.Warnings)

@@ -35,7 +35,8 @@ func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 	if err := s.allowed(r, found); err != nil {
 		return nil, err
 	}
-	out, topics := &Preview{Command: r.Command(r.Verb.Name())}, map[string]bool{}
+	out := &Preview{Command: r.Command(r.Verb.Name())}
+	topics := map[string]bool{}
 	for _, p := range found {
 		if stateOf(p) != goals[r.Verb] {
 			topics[p.Topic] = true

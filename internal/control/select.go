@@ -134,7 +134,8 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		if !match(p.Topic) || !belongs(p) {
 			continue
 		}
-		out, seen[p.Topic] = append(out, p), true
+		out = append(out, p)
+		seen[p.Topic] = true
 	}
 	if sel.Mirror != "" && !s.known(sel.Mirror) {
 		return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror)}.Advise("%s shows the mirrors", problem.Run("list"))
@@ -152,7 +153,8 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 			if err != nil {
 				return nil, err
 			}
-			out, seen[t] = append(out, ps...), len(ps) > 0
+			out = append(out, ps...)
+			seen[t] = len(ps) > 0
 		}
 		if !seen[t] {
 			return nil, s.notMirrored(t, sel.Mirror)

@@ -111,7 +111,9 @@ func (s *Service) setUnclean(ctx context.Context, r SettingsRequest) error {
 
 // differing maps other live instances to the keys in which their settings for a mirror differ from this instance's.
 func (s *Service) differing(m Mirror) map[string][]string {
-	out, all, here := map[string][]string{}, s.o.View.Instances(), ""
+	out := map[string][]string{}
+	all := s.o.View.Instances()
+	here := ""
 	for _, i := range all {
 		if i.ID == s.o.ID {
 			here, _ = i.Site()

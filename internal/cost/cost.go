@@ -52,9 +52,13 @@ func (f Figures) Estimate(mbs float64, partitions int) Estimate {
 	// The rate doesn't matter for memory, because every mirror has to catch up at full speed at times.
 	e := Estimate{MemoryMB: f.MirrorMB + f.ReadMB + float64(partitions)*f.PartitionMB}
 	// At higher rates the batches grow and the requests don't, so the rest costs what it does at full speed.
-	e.Cores, e.P99Ms, e.Basis = f.Steady.Cores, f.Steady.P99Ms, fmt.Sprintf("as measured at %.0f MB/s", f.Steady.MBs)
+	e.Cores = f.Steady.Cores
+	e.P99Ms = f.Steady.P99Ms
+	e.Basis = fmt.Sprintf("as measured at %.0f MB/s", f.Steady.MBs)
 	if mbs > f.Steady.MBs {
-		e.Cores, e.P99Ms, e.Basis = e.Cores+(mbs-f.Steady.MBs)/1000*(f.MirrorCPU+f.ReadCPU), math.NaN(), "calculated from the cost for each GB"
+		e.Cores = e.Cores + (mbs-f.Steady.MBs)/1000*(f.MirrorCPU+f.ReadCPU)
+		e.P99Ms = math.NaN()
+		e.Basis = "calculated from the cost for each GB"
 	}
 	if mbs > f.CatchUpMBs {
 		e.Basis += fmt.Sprintf(", beyond the %.0f MB/s reached", f.CatchUpMBs)

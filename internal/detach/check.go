@@ -133,7 +133,9 @@ func (s *Session) find(ctx context.Context, r *Report) error {
 // look notes where a topic stands in the ledger.
 func (s *Session) look(r *Report) {
 	d := s.view.Detachment(r.Topic)
-	r.State, r.Unfinished, r.SameFrom = s.state(r.Topic), d.Unfinished(), d.Same
+	r.State = s.state(r.Topic)
+	r.Unfinished = d.Unfinished()
+	r.SameFrom = d.Same
 	r.Keeps = d.Keeps() || d.Step == "" && s.view.Prepared(r.Topic) && !s.o.Translate && !s.o.Rewrite
 	if d.Same != nil {
 		r.Jumps = slices.ContainsFunc(d.Same, func(level int64) bool { return level > 0 })
@@ -218,7 +220,8 @@ func (r *Report) plan(groups []group) map[int32][]*Offset {
 		m := Move{Group: g.Group}
 		for _, p := range slices.Sorted(maps.Keys(g.offsets)) {
 			o := &Offset{Partition: p, Old: g.offsets[p].At, OldEpoch: g.offsets[p].LeaderEpoch}
-			m.Offsets, byPartition[p] = append(m.Offsets, o), append(byPartition[p], o)
+			m.Offsets = append(m.Offsets, o)
+			byPartition[p] = append(byPartition[p], o)
 		}
 		r.unstored = append(r.unstored, m)
 	}
@@ -263,7 +266,8 @@ func (s *Session) surveyAll(ctx context.Context, r *Report, parts []*ledger.Part
 // checkInstances objects to instances of other releases. An earlier one ignores the note that closes the topic, and
 // would read the brokers' offsets as the source's.
 func (s *Session) checkInstances(r *Report) {
-	now, own := time.Now(), version.Release(version.String())
+	now := time.Now()
+	own := version.Release(version.String())
 	for _, i := range s.view.Instances() {
 		serves := now.Before(i.ServesUntil.Add(timing.LateWrite))
 		if serves && (i.Release() != own || !ledger.AllServeMoves([]*ledger.Instance{i}, now)) {

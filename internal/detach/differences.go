@@ -123,7 +123,9 @@ func (l *log) hiddenKind(b batch) Kind {
 func (s *survey) note(d Difference) {
 	for i := range s.differences {
 		if sum := &s.differences[i]; sum.Kind == d.Kind {
-			sum.Records, sum.Last, sum.newest = sum.Records+d.Records, d.Last, d.newest
+			sum.Records += d.Records
+			sum.Last = d.Last
+			sum.newest = d.newest
 			return
 		}
 	}

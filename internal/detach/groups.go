@@ -66,7 +66,8 @@ func (s *Session) groups(ctx context.Context, topics []string) (map[string][]gro
 	for _, name := range s.o.SkipGroups {
 		delete(listed, name)
 	}
-	sorted, found := listed.Sorted(), make([]kadm.Offsets, len(listed))
+	sorted := listed.Sorted()
+	found := make([]kadm.Offsets, len(listed))
 	err = inParallel(ctx, sorted, func(ctx context.Context, i int, g kadm.ListedGroup) (err error) {
 		found[i], err = s.offsetsOf(ctx, group{ListedGroup: g}, topics...)
 		return err
@@ -75,7 +76,8 @@ func (s *Session) groups(ctx context.Context, topics []string) (map[string][]gro
 		for topic, offsets := range found[i] {
 			of := group{ListedGroup: g, offsets: offsets}
 			if of.share() {
-				of.offsets, of.starts = nil, offsets
+				of.offsets = nil
+				of.starts = offsets
 			}
 			out[topic] = append(out[topic], of)
 		}
@@ -133,7 +135,8 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 		asked.Topics = append(asked.Topics, t)
 	}
 	req := kmsg.NewPtrOffsetFetchRequest()
-	req.RequireStable, req.Groups = true, []kmsg.OffsetFetchRequestGroup{asked}
+	req.RequireStable = true
+	req.Groups = []kmsg.OffsetFetchRequestGroup{asked}
 	resp, err := req.RequestWith(ctx, s.cl)
 	if err != nil {
 		return err
@@ -159,7 +162,8 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 
 // moves returns the moves that are stored for a topic.
 func (s *Session) moves(topic string) ([]Move, error) {
-	out, prefix := []Move{}, s.view.MoveID(topic, "")
+	out := []Move{}
+	prefix := s.view.MoveID(topic, "")
 	for _, n := range ledger.MoveNote.All(s.view) {
 		if strings.HasPrefix(n.ID, prefix) {
 			m, err := ledger.MoveNote.Read(n)
@@ -198,9 +202,11 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) e
 		for _, o := range m.Offsets {
 			now, ok := offsets[topic][o.Partition]
 			want := now
-			want.At, want.LeaderEpoch = o.New, -1
+			want.At = o.New
+			want.LeaderEpoch = -1
 			if back {
-				want.At, want.LeaderEpoch = o.Old, o.OldEpoch
+				want.At = o.Old
+				want.LeaderEpoch = o.OldEpoch
 			}
 			switch {
 			case !ok, now == want: // an offset that has expired or was deleted stays so

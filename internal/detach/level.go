@@ -33,7 +33,8 @@ const perHold = 200
 func (s *Session) levelAll(ctx context.Context, reports []*Report) error {
 	due := slices.DeleteFunc(slices.Clone(reports), func(r *Report) bool { return r.State == ledger.Detached && !r.Unfinished })
 	for len(due) > 0 && ctx.Err() == nil {
-		n, partitions := 1, len(s.partitionsOf(due[0].Topic))
+		n := 1
+		partitions := len(s.partitionsOf(due[0].Topic))
 		for ; n < len(due); n++ {
 			partitions += len(s.partitionsOf(due[n].Topic))
 			if partitions > perHold {
@@ -137,7 +138,8 @@ func (h *hold) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
 	}
 	s := h.s
 	s.say("reading the ends of %s", plural.Of(len(parts), "partition"))
-	logs, next := make([]*log, len(parts)), make([]*epoch.Log, len(parts))
+	logs := make([]*log, len(parts))
+	next := make([]*epoch.Log, len(parts))
 	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) (err error) {
 		logs[i], next[i], err = s.levelled(ctx, p)
 		return err

@@ -32,7 +32,8 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 	if err != nil {
 		return nil, err
 	}
-	commits, notes := map[string]pendingCommit{}, map[string]*ledger.Note{}
+	commits := map[string]pendingCommit{}
+	notes := map[string]*ledger.Note{}
 	for _, r := range h.reports {
 		r.groups = groups[r.Topic] // they may have committed since the check
 		stored, err := s.moves(r.Topic)
@@ -62,7 +63,9 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 			for _, o := range moves[g.Group] {
 				if now, ok := g.offsets[o.Partition]; ok && now.At == o.Old && (o.New != o.Old || now.LeaderEpoch >= 0 && now.LeaderEpoch == o.OldEpoch) {
 					c := commits[g.Group]
-					now.At, now.LeaderEpoch, c.group = o.New, -1, g
+					now.At = o.New
+					now.LeaderEpoch = -1
+					c.group = g
 					c.offsets.Add(now)
 					commits[g.Group] = c
 				}
@@ -162,7 +165,8 @@ func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits
 	var producer *kmsg.InitProducerIDResponse
 	err := retry(ctx, func() (err error) {
 		req := kmsg.NewPtrInitProducerIDRequest()
-		req.TransactionalID, req.TransactionTimeoutMillis = new(id), int32(ledger.HoldFor.Milliseconds()/3)
+		req.TransactionalID = new(id)
+		req.TransactionTimeoutMillis = int32(ledger.HoldFor.Milliseconds() / 3)
 		producer, err = req.RequestWith(ctx, cl)
 		if err != nil {
 			return err
@@ -200,7 +204,10 @@ func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits
 
 func (c pendingCommit) commitAs(ctx context.Context, cl *kgo.Client, txn *kmsg.AddOffsetsToTxnRequest) error {
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Group = txn.TransactionalID, txn.ProducerID, txn.ProducerEpoch, txn.Group
+	req.TransactionalID = txn.TransactionalID
+	req.ProducerID = txn.ProducerID
+	req.ProducerEpoch = txn.ProducerEpoch
+	req.Group = txn.Group
 	for topic, offsets := range c.offsets {
 		t := kmsg.TxnOffsetCommitRequestTopic{Topic: topic}
 		for _, o := range offsets {

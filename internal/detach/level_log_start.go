@@ -57,7 +57,10 @@ func (l *log) findFront(ctx context.Context, conf configs) (f front, _ error) {
 			f.bytes += int64(b.Size())
 		}
 		records := min(offsets, int64(b.NumRecords()))
-		f.end, f.records, f.kept, last = first+offsets, f.records+records, f.kept+last, 0
+		f.end = first + offsets
+		f.records += records
+		f.kept += last
+		last = 0
 		switch {
 		case b.MaxTimestamp() >= 0 && b.MaxTimestamp() < expired:
 		case b.live():

@@ -35,7 +35,10 @@ func (s *Session) holding(ctx context.Context, reports []*Report, writes bool, w
 	limited, cancel := context.WithTimeoutCause(ctx, ledger.HoldFor/2, errHoldOver)
 	defer cancel()
 	id := rand.Text()
-	err := h.change(limited, func(_ *Report, d *ledger.Detachment) { d.Hold, d.HoldWrites = id, writes })
+	err := h.change(limited, func(_ *Report, d *ledger.Detachment) {
+		d.Hold = id
+		d.HoldWrites = writes
+	})
 	if err == nil {
 		err = h.awaitInstances(limited)
 	}
@@ -50,7 +53,10 @@ func (s *Session) holding(ctx context.Context, reports []*Report, writes bool, w
 	}
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
-	return errors.Join(err, h.change(last, func(_ *Report, d *ledger.Detachment) { d.Hold, d.HoldWrites = "", false }))
+	return errors.Join(err, h.change(last, func(_ *Report, d *ledger.Detachment) {
+		d.Hold = ""
+		d.HoldWrites = false
+	}))
 }
 
 // takeCharge makes this session the one that works on the topics.

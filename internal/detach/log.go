@@ -104,7 +104,8 @@ func (l *log) listOffset(ctx context.Context, m logread.Which, into *int64) erro
 
 // whole fails if an unclean election has taken records below the open span, and no owner has mended the ledger yet (H4).
 func (l *log) whole(ctx context.Context) error {
-	span, kept := l.Log.Open(), l.end
+	span := l.Log.Open()
+	kept := l.end
 	if l.leader.LeaderEpoch > max(span.PEpoch, l.Checked) {
 		var req kadm.OffsetForLeaderEpochRequest
 		req.Add(l.Topic, l.Partition, span.PEpoch)

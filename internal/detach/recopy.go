@@ -205,7 +205,8 @@ func (s *Session) olderHere(ctx context.Context, topic string, starts ask.Listed
 
 // hiddenHere objects to hidden records that the source has never had, or has lost.
 func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Partition) ([]string, error) {
-	topic, counts := parts[0].Topic, make([]int64, len(parts))
+	topic := parts[0].Topic
+	counts := make([]int64, len(parts))
 	s.say("%s: reading the log", topic)
 	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) error {
 		l := &log{s: s, Record: p.Record}

@@ -87,7 +87,8 @@ func (s *Session) rewrite(ctx context.Context, topic string, leaving bool) error
 func (s *Session) rewriteAll(ctx context.Context, job rewriting) error {
 	topic, original := job.topic, job.original
 	s.say("%s: switching retention and compaction off", topic)
-	held, parts := heldConfigs(), s.partitionsOf(topic)
+	held := heldConfigs()
+	parts := s.partitionsOf(topic)
 	if err := s.setConfigs(ctx, topic, original, held); err != nil {
 		return err
 	}

@@ -74,7 +74,8 @@ func (a *appender) add(ctx context.Context, b protocol.Batch, at int64) (err err
 	default:
 		err = a.send(ctx)
 	}
-	a.held, a.heldAt = b, at
+	a.held = b
+	a.heldAt = at
 	return err
 }
 
@@ -131,7 +132,8 @@ func (a *appender) confirm(ctx context.Context) (err error) {
 // produce sends one batch, with the acks of the leader's client.
 func (a *appender) produce(ctx context.Context, leader *kgo.Broker, b protocol.Batch, at int64) error {
 	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, 30_000
+	req.Acks = -1
+	req.TimeoutMillis = 30_000
 	req.Topics = []kmsg.ProduceRequestTopic{{Topic: a.Topic, TopicID: a.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: a.Partition, Records: b}}}}
 	resp, err := req.RequestWith(ctx, leader)
 	if err != nil {

@@ -68,7 +68,9 @@ const emptyValue = " "
 // originals returns the topic's own values of the configs that a rewrite will change. It has the brokers validate
 // that change and the way back, and leaves out the dispensable configs that they refuse.
 func (s *Session) originals(ctx context.Context, topic string, now configs) (map[string]string, error) {
-	needed, wanted, own := map[string]string{}, map[string]string{}, map[string]string{}
+	needed := map[string]string{}
+	wanted := map[string]string{}
+	own := map[string]string{}
 	for key, held := range heldConfigs() {
 		c, known := now[key]
 		// retention.ms is always listed, so that the result is never empty.
@@ -150,7 +152,8 @@ func changesTo(keys, values map[string]string) (changes []kadm.AlterConfig) {
 	for key := range keys {
 		c := kadm.AlterConfig{Op: kadm.DeleteConfig, Name: key}
 		if values[key] != "" {
-			c.Op, c.Value = kadm.SetConfig, new(strings.TrimSpace(values[key]))
+			c.Op = kadm.SetConfig
+			c.Value = new(strings.TrimSpace(values[key]))
 		}
 		changes = append(changes, c)
 	}

@@ -83,7 +83,8 @@ func paddingBatch(value []byte) protocol.Batch {
 	b := kmsg.RecordBatch{Magic: 2, FirstTimestamp: 1, MaxTimestamp: 1, NumRecords: 1, Records: r.AppendTo(nil)}
 	const afterLength, afterCRC = 12, 21
 	raw := b.AppendTo(nil)
-	b.Length, b.CRC = int32(len(raw)-afterLength), int32(crc32.Checksum(raw[afterCRC:], crc32.MakeTable(crc32.Castagnoli)))
+	b.Length = int32(len(raw) - afterLength)
+	b.CRC = int32(crc32.Checksum(raw[afterCRC:], crc32.MakeTable(crc32.Castagnoli)))
 	return b.AppendTo(raw[:0])
 }
 
@@ -144,7 +145,8 @@ func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, lead
 			return err
 		}
 	}
-	c.gathered, c.size = append(c.gathered, slices.Clone(b)), c.size+len(b)
+	c.gathered = append(c.gathered, slices.Clone(b))
+	c.size += len(b)
 	c.stamp = protocol.Stamp{Gen: c.span.Gen, Epoch: leaderEpoch}
 	return nil
 }
@@ -152,7 +154,8 @@ func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, lead
 // flush writes the gathered batches, as one if that fits.
 func (c *copier) flush(ctx context.Context, a *appender) (err error) {
 	list := c.gathered
-	c.gathered, c.size = nil, 0
+	c.gathered = nil
+	c.size = 0
 	if len(list) > 1 {
 		switch merged, err := c.recoder.Merge(list); {
 		case err == nil && len(merged) <= c.limit:
@@ -197,7 +200,8 @@ func (c *copier) verified(ctx context.Context) (*epoch.Log, error) {
 	end := c.Log.NativeEnd(c.end)
 	c.begin(end)
 	only := c.Log
-	only.Spans, only.Chain = []epoch.Span{c.span}, c.chain
+	only.Spans = []epoch.Span{c.span}
+	only.Chain = c.chain
 	only.MaxEpoch = max(only.MaxEpoch, c.chain.Newest())
 	if c.span.PEnd == c.span.PStart {
 		only.Spans = nil

@@ -59,7 +59,8 @@ func (c *copier) choose(ctx context.Context, first *firstTry, found *survey, unh
 	if first == nil {
 		first = &firstTry{End: c.Log.NativeEnd(c.end)}
 		if open := c.Log.Open().PStart; unheld && found.differsFrom(open) { // an earlier release has tried, and has noted nothing
-			first.Tally.Records, first.Copies = -1, []int64{open}
+			first.Tally.Records = -1
+			first.Copies = []int64{open}
 		}
 	}
 	c.first = first
@@ -105,7 +106,8 @@ type eachShown func(b batch, shown protocol.Batch, from int64) error
 // It first reads the hidden copies that begin at the given physical offsets. Each holds the start of the log, so the
 // newest goes first, and each further one and then the log itself go on where the one before has ended.
 func (l *log) digest(ctx context.Context, copies []int64, below int64, f eachShown) (early, all tally, err error) {
-	sum, recoder := sha256.New(), protocol.NewRecoder(protocol.DefaultMaxOut)
+	sum := sha256.New()
+	recoder := protocol.NewRecoder(protocol.DefaultMaxOut)
 	var head []byte
 	var next int64
 	size := func(b []byte) int64 {

@@ -250,7 +250,8 @@ func (s *Session) putNote(ctx context.Context, topic string, n *ledger.Note) err
 
 func (s *Session) advance(ctx context.Context, topic string, step ledger.DetachStep, configs map[string]string) error {
 	d := s.view.Detachment(topic)
-	d.Step, d.Configs = step, configs
+	d.Step = step
+	d.Configs = configs
 	return s.putNote(ctx, topic, ledger.DetachedNote.New(topic, d))
 }
 

@@ -27,11 +27,13 @@ type facts struct {
 func released(by string) (f facts) {
 	var who string
 	f.verb, who, _ = strings.Cut(by, " ")
-	f.rest, f.requester = by[len(f.verb):], cmp.Or(strings.TrimPrefix(who, "by "), "an operator")
+	f.rest = by[len(f.verb):]
+	f.requester = cmp.Or(strings.TrimPrefix(who, "by "), "an operator")
 	if f.verb == "switch" {
 		f.requester = "a switch"
 	}
-	f.prepared, f.lost = strings.HasPrefix(by, "switch prepared"), strings.HasPrefix(by, "switch prepared --lost")
+	f.prepared = strings.HasPrefix(by, "switch prepared")
+	f.lost = strings.HasPrefix(by, "switch prepared --lost")
 	number, ok := strings.CutPrefix(by, "switch #")
 	if !ok {
 		_, number, ok = strings.Cut(by, " under switch #")

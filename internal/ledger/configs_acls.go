@@ -118,7 +118,8 @@ func (w *Writer) putAllNamed(ctx context.Context, by *byPartition) (refused erro
 	broken := w.view.Broken()
 	for n, es := range by {
 		if i := slices.IndexFunc(es, func(e entry) bool { return broken[e.key] != nil }); i >= 0 {
-			refused, by[n] = fmt.Errorf("not overwritten: %w", broken[es[i].key]), nil
+			refused = fmt.Errorf("not overwritten: %w", broken[es[i].key])
+			by[n] = nil
 		}
 	}
 	ends, err := w.plainAll(ctx, by)

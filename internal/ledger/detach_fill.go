@@ -115,7 +115,8 @@ func (v *View) Fill(topic string, partition int32) *Fill {
 	}
 	if h != nil && h.TopicID == f.TopicID {
 		f = new(*f)
-		f.Anew, f.Kept = h.Kept == "", h.Kept
+		f.Anew = h.Kept == ""
+		f.Kept = h.Kept
 	}
 	return f
 }
@@ -129,7 +130,8 @@ func (p *Partition) Lead() (lead int64, ok bool) {
 	if p.Record == nil || p.Log.Open() == nil || p.Record.Shadow != nil {
 		return 0, false
 	}
-	s, cp := p.Log.Open(), p.Checkpoint
+	s := p.Log.Open()
+	cp := p.Checkpoint
 	if cp == nil || cp.Lineage != p.Record.Lineage || s.Kind != epoch.Mirrored || cp.Under != s.Gen {
 		return p.Log.Lead(), true
 	}

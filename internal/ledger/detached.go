@@ -197,7 +197,8 @@ func (v *View) Detachment(topic string) Detachment {
 // Rewritten reports whether a partition was rewritten since its stop. Its open span then no longer begins at the first
 // record that clients wrote here.
 func (v *View) Rewritten(topic string, partition int32) bool {
-	n, p := RewrittenNote.Find(v, RecordKey(topic, partition)), v.Partition(topic, partition)
+	n := RewrittenNote.Find(v, RecordKey(topic, partition))
+	p := v.Partition(topic, partition)
 	if n == nil || p == nil || p.Record == nil {
 		return false
 	}

@@ -87,7 +87,8 @@ func layoutOf(t reflect.Type) (l layout) {
 				continue
 			}
 			if x := (laterField{f.Index[0], sinceOf(f), layoutOf(f.Type)}); x.since+x.inner.newest > 0 {
-				l.newest, l.fields = max(l.newest, x.since, x.inner.newest), append(l.fields, x)
+				l.newest = max(l.newest, x.since, x.inner.newest)
+				l.fields = append(l.fields, x)
 			}
 		}
 	}

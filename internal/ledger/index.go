@@ -131,7 +131,8 @@ func (x *index) moved(sl *slot, before, after *Partition) (changed bool) {
 		}
 	}
 	x.aliases.replace(sourceTopicID(before), sourceTopicID(after), sl.topic)
-	was, is := topicID(before), topicID(after)
+	was := topicID(before)
+	is := topicID(after)
 	if was != is && !is.IsZero() {
 		t.own.Store(new(is))
 	}
@@ -164,7 +165,8 @@ func (s *idSet) replace(was, is ID, topic string) (changed bool) {
 	if was == is {
 		return false
 	}
-	added, removed := s.count(is, topic, 1), s.count(was, topic, -1)
+	added := s.count(is, topic, 1)
+	removed := s.count(was, topic, -1)
 	return added || removed
 }
 

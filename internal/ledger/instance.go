@@ -96,7 +96,8 @@ func decodeInstance(k Key, value []byte) (*Instance, error) {
 	}
 	j.Version, j.moves = strings.CutSuffix(j.Version, servesMoves)
 	j.Version, j.prepares = strings.CutSuffix(j.Version, servesPrepared)
-	j.release, j.seats = version.Release(j.Version), strings.Contains(j.Mirrors[siteEntry]["seats"], "consumer")
+	j.release = version.Release(j.Version)
+	j.seats = strings.Contains(j.Mirrors[siteEntry]["seats"], "consumer")
 	return &j.Instance, nil
 }
 

@@ -85,7 +85,8 @@ func (r *Registrar) Run(ctx context.Context) error {
 		wait, least := every, minRenew
 		if err := r.renew(ctx); err != nil && ctx.Err() == nil {
 			r.o.Logger.Warn("this instance's record in the ledger is not renewed: mirror topics are refused when its lease ends", "instance", r.o.ID, "err", err)
-			wait, least = min(every, time.Second), 200*time.Millisecond
+			wait = min(every, time.Second)
+			least = 200 * time.Millisecond
 		}
 		if backoff.Sleep(ctx, least) {
 			pause, cancel := context.WithTimeout(ctx, wait)
@@ -141,7 +142,8 @@ func (r *Registrar) renew(ctx context.Context) error {
 		next.Applied = applied
 	}
 	until := time.Now().Add(r.o.Lease)
-	next.Lease, next.ServesUntil = until.UTC(), until.UTC()
+	next.Lease = until.UTC()
+	next.ServesUntil = until.UTC()
 	wctx, cancel := context.WithTimeout(ctx, r.o.Lease/2)
 	defer cancel()
 	if err := r.o.Writer.PutInstance(wctx, &next); err != nil {

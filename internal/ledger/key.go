@@ -129,7 +129,8 @@ func ParseKey(b []byte) (Key, error) {
 	if err != nil || p < 0 || strconv.FormatInt(p, 10) != num {
 		return Key{}, fmt.Errorf("ledger key %q: %q is no partition number", s, num)
 	}
-	k.Topic, k.Partition = topic, int32(p)
+	k.Topic = topic
+	k.Partition = int32(p)
 	return k, nil
 }
 

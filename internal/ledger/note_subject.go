@@ -115,7 +115,8 @@ func (s Subject[T]) Read(n *Note) (*T, error) {
 	if n.err != nil {
 		return nil, n.err
 	}
-	value, d := new(T), json.NewDecoder(bytes.NewReader(n.Value))
+	value := new(T)
+	d := json.NewDecoder(bytes.NewReader(n.Value))
 	if !s.loose {
 		d.DisallowUnknownFields()
 	}

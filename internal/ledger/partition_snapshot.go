@@ -95,22 +95,33 @@ const maxPartition = 1 << 17
 func (s *slot) setRecord(r *Record, err error) {
 	switch {
 	case err != nil:
-		s.record, s.recordErr = nil, err
+		s.record = nil
+		s.recordErr = err
 	case r == nil:
-		s.record, s.recordErr, s.highest = nil, nil, 0
+		s.record = nil
+		s.recordErr = nil
+		s.highest = 0
 		s.live = newLive() // a later record is about another log
 	case r.StateEpoch <= s.highest:
 		// A Writer always raises the state epoch by one, so the ledger must have lost writes.
 		s.record = nil
 		s.recordErr = fmt.Errorf("ledger entry %q: state epoch %d follows %d: %w", r.Key(), r.StateEpoch, s.highest, ErrLost)
 	default:
-		s.record, s.recordErr, s.highest = r, nil, r.StateEpoch
+		s.record = r
+		s.recordErr = nil
+		s.highest = r.StateEpoch
 	}
 }
 
-func (s *slot) setCommand(c *Command, err error) { s.command, s.commandErr = c, err }
+func (s *slot) setCommand(c *Command, err error) {
+	s.command = c
+	s.commandErr = err
+}
 
-func (s *slot) setCheckpoint(c *Checkpoint, err error) { s.checkpoint, s.cpErr = c, err }
+func (s *slot) setCheckpoint(c *Checkpoint, err error) {
+	s.checkpoint = c
+	s.cpErr = err
+}
 
 // setLost marks a record that has vanished with the ledger's tail.
 func (s *slot) setLost() {
@@ -135,7 +146,8 @@ func (s *slot) publish() {
 	case s.commandErr != nil:
 		p.Err = s.commandErr
 	default:
-		p.Record, p.Log = s.record, &s.record.Log
+		p.Record = s.record
+		p.Log = &s.record.Log
 	}
 	s.cur.Store(p)
 }

@@ -167,7 +167,8 @@ func (r *Record) Next() *Record {
 	n.Log.Chain = slices.Clone(r.Log.Chain)
 	if r.Shadow != nil {
 		s := *r.Shadow
-		s.Log.Spans, s.Log.Chain = slices.Clone(s.Log.Spans), slices.Clone(s.Log.Chain)
+		s.Log.Spans = slices.Clone(s.Log.Spans)
+		s.Log.Chain = slices.Clone(s.Log.Chain)
 		n.Shadow = &s
 	}
 	return &n

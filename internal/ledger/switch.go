@@ -180,7 +180,8 @@ func (v *View) Members(mirror string) map[string]Member {
 // without it. The view notes each departure as it reads the ledger, so the answer is the same whenever the caller first asks.
 func (v *View) Fronted(mirror string, now time.Time) bool {
 	v.mu.Lock()
-	left, registered := v.switches.frontLeft[mirror], false
+	left := v.switches.frontLeft[mirror]
+	registered := false
 	for _, m := range v.switches.members[mirror] {
 		registered = registered || m.Front
 	}
@@ -215,7 +216,8 @@ func (w *Writer) Propose(ctx context.Context, mirror string, next Switch) error 
 	if now := w.view.Switch(mirror); now.Err != nil {
 		return fmt.Errorf("not overwritten: %w", now.Err)
 	}
-	next.Token, next.At = rand.Text()[:13], time.Now().UTC()
+	next.Token = rand.Text()[:13]
+	next.At = time.Now().UTC()
 	n := switchNote.New(mirror, next)
 	value, err := n.Encode()
 	if err != nil {

@@ -36,7 +36,8 @@ func (t *Touched) Add(h TopicHash) {
 	switch i, found := slices.BinarySearch(t.Topics, h); {
 	case found, t.All:
 	case len(t.Topics) == maxTouched:
-		t.Topics, t.All = nil, true
+		t.Topics = nil
+		t.All = true
 	default:
 		t.Topics = slices.Insert(t.Topics, i, h)
 	}

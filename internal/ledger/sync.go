@@ -34,7 +34,8 @@ func (c Current) View() *View { return c.view }
 
 // Since reports whether the view has all that was written before t. It asks no broker and takes no lock, so an event loop can use it.
 func (v *View) Since(t time.Time) (Current, bool) {
-	read, asked := v.fresh.Load(), v.synced.Load()
+	read := v.fresh.Load()
+	asked := v.synced.Load()
 	if read != nil && (read.After(t) || asked != nil && asked.After(t)) {
 		return Current{v}, true
 	}
@@ -98,7 +99,8 @@ func (r *reader) serveSyncs(ctx context.Context) {
 
 // reachEnds returns nil when the view has reached the stable ends that the leaders have now.
 func (r *reader) reachEnds(ctx context.Context) error {
-	v, led := r.v, map[int32][]logread.Target{}
+	v := r.v
+	led := map[int32][]logread.Target{}
 	var read [Partitions]int64
 	v.mu.Lock()
 	for p := range v.parts {

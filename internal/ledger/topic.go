@@ -142,7 +142,8 @@ func Look(ctx context.Context, adm *kadm.Client, name string, rf int) Place {
 func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
 	former := Look(ctx, adm, FormerTopic, rf) // first, because a move deletes it last
 	own := Look(ctx, adm, Topic, rf)
-	f, o := former.sight(), own.sight()
+	f := former.sight()
+	o := own.sight()
 	name, err := choose(ctx, adm, f, o)
 	free := f.absent() && !f.internal
 	switch {

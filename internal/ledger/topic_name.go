@@ -163,7 +163,8 @@ const deniedLooks = 7
 
 // look returns the metadata of the view's topic, after finding out that this is still the cluster's ledger.
 func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
-	v, names := r.v, Names()
+	v := r.v
+	names := Names()
 	r.skip--
 	if v.opts.Topic != "" || r.skip >= 0 && !v.Gone() {
 		names = []string{v.name}

@@ -320,7 +320,8 @@ func (v *View) WaitFor(ctx context.Context, ledgerPartition int32, offset int64)
 	for {
 		v.mu.Lock()
 		st, moved := &v.parts[ledgerPartition], v.moved
-		pos, done := st.position, st.loading == nil && st.position >= offset
+		pos := st.position
+		done := st.loading == nil && st.position >= offset
 		v.mu.Unlock()
 		if done {
 			return nil

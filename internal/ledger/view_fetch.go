@@ -45,8 +45,12 @@ type follower struct {
 }
 
 func (f *follower) reset(position int64) {
-	f.position, f.epoch, f.started, f.awaited = position, -1, false, -1
-	f.endAt, f.loading = time.Time{}, map[string]change{}
+	f.position = position
+	f.epoch = -1
+	f.started = false
+	f.awaited = -1
+	f.endAt = time.Time{}
+	f.loading = map[string]change{}
 }
 
 // Run follows the ledger until ctx ends, and then returns nil. It fails if the topic turns out not to be a ledger. It
@@ -202,10 +206,12 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 			}
 			r.again()
 			backoff.Sleep(ctx, pause)
-			pause, soon = backoff.After(pause, firstPause, retryPause), true
+			pause = backoff.After(pause, firstPause, retryPause)
+			soon = true
 			continue
 		}
-		pause, soon = retryPause, moved && r.loading(broker)
+		pause = retryPause
+		soon = moved && r.loading(broker)
 		if told && err == nil {
 			r.v.log.Info("ledger: read again", "broker", broker, "partitions", n)
 		}
@@ -397,7 +403,8 @@ func (v *View) take(s *stretch, sent time.Time) (moved bool) {
 		v.markBroken(fmt.Sprintf("%s-%d", v.name, s.partition), s.foreign)
 	}
 	if s.next > s.from {
-		st.position, st.started = s.next, true
+		st.position = s.next
+		st.started = true
 		if s.epoch >= 0 {
 			st.epoch = s.epoch
 		}
@@ -477,7 +484,8 @@ func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) err
 	r.v.mu.Lock()
 	st := &r.v.parts[p]
 	if !st.started && st.position == off && start > off {
-		st.position, st.started = start, true
+		st.position = start
+		st.started = true
 		r.v.mu.Unlock()
 		return nil
 	}

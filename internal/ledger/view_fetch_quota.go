@@ -28,5 +28,6 @@ func (t *throttling) hit(wait time.Duration) time.Duration {
 
 // passed notes any other outcome.
 func (t *throttling) passed() {
-	t.since, t.maxBytes = time.Time{}, min(2*t.maxBytes, fetchBytes)
+	t.since = time.Time{}
+	t.maxBytes = min(2*t.maxBytes, fetchBytes)
 }

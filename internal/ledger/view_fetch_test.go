@@ -95,7 +95,9 @@ func TestFirstReadDoesNotWait(t *testing.T) {
 					rt.Topic = Topic
 					for _, p := range req.Topics[0].Partitions {
 						rp := kmsg.NewFetchResponseTopicPartition()
-						rp.Partition, rp.HighWatermark, rp.LastStableOffset = p.Partition, 5, 5
+						rp.Partition = p.Partition
+						rp.HighWatermark = 5
+						rp.LastStableOffset = 5
 						rt.Partitions = append(rt.Partitions, rp)
 					}
 					resp.Topics = append(resp.Topics, rt)

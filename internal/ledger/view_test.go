@@ -168,7 +168,8 @@ func TestAViewEndsWithItsTopic(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		c := newCluster(t)
 		c.ensure()
-		ctx, v := c.ctx(), NewView(ViewOptions{Client: c.opts(), Logger: slog.New(slog.DiscardHandler)})
+		ctx := c.ctx()
+		v := NewView(ViewOptions{Client: c.opts(), Logger: slog.New(slog.DiscardHandler)})
 		ended := make(chan error, 1)
 		go func() { ended <- v.Run(ctx) }()
 		require.NoError(t, v.WaitReady(ctx))
@@ -228,8 +229,12 @@ func TestReloadCompares(t *testing.T) {
 		}
 		return m
 	}
-	same, older, gone := newRecord(0), newRecord(1), newRecord(2)
-	same.StateEpoch, older.StateEpoch, gone.StateEpoch = 5, 5, 5
+	same := newRecord(0)
+	older := newRecord(1)
+	gone := newRecord(2)
+	same.StateEpoch = 5
+	older.StateEpoch = 5
+	gone.StateEpoch = 5
 	back := newRecord(1)
 	back.StateEpoch = 4
 	for n := range int32(Partitions) {

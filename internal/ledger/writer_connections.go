@@ -131,7 +131,8 @@ func (b *broker) borrow(ctx context.Context) (cl *kgo.Client, joined func(), err
 		case <-impatient:
 			mayOpen = b.joining
 		case mayOpen <- struct{}{}:
-			joined, mayOpen = sync.OnceFunc(func() { <-b.joining }), nil
+			joined = sync.OnceFunc(func() { <-b.joining })
+			mayOpen = nil
 			cl, err = b.open(joined)
 			if cl != nil {
 				return cl, joined, nil

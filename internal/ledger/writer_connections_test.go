@@ -97,7 +97,9 @@ func TestLatecomersJoinUnlessTheyRepeatAKeyOrDoNotFit(t *testing.T) {
 	of := func(key string, size int) *write {
 		return &write{entries: []entry{{key: key, value: make([]byte, size)}}}
 	}
-	same, other, large := of("a", 1), of("b", 1), of("c", groupBytes/2)
+	same := of("a", 1)
+	other := of("b", 1)
+	large := of("c", groupBytes/2)
 	c := commits{waiting: []*write{same, other, large}}
 	require.Equal(t, []*write{other}, c.latecomers([]*write{of("a", groupBytes/2)}))
 	require.Equal(t, []*write{same, large}, c.next())

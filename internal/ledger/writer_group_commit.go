@@ -201,7 +201,8 @@ func (w *Writer) commitGroup(n int32, p *producer, group []*write) {
 	if err == nil {
 		err = together(w.life, in, func(ctx context.Context) error { return w.readBack(ctx, n, end) })
 	}
-	p.acquired, p.fenced = err == nil, errors.Is(err, ErrFenced)
+	p.acquired = err == nil
+	p.fenced = errors.Is(err, ErrFenced)
 	for _, x := range in {
 		x.settle(err)
 	}

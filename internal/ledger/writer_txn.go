@@ -86,7 +86,8 @@ func (w *Writer) initProducer(ctx context.Context, n int32, oldID int64, oldEpoc
 		req := kmsg.NewPtrInitProducerIDRequest()
 		req.TransactionalID = kmsg.StringPtr(txnID(n))
 		req.TransactionTimeoutMillis = int32(TransactionTimeout.Milliseconds())
-		req.ProducerID, req.ProducerEpoch = oldID, oldEpoch
+		req.ProducerID = oldID
+		req.ProducerEpoch = oldEpoch
 		return w.ask(ctx, n, req, func(r kmsg.Response) error {
 			resp := r.(*kmsg.InitProducerIDResponse)
 			id, epoch = resp.ProducerID, resp.ProducerEpoch
@@ -100,9 +101,11 @@ func (w *Writer) addPartition(ctx context.Context, n int32, p *producer) error {
 	return w.retry(ctx, func() error {
 		req := kmsg.NewPtrAddPartitionsToTxnRequest()
 		req.TransactionalID = txnID(n)
-		req.ProducerID, req.ProducerEpoch = p.id, p.epoch
+		req.ProducerID = p.id
+		req.ProducerEpoch = p.epoch
 		t := kmsg.NewAddPartitionsToTxnRequestTopic()
-		t.Topic, t.Partitions = w.view.Name(), []int32{n}
+		t.Topic = w.view.Name()
+		t.Partitions = []int32{n}
 		req.Topics = append(req.Topics, t)
 		return w.ask(ctx, n, req, func(r kmsg.Response) error {
 			resp := r.(*kmsg.AddPartitionsToTxnResponse)
@@ -119,7 +122,8 @@ func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 	err := w.retry(ctx, func() error {
 		req := kmsg.NewPtrEndTxnRequest()
 		req.TransactionalID = txnID(n)
-		req.ProducerID, req.ProducerEpoch = p.id, p.epoch
+		req.ProducerID = p.id
+		req.ProducerEpoch = p.epoch
 		return w.ask(ctx, n, req, func(r kmsg.Response) error {
 			if err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode); !errors.Is(err, kerr.InvalidTxnState) { // none is open
 				return err
@@ -163,7 +167,8 @@ func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 	err := w.retry(ctx, func() error {
 		req := kmsg.NewPtrEndTxnRequest()
 		req.TransactionalID = txnID(n)
-		req.ProducerID, req.ProducerEpoch = p.id, p.epoch
+		req.ProducerID = p.id
+		req.ProducerEpoch = p.epoch
 		req.Commit = true
 		err := w.ask(ctx, n, req, func(r kmsg.Response) error {
 			err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode)
@@ -218,7 +223,8 @@ func (w *Writer) forgetCoordinator(n int32) {
 
 func (w *Writer) findCoordinator(ctx context.Context, n int32) (*broker, error) {
 	req := kmsg.NewPtrFindCoordinatorRequest()
-	req.CoordinatorKey, req.CoordinatorType = txnID(n), 1
+	req.CoordinatorKey = txnID(n)
+	req.CoordinatorType = 1
 	req.CoordinatorKeys = []string{txnID(n)} // version 4 and later
 	resp, err := req.RequestWith(ctx, w.cl)
 	if err != nil {
@@ -226,7 +232,9 @@ func (w *Writer) findCoordinator(ctx context.Context, n int32) (*broker, error) 
 	}
 	if len(resp.Coordinators) == 1 {
 		c := resp.Coordinators[0]
-		resp.Host, resp.Port, resp.ErrorCode = c.Host, c.Port, c.ErrorCode
+		resp.Host = c.Host
+		resp.Port = c.Port
+		resp.ErrorCode = c.ErrorCode
 	}
 	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
 		return nil, err
@@ -280,7 +288,8 @@ func (w *Writer) send(ctx context.Context, n int32, txn *string, batches map[int
 	t.Topic = w.view.Name()
 	for partition, bytes := range batches {
 		rp := kmsg.NewProduceRequestTopicPartition()
-		rp.Partition, rp.Records = partition, bytes
+		rp.Partition = partition
+		rp.Records = bytes
 		t.Partitions = append(t.Partitions, rp)
 	}
 	req.Topics = append(req.Topics, t)
@@ -374,8 +383,11 @@ func encodeBatch(pid int64, epoch int16, seq int32, txn bool, es []entry) []byte
 	rb := kmsg.NewRecordBatch()
 	rb.Magic = 2
 	rb.PartitionLeaderEpoch = -1
-	rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = pid, epoch, seq
-	rb.FirstTimestamp, rb.MaxTimestamp = now, now
+	rb.ProducerID = pid
+	rb.ProducerEpoch = epoch
+	rb.FirstSequence = seq
+	rb.FirstTimestamp = now
+	rb.MaxTimestamp = now
 	rb.NumRecords = int32(len(es))
 	rb.LastOffsetDelta = rb.NumRecords - 1
 	if txn {
@@ -385,7 +397,8 @@ func encodeBatch(pid int64, epoch int16, seq int32, txn bool, es []entry) []byte
 	for i, e := range es {
 		rec := kmsg.NewRecord()
 		rec.OffsetDelta = int32(i)
-		rec.Key, rec.Value = []byte(e.key), e.value
+		rec.Key = []byte(e.key)
+		rec.Value = e.value
 		// The length field is a varint that counts the bytes after it. It takes one byte while it is 0, so a trial
 		// encoding gives its value.
 		trial = rec.AppendTo(trial[:0])

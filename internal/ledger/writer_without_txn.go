@@ -66,10 +66,12 @@ func (w *Writer) byLeader(by *byPartition) (groups [][]int32) {
 		case leader == nil || size > groupBytes:
 			groups = append(groups, []int32{n})
 		case open[leader] == nil || open[leader].size+size > spreadBytes:
-			open[leader], groups = &request{len(groups), size}, append(groups, []int32{n})
+			open[leader] = &request{len(groups), size}
+			groups = append(groups, []int32{n})
 		default:
 			r := open[leader]
-			groups[r.at], r.size = append(groups[r.at], n), r.size+size
+			groups[r.at] = append(groups[r.at], n)
+			r.size += size
 		}
 	}
 	return groups
@@ -89,7 +91,8 @@ func (w *Writer) named(ctx context.Context, e entry) error {
 // offset behind the last one.
 func (w *Writer) plain(ctx context.Context, n int32, es ...entry) (end int64, _ error) {
 	for len(es) > 0 {
-		some, size := 1, es[0].size()
+		some := 1
+		size := es[0].size()
 		for some < len(es) && size+es[some].size() <= groupBytes {
 			size += es[some].size()
 			some++

@@ -24,7 +24,8 @@ func SinkOf(id string) (s Sink, ok bool) {
 		if at <= 0 || err != nil {
 			return Sink{}, false
 		}
-		*field, id = n, id[:at]
+		*field = n
+		id = id[:at]
 	}
 	s.Prefix = id
 	return s, true
@@ -52,7 +53,8 @@ func (s Sink) NeededBy(open []string, epoch int16) Need {
 			return Needed
 		}
 		if ok && o.Prefix == s.Prefix {
-			sibling, own = true, own || o.Subtask == s.Subtask
+			sibling = true
+			own = own || o.Subtask == s.Subtask
 		}
 	}
 	if epoch > 0 && sibling && !own {

@@ -57,7 +57,8 @@ func (a *ahead) changed(from int64) {
 func (t *Table) SaveAhead(wake func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.ahead.wake, t.ahead.unsent = wake, 0
+	t.ahead.wake = wake
+	t.ahead.unsent = 0
 	t.ahead.publish()
 	if t.next > 0 {
 		t.ahead.changed(t.first)
@@ -87,7 +88,8 @@ func (t *Table) Unsent() *Headers {
 	if len(h.Producers) > AheadProducers {
 		h.Producers.Keep(AheadProducers)
 	}
-	a.sending, a.unsent = lower(a.sending, a.unsent), 0
+	a.sending = lower(a.sending, a.unsent)
+	a.unsent = 0
 	return h
 }
 
@@ -95,7 +97,8 @@ func (t *Table) Unsent() *Headers {
 func (t *Table) Failed(h *Headers, waive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.ahead.waived, t.ahead.sending = waive, 0
+	t.ahead.waived = waive
+	t.ahead.sending = 0
 	if t.next > 0 {
 		t.ahead.changed(max(h.From, t.first))
 	}
@@ -106,7 +109,8 @@ func (t *Table) Failed(h *Headers, waive bool) {
 func (t *Table) Stored() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.ahead.waived, t.ahead.sending = false, 0
+	t.ahead.waived = false
+	t.ahead.sending = 0
 	t.ahead.publish()
 }
 

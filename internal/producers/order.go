@@ -104,7 +104,8 @@ func (o *Order) Written(who Arrival) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if a, ok := o.of[who]; ok && !a.known {
-		a.known, a.refused = true, nil
+		a.known = true
+		a.refused = nil
 		o.of[who] = a
 	}
 }

@@ -154,7 +154,8 @@ func (t *Table) makeRoom(offset int64) {
 	}
 	if time.Since(t.swept) >= KeptFor {
 		maps.DeleteFunc(t.set, func(_ int64, p *Producer) bool { return p.last().Offset < t.sweptAt })
-		t.swept, t.sweptAt = time.Now(), offset
+		t.swept = time.Now()
+		t.sweptAt = offset
 	}
 	if len(t.set) >= maxProducers {
 		t.set.Keep(maxProducers * 3 / 4)
@@ -165,7 +166,10 @@ func (t *Table) makeRoom(offset int64) {
 func (t *Table) Reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.set, t.next, t.sweptAt, t.ahead.unsent = nil, 0, 0, 0
+	t.set = nil
+	t.next = 0
+	t.sweptAt = 0
+	t.ahead.unsent = 0
 	t.ahead.publish()
 }
 

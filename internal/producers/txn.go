@@ -79,7 +79,8 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 			if c.TransactionalID != t.TransactionalID {
 				continue
 			}
-			h.TimeoutMillis, h.ActiveMillis = c.TimeoutMillis, max(h.ActiveMillis, c.StartMillis)
+			h.TimeoutMillis = c.TimeoutMillis
+			h.ActiveMillis = max(h.ActiveMillis, c.StartMillis)
 			denied = denied || !c.Committed
 		}
 		seen = true
@@ -96,7 +97,8 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 		case last.Kind == Commit && t.endedBy(last) && s.has(last):
 			// With a shared epoch, a marker from before the coordinator's newest
 			// transaction began is an earlier transaction's, or the clocks differ.
-			here, h.CommitMillis = true, max(h.CommitMillis, last.Time)
+			here = true
+			h.CommitMillis = max(h.CommitMillis, last.Time)
 			confirmed = confirmed || p.Coordinator != nil && p.Coordinator.Committed && last.Time >= p.Coordinator.StartMillis
 		case last.Kind != Abort:
 			missing = true

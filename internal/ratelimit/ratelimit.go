@@ -76,7 +76,9 @@ func (l *Limiter) Set(r Rates, now time.Time) {
 	defer l.mu.Unlock()
 	l.pay(now)
 	if r == (Rates{}) {
-		l.live.paid, l.all.paid, l.held = l.live.taken, l.all.taken, time.Time{}
+		l.live.paid = l.live.taken
+		l.all.paid = l.all.taken
+		l.held = time.Time{}
 	} else {
 		r = Rates{max(r.Live, 1), max(r.All, 1)}
 	}
@@ -174,7 +176,8 @@ func (r *Reader) Permit(now time.Time, backlog bool, most int32) Permit {
 }
 
 func (r *Reader) permit(now time.Time, backlog bool, least, most int) Permit {
-	p, l := Permit{Live: true, Backlog: true, MaxBytes: int32(most)}, r.Limiter
+	p := Permit{Live: true, Backlog: true, MaxBytes: int32(most)}
+	l := r.Limiter
 	if l == nil {
 		return p
 	}
@@ -187,7 +190,8 @@ func (r *Reader) permit(now time.Time, backlog bool, least, most int) Permit {
 	p.Limited = true
 	size := func(rate int64) int { return int(min(max(rate/turns, int64(least)), int64(most))) }
 	if backlog && r.booked == 0 {
-		r.booked, r.turn = size(l.rates.All), l.all.taken
+		r.booked = size(l.rates.All)
+		r.turn = l.all.taken
 		l.all.taken += float64(r.booked)
 	}
 	p.MaxBytes = int32(size(l.rates.Live))
@@ -221,7 +225,8 @@ func (r *Reader) Done(now time.Time, p Permit, live, backlog int) {
 		return
 	}
 	if p.Backlog {
-		backlog, r.booked = backlog-r.booked, 0
+		backlog -= r.booked
+		r.booked = 0
 	}
 	l.live.taken += float64(live)
 	l.all.owe(live, l.rates.All)

@@ -38,7 +38,9 @@ func run(l *Limiter, now *time.Time, d time.Duration, all ...*source) {
 				backlog = max(int(p.MaxBytes)-live, s.batch)
 			}
 			s.Done(*now, p, live, backlog)
-			s.waiting, s.live, s.backlog = s.waiting-live, s.live+live, s.backlog+backlog
+			s.waiting -= live
+			s.live += live
+			s.backlog += backlog
 		}
 	}
 }
@@ -51,7 +53,9 @@ func limited(rate int64) (*Limiter, *time.Time) {
 
 func TestBacklogsShareWhatLiveTrafficLeaves(t *testing.T) {
 	l, now := limited(10 * mb)
-	a, b, c := &source{batch: 1}, &source{batch: 1, liveRate: 2 * mb}, &source{liveRate: 4 * mb}
+	a := &source{batch: 1}
+	b := &source{batch: 1, liveRate: 2 * mb}
+	c := &source{liveRate: 4 * mb}
 	run(l, now, 100*time.Second, a, b, c)
 	require.InEpsilon(t, 1000*mb, a.backlog+b.backlog+b.live+c.live, 0.02)
 	require.InEpsilon(t, a.backlog, b.backlog, 0.05)

@@ -64,7 +64,8 @@ func GateOf(found ...problem.Problem) Gate {
 		causes, remedies = append(causes, p.Cause), append(remedies, commands.Keep(p.ToDo()))
 	}
 	g := Gate{Name: found[0].Kind, Level: Warning, Text: strings.Join(causes, "; "), Remedy: strings.Join(slices.Compact(remedies), "; ")}
-	g.Commands, g.Unknowns = commands, problem.Unknowns(found)
+	g.Commands = commands
+	g.Unknowns = problem.Unknowns(found)
 	if found[0].Blocks {
 		g.Level = No
 	}

@@ -86,7 +86,8 @@ func (s sets) of(name string) string {
 }
 
 func (s sets) join(a, b string) {
-	a, b = s.of(a), s.of(b)
+	a = s.of(a)
+	b = s.of(b)
 	if a != b {
 		s[max(a, b)] = min(a, b)
 	}
@@ -96,8 +97,11 @@ func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(sl
 
 // applications sorts some uses into applications. No expression of one matches an id of another.
 func applications(uses []Use) []*Application {
-	forms, stems, patterns := idForms(), map[string]string{}, map[string]string{}
-	same, users := sets{}, map[Fact]string{}
+	forms := idForms()
+	stems := map[string]string{}
+	patterns := map[string]string{}
+	same := sets{}
+	users := map[Fact]string{}
 	for _, u := range uses {
 		if _, known := stems[u.ID]; !known {
 			stems[u.ID], patterns[u.ID] = stemOf(forms, u.ID)
@@ -114,7 +118,8 @@ func applications(uses []Use) []*Application {
 			same.join(stems[ids[0]], stems[id])
 		}
 	}
-	ids, tried := slices.Sorted(maps.Keys(stems)), map[string]bool{}
+	ids := slices.Sorted(maps.Keys(stems))
+	tried := map[string]bool{}
 	for _, id := range ids {
 		if stem, pattern := stems[id], patterns[id]; stem != id && !tried[pattern] {
 			tried[pattern] = true
@@ -126,7 +131,9 @@ func applications(uses []Use) []*Application {
 			}
 		}
 	}
-	by, hosts, stockHosts := map[string]*Application{}, map[[2]string]bool{}, map[string]string{}
+	by := map[string]*Application{}
+	hosts := map[[2]string]bool{}
+	stockHosts := map[string]string{}
 	for _, u := range uses {
 		name := same.of(stems[u.ID])
 		if by[name] == nil {
@@ -134,7 +141,9 @@ func applications(uses []Use) []*Application {
 		}
 		a := by[name]
 		if at := [2]string{name, u.Host}; u.Host != "" && !hosts[at] {
-			hosts[at], a.Hosts, a.Asleep = true, a.Hosts+1, false
+			hosts[at] = true
+			a.Hosts++
+			a.Asleep = false
 		}
 		if first, seen := stockHosts[stems[u.ID]]; seen && first != u.Host {
 			a.Vague = append(a.Vague, stems[u.ID])

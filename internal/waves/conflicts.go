@@ -45,7 +45,8 @@ func (e *Estate) Conflicts(mirror string) (found []Conflict) {
 		} else if wave := e.named(u.Name); u.Kind == Joins && wave != "" {
 			c.Other = wave
 		} else if with, shared := own[u.fact()]; shared {
-			c.Other, c.With = mirror, with.Client
+			c.Other = mirror
+			c.With = with.Client
 			if with.Last.Before(u.Last) {
 				c.Last = with.Last
 			}
@@ -63,7 +64,8 @@ func (e *Estate) Conflicts(mirror string) (found []Conflict) {
 
 // users sorts the names of one kind: own are those that a mirror's clients use, and others those that anybody else does.
 func (e *Estate) users(mirror string, kind Kind) (own, others map[string]bool) {
-	own, others = map[string]bool{}, map[string]bool{}
+	own = map[string]bool{}
+	others = map[string]bool{}
 	for _, u := range e.Uses {
 		m := e.MirrorOf(u.Client)
 		switch _, here := e.Moved[m]; {

@@ -79,7 +79,8 @@ func TestWhatGoesAlong(t *testing.T) {
 
 func TestATableStaysBounded(t *testing.T) {
 	var table waves.Table
-	now, known := time.Unix(1e9, 0), func(f waves.Fact) string { return map[string]string{"t": "t"}[f.Name] }
+	now := time.Unix(1e9, 0)
+	known := func(f waves.Fact) string { return map[string]string{"t": "t"}[f.Name] }
 	flood := func(prefix, topic string) {
 		for i := range waves.MostUses + 10 {
 			table.Note(clients.Client{ID: fmt.Sprint(prefix, i)}, waves.Fact{Name: topic}, now)
@@ -112,7 +113,8 @@ func TestWhenATopicIsClosed(t *testing.T) {
 		r.Close("a", st, []waves.Topic{{Name: "t", IDs: [][16]byte{{1}, {}}}, {Name: "new", Follows: true}}, []string{"g"})
 		_, c, closed := r.Topic("", [16]byte{1})
 		_, _, later := r.Topic("new", [16]byte{})
-		got, st = append(got, fmt.Sprint(st.State(), " ", closed, c.Moved, later, len(r.Groups))), st.Next()
+		got = append(got, fmt.Sprint(st.State(), " ", closed, c.Moved, later, len(r.Groups)))
+		st = st.Next()
 	}
 	require.Equal(t, []string{
 		"FREE false false false 0", "ARMED false false false 0", "FENCED true false true 0", "HELD true false true 0",

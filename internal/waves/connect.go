@@ -15,7 +15,8 @@ func connectIDs(uses []Use) map[string][]string {
 			readers[u.Host] = append(readers[u.Host], u.ID)
 		}
 	}
-	clusters, onHost := map[string][]string{}, map[string][]string{}
+	clusters := map[string][]string{}
+	onHost := map[string][]string{}
 	for _, u := range uses {
 		if u.Kind == Joins && slices.ContainsFunc(readers[u.Host], func(id string) bool { return strings.HasPrefix(id, u.Name+"-") }) {
 			clusters[u.Name], onHost[u.Host] = append(clusters[u.Name], u.ID), append(onHost[u.Host], u.Name)

@@ -67,13 +67,15 @@ func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Pla
 	for _, topic := range slices.Sorted(maps.Keys(e.Topics)) {
 		topics[e.Topics[topic]] = append(topics[e.Topics[topic]], topic)
 	}
-	names, free := map[string]bool{}, map[string]bool{}
+	names := map[string]bool{}
+	free := map[string]bool{}
 	for _, name := range taken {
 		names[name] = true
 	}
 	for _, name := range parts {
 		if e.Moved[name] {
-			plan.Waves, names[name] = append(plan.Waves, Planned{Name: name, Applications: applications(moved[name]), Topics: topics[name]}), true
+			plan.Waves = append(plan.Waves, Planned{Name: name, Applications: applications(moved[name]), Topics: topics[name]})
+			names[name] = true
 			continue
 		}
 		for _, topic := range topics[name] {
@@ -81,7 +83,8 @@ func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Pla
 		}
 	}
 	names[parts[0]] = true
-	g, unfit := newGraph(applications(staying), free), regexp.MustCompile(`[^A-Za-z0-9._]+`)
+	g := newGraph(applications(staying), free)
+	unfit := regexp.MustCompile(`[^A-Za-z0-9._]+`)
 	var proposed []Planned
 	for _, part := range g.order() {
 		p := g.planned(part)
@@ -93,7 +96,8 @@ func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Pla
 		for _, topic := range p.Topics {
 			delete(free, topic)
 		}
-		proposed, names[p.Name] = append(proposed, p), true
+		proposed = append(proposed, p)
+		names[p.Name] = true
 	}
 	slices.SortFunc(proposed, func(a, b Planned) int { return cmp.Or(cmp.Compare(a.Step, b.Step), cmp.Compare(a.Name, b.Name)) })
 	return Plan{append(plan.Waves, proposed...), slices.Sorted(maps.Keys(free))}
@@ -101,7 +105,8 @@ func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Pla
 
 // sortUses returns the uses of the clients that have yet to move, with those of sleeping groups, and the others by wave.
 func (e *Estate) sortUses(parts []string, offsets map[string][]string) (staying []Use, moved map[string][]Use) {
-	moved, seen := map[string][]Use{}, map[string]bool{}
+	moved = map[string][]Use{}
+	seen := map[string]bool{}
 	for _, u := range e.Uses {
 		if u.Kind == Joins {
 			seen[u.Name] = true
@@ -133,11 +138,14 @@ type graph struct {
 }
 
 func newGraph(apps []*Application, free map[string]bool) *graph {
-	g, nodes := &graph{apps: apps, edges: make([][]int, len(apps))}, map[string]int{}
+	g := &graph{apps: apps, edges: make([][]int, len(apps))}
+	nodes := map[string]int{}
 	for i, a := range apps {
 		for _, topic := range a.Writes {
 			if _, known := nodes[topic]; !known && free[topic] {
-				nodes[topic], g.topics, g.edges = len(g.edges), append(g.topics, topic), append(g.edges, nil)
+				nodes[topic] = len(g.edges)
+				g.topics = append(g.topics, topic)
+				g.edges = append(g.edges, nil)
 			}
 			if t, ok := nodes[topic]; ok {
 				g.edges[i], g.edges[t] = append(g.edges[i], t), append(g.edges[t], i)
@@ -183,7 +191,9 @@ func (g *graph) components(among []int) (found []component) {
 	visit = func(n int) {
 		count++
 		m, bottom := marks[n], len(stack)
-		m.index, m.low, stack = count, count, append(stack, n)
+		m.index = count
+		m.low = count
+		stack = append(stack, n)
 		for _, next := range g.edges[n] {
 			o := marks[next]
 			if o != nil && o.index == 0 {
@@ -207,7 +217,8 @@ func (g *graph) components(among []int) (found []component) {
 		for _, member := range c.nodes {
 			marks[member].step = c.step
 		}
-		found, stack = append(found, c), stack[:bottom]
+		found = append(found, c)
+		stack = stack[:bottom]
 	}
 	for _, n := range among {
 		if marks[n].index == 0 {

@@ -42,7 +42,9 @@ func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []s
 		return
 	}
 	if r.Topics == nil {
-		r.Topics, r.IDs, r.Groups = map[string]Closed{}, map[[16]byte]string{}, map[string]string{}
+		r.Topics = map[string]Closed{}
+		r.IDs = map[[16]byte]string{}
+		r.Groups = map[string]string{}
 	}
 	// A failover brings all waves back, each at its own pace. The clients of those that arrive first are no strays.
 	moved := st.Side == epoch.SideDestination && !st.Lost

@@ -152,7 +152,9 @@ func (s *Selection) OfClient(c clients.Client) string {
 // left. Its topics bring marks of the mirror's switch along, and its clients know the epochs that they were shown (W11).
 func Inherit(own, mirror epoch.Switch) (_ epoch.Switch, differs bool) {
 	next := mirror
-	next.Seq, next.Attempt, next.Raise = max(own.Seq, mirror.Seq), max(own.Attempt, mirror.Attempt), max(own.Raise, mirror.Raise)
+	next.Seq = max(own.Seq, mirror.Seq)
+	next.Attempt = max(own.Attempt, mirror.Attempt)
+	next.Raise = max(own.Raise, mirror.Raise)
 	if next == own {
 		return own, false
 	}

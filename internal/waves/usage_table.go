@@ -51,7 +51,8 @@ func (t *Table) Note(c clients.Client, f Fact, at time.Time) {
 func (t *Table) Clear() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.last, t.missed = nil, time.Time{}
+	t.last = nil
+	t.missed = time.Time{}
 }
 
 // Uses returns the facts in no order, and when one was last missed. topic returns the name of a mirror topic, or "" for any

@@ -50,7 +50,8 @@ func (all Bounds) Highest(s *State, k partkey.Key) End {
 			end.Known = false
 		default:
 			m := b.Marks[k.Topic][k.Partition]
-			end.Safe, end.Stable = max(end.Safe, m.Safe), max(end.Stable, m.Stable)
+			end.Safe = max(end.Safe, m.Safe)
+			end.Stable = max(end.Stable, m.Stable)
 		}
 	}
 	return end

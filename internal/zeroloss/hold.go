@@ -41,7 +41,8 @@ func (s *State) Doubtful(n *Need) bool {
 
 // Meets reports whether the destination has what an answer tells of.
 func (s *State) Meets(n *Need) bool {
-	p, compared := s.Part(n.Key), s.Compared(n.Key, n.Ask)
+	p := s.Part(n.Key)
+	compared := s.Compared(n.Key, n.Ask)
 	if n.Unsure {
 		return p.Safe >= n.Safe && (p.Stable >= n.Stable || compared)
 	}
@@ -125,7 +126,9 @@ func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due 
 		}
 	}
 	if final > 0 {
-		w.Final, w.Released, w.Knows = final, owed, knows
+		w.Final = final
+		w.Released = owed
+		w.Knows = knows
 	}
 	return w, true
 }

@@ -367,7 +367,9 @@ func TestProtectionReturnsByItself(t *testing.T) {
 func TestASnapshotHasAllOfTheState(t *testing.T) {
 	for seed := range uint64(100) {
 		m, _, _ := play(seed, "")
-		at, early, restored := m.IntN(len(m.log)), &State{}, &State{}
+		at := m.IntN(len(m.log))
+		early := &State{}
+		restored := &State{}
 		for i, entries := range m.log[:at] {
 			early.Apply(int64(i+1), entries...)
 		}

@@ -64,7 +64,8 @@ func (s *State) judge(o Others) judge {
 		if w := s.Fronts[id]; w.Loose {
 			j.all = Topic{Cause: NoKey, Front: id}
 		} else if w.Seen < j.seen {
-			j.last, j.seen = id, w.Seen
+			j.last = id
+			j.seen = w.Seen
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(o.Registered)) {
@@ -96,7 +97,8 @@ func (j judge) of(p *Part) Topic {
 
 // Topics returns the topics that the terms cover and the journal knows of, sorted.
 func (s *State) Topics(o Others) []Topic {
-	j, by := s.judge(o), map[string]Topic{}
+	j := s.judge(o)
+	by := map[string]Topic{}
 	for k, p := range s.Each {
 		t := j.of(p)
 		if was, ok := by[k.Topic]; !ok || t.Cause > was.Cause {
@@ -152,15 +154,22 @@ func (s *State) Answered(o Others, claim int64) bool {
 // Report judges the failover with a claim, after an entry that has closed the journal. kept returns nil for a partition that
 // has not failed over, or of which nobody can say what it has.
 func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Report {
-	r, j, answered, told := &Report{Whole: []string{}}, s.judge(o), s.Answered(o, claim), s.told(o, claim)
+	r := &Report{Whole: []string{}}
+	j := s.judge(o)
+	answered := s.Answered(o, claim)
+	told := s.told(o, claim)
 	for _, topic := range slices.Sorted(maps.Keys(told)) {
 		// The source can't be asked. So a log counts as ending where clients were told, and as read if the fronts vouch for that.
 		numbers := slices.Sorted(maps.Keys(told[topic]))
 		parts := make([]completeness.Partition, len(numbers))
-		unknown, conditional, undecided := Topic{}, false, false
+		unknown := Topic{}
+		conditional := false
+		undecided := false
 		for i, n := range numbers {
-			k, x := partkey.Of(topic, n), &parts[i]
-			p, has := s.Part(k), kept(k)
+			k := partkey.Of(topic, n)
+			x := &parts[i]
+			p := s.Part(k)
+			has := kept(k)
 			x.End = told[topic][n]
 			if has != nil {
 				x.Copy = completeness.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
@@ -170,7 +179,8 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			case !s.Covers(topic):
 				unknown = Topic{Cause: NotBegun}
 			case has == nil && p.History == "" && x.End > 0: // the mirror has never got to it
-				x.Read, x.Copy.Exists = true, true
+				x.Read = true
+				x.Copy.Exists = true
 			case has == nil:
 				unknown = Topic{Cause: NotKept}
 			case x.Copy.End < x.End, answered && o.Weak == "" && p.Upto >= max(s.Forgot, 1):
@@ -180,7 +190,8 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			case s.Terms.GoOn:
 				unknown = Topic{Cause: MayGoOn}
 			default:
-				x.Read, conditional = true, true
+				x.Read = true
+				conditional = true
 			}
 			undecided = undecided || has != nil && (has.Torn || len(has.Open) > 0)
 		}
@@ -193,7 +204,8 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			r.Unknown = append(r.Unknown, unknown)
 		}
 		if found.Whole() {
-			r.Whole, r.Conditional = append(r.Whole, topic), r.Conditional || conditional
+			r.Whole = append(r.Whole, topic)
+			r.Conditional = r.Conditional || conditional
 			if undecided {
 				r.Undecided = append(r.Undecided, topic)
 			}

@@ -70,7 +70,10 @@ type Part struct {
 }
 
 // Restore makes a state usable that was decoded. An earlier release's snapshot lacks Weak.
-func (s *State) Restore() { s.selection, s.Weak = Select(s.Terms), cmp.Or(s.Weak, s.Forgot) }
+func (s *State) Restore() {
+	s.selection = Select(s.Terms)
+	s.Weak = cmp.Or(s.Weak, s.Forgot)
+}
 
 // Covers reports whether the terms in force are about a topic.
 func (s *State) Covers(topic string) bool { return s.selection.Covers(topic) }
@@ -175,10 +178,17 @@ func (s *State) part(k partkey.Key) *Part {
 func (s *State) claim(c *Claim) {
 	p := s.part(partkey.Of(c.Topic, c.Partition))
 	if p.History != c.History {
-		p.History, p.MostSafe, p.MostStable, p.Upto, p.Writers = c.History, 0, 0, 0, nil
+		p.History = c.History
+		p.MostSafe = 0
+		p.MostStable = 0
+		p.Upto = 0
+		p.Writers = nil
 	}
 	if p.Token != c.Token {
-		p.Token, p.Safe, p.Stable, p.Moved = c.Token, 0, 0, s.At
+		p.Token = c.Token
+		p.Safe = 0
+		p.Stable = 0
+		p.Moved = s.At
 	}
 }
 
@@ -191,12 +201,17 @@ func (s *State) mark(m Mark) {
 		return
 	}
 	if m.Safe > p.Safe {
-		p.Safe, p.Moved = m.Safe, s.At
+		p.Safe = m.Safe
+		p.Moved = s.At
 	}
-	p.Stable, p.Upto = max(p.Stable, m.Stable), max(p.Upto, m.Upto)
-	p.MostSafe, p.MostStable = max(p.MostSafe, p.Safe), max(p.MostStable, p.Stable)
+	p.Stable = max(p.Stable, m.Stable)
+	p.Upto = max(p.Upto, m.Upto)
+	p.MostSafe = max(p.MostSafe, p.Safe)
+	p.MostStable = max(p.MostStable, p.Stable)
 	if p.Behind && p.Upto >= s.Begun && s.Covers(m.Topic) {
-		p.Behind, p.From, s.Changed = false, s.At, s.At
+		p.Behind = false
+		p.From = s.At
+		s.Changed = s.At
 		if s.From == 0 {
 			s.From = s.At
 		}

@@ -228,7 +228,8 @@ func (s *State) decide(st *Step) {
 		if st.Outcome == Committed && t.Intent > 0 {
 			s.commit(t)
 		}
-		t.Outcome, t.Offsets = st.Outcome, nil
+		t.Outcome = st.Outcome
+		t.Offsets = nil
 		s.touch(st.ID)
 	case t == nil && st.Outcome == Aborted: // this voids the late steps of what was aborted
 		p := s.touch(st.ID)
@@ -307,7 +308,9 @@ func (s *State) beginTxns() {
 		p.Txns = slices.DeleteFunc(p.Txns, func(t Txn) bool { return t.Outcome == Undecided })
 	}
 	if !s.Terms.Transactions {
-		s.Producers, s.Groups, s.Trusted = nil, nil, false
+		s.Producers = nil
+		s.Groups = nil
+		s.Trusted = false
 	}
 }
 

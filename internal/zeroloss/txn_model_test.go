@@ -140,7 +140,9 @@ func (m *txnModel) replace(stage int) {
 func (c *coordinator) ongoing() bool { return c.txn != nil && c.txn.outcome == Undecided }
 
 func (c *coordinator) end(o Outcome, raises bool) {
-	c.txn.outcome, c.markers, c.raises = o, append(slices.Clone(c.txn.partitions), partkey.Key{}), raises
+	c.txn.outcome = o
+	c.markers = append(slices.Clone(c.txn.partitions), partkey.Key{})
+	c.raises = raises
 	if raises {
 		c.Epoch++
 	}
@@ -158,7 +160,9 @@ func (m *txnModel) writeMarker(c *coordinator) {
 	c.markers = slices.Delete(c.markers, i, i+1)
 	if l := m.logs[k]; l != nil {
 		r := &l.runs[slices.IndexFunc(l.runs, func(r modelRun) bool { return r.txn == c.txn })]
-		r.Marker, r.Commit, r.Raises = int64(len(l.values)), c.txn.outcome == Committed, c.raises
+		r.Marker = int64(len(l.values))
+		r.Commit = c.txn.outcome == Committed
+		r.Raises = c.raises
 		l.values, l.txns = append(l.values, -1), append(l.txns, c.txn)
 		return
 	}
@@ -218,7 +222,11 @@ func (m *txnModel) transform(w *worker) {
 		written[k] = int64(len(l.values))
 	}
 	if len(written) > 0 {
-		w.txn, w.coordinator.txn, w.written, w.offsets, w.wants = t, t, written, false, Undecided
+		w.txn = t
+		w.coordinator.txn = t
+		w.written = written
+		w.offsets = false
+		w.wants = Undecided
 	}
 }
 
@@ -244,7 +252,8 @@ func (m *txnModel) poll(w *worker, k partkey.Key) int {
 
 // serve lets a front take the next step with a worker's request. It has read the journal a little late.
 func (m *txnModel) serve(w *worker) {
-	step, q := Step{ID: w.id, Identity: w.who, Since: m.journal.At - int64(m.IntN(4)/3)}, w.request
+	step := Step{ID: w.id, Identity: w.who, Since: m.journal.At - int64(m.IntN(4)/3)}
+	q := w.request
 	switch {
 	case q == nil && !w.offsets && w.wants == Undecided && m.IntN(12) > 0:
 		if w.who != w.Identity {
@@ -440,7 +449,9 @@ func (m *txnModel) kept(k partkey.Key, below int64, there, absent map[*modelTxn]
 	l, index, keeps := m.logs[k], m.journal.Index(), map[*modelTxn]bool{}
 	for _, r := range l.runs {
 		if r.Marker >= l.fetched {
-			r.Marker, r.Commit, r.free = NoMarker, false, false
+			r.Marker = NoMarker
+			r.Commit = false
+			r.free = false
 		}
 		switch {
 		case r.First >= l.fetched:
@@ -464,7 +475,9 @@ func (m *txnModel) kept(k partkey.Key, below int64, there, absent map[*modelTxn]
 
 // judge says what would be wrong after the loss of the source.
 func (m *txnModel) judge() error {
-	there, absent, leftOut := map[*modelTxn]bool{}, map[*modelTxn]bool{}, map[Identity]map[partkey.Key][]int64{}
+	there := map[*modelTxn]bool{}
+	absent := map[*modelTxn]bool{}
+	leftOut := map[Identity]map[partkey.Key][]int64{}
 	for stage := range m.workers {
 		offsets := maps.Clone(m.synced[stage])
 		for group, list := range m.journal.Groups {

@@ -35,7 +35,9 @@ func (s *State) seal(e *Seal) {
 // open lets decisions go on, because the clients are on the source in a later state of the destination's ledger.
 func (s *State) open(seq int64) {
 	if seq > s.Sealed {
-		s.Sealed, s.Trusted, s.Opened = 0, false, max(s.Opened, seq)
+		s.Sealed = 0
+		s.Trusted = false
+		s.Opened = max(s.Opened, seq)
 	}
 }
 
@@ -102,7 +104,8 @@ type TxnReport struct {
 // ReportTransactions adds to the result of [State.Report], after the seal. It takes nothing on trust that the partitions and
 // the groups' sync were to do. stands reports whether the destination has a group at or after an offset.
 func (s *State) ReportTransactions(r *Report, o Others, claim int64, kept func(partkey.Key) *Kept, stands func(Offset) bool) {
-	t, standing := &TxnReport{}, s.Transactions(o)
+	t := &TxnReport{}
+	standing := s.Transactions(o)
 	witnessed := s.Answered(o, claim) && s.Forgot <= s.Exact
 	for _, group := range slices.Sorted(maps.Keys(s.Groups)) {
 		if s.Trusted && slices.ContainsFunc(s.Groups[group], func(o Offset) bool { return s.Covers(o.Topic) && !stands(o) }) {
@@ -112,7 +115,8 @@ func (s *State) ReportTransactions(r *Report, o Others, claim int64, kept func(p
 	r.Transactions = t
 	switch {
 	case !standing.Protected:
-		t.Cause, t.Front = standing.Cause, standing.Front
+		t.Cause = standing.Cause
+		t.Front = standing.Front
 	case !s.Trusted:
 		t.Cause = Earlier
 	case !witnessed && s.Terms.GoOn:
@@ -124,7 +128,9 @@ func (s *State) ReportTransactions(r *Report, o Others, claim int64, kept func(p
 	case len(t.Groups) > 0:
 		t.Cause = NoOffsets
 	default:
-		t.Whole, t.Conditional, r.Undecided = true, !witnessed || r.Conditional, nil
+		t.Whole = true
+		t.Conditional = !witnessed || r.Conditional
+		r.Undecided = nil
 	}
 }
 

@@ -26,7 +26,9 @@ func newControl(c *config.Config, h *half) *control.Service {
 	}
 	o.Mirrors = declared(c)
 	if c.Paired() {
-		o.Left, o.LeftAt, o.LeftWith = h.left, h.leftAt, h.leftWith
+		o.Left = h.left
+		o.LeftAt = h.leftAt
+		o.LeftWith = h.leftWith
 	}
 	return control.New(o)
 }

@@ -138,7 +138,8 @@ func (h *half) identify(ctx context.Context) (identity, error) {
 	id := identity{cluster: md.Cluster}
 	switch t := md.Topic(name); {
 	case t.Err == nil:
-		id.hasLedger, id.ledger = true, t.ID
+		id.hasLedger = true
+		id.ledger = t.ID
 	case errors.Is(t.Err, kconn.ErrNonsense):
 		return identity{}, t.Err
 	}
@@ -190,7 +191,8 @@ type mirrorTopics struct {
 
 func (m *mirrorTopics) follow(v *ledger.View) {
 	if version := v.TopicsVersion(); version != m.version {
-		m.version, m.ids = version, map[string]ledger.ID{}
+		m.version = version
+		m.ids = map[string]ledger.ID{}
 		v.Each(func(p *ledger.Partition) {
 			if p.Record != nil {
 				m.ids[p.Topic] = p.Record.TopicID

@@ -21,7 +21,8 @@ import (
 // Look returns the options of a client that sees a cluster's mirror topics as clients do. At two sites no listener shows the
 // cluster without clients, so a verb brings a proxy of its own, which has no port. Call end when the clients are closed.
 func Look(ctx context.Context, d config.Destination, patience time.Duration) (opts []kgo.Opt, end func(), err error) {
-	on, log := network.Of(ctx), slog.New(slog.DiscardHandler)
+	on := network.Of(ctx)
+	log := slog.New(slog.DiscardHandler)
 	direct, sec, err := brokerlogin.Destination(on, d)
 	if err != nil {
 		return nil, nil, err

@@ -29,7 +29,8 @@ func (f *frontSource) What() string { return "source of mirror " + f.mirror + ",
 func (f *frontSource) Reload() (changed bool, err error) {
 	for _, c := range *f.files.Load() {
 		one, failed := c.Reload()
-		changed, err = changed || one, errors.Join(err, failed)
+		changed = changed || one
+		err = errors.Join(err, failed)
 	}
 	return changed, err
 }
@@ -96,7 +97,8 @@ func (f *frontSource) take(c *config.Config, m *config.Mirror, use func(proxy.So
 			if err != nil {
 				return err
 			}
-			files, s.ListenerTLS[l.Address] = append(files, theirs), theirs.Config
+			files = append(files, theirs)
+			s.ListenerTLS[l.Address] = theirs.Config
 		}
 	}
 	if err := use(s); err != nil {

@@ -37,7 +37,8 @@ func fitHeap(ctx context.Context, view *ledger.View, set func(percent int)) {
 			partitions = 0
 			view.Each(func(*ledger.Partition) { partitions++ })
 		}
-		want, wait := roomyGCPercent, roomyFor-time.Since(commanded)
+		want := roomyGCPercent
+		wait := roomyFor - time.Since(commanded)
 		if commanded.IsZero() || wait <= 0 {
 			wait = time.Hour
 			if partitions >= tightFrom {

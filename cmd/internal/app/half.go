@@ -69,7 +69,8 @@ func (h *half) connect(c *config.Config) (err error) {
 		return fmt.Errorf("client for the destination: %w", err)
 	}
 	h.closes = append(h.closes, h.client.Close)
-	h.adm, h.rf = kadm.NewClient(h.client), c.Destination.LedgerReplicationFactor
+	h.adm = kadm.NewClient(h.client)
+	h.rf = c.Destination.LedgerReplicationFactor
 	h.view = ledger.NewView(ledger.ViewOptions{Client: h.opts, Logger: h.log, Guard: h.surveyLedger})
 	for _, w := range []**ledger.Writer{&h.writer, &h.urgent} {
 		*w, err = ledger.NewWriter(ledger.WriterOptions{Client: h.opts, View: h.view, Logger: h.log})

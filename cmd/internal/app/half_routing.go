@@ -170,7 +170,8 @@ func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Sec
 		if h == h.destination() {
 			dialer = h.proxy.Front(m.Whole()).SourceDialer
 		}
-		on, s.TLS = inward{on, dialer(h.other().sec.TLSFor())}, config.TLS{}
+		on = inward{on, dialer(h.other().sec.TLSFor())}
+		s.TLS = config.TLS{}
 	}
 	opts, sec, err := brokerlogin.Source(on, s)
 	return on, opts, sec, err

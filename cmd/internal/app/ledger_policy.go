@@ -49,7 +49,8 @@ func (h *half) tendPolicy(ctx context.Context) *wrongPolicy {
 	needed := map[string]string{"cleanup.policy": "compact", "unclean.leader.election.enable": "false"}
 	for _, c := range described[0].Configs {
 		if want, ok := needed[c.Key]; ok && c.MaybeValue() != want {
-			w.has, w.needs = append(w.has, c.Key+"="+c.MaybeValue()), append(w.needs, c.Key+"="+want)
+			w.has = append(w.has, c.Key+"="+c.MaybeValue())
+			w.needs = append(w.needs, c.Key+"="+want)
 			changes = append(changes, kadm.AlterConfig{Op: kadm.SetConfig, Name: c.Key, Value: &want})
 		}
 	}
@@ -127,12 +128,15 @@ func (p *ledgerPolicy) trouble() *verdict.Trouble {
 		Remedy: "Lockstep has set that back. Keep the tool or the person that did it away from this topic.",
 	}
 	if w.err != nil {
-		t.Blocks, t.Title, t.Cause = true, "ledger may lose entries", t.Cause+". Lockstep has not set that back: "+w.err.Error()
+		t.Blocks = true
+		t.Title = "ledger may lose entries"
+		t.Cause = t.Cause + ". Lockstep has not set that back: " + w.err.Error()
 		t.Remedy = "Set it back, or grant Lockstep's user AlterConfigs on the topic."
 		t.Command = tool.With("--alter", "--add-config", strings.Join(w.needs, ","))
 	}
 	if errors.Is(w.err, errTrimmed) {
-		t.Remedy, t.Command = "Keep this instance running, because it still knows them, and "+lostLedger+".", tool.With("--describe")
+		t.Remedy = "Keep this instance running, because it still knows them, and " + lostLedger + "."
+		t.Command = tool.With("--describe")
 	}
 	return t
 }

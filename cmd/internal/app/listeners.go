@@ -43,7 +43,8 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	}
 	if c.Paired() {
 		s := sources[c.Mirrors[0].Name]
-		s.View, s.Writer = a.halves[0].view, a.halves[0].urgent
+		s.View = a.halves[0].view
+		s.Writer = a.halves[0].urgent
 		sources[c.Mirrors[0].Name] = s
 	}
 	return proxy.New(proxy.Options{

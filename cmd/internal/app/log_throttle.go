@@ -118,7 +118,8 @@ func causeOf(err error) string {
 func (t *toldCauses) note(key toldKey) (skipped int, warn bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now, last := t.now(), t.last[key]
+	now := t.now()
+	last := t.last[key]
 	if last != nil && now.Sub(last.at) < quietEvery {
 		last.skipped++
 		return 0, false

@@ -84,7 +84,8 @@ func (s *mirrorSlot) replace(next *mirrors) {
 	old := s.next
 	s.next = next
 	if s.over {
-		old, s.next = next, nil
+		old = next
+		s.next = nil
 	}
 	s.mu.Unlock()
 	if old != nil {
@@ -106,7 +107,8 @@ func (s *mirrorSlot) step() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.next != nil {
-		s.now, s.next = s.next, nil
+		s.now = s.next
+		s.next = nil
 	}
 }
 

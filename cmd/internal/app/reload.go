@@ -43,9 +43,11 @@ func (s *switches) set(c *config.Config) {
 	var level slog.Level
 	_ = level.UnmarshalText([]byte(c.Log.Level)) // checked with the config
 	s.level.Set(level)
-	unclean, rates := map[string]bool{}, map[string]int64{}
+	unclean := map[string]bool{}
+	rates := map[string]int64{}
 	for _, m := range c.MirrorsAndWaves() {
-		unclean[m.Name], rates[m.Name] = m.UncleanLeaderElection, int64(m.MaxBytesPerSecond)
+		unclean[m.Name] = m.UncleanLeaderElection
+		rates[m.Name] = int64(m.MaxBytesPerSecond)
 	}
 	s.unclean.Store(&unclean)
 	s.rates.Store(&rates)
@@ -73,7 +75,8 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 		}
 		return sha256.Sum256(bytes.TrimSpace(b))
 	}
-	taken, last := look(), look()
+	taken := look()
+	last := look()
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	for {
@@ -103,7 +106,9 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 
 // take applies the reloadable settings and returns the configuration that is then in effect.
 func (a *app) take(running, next *config.Config) *config.Config {
-	taken, refused, ofMirrors := []string{}, []string{}, false
+	taken := []string{}
+	refused := []string{}
+	ofMirrors := false
 	for _, k := range config.Changes(running, next) {
 		switch {
 		case !config.Reloadable(k):

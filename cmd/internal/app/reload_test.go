@@ -26,7 +26,9 @@ func mirrorLine(name string, src string, more string) string {
 // taken is named exactly, and a broken file changes nothing.
 func TestReload(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
-		one, two, dst := cluster(t, "S1"), cluster(t, "S2"), cluster(t, "D")
+		one := cluster(t, "S1")
+		two := cluster(t, "S2")
+		dst := cluster(t, "D")
 		produce(t, one, "a-1", 3)
 		produce(t, two, "b-1", 4)
 		const dead = "127.0.0.1:1"
@@ -108,7 +110,9 @@ func reloads(t *testing.T, n int) {
 				g, f := count()
 				same++
 				if g > g0 || f > f0 {
-					g0, f0, same = max(g0, g), max(f0, f), 0
+					g0 = max(g0, g)
+					f0 = max(f0, f)
+					same = 0
 				}
 				time.Sleep(20 * time.Millisecond)
 			}

@@ -136,8 +136,11 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	var once sync.Once
 	fail := func(err error) { once.Do(func() { first = err; cancel(err) }) }
 	// The stages end in this order, because each depends on the later ones.
-	watchers, mirrors, clients := newStage(ctx, fail), newStage(ctx, fail), newStage(ctx, fail)
-	switching, base := newStage(ctx, fail), newStage(ctx, fail)
+	watchers := newStage(ctx, fail)
+	mirrors := newStage(ctx, fail)
+	clients := newStage(ctx, fail)
+	switching := newStage(ctx, fail)
+	base := newStage(ctx, fail)
 
 	for _, h := range a.halves {
 		base.run(func(ctx context.Context) error {
@@ -254,7 +257,8 @@ func (a *app) startWatchers(watchers *stage) {
 // have ended, and then leave together, so that their pause is short.
 func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	socks := a.process.sockets
-	alone, kept := a.alone(func(*ledger.Instance) bool { return true }), socks.Kept()
+	alone := a.alone(func(*ledger.Instance) bool { return true })
+	kept := socks.Kept()
 	relief, relieved := errors.AsType[*relievedError](why)
 	_, replaced := errors.AsType[*replacedError](why)
 	// A static member that stays in the group gets its partitions back at once. An

@@ -116,7 +116,9 @@ func (r *lossRig) empty(at *kadm.Client, topics ...string) {
 
 func (r *lossRig) command(q control.Request) (res control.Result) {
 	r.t.Helper()
-	q.Mirror, q.All, q.WaitMillis = "m", len(q.Topics) == 0 && q.Regex == "", 25_000
+	q.Mirror = "m"
+	q.All = len(q.Topics) == 0 && q.Regex == ""
+	q.WaitMillis = 25_000
 	r.call("/v1/commands", q, &res)
 	require.True(r.t, res.Done, "%+v", res)
 	return res

@@ -36,7 +36,9 @@ func (h *half) status() any {
 			r.Error = p.Err.Error()
 		}
 		if p.Record != nil {
-			r.Mirror, r.State, r.Bump = p.Record.Mirror, p.Record.State, p.Record.Log.Bump
+			r.Mirror = p.Record.Mirror
+			r.State = p.Record.State
+			r.Bump = p.Record.Log.Bump
 			if r.Error == "" {
 				r.Error = p.Record.Error
 			}
@@ -48,10 +50,12 @@ func (h *half) status() any {
 			r.Position = p.Checkpoint.Position
 		}
 		if t := p.Live.Tail(); t.Known {
-			r.MineToMirror, r.Position = true, t.Position
+			r.MineToMirror = true
+			r.Position = t.Position
 		}
 		if s, ok := p.Live.Status(); ok {
-			r.SourceStart, r.LeaderEpoch = s.SourceStart, s.SourceEpoch
+			r.SourceStart = s.SourceStart
+			r.LeaderEpoch = s.SourceEpoch
 			if r.Error == "" {
 				r.Error = s.Error
 			}

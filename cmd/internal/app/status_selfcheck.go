@@ -83,7 +83,8 @@ func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
 	for backoff.Sleep(ctx, lookEvery) {
 		now, _ := config.ReadFile(r.Path) // config.Load names the error
 		if bytes.Equal(now, last) && (!bytes.Equal(now, judged) || time.Now().After(due) || s.file.Load() != nil || s.h.refused.Load() != nil) {
-			judged, due = now, time.Now().Add(filesEvery)
+			judged = now
+			due = time.Now().Add(filesEvery)
 			s.note(s.judgeFile(r.Path))
 		}
 		last = now
@@ -119,11 +120,14 @@ func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
 		return t
 	}
 	if err := s.h.refused.Load(); err != nil {
-		t.Cause, t.Remedy = "the reload was refused: "+(*err).Error(), "It goes on with its earlier settings. Mend the cause, and send it SIGHUP."
+		t.Cause = "the reload was refused: " + (*err).Error()
+		t.Remedy = "It goes on with its earlier settings. Mend the cause, and send it SIGHUP."
 		return t
 	}
 	if keys := slices.DeleteFunc(config.Changes(s.started, next), config.Reloadable); len(keys) > 0 {
-		t.Blocks, t.Title, t.Cause = false, "in need of a restart", "these keys of its file can't be changed while it runs: "+strings.Join(keys, ", ")
+		t.Blocks = false
+		t.Title = "in need of a restart"
+		t.Cause = "these keys of its file can't be changed while it runs: " + strings.Join(keys, ", ")
 		t.Remedy = "Test the file on that machine and restart the instance, or take the change back."
 		return t
 	}

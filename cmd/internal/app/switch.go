@@ -35,11 +35,13 @@ func (a *app) newSwitch(c *config.Config) {
 			Sole: func() error { return h.onlyOne(c.Admin.Address) },
 		}
 	}
-	second, fronts := a.destination(), map[string]switchover.Front{}
+	second := a.destination()
+	fronts := map[string]switchover.Front{}
 	for _, m := range second.config(c).Mirrors {
 		if f := a.proxy.Front(m.Name); f != nil {
 			f.UseLedger(second.urgent)
-			fronts[m.Name], a.switched = switchedFront{f}, append(a.switched, f)
+			fronts[m.Name] = switchedFront{f}
+			a.switched = append(a.switched, f)
 		}
 		if c.Named() {
 			pair.Whole = m.Name

@@ -18,8 +18,10 @@ func (h *half) newKeeper(c *config.Config) {
 	if !c.Paired() {
 		return
 	}
-	from, name := h.other(), c.Mirrors[0].Name
-	front, cluster := h.proxy.Front(name), sites.Cluster(from.index)
+	from := h.other()
+	name := c.Mirrors[0].Name
+	front := h.proxy.Front(name)
+	cluster := sites.Cluster(from.index)
 	h.keeper = keeper.New(keeper.Options{
 		ID: h.id, Mirror: name, Cluster: cluster, Way: sites.Way{From: from.name, To: h.name},
 		States: func(yield func(sites.States) bool) { h.fronts.EachStates(yield) }, Source: from.view, Destination: h.view, Writer: from.urgent, Client: from.client,

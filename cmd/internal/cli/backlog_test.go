@@ -33,7 +33,8 @@ func TestASwitchNamesWhatHoldsTheBacklogUp(t *testing.T) {
 			id := s.dst.TopicInfo("t-a").TopicID
 			s.dst.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
 				s.dst.KeepControl()
-				resp, topic := r.ResponseKind().(*kmsg.ProduceResponse), r.(*kmsg.ProduceRequest).Topics[0]
+				resp := r.ResponseKind().(*kmsg.ProduceResponse)
+				topic := r.(*kmsg.ProduceRequest).Topics[0]
 				resp.Topics = []kmsg.ProduceResponseTopic{{
 					Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.KafkaStorageError.Code}},
 				}}

@@ -87,7 +87,8 @@ func clusterFlags(cmd *cobra.Command) {
 // half returns the configuration in which the chosen cluster is the destination.
 func half(ctx context.Context, c *config.Config, r role) (*config.Config, error) {
 	s := sittingOf(ctx)
-	i, names := int(sites.Second), c.Names()
+	i := int(sites.Second)
+	names := c.Names()
 	var err error
 	switch {
 	case s.cluster != "":
@@ -109,7 +110,8 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 		}
 		s.other = views[1-i]
 	}
-	s.way, s.twoLedgers = sites.Way{From: names[1-i], To: names[i]}, c.Paired()
+	s.way = sites.Way{From: names[1-i], To: names[i]}
+	s.twoLedgers = c.Paired()
 	if c.Named() && len(c.Mirrors[0].Waves) > 0 {
 		s.way.Whole = c.Mirrors[0].Name
 	}

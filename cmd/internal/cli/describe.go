@@ -74,7 +74,9 @@ to read on the destination. The age is the time since the offset was last in ste
 			err = c.Get(cmd.Context(), "/v1/partitions", q, &got)
 			var ce *control.Error
 			if errors.As(err, &ce) && ce.Kind == control.NotFound && len(got.Topics) > 0 {
-				got.Partitions, err = []control.Partition{}, nil // Topics explains why there are no partitions
+				// Topics explains why there are no partitions
+				got.Partitions = []control.Partition{}
+				err = nil
 			}
 			if err != nil {
 				return err
@@ -108,7 +110,10 @@ func partitionsDescribed(ps []control.Partition) (t problem.Text) {
 	}
 	var topics []string
 	var lag int64
-	count, known, unmeasured, idle := map[ledger.State]int{}, 0, 0, 0
+	count := map[ledger.State]int{}
+	known := 0
+	unmeasured := 0
+	idle := 0
 	for _, p := range ps {
 		topics = append(topics, p.Topic)
 		if p.State == epoch.StateMirroring && (p.LagUnknown || p.Unselected) {

@@ -87,7 +87,9 @@ func outOfStep(g *control.Group) bool {
 
 // groupsDescribed sums up the offsets of describe --groups.
 func groupsDescribed(offsets []control.Group, sourceAway bool) string {
-	all, mirrored, out := map[string]bool{}, map[string]bool{}, map[string]bool{}
+	all := map[string]bool{}
+	mirrored := map[string]bool{}
+	out := map[string]bool{}
 	for i := range offsets {
 		g := &offsets[i]
 		all[g.Group] = true

@@ -43,7 +43,8 @@ func summariseDetach(reports []*detach.Report) detachSummary {
 		for _, w := range r.GroupWaits {
 			s.groups = append(s.groups, w.Group)
 		}
-		s.detached, s.unfinished = s.detached && r.State == ledger.Detached && !r.Unfinished, s.unfinished || r.Unfinished
+		s.detached = s.detached && r.State == ledger.Detached && !r.Unfinished
+		s.unfinished = s.unfinished || r.Unfinished
 	}
 	s.groups = slices.Compact(slices.Sorted(slices.Values(s.groups)))
 	return s
@@ -114,7 +115,8 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 }
 
 func (d *detachFlags) result(s detachSummary) string {
-	verb, done := "detach", len(s.kept)+len(s.translated)
+	verb := "detach"
+	done := len(s.kept) + len(s.translated)
 	if d.undo {
 		verb = "undo"
 	}
@@ -142,7 +144,8 @@ func (d *detachFlags) result(s detachSummary) string {
 func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
 	groups, consumers := "groups", "the consumers"
 	if len(s.groups) > 0 {
-		groups, consumers = "the groups that are not named above", "the consumers of the groups that are not named above"
+		groups = "the groups that are not named above"
+		consumers = "the consumers of the groups that are not named above"
 	}
 	switch {
 	case s.unfinished:

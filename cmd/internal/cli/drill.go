@@ -64,7 +64,8 @@ Exit codes: 0 passed, 1 failed, 2 wrong usage.`,
 }
 
 func (d *drillFlags) run(cmd *cobra.Command) error {
-	o, out := &d.opts, cmd.OutOrStdout()
+	o := &d.opts
+	out := cmd.OutOrStdout()
 	switch {
 	case o.StepTimeout < time.Second, o.Silence < time.Second:
 		return &usageError{errors.New("--timeout and --undo-after must be at least 1s")}
@@ -129,7 +130,9 @@ func (d *drillFlags) configure(ctx context.Context, conf *config.Config) error {
 	if err != nil {
 		return err
 	}
-	o.Source, o.Proxy, o.Mirror = sides.Source, sides.Destination, cmp.Or(d.parts.sel.Mirror, conf.Mirrors[0].Name)
+	o.Source = sides.Source
+	o.Proxy = sides.Destination
+	o.Mirror = cmp.Or(d.parts.sel.Mirror, conf.Mirrors[0].Name)
 	if len(d.parts.sel.Topics) == 0 || len(conf.Mirrors) > 1 { // a topic that is named may belong to a wave of the one mirror
 		d.parts.sel.Mirror = o.Mirror
 	}

@@ -86,7 +86,8 @@ func (o *outputFile) salvage(err error) error {
 		return err
 	}
 	if o.earlier != nil && o.earlier.Size() > 0 {
-		o.path, o.earlier = o.beside("incomplete"), nil
+		o.path = o.beside("incomplete")
+		o.earlier = nil
 	}
 	if _, bad := o.commit(false); bad != nil {
 		return errors.Join(err, bad)

@@ -51,7 +51,9 @@ func addCut(a *answer, r *control.Result) {
 		case c == nil:
 			untold++
 		case c.End > c.From:
-			row[5], row[6], offsets = num(c.From), num(c.End-c.From), offsets+c.End-c.From
+			row[5] = num(c.From)
+			row[6] = num(c.End - c.From)
+			offsets = offsets + c.End - c.From
 			cuts = append(cuts, control.Cut{Topic: o.Topic, Partition: o.Partition.Partition, From: c.From, Offsets: c.End - c.From})
 		default:
 			row[6] = "0"

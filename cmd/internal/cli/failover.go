@@ -56,7 +56,10 @@ func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control
 	if r.StopReport == nil { // an older release
 		return
 	}
-	done, catching, filling, trouble := 0, 0, 0, ""
+	done := 0
+	catching := 0
+	filling := 0
+	trouble := ""
 	for _, o := range r.Partitions {
 		switch {
 		case o.Outcome == control.OutcomeDone:
@@ -83,7 +86,8 @@ func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control
 	}
 	line := fmt.Sprintf("%d of %s failed over; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(cmd, r, done, catching, filling), trouble)
 	if line != p.last || time.Since(p.at) >= repeatProgress {
-		p.last, p.at = line, time.Now()
+		p.last = line
+		p.at = time.Now()
 		fmt.Fprintln(w, line)
 	}
 }

@@ -53,7 +53,9 @@ func leftRow(o control.Outcome) table.Row {
 	if l == nil || o.Outcome != control.OutcomeDone {
 		return append(row, "-", "-", "-", "-", "-", "-")
 	}
-	end, heard, left := unknown, unknown, unknown
+	end := unknown
+	heard := unknown
+	left := unknown
 	if rep.SourceEnd >= 0 {
 		end = num(rep.SourceEnd)
 	}

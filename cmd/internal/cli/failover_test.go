@@ -111,6 +111,7 @@ func TestHintsAreCompleteCommands(t *testing.T) {
 
 func TestVerdictMindsTheGroups(t *testing.T) {
 	r := result(true, false)
-	r.StopReport, r.Groups = &control.StopReport{Complete: true}, &control.GroupReport{NotInStep: 1}
+	r.StopReport = &control.StopReport{Complete: true}
+	r.Groups = &control.GroupReport{NotInStep: 1}
 	require.Regexp(t, "^No record is missing: .* Some groups may read records again", sumUp(r).verdict())
 }

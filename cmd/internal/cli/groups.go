@@ -71,7 +71,8 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	g.req.Selection = g.sel.Selection
 	var res control.GroupSyncResult
 	for end := time.Now().Add(g.timeout); res.Seq == 0 || !res.Done && time.Now().Before(end); {
-		g.req.Seq, g.req.WaitMillis = res.Seq, int(min(time.Until(end), control.MaxWait-5*time.Second).Milliseconds())
+		g.req.Seq = res.Seq
+		g.req.WaitMillis = int(min(time.Until(end), control.MaxWait-5*time.Second).Milliseconds())
 		res = control.GroupSyncResult{}
 		if err := c.Post(cmd.Context(), "/v1/groups/sync", g.req, &res); err != nil {
 			return err
@@ -173,7 +174,8 @@ func skipAdvice(a *answer, offsets []control.GroupOffset) string {
 	var records int64
 	for _, o := range offsets {
 		if o.Skips > 0 {
-			groups, records = append(groups, o.Group), records+o.Skips
+			groups = append(groups, o.Group)
+			records += o.Skips
 		}
 	}
 	groups = slices.Compact(groups)

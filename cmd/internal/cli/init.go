@@ -103,9 +103,11 @@ func (v *singleValue) Set(s string) error {
 }
 
 func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
-	purpose, page := "a migration", "docs/migration.md"
+	purpose := "a migration"
+	page := "docs/migration.md"
 	if o.Standby {
-		purpose, page = "disaster recovery", "docs/standby.md"
+		purpose = "disaster recovery"
+		page = "docs/standby.md"
 	}
 	a := newAnswer(cmd, "Wrote %s for %s.", printableName(o.Path), purpose)
 	if r.Secrets != "" {

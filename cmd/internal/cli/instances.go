@@ -70,7 +70,8 @@ func addInstances(a *answer, is []control.Instance) {
 	header := table.Row{"instance", "state", "admin address", "version", "live until", "unread in the ledger"}
 	short := []int{0, 1, 2, 3}
 	if !a.wide {
-		header, rows = columns(header, short), columnsOf(rows, short)
+		header = columns(header, short)
+		rows = columnsOf(rows, short)
 	}
 	a.wholeTable(header, rows, 4)
 	a.list(markWarning, waits)

@@ -82,7 +82,8 @@ func ledgerRebuildCommand() *cobra.Command {
 
 // origins returns the selected lost topics. Each gets the only mirror that selects it, or the one that --mirror names.
 func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]rescue.Origin, error) {
-	out, claims := map[string]rescue.Origin{}, map[string]int{}
+	out := map[string]rescue.Origin{}
+	claims := map[string]int{}
 	for topic := range view.Topics() {
 		if view.Lost(topic) && d.takesTopic(topic) {
 			out[topic] = rescue.Origin{Mirror: d.sel.Mirror}

@@ -33,9 +33,12 @@ func listCommand() *cobra.Command {
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), got)
 			}
-			topics, partitions, waves := 0, 0, 0
+			topics := 0
+			partitions := 0
+			waves := 0
 			for i := range got.Mirrors {
-				topics, partitions = topics+got.Mirrors[i].Topics, partitions+got.Mirrors[i].Partitions
+				topics = topics + got.Mirrors[i].Topics
+				partitions = partitions + got.Mirrors[i].Partitions
 				if got.Mirrors[i].WaveOf != "" {
 					waves++
 				}
@@ -65,7 +68,8 @@ func addMirrors(a *answer, ms []control.MirrorStatus) {
 		}
 		name := "mirror " + m.Name
 		if m.WaveOf != "" {
-			name, source = "wave "+m.Name, "a wave of "+m.WaveOf
+			name = "wave " + m.Name
+			source = "a wave of " + m.WaveOf
 		}
 		var notes []string
 		if m.SourceAway != nil {

@@ -29,7 +29,9 @@ const (
 // onScreen runs a command line at a terminal. It returns what a person sees after the progress.
 func onScreen(t testing.TB, width int, args ...string) (out string, code int) {
 	t.Helper()
-	cmd, answer, progress := root(), &screen{width: width}, &screen{width: width}
+	cmd := root()
+	answer := &screen{width: width}
+	progress := &screen{width: width}
 	cmd.SetOut(answer)
 	cmd.SetErr(progress)
 	cmd.SetArgs(args)

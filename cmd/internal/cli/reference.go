@@ -85,7 +85,8 @@ func briefReference(root *cobra.Command) string {
 		}
 		return "- " + name + ": " + f.Usage + "\n"
 	}
-	all, users := slices.DeleteFunc(verbsOf(root), olderVerb), map[string]int{}
+	all := slices.DeleteFunc(verbsOf(root), olderVerb)
+	users := map[string]int{}
 	for _, c := range all {
 		for _, f := range flagsOf(c) {
 			users[line(f)]++

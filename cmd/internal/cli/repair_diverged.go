@@ -44,7 +44,8 @@ func divergedListCommand() *cobra.Command {
 				Partition int32  `json:"partition"`
 				diverged.Range
 			}
-			rows, foreign := []row{}, 0
+			rows := []row{}
+			foreign := 0
 			open, err := d.each(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 				rs, err := s.Ranges(cmd.Context())
 				for _, r := range rs {
@@ -83,7 +84,8 @@ func divergedListCommand() *cobra.Command {
 			a := newAnswer(cmd, "Lockstep hides %s from clients.", plural.Of(records, "diverged record"))
 			short := []int{0, 1, 2, 3, 5, 6}
 			if !a.wide {
-				header, trs = columns(header, short), columnsOf(trs, short)
+				header = columns(header, short)
+				trs = columnsOf(trs, short)
 			}
 			a.table(header, trs)
 			if foreign > 0 {

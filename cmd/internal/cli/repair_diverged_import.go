@@ -133,7 +133,10 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 		return fmt.Errorf("--input: %w", err)
 	}
 	defer file.Close()
-	d.im.File, d.im.Destination, d.im.Selected, d.im.Chosen = file, dest, d.selected, d.chosen
+	d.im.File = file
+	d.im.Destination = dest
+	d.im.Selected = d.selected
+	d.im.Chosen = d.chosen
 	d.im.Wait = retryWait(cmd)
 	if conf.Paired() {
 		d.im.Paired = conf.Mirrors[0].Name

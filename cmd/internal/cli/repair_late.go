@@ -68,7 +68,8 @@ func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Sou
 		return nil, fmt.Errorf("the destination does not answer: %w", err)
 	}
 	err = withView(ctx, l.dest, func(view *ledger.View) error {
-		l.self, l.view = meta.Cluster, view
+		l.self = meta.Cluster
+		l.view = view
 		for _, name := range l.mirrors() {
 			var bad []late.Range
 			src, err := l.source(ctx, name)
@@ -160,7 +161,8 @@ func (l *lateRun) read(ctx context.Context, src *late.Source, f func(writeback.R
 	}, func(g late.Range) {
 		row := lateRowOf(g)
 		if c := counted[partkey.Of(g.Topic, g.Partition)]; c != nil {
-			row.Records, row.lateRange = c.Records, c.lateRange
+			row.Records = c.Records
+			row.lateRange = c.lateRange
 		}
 		l.rows = append(l.rows, row)
 	})
@@ -202,7 +204,9 @@ func (r *lateRow) count(rec *kgo.Record) {
 	if r.lateRange == nil {
 		r.lateRange = &lateRange{First: rec.Offset, MinTime: ts, MaxTime: ts}
 	}
-	r.Last, r.MinTime, r.MaxTime = rec.Offset, min(r.MinTime, ts), max(r.MaxTime, ts)
+	r.Last = rec.Offset
+	r.MinTime = min(r.MinTime, ts)
+	r.MaxTime = max(r.MaxTime, ts)
 }
 
 // warning describes the late records that the row can't count.
@@ -234,7 +238,8 @@ func addLateRemarks(a *answer, rows []lateRow) {
 	var warnings alike
 	var before, again int64
 	for _, r := range rows {
-		before, again = before+r.Appended, again+r.SentAgain
+		before += r.Appended
+		again += r.SentAgain
 		warnings.add(partkey.Of(r.Topic, r.Partition).String(), r.warning())
 	}
 	a.listAlike(markWarning, warnings)
@@ -290,7 +295,8 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 	}
 	short := []int{0, 1, 2, 3, 4}
 	if !a.wide {
-		header, trs = columns(header, short), columnsOf(trs, short)
+		header = columns(header, short)
+		trs = columnsOf(trs, short)
 	}
 	a.table(header, trs)
 	addLateRemarks(a, rows)

@@ -162,7 +162,8 @@ func writtenWhole(t *testing.T, verb string, many int) {
 		require.NoError(t, s.src.transact("app", many, "t-a", "t-c").EndTransaction(t.Context(), kgo.TryCommit))
 		s.src.write("t-b", 0, 2)
 		s.says("late list", 0, fmt.Sprintf("has %d records.*t-a-0: a transaction that is open on the source holds back 1 more offset", 2*many+2))
-		line, failure := verb+" --all", "Appended 2 records.*t-a-0: it shares transactions with t-c-0.*t-c-0: [^\n]*TOPIC_AUTHORIZATION_FAILED"
+		line := verb + " --all"
+		failure := "Appended 2 records.*t-a-0: it shares transactions with t-c-0.*t-c-0: [^\n]*TOPIC_AUTHORIZATION_FAILED"
 		if verb == "diverged import" {
 			line, failure = line+" -i "+s.asCut(), "TOPIC_AUTHORIZATION_FAILED"
 			s.says(line+" --dry-run --key 1", 0, "^Would import 1 record.*Skipped 2 records of transactions that the flags choose only in part")

@@ -40,7 +40,8 @@ func serveCommand() *cobra.Command {
 			hup := make(chan os.Signal, 1)
 			signal.Notify(hup, syscall.SIGHUP)
 			defer signal.Stop(hup)
-			o.Reload, o.Sockets.Systemd = &app.Reload{Path: path, Now: hup}, sockets.FromEnvironment()
+			o.Reload = &app.Reload{Path: path, Now: hup}
+			o.Sockets.Systemd = sockets.FromEnvironment()
 			return app.Run(cmd.Context(), c, o)
 		},
 	}

@@ -66,7 +66,8 @@ func (v *verb) run(cmd *cobra.Command) error {
 	if v.timeout < 0 {
 		return &usageError{errors.New("--timeout may not be negative")}
 	}
-	v.req.Selection, v.req.By = v.sel.Selection, whoAmI()
+	v.req.Selection = v.sel.Selection
+	v.req.By = whoAmI()
 	waiting := v.wait && !v.noWait
 	res, err := v.until(cmd, c, waiting)
 	if err != nil {
@@ -99,8 +100,11 @@ func (v *verb) run(cmd *cobra.Command) error {
 
 // until polls until each partition is done or has failed, or the verb has timed out.
 func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*control.Result, error) {
-	ctx, end, step := cmd.Context(), time.Now().Add(v.timeout), control.MaxWait-5*time.Second
-	shows, told := v.progress != nil && !v.json, ""
+	ctx := cmd.Context()
+	end := time.Now().Add(v.timeout)
+	step := control.MaxWait - 5*time.Second
+	shows := v.progress != nil && !v.json
+	told := ""
 	if shows {
 		step = progressEvery
 	}

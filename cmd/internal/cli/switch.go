@@ -91,9 +91,12 @@ func (v *switchVerb) spell() error {
 	case r.To == "" && v.lost:
 		return problem.Errorf("say with --to which cluster is left: %s names the clusters", problem.Run("status"))
 	case r.To == epoch.SideSource.String():
-		r.To, r.Back, r.DestinationLost = "", !v.lost, v.lost
+		r.To = ""
+		r.Back = !v.lost
+		r.DestinationLost = v.lost
 	case r.To == epoch.SideDestination.String():
-		r.To, r.SourceLost = "", v.lost
+		r.To = ""
+		r.SourceLost = v.lost
 	case r.To != "":
 		r.SourceLost = v.lost
 	}
@@ -137,7 +140,8 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 	if err := v.confirmLost(cmd, c); err != nil {
 		return err
 	}
-	v.req.By, v.req.MaxPauseMillis = whoAmI(), v.maxPause.Milliseconds()
+	v.req.By = whoAmI()
+	v.req.MaxPauseMillis = v.maxPause.Milliseconds()
 	a := &switchAttempt{cmd: cmd, client: c, req: v.req}
 	// The requests outlive Ctrl-C, because only their answers tell where the clients are.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), v.timeout)
@@ -241,7 +245,8 @@ func (a *switchAttempt) follow(ctx context.Context) error {
 		}
 		switch next, err := a.ask(ctx); {
 		case err == nil && next.Attempt == a.report.Attempt:
-			a.report, heard = next, time.Now()
+			a.report = next
+			heard = time.Now()
 		case err == nil && next.Attempt > a.report.Attempt:
 			return a.unknown(errors.New("another attempt has begun since"))
 		case err != nil && time.Since(heard) >= switchSilence:
@@ -265,7 +270,8 @@ func (a *switchAttempt) lookAtClients(ctx context.Context) {
 		if err != nil || next.Attempt != r.Attempt {
 			return
 		}
-		r.Refused, r.Awaited = next.Refused, next.Awaited
+		r.Refused = next.Refused
+		r.Awaited = next.Awaited
 	}
 }
 

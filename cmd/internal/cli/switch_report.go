@@ -169,7 +169,8 @@ func writerPastFront(w switchover.Writer) string {
 }
 
 func switchOutcome(r *switchover.Report) string {
-	from, to := cmp.Or(r.From, "the source"), cmp.Or(r.To, "the destination")
+	from := cmp.Or(r.From, "the source")
+	to := cmp.Or(r.To, "the destination")
 	if r.Back {
 		from, to = to, from
 	}

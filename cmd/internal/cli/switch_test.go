@@ -75,9 +75,12 @@ func TestSwitchCheck(t *testing.T) {
 }
 
 func TestSwitchReport(t *testing.T) {
-	fenced, done := attemptIn("FENCED", switchover.Running, ""), attemptIn("FREE", switchover.Switched, "")
+	fenced := attemptIn("FENCED", switchover.Running, "")
+	done := attemptIn("FREE", switchover.Switched, "")
 	fenced.Doing = "stop"
-	done.Back, done.PauseMillis, done.Watch = true, 1200, "The ends are watched"
+	done.Back = true
+	done.PauseMillis = 1200
+	done.Watch = "The ends are watched"
 	done.Steps = []switchover.Step{{Name: "fence", Millis: 200}, {Name: "stop", Millis: 1000}}
 	done.Clients = &switchover.Clients{Connections: 9, Moved: 8, LongestWaitMillis: 1100}
 	r := runSwitch(t, "--back --max-pause 2s", false, fenced, nil, nil, fenced, done)
@@ -96,7 +99,8 @@ The ends are watched.
 }
 
 func TestSwitchOutcomes(t *testing.T) {
-	running, done := attemptIn("HELD", switchover.Running, ""), attemptIn("POINTED", switchover.Switched, "")
+	running := attemptIn("HELD", switchover.Running, "")
+	done := attemptIn("POINTED", switchover.Switched, "")
 	later, writer := done, attemptIn("FREE", switchover.GivenUp, "somebody writes")
 	later.Attempt++
 	writer.Writers = []switchover.Writer{{Topic: "orders", Offsets: 3, Rate: 30}}

@@ -76,7 +76,8 @@ func renderTable(width int, header table.Row, rows []table.Row, wide ...int) str
 			}
 		}
 	}
-	header, rows = columns(header, keep), columnsOf(rows, keep)
+	header = columns(header, keep)
+	rows = columnsOf(rows, keep)
 	left := width - 2*(len(keep)-1)
 	widths = make([]int, len(keep))
 	for i := range keep {
@@ -108,7 +109,8 @@ func renderTable(width int, header table.Row, rows []table.Row, wide ...int) str
 	}
 	bare := table.StyleLight
 	bare.Options = table.OptionsNoBordersAndSeparators
-	bare.Box.PaddingLeft, bare.Box.PaddingRight = "", "  "
+	bare.Box.PaddingLeft = ""
+	bare.Box.PaddingRight = "  "
 	return trailingSpace.ReplaceAllString(drawTable(bare, header, rows, widths), "")
 }
 

@@ -65,7 +65,8 @@ func wrap(head, body string, width int) string {
 		case i == 0:
 			row += word
 		case width > 0 && text.StringWidth(row+" "+word) > width:
-			done, row = done+row+"\n", strings.Repeat(" ", text.StringWidth(head))+word
+			done = done + row + "\n"
+			row = strings.Repeat(" ", text.StringWidth(head)) + word
 		default:
 			row += " " + word
 		}

@@ -138,8 +138,13 @@ func (v *verifyFlags) options(ctx context.Context) (verify.Options, error) {
 		}
 		o.Match = func(topic string, _ bool) bool { return re.MatchString(topic) }
 	}
-	o.Topics, o.Rate = v.sel.Topics, int(v.rate)
-	o.Parallel, o.Resume, o.CaughtUp, o.MaxKeys, o.Patience = v.opts.Parallel, v.opts.Resume, v.opts.CaughtUp, v.opts.MaxKeys, v.opts.Patience
+	o.Topics = v.sel.Topics
+	o.Rate = int(v.rate)
+	o.Parallel = v.opts.Parallel
+	o.Resume = v.opts.Resume
+	o.CaughtUp = v.opts.CaughtUp
+	o.MaxKeys = v.opts.MaxKeys
+	o.Patience = v.opts.Patience
 	return o, nil
 }
 
@@ -217,7 +222,8 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 			name = partkey.Of(p.Topic, p.Partition).String()
 		}
 		if p.Difference != nil {
-			differences, different = append(differences, p.Difference), append(different, name)
+			differences = append(differences, p.Difference)
+			different = append(different, name)
 		}
 		failures.add(name, p.Error)
 		commands.Add(p.Commands...)

@@ -79,13 +79,16 @@ func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 		fmt.Fprintf(to, "%s# %s\n", indent, forPerson(cmd, printable(fmt.Sprintf(format, args...)), 0))
 	}
 	var moved []string
-	apps, proposed, step := 0, 0, 0
+	apps := 0
+	proposed := 0
+	step := 0
 	for _, w := range p.Waves {
 		if w.Step == 0 {
 			moved = append(moved, w.Name)
 			continue
 		}
-		apps, proposed = apps+len(w.Applications), proposed+1
+		apps += len(w.Applications)
+		proposed++
 		if w.Step != step {
 			step = w.Step
 			comment(&body, "  ", "Step %d. Its waves can move in any order.", step)

@@ -38,7 +38,8 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 			if err != nil {
 				return err
 			}
-			req.ForMillis, req.By = atLeast.Milliseconds(), whoAmI()
+			req.ForMillis = atLeast.Milliseconds()
+			req.By = whoAmI()
 			var r keeper.LiftReport
 			switch err := c.Post(cmd.Context(), keeper.PathLift, req, &r); {
 			case errors.Is(err, admin.ErrNoRoute):

@@ -119,7 +119,8 @@ func (s *Service) Unknowns(mirror string) []string { return s.judge(mirror).unkn
 func (s *Service) judge(mirror string) judged {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, where := time.Now(), s.o.View.Clients(mirror)
+	now := time.Now()
+	where := s.o.View.Clients(mirror)
 	if now.Sub(s.judged) >= judgeEach*time.Duration(len(s.all.Rows)) {
 		s.judged, s.all, s.troubles = now, s.seen(now), map[judgement]judged{}
 	}
@@ -155,7 +156,8 @@ func warnings(gains []problem.Problem) []problem.Problem {
 
 // Alone returns the findings of an instance that has no front, but swaps logins or has ports of its own.
 func (s *Service) Alone() (found verdict.Findings) {
-	now, p := time.Now(), s.o.Prover.Proof()
+	now := time.Now()
+	p := s.o.Prover.Proof()
 	if p != nil && !s.o.Fronts {
 		for _, t := range needs.Troubles(needs.Alone(p.Of(s.o.ID), now), now) {
 			found.Add("", "", t)

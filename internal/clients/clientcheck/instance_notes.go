@@ -60,7 +60,9 @@ func (w *sharer) share(ctx context.Context, now time.Time) error {
 		}
 		w.o.Table.Tend(now, func(c clients.Client) bool { return connected[clientnote.Client{ID: c.ID, Host: c.Host}] })
 	}
-	version, proof, pace := w.o.Table.Version(), w.o.Prover.Proof(), steadyPace
+	version := w.o.Table.Version()
+	proof := w.o.Prover.Proof()
+	pace := steadyPace
 	if version.Urgent != w.version.Urgent || proof != w.proof || !neednote.Has(w.o.View, w.o.ID) { // another has taken it while this one was cut off
 		pace = 0
 	} else if version != w.version {
@@ -76,7 +78,10 @@ func (w *sharer) share(ctx context.Context, now time.Time) error {
 	if err := w.o.Writer.PutNotes(ctx, note); err != nil {
 		return err
 	}
-	w.noted, w.version, w.proof, w.size = now, version, proof, len(note.Value)
+	w.noted = now
+	w.version = version
+	w.proof = proof
+	w.size = len(note.Value)
 	return w.o.Writer.PutNotes(ctx, taken...)
 }
 

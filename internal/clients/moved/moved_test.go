@@ -35,7 +35,9 @@ func codeOf(r kmsg.Response) reflect.Value {
 
 func TestW4W5Errors(t *testing.T) {
 	const soon, later, never = time.Second, 2 * time.Minute, 48 * time.Hour
-	fenced, anew, mapping := kerr.FencedInstanceID, kerr.UnknownMemberID, kerr.InvalidProducerIDMapping
+	fenced := kerr.FencedInstanceID
+	anew := kerr.UnknownMemberID
+	mapping := kerr.InvalidProducerIDMapping
 	for i, c := range []struct {
 		ago          time.Duration
 		client       string

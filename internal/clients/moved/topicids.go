@@ -58,7 +58,9 @@ func translate(ids IDs, found []*[16]byte) (asked map[[16]byte][16]byte, changed
 	for _, id := range found {
 		own := ids.Own(*id)
 		if as, taken := asked[own]; own != *id && (!taken || as == *id) {
-			asked[own], *id, changed = *id, own, true
+			asked[own] = *id
+			*id = own
+			changed = true
 		}
 	}
 	return asked, changed

@@ -19,7 +19,10 @@ const NoRetry = -2
 // AbortBatch answers a transactional batch so that Java, librdkafka and franz-go
 // abort the transaction and keep the producer.
 func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
-	p.ErrorCode, p.BaseOffset, p.LogAppendTime, p.LogStartOffset = kerr.UnknownProducerID.Code, -1, -1, NoRetry
+	p.ErrorCode = kerr.UnknownProducerID.Code
+	p.BaseOffset = -1
+	p.LogAppendTime = -1
+	p.LogStartOffset = NoRetry
 	p.ErrorMessage = new("the transaction began before a failover: abort it and begin another")
 }
 

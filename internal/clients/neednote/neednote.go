@@ -61,7 +61,8 @@ func All(v *ledger.View, now time.Time) (all []Told) {
 		}
 		t := Told{Note: n, Ended: s.At, stored: s}
 		if i := slices.IndexFunc(instances, func(i *ledger.Instance) bool { return i.ID == n.ID }); i >= 0 && !s.At.Before(instances[i].Started) {
-			t.Running, t.Ended = now.Before(instances[i].Lease), instances[i].Lease
+			t.Running = now.Before(instances[i].Lease)
+			t.Ended = instances[i].Lease
 		}
 		all = append(all, t)
 	}
@@ -79,7 +80,8 @@ func (t Told) Seen(now time.Time) needs.Seen {
 		if r := &s.Rows[i]; r.Open && t.Running {
 			r.Last = now
 		} else if r.Open {
-			r.Open, r.Last = false, t.Ended
+			r.Open = false
+			r.Last = t.Ended
 		}
 	}
 	return s
@@ -96,7 +98,8 @@ const firstNote = 15 * time.Second
 
 // Read joins the notes of all processes except the running one of the instance self, which may be empty.
 func Read(v *ledger.View, self string, now time.Time) needs.Seen {
-	parts, told := []needs.Seen{{}}, map[string]bool{self: true}
+	parts := []needs.Seen{{}}
+	told := map[string]bool{self: true}
 	for _, t := range All(v, now) {
 		told[t.ID] = told[t.ID] || t.Running
 		if t.ID != self || !t.Running {

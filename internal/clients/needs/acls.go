@@ -118,7 +118,8 @@ const (
 // accessTo takes only an ACL of the destination for a proof. Without one, it looks for the reason why the source allows a use. A no needs
 // evidence that this reason does not hold at the destination.
 func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
-	was, will := j.principal(r.Login, j.To.Other()), j.principal(r.Login, j.To)
+	was := j.principal(r.Login, j.To.Other())
+	will := j.principal(r.Login, j.To)
 	from := j.Source.Rights
 	named := will != "" && (r.SCRAM() || r.Mechanism == "PLAIN" || j.way(r.Login, j.To).Swap) // brokers may map the names of other logins
 	switch {
@@ -157,7 +158,8 @@ func (j *judge) rights() {
 	if !to.Checked {
 		return
 	}
-	here, there := cmp.Or(j.Source.Rights, &Rights{}).index(), to.index()
+	here := cmp.Or(j.Source.Rights, &Rights{}).index()
+	there := to.index()
 	each(uses, func(r Row) access { return j.accessTo(r, here, there) }, func(a access, rows []Row) {
 		const what, grantEach = "clients that lack rights", "Grant each right, also to a super user, whom Lockstep can't recognise."
 		why, grant := "the ACLs there don't give "+j.lacking(rows), j.grant(rows[0])
@@ -169,7 +171,8 @@ func (j *judge) rights() {
 		case wasOutside:
 			j.unmet(GateRights, what, rows, why, grantEach, grant)
 		default:
-			cause, remedy := "the destination may refuse "+who(rows)+", because "+why, "Grant each right, unless its brokers allow that in another way, as for a super user."
+			cause := "the destination may refuse " + who(rows) + ", because " + why
+			remedy := "Grant each right, unless its brokers allow that in another way, as for a super user."
 			if j.Source.Rights != nil && j.Source.Rights.Checked {
 				remedy += " Grant it on the source too, because the destination may not allow more."
 			}
@@ -205,7 +208,8 @@ func (j *judge) lacking(rows []Row) string {
 
 // grant returns the command that allows a use, or nil if its principal is not known.
 func (j *judge) grant(r Row) problem.Command {
-	principal, need := j.principal(r.Login, j.To), rightFor(r.Kind)
+	principal := j.principal(r.Login, j.To)
+	need := rightFor(r.Kind)
 	if principal == "" {
 		return nil
 	}

@@ -22,7 +22,8 @@ func TestAUseThatNoACLOfTheDestinationAllowsIsNeverProven(t *testing.T) {
 		}}}
 	}
 	listed := []string{""} // Kafka hides the value
-	closed, open := cluster{rights: &Rights{Checked: true}}, cluster{rights: &Rights{Checked: true}, everyone: listed}
+	closed := cluster{rights: &Rights{Checked: true}}
+	open := cluster{rights: &Rights{Checked: true}, everyone: listed}
 	openToOthers := cluster{rights: allowing("User:other"), everyone: listed}
 	app, kerberos := Login{Mechanism: "PLAIN", User: "app"}, Login{Mechanism: "GSSAPI"}
 	const no, unknown, proven = "no", "unknown", "proven"
@@ -55,7 +56,8 @@ func TestAUseThatNoACLOfTheDestinationAllowsIsNeverProven(t *testing.T) {
 			for o, described := range map[*Offer]cluster{&s.Source: c.from, &s.Destination: c.to} {
 				o.Rights = described.rights
 				if !described.hidden {
-					o.Settings["principal.builder.class"], o.Settings[AllowEveryone] = Setting{Values: []string{"default"}}, Setting{Values: described.everyone}
+					o.Settings["principal.builder.class"] = Setting{Values: []string{"default"}}
+					o.Settings[AllowEveryone] = Setting{Values: described.everyone}
 				}
 			}
 			s.uses(Need{Kind: Writes, Login: c.login, Name: "orders"})
@@ -75,7 +77,8 @@ func TestAUseThatNoACLOfTheDestinationAllowsIsNeverProven(t *testing.T) {
 
 func TestUnknowns(t *testing.T) {
 	app := Login{Mechanism: "SCRAM-SHA-512", User: "app"}
-	login, writes := Need{Kind: LogsIn, Login: app}, Need{Kind: Writes, Login: app, Name: "orders"}
+	login := Need{Kind: LogsIn, Login: app}
+	writes := Need{Kind: Writes, Login: app, Name: "orders"}
 	superUser := func(s *scene) {
 		s.Source.Rights.Checked, s.Destination.Rights.Checked = true, true
 		s.used(writes)

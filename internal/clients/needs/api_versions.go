@@ -30,7 +30,8 @@ func (j *judge) protocols() {
 	const what, key = "members of groups", "group.coordinator.rebalance.protocols"
 	for _, p := range groupProtocols() {
 		rows := where(slices.Concat(j.needs[Protocol], j.needs[Members]), func(r Row) bool { return r.API == p.heartbeat.Int16() })
-		off, to := "the brokers there have switched off the "+p.name+" protocol", &j.Destination
+		off := "the brokers there have switched off the " + p.name + " protocol"
+		to := &j.Destination
 		switch {
 		case !to.Has(p.heartbeat):
 			j.unmet(GateMembers, what, rows, "the brokers there lack the "+p.name+" protocol", "Upgrade them, or give those consumers group.protocol=classic, which share groups lack.", nil)
@@ -63,7 +64,8 @@ func (j *judge) versions() {
 	const what = "API versions"
 	var old, young, lacking []Row
 	for _, r := range slices.Concat(j.needs[Speaks], j.needs[Assumes]) {
-		key, v := kmsg.Key(r.API), int16(r.Value)
+		key := kmsg.Key(r.API)
+		v := int16(r.Value)
 		_, offered := j.Source.Versions(key)
 		switch oldest, newest := j.Destination.Versions(key); {
 		case oldest > newest:

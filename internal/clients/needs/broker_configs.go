@@ -114,7 +114,8 @@ func (j *judge) settings() {
 			continue
 		}
 		if rows, does, wanted := j.refusedBy(r, there); len(rows) > 0 {
-			remedy, command := "Set "+r.key+"="+show(wanted)+" on those brokers and restart them, or change the clients.", problem.Command(nil)
+			remedy := "Set " + r.key + "=" + show(wanted) + " on those brokers and restart them, or change the clients."
+			command := problem.Command(nil)
 			if to.Settings[r.key].Dynamic {
 				remedy = "Change the clients, or the setting."
 				command = to.Tool("kafka-configs.sh", "--alter", "--entity-type", "brokers", "--entity-default", "--add-config", r.key+"=["+wanted+"]")

@@ -63,7 +63,8 @@ func (j *judge) safety() {
 	}
 	for _, r := range keeping() {
 		weak := slices.DeleteFunc(slices.Clone(topics), func(t string) bool {
-			here, there := from.inForce(t, r.key), to.inForce(t, r.key)
+			here := from.inForce(t, r.key)
+			there := to.inForce(t, r.key)
 			return here == "" || there == "" || !r.worse(there, here)
 		})
 		if len(weak) == 0 {

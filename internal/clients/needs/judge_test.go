@@ -62,7 +62,8 @@ func (s *scene) logsIn(n Need) {
 }
 
 func (s *scene) set(key, source string, destination ...string) {
-	s.Source.Settings[key], s.Destination.Settings[key] = Setting{Values: []string{source}}, Setting{Values: destination}
+	s.Source.Settings[key] = Setting{Values: []string{source}}
+	s.Destination.Settings[key] = Setting{Values: destination}
 }
 
 func (s *scene) keeps(key, source, destination string) {
@@ -89,7 +90,9 @@ func said(found []Finding) string {
 func TestJudge(t *testing.T) {
 	const nothing, timeoutKey, failed = "^$", "transaction.max.timeout.ms", "SASL_AUTHENTICATION_FAILED"
 	app := Login{Mechanism: "SCRAM-SHA-512", User: "app"}
-	hour, login, writes := Need{Kind: TransactionTimeout, Value: 3600000}, Need{Kind: LogsIn, Login: app}, Need{Kind: Writes, Login: app, Name: "orders"}
+	hour := Need{Kind: TransactionTimeout, Value: 3600000}
+	login := Need{Kind: LogsIn, Login: app}
+	writes := Need{Kind: Writes, Login: app, Name: "orders"}
 	nonce := Need{Kind: LogsIn, Login: app, Library: "librdkafka 2.6.0", Value: WrongNonce}
 	stricter := func(s *scene) { s.set(timeoutKey, "3600000", "3600000", "900000") }
 	acl := func(name string, p kmsg.ACLPermissionType) kadm.DescribedACL {
@@ -148,7 +151,8 @@ func TestJudge(t *testing.T) {
 		"a wrong nonce":    {`^no: .*wrong nonce`, func(s *scene) { s.upgrade(); s.logsIn(nonce) }},
 		"a lenient vendor": {`^warning: only the source has Produce`, func(s *scene) { s.upgrade(); s.logsIn(nonce); s.tried(nonce, "") }},
 		"a missing user": {`^no: .*lack user "app".*kafka-configs.sh --bootstrap-server new:9092`, func(s *scene) {
-			s.Source.Users, s.Destination.Users = map[string][]string{"app": {app.Mechanism}}, map[string][]string{}
+			s.Source.Users = map[string][]string{"app": {app.Mechanism}}
+			s.Destination.Users = map[string][]string{}
 			s.logsIn(login)
 		}},
 
@@ -192,7 +196,9 @@ func TestOnlyAClientAtWorkMakesTheVerdictSayNo(t *testing.T) {
 func TestArrived(t *testing.T) {
 	const nothing, denied = "^$", "TOPIC_AUTHORIZATION_FAILED"
 	app := Login{Mechanism: "PLAIN", User: "app"}
-	login, writes, finds := Need{Kind: LogsIn, Login: app}, Need{Kind: Writes, Login: app, Name: "orders"}, Need{Kind: Finds, Login: app, Name: "orders"}
+	login := Need{Kind: LogsIn, Login: app}
+	writes := Need{Kind: Writes, Login: app, Name: "orders"}
+	finds := Need{Kind: Finds, Login: app, Name: "orders"}
 	for name, c := range map[string]struct {
 		want string
 		play func(*scene)

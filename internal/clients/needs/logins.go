@@ -72,7 +72,8 @@ func (j *judge) standing(r Row) standing {
 	_, accepted := j.there.accepted[r.Gist()]
 	no := j.there.refusal(r.Need)
 	// A managed cluster keeps its users elsewhere, and may list none. Then a trial decides.
-	lacks, listsAny := r.SCRAM() && j.Destination.Users != nil && !knows(j.Destination), len(j.Destination.Users) > 0
+	lacks := r.SCRAM() && j.Destination.Users != nil && !knows(j.Destination)
+	listsAny := len(j.Destination.Users) > 0
 	switch {
 	case j.barred(r) != "":
 		return proven // it is named for that already
@@ -101,10 +102,12 @@ func (s Seen) ProvenBefore(asked time.Time) bool {
 
 // Untried reports whether a login that is in use has had no trial since a time, although it can have one.
 func Untried(c Case, since time.Time) bool {
-	tried, users := map[Need]bool{}, map[Login]bool{}
+	tried := map[Need]bool{}
+	users := map[Login]bool{}
 	for _, r := range c.Seen.Rows {
 		if r.Tried && r.Side == c.To && !r.Last.Before(since) {
-			tried[r.Need], users[r.Login] = true, true
+			tried[r.Need] = true
+			users[r.Login] = true
 		}
 	}
 	j := newJudge(c)
@@ -122,7 +125,8 @@ func Untried(c Case, since time.Time) bool {
 
 // Logins returns those of the source's clients that forbid a switch if the destination lacks them, without their subjects.
 func Logins(c Case) map[Login]bool {
-	j, all := newJudge(c), map[Login]bool{}
+	j := newJudge(c)
+	all := map[Login]bool{}
 	for _, r := range where(j.needs[LogsIn], j.current) {
 		all[Login{Mechanism: r.Mechanism, User: r.User}] = true
 	}
@@ -180,7 +184,8 @@ func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
 		f.Remedy += " Lockstep tries no SCRAM login of kafkajs or kafka-python, because their clients could stop."
 	}
 	if triable {
-		f.Remedy, f.Command = "Try the logins while the clients run, which closes one connection of each user and library.", try
+		f.Remedy = "Try the logins while the clients run, which closes one connection of each user and library."
+		f.Command = try
 		f.Last = lastOf(where(rows, func(r Row) bool { return r.Open }))
 	}
 	j.found = append(j.found, f)

@@ -189,7 +189,9 @@ func (t *Tally) Add(l Login, r Result) {
 	}
 	i := slices.IndexFunc(t.outcomes, same)
 	if i < 0 {
-		i, t.outcomes, t.marks = len(t.outcomes), append(t.outcomes, Outcome{Result: r}), append(t.marks, nil)
+		i = len(t.outcomes)
+		t.outcomes = append(t.outcomes, Outcome{Result: r})
+		t.marks = append(t.marks, nil)
 	}
 	o := &t.outcomes[i]
 	o.Count++
@@ -197,7 +199,8 @@ func (t *Tally) Add(l Login, r Result) {
 		o.Names = append(o.Names, quoted(cmp.Or(l.User, l.Subject)))
 	}
 	if r.Seen && t.marked < mostMarks {
-		t.marks[i], t.marked = append(t.marks[i], markOf(l)), t.marked+1
+		t.marks[i] = append(t.marks[i], markOf(l))
+		t.marked++
 	}
 }
 

@@ -52,7 +52,8 @@ type shared[T comparable] struct {
 func share[T comparable](all []shared[T], what T, instance string, rows ...Row) []shared[T] {
 	i := slices.IndexFunc(all, func(s shared[T]) bool { return s.what == what })
 	if i < 0 {
-		i, all = len(all), append(all, shared[T]{what: what})
+		i = len(all)
+		all = append(all, shared[T]{what: what})
 	}
 	all[i].instances, all[i].rows = append(all[i].instances, instance), rows
 	return all
@@ -190,7 +191,8 @@ func (j *judge) prepared() {
 func (j *judge) failing(d shared[doubt], blocks bool) {
 	p := problem.Problem{Kind: KindConfig, Blocks: blocks, Title: "logins of the users file fail", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}
 	if j.Mirror != "" {
-		p.Remedy, p.Command = andTry(p.Remedy), j.try()
+		p.Remedy = andTry(p.Remedy)
+		p.Command = j.try()
 	}
 	j.lacks(p, false)
 }
@@ -249,14 +251,16 @@ func (j *judge) alike() {
 			continue
 		}
 		if p.Digest != "" {
-			digests, changed = share(digests, p.Digest, p.Instance), later(changed, p.Since)
+			digests = share(digests, p.Digest, p.Instance)
+			changed = later(changed, p.Since)
 		}
 		if p.Ways.lack(j.Ways) {
 			behind = append(behind, p.Instance)
 		}
 		for _, o := range j.Seen.Proofs {
 			if p.Ways.lack(o.Ways) {
-				plain, keyed = append(plain, p.Instance), append(keyed, o.Instance)
+				plain = append(plain, p.Instance)
+				keyed = append(keyed, o.Instance)
 			}
 		}
 	}

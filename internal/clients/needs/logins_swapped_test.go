@@ -65,7 +65,9 @@ func (s *swapScene) current() Case {
 
 func TestJudgeWithWays(t *testing.T) {
 	app := Login{Mechanism: "SCRAM-SHA-512", User: "app"}
-	login, cert, nobody := Need{Kind: LogsIn, Login: app}, Login{Subject: "CN=app"}.Entrance(), Login{}.Entrance()
+	login := Need{Kind: LogsIn, Login: app}
+	cert := Login{Subject: "CN=app"}.Entrance()
+	nobody := Login{}.Entrance()
 	back := func(s *swapScene) { s.leads(Way{Swap: true}, Way{}); s.Destination.SASL = true }
 	port := func(s *swapScene) { s.leads(Way{}, Way{Port: 9500}); s.Destination.SASL = true }
 	writes := func(s *swapScene, there string) {
@@ -75,7 +77,11 @@ func TestJudgeWithWays(t *testing.T) {
 		s.Source.Rights, s.Destination.Rights = of("User:app"), of(there)
 		s.uses(Need{Kind: Writes, Login: app, Name: "orders"})
 	}
-	differ := func(s *swapScene) { s.a.Digest, s.b.Digest, s.b.Since = "1", "2", s.Now }
+	differ := func(s *swapScene) {
+		s.a.Digest = "1"
+		s.b.Digest = "2"
+		s.b.Since = s.Now
+	}
 	// These say what the switch does, and then the verdict.
 	const no, forbids, waits, warns, hints = "no no", "no warns", "waits warns", "warns warns", "warns -"
 	for name, c := range map[string]struct {
@@ -83,7 +89,8 @@ func TestJudgeWithWays(t *testing.T) {
 		play         func(*swapScene)
 	}{
 		"proven, whatever the brokers list": {"", "", func(s *swapScene) {
-			s.Source.Users, s.Destination.Users = map[string][]string{"app": {app.Mechanism}}, map[string][]string{"key": {app.Mechanism}}
+			s.Source.Users = map[string][]string{"app": {app.Mechanism}}
+			s.Destination.Users = map[string][]string{"key": {app.Mechanism}}
 			s.tried(login, "refused before the swap")
 			s.proves(login, Accepted, Accepted)
 		}},

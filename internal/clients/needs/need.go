@@ -195,13 +195,15 @@ type Seen struct {
 func Merge(parts ...Seen) (all Seen) {
 	places := map[Key]int{}
 	for _, s := range parts {
-		all.Missed, all.Silent = later(all.Missed, s.Missed), append(all.Silent, s.Silent...)
+		all.Missed = later(all.Missed, s.Missed)
+		all.Silent = append(all.Silent, s.Silent...)
 		all.Proofs = append(all.Proofs, s.Proofs...)
 		for _, r := range s.Rows {
 			if i, known := places[r.Key]; known {
 				all.Rows[i].join(r)
 			} else {
-				places[r.Key], all.Rows = len(all.Rows), append(all.Rows, r)
+				places[r.Key] = len(all.Rows)
+				all.Rows = append(all.Rows, r)
 			}
 		}
 	}

@@ -93,7 +93,8 @@ func (o *Offer) Versions(key kmsg.Key) (oldest, newest int16) {
 		if i < 0 {
 			return 0, -1
 		}
-		oldest, newest = max(oldest, r.ApiKeys[i].MinVersion), min(newest, r.ApiKeys[i].MaxVersion)
+		oldest = max(oldest, r.ApiKeys[i].MinVersion)
+		newest = min(newest, r.ApiKeys[i].MaxVersion)
 	}
 	if key == kmsg.Produce && o.kafka4() { // it lists the versions that it has dropped, for librdkafka's sake (KAFKA-18659)
 		oldest = max(oldest, 3)

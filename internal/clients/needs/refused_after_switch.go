@@ -111,7 +111,8 @@ func (j *judge) unverified(rows []Row) {
 	each(rows, func(r Row) string { why, _ := r.beyondEntries(); return cmp.Or(why, unlisted) }, func(why string, rows []Row) {
 		_, remedy := rows[0].beyondEntries()
 		if why == unlisted {
-			why, remedy = why+" of "+usersOf(rows), "Correct the users file."
+			why = why + " of " + usersOf(rows)
+			remedy = "Correct the users file."
 		}
 		j.found = append(j.found, Finding{Last: j.Now, Problem: problem.Problem{
 			Kind: KindRefused, Blocks: true, Title: "Lockstep refuses clients", Cause: "since the switch, Lockstep refuses " + who(rows) + ", because " + why,
@@ -130,10 +131,13 @@ func (j *judge) neverCreated(r Row) bool {
 // Awaited counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since.
 func Awaited(c Case, moved time.Time) int {
 	rows := where(c.Seen.Rows, func(r Row) bool { return r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) })
-	answered, users, awaited := map[Need]bool{}, map[Login]bool{}, map[Login]bool{}
+	answered := map[Need]bool{}
+	users := map[Login]bool{}
+	awaited := map[Login]bool{}
 	for _, r := range rows {
 		if r.Side == c.To {
-			answered[r.Gist()], users[r.Login] = true, true
+			answered[r.Gist()] = true
+			users[r.Login] = true
 		}
 	}
 	for _, r := range rows {

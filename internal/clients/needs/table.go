@@ -59,7 +59,8 @@ func (t *Table) entry(k Key, at time.Time) *entry {
 		return nil
 	}
 	if t.rows == nil {
-		t.rows, t.counts = map[Key]*entry{}, map[Kind]int{}
+		t.rows = map[Key]*entry{}
+		t.counts = map[Kind]int{}
 	}
 	t.rows[k] = &entry{Row: Row{Key: k}}
 	t.counts[k.shelf()]++
@@ -93,7 +94,8 @@ func (t *Table) Note(k Key, c Sighting, held Held) {
 		e.count(c.At)
 		t.refused = c.At
 	} else if _, has := held[e]; !has && held != nil && k.Kind.held() {
-		held[e], e.open = struct{}{}, e.open+1
+		held[e] = struct{}{}
+		e.open++
 		if e.open == 1 {
 			t.changed(false)
 		}
@@ -125,7 +127,8 @@ func (t *Table) Release(held Held, at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for e := range held {
-		e.open, e.Last = e.open-1, at
+		e.open--
+		e.Last = at
 		if e.open == 0 {
 			t.changed(false)
 		}
@@ -171,14 +174,16 @@ func (t *Table) Seen(now time.Time) Seen {
 func (t *Table) Tend(now time.Time, connected func(clients.Client) bool) {
 	rows := t.Seen(now).Rows
 	slices.SortFunc(rows, func(a, b Row) int { return b.Last.Compare(a.Last) })
-	next, counts := successorsIn(rows), map[Kind]int{}
+	next := successorsIn(rows)
+	counts := map[Kind]int{}
 	// Other applications on a host may have the same default client id, so somebody must still transact or be in a group.
 	goesOn := map[Kind]bool{}
 	for _, r := range where(rows, func(r Row) bool { return now.Sub(r.Last) <= waves.Recent }) {
 		if r.API == kmsg.EndTxn.Int16() {
 			goesOn[TransactionTimeout] = true
 		} else if r.Kind == Protocol {
-			goesOn[SessionTimeout], goesOn[Assignor] = true, true
+			goesOn[SessionTimeout] = true
+			goesOn[Assignor] = true
 		}
 	}
 	var renewed, forgotten []Row

@@ -90,7 +90,8 @@ func Rights(ctx context.Context, cl *kgo.Client) (*needs.Rights, error) {
 	described, err := kadm.NewClient(cl).DescribeACLs(ctx, kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
 	r := &needs.Rights{Checked: true}
 	for _, d := range described {
-		err, r.ACLs = cmp.Or(err, d.Err), append(r.ACLs, d.Described...)
+		err = cmp.Or(err, d.Err)
+		r.ACLs = append(r.ACLs, d.Described...)
 	}
 	switch {
 	case errors.Is(err, kerr.SecurityDisabled):

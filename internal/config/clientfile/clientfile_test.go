@@ -255,7 +255,9 @@ func TestMirrorMaker(t *testing.T) {
 	require.Equal(t, []string{"e:1", "all", "w:1", "west"},
 		[]string{f.Source.Login.Bootstrap[0], f.Source.Login.SASL.Username, f.Destination.Login.Bootstrap[0], f.Destination.Login.SASL.Username})
 	want := config.NewMirror()
-	want.Name, want.ReplicationFactor, want.Groups.Exclude = "east", 2, []string{"test-.*"}
+	want.Name = "east"
+	want.ReplicationFactor = 2
+	want.Groups.Exclude = []string{"test-.*"}
 	want.Topics.Include = []string{`orders\..*`, "audit"}
 	want.Topics.Exclude = []string{want.Topics.Exclude[0], `mm2-.*\.internal`, `.*\.checkpoints\.internal`, `((east|third|west)\.)*heartbeats`, `west\..*`, `.*\.tmp`, "__.*"}
 	require.Equal(t, want, f.Mirror)

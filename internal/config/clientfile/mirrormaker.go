@@ -52,14 +52,18 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 		if err != nil {
 			return nil, err
 		}
-		from, to, own = s.under("source.cluster.", "consumer.", "source.consumer."), s.under("target.cluster."), s
+		from = s.under("source.cluster.", "consumer.", "source.consumer.")
+		to = s.under("target.cluster.")
+		own = s
 	case s["clusters"] != nil:
 		source, target, err = f.choose(s, source, target)
 		if err != nil {
 			return nil, err
 		}
 		flow := source + "->" + target + "."
-		from, to, own = s.under("", source+".", source+".consumer.", flow+"source.cluster."), s.under("", target+".", target+".producer.", flow+"target.cluster."), s.under("", flow)
+		from = s.under("", source+".", source+".consumer.", flow+"source.cluster.")
+		to = s.under("", target+".", target+".producer.", flow+"target.cluster.")
+		own = s.under("", flow)
 	default:
 		return nil, fmt.Errorf("%s has neither clusters nor source.cluster.bootstrap.servers, so it is no file of MirrorMaker 2: give a client's file with --source or --destination", path)
 	}
@@ -95,7 +99,8 @@ func (f *Flow) note(format string, args ...any) {
 // connector returns the aliases of a connector's only flow, which must be those that the user has named.
 func (f *Flow) connector(s settings, path, source, target string) (_, _ string, _ error) {
 	r := newReader(s, s)
-	from, to := cmp.Or(r.get("source.cluster.alias"), "source"), cmp.Or(r.get("target.cluster.alias"), "target")
+	from := cmp.Or(r.get("source.cluster.alias"), "source")
+	to := cmp.Or(r.get("target.cluster.alias"), "target")
 	if r.err == nil && (cmp.Or(source, from) != from || cmp.Or(target, to) != to) {
 		return "", "", fmt.Errorf("%s is a connector from %q to %q, and has no other flow: leave --source and --destination out", path, from, to)
 	}
@@ -187,7 +192,8 @@ func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 	f.NoACLs = strings.EqualFold(r.get("sync.topic.acls.enabled"), "false")
 	if p := r.settings["replication.factor"]; p != nil {
 		if n, err := strconv.ParseInt(p.value, 10, 16); err == nil && n > 0 {
-			m.ReplicationFactor, p.used = int(n), true
+			m.ReplicationFactor = int(n)
+			p.used = true
 		}
 		if m.ReplicationFactor == 1 { // Kafka's sample file has that
 			f.note("As in MirrorMaker's file, each copy gets only one replica, so the loss of one broker loses records. Remove replication_factor from the mirror unless this is a trial")
@@ -221,7 +227,8 @@ func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 // ownTopics returns expressions for the topics that MirrorMaker has made on the source. An application's topic may end in
 // ".heartbeats" too, so only aliases count in front of that.
 func (f *Flow) ownTopics(r *reader, source, target string, aliases []string) []string {
-	separator, copies := ".", []string{}
+	separator := "."
+	copies := []string{}
 	switch policy := r.get("replication.policy.class"); {
 	case strings.HasSuffix(policy, ".IdentityReplicationPolicy"), strings.HasSuffix(policy, ".LegacyReplicationPolicy"):
 		f.note("Lockstep leaves the topics alone that MirrorMaker has filled on the destination. End MirrorMaker, and then delete them or see docs/how-to/init.md")

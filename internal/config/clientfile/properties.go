@@ -132,7 +132,8 @@ func unescape(s string) (_ string, ok bool) {
 				if err != nil || len(in) < 5 {
 					return "", false
 				}
-				units, in = append(units, uint16(unit)), in[4:]
+				units = append(units, uint16(unit))
+				in = in[4:]
 				continue
 			}
 			if i := strings.IndexRune("tnrf", r); i >= 0 {

@@ -24,9 +24,11 @@ type credentials struct {
 
 func newCredentials(r *reader, mechanism string) *credentials {
 	// As in Kafka, the property wins over a JAAS file, which then shows among what is not carried over.
-	c, parse := &credentials{reader: r, entry: r.find("sasl.jaas.config")}, parseJAAS
+	c := &credentials{reader: r, entry: r.find("sasl.jaas.config")}
+	parse := parseJAAS
 	if c.entry == nil {
-		c.entry, parse = r.find(clientSection), func(text string) (jaas, error) { return parseSection(text, mechanism) }
+		c.entry = r.find(clientSection)
+		parse = func(text string) (jaas, error) { return parseSection(text, mechanism) }
 	}
 	if c.entry == nil {
 		return c
@@ -50,7 +52,9 @@ func (c *credentials) take(names ...string) (raw string, from *property) {
 			delete(c.options, name)
 		}
 		if p := c.settings[name]; p != nil && strings.HasPrefix(name, "sasl.") {
-			raw, from, p.used = p.value, p, true
+			raw = p.value
+			from = p
+			p.used = true
 		}
 	}
 	return raw, from
@@ -142,7 +146,8 @@ func (c *Cluster) oauth(from *credentials, protocol *property) {
 	o.TokenURL = from.text(own+"token.endpoint.url", "oauth.token.endpoint.uri")
 	o.TokenFile = from.file("oauth.access.token.location")
 	if u, err := url.Parse(o.TokenURL); err == nil && u.Scheme == "file" {
-		o.TokenURL, o.TokenFile = "", from.absolute(protocol, cmp.Or(u.Path, u.Opaque))
+		o.TokenURL = ""
+		o.TokenFile = from.absolute(protocol, cmp.Or(u.Path, u.Opaque))
 	}
 	o.Extensions = extensions(from)
 	switch {
@@ -154,7 +159,8 @@ func (c *Cluster) oauth(from *credentials, protocol *property) {
 	}
 	o.ClientID = from.text(own+"client.credentials.client.id", "clientId", "oauth.client.id", own+"client.id")
 	o.ClientSecretFile, o.ClientSecretEnv = c.secret(from, "client-secret", own+"client.credentials.client.secret", "clientSecret", "oauth.client.secret", own+"client.secret")
-	o.Scope, o.Audience = from.text(own+"scope", "scope", "oauth.scope"), from.text("oauth.audience")
+	o.Scope = from.text(own+"scope", "scope", "oauth.scope")
+	o.Audience = from.text("oauth.audience")
 	o.CAFile = c.endpointAuthorities(from)
 }
 

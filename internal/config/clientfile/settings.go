@@ -198,7 +198,8 @@ func (r *reader) resolveAs(p *property, text string, read func(string) string) s
 		if !known || r.err != nil {
 			return variable
 		}
-		value, err := "", fmt.Errorf("one value may have at most %d variables", maxVariables)
+		value := ""
+		err := fmt.Errorf("one value may have at most %d variables", maxVariables)
 		count++
 		if count <= maxVariables {
 			value, err = provide(class, m[2], m[3])

@@ -80,7 +80,8 @@ func similarName(folder, name string) string {
 	for _, e := range entries {
 		n := difference(strings.ToLower(e.Name()), strings.ToLower(name))
 		if n < least && 2*n < len(name) {
-			closest, least = e.Name(), n
+			closest = e.Name()
+			least = n
 		}
 	}
 	return closest

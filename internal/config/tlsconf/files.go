@@ -50,7 +50,8 @@ func (p *part) read() (content contents, state [sha256.Size]byte, first error) {
 			continue
 		}
 		b, err := textfile.ReadSecret(f.key, f.path)
-		content[f.path], first = b, cmp.Or(first, err)
+		content[f.path] = b
+		first = cmp.Or(first, err)
 		fmt.Fprintf(digest, "%v %d\x00%s", err, len(b), b)
 	}
 	if p.passwords != "" {
@@ -75,7 +76,8 @@ func (p *part) open() error {
 func (p *part) look() (changed bool, _ error) {
 	content, state, err := p.read()
 	if state != p.seen {
-		p.seen, p.looks = state, 0
+		p.seen = state
+		p.looks = 0
 	}
 	p.looks++
 	switch {
@@ -91,7 +93,8 @@ func (p *part) look() (changed bool, _ error) {
 		p.err = p.take(content)
 		return p.err == nil, nil
 	case p.looks == emptyLooks && p.meansNone():
-		p.set, p.loaded = p.emptied, [sha256.Size]byte{}
+		p.set = p.emptied
+		p.loaded = [sha256.Size]byte{}
 		p.err = fmt.Errorf("%w; so no client's certificate is accepted any more", p.err)
 		return true, p.err
 	}
@@ -101,7 +104,8 @@ func (p *part) look() (changed bool, _ error) {
 func (p *part) take(content contents) error {
 	set, err := p.load(content)
 	if err == nil {
-		p.set, p.loaded = set, p.seen
+		p.set = set
+		p.loaded = p.seen
 	}
 	return err
 }
@@ -160,7 +164,9 @@ func (f *files) Reload() (changed bool, news error) {
 	var broken error
 	for _, p := range f.parts {
 		taken, err := p.look()
-		changed, news, broken = changed || taken, errors.Join(news, err), cmp.Or(broken, p.err)
+		changed = changed || taken
+		news = errors.Join(news, err)
+		broken = cmp.Or(broken, p.err)
 	}
 	if changed {
 		f.assemble()

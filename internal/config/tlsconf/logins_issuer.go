@@ -111,7 +111,9 @@ func (i *Issuer) Issue(client *x509.Certificate) (*tls.Certificate, error) {
 	if err := i.Admit(client); err != nil {
 		return nil, err
 	}
-	by, now, subject := i.current.Load(), i.now(), string(client.RawSubject)
+	by := i.current.Load()
+	now := i.now()
+	subject := string(client.RawSubject)
 	if ca := leaf(by); now.After(ca.NotAfter) {
 		return nil, fmt.Errorf("the authority in %s expired at %s: replace it", i.o.CertFile, ca.NotAfter.Format(time.RFC3339))
 	}

@@ -110,7 +110,8 @@ func parseSubject(text string) ([][]typedAttribute, error) {
 			levels = append(levels, nil)
 		}
 		levels[len(levels)-1] = append(levels[len(levels)-1], a)
-		rest, goesOn = rest[len(m[0]):], strings.HasSuffix(m[0], "+")
+		rest = rest[len(m[0]):]
+		goesOn = strings.HasSuffix(m[0], "+")
 	}
 	return levels, nil
 }

@@ -19,7 +19,8 @@ func verifyBroker(roots *x509.CertPool, host string, anyHost bool) func(tls.Conn
 		if len(s.PeerCertificates) == 0 {
 			return errors.New("tls: the other side has shown no certificate")
 		}
-		leaf, intermediates := s.PeerCertificates[0], x509.NewCertPool()
+		leaf := s.PeerCertificates[0]
+		intermediates := x509.NewCertPool()
 		for _, c := range s.PeerCertificates[1:] {
 			intermediates.AddCert(c)
 		}
@@ -87,7 +88,8 @@ func verifyClient(issuer *Issuer) func(tls.ConnectionState) error {
 			return nil
 		}
 		// Java asks nothing more of a certificate that is trusted itself.
-		leaf, trusted := s.VerifiedChains[0][0], len(s.VerifiedChains[0]) == 1
+		leaf := s.VerifiedChains[0][0]
+		trusted := len(s.VerifiedChains[0]) == 1
 		if !trusted && leaf.KeyUsage != 0 && leaf.KeyUsage&x509.KeyUsageDigitalSignature == 0 {
 			return fmt.Errorf("the client %q is refused: its certificate lacks the key usage digitalSignature, which Kafka demands too", leaf.Subject.String())
 		}

@@ -153,7 +153,8 @@ func answer(w http.ResponseWriter, v any, err error) {
 		if !errors.As(err, &e) {
 			e = control.ErrorOf(control.Failed, err)
 		}
-		code, v = statusOf(e.Kind), e
+		code = statusOf(e.Kind)
+		v = e
 	}
 	writeJSON(w, code, v)
 }

@@ -29,7 +29,9 @@ func SayWay(w http.ResponseWriter, way sites.Way) {
 // About makes the client ask about the half whose destination is a cluster, or else about the one that copies a wave. Either may
 // be "". It stores in way the names of the clusters that the last answer spoke of.
 func (c *Client) About(cluster, wave string, way *sites.Way) {
-	c.cluster, c.wave, c.way = cluster, wave, way
+	c.cluster = cluster
+	c.wave = wave
+	c.way = way
 }
 
 // AboutTopic makes the client ask about the half that copies a topic, unless [Client.About] has named one.

@@ -49,7 +49,8 @@ func TestWhoMayLookAndAct(t *testing.T) {
 		{tokenFiles{}, "GET", "", "host.docker.internal", "", 200},
 		{tokenFiles{}, "POST", "made up", "other.example:9644", "http://other.example:9644", 403},
 	} {
-		r, w := httptest.NewRequestWithContext(t.Context(), c.method, "http://"+c.host+"/", nil), httptest.NewRecorder()
+		r := httptest.NewRequestWithContext(t.Context(), c.method, "http://"+c.host+"/", nil)
+		w := httptest.NewRecorder()
 		r.Header.Set("Authorization", "Bearer "+c.token)
 		r.Header.Set("Origin", c.origin)
 		c.tokens.guard(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(w, r)

@@ -59,12 +59,14 @@ func (c *Census) sort() {
 	slices.SortFunc(c.Stragglers, func(a, b Straggler) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Client, b.Client))
 	})
-	c.Clients, c.Stragglers = slices.Compact(c.Clients), slices.Compact(c.Stragglers)
+	c.Clients = slices.Compact(c.Clients)
+	c.Stragglers = slices.Compact(c.Stragglers)
 }
 
 // All joins the notes of all instances. The clients of one that has ended count as having left then.
 func All(v *ledger.View, now time.Time) Census {
-	all, told := Census{At: now, Clients: []Client{}}, map[string]bool{}
+	all := Census{At: now, Clients: []Client{}}
+	told := map[string]bool{}
 	for _, i := range v.Instances() {
 		c, err := note.Value(v, i.ID)
 		switch {
@@ -72,7 +74,9 @@ func All(v *ledger.View, now time.Time) Census {
 		case err != nil || now.Sub(c.At) > life || c.At.Before(i.Started):
 			all.Silent = append(all.Silent, i.ID)
 		default:
-			all.Clients, all.Stragglers, told[i.ID] = append(all.Clients, c.Clients...), append(all.Stragglers, c.Stragglers...), true
+			all.Clients = append(all.Clients, c.Clients...)
+			all.Stragglers = append(all.Stragglers, c.Stragglers...)
+			told[i.ID] = true
 		}
 	}
 	for _, n := range note.All(v) {
@@ -101,7 +105,8 @@ func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, t
 		if !v.Fresh() || !v.AnyDetached() || !v.AnyFilled() {
 			continue
 		}
-		c, now := take(), time.Now()
+		c := take()
+		now := time.Now()
 		c.sort()
 		c.Clients = c.Clients[:min(len(c.Clients), Most)]
 		c.At = last.At

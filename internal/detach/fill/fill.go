@@ -179,7 +179,8 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 		case err != nil:
 			return 0, fmt.Errorf("write filler at offset %d: %w", l.end, err)
 		}
-		l.end, l.asked = l.end+n, sent
+		l.end += n
+		l.asked = sent
 		if turn.Err() != nil {
 			break
 		}
@@ -212,7 +213,8 @@ func (p Partition) next(left, most int64) (n, timestamp int64) {
 
 func (l leader) append(ctx context.Context, raw []byte, at int64) error {
 	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, int32(timeout.Milliseconds())
+	req.Acks = -1
+	req.TimeoutMillis = int32(timeout.Milliseconds())
 	req.Topics = []kmsg.ProduceRequestTopic{{Topic: l.Topic, TopicID: l.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: l.Partition, Records: raw}}}}
 	resp, err := req.RequestWith(ctx, l.Requestor)
 	if err != nil {
@@ -264,7 +266,8 @@ type batch struct{ kmsg.RecordBatch }
 
 // build gives the batch n records. They have an empty key, because a compacted topic refuses records without one.
 func (b *batch) build(n int32, timestamp int64) error {
-	b.FirstTimestamp, b.MaxTimestamp = timestamp, timestamp
+	b.FirstTimestamp = timestamp
+	b.MaxTimestamp = timestamp
 	if b.NumRecords == n {
 		return nil
 	}
@@ -288,7 +291,8 @@ func (b *batch) build(n int32, timestamp int64) error {
 // at returns the batch for an offset.
 func (b *batch) at(offset int64, round int16) []byte {
 	const lengthAt, crcAt, checked = 8, 17, 21
-	b.ProducerID, b.FirstSequence = firstProducer+int64(round), int32(offset&math.MaxInt32)
+	b.ProducerID = firstProducer + int64(round)
+	b.FirstSequence = int32(offset & math.MaxInt32)
 	raw := b.AppendTo(nil)
 	binary.BigEndian.PutUint32(raw[lengthAt:], uint32(len(raw)-lengthAt-4))
 	binary.BigEndian.PutUint32(raw[crcAt:], crc32.Checksum(raw[checked:], crc32.MakeTable(crc32.Castagnoli)))

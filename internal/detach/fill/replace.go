@@ -75,7 +75,8 @@ func (l leader) measure(ctx context.Context, c Copy) (size, span int64, _ error)
 		if _, verdict := walker.Next(h); verdict != epoch.Live {
 			return errOthers
 		}
-		oldest, newest = min(oldest, b.MaxTimestamp()), max(newest, b.MaxTimestamp())
+		oldest = min(oldest, b.MaxTimestamp())
+		newest = max(newest, b.MaxTimestamp())
 		size += int64(b.Size())
 		if size > mostReplaced {
 			return errLarge

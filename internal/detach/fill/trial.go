@@ -74,7 +74,8 @@ func Measure(ctx context.Context, cl *kgo.Client, topic string, partitions int, 
 			for kerr.IsRetriable(err) && backoff.Sleep(ctx, 100*time.Millisecond) { // the topic is new
 				from, err = p.Advance(ctx, math.MaxInt64, turn)
 			}
-			began, end := time.Now(), from
+			began := time.Now()
+			end := from
 			for n := 1; n < turns && err == nil; n++ {
 				end, err = p.Advance(ctx, math.MaxInt64, turn)
 			}

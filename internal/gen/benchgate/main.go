@@ -80,7 +80,8 @@ func parse(r io.Reader) (s ruleSet, err error) {
 		case f[0] == "allocs" && len(f) == 3:
 			x.name = f[1]
 		case f[0] == "ratio" && len(f) == 4:
-			x.name, x.other = f[1], f[2]
+			x.name = f[1]
+			x.other = f[2]
 		default:
 			return s, fmt.Errorf("limits.txt:%d: %q is none of: packages P..., allocs NAME MAX, ratio NAME OTHER MAX", n, in.Text())
 		}
@@ -151,9 +152,11 @@ func (s ruleSet) check(got map[string]result, w io.Writer) error {
 			fmt.Fprintf(w, "GONE  %s %s %s\n", r.kind, r.name, r.other)
 			continue
 		}
-		value, what := a.allocs, fmt.Sprintf("%s: allocations", r.name)
+		value := a.allocs
+		what := fmt.Sprintf("%s: allocations", r.name)
 		if r.kind == "ratio" {
-			value, what = a.seconds/b.seconds, fmt.Sprintf("%s : %s", r.name, r.other)
+			value = a.seconds / b.seconds
+			what = fmt.Sprintf("%s : %s", r.name, r.other)
 		}
 		word := "ok   "
 		if value > r.most {

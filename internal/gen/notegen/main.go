@@ -101,7 +101,8 @@ func inFile(name string, text []byte) (found []subject, err error) {
 				if f, ok := n.Fun.(*ast.IndexExpr); !ok || strings.TrimPrefix(source(f.X.Pos(), f.X.End()), "ledger.") != "Declare" {
 					break
 				}
-				args, holds := arguments.FindStringSubmatch(source(n.Lparen, n.End())), comment.FindStringSubmatch(strings.Join(strings.Fields(doc.Text()), " "))
+				args := arguments.FindStringSubmatch(source(n.Lparen, n.End()))
+				holds := comment.FindStringSubmatch(strings.Join(strings.Fields(doc.Text()), " "))
 				if args == nil || holds == nil {
 					fail(n, `want a package's variable with the comment "NAME holds WHAT." and the arguments ("subject", ledger.SCOPE, "commit")`)
 					break

@@ -60,7 +60,8 @@ func TestValuesArePinned(t *testing.T) {
 	require.NoError(t, err)
 	pinned, err := os.ReadFile(golden)
 	require.NoError(t, err)
-	x, lines := shapes{t, map[string]map[string]*ast.File{}}, slices.Collect(strings.Lines(string(pinned)))
+	x := shapes{t, map[string]map[string]*ast.File{}}
+	lines := slices.Collect(strings.Lines(string(pinned)))
 	var now []string
 	for _, s := range all {
 		dir := path.Dir(s.file)

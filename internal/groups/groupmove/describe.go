@@ -74,7 +74,8 @@ func classic(d kmsg.DescribeGroupsResponseGroup) Group {
 func consumers(d seats.ConsumerGroup) Group {
 	g := Group{Name: d.Group, Kind: Consumer, Consumer: d, err: kerr.ErrorForCode(d.ErrorCode)}
 	for _, m := range d.Members {
-		g.Members, g.topics = append(g.Members, m.MemberID), append(g.topics, m.SubscribedTopics...)
+		g.Members = append(g.Members, m.MemberID)
+		g.topics = append(g.topics, m.SubscribedTopics...)
 		for _, t := range m.TargetAssignment.TopicPartitions {
 			g.owned.Add(t.Topic, t.Partitions...)
 		}
@@ -120,7 +121,8 @@ func describeStreams(ctx context.Context, cl *kgo.Client, name string) Group {
 		g.err = kerr.ErrorForCode(d.ErrorCode)
 		if d.Topology != nil {
 			for _, s := range d.Topology.Subtopologies {
-				g.topics, sources[s.SubtopologyID] = append(g.topics, s.SourceTopics...), s.SourceTopics
+				g.topics = append(g.topics, s.SourceTopics...)
+				sources[s.SubtopologyID] = s.SourceTopics
 			}
 		}
 		for _, m := range d.Members {

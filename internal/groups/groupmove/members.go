@@ -131,7 +131,8 @@ func topicsFromOffsets(ctx context.Context, adm *kadm.Client, groups []Group) (e
 	offsets := adm.FetchManyOffsets(ctx, names...)
 	for i := range groups {
 		if o, asked := offsets[groups[i].Name]; asked {
-			groups[i].topics, err = o.CommittedPartitions().Topics(), cmp.Or(err, ofGroup(o.Group, o.Err))
+			groups[i].topics = o.CommittedPartitions().Topics()
+			err = cmp.Or(err, ofGroup(o.Group, o.Err))
 		}
 	}
 	return err
@@ -150,7 +151,8 @@ func LackOffsets(ctx context.Context, cl *kgo.Client, groups []Group, topic func
 			if g.hidden && failed == nil { // it is taken to own all of the topics for which it has committed
 				owned, failed = allPartitions(ctx, cl, r.CommittedPartitions().Topics())
 			}
-			err, lacking[g.Name] = cmp.Or(err, failed), len(owned) == 0
+			err = cmp.Or(err, failed)
+			lacking[g.Name] = len(owned) == 0
 			owned.Each(func(t string, p int32) {
 				if _, has := r.Fetched.Lookup(t, p); !has && topic(t) {
 					lacking[g.Name] = true

@@ -73,7 +73,9 @@ func (g Group) leave(ctx context.Context, cl *kgo.Client, members []string) (cod
 	switch g.Kind {
 	case Share:
 		req := kmsg.NewPtrShareGroupHeartbeatRequest()
-		req.GroupID, req.MemberID, req.MemberEpoch = g.Name, members[0], leaveEpoch
+		req.GroupID = g.Name
+		req.MemberID = members[0]
+		req.MemberEpoch = leaveEpoch
 		resp, err := req.RequestWith(ctx, cl)
 		if err != nil {
 			return nil, err
@@ -81,7 +83,9 @@ func (g Group) leave(ctx context.Context, cl *kgo.Client, members []string) (cod
 		return []int16{resp.ErrorCode}, nil
 	case Streams:
 		req := kmsg.NewPtrStreamsGroupHeartbeatRequest()
-		req.Group, req.MemberID, req.MemberEpoch = g.Name, members[0], leaveEpoch
+		req.Group = g.Name
+		req.MemberID = members[0]
+		req.MemberEpoch = leaveEpoch
 		resp, err := req.RequestWith(ctx, coordinator{cl, g.Name})
 		if err != nil {
 			return nil, err
@@ -91,7 +95,8 @@ func (g Group) leave(ctx context.Context, cl *kgo.Client, members []string) (cod
 	// LeaveGroup also removes members of the consumer protocol (KAFKA-18188). Static
 	// members are named by their member id, so that a successor is not hit.
 	req := kmsg.NewPtrLeaveGroupRequest()
-	req.Group, req.MemberID = g.Name, members[0]
+	req.Group = g.Name
+	req.MemberID = members[0]
 	for _, id := range members {
 		req.Members = append(req.Members, kmsg.LeaveGroupRequestMember{MemberID: id, Reason: new("Lockstep has moved the client to another cluster")})
 	}

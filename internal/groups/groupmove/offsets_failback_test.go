@@ -43,7 +43,8 @@ func TestCarryBack(t *testing.T) {
 		commit(to, group, "orders", 6, 0)
 	}
 	commit(from, "reset", "orders", 2, 0)
-	selected, all := func(name string) bool { return name != "other" }, func(string) bool { return true }
+	selected := func(name string) bool { return name != "other" }
+	all := func(string) bool { return true }
 	_, err := CarryBack(t.Context(), Way{From: from, To: to, Group: selected, Topic: selected, AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) }})
 	require.NoError(t, err)
 
@@ -77,7 +78,8 @@ func TestCarryShareGroupsBack(t *testing.T) {
 	for group, at := range map[string]int64{"moved": 9, "done": 10, "stayed": 6, "reset": 5, "beyond": 20, "no start": -1, "no start here": -1} {
 		set(from, group, at)
 	}
-	atStop, all := map[string]int64{"moved": 3, "stayed": 3, "reset": 6, "deleted": 6, "no start here": 4}, func(string) bool { return true }
+	atStop := map[string]int64{"moved": 3, "stayed": 3, "reset": 6, "deleted": 6, "no start here": 4}
+	all := func(string) bool { return true }
 	_, err := CarryBack(t.Context(), Way{
 		From: from, To: to, Group: all, Topic: all, AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) },
 		Logs: func(string, int32) *epoch.Log {

@@ -32,7 +32,8 @@ const noLag = "no lag"
 // Starts returns where share groups start in the selected topics, and the error of each group that can't be read. A
 // start is -1 while the group has acknowledged nothing in its partition. Its metadata is set if the group has no lag.
 func Starts(ctx context.Context, cl *kgo.Client, groups []string, topic func(string) bool) (Offsets, map[string]error) {
-	out, failed := Offsets{}, map[string]error{}
+	out := Offsets{}
+	failed := map[string]error{}
 	for names := range slices.Chunk(groups, groupsAFetch) {
 		req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 		for _, name := range names {

@@ -96,7 +96,8 @@ func (c *Copies) AtStop(group string, l *epoch.Log) int64 {
 
 // AllAtStop returns [Copies.AtStop] for each group, and reports whether the note is that of l's stop. It accepts nil.
 func (c *Copies) AllAtStop(l *epoch.Log) (all map[Hash]int64, stopped bool) {
-	all, stopped = map[Hash]int64{}, c != nil && c.Stop.opened(l)
+	all = map[Hash]int64{}
+	stopped = c != nil && c.Stop.opened(l)
 	for i, h := range slices.Collect(c.All()) {
 		all[h] = -1
 		if stopped && i < len(c.At) {

@@ -73,7 +73,8 @@ func (q Question) Ask(ctx context.Context, to kmsg.Requestor) (*Picture, error) 
 
 func (q Question) request() *kmsg.MetadataRequest {
 	req := kmsg.NewPtrMetadataRequest()
-	req.IncludeTopicAuthorizedOperations, req.IncludeClusterAuthorizedOperations = q.Rights, q.Rights
+	req.IncludeTopicAuthorizedOperations = q.Rights
+	req.IncludeClusterAuthorizedOperations = q.Rights
 	if !q.All {
 		req.Topics = []kmsg.MetadataRequestTopic{} // nil would mean all
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(q.Topics))) {
@@ -119,7 +120,8 @@ func Any(ctx context.Context, cl *kgo.Client) (*Picture, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	brokers := append(cl.DiscoveredBrokers(), cl.SeedBrokers()...)
-	answers, errs := make(chan *Picture, len(brokers)), make(chan error, len(brokers))
+	answers := make(chan *Picture, len(brokers))
+	errs := make(chan error, len(brokers))
 	for asked, failed := 0, 0; ; asked++ {
 		if asked < len(brokers) {
 			asking.Go(func() {

@@ -38,7 +38,8 @@ func (c Configs) Deletes() bool { return strings.Contains(c.Values["cleanup.poli
 // Describe returns the configs of each name. Unlike with kadm, one that may not be described fails no other. If the request fails,
 // each has its error. The result's error is that of the first name with one.
 func Describe(ctx context.Context, from kmsg.Requestor, kind kmsg.ConfigResourceType, names ...string) (all map[string]Configs, err error) {
-	req, resp := kmsg.NewPtrDescribeConfigsRequest(), kmsg.NewPtrDescribeConfigsResponse()
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	resp := kmsg.NewPtrDescribeConfigsResponse()
 	for _, name := range names {
 		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name})
 	}
@@ -54,7 +55,8 @@ func Describe(ctx context.Context, from kmsg.Requestor, kind kmsg.ConfigResource
 		c := Configs{map[string]string{}, map[string]bool{}, kerr.ErrorForCode(r.ErrorCode)}
 		for _, x := range r.Configs {
 			if x.Value != nil {
-				c.Values[x.Name], c.Own[x.Name] = *x.Value, x.Source == kmsg.ConfigSourceDynamicTopicConfig || x.Source == kmsg.ConfigSourceGroupConfig
+				c.Values[x.Name] = *x.Value
+				c.Own[x.Name] = x.Source == kmsg.ConfigSourceDynamicTopicConfig || x.Source == kmsg.ConfigSourceGroupConfig
 			}
 		}
 		all[r.ResourceName] = c
@@ -93,6 +95,7 @@ func BrokerSetting(ctx context.Context, cl *kgo.Client, key string) string {
 // Versions returns the question for what a broker offers. Brokers require both names in it.
 func Versions() *kmsg.ApiVersionsRequest {
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "lockstep", "1"
+	req.ClientSoftwareName = "lockstep"
+	req.ClientSoftwareVersion = "1"
 	return req
 }

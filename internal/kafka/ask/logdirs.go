@@ -51,7 +51,8 @@ func storedTopics(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails)
 		return nil, err
 	}
 	brokers := cluster.Brokers.NodeIDs()
-	sizes, errs := make([]map[partkey.Key]int64, len(brokers)), make([]error, len(brokers))
+	sizes := make([]map[partkey.Key]int64, len(brokers))
+	errs := make([]error, len(brokers))
 	var asking sync.WaitGroup
 	for i, id := range brokers {
 		asking.Go(func() { sizes[i], errs[i] = logSizes(ctx, cl, id, nil) })
@@ -114,7 +115,8 @@ func (p *Picture) Sizes(ctx context.Context, keys []partkey.Key) map[partkey.Key
 
 // logSizes asks one broker about some of its partitions, or about all if keys is nil.
 func logSizes(ctx context.Context, cl *kgo.Client, broker int32, keys []partkey.Key) (_ map[partkey.Key]int64, failed error) {
-	req, byTopic := kmsg.NewPtrDescribeLogDirsRequest(), map[string][]int32{}
+	req := kmsg.NewPtrDescribeLogDirsRequest()
+	byTopic := map[string][]int32{}
 	for _, k := range keys {
 		byTopic[k.Topic] = append(byTopic[k.Topic], k.Partition)
 	}

@@ -33,7 +33,9 @@ type Picture struct {
 var errUntold = fmt.Errorf("%w: Metadata answer without the topic", kconn.ErrNonsense)
 
 func (p *Picture) read(q Question, resp *kmsg.MetadataResponse) {
-	p.all, p.Controller, p.Topics = q.All, resp.ControllerID, make(kadm.TopicDetails, len(resp.Topics))
+	p.all = q.All
+	p.Controller = resp.ControllerID
+	p.Topics = make(kadm.TopicDetails, len(resp.Topics))
 	if resp.ClusterID != nil {
 		p.Cluster = *resp.ClusterID
 	}
@@ -155,7 +157,8 @@ func about(k partkey.Key, err error) error {
 // Leader is [Picture.Leader] for a caller that goes from batch to batch. It takes the client's newest answer about the
 // topic, if that came within the last second. This is safe because a former leader refuses the target.
 func Leader(ctx context.Context, cl *kgo.Client, topic string, partition int32) (kmsg.Requestor, logread.Target, error) {
-	q, p := Question{Topics: []string{topic}}, &Picture{cl: cl}
+	q := Question{Topics: []string{topic}}
+	p := &Picture{cl: cl}
 	resp, err := cl.RequestCachedMetadata(ctx, q.request(), time.Second)
 	if err != nil {
 		return nil, logread.Target{}, err

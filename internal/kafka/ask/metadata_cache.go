@@ -85,7 +85,8 @@ func (s *Shared) recall(p *Picture, since time.Time, names []string) (lacking []
 			lacking = append(lacking, name)
 			continue
 		}
-		p.Topics[name], m.used = m.topic, now
+		p.Topics[name] = m.topic
+		m.used = now
 		if m.asked.Before(p.Asked) {
 			p.Asked = m.asked
 		}
@@ -117,7 +118,8 @@ func (s *Shared) send(ctx context.Context, r *round) error {
 	if err != nil && ctx.Err() != nil {
 		return err // the others have their own deadlines, so the next one asks again
 	}
-	r.p, r.err = p, err
+	r.p = p
+	r.err = err
 	if err != nil {
 		return err
 	}

@@ -103,7 +103,8 @@ func (p *Picture) Fenced() *Picture {
 // Offsets asks the picture's leaders for a mark of some partitions. It asks all at once and each only once, so a broker that
 // fails costs only its own partitions. A log without a record after a time ([logread.After]) answers with its end.
 func (p *Picture) Offsets(ctx context.Context, m logread.Which, keys []partkey.Key) Listed {
-	out, led := Listed{make(map[partkey.Key]logread.Offset, len(keys))}, map[int32][]logread.Target{}
+	out := Listed{make(map[partkey.Key]logread.Offset, len(keys))}
+	led := map[int32][]logread.Target{}
 	for _, k := range keys {
 		leader, t, err := p.locate(k)
 		if !p.fenced {

@@ -48,7 +48,8 @@ func (b *Buffer) Release() {
 		panic("kconn: Buffer released more often than retained")
 	}
 	f := b.free
-	b.body, b.free = nil, nil
+	b.body = nil
+	b.free = nil
 	b.pool.put(b)
 	if f != nil { // runs after put, so that a goroutine that f wakes can reuse this buffer
 		f()

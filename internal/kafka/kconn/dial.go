@@ -140,7 +140,8 @@ func (d *Dialer) open(ctx context.Context, addr string) (*Conn, error) {
 func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.Version = v
-	req.ClientSoftwareName, req.ClientSoftwareVersion = c.d.SoftwareName, c.d.SoftwareVersion
+	req.ClientSoftwareName = c.d.SoftwareName
+	req.ClientSoftwareVersion = c.d.SoftwareVersion
 	buf, err := c.roundTrip(ctx, req.Key(), v, net.Buffers{req.AppendTo(nil)}, 0)
 	if err != nil {
 		return err

@@ -329,7 +329,9 @@ func TestMechanismNotOffered(t *testing.T) {
 				reply(c, corr, versions(v, 0))
 			default:
 				r := kmsg.NewPtrSASLHandshakeResponse()
-				r.Version, r.ErrorCode, r.SupportedMechanisms = v, kerr.UnsupportedSaslMechanism.Code, []string{"GSSAPI"}
+				r.Version = v
+				r.ErrorCode = kerr.UnsupportedSaslMechanism.Code
+				r.SupportedMechanisms = []string{"GSSAPI"}
 				reply(c, corr, r.AppendTo(nil))
 			}
 		}
@@ -552,7 +554,9 @@ func TestPoolKeepsLessBesideWhatIsUsed(t *testing.T) {
 // An idle pool lets its large buffers go, and none that is used now and then.
 func TestPoolAges(t *testing.T) {
 	var p Pool
-	a, b, c := p.Get(1<<20), p.Get(4<<20), p.Get(16<<20)
+	a := p.Get(1 << 20)
+	b := p.Get(4 << 20)
+	c := p.Get(16 << 20)
 	for _, x := range []*Buffer{a, b, c} {
 		x.Release()
 	}

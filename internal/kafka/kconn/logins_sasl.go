@@ -101,10 +101,12 @@ func (c *Conn) authenticate(ctx context.Context) error {
 		return nil
 	}
 	began := time.Now()
-	c.reauthAt, c.sessEnd = time.Time{}, time.Time{}
+	c.reauthAt = time.Time{}
+	c.sessEnd = time.Time{}
 	life, err := c.Broker().LogIn(ctx, c.d.SASL...)
 	if life > 0 { // renew the session on this connection well before the broker ends it
-		c.sessEnd, c.reauthAt = began.Add(life), began.Add(max(life*8/10, time.Since(began)+MinReauth))
+		c.sessEnd = began.Add(life)
+		c.reauthAt = began.Add(max(life*8/10, time.Since(began)+MinReauth))
 	}
 	return err
 }

@@ -36,9 +36,16 @@ type Query struct {
 
 func (q Query) request(broker kmsg.Requestor, from int64) (*kmsg.FetchRequest, error) {
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.CurrentLeaderEpoch, p.FetchOffset, p.PartitionMaxBytes = q.Partition, q.Epoch, from, q.MaxBytes
+	p.Partition = q.Partition
+	p.CurrentLeaderEpoch = q.Epoch
+	p.FetchOffset = from
+	p.PartitionMaxBytes = q.MaxBytes
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.SessionEpoch, req.MinBytes, req.MaxBytes, req.MaxWaitMillis = -1, -1, 1, q.MaxBytes, int32(q.MaxWait.Milliseconds())
+	req.ReplicaID = -1
+	req.SessionEpoch = -1
+	req.MinBytes = 1
+	req.MaxBytes = q.MaxBytes
+	req.MaxWaitMillis = int32(q.MaxWait.Milliseconds())
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: q.Topic, TopicID: q.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	if q.Committed {
 		req.IsolationLevel = 1
@@ -136,7 +143,8 @@ func withheld(ctx context.Context, broker kmsg.Requestor, q Query, from int64, a
 	case err != nil || from < local:
 		return true, err
 	}
-	q.MaxBytes, q.MaxWait = 1, 0
+	q.MaxBytes = 1
+	q.MaxWait = 0
 	last, err := fetchUnthrottled(ctx, broker, q, end-1)
 	return err == nil && len(last.RecordBatches) > 0, err
 }

@@ -61,18 +61,23 @@ func OffsetOf(ctx context.Context, broker kmsg.Requestor, m Which, t Target) (in
 func Offsets(ctx context.Context, broker kmsg.Requestor, m Which, parts ...Target) ([]Offset, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
-	timestamp, lo, hi := int64(-1), int16(1), int16(7)
+	timestamp := int64(-1)
+	lo := int16(1)
+	hi := int16(7)
 	switch m {
 	case Start:
 		timestamp = -2
 	case Stable:
-		req.IsolationLevel, lo = 1, 2
+		req.IsolationLevel = 1
+		lo = 2
 	case LogEnd:
 		// This is the id of a debugging replica. Kafka's ReplicaManager.fetchOffset applies an isolation level only to
 		// the id -1, and KafkaApis asks for no right but Describe.
 		req.ReplicaID = -2
 	case LocalStart:
-		timestamp, lo, hi = -4, localStartVersion, localStartVersion
+		timestamp = -4
+		lo = localStartVersion
+		hi = localStartVersion
 	}
 	if m.Timed() {
 		timestamp = int64(m - timed)
@@ -85,10 +90,13 @@ func Offsets(ctx context.Context, broker kmsg.Requestor, m Which, parts ...Targe
 		i, ok := topics[t.Topic]
 		if !ok {
 			i = len(req.Topics)
-			topics[t.Topic], req.Topics = i, append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: t.Topic})
+			topics[t.Topic] = i
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: t.Topic})
 		}
 		p := kmsg.NewListOffsetsRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.Timestamp = t.Partition, t.Epoch, timestamp
+		p.Partition = t.Partition
+		p.CurrentLeaderEpoch = t.Epoch
+		p.Timestamp = timestamp
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	resp, err := req.RequestWith(ctx, broker)

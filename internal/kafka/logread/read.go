@@ -127,7 +127,12 @@ func Header(b protocol.Batch) epoch.Batch {
 	count := int64(b.LastOffsetDelta()) + 1
 	h := epoch.Batch{P: b.BaseOffset(), Count: count, PEpoch: b.PartitionLeaderEpoch(), VCount: count, Control: b.IsControl()}
 	if s, ok := b.ReadStamp(); ok {
-		h.Stamped, h.V, h.Hole, h.Flags, h.Gen, h.Epoch = true, s.V, s.Hole, s.Flags, s.Gen, s.Epoch
+		h.Stamped = true
+		h.V = s.V
+		h.Hole = s.Hole
+		h.Flags = s.Flags
+		h.Gen = s.Gen
+		h.Epoch = s.Epoch
 		if s.Flags&epoch.FlagRenumbered != 0 {
 			h.VCount = 0
 		}

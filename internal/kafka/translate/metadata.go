@@ -35,7 +35,8 @@ func isProcessorTimes(b []byte) bool {
 	if len(b) < 4 {
 		return false
 	}
-	count, rest := binary.BigEndian.Uint32(b), b[4:]
+	count := binary.BigEndian.Uint32(b)
+	rest := b[4:]
 	for range count {
 		if len(rest) < 4 {
 			return false

@@ -155,7 +155,8 @@ func (t Partition) reader(ctx context.Context, span int) (r reader, err error) {
 	}
 	r.start = max(r.start, s.PStart)
 	if span+1 < len(t.Log.Spans) {
-		r.end, r.vEnd = t.liveEnd(span), t.Log.Spans[span+1].VStart
+		r.end = t.liveEnd(span)
+		r.vEnd = t.Log.Spans[span+1].VStart
 		return r, nil
 	}
 	r.end, err = logread.OffsetOf(ctx, r.broker, logread.HighWatermark, r.query.Target)
@@ -193,7 +194,10 @@ func (r reader) read(ctx context.Context, from, to int64) (runs []Run, next int6
 // search finds the first record at or above v. If there is none, it returns the place behind the last one, and false. It
 // guesses as if the holes were spread evenly, and every third step halves the range.
 func (r reader) search(ctx context.Context, v int64) (found Run, ok bool, _ error) {
-	lo, hi, hiV, behind := r.start, r.end, r.vEnd, Run{V: r.vStart, P: r.start}
+	lo := r.start
+	hi := r.end
+	hiV := r.vEnd
+	behind := Run{V: r.vStart, P: r.start}
 	for step := 1; lo < hi; step++ {
 		share := min(float64(v-behind.V)/float64(max(hiV-behind.V, 1)), 1)
 		if step%3 == 0 {
@@ -208,7 +212,10 @@ func (r reader) search(ctx context.Context, v int64) (found Run, ok bool, _ erro
 			hi = at
 			continue
 		case runs[0].V > v:
-			hi, hiV, found, ok = min(at, runs[0].P), runs[0].V, runs[0], true
+			hi = min(at, runs[0].P)
+			hiV = runs[0].V
+			found = runs[0]
+			ok = true
 			continue
 		}
 		for _, run := range runs {

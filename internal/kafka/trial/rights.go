@@ -15,7 +15,8 @@ import (
 // Group sends a heartbeat for an unknown member. That needs Read on the group, as joining and committing do.
 func Group(ctx context.Context, cl kmsg.Requestor, group string) error {
 	req := kmsg.NewPtrHeartbeatRequest()
-	req.Group, req.MemberID = group, "lockstep-check"
+	req.Group = group
+	req.MemberID = "lockstep-check"
 	resp, err := req.RequestWith(ctx, cl)
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)

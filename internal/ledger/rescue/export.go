@@ -117,7 +117,9 @@ func (s Site) Import(ctx context.Context, x *Export, trust bool) ([]Outcome, err
 			if err != nil {
 				return nil, err
 			}
-			p.State, others, records = p.record.State, append(others, p.own...), append(records, e)
+			p.State = p.record.State
+			others = append(others, p.own...)
+			records = append(records, e)
 		} else if s.View.Partition(p.Topic, p.Partition).Lost() != nil {
 			delete(switches, p.record.Mirror) // the clients may have been switched since
 		}
@@ -142,7 +144,8 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	has, own := map[string]bool{}, map[string][]ledger.Entry{}
+	has := map[string]bool{}
+	own := map[string][]ledger.Entry{}
 	for _, e := range present {
 		has[e.Key] = true
 	}
@@ -204,7 +207,8 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 		}
 		return nil
 	}
-	then, from := max(x.Ends[p.record.Key()], open.PStart), open.PStart
+	then := max(x.Ends[p.record.Key()], open.PStart)
+	from := open.PStart
 	if !x.Remembered {
 		from = then
 	}
@@ -231,7 +235,8 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 		return errors.New("retention has removed batches that were written after the export: add --trust if it has had no failover or failback since")
 	}
 	if r := p.record; r.Shadow != nil {
-		r.Log.Bump, r.Log.MaxEpoch = l.Bump, l.MaxEpoch
+		r.Log.Bump = l.Bump
+		r.Log.MaxEpoch = l.MaxEpoch
 	}
 	return err
 }

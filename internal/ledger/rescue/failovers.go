@@ -125,7 +125,8 @@ type changes map[string]*Stop
 // follow brings a partition's descriptions up to its record.
 func (all Stops) follow(r *ledger.Record, due changes) {
 	l := &r.Log
-	open, described := l.Open(), false
+	open := l.Open()
+	described := false
 	if open == nil || r.TopicID.IsZero() || ledger.DrillTopic(r.Topic) {
 		return
 	}
@@ -140,7 +141,8 @@ func (all Stops) follow(r *ledger.Record, due changes) {
 				ended.End = l.Spans[i].PStart
 			}
 			if open.Kind == epoch.Mirrored {
-				ended.Log, ended.Lineage = *l, r.Lineage
+				ended.Log = *l
+				ended.Lineage = r.Lineage
 			}
 			note(ended)
 		}

@@ -99,7 +99,9 @@ func (s Site) createAhead(ctx context.Context, rf int) {
 
 // start reads or writes in the background. The caller must receive the result, and call it.
 func (k *keeper) start(ctx context.Context, rf int) chan func() error {
-	done, load, some := make(chan func() error, 1), !k.loaded, maps.Clone(k.due)
+	done := make(chan func() error, 1)
+	load := !k.loaded
+	some := maps.Clone(k.due)
 	go func() {
 		ctx, cancel := transit.WithTimeout(ctx, keepWait, k.Client)
 		defer cancel()

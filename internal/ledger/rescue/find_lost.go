@@ -89,7 +89,8 @@ func (s Site) ledgerEnds(ctx context.Context) (ends [ledger.Partitions]int64, de
 		if l.err != nil {
 			return ends, 0, fmt.Errorf("list the offsets of topic %s: %w", name, l.err)
 		}
-		ends[n], deleted = l.end, deleted+l.start
+		ends[n] = l.end
+		deleted += l.start
 	}
 	return ends, deleted, nil
 }
@@ -173,7 +174,8 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 			was[r.Topic] = true
 		}
 	}
-	logs, names := logsOf(ctx, all), topics.Names()
+	logs := logsOf(ctx, all)
+	names := topics.Names()
 	slices.Sort(names)
 	by := make([][]*physical, len(names))
 	for _, places := range []int64{fewPlaces, manyPlaces} {
@@ -236,7 +238,8 @@ func lostOf(logs []*physical, samples map[*physical]*sample, stops Stops, whole 
 // raisedEpochs returns the topics in which a group has committed a leader epoch that only a stop explains. That is the
 // last sign when no stamp and no description is left.
 func raisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails) (map[string]bool, error) {
-	adm, out := kadm.NewClient(cl), map[string]bool{}
+	adm := kadm.NewClient(cl)
+	out := map[string]bool{}
 	groups, _ := adm.ListGroups(ctx) // a group that can't be read gives no sign, and must not keep Lockstep from starting
 	if len(groups) == 0 {
 		return out, ctx.Err()

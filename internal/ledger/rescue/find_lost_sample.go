@@ -56,7 +56,8 @@ func sampleAll(ctx context.Context, cl *kgo.Client, logs []*physical, places int
 // sampleAside reads many logs with further clients like cl. A broker may refuse their connections, so a reader ends at its
 // first error, and leaves nil for cl to fill in.
 func sampleAside(ctx context.Context, cl *kgo.Client, logs []*physical, places int64) []*sample {
-	samples, clients := make([]*sample, len(logs)), min(len(logs)/perConnection, mostConnections)
+	samples := make([]*sample, len(logs))
+	clients := min(len(logs)/perConnection, mostConnections)
 	if clients < 2 {
 		return samples
 	}

@@ -39,7 +39,8 @@ type Rebuilt struct {
 // With asIs it reads nothing, and gives the lost partitions the brokers' offsets. A topic of which nothing else is known
 // becomes an ordinary one.
 func (s Site) Rebuild(ctx context.Context, topics map[string]Origin, asIs bool) (*Rebuilt, error) {
-	out, names := &Rebuilt{Outcomes: []Outcome{}}, slices.Sorted(maps.Keys(topics))
+	out := &Rebuilt{Outcomes: []Outcome{}}
+	names := slices.Sorted(maps.Keys(topics))
 	if len(names) == 0 {
 		return out, nil
 	}
@@ -92,7 +93,8 @@ func (x *part) read(ctx context.Context) (err error) {
 	if x.at == nil {
 		return errors.New("the brokers no longer have the topic that was lost")
 	}
-	r, recoder := newReplay(), protocol.NewRecoder(protocol.DefaultMaxOut)
+	r := newReplay()
+	recoder := protocol.NewRecoder(protocol.DefaultMaxOut)
 	if n := len(x.stops); n > 0 {
 		r.resume(x.stops[n-1])
 	}
@@ -132,7 +134,8 @@ func (out *Rebuilt) add(view *ledger.View, parts []*part, from Origin, asIs bool
 	var stopped, mirrored bool
 	note := func(l *epoch.Log) {
 		native := l.Open() != nil && l.Open().Kind == epoch.Native
-		stopped, mirrored = stopped || native, mirrored || !native
+		stopped = stopped || native
+		mirrored = mirrored || !native
 	}
 	view.EachOf(parts[0].Topic, func(p *ledger.Partition) {
 		if p.Record != nil {
@@ -155,7 +158,8 @@ func (out *Rebuilt) add(view *ledger.View, parts []*part, from Origin, asIs bool
 			x.Problem = "the configuration doesn't tell the topic's mirror: name that with --mirror"
 		default:
 			r := x.record(from, stopped)
-			out.Records, x.State = append(out.Records, r), r.State
+			out.Records = append(out.Records, r)
+			x.State = r.State
 		}
 		if asIs && x.Problem == "" {
 			out.void = append(out.void, x.stops...)
@@ -176,15 +180,20 @@ func (x *part) record(from Origin, othersStopped bool) *ledger.Record {
 	case x.log == nil && (othersStopped || x.at.end > 0):
 		r.Log = *epoch.Adopt(nil, 0)
 	case x.log == nil:
-		r.State, r.Desired, r.Lineage = epoch.StateLogAlignment, epoch.StateMirroring, rand.Text()
+		r.State = epoch.StateLogAlignment
+		r.Desired = epoch.StateMirroring
+		r.Lineage = rand.Text()
 		return r
 	case x.log.Open().Kind == epoch.Native:
 		r.Log, r.Lineage, r.Checked = *x.log, x.stop.Lineage, x.log.Open().PEpoch
 	default:
-		r.Log, r.Lineage, r.State = *x.log, rand.Text(), epoch.StatePaused
+		r.Log = *x.log
+		r.Lineage = rand.Text()
+		r.State = epoch.StatePaused
 	}
 	// Nobody knows any more whether dead batches lie behind live ones. If the topic is compacted, it is copied again (H1).
-	r.Desired, r.Plain = r.State, true
+	r.Desired = r.State
+	r.Plain = true
 	return r
 }
 

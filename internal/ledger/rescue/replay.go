@@ -53,9 +53,14 @@ func newReplay() *replay { return &replay{gen: -1, deadAt: -1} }
 func (r *replay) resume(d *Stop) {
 	l := &d.Log
 	s := l.Open()
-	r.spans, r.base, r.gen, r.high = slices.Clone(l.Spans), l, l.LastGen, s.VStart
+	r.spans = slices.Clone(l.Spans)
+	r.base = l
+	r.gen = l.LastGen
+	r.high = s.VStart
 	r.stop = &epoch.Opening{Bump: l.Bump, Start: l.Start, Lineage: d.Lineage}
-	r.next, r.livePEnd, r.chainEnd = s.PStart, s.PStart, s.VStart
+	r.next = s.PStart
+	r.livePEnd = s.PStart
+	r.chainEnd = s.VStart
 	if s.Kind == epoch.Mirrored {
 		r.gen = s.Gen
 	}
@@ -91,7 +96,8 @@ func (r *replay) add(b epoch.Batch, stop *epoch.Opening) error {
 	s := r.open()
 	switch {
 	case !b.Stamped && s == nil && !b.Control:
-		r.assumed, r.spans = r.removed, epoch.Adopt(nil, 0).Spans
+		r.assumed = r.removed
+		r.spans = epoch.Adopt(nil, 0).Spans
 		r.live(b, b.P, b.PEpoch)
 	case !b.Stamped && s != nil && s.Kind == epoch.Native:
 		if r.base != nil && b.PEpoch < r.base.NativeEpoch() {
@@ -128,7 +134,9 @@ func (r *replay) live(b epoch.Batch, v int64, e int32) {
 		r.pieces = append(r.pieces, piece{v, v + b.VCount, e})
 	}
 	r.chainEnd, r.livePEnd, r.high = v+b.Count, b.PEnd(), max(r.high, v+b.VCount)
-	r.removed, r.stray, r.deadAt = false, false, -1
+	r.removed = false
+	r.stray = false
+	r.deadAt = -1
 }
 
 // continued takes a batch that begins no generation, by the rules of epoch.Walker.
@@ -147,8 +155,10 @@ func (r *replay) continued(b epoch.Batch) {
 
 // generation takes a generation's first batch.
 func (r *replay) generation(b epoch.Batch) error {
-	v, end := b.V-int64(b.Hole), r.end()
-	exact, next := !r.removed && b.Hole < epoch.HoleMore, b.Gen == r.gen+1
+	v := b.V - int64(b.Hole)
+	end := r.end()
+	exact := !r.removed && b.Hole < epoch.HoleMore
+	next := b.Gen == r.gen+1
 	if err := r.begin(epoch.Span{Kind: epoch.Mirrored, Gen: b.Gen, VStart: v, PStart: b.P, PEpoch: b.PEpoch}); err != nil {
 		return err
 	}
@@ -174,8 +184,14 @@ func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 	if err := r.begin(o.Log(b.PEnd(), b.PEpoch).Spans[0]); err != nil {
 		return err
 	}
-	r.stop, r.base, r.gen, r.high, r.doubt = o, nil, o.Gen, o.LMO, ""
-	r.removed, r.stray, r.deadAt = false, false, -1
+	r.stop = o
+	r.base = nil
+	r.gen = o.Gen
+	r.high = o.LMO
+	r.doubt = ""
+	r.removed = false
+	r.stray = false
+	r.deadAt = -1
 	r.pieces = slices.DeleteFunc(r.pieces, func(p piece) bool { return p.end <= o.Start })
 	for _, p := range r.pieces {
 		if first := max(p.v, o.Start); o.Chain.At(first) != p.epoch || o.Chain.At(p.end-1) != p.epoch {
@@ -191,12 +207,14 @@ func (r *replay) begin(s epoch.Span) error {
 		return errNoDescription
 	}
 	if r.assumed {
-		r.assumed, r.doubt = false, errNoDescription.Error()
+		r.assumed = false
+		r.doubt = errNoDescription.Error()
 	}
 	if o := r.open(); o != nil && o.Kind == epoch.Mirrored {
 		o.PEnd = r.livePEnd
 	}
-	s.PEnd, r.broken = -1, false
+	s.PEnd = -1
+	r.broken = false
 	r.spans = append(slices.DeleteFunc(r.spans, func(old epoch.Span) bool { return old.VStart >= s.VStart }), s)
 	r.pieces = slices.DeleteFunc(r.pieces, func(p piece) bool { return p.v >= s.VStart })
 	if n := len(r.pieces); n > 0 {
@@ -240,7 +258,8 @@ func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 		l.Chain[0].Start = min(l.Chain[0].Start, l.Start)
 	}
 	if r.stop != nil {
-		l.Start, l.Bump = max(l.Start, min(r.stop.Start, s.VStart)), r.stop.Bump
+		l.Start = max(l.Start, min(r.stop.Start, s.VStart))
+		l.Bump = r.stop.Bump
 		l.MaxEpoch = pe + r.stop.Bump
 	}
 	l.MaxEpoch = max(l.MaxEpoch, l.Chain.Newest())

@@ -19,7 +19,9 @@ type history struct {
 }
 
 func (h *history) put(b epoch.Batch, count int64) {
-	b.P, b.Count, b.VCount = h.p, count, count
+	b.P = h.p
+	b.Count = count
+	b.VCount = count
 	h.batches, h.p = append(h.batches, b), h.p+count
 }
 

@@ -79,10 +79,12 @@ func describe(ctx context.Context, cl *kgo.Client, topics ...string) (*ask.Pictu
 // logsOf returns the logs of the topics' partitions, in order.
 func logsOf(ctx context.Context, p *ask.Picture) map[string][]*physical {
 	keys := slices.DeleteFunc(p.Keys(p.Topics.Names()...), func(k partkey.Key) bool { return k.Partition < 0 })
-	starts, ends := p.Fenced().Offsets(ctx, logread.Start, keys), p.Fenced().Offsets(ctx, logread.HighWatermark, keys)
+	starts := p.Fenced().Offsets(ctx, logread.Start, keys)
+	ends := p.Fenced().Offsets(ctx, logread.HighWatermark, keys)
 	out := map[string][]*physical{}
 	for _, k := range keys {
-		start, end := starts.Of(k.Topic, k.Partition), ends.Of(k.Topic, k.Partition)
+		start := starts.Of(k.Topic, k.Partition)
+		end := ends.Of(k.Topic, k.Partition)
 		l := &physical{start: start.Offset, end: end.Offset, err: cmp.Or(start.Err, end.Err)}
 		l.leader, l.Target, _ = p.Leader(k.Topic, k.Partition) // without one, the offsets have its error
 		l.broker = p.Topics[k.Topic].Partitions[k.Partition].Leader
@@ -118,13 +120,16 @@ func latest(ctx context.Context, cl *kgo.Client, topic string) (all [][]ledger.E
 		}
 		q := logread.Query{Target: l.Target, MaxBytes: readBytes, MaxWait: 500 * time.Millisecond, Committed: true}
 		read := func(at int64) (logread.Chunk, error) { return logread.Read(ctx, l.leader, q, at, l.end) }
-		recoder, values, offsets := protocol.NewRecoder(protocol.DefaultMaxOut), map[string][]byte{}, map[string]int64{}
+		recoder := protocol.NewRecoder(protocol.DefaultMaxOut)
+		values := map[string][]byte{}
+		offsets := map[string]int64{}
 		err := logread.Each(l.start, l.end, read, func(b protocol.Batch, aborted bool) error {
 			if aborted || b.IsControl() {
 				return nil
 			}
 			return recoder.Records(b, func(r protocol.RecordView) bool {
-				values[string(r.Key)], offsets[string(r.Key)] = bytes.Clone(r.Value), b.BaseOffset()+int64(r.OffsetDelta)
+				values[string(r.Key)] = bytes.Clone(r.Value)
+				offsets[string(r.Key)] = b.BaseOffset() + int64(r.OffsetDelta)
 				return true
 			})
 		})

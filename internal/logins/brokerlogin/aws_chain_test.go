@@ -41,7 +41,8 @@ func newAWSMock(t *testing.T) *awsMock {
 }
 
 func (m *awsMock) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	key, ends := fmt.Sprint("KEY", m.asked.Add(1)), time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
+	key := fmt.Sprint("KEY", m.asked.Add(1))
+	ends := time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
 	action, container := r.FormValue("Action"), r.URL.Path == "/container"
 	switch {
 	case m.refuse.Load() && container:

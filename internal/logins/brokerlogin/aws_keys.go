@@ -16,7 +16,8 @@ func awsKeys(c config.AWS) (a aws.Auth, err error) {
 	if err != nil {
 		return aws.Auth{}, err
 	}
-	profile, section := cmp.Or(c.Profile, "default"), ""
+	profile := cmp.Or(c.Profile, "default")
+	section := ""
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
 		if name, ok := strings.CutPrefix(line, "["); ok {

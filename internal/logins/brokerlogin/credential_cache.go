@@ -79,5 +79,8 @@ func (r *renewed[T]) renew(ctx context.Context, ask issuer[T]) {
 	if r.most > 0 {
 		use = min(use, r.most)
 	}
-	r.have, r.ends, r.next, r.wait = have, asked.Add(life), asked.Add(use), 0
+	r.have = have
+	r.ends = asked.Add(life)
+	r.next = asked.Add(use)
+	r.wait = 0
 }

@@ -122,7 +122,8 @@ func (k kdc) cached(me ticket) (ticket, error) {
 	if !ok || !cache.GetClientPrincipalName().Equal(me.client) || cache.GetClientRealm() != me.realm || me.Unmarshal(entry.Ticket) != nil {
 		return me, fmt.Errorf("%s: %s has no ticket of %s: get one with kinit", key, k.TicketCacheFile, me.holder())
 	}
-	me.key, me.ends = entry.Key, entry.EndTime
+	me.key = entry.Key
+	me.ends = entry.EndTime
 	return me, nil
 }
 
@@ -210,6 +211,8 @@ func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 
 // with returns the ticket in a KDC's answer, for the same client.
 func (t ticket) with(rep messages.KDCRepFields) ticket {
-	t.Ticket, t.key, t.ends = rep.Ticket, rep.DecryptedEncPart.Key, rep.DecryptedEncPart.EndTime
+	t.Ticket = rep.Ticket
+	t.key = rep.DecryptedEncPart.Key
+	t.ends = rep.DecryptedEncPart.EndTime
 	return t
 }

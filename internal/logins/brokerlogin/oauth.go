@@ -71,7 +71,9 @@ func (e *endpoint) ask(ctx context.Context) (*oauth2.Token, error) {
 	t, err := request(ctx, c, *hc, e.unencoded)
 	if re, ok := errors.AsType[*oauth2.RetrieveError](err); ok && differs && re.Response.StatusCode < http.StatusTooManyRequests {
 		if other, again := request(ctx, c, *hc, !e.unencoded); again == nil {
-			t, err, e.unencoded = other, nil, !e.unencoded
+			t = other
+			err = nil
+			e.unencoded = !e.unencoded
 		}
 	}
 	if err != nil {

@@ -336,7 +336,9 @@ func serve(c net.Conn, mechanism string, check func([]byte) error) error {
 	if _, err := io.ReadFull(c, frame); err != nil {
 		return err
 	}
-	key, version, corr := int16(binary.BigEndian.Uint16(frame)), int16(binary.BigEndian.Uint16(frame[2:])), frame[4:8]
+	key := int16(binary.BigEndian.Uint16(frame))
+	version := int16(binary.BigEndian.Uint16(frame[2:]))
+	corr := frame[4:8]
 	req := kmsg.RequestForKey(key)
 	req.SetVersion(version)
 	body := frame[10+max(0, int(int16(binary.BigEndian.Uint16(frame[8:])))):]

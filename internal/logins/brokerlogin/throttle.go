@@ -165,7 +165,8 @@ func (l *logins) end(in *login) bool {
 
 // refuse delays the next login. Refusals of concurrent logins count as one.
 func (l *logins) refuse(now time.Time, why error) {
-	l.good, l.why = false, why
+	l.good = false
+	l.why = why
 	if now.Before(l.next) {
 		return
 	}
@@ -188,7 +189,10 @@ func (in *login) Challenge(answer []byte) (bool, []byte, error) {
 	case err != nil:
 		l.refuse(time.Now(), nil)
 	default:
-		l.good, l.refused, l.next, l.why = true, 0, time.Time{}, nil
+		l.good = true
+		l.refused = 0
+		l.next = time.Time{}
+		l.why = nil
 	}
 	return done, msg, err
 }

@@ -70,7 +70,8 @@ var errMalformed = errors.New("a request of the client's login is malformed")
 func (s *Server) Take(ctx context.Context, frame []byte) (r Result) {
 	if s.bare {
 		answer, user, err := s.proof.Step(ctx, string(frame))
-		r.User, r.Err = user, err
+		r.User = user
+		r.Err = err
 		if err == nil {
 			r.answer(nil, []byte(answer))
 		}
@@ -101,7 +102,8 @@ func (s *Server) Take(ctx context.Context, frame []byte) (r Result) {
 }
 
 func (r *Result) answer(header, body []byte) {
-	r.Frame, r.Body = slices.Concat(protocol.AppendFrameSize(nil, len(header)+len(body)), header, body), body
+	r.Frame = slices.Concat(protocol.AppendFrameSize(nil, len(header)+len(body)), header, body)
+	r.Body = body
 }
 
 func (s *Server) handshake(version int16, body []byte) (kmsg.Response, error) {
@@ -128,7 +130,8 @@ func (s *Server) authenticate(ctx context.Context, version int16, body []byte) (
 	token, user, err := s.proof.Step(ctx, string(q.SASLAuthBytes))
 	answer := &kmsg.SASLAuthenticateResponse{SASLAuthBytes: []byte(token), ErrorMessage: new("")}
 	if err != nil {
-		answer.ErrorCode, answer.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(s.proof.Refusal(err))
+		answer.ErrorCode = kerr.SaslAuthenticationFailed.Code
+		answer.ErrorMessage = new(s.proof.Refusal(err))
 	}
 	return answer, user, err
 }

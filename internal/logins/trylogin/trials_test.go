@@ -14,7 +14,9 @@ import (
 func TestOnlyAClientThatWasLetInIsDiverted(t *testing.T) {
 	ts := New(&needs.Table{}, func(func(context.Context)) bool { return true })
 	k := needs.Key{Need: needs.Need{Kind: needs.LogsIn, Login: needs.Login{Mechanism: "SCRAM-SHA-512", User: "app"}}, Tried: true}
-	first, second, stranger := clients.Client{ID: "app", Host: "a"}, clients.Client{ID: "app", Host: "b"}, clients.Client{ID: "app", Host: "c"}
+	first := clients.Client{ID: "app", Host: "a"}
+	second := clients.Client{ID: "app", Host: "b"}
+	stranger := clients.Client{ID: "app", Host: "c"}
 	require.False(t, ts.Want(k, first, 0), "no operator has asked")
 
 	ts.Open()

@@ -67,7 +67,8 @@ func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
 		return w, err
 	}
 	nobody, err := Nobody()
-	p.Files, w.Identity = append(p.Files, issuer), true
+	p.Files = append(p.Files, issuer)
+	w.Identity = true
 	w.dialer.TLS = func(addr string) *tls.Config {
 		cfg := files.Config(addr).Clone()
 		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {

@@ -61,7 +61,8 @@ func (t *task) account() *users.Account {
 func (t *task) take(r result, now time.Time) {
 	t.repeats++
 	if r.state != t.last {
-		t.last, t.repeats = r.state, 0
+		t.last = r.state
+		t.repeats = 0
 	}
 	if r.state != needs.Pending || t.state == needs.Pending {
 		t.result = r

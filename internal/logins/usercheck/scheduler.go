@@ -88,13 +88,17 @@ func (r *run) work(ctx context.Context, once bool) {
 	defer cancel()
 	var stepped time.Time
 	var queues map[lane][]*task
-	ends, running := make(chan ending), 0
+	ends := make(chan ending)
+	running := 0
 	begin := func(l lane) {
 		if len(queues[l]) == 0 {
 			return
 		}
 		t := queues[l][0]
-		queues[l], t.running, t.begun, running = queues[l][1:], true, time.Now(), running+1
+		queues[l] = queues[l][1:]
+		t.running = true
+		t.begun = time.Now()
+		running++
 		wg.Go(func() {
 			select {
 			case ends <- ending{t, r.try(ctx, t)}:
@@ -146,7 +150,8 @@ func (r *run) end(e ending, now time.Time) {
 	if e.account() != nil && e.got.state == needs.Failed { // a refusal by the first way may have held the others back
 		e.attempts = slices.Concat(e.attempts[1:], e.attempts[:1])
 	}
-	e.running, e.tried = false, e.begun
+	e.running = false
+	e.tried = e.begun
 	e.take(e.got, now)
 	if e.account() != nil && e.got.state != needs.Pending {
 		r.heard[e.account()] = e.account().Last().At
@@ -189,13 +194,15 @@ func (r *run) due(now time.Time, once bool) map[lane][]*task {
 
 // review takes in what has happened besides the trials.
 func (r *run) review(now time.Time, seen []needs.Seen) {
-	table, claims := r.o.Users.Table(), map[needs.Login]bool{}
+	table := r.o.Users.Table()
+	claims := map[needs.Login]bool{}
 	for _, s := range seen {
 		s.Claims(r.told, now, claims)
 	}
 	if table != r.table {
 		if digest := digestOf(table); digest != r.next.Digest {
-			r.next.Digest, r.next.Since = digest, now.UTC()
+			r.next.Digest = digest
+			r.next.Since = now.UTC()
 		}
 	}
 	if r.byKey == nil || table != r.table || !maps.Equal(claims, r.claims) {
@@ -203,7 +210,9 @@ func (r *run) review(now time.Time, seen []needs.Seen) {
 		r.stale = true
 	}
 	if asked := *r.asked.Load(); !asked.Equal(r.request) {
-		r.request, r.again, r.stale = asked, now, true
+		r.request = asked
+		r.again = now
+		r.stale = true
 	}
 	r.next.Broken = ""
 	if err := r.o.Users.Broken(); err != nil {
@@ -222,12 +231,14 @@ func (r *run) overhear(now time.Time) {
 			continue
 		}
 		if !t.felt.IsZero() && now.Sub(t.felt) > feltFor {
-			t.felt, r.stale = time.Time{}, true
+			t.felt = time.Time{}
+			r.stale = true
 		}
 		if t.state == needs.Accepted && now.Sub(t.begun) >= afterFailure && a.BrokeOffSince(t.begun) {
 			t.due = now // only a trial can tell why
 		}
-		last, got := a.Last(), result{state: needs.Accepted}
+		last := a.Last()
+		got := result{state: needs.Accepted}
 		if !last.At.After(r.heard[a]) {
 			continue
 		}
@@ -235,7 +246,8 @@ func (r *run) overhear(now time.Time) {
 			got, t.felt, r.stale = failed(last.Err), now, r.stale || t.felt.IsZero()
 		}
 		if t.sole {
-			r.heard[a], r.stale = last.At, r.stale || got != t.result
+			r.heard[a] = last.At
+			r.stale = r.stale || got != t.result
 			t.take(got, now)
 		} else if got.state != t.state && now.Sub(t.begun) >= afterFailure {
 			t.due = now
@@ -264,7 +276,8 @@ func (r *run) results() (ports []needs.Port, _ []needs.Outcome) {
 		}
 	}
 	for _, t := range r.tasks {
-		w, is := t.way(), r.standing(t)
+		w := t.way()
+		is := r.standing(t)
 		got := needs.Result{Side: w.side, Swap: w.Swap, State: is.state, Why: is.why, Seen: len(t.claims) > 0, Felt: t.state == needs.Failed && !t.felt.IsZero()}
 		switch {
 		case t.user == nil:

@@ -68,7 +68,9 @@ func (w *way) logIn(ctx context.Context, a *users.Account) result {
 		return pending(err)
 	}
 	defer c.Close()
-	b, broke, closed := c.Broker(), error(nil), "the broker closes the connection"
+	b := c.Broker()
+	broke := error(nil)
+	closed := "the broker closes the connection"
 	request := b.Request
 	b.Request = func(ctx context.Context, q kmsg.Request) (r kmsg.Response, _ error) {
 		r, broke = request(ctx, q)

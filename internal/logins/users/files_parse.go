@@ -275,7 +275,8 @@ func (r *reader) add(u *User, e config.User, badSecret func(error)) (err error) 
 func (r *reader) passwords(u *User, path string, was *User) error {
 	c := r.watch.content(fileKey{clientPassword, path})
 	if c.err != nil && !c.gone() { // Nothing says that a password was removed.
-		u.passwords, u.former = was.passwords, was.former
+		u.passwords = was.passwords
+		u.former = was.former
 		return c.err
 	}
 	err := u.takePasswords(c.text, was)

@@ -38,7 +38,8 @@ func withKey(name string) string {
 // newFolder writes ann in line 2, and more entries below.
 func newFolder(t testing.TB, more string) *folder {
 	d := &folder{t: t, dir: t.TempDir()}
-	d.UsersFile, d.Clusters = filepath.Join(d.dir, "*.yaml"), []config.Cluster{
+	d.UsersFile = filepath.Join(d.dir, "*.yaml")
+	d.Clusters = []config.Cluster{
 		{Name: "old", SASL: config.SASL{Mechanism: "GSSAPI", Username: "mirror/host@EXAMPLE.COM"}},
 		{Name: "new", SASL: config.SASL{Mechanism: "SCRAM-SHA-512", Username: "lockstep"}, ClientLogins: config.LoginsSwap},
 	}

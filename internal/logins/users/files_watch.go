@@ -103,7 +103,8 @@ func (w *watched) look(k fileKey) {
 	}
 	now := k.read()
 	if !now.equal(w.seen) {
-		w.seen, w.looks = now, 0
+		w.seen = now
+		w.looks = 0
 	}
 	w.stamp = stamp
 	w.looks++

@@ -56,7 +56,8 @@ func (p *password) account(mechanism, name string) *Account {
 
 // failedAt returns when the account's last login has failed, or zero if it has not. A broker may refuse by closing the connection.
 func (a *Account) failedAt() time.Time {
-	last, brokeOff := a.Last(), a.brokeOff.Load()
+	last := a.Last()
+	brokeOff := a.brokeOff.Load()
 	switch {
 	case brokeOff != nil && brokeOff.After(last.At):
 		return *brokeOff

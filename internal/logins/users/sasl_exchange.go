@@ -108,12 +108,14 @@ func (p *Proof) plain(ctx context.Context, message string) (*Client, error) {
 
 // scramFirst does not look at the table, so its answer can't tell whether a user exists.
 func (p *Proof) scramFirst(message string) (string, error) {
-	p.first, p.nonce = message, rand.Text()
+	p.first = message
+	p.nonce = rand.Text()
 	talk, challenge, err := p.converse(scram.StoredCredentials{})
 	if err != nil {
 		return "", errMalformed
 	}
-	p.name, p.challenge = talk.Username(), challenge
+	p.name = talk.Username()
+	p.challenge = challenge
 	switch {
 	case talk.AuthzID() != "" && talk.AuthzID() != p.name:
 		return "", errForeign
@@ -127,7 +129,8 @@ func (p *Proof) scramFinal(ctx context.Context, message string) (answer string, 
 	if nonce, _, _ := strings.Cut(p.challenge, ","); !strings.Contains(message, ","+nonce+",") {
 		return "", nil, errNonce
 	}
-	u, keys := p.claimed(), map[*password]scram.StoredCredentials{}
+	u := p.claimed()
+	keys := map[*password]scram.StoredCredentials{}
 	for _, known := range slices.Concat(u.passwords, u.former) {
 		keys[known], err = p.derive(ctx, known)
 		if err != nil {
@@ -202,7 +205,8 @@ func (p *Proof) claimed() *User {
 
 // judge returns a client of u if one of its passwords fits. See [verdict] for mark.
 func (p *Proof) judge(ctx context.Context, u *User, mark uint64, fits func(*password) bool) (*Client, error) {
-	known, fitting := slices.Concat(u.passwords, u.former), -1
+	known := slices.Concat(u.passwords, u.former)
+	fitting := -1
 	err := p.files.guesses.judge(ctx, p.hash("guess", p.from.String()+" "+p.name), func() verdict {
 		fitting = slices.IndexFunc(known, fits)
 		return verdict{free: fitting >= 0, mark: mark}

@@ -59,12 +59,14 @@ func (c Cluster) clear(ctx context.Context, a seatnote.Attempt) error {
 
 // Sweep removes the notes of the groups in which no seat is a member any more.
 func (c Cluster) Sweep(ctx context.Context) error {
-	view, noted := c.Book.View, map[*ledger.Note]*seatnote.Group{}
+	view := c.Book.View
+	noted := map[*ledger.Note]*seatnote.Group{}
 	done := func(a seatnote.Attempt) bool { return seatnote.VacantNote.Find(view, a.ID()) == nil }
 	var names []string
 	for _, n := range seatnote.GroupNote.All(view) {
 		if g, _ := seatnote.GroupNote.Read(n); g != nil && done(g.Attempt) { // one that can't be read stays
-			noted[n], names = g, append(names, g.Name)
+			noted[n] = g
+			names = append(names, g.Name)
 		}
 	}
 	// Each coordinator is asked by name, because a list silently lacks the groups of one that is away.

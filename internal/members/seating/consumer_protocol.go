@@ -96,7 +96,8 @@ func (m *Move) upgrade(ctx context.Context, s *seated) error {
 		return errReassigned
 	}
 	n := m.note(s.plan.Group)
-	n.Chart, n.Sealed = chart, true
+	n.Chart = chart
+	n.Sealed = true
 	return m.To.Writer.PutNotes(ctx, n.Note())
 }
 

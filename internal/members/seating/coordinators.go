@@ -45,7 +45,8 @@ func (c *coordinators) take(group string) (conn *kconn.Conn, addr string) {
 	defer c.mu.Unlock()
 	addr = c.of[group]
 	if idle := c.idle[addr]; len(idle) > 0 {
-		conn, c.idle[addr] = idle[len(idle)-1], idle[:len(idle)-1]
+		conn = idle[len(idle)-1]
+		c.idle[addr] = idle[:len(idle)-1]
 	}
 	return conn, addr
 }
@@ -101,7 +102,8 @@ func (c *coordinators) close(addr string) {
 	c.mu.Lock()
 	for to, idle := range c.idle {
 		if addr == "" || to == addr {
-			all, c.idle[to] = append(all, idle...), nil
+			all = append(all, idle...)
+			c.idle[to] = nil
 		}
 	}
 	c.mu.Unlock()

@@ -128,7 +128,8 @@ func (s Source) Forecast(ctx context.Context, to Cluster, moves func(group strin
 func (m *Move) Evictions(ctx context.Context, l *Look, moves func(group string) bool) (evicted []seats.Eviction, unheard []string, _ error) {
 	var groups []groupmove.Group
 	for _, g := range l.from {
-		e, failure := seats.Eviction{Group: g.Name, Why: m.From.why(g)}, m.failed[g.Name]
+		e := seats.Eviction{Group: g.Name, Why: m.From.why(g)}
+		failure := m.failed[g.Name]
 		switch {
 		case !moves(g.Name) || m.Has(g.Name) && e.Why == "" || !m.From.matters(g):
 			continue
@@ -140,7 +141,8 @@ func (m *Move) Evictions(ctx context.Context, l *Look, moves func(group string) 
 		case failure != nil:
 			e.Why = failure.Error()
 		}
-		groups, evicted = append(groups, g), append(evicted, e)
+		groups = append(groups, g)
+		evicted = append(evicted, e)
 	}
 	fates, err := m.From.fates(ctx, groups)
 	for i := range evicted {

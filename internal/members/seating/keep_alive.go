@@ -47,7 +47,8 @@ func (m *Move) keep(ctx context.Context, needed func(left time.Duration) bool) {
 	for backoff.Sleep(ctx, switchover.RetryPause) {
 		for name, s := range m.all() {
 			for i := 0; s != nil && i < len(s.ids); i++ {
-				member, beaten := s.plan.Members[i], m.beaten[s.ids[i]]
+				member := s.plan.Members[i]
+				beaten := m.beaten[s.ids[i]]
 				session := time.Duration(member.SessionMillis) * time.Millisecond
 				if age := time.Since(beaten); age < session/beatsASession || !needed(session-age) {
 					continue

@@ -254,7 +254,8 @@ func (m *Move) follow(ctx, timely context.Context, name string, p *seats.Plan, x
 		s, failure = m.build(timely, p, x)
 		if failure == nil {
 			g := m.note(name)
-			g.Chart, g.Sealed = p.Chart(s.ids, s.generation), x.sealed
+			g.Chart = p.Chart(s.ids, s.generation)
+			g.Sealed = x.sealed
 			if n := g.Note(); len(n.Value) <= ledger.MaxNoteBytes {
 				m.set(name, s)
 				return m.To.Writer.PutNotes(ctx, n)

@@ -142,7 +142,8 @@ func consumerNames(m consumer, came *Chart) (names []Name, shown int32) {
 	if seat == nil || len(seat.Names) == 0 {
 		return names, names[0].Generation
 	}
-	client, shown := seat.Names[len(seat.Names)-1], came.Base+names[0].Generation
+	client := seat.Names[len(seat.Names)-1]
+	shown = came.Base + names[0].Generation
 	if m.MemberEpoch != came.Generation { // otherwise the client may not have sent a heartbeat since it came
 		client.Generation = shown
 	}
@@ -154,7 +155,8 @@ func consumerNames(m consumer, came *Chart) (names []Name, shown int32) {
 // Before Kafka 4.3, a coordinator doesn't tell those that a member has been asked to give up (W45). Such a member is behind the
 // group's epoch, and has kept its own since it last had them.
 func holdings(g ConsumerGroup, earlier *Plan) (holds []partitions, _ error) {
-	assigned, wanted := partitions{}, partitions{}
+	assigned := partitions{}
+	wanted := partitions{}
 	for i, m := range g.Members {
 		holds = append(holds, partitionsOf(m.Assignment))
 		maps.Copy(assigned, holds[i])
@@ -189,7 +191,8 @@ func (p *Plan) Replace(member int, id string) *kmsg.ConsumerGroupHeartbeatReques
 	m := p.Upgrade.members[member]
 	q := p.enter(id, m.topics)
 	q.RebalanceTimeoutMillis = p.Members[member].RebalanceMillis
-	q.InstanceID, q.RackID = p.Members[member].Instance, m.rack
+	q.InstanceID = p.Members[member].Instance
+	q.RackID = m.rack
 	if p.Upgrade.assignor != "" {
 		q.ServerAssignor = &p.Upgrade.assignor
 	}

@@ -18,7 +18,8 @@ import (
 func (q *Request) readHeartbeat(r *reader) {
 	r.text() // the instance id
 	r.text() // the rack
-	timeout, topics := r.Int32(), r.CompactArrayLen()
+	timeout := r.Int32()
+	topics := r.CompactArrayLen()
 	for range topics {
 		r.CompactBytes()
 	}
@@ -38,7 +39,8 @@ func (q *Request) answerHeartbeat(body []byte) ([]byte, *Sighting) {
 	code := r.Int16()
 	r.text() // the error's message
 	idAt := len(body) - len(r.Src)
-	id, epoch := r.text(), r.Int32()
+	id := r.text()
+	epoch := r.Int32()
 	switch {
 	case !r.Ok():
 		return body, nil

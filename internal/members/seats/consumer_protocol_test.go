@@ -68,7 +68,8 @@ func TestTheNewCoordinatorAssignsWhatIsLeft(t *testing.T) {
 }
 
 func TestAnUpgradeMustKeepThePartitions(t *testing.T) {
-	p, ids := planFor(t, groupAt("Stable", 4, consumerOf("a", 4, "0", "0"), consumerOf("b", 4, "1", "1")), nil, nil), []string{"x", "y"}
+	p := planFor(t, groupAt("Stable", 4, consumerOf("a", 4, "0", "0"), consumerOf("b", 4, "1", "1")), nil, nil)
+	ids := []string{"x", "y"}
 	keptAndUnsettled := func(members ...consumer) [2]bool {
 		c, ok := p.Kept(ids, groupAt("Stable", 3, members...))
 		return [2]bool{ok, c.Unsettled}

@@ -98,7 +98,8 @@ func Tell(all []Eviction) []problem.Problem {
 				warnings = append(warnings, p)
 				continue
 			}
-			p.Blocks, p.Remedy = true, p.Remedy+", or accept that with --force"
+			p.Blocks = true
+			p.Remedy = p.Remedy + ", or accept that with --force"
 			blocking = append(blocking, p)
 		}
 	}

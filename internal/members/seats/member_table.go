@@ -23,7 +23,8 @@ type memberKey struct{ group, id string }
 // merge adds another sighting of the same member, which may be older.
 func (s Sighting) merge(o Sighting) Sighting {
 	if o.Protocols != nil && (s.Protocols == nil || o.Generation >= s.Generation) {
-		s.Terms, s.Leader = o.Terms, o.Leader
+		s.Terms = o.Terms
+		s.Leader = o.Leader
 	}
 	if o.As == "" { // a client that has learnt its seat's id keeps it
 		s.As = ""
@@ -83,7 +84,9 @@ func (r *Roll) Note(s Sighting, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sweep(now)
-	k, joined, freed := memberKey{s.Group, s.ID}, s.Protocols != nil, 0
+	k := memberKey{s.Group, s.ID}
+	joined := s.Protocols != nil
+	freed := 0
 	if was := r.members[k]; was != nil {
 		was.heard, s, freed = now, was.merge(s), was.size()
 		if !joined && s.Generation == was.Generation && s.As == was.As {

@@ -200,7 +200,8 @@ func (p *Plan) Sync(member int, ids []string, generation int32) *kmsg.SyncGroupR
 func (p *Plan) Chart(ids []string, generation int32) Chart {
 	c := Chart{Generation: generation, Leaderless: p.Leaderless}
 	if p.Upgrade != nil {
-		c.Base, c.Unsettled = p.Upgrade.base, !p.Upgrade.settled
+		c.Base = p.Upgrade.base
+		c.Unsettled = !p.Upgrade.settled
 	}
 	for i, m := range p.clients() {
 		c.Seats = append(c.Seats, Seat{ID: ids[i], Names: m.Names, Terms: m.Terms})

@@ -14,7 +14,9 @@ func groupOf(state string, ids ...string) Group {
 	for _, id := range ids {
 		m := kmsg.DescribeGroupsResponseGroupMember{MemberID: id}
 		if Stable(g) {
-			g.Protocol, m.ProtocolMetadata, m.MemberAssignment = "sticky", []byte("wish of "+id), []byte("lot of "+id)
+			g.Protocol = "sticky"
+			m.ProtocolMetadata = []byte("wish of " + id)
+			m.MemberAssignment = []byte("lot of " + id)
 		}
 		g.Members = append(g.Members, m)
 	}
@@ -64,7 +66,8 @@ func TestPlansAfterARestartOfTheFronts(t *testing.T) {
 
 func TestAClientKeepsItsFirstNameThroughManySwitches(t *testing.T) {
 	var came *Chart
-	ids, heard := []string{"a", "b"}, heardOf(Sighting{Name: Name{"a", 50}, Terms: Terms{Protocols: []string{"sticky"}}, Leader: "a"})
+	ids := []string{"a", "b"}
+	heard := heardOf(Sighting{Name: Name{"a", 50}, Terms: Terms{Protocols: []string{"sticky"}}, Leader: "a"})
 	move := func(n int32) {
 		p, err := NewPlan(groupOf("Stable", ids...), heard, Timeouts{}, came, nil)
 		require.NoError(t, err)

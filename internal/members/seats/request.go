@@ -128,9 +128,11 @@ func (q *Request) listsMembers() bool { return kmsg.Key(q.key) == kmsg.LeaveGrou
 func (q *Request) readProtocols(r *reader) {
 	q.static = q.version >= 5 && r.text() != ""
 	r.text() // their type
-	count, skip := r.ArrayLen, func() { r.Bytes() }
+	count := r.ArrayLen
+	skip := func() { r.Bytes() }
 	if q.flexible {
-		count, skip = r.CompactArrayLen, func() {
+		count = r.CompactArrayLen
+		skip = func() {
 			r.CompactBytes()
 			for tags := r.Uvarint(); tags > 0 && r.Ok(); tags-- {
 				r.Uvarint()

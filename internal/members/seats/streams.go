@@ -56,7 +56,9 @@ func (h StreamsHeartbeat) Answer(body []byte) []byte {
 		a.HeartbeatIntervalMillis = revokingHeartbeatMillis
 		a.EndpointInformationEpoch = q.EndpointInformationEpoch
 		none := []kmsg.TaskIDs{}
-		a.ActiveTasks, a.StandbyTasks, a.WarmupTasks = none, none, none
+		a.ActiveTasks = none
+		a.StandbyTasks = none
+		a.WarmupTasks = none
 	}
 	return a.AppendTo(nil)
 }

@@ -23,8 +23,10 @@ const BufferBytes = 32 << 10
 
 // New returns the two ends of a pipe. They are alike, and report errors as sockets do.
 func New() (network.Socket, network.Socket) {
-	mu, now := new(sync.Mutex), time.Now()
-	a, b := &end{mu: mu, received: now}, &end{mu: mu, received: now}
+	mu := new(sync.Mutex)
+	now := time.Now()
+	a := &end{mu: mu, received: now}
+	b := &end{mu: mu, received: now}
 	a.peer, b.peer, a.changed.L, b.changed.L = b, a, mu, mu
 	return a, b
 }
@@ -146,7 +148,8 @@ func (e *end) lend(b []byte) (filled int) {
 	}
 	e.lent = b[:0:len(b)]
 	e.wait(e.readBy)
-	filled, e.lent = len(e.lent), nil
+	filled = len(e.lent)
+	e.lent = nil
 	return filled
 }
 
@@ -198,12 +201,18 @@ func (e *end) Close() error {
 
 func (e *end) Reset() { e.change(func() { e.reset = true; e.close() }) }
 
-func (e *end) close() { e.shut, e.closed, e.unread, e.notify = true, true, bytes.Buffer{}, nil }
+func (e *end) close() {
+	e.shut = true
+	e.closed = true
+	e.unread = bytes.Buffer{}
+	e.notify = nil
+}
 
 func (e *end) Poll() network.Events {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	gone, hungUp := e.closed || e.peer.closed, e.closed || e.peer.shut
+	gone := e.closed || e.peer.closed
+	hungUp := e.closed || e.peer.shut
 	return network.Events{Read: e.unread.Len() > 0 || hungUp, Write: e.peer.unread.Len() < BufferBytes || gone, HungUp: hungUp, Failed: gone}
 }
 

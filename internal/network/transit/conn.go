@@ -74,7 +74,9 @@ func (c *Conn) SetDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := newDeadline(t)
-	c.read, c.write, c.received = d, d, time.Time{}
+	c.read = d
+	c.write = d
+	c.received = time.Time{}
 	return c.Conn.SetDeadline(t)
 }
 
@@ -82,7 +84,8 @@ func (c *Conn) SetDeadline(t time.Time) error {
 func (c *Conn) SetReadDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.read, c.received = newDeadline(t), time.Time{}
+	c.read = newDeadline(t)
+	c.received = time.Time{}
 	return c.Conn.SetReadDeadline(t)
 }
 
@@ -162,7 +165,8 @@ func (c *Conn) Watch(size int) bool {
 	if c.sent.IsZero() {
 		c.look = time.AfterFunc(lookEvery, c.lookAtWrite)
 	}
-	c.sent, c.announced = time.Now(), true
+	c.sent = time.Now()
+	c.announced = true
 	return true
 }
 

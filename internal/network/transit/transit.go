@@ -25,7 +25,8 @@ type clock struct {
 // excuse stops the clock for the time of a transfer.
 func (k *clock) excuse(from, to time.Time) {
 	if d := min(to.Sub(from), to.Sub(k.excused)); d > 0 {
-		k.due, k.excused = k.due.Add(d), to
+		k.due = k.due.Add(d)
+		k.excused = to
 	}
 }
 

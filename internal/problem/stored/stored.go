@@ -9,7 +9,8 @@ import "github.com/lockstep-kafka/lockstep/internal/problem"
 
 // Topic is for the sentence that says why a topic is not mirrored. state and reason are those of the admin API.
 func Topic(words, mirror, topic, state, reason string) problem.Commands {
-	keep, drop := problem.Run("failover --topic", topic), problem.Run("delete --topic", topic)
+	keep := problem.Run("failover --topic", topic)
+	drop := problem.Run("delete --topic", topic)
 	follow := problem.Run("failback --mirror", mirror, "--topic", topic)
 	var fitting problem.Commands
 	switch {
@@ -39,7 +40,8 @@ func Failure(words, mirror, topic string) problem.Commands {
 		problem.Run("detach --undo --topic", topic),
 	}
 	for _, verb := range []string{"failover", "failback", "recover", "stop", "start"} { // older releases say stop and start
-		all, one := problem.Run(verb), problem.Run(verb, "--topic", topic)
+		all := problem.Run(verb)
+		one := problem.Run(verb, "--topic", topic)
 		fitting = append(fitting, all, all.With("--discard-local"), one, one.With("--discard-local"))
 	}
 	return fitting.In(words)

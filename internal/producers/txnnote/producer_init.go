@@ -68,7 +68,8 @@ type Takings []*Taking
 // Takings returns what the fronts have noted, by transactional id. It leaves out a note that can't be read. That producer then
 // fares as one that has never passed a front.
 func (b Book) Takings() map[string]Takings {
-	all, prefix := map[string]Takings{}, takingNote.With("").Name()
+	all := map[string]Takings{}
+	prefix := takingNote.With("").Name()
 	for n := range b.View.EachNote {
 		if n.ID != b.Mirror || !strings.HasPrefix(n.Subject, prefix) {
 			continue
@@ -137,7 +138,8 @@ func (b Book) Latest(seen *Stay) *Stay {
 func (l *Leaving) Recollect(all Takings, since time.Time) {
 	for _, t := range all {
 		if t.Stay.After(since) { // l is about an earlier stay
-			*l, since = Leaving{Lost: true}, t.Stay
+			*l = Leaving{Lost: true}
+			since = t.Stay
 		}
 	}
 	for _, t := range all {
@@ -145,6 +147,8 @@ func (l *Leaving) Recollect(all Takings, since time.Time) {
 			l.earlierTimeout = t.TimeoutMillis
 			continue
 		}
-		l.timeout, l.started, l.Adoption = t.TimeoutMillis, cmp.Or(t.Started, l.started), cmp.Or(l.Adoption, t.Adoption)
+		l.timeout = t.TimeoutMillis
+		l.started = cmp.Or(t.Started, l.started)
+		l.Adoption = cmp.Or(l.Adoption, t.Adoption)
 	}
 }

@@ -56,7 +56,8 @@ func (s *Scribe) write(ctx context.Context) {
 	for {
 		s.mu.Lock()
 		due := s.waiting
-		s.waiting, s.writing = nil, len(due) > 0
+		s.waiting = nil
+		s.writing = len(due) > 0
 		s.mu.Unlock()
 		if len(due) == 0 {
 			return
@@ -86,7 +87,8 @@ func (s *Scribe) tidy(ctx context.Context) {
 		gone = append(gone, t.note(s.Book.Mirror).Tombstone())
 	}
 	if s.Book.tryNotes(ctx, s.Log, gone...) {
-		s.tidied, s.untidy = time.Now(), 0
+		s.tidied = time.Now()
+		s.untidy = 0
 	}
 }
 

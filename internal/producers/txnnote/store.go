@@ -82,7 +82,8 @@ func (s *Stay) trim(room int) (dropped int, err error) {
 func (s *Stay) lastUses() map[string]int64 {
 	ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.IDs)), func(id string) bool { return s.IDs[id].There == nil })
 	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(s.IDs[a].There.ProducerID, s.IDs[b].There.ProducerID) })
-	used, last := map[string]int64{}, int64(0)
+	used := map[string]int64{}
+	last := int64(0)
 	for _, id := range ids {
 		last++
 		if s.IDs[id].There.StartMillis > 0 {

@@ -99,9 +99,11 @@ type Adoption struct {
 
 // After returns the passage of a producer that has been adopted.
 func (p Passage) After(a Adoption) Passage {
-	p.expected, p.Client = p.Client, &a.Client
+	p.expected = p.Client
+	p.Client = &a.Client
 	if a.Aborted {
-		p.Next, p.Partial = nil, true
+		p.Next = nil
+		p.Partial = true
 	}
 	return p
 }
@@ -165,18 +167,21 @@ const nobody = math.MaxInt64
 // least that it calls itself.
 func (l Leaving) fromLost(here *producers.Holder) Passage {
 	was := l.Before
-	p, there := Passage{Here: here, Client: was.Client}, Identity{ID: nobody}
+	p := Passage{Here: here, Client: was.Client}
+	there := Identity{ID: nobody}
 	switch {
 	case l.started != nil:
 		p.Client, there = l.started, l.started.Real()
 	case l.Adoption != nil:
-		p.Client, there = &l.Adoption.Client, l.Adoption.Broker
+		p.Client = &l.Adoption.Client
+		there = l.Adoption.Broker
 	}
 	timeout := cmp.Or(l.timeout, producers.Handover{Here: here, There: was.There}.TimeoutMillis(), l.earlierTimeout)
 	if p.Client == nil && cmp.Or(l.timeout, l.earlierTimeout) == 0 {
 		return p
 	}
-	p.There, p.Broken = &producers.Holder{ProducerID: there.ID, Epoch: there.Epoch, TimeoutMillis: timeout}, p.Client != nil
+	p.There = &producers.Holder{ProducerID: there.ID, Epoch: there.Epoch, TimeoutMillis: timeout}
+	p.Broken = p.Client != nil
 	switch {
 	case here == nil, p.Client == nil:
 	case p.Client.Real().ID != here.ProducerID:
@@ -195,17 +200,26 @@ func (l Leaving) Arrive(here *producers.Holder) Passage {
 	case l.Lost:
 		return l.fromLost(here)
 	case !(producers.Handover{Here: was.Here}).Taken(h): // no producer has used the id during the stay
-		p.There, p.Client, p.Broken, p.Replaced = was.There, was.Client, was.Broken, false
-		p.Next, p.Partial = was.Next, was.Partial
+		p.There = was.There
+		p.Client = was.Client
+		p.Broken = was.Broken
+		p.Replaced = false
+		p.Next = was.Next
+		p.Partial = was.Partial
 	case l.Adoption != nil && l.Adoption.Broker == Of(h):
 		was = was.After(*l.Adoption)
-		p.Client, p.Broken, p.Replaced = was.Client, h.Open(), true
-		p.Next, p.Partial = sum(was.Next, l.First, l.Written), was.Partial
+		p.Client = was.Client
+		p.Broken = h.Open()
+		p.Replaced = true
+		p.Next = sum(was.Next, l.First, l.Written)
+		p.Partial = was.Partial
 	default:
 		if l.Adoption != nil {
 			was = was.After(*l.Adoption)
 		}
-		p.Client, p.Next, p.Broken = new(was.Shown(Of(h))), l.Written, h.Open()
+		p.Client = new(was.Shown(Of(h)))
+		p.Next = l.Written
+		p.Broken = h.Open()
 	}
 	if p.There == nil {
 		return Passage{Here: here}
@@ -217,7 +231,9 @@ func (l Leaving) Arrive(here *producers.Holder) Passage {
 		p.Replaced = here.StartMillis < p.There.StartMillis
 	}
 	if p.Broken {
-		p.Next, p.Partial = nil, false // see Adoption.Aborted
+		// see Adoption.Aborted
+		p.Next = nil
+		p.Partial = false
 	}
 	return p
 }

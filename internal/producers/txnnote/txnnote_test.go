@@ -109,7 +109,9 @@ func TestNotesArePinned(t *testing.T) {
 }
 
 func TestAProducerThatHasHadBothNamesGetsAThird(t *testing.T) {
-	plain, alias, given := Identity{5, 9}, Identity{5 | aliasBit, 7}, Identity{5, 1}
+	plain := Identity{5, 9}
+	alias := Identity{5 | aliasBit, 7}
+	given := Identity{5, 1}
 	p := Passage{Client: &plain}.After(Adoption{Client: alias, Broker: Identity{5, 0}})
 	require.False(t, p.Outdated(p.Shown(given)))
 	require.Equal(t, given, p.Shown(given).Real())

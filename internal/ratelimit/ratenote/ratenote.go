@@ -58,9 +58,14 @@ type use struct {
 // share returns the rates of one instance. All live traffic is served first, and the instances that would take more
 // get equal parts of the rest. An instance that is idle thus wastes nothing.
 func share(limit int64, own use, others []use) ratelimit.Rates {
-	spare, instances, wanting, owned := limit-own.Live, int64(1), int64(1), own.Owns
+	spare := limit - own.Live
+	instances := int64(1)
+	wanting := int64(1)
+	owned := own.Owns
 	for _, u := range others {
-		spare, instances, owned = spare-u.Live, instances+1, owned+u.Owns
+		spare -= u.Live
+		instances++
+		owned += u.Owns
 		if u.Held {
 			wanting++
 		}
@@ -103,7 +108,8 @@ func (s *Sharer) Step(ctx context.Context, now time.Time, configured int64, owne
 		if elapsed := now.Sub(s.own.At); !s.own.At.IsZero() && elapsed > 0 {
 			next.Live = int64(float64(bytes-s.bytes) / elapsed.Seconds())
 		}
-		s.own, s.bytes = next, bytes
+		s.own = next
+		s.bytes = bytes
 	}
 	var others []use
 	for home := range int32(ledger.Partitions) {

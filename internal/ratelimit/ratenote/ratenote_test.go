@@ -54,8 +54,12 @@ func TestInstancesHoldToTheLimitTogether(t *testing.T) {
 		"live traffic is too much": {[]load{{20, false}, {20, false}}, []float64{5, 5}},
 		"five":                     {[]load{{1, true}, {0, true}, {3, false}, {0, true}, {0, false}}, []float64{3, 2, 3, 2, 0}},
 	} {
-		all, now, n := notes{}, time.Unix(1e9, 0), len(x.loads)
-		sharers, readers, owned := make([]Sharer, n), make([]ratelimit.Reader, n), make([][]int32, n)
+		all := notes{}
+		now := time.Unix(1e9, 0)
+		n := len(x.loads)
+		sharers := make([]Sharer, n)
+		readers := make([]ratelimit.Reader, n)
+		owned := make([][]int32, n)
 		waiting, got := make([]int, n), make([]float64, n)
 		for i := range n {
 			readers[i].Limiter = &ratelimit.Limiter{}

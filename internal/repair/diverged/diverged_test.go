@@ -28,8 +28,12 @@ type phys struct {
 func (x *phys) add(pe int32, attrs int16, pid int64, stamp *protocol.Stamp, key []byte, values ...string) {
 	x.t.Helper()
 	rb := kmsg.NewRecordBatch()
-	rb.Magic, rb.PartitionLeaderEpoch, rb.Attributes = 2, pe, attrs
-	rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = pid, -1, -1
+	rb.Magic = 2
+	rb.PartitionLeaderEpoch = pe
+	rb.Attributes = attrs
+	rb.ProducerID = pid
+	rb.ProducerEpoch = -1
+	rb.FirstSequence = -1
 	rb.FirstTimestamp, rb.MaxTimestamp = 1000+x.p, 1000+x.p
 	if stamp != nil { // every copy of a record has its timestamp
 		rb.FirstTimestamp, rb.MaxTimestamp = 1000, 1000
@@ -37,7 +41,9 @@ func (x *phys) add(pe int32, attrs int16, pid int64, stamp *protocol.Stamp, key 
 	rb.NumRecords, rb.LastOffsetDelta = int32(len(values)), int32(len(values)-1)
 	for i, v := range values {
 		rec := kmsg.NewRecord()
-		rec.OffsetDelta, rec.Key, rec.Value = int32(i), key, []byte(v)
+		rec.OffsetDelta = int32(i)
+		rec.Key = key
+		rec.Value = []byte(v)
 		rec.Headers = []kmsg.Header{{Key: "h", Value: []byte{0xff}}}
 		rec.Length = int32(len(rec.AppendTo(nil)) - 1)
 		rb.Records = rec.AppendTo(rb.Records)

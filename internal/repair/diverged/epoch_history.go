@@ -55,7 +55,8 @@ func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
 		// Each start ends a lineage, and later cuts lower what is left of that.
 		for i, ended := range r.Past {
 			if i+1 < len(r.Past) && r.Past[i+1].Lineage == s.Lineage || i+1 == len(r.Past) && r.Lineage == s.Lineage {
-				b.starts, b.bornMirror = append(b.starts, start{&s.Log, ended.Below}), b.bornMirror || i == 0
+				b.starts = append(b.starts, start{&s.Log, ended.Below})
+				b.bornMirror = b.bornMirror || i == 0
 			}
 		}
 	}

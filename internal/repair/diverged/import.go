@@ -93,7 +93,9 @@ func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
 	}
 	var topics kadm.TopicsSet
 	var units writeback.Units
-	plan, stops, plain := writeback.NewWritten(im.View), map[*ledger.Record]bool{}, map[string]bool{}
+	plan := writeback.NewWritten(im.View)
+	stops := map[*ledger.Record]bool{}
+	plain := map[string]bool{}
 	n, err := im.each(ctx, plan, func(stop *ledger.Record, r writeback.Record, f fate) error {
 		if f == write {
 			if err := im.risks.refuses(r); err != nil {
@@ -195,13 +197,15 @@ func (im *Import) lines(ctx context.Context, f func(*Line) error) error {
 // survey finds the transactions that the choice splits, and the records that were sent again.
 func (im *Import) survey(ctx context.Context) error {
 	im.sources, im.splits, im.retries = map[string]*Source{}, writeback.Splits{}, map[partkey.Key]*writeback.Retries{}
-	here, stops := writeback.NewWritten(im.View), map[partkey.Key]*ledger.Record{}
+	here := writeback.NewWritten(im.View)
+	stops := map[partkey.Key]*ledger.Record{}
 	im.awaited = map[partkey.Key]*ledger.Record{}
 	err := im.lines(ctx, func(l *Line) error {
 		if !im.Selected(l) {
 			return nil
 		}
-		r, chosen := l.record(), im.Chosen(l)
+		r := l.record()
+		chosen := im.Chosen(l)
 		stop, err := im.unwritten(ctx, here, r, chosen, &Imported{})
 		if stop == nil {
 			return err
@@ -210,7 +214,8 @@ func (im *Import) survey(ctx context.Context) error {
 		if chosen {
 			k := partkey.Of(l.Topic, l.Partition)
 			if stops[k] == nil {
-				stops[k], im.retries[k] = stop, &writeback.Retries{}
+				stops[k] = stop
+				im.retries[k] = &writeback.Retries{}
 			}
 			im.retries[k].Want(r)
 			if l.Origin != Direct { // a producer at the brokers doesn't move to another cluster
@@ -263,7 +268,8 @@ func (im *Import) each(ctx context.Context, here *writeback.Written, f func(stop
 			n.NotChosen++
 			return nil
 		}
-		r, is := l.record(), skip
+		r := l.record()
+		is := skip
 		stop, err := im.unwritten(ctx, here, r, true, &n)
 		if stop != nil {
 			is, err = im.judge(ctx, stop, r, &n)

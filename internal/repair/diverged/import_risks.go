@@ -78,7 +78,8 @@ func (x *risks) tears(r writeback.Record) bool {
 
 // refuses returns the error with which the write of a record is certain to fail.
 func (x *risks) refuses(r writeback.Record) error {
-	c, size := x.configs[r.Topic], len(r.Key)+len(r.Value)
+	c := x.configs[r.Topic]
+	size := len(r.Key) + len(r.Value)
 	for _, h := range r.Headers {
 		size += len(h.Key) + len(h.Value)
 	}

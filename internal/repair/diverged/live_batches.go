@@ -31,10 +31,13 @@ const runBytes = 3 << 20
 
 func (l *live) add(h epoch.Batch, at place, size int) {
 	if n := len(l.runs) - 1; !l.open || l.runs[n].epoch != at.epoch || l.runs[n].size >= runBytes {
-		l.runs, l.open = append(l.runs, run{place: at, p: h.P}), true
+		l.runs = append(l.runs, run{place: at, p: h.P})
+		l.open = true
 	}
 	r := &l.runs[len(l.runs)-1]
-	r.vEnd, r.pEnd, r.size = at.vEnd, h.PEnd(), r.size+size
+	r.vEnd = at.vEnd
+	r.pEnd = h.PEnd()
+	r.size += size
 }
 
 func (l *live) interrupt() { l.open = false }
@@ -56,7 +59,8 @@ func (f *found) shows(ctx context.Context, physical writeback.Log, v int64, e in
 		return false, nil
 	}
 	if r := &l.runs[i]; r != l.loaded {
-		l.loaded, l.contents = nil, map[int64]writeback.Content{}
+		l.loaded = nil
+		l.contents = map[int64]writeback.Content{}
 		err := physical.Batches(ctx, r.p, r.pEnd, func(b protocol.Batch) error {
 			pl, is := writeback.Live(f.log, b)
 			if !is || b.IsControl() {

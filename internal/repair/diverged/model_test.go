@@ -251,11 +251,14 @@ func (w *world) cutTo(t int64) bool {
 // rebuild begins a shadow, after a cut.
 func (w *world) rebuild() {
 	w.take(w.book.Beside(epoch.ShadowStart{From: w.start, Target: w.position, PEnd: w.phys.End, PEpoch: w.phys.Epoch, Gen: w.gen()}))
-	w.shadow, w.position, w.chainEnd = map[int64]bool{}, w.start, w.start
+	w.shadow = map[int64]bool{}
+	w.position = w.start
+	w.chainEnd = w.start
 }
 
 func (w *world) keep(below int64) {
-	w.history, w.end = slices.DeleteFunc(w.history, func(e *entry) bool { return e.v >= below }), below
+	w.history = slices.DeleteFunc(w.history, func(e *entry) bool { return e.v >= below })
+	w.end = below
 }
 
 // loseTail is an unclean election on the source.
@@ -321,7 +324,8 @@ func (w *world) failback(lmo int64) {
 	w.keep(lmo)
 	w.epoch, w.highest = w.highest+100, w.highest+100
 	live := w.cutTo(t)
-	w.book.Self, w.cut = w.book.Self.Renew(w.name(), w.position), &ledger.Cut{From: w.position, End: end}
+	w.book.Self = w.book.Self.Renew(w.name(), w.position)
+	w.cut = &ledger.Cut{From: w.position, End: end}
 	w.started()
 	if live && w.compacted {
 		w.rebuild()
@@ -330,13 +334,18 @@ func (w *world) failback(lmo int64) {
 
 func (w *world) empty(start int64) {
 	w.take(w.book.Empty(start, epoch.CutTo{PEnd: w.phys.End, PEpoch: w.phys.Epoch, Gen: w.gen()}, w.name()))
-	w.shown, w.position, w.chainEnd = map[int64]bool{}, start, start
+	w.shown = map[int64]bool{}
+	w.position = start
+	w.chainEnd = start
 }
 
 // discard follows a source that has nothing in common with this log, and counts its epochs and offsets from 0.
 func (w *world) discard() {
 	w.cut = &ledger.Cut{From: w.book.Log.Start, End: w.closeNative()}
-	w.history, w.start, w.end, w.epoch = nil, 0, 0, 0
+	w.history = nil
+	w.start = 0
+	w.end = 0
+	w.epoch = 0
 	w.empty(0)
 	w.started()
 }

@@ -124,7 +124,8 @@ func settled(rec *ledger.Record, scan func(*ledger.Record) (*found, error), newe
 
 // sameSpans reports whether no span has begun and no generation was given out between two records.
 func sameSpans(a, b *ledger.Record) bool {
-	x, y := a.Log.Open(), b.Log.Open()
+	x := a.Log.Open()
+	y := b.Log.Open()
 	return a.Lineage == b.Lineage && a.Log.LastGen == b.Log.LastGen && (x == y || x != nil && y != nil && *x == *y)
 }
 

@@ -205,7 +205,8 @@ func (s *scan) placed(h epoch.Batch, pl epoch.Placed, live bool) dead {
 		d.adopted = s.log.Spans[pl.Span].Bump == 0
 	case zoned:
 		v := h.P - s.zone.start + s.zone.o.LMO
-		d.place, d.adopted = place{v, v + h.Count, h.PEpoch + s.zone.o.Bump, Native}, s.zone.adopted
+		d.place = place{v, v + h.Count, h.PEpoch + s.zone.o.Bump, Native}
+		d.adopted = s.zone.adopted
 	default:
 		d.place = place{h.P, h.PEnd(), -1, Direct}
 	}

@@ -152,7 +152,10 @@ func rangesOf(recs []point) []Range {
 	for _, r := range recs {
 		if n := len(out); n > 0 && out[n-1].Epoch == r.epoch && out[n-1].Origin == r.origin {
 			x := &out[n-1]
-			x.Last, x.Records, x.MinTime, x.MaxTime = r.v, x.Records+1, min(x.MinTime, r.time), max(x.MaxTime, r.time)
+			x.Last = r.v
+			x.Records++
+			x.MinTime = min(x.MinTime, r.time)
+			x.MaxTime = max(x.MaxTime, r.time)
 			continue
 		}
 		out = append(out, Range{First: r.v, Last: r.v, Epoch: r.epoch, Origin: r.origin, Records: 1, MinTime: r.time, MaxTime: r.time})

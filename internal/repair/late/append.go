@@ -119,7 +119,8 @@ func bundles(ranges []*Range, linked [][]partkey.Key) (all [][]*Range) {
 	for _, g := range ranges {
 		k := root(partkey.Of(g.Topic, g.Partition))
 		if _, ok := index[k]; !ok {
-			index[k], all = len(all), append(all, nil)
+			index[k] = len(all)
+			all = append(all, nil)
 		}
 		all[index[k]] = append(all[index[k]], g)
 	}

@@ -52,7 +52,8 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the source does not answer: %w", err)
 	}
-	l, known := look{meta: p.Metadata}, false
+	l := look{meta: p.Metadata}
+	known := false
 	stopped := map[string][]*ledger.Record{}
 	for _, p := range s.View.All() {
 		if r := p.Record; latenote.Stopped(r) && r.Mirror == s.Mirror {
@@ -66,7 +67,8 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 		return nil, fmt.Errorf("source.bootstrap leads to cluster %s, from which no STOPPED topic was mirrored", l.meta.Cluster)
 	}
 	topics, led := s.choose(ctx, cl, &l, stopped)
-	l.start, l.high = list(ctx, p, topics, logread.Start), list(ctx, p, topics, logread.HighWatermark)
+	l.start = list(ctx, p, topics, logread.Start)
+	l.high = list(ctx, p, topics, logread.HighWatermark)
 	l.forks = latenote.Forks(ctx, kadm.NewClient(cl), led)
 	// Its ledger is read after the ends, so it knows of any failback that moved them.
 	l.ledger, err = SourceLedger(ctx, s.Client)
@@ -157,9 +159,11 @@ func (g *Range) leaveOutOwn(self string, theirs *ledger.Partition) {
 	}
 	switch r := theirs.Record; {
 	case r.State != epoch.StateStopped:
-		g.Gained, g.FailedBack = false, true
+		g.Gained = false
+		g.FailedBack = true
 	case latenote.Stopped(r) && r.SourceTopicID == g.here.TopicID: // a cluster that came back empty has another topic
-		g.Gained, g.fork = false, r.Left.Offset
+		g.Gained = false
+		g.fork = r.Left.Offset
 	}
 }
 
@@ -207,7 +211,8 @@ func (s *Source) stoppedRange(l *look, r *ledger.Record) Range {
 	case !answered:
 		g.Err = errSilent
 	default:
-		g.fork, g.done = fork, func() (latenote.Appended, error) { return latenote.AppendedOf(s.View, r) }
+		g.fork = fork
+		g.done = func() (latenote.Appended, error) { return latenote.AppendedOf(s.View, r) }
 		g.place(l, r.Left.Epoch)
 	}
 	return g
@@ -225,7 +230,8 @@ func (g *Range) place(l *look, e int32) {
 		}
 		return n
 	}
-	start, high := offset(l.start), offset(l.high)
+	start := offset(l.start)
+	high := offset(l.high)
 	if g.Err != nil {
 		return
 	}
@@ -238,15 +244,18 @@ func (g *Range) place(l *look, e int32) {
 	if g.leaderEpoch == e {
 		from = max(from, done.Next)
 	}
-	g.From, g.Appended = max(from, start), done.Records
-	g.To, g.Gone = max(high, g.From), max(start-max(g.fork, done.Next), 0)
+	g.From = max(from, start)
+	g.Appended = done.Records
+	g.To = max(high, g.From)
+	g.Gone = max(start-max(g.fork, done.Next), 0)
 }
 
 // walk surveys each selected range and calls f for it. If either fails, the rest of that topic gets an error too, and
 // the other topics go on. walk then asks both clusters again, as it does at the beginning, so it ends soon if one has
 // gone. It returns the ranges that have an error.
 func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad []Range, _ error) {
-	seen, failed := map[string]bool{}, map[string]error{}
+	seen := map[string]bool{}
+	failed := map[string]error{}
 	for again := true; again; {
 		again = false
 		ranges, err := s.Ranges(ctx)

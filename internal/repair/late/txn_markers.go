@@ -47,7 +47,8 @@ func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Writt
 		if r.Offset < g.From || r.Offset < g.fork && !leftOut {
 			return nil
 		}
-		r.Topic, r.Partition = g.Topic, g.Partition
+		r.Topic = g.Topic
+		r.Partition = g.Partition
 		has, err := written.Has(r.Record)
 		if err != nil {
 			return err
@@ -98,7 +99,8 @@ func (g *Range) survey(ctx context.Context, there writeback.Log, written *writeb
 		return nil
 	})
 	for _, o := range waiting {
-		g.found.decided, g.Undecided = min(g.found.decided, o.first), g.Undecided+o.offsets
+		g.found.decided = min(g.found.decided, o.first)
+		g.Undecided += o.offsets
 	}
 	return err
 }

@@ -142,7 +142,10 @@ func (a *appending) commit(ctx context.Context, open []*tally) error {
 	for _, t := range open {
 		a.appended[t.g] += t.records
 		t.g.SentAgain += t.sentAgain
-		t.noted.Next, t.noted.Records, t.records, t.sentAgain = t.next, t.noted.Records+t.records, 0, 0
+		t.noted.Next = t.next
+		t.noted.Records += t.records
+		t.records = 0
+		t.sentAgain = 0
 	}
 	return nil
 }

@@ -67,7 +67,8 @@ func (x *Retries) Want(r Record) {
 	if x.wanted == nil {
 		*x = Retries{wanted: map[sender]sequences{}, epoch: math.MaxInt32, found: map[try][]Retry{}, resumed: map[sender]bool{}, epochs: map[int64][]int16{}}
 	}
-	who, n := sender{r.Producer.ID, r.Producer.Epoch}, r.Producer.Sequence
+	who := sender{r.Producer.ID, r.Producer.Epoch}
+	n := r.Producer.Sequence
 	s, ok := x.wanted[who]
 	if !ok {
 		s = sequences{first: n, last: n}
@@ -124,7 +125,8 @@ func (x *Retries) SearchSource(ctx context.Context, there Log, l *epoch.Log) err
 	if len(x.wanted) == 0 || l.Open() == nil {
 		return nil
 	}
-	from, to := x.since(l), int64(0)
+	from := x.since(l)
+	to := int64(0)
 	for i, s := range l.Spans[:len(l.Spans)-1] {
 		if s.Kind == epoch.Mirrored {
 			to = l.Spans[i+1].VStart
@@ -159,7 +161,8 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 		if !wanted {
 			return nil
 		}
-		first, last := b.BaseSequence(), sequenceAt(b, b.LastOffsetDelta())
+		first := b.BaseSequence()
+		last := sequenceAt(b, b.LastOffsetDelta())
 		if first > last || last >= s.last {
 			x.resumed[who] = true
 		}

@@ -31,8 +31,12 @@ func TestH19OnlyARetryIsARetry(t *testing.T) {
 		"other values":                         {change: func(b *memlog.Batch) { b.Records = []memlog.Record{{Key: "kv"}, {Key: "k", Value: "w"}} }},
 		"no producer id":                       {change: func(b *memlog.Batch) { b.Idempotent = false }},
 		"a transaction":                        {change: func(b *memlog.Batch) { b.Transactional = true }},
-		"this cluster's producer 7":            {change: func(b *memlog.Batch) { b.Producer, b.AppendTime, b.Time = 7, true, 2000 }},
-		"a retry that was cut":                 {change: func(*memlog.Batch) {}, cut: true},
+		"this cluster's producer 7": {change: func(b *memlog.Batch) {
+			b.Producer = 7
+			b.AppendTime = true
+			b.Time = 2000
+		}},
+		"a retry that was cut": {change: func(*memlog.Batch) {}, cut: true},
 	} {
 		var x Retries
 		require.NoError(t, Records(first.Bytes(), 0, func(r Record) error { x.Want(r); return nil }))

@@ -85,7 +85,8 @@ func (u *Units) longest() (most int64) {
 	for _, w := range u.of {
 		whole := extent{from: u.bytes}
 		for _, e := range w.parts {
-			whole.from, whole.to = min(whole.from, e.from), max(whole.to, e.to)
+			whole.from = min(whole.from, e.from)
+			whole.to = max(whole.to, e.to)
 			all = append(all, *e)
 		}
 		if w.spread {
@@ -160,7 +161,8 @@ func (s *Splits) Add(r Record, chosen bool) {
 		s.of[who][p] = &choice{}
 	}
 	c := s.of[who][p]
-	c.taken, c.left = c.taken || chosen, c.left || !chosen
+	c.taken = c.taken || chosen
+	c.left = c.left || !chosen
 }
 
 // End is called after the last Add. A producer epoch with one marker in each partition counts as one transaction.
@@ -169,7 +171,8 @@ func (s *Splits) End() {
 		var whole choice
 		in := map[partkey.Key]bool{}
 		for p, c := range parts {
-			in[p.Key], whole = true, choice{whole.taken || c.taken, whole.left || c.left}
+			in[p.Key] = true
+			whole = choice{whole.taken || c.taken, whole.left || c.left}
 		}
 		if len(in) == len(parts) {
 			for _, c := range parts {

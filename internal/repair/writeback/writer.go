@@ -185,7 +185,9 @@ func (w *Writer) Add(ctx context.Context, stop *ledger.Record, r Record) (due bo
 	for _, h := range r.Headers {
 		own.Headers = append(own.Headers, kgo.RecordHeader{Key: h.Key, Value: bytes.Clone(h.Value)})
 	}
-	w.chunk, w.size, w.pending = append(w.chunk, own), w.size+r.size(), w.pending+1
+	w.chunk = append(w.chunk, own)
+	w.size += r.size()
+	w.pending++
 	if stop != nil {
 		w.stops[stop] = true
 	} else {
@@ -247,8 +249,11 @@ func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 }
 
 func (w *Writer) flush(ctx context.Context) error {
-	records, size, began := w.chunk, w.size, time.Now()
-	w.chunk, w.size = nil, 0
+	records := w.chunk
+	size := w.size
+	began := time.Now()
+	w.chunk = nil
+	w.size = 0
 	err := w.send(ctx, records)
 	if size >= leastChunkBytes {
 		w.carries = int(min(int64(size)*int64(chunkTime)/int64(time.Since(began)+1), chunkBytes))

@@ -89,12 +89,14 @@ func (w *Written) Add(r *kgo.Record) error {
 	at := r.Timestamp.UnixMilli()
 	// An offset that comes twice begins another history, whose times must not widen those of the first.
 	if last := len(b.runs) - 1; !b.ours || i < len(b.runs[last].Offsets) && b.runs[last].Offsets[i]&mask != 0 {
-		b.runs, b.ours = append(b.runs, run{MinTime: at, MaxTime: at}), true
+		b.runs = append(b.runs, run{MinTime: at, MaxTime: at})
+		b.ours = true
 	}
 	x := &b.runs[len(b.runs)-1]
 	x.Offsets = append(x.Offsets, make([]byte, max(i+1-len(x.Offsets), 0))...)
 	x.Offsets[i] |= mask
-	x.MinTime, x.MaxTime = min(x.MinTime, at), max(x.MaxTime, at)
+	x.MinTime = min(x.MinTime, at)
+	x.MaxTime = max(x.MaxTime, at)
 	w.changed[keyOf(r)] = true
 	return nil
 }

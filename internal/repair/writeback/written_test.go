@@ -40,7 +40,9 @@ func has(t *testing.T, w *Written, r *kgo.Record) bool {
 }
 
 func TestWrittenIsTheUnionOfAllRuns(t *testing.T) {
-	stored, want, random := notes{}, map[int64]bool{}, rand.New(rand.NewPCG(1, 2))
+	stored := notes{}
+	want := map[int64]bool{}
+	random := rand.New(rand.NewPCG(1, 2))
 	record := func(offset int64) *kgo.Record { return at(offset, offset*7919%1000) }
 	for range 10 {
 		var records []*kgo.Record

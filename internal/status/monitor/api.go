@@ -56,7 +56,8 @@ func (m *Monitor) Overview() *Overview {
 			of = m.pair.Other
 		}
 		withdraw(o.Switches, &x, o.Verdict.Troubles)
-		o.Verbs[x.Name], o.History[x.Name] = of.o.Control.Offers(x.Name), of.historyOf(x.Name)
+		o.Verbs[x.Name] = of.o.Control.Offers(x.Name)
+		o.History[x.Name] = of.historyOf(x.Name)
 		if d := of.o.View.LastDrill(x.Name); d != nil {
 			o.Drills = append(o.Drills, d)
 		}
@@ -80,7 +81,8 @@ func (m *Monitor) name(o *Overview) {
 	for i := range o.Switches {
 		c := &o.Switches[i]
 		w := c.Wording()
-		c.Verdict, c.Gates = w.Text(c.Verdict, switchover.Commands(c.Gates)...), slices.Clone(c.Gates)
+		c.Verdict = w.Text(c.Verdict, switchover.Commands(c.Gates)...)
+		c.Gates = slices.Clone(c.Gates)
 		for j := range c.Gates {
 			g := &c.Gates[j]
 			g.Text, g.Remedy, g.Commands = w.Text(g.Text, g.Commands...), w.Text(g.Remedy, g.Commands...), w.Commands(g.Commands)
@@ -108,14 +110,16 @@ func worded(events []Event, way sites.Way) []Event {
 // for a lost one, and in a disaster their "no" would pass for the answer about a failover.
 func (o *Overview) setChecksAside() {
 	for i := range o.Switches {
-		c, situation := &o.Switches[i], o.Verdict.Situation
+		c := &o.Switches[i]
+		situation := o.Verdict.Situation
 		if j := slices.IndexFunc(o.Verdict.Mirrors, func(m verdict.Mirror) bool { return m.Name == c.Mirror }); j >= 0 {
 			situation = o.Verdict.Mirrors[j].Situation
 		}
 		switch {
 		case c.Ready:
 		case situation == verdict.IsStarting:
-			c.Gates, c.Verdict = []switchover.Gate{}, "Ready to switch: not known yet"
+			c.Gates = []switchover.Gate{}
+			c.Verdict = "Ready to switch: not known yet"
 		case situation == verdict.IsGone:
 			c.Verdict = "A planned switch needs both clusters, but a failover does not."
 		}
@@ -145,7 +149,10 @@ func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.T
 // forget replaces a check that is out of date.
 func forget(c *switchover.Check) {
 	c.Waits = switchover.Waits{}
-	c.Ready, c.Gates, c.PauseMillis, c.Verdict = false, []switchover.Gate{}, 0, "Ready to switch: not known until it is checked again"
+	c.Ready = false
+	c.Gates = []switchover.Gate{}
+	c.PauseMillis = 0
+	c.Verdict = "Ready to switch: not known until it is checked again"
 }
 
 // Routes returns the monitor's part of the admin API.

@@ -138,7 +138,8 @@ func (j *journal) observe(l *look, view *ledger.View, live []string, born time.T
 		if s.record != p.Record {
 			j.changed(s, p, l.At)
 		}
-		s.look, s.record = j.looks, p.Record
+		s.look = j.looks
+		s.record = p.Record
 	}
 	maps.DeleteFunc(j.partitions, func(_ *ledger.Live, s *seen) bool { return s.look != j.looks })
 	for i := range j.events {
@@ -161,7 +162,8 @@ func (j *journal) leftUnreachable(mirror string) bool {
 
 // switchText words a settled state that follows another. It is empty for a state that is no news.
 func switchText(was epoch.Switch, sw ledger.Switch) string {
-	copied, moved := sw.Leader != "", sw.Side != was.Side
+	copied := sw.Leader != ""
+	moved := sw.Side != was.Side
 	switch {
 	case sw.Attempt == 0:
 		return ""
@@ -191,7 +193,8 @@ func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) m
 		}
 	}
 	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
-	gone, answers := m.State == verdict.SourceGone, l.otherAnswers || unheard >= 0 && unheard < 2*time.Second
+	gone := m.State == verdict.SourceGone
+	answers := l.otherAnswers || unheard >= 0 && unheard < 2*time.Second
 	if gone && !s.gone {
 		s.gone = true
 		add(now.Add(-max(unheard, 0)), "source", sourceUnreachable)
@@ -254,7 +257,8 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) && (was.Cut == nil || *was.Cut != *c) {
 		add(now, "cut", "Records that the source lacks were cut")
 	}
-	a, b := was.Log.Open(), r.Log.Open()
+	a := was.Log.Open()
+	b := r.Log.Open()
 	if started || a == nil || b == nil || a.Kind != epoch.Mirrored || b.Kind != epoch.Mirrored || was.State == epoch.StateLogAlignment {
 		return
 	}

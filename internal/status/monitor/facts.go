@@ -23,14 +23,17 @@ import (
 func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 	f := &verdict.Facts{Now: l.now, LedgerRead: m.o.View.FreshAt(), LedgerFresh: m.o.View.Fresh(), LedgerGone: m.o.View.Gone(), Swapped: m.o.Swapped}
 	m.opened.CompareAndSwap(false, f.LedgerFresh)
-	f.Young, f.Opening = m.young(l.now), !m.opened.Load()
+	f.Young = m.young(l.now)
+	f.Opening = !m.opened.Load()
 	m.sumUp(l)
 	f.Reports = append(slices.Clone(l.others), l.own)
 	if !l.brief {
 		m.counted = verdict.Facts{LedgerFresh: f.LedgerFresh, Reports: f.Reports}
 		m.count(&m.counted, l, mirrors)
 	}
-	f.Mirrors, f.Clients, f.Findings = m.counted.Mirrors, m.counted.Clients, slices.Clone(m.counted.Findings)
+	f.Mirrors = m.counted.Mirrors
+	f.Clients = m.counted.Clients
+	f.Findings = slices.Clone(m.counted.Findings)
 	l.censuses = f.Mirrors
 	for _, i := range l.instances {
 		if !l.now.Before(i.Lease) && i.ID != m.o.ID {
@@ -83,14 +86,17 @@ func (m *Monitor) sumUp(l *look) {
 
 // count takes the census of each mirror that is configured here or has partitions.
 func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
-	view, by := m.o.View, map[string]*verdict.Census{}
+	view := m.o.View
+	by := map[string]*verdict.Census{}
 	declared := m.o.Control.Declared()
 	for _, d := range declared {
 		if !wavenote.Deleted(view, d.Name) {
 			by[d.Name] = m.newCensus(d.Name, declared)
 		}
 	}
-	topic, unselected, orphans := "", false, m.deletedTopics(by)
+	topic := ""
+	unselected := false
+	orphans := m.deletedTopics(by)
 	shown := map[string]string{}
 	for _, p := range l.entries {
 		r := p.Record
@@ -119,10 +125,12 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		if by[mirror] == nil {
 			by[mirror] = m.newCensus(mirror, declared)
 		}
-		c, e := by[mirror], verdict.Entry{Partition: p, Held: view.Held(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
+		c := by[mirror]
+		e := verdict.Entry{Partition: p, Held: view.Held(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
 		e.Kept, e.Restarts = e.Held && view.Role(p).Kept(), e.Held && view.Role(p).Restarts()
 		if verdict.Measured(p) && p.Topic != topic {
-			topic, unselected = p.Topic, mirrors != nil && mirrors.Unselected(r)
+			topic = p.Topic
+			unselected = mirrors != nil && mirrors.Unselected(r)
 			if unselected {
 				c.Findings.Add("topic", topic, verdict.Trouble{
 					Kind: verdict.KindConfig, Title: "no longer selected", Cause: "topics.include or topics.exclude leaves it out, so it is neither mirrored nor writable",
@@ -170,7 +178,8 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 
 // dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
 func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdict.Census) {
-	declared, filled := m.o.Control.Declared(), map[string]bool{}
+	declared := m.o.Control.Declared()
+	filled := map[string]bool{}
 	for _, d := range declared {
 		filled[d.Whole] = filled[d.Whole] || by[d.Name] != nil && !by[d.Name].Empty()
 	}

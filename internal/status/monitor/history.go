@@ -32,7 +32,8 @@ func (h history) add(r *verdict.Result) {
 			points = append(points, Point{at, -1, -1})
 		}
 		p := &points[len(points)-1]
-		p.BytesPerSecond, p.LossSeconds = max(p.BytesPerSecond, math.Round(m.BytesPerSecond)), max(p.LossSeconds, m.LossSeconds)
+		p.BytesPerSecond = max(p.BytesPerSecond, math.Round(m.BytesPerSecond))
+		p.LossSeconds = max(p.LossSeconds, m.LossSeconds)
 		h[m.Name] = points
 	}
 	maps.DeleteFunc(h, func(_ string, points []Point) bool { return points[len(points)-1].Unix <= at-historySeconds })

@@ -74,7 +74,8 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 	}
 	if outline := outlineOf(l); len(l.samples)+len(l.own.Findings) > 0 && (shared || outline != o.outline || l.now.After(o.report)) {
 		add(reportNote.New(m.o.ID, *l.own))
-		o.outline, o.report = outline, l.now.Add(loneReports)
+		o.outline = outline
+		o.report = l.now.Add(loneReports)
 	}
 	if len(l.samples) > 0 && shared && !l.brief && l.now.After(o.details) {
 		size := add(detailsNote.New(m.o.ID, *m.ownDetails(l)))
@@ -87,7 +88,8 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 	if live := liveIDs(l.instances, l.now); len(live) > 0 && live[0] == m.o.ID { // one instance does the chores
 		if events, version := m.events(); version != o.journal && l.now.After(o.events) {
 			add(eventsNote.New(eventsID, events))
-			o.journal, o.events = version, l.now.Add(detailsPace)
+			o.journal = version
+			o.events = l.now.Add(detailsPace)
 		}
 		if !l.brief {
 			notes = slices.Concat(notes, outdated(l), m.oldRefusals(l.now))
@@ -97,7 +99,8 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 	defer cancel()
 	if err := m.o.Writer.PutNotes(ctx, notes...); err != nil {
 		m.o.Logger.Debug("this instance's report is not stored", "err", err)
-		o.outline, o.journal = "", before.journal
+		o.outline = ""
+		o.journal = before.journal
 	}
 }
 

@@ -68,7 +68,8 @@ func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
 		}
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
-	one, severity := map[bool]float64{true: 1}, map[bool]string{true: "blocks", false: "warns"}
+	one := map[bool]float64{true: 1}
+	severity := map[bool]string{true: "blocks", false: "warns"}
 	for _, m := range r.Mirrors {
 		gauge(c.ready, one[m.State == verdict.Ready || m.State == verdict.FailedOver], m.Name)
 		for _, s := range verdict.States() {

@@ -244,7 +244,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 			}
 		}
 		if l == nil {
-			l, changed = m.look(), false
+			l = m.look()
+			changed = false
 			whole = &look{Result: l.Result, now: l.now, entries: l.entries, instances: l.instances, own: l.own, otherAnswers: l.otherAnswers}
 		}
 		last = l.now

@@ -83,7 +83,8 @@ func TestOnlyUnneededReportsAreDeleted(t *testing.T) {
 
 func TestAnEventCountsEachPartitionOnce(t *testing.T) {
 	var j journal
-	a, b := &ledger.Partition{Topic: "a", Live: &ledger.Live{}}, &ledger.Partition{Topic: "b", Live: &ledger.Live{}}
+	a := &ledger.Partition{Topic: "a", Live: &ledger.Live{}}
+	b := &ledger.Partition{Topic: "b", Live: &ledger.Live{}}
 	for _, p := range []*ledger.Partition{a, b, a} {
 		j.add(Event{Text: "an election"}, p)
 	}

@@ -12,7 +12,8 @@ import (
 
 func TestARetryIsNoProgress(t *testing.T) {
 	s, now := standstills{}, time.Unix(1e9, 0)
-	p, fill := &ledger.Partition{Record: &ledger.Record{State: epoch.StateLogAlignment}}, &ledger.Fill{}
+	p := &ledger.Partition{Record: &ledger.Record{State: epoch.StateLogAlignment}}
+	fill := &ledger.Fill{}
 	next := func() (still time.Duration) {
 		now = now.Add(time.Minute)
 		if at, underWay := placeOf(p, fill); underWay {

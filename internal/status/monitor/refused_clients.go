@@ -13,7 +13,8 @@ var refusedNote = ledger.Declare[[]waves.Refusal]("status-refused", ledger.PerIn
 
 // refusals returns those of all instances, by both ledgers.
 func (m *Monitor) refusals(now time.Time) []waves.Refusal {
-	lists, views := [][]waves.Refusal{m.o.Refusals()}, []*ledger.View{m.o.View}
+	lists := [][]waves.Refusal{m.o.Refusals()}
+	views := []*ledger.View{m.o.View}
 	if m.pair != nil {
 		views = append(views, m.pair.Other.o.View)
 	}

@@ -112,7 +112,8 @@ type PartitionRow struct {
 
 // fill gives the row its owner's figures. Without them, nothing shows that the partition is well.
 func (row *PartitionRow) fill(d *details) {
-	x, measured := [4]float64{}, false
+	x := [4]float64{}
+	measured := false
 	if d != nil {
 		x, measured = d.Partitions[row.Topic][row.Partition]
 	}
@@ -122,7 +123,9 @@ func (row *PartitionRow) fill(d *details) {
 		}
 		return
 	}
-	row.LossSeconds, row.LossRecords, row.BytesPerSecond = x[0], int64(x[1]), x[2]
+	row.LossSeconds = x[0]
+	row.LossRecords = int64(x[1])
+	row.BytesPerSecond = x[2]
 	if n := int(x[3]); 0 < n && n <= len(d.Troubles) {
 		row.Trouble = d.Troubles[n-1]
 	} else if row.State == string(epoch.StateMirroring) && row.LossRecords < 0 {
@@ -172,7 +175,8 @@ func (m *Monitor) ownTables() *Tables {
 		owners[l.Mirrors[i].Name] = l.Mirrors[i].Owners
 		t.Groups = append(t.Groups, groupRows(&l.Mirrors[i], all)...)
 	}
-	mirrors, marked := m.o.Mirrors(), marks{}
+	mirrors := m.o.Mirrors()
+	marked := marks{}
 	for _, c := range l.censuses {
 		marked.add(c.Findings)
 	}
@@ -237,7 +241,8 @@ func groupRows(m *verdict.Mirror, all map[string]*details) (rows []GroupRow) {
 	for _, d := range all {
 		for _, g := range d.Groups[m.Name] {
 			if _, ok := index[g.Name]; !ok {
-				index[g.Name], rows = len(rows), append(rows, GroupRow{m.Name, verdict.Group{Name: g.Name, State: g.State}})
+				index[g.Name] = len(rows)
+				rows = append(rows, GroupRow{m.Name, verdict.Group{Name: g.Name, State: g.State}})
 			}
 			to := &rows[index[g.Name]]
 			to.Partitions, to.Again, to.Lag = to.Partitions+g.Partitions, verdict.Add(to.Again, g.Again), verdict.Add(to.Lag, g.Lag)
@@ -245,7 +250,8 @@ func groupRows(m *verdict.Mirror, all map[string]*details) (rows []GroupRow) {
 				to.State = g.State
 			}
 			if partial {
-				to.Again, to.Lag = -1, -1
+				to.Again = -1
+				to.Lag = -1
 			}
 		}
 	}

@@ -78,10 +78,12 @@ func (p *Pair) look(m *Monitor, s switchover.Sites) *look {
 
 // amend adds to the half's own verdict.
 func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
-	own, other := p.own(s), p.Other.pair.own(s)
+	own := p.own(s)
+	other := p.Other.pair.own(s)
 	m.opened.CompareAndSwap(false, other.Claimed.After(m.born))
 	l := p.look(m, s)
-	res, all := l.Result, p.follows(s) && len(s.Apart) == 0
+	res := l.Result
+	all := p.follows(s) && len(s.Apart) == 0
 	at := &verdict.Sites{
 		From: other.Name, To: own.Name, Follows: p.follows(s), Apart: len(s.Apart) > 0, Disputed: s.Disputed,
 		Migration: p.Migration, Moved: all && m.o.First, FailedOver: own.Unfenced || all && other.FailedOver, Read: l.current(), Unfenced: own.Unfenced,
@@ -94,7 +96,8 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	p.absences(m, l, s, at)
 	if at.Follows {
 		z, troubles := p.ZeroLoss()
-		res.ZeroLoss, at.Troubles = z, slices.Concat(at.Troubles, p.othersTroubles(m, s), troubles)
+		res.ZeroLoss = z
+		at.Troubles = slices.Concat(at.Troubles, p.othersTroubles(m, s), troubles)
 	}
 	if at.FailedOver && !at.Read && other.Readable && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
 		t := &res.Troubles[0]
@@ -162,7 +165,8 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 	} else if s.Shut != "" && !s.Disputed && (!p.own(s).Emptied || s.InUse != p.way().To) { // no advice may send clients to an empty cluster
 		t := verdict.Trouble{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
 		if m.young(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
-			t.Title, t.Cause = "the front of instance "+m.o.ID+" is not open yet", verdict.JustStarted+", and reads the ledgers of both clusters first"
+			t.Title = "the front of instance " + m.o.ID + " is not open yet"
+			t.Cause = verdict.JustStarted + ", and reads the ledgers of both clusters first"
 			at.Starting = append(at.Starting, t)
 			return
 		}
@@ -203,7 +207,9 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 			t.Command = t.Command.With("--cluster", p.way().From)
 		}
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {
-			t.Kind, t.Blocks, t.Command = verdict.KindDisputed, true, problem.Run("failback --all")
+			t.Kind = verdict.KindDisputed
+			t.Blocks = true
+			t.Command = problem.Run("failback --all")
 			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.way().To + " wrote them afterwards"
 			t.Advise("A failback cuts these records, and lets %s follow. %s then saves them.", p.way().To, problem.Run("diverged export --all --output cut.jsonl"))
 		}

@@ -109,7 +109,9 @@ func (m *Monitor) standsFor(d control.Mirror) string {
 }
 
 func (w *Wave) place(clusters [2]string, moved bool) {
-	w.On, w.To, w.Moved = clusters[0], clusters[1], moved
+	w.On = clusters[0]
+	w.To = clusters[1]
+	w.Moved = moved
 	if moved {
 		w.On, w.To = w.To, w.On
 	}
@@ -120,14 +122,17 @@ func (w *Wave) measure(v *verdict.Mirror) {
 		w.Copy = NotCopied
 		return
 	}
-	w.LossSeconds, w.LossRecords, w.AtLeast = v.LossSeconds, v.LossRecords, v.AtLeast
+	w.LossSeconds = v.LossSeconds
+	w.LossRecords = v.LossRecords
+	w.AtLeast = v.AtLeast
 }
 
 func (w *Wave) judge(c *switchover.Check, now time.Time) {
 	switch g := switchover.Obstacle(c.Gates, false); {
 	case now.Sub(c.At) > checkLife:
 	case g != nil:
-		w.CanMove, w.Why = No, g.Text
+		w.CanMove = No
+		w.Why = g.Text
 	case c.Ready && w.To != "":
 		w.CanMove = Yes
 		for _, unknown := range switchover.Unknowns(c.Gates) {

@@ -21,7 +21,8 @@ const (
 // Orphaned describes a topic that the source has deleted. That blocks nothing, because the other topics can fail over,
 // unless the source has a new topic of its name.
 func Orphaned(f *deletenote.Fate, mirror string) Trouble {
-	keep, drop := problem.Run("failover --topic", f.Topic), problem.Run("delete --topic", f.Topic)
+	keep := problem.Run("failover --topic", f.Topic)
+	drop := problem.Run("delete --topic", f.Topic)
 	t := Trouble{
 		Kind: KindTopicDeleted, Title: "deleted on the source", Command: keep,
 		Cause: "its copy is read-only, and stays until you decide or topics.delete_after has passed. A failover would bring it back",
@@ -37,7 +38,8 @@ func Orphaned(f *deletenote.Fate, mirror string) Trouble {
 		t.Advise("If that was meant, %s drops the copies of all topics that the source lacks. Otherwise bring the clients to the destination.",
 			problem.Run("delete --mirror", mirror, "--regex", ".*"))
 	case f.Again:
-		t.Title, t.Blocks = "deleted and created again on the source", true
+		t.Title = "deleted and created again on the source"
+		t.Blocks = true
 		t.Cause = "a failover would bring the old records back, and lose all records of the new topic, which is not mirrored"
 		t.Advise("Drop the old topic and mirror the new one with %s, or keep the old one and open it for writes.", drop)
 	}
@@ -77,14 +79,18 @@ func lostRecords(cause, mirror string) Trouble {
 
 // sourceLoss describes the groups, ACLs, group configs or quotas that a source has lost at once.
 func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
-	kept, accept := "Their offsets are kept here", "ends this, and the offsets expire as those of any idle group do"
+	kept := "Their offsets are kept here"
+	accept := "ends this, and the offsets expire as those of any idle group do"
 	one := strings.TrimSuffix(string(l.Kind), "s")
 	if l.Kind != lossnote.Groups {
-		kept, accept = "They are kept here, and no other "+one+" is removed meanwhile", "removes them on the destination too"
+		kept = "They are kept here, and no other " + one + " is removed meanwhile"
+		accept = "removes them on the destination too"
 	}
-	what, known := plural.Of(l.Count, one), fmt.Sprintf("it has lacked them since %s, such as %s", l.At.UTC().Format(time.RFC3339), l.Example)
+	what := plural.Of(l.Count, one)
+	known := fmt.Sprintf("it has lacked them since %s, such as %s", l.At.UTC().Format(time.RFC3339), l.Example)
 	if l.Err != nil {
-		what, known = string(l.Kind), "the note about them can't be read: "+l.Err.Error()
+		what = string(l.Kind)
+		known = "the note about them can't be read: " + l.Err.Error()
 	}
 	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: what + " lost at once by the source", Cause: known + ". " + kept}
 	t.Advise("If that was meant, %s %s. Otherwise restore them on the source, or bring the clients to the destination.",

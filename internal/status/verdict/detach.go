@@ -30,13 +30,15 @@ func (c *Census) countRoom(e Entry) {
 	t := Trouble{Kind: KindRoom, Command: problem.Run("detach --check --topic", e.Topic)}
 	switch lead, known := e.Lead(); {
 	case known && lead < 0:
-		t.Title, t.Cause = "without room for holes", "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
+		t.Title = "without room for holes"
+		t.Cause = "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
 		t.Advise("Before the failover, %s makes a new copy with room.", problem.Run("recopy --topic", e.Topic))
 		if e.Fill.AwaitsRoom(e.Log.Open(), lead) {
 			t.Remedy = "Lockstep is finding out whether it can mend that by itself. " + t.Remedy
 		}
 	case known && e.Fill.Tight(lead) && Measured(e.Partition):
-		t.Title, t.Cause = "with little room for holes left", "there is room for "+plural.Of(lead, "more transaction marker")+"; after that a detach would have to change the offsets"
+		t.Title = "with little room for holes left"
+		t.Cause = "there is room for " + plural.Of(lead, "more transaction marker") + "; after that a detach would have to change the offsets"
 		t.Advise("Switch soon, or give the topic new room with %s.", problem.Run("recopy --topic", e.Topic))
 	default:
 		return
@@ -64,10 +66,13 @@ func (res *Result) leave(f *Facts) {
 		return
 	}
 	c := f.Clients
-	res.Clients, res.Advice, res.Command = c.Clients, "", nil
+	res.Clients = c.Clients
+	res.Advice = ""
+	res.Command = nil
 	var caveat, login string
 	if f.Swapped {
-		caveat, login = " Swapped logins work only through Lockstep, so each client needs its login at this cluster.", " and their login at this cluster"
+		caveat = " Swapped logins work only through Lockstep, so each client needs its login at this cluster."
+		login = " and their login at this cluster"
 	}
 	say := func(detail, next string) { res.say(IsMoved, "Detached", detail, Step{Text: next + caveat}) }
 	switch quiet := f.Now.Sub(c.Left); {

@@ -23,7 +23,9 @@ func (f *filling) count(e Entry) {
 		f.done += e.Fill.Target
 	default:
 		left := max(e.Fill.Target-e.Fill.At, 0)
-		f.done, f.left, f.most = f.done+e.Fill.At, f.left+left, max(f.most, left)
+		f.done += e.Fill.At
+		f.left += left
+		f.most = max(f.most, left)
 		if e.Fill.At > 0 && left > 0 {
 			f.begun++
 		}
@@ -73,7 +75,8 @@ func (w *FillWatch) Time(c *Census, now time.Time) {
 	case w.seen && f.done > w.done:
 		w.steps = append(w.steps, fillStep{now, f.done, f.begun})
 	}
-	w.seen, w.done = true, f.done
+	w.seen = true
+	w.done = f.done
 	for len(w.steps) > 2 && now.Sub(w.steps[1].at) > paceWindow {
 		w.steps = w.steps[1:]
 	}

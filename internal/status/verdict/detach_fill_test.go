@@ -21,7 +21,9 @@ func TestAFillShowsItsTimeToGo(t *testing.T) {
 			r := &ledger.Record{State: epoch.StateLogAlignment}
 			note := &ledger.Fill{Target: each, At: min(max(filled*rate-int64(n)*each, 0), each)}
 			if note.At == each { // the last note is older than the fill's end
-				r.State, r.Log.Spans, note.At = epoch.StateMirroring, []epoch.Span{{PStart: each, VStart: each, PEnd: -1}}, each/2
+				r.State = epoch.StateMirroring
+				r.Log.Spans = []epoch.Span{{PStart: each, VStart: each, PEnd: -1}}
+				note.At = each / 2
 			}
 			c.Count(Entry{Partition: &ledger.Partition{Topic: "t", Partition: n, Record: r, Log: &r.Log}, Fill: note})
 		}

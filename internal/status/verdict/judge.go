@@ -48,7 +48,8 @@ func Judge(f *Facts) *Result {
 		j := join(c, f.Reports, f.Now)
 		troubles := j.findings.troubles(c.Name)
 		j.decide(slices.Concat(j.findings, general), f.Young)
-		res.Mirrors, res.Troubles = append(res.Mirrors, j.Mirror), append(res.Troubles, troubles...)
+		res.Mirrors = append(res.Mirrors, j.Mirror)
+		res.Troubles = append(res.Troubles, troubles...)
 	}
 	sortTroubles(res.Troubles)
 	res.sumUp()
@@ -105,9 +106,12 @@ func withoutLedger(res *Result, f *Facts) *Result {
 		t.Remedy = "Keep this instance running, and keep the topics. Save the instance's copy of the ledger, and import that."
 		t.Command = problem.Run("ledger export --output ledger.json")
 	}
-	res.general, res.serious, res.Next = true, slices.Clone(res.Troubles), Step{Text: mendFirst}
+	res.general = true
+	res.serious = slices.Clone(res.Troubles)
+	res.Next = Step{Text: mendFirst}
 	if f.Young && f.Opening && !f.LedgerGone {
-		res.serious, res.Troubles[0] = nil, Trouble{Kind: KindLedger, Blocks: true, Title: "ledger of the destination not read yet", Cause: JustStarted}
+		res.serious = nil
+		res.Troubles[0] = Trouble{Kind: KindLedger, Blocks: true, Title: "ledger of the destination not read yet", Cause: JustStarted}
 		res.say(IsStarting, "Starting", "this instance is connecting to the destination", Step{Text: waitStart})
 	}
 	for _, c := range f.Mirrors {
@@ -133,7 +137,8 @@ type joined struct {
 func join(c *Census, reports []*Report, now time.Time) *joined {
 	j := &joined{census: c, findings: c.findings(), safe: now, groups: Groups{Safe: now}}
 	j.Mirror = Mirror{Name: c.Name, WaveOf: c.WaveOf, States: c.states, StoppedTopics: c.stoppedTopics.n, Owners: map[int32]string{}}
-	j.Topics, j.Partitions = c.topics.n, c.measured+c.stopping
+	j.Topics = c.topics.n
+	j.Partitions = c.measured + c.stopping
 	// The newest report on a ledger partition is its owner's. What no report covers is unknown.
 	left := c.homes
 	for _, r := range slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return b.At.Compare(a.At) }) {
@@ -149,7 +154,9 @@ func join(c *Census, reports []*Report, now time.Time) *joined {
 	for _, r := range byInstance(reports) {
 		s := r.Shares[c.Name]
 		if now.Sub(r.At) <= timing.ReportLife {
-			j.away, j.alive, j.empty = cmp.Or(j.away, s.Away), j.alive || s.Alive, j.empty || s.Empty
+			j.away = cmp.Or(j.away, s.Away)
+			j.alive = j.alive || s.Alive
+			j.empty = j.empty || s.Empty
 			for _, f := range s.Findings {
 				j.findings.join(f)
 			}
@@ -168,7 +175,9 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 	j.heard = latest(j.heard, s.Heard)
 	j.groups = Groups{Off: j.groups.Off || s.Groups.Off, Safe: earliest(j.groups.Safe, s.Groups.Safe), Why: cmp.Or(j.groups.Why, s.Groups.Why)}
 	if now.Sub(r.At) > timing.ReportLife {
-		j.safe, j.AtLeast, j.BytesPerSecond = earliest(j.safe, s.Stored), true, -1
+		j.safe = earliest(j.safe, s.Stored)
+		j.AtLeast = true
+		j.BytesPerSecond = -1
 		j.findings.Add("", "", Trouble{
 			Kind: KindInstanceGone, Blocks: true, Title: fmt.Sprintf("instance %s silent for %s", r.Instance, Duration(Age(r.At, now))),
 			Cause:  "it mirrored " + plural.Of(owns, "partition") + " and no longer reports: it has ended, can't write to the ledger, or its clock is behind",
@@ -179,7 +188,8 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 	if r.At.Before(now) { // its instance may have been killed since, with what it had in memory
 		j.safe = earliest(j.safe, latest(s.Stored, s.Safe.Add(-timing.InMemory)))
 	}
-	j.safe, j.AtLeast = earliest(j.safe, s.Safe), j.AtLeast || s.Uncounted > 0
+	j.safe = earliest(j.safe, s.Safe)
+	j.AtLeast = j.AtLeast || s.Uncounted > 0
 	j.LossRecords, j.LossBytes, j.BytesPerSecond = j.LossRecords+s.Records, Add(j.LossBytes, s.Bytes), Add(j.BytesPerSecond, s.Rate)
 	j.hearing += s.Mirrored - s.Unheard
 	j.Backlog.join(s.Backlog)
@@ -193,7 +203,9 @@ func (j *joined) uncovered(left []int) {
 	if n == 0 {
 		return
 	}
-	j.safe, j.AtLeast, j.BytesPerSecond = time.Time{}, true, -1
+	j.safe = time.Time{}
+	j.AtLeast = true
+	j.BytesPerSecond = -1
 	j.findings.join(Finding{Noun: "partition", Trouble: Trouble{
 		Kind: KindUnmeasured, Blocks: true, Count: n, Title: "not measured",
 		Cause:  "no instance reports on them: they are moving to another instance, or theirs lacks this mirror or runs an older release",
@@ -206,7 +218,8 @@ func (j *joined) figures(now time.Time) {
 	// No time bounds the loss of records that the destination has deleted again.
 	trimmed := slices.ContainsFunc(j.findings, func(f Finding) bool { return f.Kind == KindRetention })
 	if j.census.measured == 0 || j.census.stopping > 0 || trimmed {
-		j.safe, j.AtLeast = time.Time{}, true
+		j.safe = time.Time{}
+		j.AtLeast = true
 	}
 	j.GroupsOff = j.groups.Off
 	j.UnheardSeconds = Age(j.heard, now)
@@ -226,7 +239,8 @@ func (j *joined) figures(now time.Time) {
 	uncounted := j.Coverage.Uncopied > 0 || j.Coverage.Listed.IsZero()
 	j.AtLeast = j.AtLeast || uncounted
 	if uncounted || j.AtLeast && j.LossRecords == 0 {
-		j.LossRecords, j.LossBytes = -1, -1
+		j.LossRecords = -1
+		j.LossBytes = -1
 	}
 }
 
@@ -270,7 +284,9 @@ func (j *joined) sourceAway() {
 		t.Title += " for " + Duration(j.UnheardSeconds)
 	}
 	if j.alive {
-		t.Kind, t.Title, t.Remedy = KindSource, "source can't be used", "The source answers, so its clients may be well. Mend the login, the certificate or the address."
+		t.Kind = KindSource
+		t.Title = "source can't be used"
+		t.Remedy = "The source answers, so its clients may be well. Mend the login, the certificate or the address."
 	}
 	j.findings.Add("", "", t)
 }
@@ -284,7 +300,8 @@ func overall(mirrors []Mirror) Verdict {
 		urgency := func(m Mirror) int { return slices.Index([]bool{m.Situation == IsGone, m.Serious, true}, true) }
 		return cmp.Or(slices.Index(States(), a.State)-slices.Index(States(), b.State), urgency(a)-urgency(b))
 	})
-	v, meant := first.Verdict, []Mirror{first}
+	v := first.Verdict
+	meant := []Mirror{first}
 	for _, m := range mirrors {
 		if m.State == FailedOver || m.Name == first.Name {
 			continue
@@ -295,7 +312,9 @@ func overall(mirrors []Mirror) Verdict {
 		}
 		meant = append(meant, m)
 		v.UnheardSeconds = worst(v.UnheardSeconds, m.UnheardSeconds)
-		v.Text, v.Advice, v.Command = v.Headline+": "+v.cost(v.Headline), "", nil
+		v.Text = v.Headline + ": " + v.cost(v.Headline)
+		v.Advice = ""
+		v.Command = nil
 		if v.Next.Command.Ours() && v.Next.Command[1] == "switch" { // it would move only one of them
 			v.Next = Step{Text: "The waves' lines below say which of them can move."}
 		}

@@ -79,7 +79,8 @@ type tally struct {
 
 func (t *tally) add(name string) {
 	if name != t.last {
-		t.n, t.last = t.n+1, name
+		t.n++
+		t.last = name
 	}
 }
 
@@ -195,20 +196,29 @@ func (c *Census) diagnose(e Entry) Trouble {
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
 	switch {
 	case r.Causes.OwnRecords && (e.Held || r.State == epoch.StateFailed):
-		t.Kind, t.Title, t.Cause = KindFailed, "with local records", "they were written on the destination, and nothing says that the source has them"
-		t.Remedy, t.Command = "Unless clients need them there, cut them. They can be exported afterwards.", c.Run("failback", "--topic", e.Topic, "--discard-local")
+		t.Kind = KindFailed
+		t.Title = "with local records"
+		t.Cause = "they were written on the destination, and nothing says that the source has them"
+		t.Remedy = "Unless clients need them there, cut them. They can be exported afterwards."
+		t.Command = c.Run("failback", "--topic", e.Topic, "--discard-local")
 	case e.Held && r.Error != "":
-		t.Title, t.Cause = "can't follow the other cluster", r.Error
+		t.Title = "can't follow the other cluster"
+		t.Cause = r.Error
 	case e.Kept:
-		t.Title, t.Cause = "STOPPED since the clients left", "the destination was lost then, and may have records that the source lacks"
-		t.Remedy, t.Command = "Append its late records at the other Lockstep, because a failback cuts them here. Then fail back.", c.Run("failback", "--all")
+		t.Title = "STOPPED since the clients left"
+		t.Cause = "the destination was lost then, and may have records that the source lacks"
+		t.Remedy = "Append its late records at the other Lockstep, because a failback cuts them here. Then fail back."
+		t.Command = c.Run("failback", "--all")
 		if c.Paired {
 			t.Remedy = "A failback cuts those records, and they can be exported afterwards."
 		}
 	case e.Restarts:
-		t.Title, t.Cause = "about to follow the source", "the clients are there now, and the partitions begin to follow in turns"
+		t.Title = "about to follow the source"
+		t.Cause = "the clients are there now, and the partitions begin to follow in turns"
 	case e.Held:
-		t.Title, t.Cause, t.Command = "held by a switch", "clients can't write to them until the switch is decided", c.Run("switch --check")
+		t.Title = "held by a switch"
+		t.Cause = "clients can't write to them until the switch is decided"
+		t.Command = c.Run("switch --check")
 	case r.State == epoch.StateStopped:
 		t = Trouble{
 			Kind: KindLate, Title: "with late records on the source", Cause: "the failover left them behind, or somebody still writes to the source",
@@ -217,24 +227,35 @@ func (c *Census) diagnose(e Entry) Trouble {
 	case r.State == epoch.StateFailed && r.Causes.LostRecords:
 		t = lostRecords(r.Error, c.Name)
 	case r.State == epoch.StateFailed:
-		t.Kind, t.Title, t.Cause = KindFailed, "FAILED", r.Error
-		t.Remedy, t.Command = "Mend the cause, then have them tried again at once.", c.Run("recover", "--all")
+		t.Kind = KindFailed
+		t.Title = "FAILED"
+		t.Cause = r.Error
+		t.Remedy = "Mend the cause, then have them tried again at once."
+		t.Command = c.Run("recover", "--all")
 	case r.State == epoch.StatePaused || r.State == epoch.StatePausing:
-		t.Kind, t.Title, t.Cause = KindPaused, "PAUSED", "nothing is copied since the pause by "+e.Command.Requester()
-		t.Remedy, t.Command = "Resume them, unless the pause keeps bad records out.", problem.Run("resume --topic", e.Topic)
+		t.Kind = KindPaused
+		t.Title = "PAUSED"
+		t.Cause = "nothing is copied since the pause by " + e.Command.Requester()
+		t.Remedy = "Resume them, unless the pause keeps bad records out."
+		t.Command = problem.Run("resume --topic", e.Topic)
 	case r.State == epoch.StateStopping:
-		t.Title, t.Cause = "STOPPING", "the failover by "+e.Command.Requester()+" is under way"
+		t.Title = "STOPPING"
+		t.Cause = "the failover by " + e.Command.Requester() + " is under way"
 		unlessStill(&t, e.Still)
 	case e.Fill.UnderWay(e.Partition):
-		t.Kind, t.Title, t.Remedy = KindFill, "being filled", "Each is mirrored as soon as its own fill is done."
+		t.Kind = KindFill
+		t.Title = "being filled"
+		t.Remedy = "Each is mirrored as soon as its own fill is done."
 		if c.fillStill == nil || e.Still < *c.fillStill {
 			c.fillStill = new(e.Still)
 		}
 	case len(e.WaitingFor) > 0:
 		t.Cause = fmt.Sprintf("they wait until instance %s has seen their cut", strings.Join(e.WaitingFor, ", "))
-		t.Remedy, t.Command = "Start that instance, or forget it if it is gone for good.", problem.Run("instances")
+		t.Remedy = "Start that instance, or forget it if it is gone for good."
+		t.Command = problem.Run("instances")
 	default:
-		t.Cause, t.Remedy = cmp.Or(r.Error, "their logs are being compared with the source's"), "This ends by itself while both clusters answer."
+		t.Cause = cmp.Or(r.Error, "their logs are being compared with the source's")
+		t.Remedy = "This ends by itself while both clusters answer."
 		unlessStill(&t, e.Still)
 	}
 	return t

@@ -16,7 +16,8 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 	if !flows(r.Entry.Record.State) {
 		return Trouble{}
 	}
-	loss, fetches := now.Sub(r.Safe), now.Sub(r.Fetched) <= s.Quiet
+	loss := now.Sub(r.Safe)
+	fetches := now.Sub(r.Fetched) <= s.Quiet
 	switch {
 	case r.Unlisted:
 		return Trouble{
@@ -76,7 +77,8 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 	case r.SourceError != "":
 		t.Cause = r.SourceError
 	case r.Limited:
-		t.Cause, t.Command = "the mirror is at its limit, max_bytes_per_second", problem.Run("set --mirror", s.Mirror, "--max-bytes-per-second", "0")
+		t.Cause = "the mirror is at its limit, max_bytes_per_second"
+		t.Command = problem.Run("set --mirror", s.Mirror, "--max-bytes-per-second", "0")
 		t.Remedy = "Raise the limit, or lift it. A switch or a failover that catches up first ignores it."
 		if catchesUp {
 			t.Remedy = "The lag shrinks. Wait, raise the limit, or lift it. A switch or a failover that catches up first ignores it."
@@ -96,18 +98,22 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 			t.Remedy = "The lag shrinks, so you can wait. " + t.Remedy
 		}
 	case r.Safe.IsZero() && catchesUp:
-		t.Cause, t.Remedy = "the copy has not reached the source's end yet", "The lag shrinks. Wait until it has caught up."
+		t.Cause = "the copy has not reached the source's end yet"
+		t.Remedy = "The lag shrinks. Wait until it has caught up."
 	case r.Safe.IsZero() && r.Gain == 0 && r.Still < s.Quiet:
 		t.Cause = "the copy has only just begun"
 	case r.Distant && stood == "":
 		t.Cause = "Lockstep writes one batch of a partition in each round trip, and the round trips to the destination take too long for these records"
 		t.Remedy = "If this lasts, look at the machines' load and at their distance from the destination, or spread the records over more partitions."
 	case r.Queued:
-		t.Cause, t.Remedy = "fetched records wait for the destination, which takes them too slowly", "Look at the load, the disks and the replicas of the destination's brokers."
+		t.Cause = "fetched records wait for the destination, which takes them too slowly"
+		t.Remedy = "Look at the load, the disks and the replicas of the destination's brokers."
 	case stood != "" && r.Held != nil:
-		t.Cause, t.Remedy = "an open transaction on the source holds more records back than Lockstep can keep", "End that transaction."
+		t.Cause = "an open transaction on the source holds more records back than Lockstep can keep"
+		t.Remedy = "End that transaction."
 	case stood != "":
-		t.Cause, t.Remedy = "the source has more records, and hands none over", "Look at their leaders on the source, and at Lockstep's log."
+		t.Cause = "the source has more records, and hands none over"
+		t.Remedy = "Look at their leaders on the source, and at Lockstep's log."
 	default:
 		t.Cause = "records arrive too slowly: the link to the source, or the source itself, is the limit"
 		t.Remedy = "Look at the link's bandwidth. On a long link, raise limits.mirror_memory, or spread the records over more partitions."
@@ -130,7 +136,8 @@ func held(r *Reading, now time.Time) Trouble {
 	who, hangs := "a producer", false
 	if len(h.Transactions) > 0 {
 		x := h.Transactions[0]
-		who, hangs = fmt.Sprintf("producer %d", x.ProducerID), x.Hanging
+		who = fmt.Sprintf("producer %d", x.ProducerID)
+		hangs = x.Hanging
 		if x.TransactionalID != "" {
 			who += fmt.Sprintf(" (%s)", problem.Name(x.TransactionalID, 100))
 		}

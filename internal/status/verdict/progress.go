@@ -52,14 +52,19 @@ type Backlog struct {
 
 // join adds another instance's backlog. The instances work side by side, so the slowest one counts.
 func (b *Backlog) join(o Backlog) {
-	bytes, rate, limited := b.Bytes+o.Bytes, b.Rate+o.Rate, b.Limited || o.Limited
+	bytes := b.Bytes + o.Bytes
+	rate := b.Rate + o.Rate
+	limited := b.Limited || o.Limited
 	if b.Seconds >= 0 && (o.Seconds < 0 || o.Seconds > b.Seconds) {
-		b.Seconds, b.Why = o.Seconds, o.Why
+		b.Seconds = o.Seconds
+		b.Why = o.Why
 	}
 	if b.Why.Kind == "" {
 		b.Why = o.Why
 	}
-	b.Bytes, b.Rate, b.Limited = bytes, rate, limited
+	b.Bytes = bytes
+	b.Rate = rate
+	b.Limited = limited
 }
 
 // load is a number of bytes with the rate at which they are being mirrored.
@@ -78,12 +83,15 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	if r.Records <= 0 || !flows(r.Entry.Record.State) {
 		return
 	}
-	bytes, throttled := float64(max(r.Bytes, 0)), s.SourceQuota || s.DestinationQuota
-	loss, weight := now.Sub(r.Safe), bytes
+	bytes := float64(max(r.Bytes, 0))
+	throttled := s.SourceQuota || s.DestinationQuota
+	loss := now.Sub(r.Safe)
+	weight := bytes
 	b.Bytes += int64(bytes)
 	switch late := loss > s.Quiet || throttled && bytes > oneFetch; {
 	case r.Limited && t.Kind != KindDestination && t.Kind != KindSource && !throttled:
-		b.Limited, b.quick.bytes = true, b.quick.bytes+bytes
+		b.Limited = true
+		b.quick.bytes += bytes
 	case !late || r.Held != nil: // a switch deals with open transactions before it copies
 		b.quick = load{b.quick.bytes + bytes, b.quick.rate + max(r.Rate, 0)}
 	case r.Still >= StillAfter, r.Still >= s.Quiet && t.Kind != KindBehind:
@@ -99,13 +107,16 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 		if t.Kind == "" {
 			t = s.behind(r, loss)
 		}
-		b.worst, b.Why = weight, t
-		b.Why.Cause, b.Why.Where = bounded(t.Cause), []string{nameOf(r.Entry)}
+		b.worst = weight
+		b.Why = t
+		b.Why.Cause = bounded(t.Cause)
+		b.Why.Where = []string{nameOf(r.Entry)}
 	}
 }
 
 func (b *backlogSum) total() Backlog {
-	b.Rate, b.Seconds = b.slow.rate, b.quick.bytes/max(b.quick.rate, assumedRate)
+	b.Rate = b.slow.rate
+	b.Seconds = b.quick.bytes / max(b.quick.rate, assumedRate)
 	switch {
 	case math.IsInf(b.worst, 1), b.slow.bytes > 0 && b.slow.rate == 0:
 		b.Seconds = -1

@@ -13,7 +13,11 @@ import (
 
 // lagging gives a partition a backlog of 37 MB that is 20 s old.
 func lagging(r *Reading, pace float64) {
-	r.Safe, r.Records, r.Bytes, r.Pace, r.Gain = ago(20), 3700, 37e6, pace, pace/10_000
+	r.Safe = ago(20)
+	r.Records = 3700
+	r.Bytes = 37e6
+	r.Pace = pace
+	r.Gain = pace / 10_000
 }
 
 func TestBacklog(t *testing.T) {
@@ -22,13 +26,18 @@ func TestBacklog(t *testing.T) {
 		cause   string
 		change  func(*world, *Reading)
 	}{
-		"keeping up":          {0, "", func(*world, *Reading) {}},
-		"a quota":             {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); w.a.SourceQuota = true }},
-		"a young one":         {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); r.Safe, w.a.SourceQuota = ago(2), true }},
-		"no rate yet":         {-1, "the destination throttles", func(w *world, r *Reading) { lagging(r, 0); w.a.DestinationQuota = true }},
-		"a burst":             {1.85, "", func(_ *world, r *Reading) { lagging(r, 0); r.Safe = ago(1) }},
-		"just after a switch": {0, "", func(_ *world, r *Reading) { lagging(r, 100); r.Safe, r.Records, r.Bytes = time.Time{}, 3, 158 }},
-		"the limit":           {1.85, "max_bytes_per_second", func(_ *world, r *Reading) { lagging(r, 1000); r.Limited = true }},
+		"keeping up":  {0, "", func(*world, *Reading) {}},
+		"a quota":     {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); w.a.SourceQuota = true }},
+		"a young one": {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); r.Safe, w.a.SourceQuota = ago(2), true }},
+		"no rate yet": {-1, "the destination throttles", func(w *world, r *Reading) { lagging(r, 0); w.a.DestinationQuota = true }},
+		"a burst":     {1.85, "", func(_ *world, r *Reading) { lagging(r, 0); r.Safe = ago(1) }},
+		"just after a switch": {0, "", func(_ *world, r *Reading) {
+			lagging(r, 100)
+			r.Safe = time.Time{}
+			r.Records = 3
+			r.Bytes = 158
+		}},
+		"the limit": {1.85, "max_bytes_per_second", func(_ *world, r *Reading) { lagging(r, 1000); r.Limited = true }},
 		"small batches": {37, "can't merge them because each has its own LogAppendTime", func(_ *world, r *Reading) {
 			lagging(r, 1e6)
 			r.Queued, r.Singly = true, "each has its own LogAppendTime"
@@ -48,7 +57,9 @@ func TestBacklog(t *testing.T) {
 		"side by side": {74, "the link", func(w *world, r *Reading) { lagging(r, 1e6); lagging(&w.b.Partitions[0], 5e5) }},
 		"a full disk": {-1, "KAFKA_STORAGE_ERROR", func(w *world, r *Reading) {
 			lagging(&w.a.Partitions[1], 1e9)
-			r.Safe, r.Still, r.DestinationError = ago(9), 8*time.Second, "KAFKA_STORAGE_ERROR"
+			r.Safe = ago(9)
+			r.Still = 8 * time.Second
+			r.DestinationError = "KAFKA_STORAGE_ERROR"
 		}},
 		"a standstill": {-1, "nothing has moved for 40 s", func(w *world, r *Reading) {
 			lagging(&w.a.Partitions[1], 1e9)

@@ -46,14 +46,19 @@ const (
 )
 
 func (v *Verdict) say(s Situation, headline, detail string, next Step) {
-	v.Situation, v.Headline, v.Text, v.Next, v.Serious = s, headline, headline+": "+detail, next, s == IsNotReady || s == IsGone
+	v.Situation = s
+	v.Headline = headline
+	v.Text = headline + ": " + detail
+	v.Next = next
+	v.Serious = s == IsNotReady || s == IsGone
 }
 
 func (v *Verdict) detail() string { return strings.TrimPrefix(v.Text, v.Headline+": ") }
 
 // advise sets the command that scripts read, and returns it as a step.
 func (v *Verdict) advise(text string, c problem.Command) Step {
-	v.Advice, v.Command = text, c
+	v.Advice = text
+	v.Command = c
 	return Step{text, c}
 }
 
@@ -74,7 +79,8 @@ func (v *Verdict) UnderWay() bool {
 
 // decide judges one mirror. young says that the instance has only just started.
 func (j *joined) decide(findings Findings, young bool) {
-	c, blockers := j.census, findings.blockers()
+	c := j.census
+	blockers := findings.blockers()
 	lasting := slices.DeleteFunc(slices.Clone(findings), j.passes)
 	j.serious = lasting.blockers()
 	gone, others := split(blockers, KindSourceGone)
@@ -87,7 +93,8 @@ func (j *joined) decide(findings Findings, young bool) {
 	case j.Partitions == 0 && j.StoppedTopics == 0:
 		j.withoutPartitions(blockers)
 	case j.Partitions == 0:
-		j.State, j.serious = FailedOver, others
+		j.State = FailedOver
+		j.serious = others
 		j.stopped(failover)
 	case c.measured == 0 && (len(j.serious) > 0 || len(blockers) == 0):
 		j.say(IsNotReady, "Failing over", titles(others), Step{Text: "Wait, unless the first problem below says that nothing has moved."})
@@ -133,7 +140,9 @@ func (j *joined) withoutPartitions(blockers []Trouble) {
 	j.Verdict = NotKnown("no partition is mirrored")
 	switch stood := StoodStill(j.census.Bare); {
 	case len(blockers) > 0:
-		j.Text, j.Next, j.serious = j.Text+"; "+titles(blockers), Step{Text: mendFirst}, blockers
+		j.Text = j.Text + "; " + titles(blockers)
+		j.Next = Step{Text: mendFirst}
+		j.serious = blockers
 	case j.empty || len(j.States) > 0:
 		j.Next = j.advise("See what topics.include matches:", problem.Run("check"))
 	case stood != "":
@@ -148,7 +157,9 @@ func (j *joined) withoutPartitions(blockers []Trouble) {
 // stopped words a mirror all of whose partitions take writes.
 func (j *joined) stopped(switchover problem.Command) {
 	c, detail := j.census, "clients can write to "+plural.Of(j.StoppedTopics, "topic")+" here"
-	s, headline, next := IsFailedOver, "Failed over", Step{Text: nothingToDo}
+	s := IsFailedOver
+	headline := "Failed over"
+	next := Step{Text: nothingToDo}
 	if c.Deleted {
 		s, headline = IsMoved, "Mirroring has ended"
 		next = Step{"If the clients are to leave Lockstep, see what that needs:", problem.Run("detach --all --check")}
@@ -213,7 +224,8 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 	refused, _ := split(found, needs.KindRefused)
 	v.serious = slices.DeleteFunc(slices.Concat(found, own), s.explains)
 	v.restate(s, len(found)+len(s.Starting) > 0)
-	notReady, uncopied := headNotReady, !s.Read && s.Follows && s.FromReadable
+	notReady := headNotReady
+	uncopied := !s.Read && s.Follows && s.FromReadable
 	if s.Migration {
 		notReady = "Not ready to move"
 	}
@@ -278,7 +290,9 @@ func comesBeforeFailback(t Trouble) bool {
 func (v *Verdict) restate(s *Sites, blocked bool) {
 	switch {
 	case s.Disputed, blocked && v.State == Ready && !s.Unfenced:
-		v.State, v.Advice, v.Command = NotNow, "", nil
+		v.State = NotNow
+		v.Advice = ""
+		v.Command = nil
 	case s.Read && s.Unfenced && v.State != SourceGone:
 		v.State = NotNow
 		v.advise("Let "+s.To+" follow again. This cuts what only "+s.To+" has, which can be exported afterwards:", problem.Run("failback --all"))

@@ -22,7 +22,9 @@ func TestOnlyAFirstCopyThatGetsOnIsCopying(t *testing.T) {
 	} {
 		w := newWorld()
 		r := &w.b.Partitions[1]
-		r.Safe, r.Entry.Checkpoint, r.Pace = time.Time{}, nil, 100
+		r.Safe = time.Time{}
+		r.Entry.Checkpoint = nil
+		r.Pace = 100
 		w.after = func(f *Facts) { f.Mirrors[0].Settling = true }
 		c.change(w)
 		got := Judge(w.facts())
@@ -41,7 +43,10 @@ func TestRefusedClientsAreInTheHeadline(t *testing.T) {
 		{"Failed over to b", Sites{FailedOver: true}},
 		{"Failed over to b", Sites{FailedOver: true, Read: true, Unfenced: true}},
 	} {
-		c.From, c.To, c.Follows, c.FromReadable = "b", "a", true, true
+		c.From = "b"
+		c.To = "a"
+		c.Follows = true
+		c.FromReadable = true
 		judge := func(troubles ...Trouble) *Result {
 			f := newWorld().facts()
 			f.LedgerFresh, c.Troubles = c.Read, troubles

@@ -98,7 +98,8 @@ func (fs *Findings) Add(noun, name string, t Trouble) { fs.add(noun, name, false
 
 func (fs *Findings) add(noun, name string, passing bool, t Trouble) {
 	if noun != "" {
-		t.Count, t.Where = 1, []string{name}
+		t.Count = 1
+		t.Where = []string{name}
 	}
 	t.Cause = bounded(t.Cause)
 	to := fs.join(Finding{Trouble: t, Noun: noun, passing: passing})
@@ -132,7 +133,8 @@ func (fs *Findings) join(f Finding) *Finding {
 		if to.Cause == f.Cause && to.Remedy == f.Remedy { // only this instance's own report still has the commands
 			to.Named.Add(f.Named...)
 		}
-		to.Blocks, to.passing = to.Blocks || f.Blocks, passing
+		to.Blocks = to.Blocks || f.Blocks
+		to.passing = passing
 		if len(f.Where) > 0 && slices.Contains(to.Where, f.Where[0]) { // every instance reports the same topics
 			to.Count = max(to.Count, f.Count)
 			return to
@@ -164,7 +166,8 @@ func (fs *Findings) blocks() bool {
 func (fs *Findings) blockers() []Trouble {
 	var joined Findings
 	for _, f := range *fs {
-		f.Cause, f.Where = "", nil
+		f.Cause = ""
+		f.Where = nil
 		if f.Blocks {
 			joined.join(f)
 		}

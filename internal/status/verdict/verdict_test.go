@@ -68,7 +68,11 @@ func silence(samples ...*Sample) {
 		s.Coverage.Listed = ago(12.2)
 		for i := range s.Partitions {
 			r := &s.Partitions[i]
-			r.Safe, r.Stored, r.Heard, r.Fetched, r.Records = ago(12.4), ago(14), ago(12), ago(12), 0
+			r.Safe = ago(12.4)
+			r.Stored = ago(14)
+			r.Heard = ago(12)
+			r.Fetched = ago(12)
+			r.Records = 0
 		}
 	}
 }
@@ -105,7 +109,8 @@ func TestWords(t *testing.T) {
 	check("groups unknown", NotNow, "Not ready to fail over: group offsets not in step"+cost+"0.4 s of writes", func(w *world) { w.b.Groups = Groups{} })
 	check("failed", NotNow, "Not ready to fail over: 4 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
 		w.each(func(r *Reading) {
-			r.Entry.Record.State, r.Entry.Record.Error = epoch.StateFailed, fmt.Sprint("offset ", r.Entry.Home)
+			r.Entry.Record.State = epoch.StateFailed
+			r.Entry.Record.Error = fmt.Sprint("offset ", r.Entry.Home)
 		})
 	})
 	check("two causes", NotNow, "Not ready to fail over: 2 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
@@ -161,14 +166,20 @@ func TestWords(t *testing.T) {
 	check("stopped", FailedOver, "Failed over: clients can write to 2 topics here", func(w *world) {
 		w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopped })
 	})
-	check("nothing", Unknown, "Not known: no partition is mirrored", func(w *world) { w.a.Partitions, w.b.Partitions, w.b.Empty = nil, nil, true })
+	check("nothing", Unknown, "Not known: no partition is mirrored", func(w *world) {
+		w.a.Partitions = nil
+		w.b.Partitions = nil
+		w.b.Empty = true
+	})
 	check("a first start", NotNow, "Starting: the mirror is looking for the source's topics and setting them up", func(w *world) { w.a.Partitions, w.b.Partitions = nil, nil })
 	check("one that hangs", Unknown, "Not known: no partition is mirrored; the mirror is starting, but nothing has moved for 45 s", func(w *world) {
 		w.a.Partitions, w.b.Partitions = nil, nil
 		w.after = func(f *Facts) { f.Mirrors[0].Bare = 45 * time.Second }
 	})
 	check("one without a source", Unknown, "Not known: no partition is mirrored; source unreachable", func(w *world) {
-		w.a.Partitions, w.b.Partitions, w.a.Away = nil, nil, "connection refused"
+		w.a.Partitions = nil
+		w.b.Partitions = nil
+		w.a.Away = "connection refused"
 	})
 	check("old ledger", Unknown, "Not known: destination unreachable for 7.0 s; this instance can't fail over", func(w *world) {
 		w.after = func(f *Facts) { f.LedgerRead = ago(7) }

@@ -30,7 +30,9 @@ func (res *Result) Join(other *Result) {
 	res.Mirrors = slices.SortedFunc(slices.Values(slices.Concat(res.Mirrors, other.Mirrors)), func(a, b Mirror) int { return strings.Compare(a.Name, b.Name) })
 	res.sumUp()
 	if i := slices.IndexFunc(res.Troubles, func(t Trouble) bool { return t.Blocks }); i >= 0 && res.State == Ready {
-		res.State, res.Advice, res.Command = NotNow, "", nil
+		res.State = NotNow
+		res.Advice = ""
+		res.Command = nil
 		res.say(IsNotReady, headNotReady, res.Troubles[i].Title, Step{Text: mendFirst})
 	}
 	res.ZeroLoss = res.ZeroLoss.join(other.ZeroLoss)

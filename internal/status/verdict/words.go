@@ -38,7 +38,8 @@ func Duration(seconds float64) string {
 }
 
 func size(bytes int64) string {
-	n, units := float64(bytes), []string{"B", "KB", "MB", "GB", "TB"}
+	n := float64(bytes)
+	units := []string{"B", "KB", "MB", "GB", "TB"}
 	for ; n >= 999.5 && len(units) > 1; n /= 1000 {
 		units = units[1:]
 	}

@@ -21,7 +21,9 @@ func (s *leader) awaited(mirror string, lost bool) map[string]ledger.Member {
 	if lost {
 		return s.Fronts(mirror)
 	}
-	out, members, siblings := map[string]ledger.Member{}, s.View.Members(mirror), s.Siblings(mirror)
+	out := map[string]ledger.Member{}
+	members := s.View.Members(mirror)
+	siblings := s.Siblings(mirror)
 	for _, i := range s.View.Instances() {
 		if time.Since(i.Lease) < timing.LateWrite {
 			out[i.ID] = members[i.ID]
@@ -48,7 +50,8 @@ func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Swit
 		all := s.awaited(mirror, st.Lost)
 		for _, id := range slices.Sorted(maps.Keys(all)) {
 			if m := all[id]; m.Seq < st.Seq {
-				silent, holdup = append(silent, id), cmp.Or(holdup, m.Error)
+				silent = append(silent, id)
+				holdup = cmp.Or(holdup, m.Error)
 			} else if m.Error != "" && !st.Settled() {
 				err = fmt.Errorf("instance %s can't take part: %s", id, m.Error)
 				return true
@@ -109,12 +112,14 @@ const holdupRemedy = "switch when the broker has taken them, or stop that client
 
 // instancesNow judges the instances for a planned switch.
 func (s *leader) instancesNow(mirror string) switchover.Gate {
-	g, to := s.obeyed().instancesGate(mirror, false), s.Names[s.Cluster]
+	g := s.obeyed().instancesGate(mirror, false)
+	to := s.Names[s.Cluster]
 	near, alive := false, false
 	for _, i := range s.View.Instances() {
 		site, _ := i.Site()
 		if time.Now().Before(i.Lease) {
-			near, alive = near || site == "" || site == to, true
+			near = near || site == "" || site == to
+			alive = true
 		}
 	}
 	if !g.Firm && alive && !near {
@@ -126,7 +131,8 @@ func (s *leader) instancesNow(mirror string) switchover.Gate {
 func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 	const name = "instances"
 	all := s.awaited(mirror, lost)
-	silent, builds := maps.Clone(all), map[string]bool{}
+	silent := maps.Clone(all)
+	builds := map[string]bool{}
 	for _, i := range s.View.Instances() {
 		if time.Now().Before(i.Lease) {
 			delete(silent, i.ID)

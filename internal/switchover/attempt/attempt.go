@@ -86,7 +86,8 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	}
 	a.report = switchover.Report{Mirror: r.Mirror, Attempt: p.st.Attempt, State: p.st.State(), Back: p.check.Back, Way: s.Way(), By: r.By, At: time.Now().UTC(), Check: p.check}
 	if g := switchover.Obstacle(p.check.Gates, r.Force); g != nil {
-		a.report.Outcome, a.report.Why = switchover.Refused, g.Text
+		a.report.Outcome = switchover.Refused
+		a.report.Why = g.Text
 		a.report.Commands = g.Commands
 		return &a.report, nil
 	}
@@ -95,10 +96,13 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		p.check.Gates = append(p.check.Gates, switchover.Warn("waves", cause+", so the move is not over", remedy))
 	}
 	for _, g := range p.check.Gates {
-		a.orders.Without, a.orders.Foretold = append(a.orders.Without, g.Broken...), append(a.orders.Foretold, g.Replaced...)
+		a.orders.Without = append(a.orders.Without, g.Broken...)
+		a.orders.Foretold = append(a.orders.Foretold, g.Replaced...)
 	}
-	a.orders.Force, a.orders.Without = r.Force, slices.Compact(slices.Sorted(slices.Values(a.orders.Without)))
-	a.st.By, a.st.LimitMillis = r.By, switchover.ArmLimit.Milliseconds()
+	a.orders.Force = r.Force
+	a.orders.Without = slices.Compact(slices.Sorted(slices.Values(a.orders.Without)))
+	a.st.By = r.By
+	a.st.LimitMillis = switchover.ArmLimit.Milliseconds()
 	if !r.Lost {
 		a.st.LimitMillis, a.ahead = (switchover.ArmLimit + r.MaxPause).Milliseconds(), a.readProducersAhead(ctx)
 	}
@@ -109,7 +113,8 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	if err != nil {
 		return nil, switchover.Unavailable(err)
 	}
-	a.report.Attempt, a.report.Outcome = a.st.Attempt, switchover.Running
+	a.report.Attempt = a.st.Attempt
+	a.report.Outcome = switchover.Running
 	if err := s.Store(ctx, r.Mirror, a.st); err != nil {
 		return nil, switchover.Unavailable(err)
 	}
@@ -339,7 +344,11 @@ func (a *attempt) sumUp(got arrived, done bool) {
 		got.Warnings = append(got.Warnings, a.members.Warnings...)
 	}
 	a.note(func(r *switchover.Report) {
-		r.Writers, r.Data, r.Warnings, r.ZeroLoss, r.ZeroLossText = got.Writers, got.Data, got.Warnings, got.zeroLoss, got.zeroLossText
+		r.Writers = got.Writers
+		r.Data = got.Data
+		r.Warnings = got.Warnings
+		r.ZeroLoss = got.zeroLoss
+		r.ZeroLossText = got.zeroLossText
 		r.Commands.Add(slices.Concat(got.Commands, a.along.Commands)...)
 	})
 }
@@ -347,7 +356,8 @@ func (a *attempt) sumUp(got arrived, done bool) {
 // advance stores the next state.
 func (a *attempt) advance(ctx context.Context) error {
 	next := a.st
-	next.Switch, next.LimitMillis = a.st.Next(), time.Until(a.deadline).Milliseconds()
+	next.Switch = a.st.Next()
+	next.LimitMillis = time.Until(a.deadline).Milliseconds()
 	return a.store(ctx, next)
 }
 

@@ -175,14 +175,16 @@ func (a *arrival) awaitStill(ctx context.Context) error {
 // growth compares two readings. markers reports whether a transaction was open in each partition that has grown.
 // unreplicated are the partitions whose high watermark has not reached the earlier log end.
 func growth(before, after ends.Cluster) (grown map[partkey.Key]int64, markers bool, unreplicated []string) {
-	grown, markers = map[partkey.Key]int64{}, true
+	grown = map[partkey.Key]int64{}
+	markers = true
 	for k, now := range after.Of {
 		was := before.Of[k]
 		if was == nil {
 			continue
 		}
 		if now.Log > was.Log {
-			grown[k], markers = now.Log-was.Log, markers && was.Stable < was.Log
+			grown[k] = now.Log - was.Log
+			markers = markers && was.Stable < was.Log
 		}
 		if now.High < min(was.Log, now.Log) {
 			unreplicated = append(unreplicated, k.String())
@@ -241,7 +243,8 @@ func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) err
 			if prepared && c.CatchUp && preparable(p) {
 				c.By = ledger.Preparing(a.st.Seq, true)
 			}
-			a.commands, a.given[keyOf(p)] = append(a.commands, c), p.Record.TopicID
+			a.commands = append(a.commands, c)
+			a.given[keyOf(p)] = p.Record.TopicID
 		}
 	}
 	if err := a.s.Writer.PutCommands(ctx, a.commands[before:]...); err != nil {
@@ -270,7 +273,9 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 
 // await waits until each partition is complete or done, and other names none. obeyed says that its record has acknowledged the command.
 func (a *arrival) await(ctx context.Context, what string, other func() *ledger.Partition, done func(p *ledger.Partition, obeyed bool) bool) error {
-	view, passed, anew := a.s.View, 0, false
+	view := a.s.View
+	passed := 0
+	anew := false
 	var left []ledger.Command
 	var silent *ledger.Partition
 	view.Until(ctx, func() bool {
@@ -319,7 +324,8 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 		return nil
 	}
 	a.groups = a.s.Control.GroupsAtStop(ctx, a.taken(), a.answers.Groups()...)
-	behind, apart := map[string]bool{}, map[string]bool{}
+	behind := map[string]bool{}
+	apart := map[string]bool{}
 	skips := map[string]int64{}
 	for _, o := range a.groups.Offsets {
 		if o.Skips > 0 {
@@ -352,7 +358,8 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 // skipWarning names the groups that stand ahead here, by the number of records that each would skip. cluster is this one's name, if
 // it has one. The command needs that, because at two sites it would act on the cluster that the clients have left.
 func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
-	groups, records := slices.Sorted(maps.Keys(skips)), int64(0)
+	groups := slices.Sorted(maps.Keys(skips))
+	records := int64(0)
 	names := make([]string, len(groups))
 	for i, group := range groups {
 		names[i], records = problem.Name(group, 200), records+skips[group]
@@ -367,7 +374,8 @@ func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
 
 // takenOrComplete returns the partitions that will take the clients' writes.
 func (a *arrival) takenOrComplete() []*ledger.Partition {
-	all, stopped := a.taken(), map[partkey.Key]bool{}
+	all := a.taken()
+	stopped := map[partkey.Key]bool{}
 	for _, p := range all {
 		stopped[keyOf(p)] = true
 	}

@@ -37,7 +37,8 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	if r.Lost && r.To != s.Cluster {
 		return nil, badRequest("nothing can be checked without the destination", "leave out --check")
 	}
-	around, of := s.SiblingsSeq(r.Mirror), s.Mirrors()[r.Mirror]
+	around := s.SiblingsSeq(r.Mirror)
+	of := s.Mirrors()[r.Mirror]
 	m, err := s.Mirror(r.Mirror)
 	if err == nil {
 		m, err = s.thrifty(m)
@@ -121,7 +122,8 @@ func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates 
 	for i := range gates {
 		// The other parts of a pause are rounded up, so only a backlog at its measured rate is certain not to fit.
 		if g := &gates[i]; g.Level == switchover.Warning && g.BytesPerSecond > 0 && millis(g.CatchUpMillis) > r.MaxPause {
-			g.Level, g.Text = switchover.No, fmt.Sprintf("catching up takes longer than %v (--max-pause): %s", r.MaxPause, g.Text)
+			g.Level = switchover.No
+			g.Text = fmt.Sprintf("catching up takes longer than %v (--max-pause): %s", r.MaxPause, g.Text)
 			if longer := longerPause(millis(g.CatchUpMillis)); longer != "" {
 				g.Remedy += ", or " + longer
 			}
@@ -156,7 +158,10 @@ func doubt(c *switchover.Check) {
 	for i := range c.Gates {
 		if g := &c.Gates[i]; g.Name == pauseGate {
 			g.Level = switchover.No
-			c.Ready, c.PauseMillis, c.Waits, c.Verdict = false, 0, switchover.Waits{}, "Ready to switch: no, because "+g.Text
+			c.Ready = false
+			c.PauseMillis = 0
+			c.Waits = switchover.Waits{}
+			c.Verdict = "Ready to switch: no, because " + g.Text
 		}
 	}
 }
@@ -172,8 +177,10 @@ func longerPause(needed time.Duration) string {
 // stateGate says whether the ledgers allow an attempt.
 func (s *leader) stateGate(r request) switchover.Gate {
 	const name = "state"
-	other, states := s.otherSide(nil), s.States(r.Mirror)
-	here, there := s.Stored(r.Mirror, s.Cluster), s.Stored(r.Mirror, s.Cluster.Other())
+	other := s.otherSide(nil)
+	states := s.States(r.Mirror)
+	here := s.Stored(r.Mirror, s.Cluster)
+	there := s.Stored(r.Mirror, s.Cluster.Other())
 	later, ordered := states.Later()
 	lost := problem.Run("switch --to", s.Name(r.To), "--lost")
 	switch {

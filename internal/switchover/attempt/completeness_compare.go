@@ -127,7 +127,8 @@ func (a *arrival) noteMoving(c comparison) {
 // differs explains why a copy ends elsewhere than its original.
 func (a *arrival) differs(k partkey.Key, c comparison) error {
 	of := a.moving[k.Topic]
-	p, why := a.newest(of[slices.IndexFunc(of, func(p *ledger.Partition) bool { return keyOf(p) == k })]), problem.Say("%s shows its state", problem.Run("describe --topic", k.Topic))
+	p := a.newest(of[slices.IndexFunc(of, func(p *ledger.Partition) bool { return keyOf(p) == k })])
+	why := problem.Say("%s shows its state", problem.Run("describe --topic", k.Topic))
 	if was := a.atFence(k); was == nil || was.Epoch != c.all.Topics[k.Topic].Partitions[k.Partition].LeaderEpoch {
 		why = problem.Say("it is new, or its leader has changed")
 	}
@@ -149,7 +150,8 @@ func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 
 // judge adds the copies to a comparison, and keeps what package completeness makes of it.
 func (a *arrival) judge(ctx context.Context, c comparison) {
-	e, grown := completeness.Evidence{Listed: c.listed, Partly: !c.hidden.all, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
+	e := completeness.Evidence{Listed: c.listed, Partly: !c.hidden.all, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}
+	grown := map[partkey.Key]int64{}
 	for i := range e.Topics {
 		if t := &e.Topics[i]; t.Place == completeness.Moves || a.moving[t.Name] != nil {
 			*t = a.evidence(t.Name, c, grown)
@@ -172,7 +174,8 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 	there := c.all.Topics[name]
 	_, known := a.still.Topics.Topics[name]
 	t := completeness.Topic{Name: name, New: !known, Partitions: make([]completeness.Partition, len(there.Partitions))}
-	t.Replaced, t.Foretold = a.orphans[name], slices.Contains(a.foretold, name)
+	t.Replaced = a.orphans[name]
+	t.Foretold = slices.Contains(a.foretold, name)
 	for _, was := range a.moving[name] {
 		p := a.newest(was)
 		t.Replaced = t.Replaced || !copies(p.Record, there)
@@ -181,8 +184,10 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 		}
 	}
 	for n := range t.Partitions {
-		k, p := partkey.Of(name, int32(n)), &t.Partitions[n]
-		p.Echo, p.Waived = c.echoes[name], a.without.has(k)
+		k := partkey.Of(name, int32(n))
+		p := &t.Partitions[n]
+		p.Echo = c.echoes[name]
+		p.Waived = a.without.has(k)
 		p.End, p.Read = c.end(k)
 		if was := a.atFence(k); was != nil && p.Read && p.End > was.Log && !t.Replaced {
 			p.Grown = p.End - was.Log
@@ -199,7 +204,8 @@ func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) 
 	if left == nil || !p.Stopped() {
 		return c
 	}
-	c.Torn, c.Open = c.Torn || left.Part, len(left.Open) > 0
+	c.Torn = c.Torn || left.Part
+	c.Open = len(left.Open) > 0
 	if left.Trimmed { // its owner may have compared later than this instance
 		c.Oldest = completeness.OldestLost
 	}
@@ -218,7 +224,8 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	_ = ask.Persist(ctx, func() error { // the report says that the list is missing
 		all, err := ask.All(ctx, a.m.Source)
 		if err == nil {
-			c.all, c.listed = all, true
+			c.all = all
+			c.listed = true
 		}
 		return err
 	})
@@ -243,7 +250,8 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 // the front, and appends this cluster's records. So an answer counts only if the source's ledger has no such cut afterwards, and
 // otherwise that ledger tells where the log had ended.
 func (a *arrival) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
-	offsets, leaders := map[partkey.Key]int64{}, a.last.Topics
+	offsets := map[partkey.Key]int64{}
+	leaders := a.last.Topics
 	var keys []partkey.Key
 	for _, parts := range a.moving {
 		for _, p := range parts {

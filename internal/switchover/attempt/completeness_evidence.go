@@ -51,7 +51,8 @@ func putOff(topics []completeness.Topic, place completeness.Place) []completenes
 
 // places says what becomes of each topic of the source at a mirror's switch.
 func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completeness.Topic {
-	moves, siblings := s.Concerns(m), s.Siblings(m.Mirror)
+	moves := s.Concerns(m)
+	siblings := s.Siblings(m.Mirror)
 	place := func(t kadm.TopicDetail) completeness.Place {
 		switch {
 		case ledger.DrillTopic(t.Topic):
@@ -116,8 +117,11 @@ func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.T
 	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // whatever stays in doubt gets a second look
 	starts, ends, _ := ask.Bounds(ctx, m.Source, logread.LogEnd, doubtful()...) // each partition has its own error
 	eachPartition(moved, func(topic string, n int32, p *completeness.Partition) {
-		start, end := starts.Of(topic, n), ends.Of(topic, n)
-		p.Read, p.Start, p.End = start.Err == nil && end.Err == nil, start.Offset, end.Offset
+		start := starts.Of(topic, n)
+		end := ends.Of(topic, n)
+		p.Read = start.Err == nil && end.Err == nil
+		p.Start = start.Offset
+		p.End = end.Offset
 	})
 	// The way back may have begun since the first look, and a log then grows by this cluster's own records.
 	if left := doubtful(); len(left) > 0 && s.findCopies(ctx, m, all, moved, time.Now()) != nil {
@@ -147,7 +151,8 @@ func (s *leader) findCopies(ctx context.Context, m *switchover.Mirror, all kadm.
 			return
 		}
 		if end, _ := echoed(topic, n); end > 0 {
-			p.Echo, p.Copy = end == math.MaxInt64, completeness.Copy{Exists: true, End: max(p.Copy.End, end)}
+			p.Echo = end == math.MaxInt64
+			p.Copy = completeness.Copy{Exists: true, End: max(p.Copy.End, end)}
 		}
 	})
 	return err

@@ -25,7 +25,8 @@ func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) com
 			if a.oldest[keyOf(p)] != completeness.OldestUnknown {
 				continue
 			}
-			topics, uncompared[keyOf(p)] = append(topics, name), p.Record
+			topics = append(topics, name)
+			uncompared[keyOf(p)] = p.Record
 			if p.Record.Log.Start > 0 {
 				begunLate = append(begunLate, name)
 			}

@@ -60,7 +60,8 @@ func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last swit
 		m.Behind += g.Behind
 		m.CatchUpMillis += g.CatchUpMillis
 		m.TransactionalIDs += g.TransactionalIDs
-		m.OpenMillis, m.RebalanceMillis = max(m.OpenMillis, g.OpenMillis), max(m.RebalanceMillis, g.RebalanceMillis)
+		m.OpenMillis = max(m.OpenMillis, g.OpenMillis)
+		m.RebalanceMillis = max(m.RebalanceMillis, g.RebalanceMillis)
 	}
 	trip := time.Duration(m.RoundTripMicros) * time.Microsecond
 	e.pause = basePause + time.Duration(min(partitions, ledger.Partitions))*transactionPause + time.Duration(partitions-quiet)*partitionPause +
@@ -71,7 +72,8 @@ func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last swit
 	if work, waited, planned := workOf(last); planned {
 		drain = max(drain, waited)
 		if measured := min(millis(last.PauseMillis), max(work, e.pause)); measured != e.pause {
-			e.pause, e.basis = measured, "as in the last switch"
+			e.pause = measured
+			e.basis = "as in the last switch"
 		}
 	}
 	// Many small records take their time too, however few bytes they have.
@@ -102,7 +104,8 @@ func workOf(r switchover.Report) (work, drain time.Duration, planned bool) {
 	for _, s := range r.Steps {
 		switch s.Name {
 		case "transactions":
-			drain, planned = millis(s.Millis), true
+			drain = millis(s.Millis)
+			planned = true
 		case "seat", "arm", "prepare", "catch up", "open":
 		default:
 			work += millis(s.Millis)
@@ -114,13 +117,15 @@ func workOf(r switchover.Report) (work, drain time.Duration, planned bool) {
 // estimate takes the clients to log in if Lockstep does.
 func (s *leader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimate {
 	logins, _ := m.Source.OptValue(kgo.SASL).([]sasl.Mechanism)
-	all, busy := s.Partitions(m.Mirror), map[string]bool{}
+	all := s.Partitions(m.Mirror)
+	busy := map[string]bool{}
 	for _, p := range all {
 		if !p.Flows() || p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter {
 			busy[p.Topic] = true
 		}
 	}
-	quiet, stops := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] })), 0
+	quiet := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] }))
+	stops := 0
 	if !ledger.AllServePrepared(s.View.Instances(), time.Now()) {
 		quiet, stops = 0, len(all)
 	}

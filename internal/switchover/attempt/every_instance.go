@@ -29,7 +29,8 @@ const (
 func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 	side := s.State(mirror).Side
 	s.EachState(ctx, mirror, func(ctx context.Context, st ledger.Switch) {
-		left, came := side == epoch.SideDestination && st.Side == epoch.SideSource, side == epoch.SideSource && st.Side == epoch.SideDestination
+		left := side == epoch.SideDestination && st.Side == epoch.SideSource
+		came := side == epoch.SideSource && st.Side == epoch.SideDestination
 		side = st.Side
 		switch {
 		case st.Err != nil || st.Seq == 0:
@@ -65,7 +66,8 @@ func (s *leader) giveUpWhenOverdue(ctx context.Context, mirror string, st ledger
 	wait := time.Duration(st.LimitMillis)*time.Millisecond + driverGrace
 	why := fmt.Sprintf("instance %s, which drove it, did not get past %s in time", st.Instance, st.State())
 	if orphaned {
-		wait, why = 0, fmt.Sprintf("instance %s, which drove it, was restarted", st.Instance)
+		wait = 0
+		why = fmt.Sprintf("instance %s, which drove it, was restarted", st.Instance)
 	}
 	for ; backoff.Sleep(ctx, wait); wait = switchover.RetryPause {
 		if err := s.giveUp(ctx, mirror, st, why); err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
@@ -80,7 +82,10 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 	pace := startPace{began: time.Now()}
 	for pauses := backoff.New(switchover.QuickPause, switchover.AskLimit); ctx.Err() == nil; {
 		var starts, paced []ledger.Command
-		now, copier, waiting, aligning := time.Now(), s.Copier(), 0, 0
+		now := time.Now()
+		copier := s.Copier()
+		waiting := 0
+		aligning := 0
 		all := s.Partitions(mirror)
 		for _, p := range all {
 			switch {
@@ -140,7 +145,9 @@ func (s *leader) afterLeaving(ctx context.Context, mirror string) {
 
 // giveUp ends the attempt that st belongs to, unless the state has changed since.
 func (s *leader) giveUp(ctx context.Context, mirror string, st ledger.Switch, why string) error {
-	st.Switch, st.Why, st.LimitMillis = st.GiveUp(), why, 0
+	st.Switch = st.GiveUp()
+	st.Why = why
+	st.LimitMillis = 0
 	return s.Store(ctx, mirror, st)
 }
 
@@ -159,7 +166,8 @@ func startCommand(p *ledger.Partition, mark int64, now time.Time) ledger.Command
 
 func stopCommand(p *ledger.Partition, mark int64, now time.Time) ledger.Command {
 	c := startCommand(p, mark, now)
-	c.Desired, c.Seq = epoch.StateStopped, max(c.Seq+1, now.UnixMilli())
+	c.Desired = epoch.StateStopped
+	c.Seq = max(c.Seq+1, now.UnixMilli())
 	return c
 }
 

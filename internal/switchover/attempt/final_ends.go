@@ -44,7 +44,8 @@ func (f *finalEnds) goOnFrom(v *survey, t *ledger.Touched, view *ledger.View) {
 		return
 	}
 	topics, unlisted := touchedTopics(t.Topics, v.ends.Topics, view) // the next reading lists the new ones
-	f.survey, f.unlisted = v, unlisted
+	f.survey = v
+	f.unlisted = unlisted
 	maps.DeleteFunc(v.quiet, func(name string, q *quietTopic) bool { return topics[name] || view.TopicVersion(name) != q.version })
 	for k, end := range v.ends.Of {
 		if topics[k.Topic] || end.Stable != end.Log || v.quiet != nil && v.quiet[k.Topic] == nil {

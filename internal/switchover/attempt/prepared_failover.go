@@ -34,7 +34,8 @@ func (s *leader) prepare(ctx context.Context, m *switchover.Mirror, st ledger.Sw
 	for _, p := range s.Partitions(m.Mirror) {
 		if preparable(p) && !w.has(keyOf(p)) {
 			c := stopCommand(p, 0, now)
-			c.By, c.CatchUp = ledger.Preparing(st.Seq+1, false), true
+			c.By = ledger.Preparing(st.Seq+1, false)
+			c.CatchUp = true
 			stops = append(stops, c)
 		}
 	}
@@ -79,7 +80,8 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 			a.rouse(name)
 		}
 	}
-	d.Read, d.Surveyed = a.still.At.UTC(), len(a.quiet) > 0
+	d.Read = a.still.At.UTC()
+	d.Surveyed = len(a.quiet) > 0
 	for _, p := range a.partitions() {
 		if d.Surveyed && (len(d.Busy) == 0 || d.Busy[len(d.Busy)-1] != p.Topic) {
 			d.Busy = append(d.Busy, p.Topic)
@@ -167,7 +169,8 @@ func (a *arrival) conclude(ctx context.Context) {
 	if !a.st.Lost {
 		looking.Go(func() { last = a.lookBack(ctx) })
 	}
-	began, due := time.Now(), a.s.awaitDue(ctx, a.complete)
+	began := time.Now()
+	due := a.s.awaitDue(ctx, a.complete)
 	a.opened = time.Since(began)
 	var quiet []*ledger.Partition
 	for _, t := range a.quiet {

@@ -65,7 +65,8 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 	if listens {
 		stay.Blind, stay.IDs = !tells, a.passages(ctx, &h, final, here, there, !tells)
 	} else if err != nil { // a cluster that has just started may still be loading them
-		stay.Blind, stay.IDs = true, a.passages(ctx, &h, final, nil, nil, true)
+		stay.Blind = true
+		stay.IDs = a.passages(ctx, &h, final, nil, nil, true)
 		stay.SetUnseen()
 	}
 	dropped, err := a.s.Book(a.m.Mirror).PutStay(ctx, a.to.is, stay)
@@ -91,9 +92,11 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 	ending, unknown := book.Stay(side)
 	var takings map[string]txnnote.Takings
 	if lost && a.to.is == epoch.SideDestination {
-		ending, takings = a.s.Book(a.m.Mirror).Latest(ending), a.s.Book(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
+		ending = a.s.Book(a.m.Mirror).Latest(ending)
+		takings = a.s.Book(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
 	}
-	h.book, h.ending = book, cmp.Or(ending, &txnnote.Stay{})
+	h.book = book
+	h.ending = cmp.Or(ending, &txnnote.Stay{})
 	var written map[txnnote.Identity]txnnote.Sequences
 	if len(there) > 0 && unknown == nil {
 		written, unknown = a.sequences(ctx, final)
@@ -104,7 +107,8 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 	ids := slices.Concat(slices.Collect(maps.Keys(here)), slices.Collect(maps.Keys(there)), slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(takings)))
 	ids = slices.DeleteFunc(ids, func(id string) bool { return a.bystanders[id] })
 	slices.Sort(ids)
-	out, takenLately := map[string]txnnote.Passage{}, a.takenLately()
+	out := map[string]txnnote.Passage{}
+	takenLately := a.takenLately()
 	for _, id := range slices.Compact(ids) {
 		l := txnnote.Leaving{Holder: holder(there, id), Lost: lost, Before: h.ending.IDs[id]}
 		var err error
@@ -124,7 +128,8 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 			h.warnings = append(h.warnings, fmt.Sprintf("the producer of transactional id %s gets an error: %v", problem.Quoted(id), err))
 		}
 		if unknown != nil || err != nil {
-			p.Broken, p.Next = true, nil
+			p.Broken = true
+			p.Next = nil
 		}
 		// An id that has expired on both clusters is forgotten. But a cluster that has come back empty must not forget whom it had fenced.
 		if p.Here != nil || (lost || l.Holder != nil) && p.There != nil || l.Adoption != nil || p.Client != nil && takenLately(id) {
@@ -137,7 +142,8 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 // takenLately returns what asks the fronts' notes about a transactional id. Clients wait, so those are read only when needed.
 func (a *attempt) takenLately() func(id string) bool {
 	whole := wavenote.Whole(a.s.View, a.m.Mirror)
-	own, others := sync.OnceValue(a.s.Book(whole).Takings), sync.OnceValue(a.s.obeyed().Book(whole).Takings)
+	own := sync.OnceValue(a.s.Book(whole).Takings)
+	others := sync.OnceValue(a.s.obeyed().Book(whole).Takings)
 	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }
 }
 

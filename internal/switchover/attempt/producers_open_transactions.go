@@ -67,7 +67,8 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 // openTransactions names the open transactions that a switch would break. The partitions tell of those that no
 // coordinator lists, and are asked with a reading if the coordinators list none or if all is set.
 func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTransactions, all bool, reading *finalEnds) (names []string, _ error) {
-	wanted, named := a.s.Concerns(a.m), map[partkey.Key]bool{}
+	wanted := a.s.Concerns(a.m)
+	named := map[partkey.Key]bool{}
 	for _, t := range listed.Sorted() {
 		// One that has only offsets so far may go on to any topic.
 		topics := slices.DeleteFunc(t.Topics.Topics(), func(topic string) bool { return topic == offsetsTopic })

@@ -45,10 +45,12 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 		r = switchover.Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.Why}
 		r.Back = st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
 		if r.Outcome == switchover.Switched && s.opening(mirror, st) {
-			r.Outcome, r.Doing = switchover.Running, "open"
+			r.Outcome = switchover.Running
+			r.Doing = "open"
 		}
 	}
-	r.State, r.Way = st.State(), s.Way()
+	r.State = st.State()
+	r.Way = s.Way()
 	if m := s.Mirrors()[mirror]; r.Outcome == switchover.Switched && !r.Back && m != nil && m.Arrival != nil {
 		r.Refused, r.Awaited = m.Arrival(r.At)
 	}
@@ -101,7 +103,10 @@ func (a *attempt) finish(ctx context.Context) {
 	defer cancel()
 	var r switchover.Report
 	a.note(func(own *switchover.Report) { r = *own })
-	r.State, r.Outcome, r.Why, r.Doing = st.State(), outcome(st), st.Why, ""
+	r.State = st.State()
+	r.Outcome = outcome(st)
+	r.Why = st.Why
+	r.Doing = ""
 	if !a.fenced.IsZero() {
 		r.PauseMillis = max(a.decided.Sub(a.fenced).Milliseconds(), 1)
 	}
@@ -120,15 +125,21 @@ func (a *attempt) finish(ctx context.Context) {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
 	}
 	if r.Outcome == switchover.Switched {
-		r.Watch, r.Aborted = r.Commands.Keep(a.other.watch(a)), a.handover.aborted
+		r.Watch = r.Commands.Keep(a.other.watch(a))
+		r.Aborted = a.handover.aborted
 		defer a.forgetAdoptions(ctx)
 	} else {
-		r.Data, r.ZeroLoss = "", nil
+		r.Data = ""
+		r.ZeroLoss = nil
 	}
 	a.note(func(own *switchover.Report) { *own = a.withWaves(r) })
 	a.s.Logger.Info("the switch has ended", "mirror", r.Mirror, "attempt", r.Attempt, "outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
-	r.Check, r.Way = nil, sites.Way{} // earlier releases refuse what they don't know
-	r.Silent, r.ZeroLoss, r.Commands = nil, nil, nil
+	// earlier releases refuse what they don't know
+	r.Check = nil
+	r.Way = sites.Way{}
+	r.Silent = nil
+	r.ZeroLoss = nil
+	r.Commands = nil
 	if err := a.s.Writer.PutNotes(ctx, reportNote.New(r.Mirror, r)); err != nil {
 		a.s.Logger.Warn("other instances can't show the switch's report", "mirror", r.Mirror, "err", err)
 	}

@@ -62,7 +62,8 @@ func byLastRecords(parts []*ledger.Partition) string {
 	var names []string
 	oldest := parts[0].Record.Left.Timestamp
 	for _, p := range parts {
-		names, oldest = append(names, keyOf(p).String()), min(oldest, p.Record.Left.Timestamp)
+		names = append(names, keyOf(p).String())
+		oldest = min(oldest, p.Record.Left.Timestamp)
 	}
 	text := "For partition " + switchover.Some(names) + ", it is not known from what time on records may be missing. Go by the timestamp of "
 	switch {

@@ -41,14 +41,16 @@ func (a *arrival) told(failed error) arrived {
 	case len(got.Warnings) > 0:
 		stop += "; the warnings say what stays behind."
 	case a.concluded && a.found.Whole():
-		stop, assurance = stop+" at the last record.", " "+a.found.Assurance()
+		stop = stop + " at the last record."
+		assurance = " " + a.found.Assurance()
 	default:
 		stop += " at the last record."
 	}
 	if a.opened > timing.ArrivalWait {
 		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.", a.opened.Round(100*time.Millisecond))
 	}
-	got.Data, got.Facts = stop+assurance+rest, stop+rest
+	got.Data = stop + assurance + rest
+	got.Facts = stop + rest
 	return got
 }
 

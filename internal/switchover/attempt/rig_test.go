@@ -171,7 +171,8 @@ func (r *rig) start(id string, mirrors bool) *instance {
 
 func (i *instance) begin(req switchover.Request) *switchover.Report {
 	i.r.t.Helper()
-	req.Mirror, req.MaxPauseMillis = testMirror, cmp.Or(req.MaxPauseMillis, patience.Milliseconds())
+	req.Mirror = testMirror
+	req.MaxPauseMillis = cmp.Or(req.MaxPauseMillis, patience.Milliseconds())
 	report, err := i.service.Begin(i.r.t.Context(), req)
 	require.NoError(i.r.t, err)
 	return report
@@ -309,8 +310,10 @@ func (bareSource) EchoedUpTo(context.Context, string, time.Time) (func(string, i
 
 // newService completes a half whose mirrors, if any run, take no part in a switch beyond their ledger.
 func newService(id string, h *switchover.Half, fronts map[string]switchover.Front) *Service {
-	h.Pair, h.Cluster = &switchover.Pair{ID: id, Halves: [2]*switchover.Half{sites.Second: h}}, sites.Second
-	h.Copier, h.Progress = func() switchover.Copier { return bareSource{new(mirror.Manager)} }, func(string) verdict.Progress { return verdict.Progress{} }
+	h.Pair = &switchover.Pair{ID: id, Halves: [2]*switchover.Half{sites.Second: h}}
+	h.Cluster = sites.Second
+	h.Copier = func() switchover.Copier { return bareSource{new(mirror.Manager)} }
+	h.Progress = func(string) verdict.Progress { return verdict.Progress{} }
 	h.Drain, h.Sole = func(context.Context) error { return nil }, func() error { return nil }
 	return New(routing.New(h.Pair, routing.Options{Fronts: fronts}), front.Options{Logger: h.Logger})
 }

@@ -111,12 +111,14 @@ func (s *leader) lead(ctx context.Context) {
 	if s.counter != nil {
 		wg.Go(func() { s.counter.Answer(ctx) })
 	}
-	inherited, kept := map[string]int64{}, map[string]bool{}
+	inherited := map[string]int64{}
+	kept := map[string]bool{}
 	for _, mirror := range s.View.Switched() {
 		inherited[mirror] = s.State(mirror).Seq
 	}
 	for {
-		changed, arranged := s.View.SwitchChanged(), s.Arranged()
+		changed := s.View.SwitchChanged()
+		arranged := s.Arranged()
 		for _, mirror := range s.Joined() {
 			if !kept[mirror] {
 				kept[mirror] = true

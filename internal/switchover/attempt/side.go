@@ -143,6 +143,7 @@ func (a *attempt) tell(ctx context.Context, o order) (answer, error) {
 	if a.req.Lost {
 		return answer{}, nil
 	}
-	o.State, o.By = &a.st.Switch, a.req.By
+	o.State = &a.st.Switch
+	o.By = a.req.By
 	return a.other.ask(ctx, a.m, o)
 }

@@ -128,7 +128,8 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 		var done progress
 		var got *arrival
 		got, err = s.arrive(ctx, m, st, o, final, &done)
-		a.Arrived, a.Steps = got.told(err), done.report.Steps
+		a.Arrived = got.told(err)
+		a.Steps = done.report.Steps
 		s.following.Store(got)
 	})
 	return err

@@ -33,7 +33,8 @@ func (o *peer) ask(ctx context.Context, m *switchover.Mirror, asked order) (a an
 			return a, fmt.Errorf("the destination does not answer: %w", err)
 		}
 	}
-	asked.Mirror, asked.Leader = o.Mirror, o.leader
+	asked.Mirror = o.Mirror
+	asked.Leader = o.leader
 	client, err := admin.NewClient(o.Net, o.Address, o.TokenFile) // reads the token again, which may have been replaced
 	if err == nil {
 		err = client.Post(ctx, switchover.PathFollow, asked, &a)

@@ -36,7 +36,8 @@ func (o alone) leaving(a *attempt) (txnnote.Book, epoch.Side) {
 }
 
 func (o alone) arm(_ context.Context, a *attempt, p *plan) error { //nolint:unparam // it implements otherSide for both kinds
-	a.st.Switch, a.st.Peer = p.st.Next(), a.other != (absent{o})
+	a.st.Switch = p.st.Next()
+	a.st.Peer = a.other != (absent{o})
 	if a.req.Lost {
 		a.st.Switch = p.st.SourceLost()
 	}

@@ -29,7 +29,8 @@ type otherHalf struct {
 
 func (o otherHalf) ask(ctx context.Context, m *switchover.Mirror, asked order) (answer, error) {
 	c := o.other.Cluster
-	asked.Mirror, asked.Leader = m.Mirror, o.s.Names[c.Other()]
+	asked.Mirror = m.Mirror
+	asked.Leader = o.s.Names[c.Other()]
 	asked.follow = func(own epoch.Switch) (epoch.Switch, bool) {
 		var states sites.States
 		states[c], states[c.Other()] = own, *asked.State
@@ -213,7 +214,8 @@ type joint struct {
 func (s *leader) jointClaim(m *switchover.Mirror) (j joint) {
 	stayed, moved := false, false
 	for states := range s.fronts.EachStates {
-		j.seq, j.raise = max(j.seq, states.Claim(s.Cluster, time.Now().UnixMilli()).Seq), max(j.raise, raiseAbove(m, states))
+		j.seq = max(j.seq, states.Claim(s.Cluster, time.Now().UnixMilli()).Seq)
+		j.raise = max(j.raise, raiseAbove(m, states))
 		stayed, moved = stayed || states.Says(s.Cluster) == s.Cluster, moved || states.Says(s.Cluster) != s.Cluster
 	}
 	j.moves = moved

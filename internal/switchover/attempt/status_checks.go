@@ -109,7 +109,8 @@ func (s *leader) thrifty(m *switchover.Mirror) (*switchover.Mirror, error) {
 	if len(m.Waves.Waves()) == 0 {
 		return m, nil
 	}
-	shared, began := *m, time.Now()
+	shared := *m
+	began := time.Now()
 	shared.Progress = func() verdict.Progress { return s.ProgressSince(m.Mirror, began) }
 	if name := m.Waves.Mirror(); s.State(name).Settled() {
 		whole, err := s.Mirror(name)

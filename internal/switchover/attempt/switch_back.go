@@ -28,7 +28,9 @@ func (s *leader) leave(ctx context.Context, m *switchover.Mirror, mark int64, ta
 		safe[topic] = true
 	}
 	var marks []ledger.Command
-	unsure, keep, now := false, s.State(m.Mirror).Keep, time.Now()
+	unsure := false
+	keep := s.State(m.Mirror).Keep
+	now := time.Now()
 	for _, p := range s.Partitions(m.Mirror) {
 		if p.Stopped() && switchover.Moves(m, p) {
 			unsure = unsure || !safe[p.Topic]
@@ -61,7 +63,8 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 	if err != nil {
 		return l, fmt.Errorf("the destination's ends can't be read: %w", err)
 	}
-	written, own := map[string]bool{}, map[string]bool{}
+	written := map[string]bool{}
+	own := map[string]bool{}
 	for k, e := range l.ends.Of {
 		switch p := s.View.Partition(k.Topic, k.Partition); {
 		case e.Log == 0:
@@ -71,7 +74,8 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 			written[k.Topic] = true
 		}
 	}
-	l.written, l.own = slices.Sorted(maps.Keys(written)), slices.Sorted(maps.Keys(own))
+	l.written = slices.Sorted(maps.Keys(written))
+	l.own = slices.Sorted(maps.Keys(own))
 	return l, nil
 }
 
@@ -108,7 +112,8 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 	}); err != nil {
 		return got, err
 	}
-	got.Topics, got.Data = l.written, "No mirror topic was written here, so the source lacks nothing of them."
+	got.Topics = l.written
+	got.Data = "No mirror topic was written here, so the source lacks nothing of them."
 	if len(l.written) > 0 {
 		got.Data = got.Commands.Sprintf("What was written to %s here is cut; %s shows it.", switchover.Some(l.written), problem.Run("diverged list --topic", l.written[0]))
 		got.Warnings = append(got.Warnings, "restart the consumers of these topics: their positions may lie in records that the source never had")
@@ -162,7 +167,8 @@ func (s *leader) noteCopies(ctx context.Context, carried groupmove.Offsets) erro
 func (s *leader) offsetsAtStop() func(group, topic string, partition int32) int64 {
 	notes := map[partkey.Key]*groupreport.Copies{}
 	return func(group, topic string, partition int32) int64 {
-		p, k := s.View.Partition(topic, partition), partkey.Of(topic, partition)
+		p := s.View.Partition(topic, partition)
+		k := partkey.Of(topic, partition)
 		if p == nil || p.Record == nil {
 			return -1
 		}

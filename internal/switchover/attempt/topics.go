@@ -34,7 +34,8 @@ func selected(p *ask.Picture, m *switchover.Mirror) kadm.TopicDetails {
 // carryTopics has the mirror follow what clients have done to topics before the fence. It asks nobody if they have done
 // nothing since the last sync.
 func (a *arrival) carryTopics(ctx context.Context) error {
-	there, names := selected(a.still.Topics, a.m), a.s.View.Topics()
+	there := selected(a.still.Topics, a.m)
+	names := a.s.View.Topics()
 	if a.here != nil && (a.st.Leader != "" || a.st.Peer) { // the clients may have deleted a topic before the way back took it over
 		for name := range selected(a.here, a.m) {
 			names[name] = true

@@ -23,13 +23,15 @@ type quietTopic struct {
 
 // quietTopic returns nil unless a topic is quiet so far. starts are the source's.
 func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *quietTopic {
-	t, there := &quietTopic{version: view.TopicVersion(name)}, v.ends.Topics.Topics[name]
+	t := &quietTopic{version: view.TopicVersion(name)}
+	there := v.ends.Topics.Topics[name]
 	all := true
 	view.EachOf(name, func(p *ledger.Partition) {
 		end, start := v.ends.Of[keyOf(p)], starts.Of(name, p.Partition)
 		all = all && preparedFor(p, v.seq+1) && p.Record.Mirror == v.mirror && p.Log.Open() != nil && mayStopLater(p, v.ends, v.here) &&
 			quiet(p, end.Log) && start.Err == nil && start.Offset <= p.Log.Start
-		t.parts, t.homes[p.Home] = append(t.parts, p), true
+		t.parts = append(t.parts, p)
+		t.homes[p.Home] = true
 	})
 	if !all || len(t.parts) == 0 || len(t.parts) != len(there.Partitions) {
 		return nil

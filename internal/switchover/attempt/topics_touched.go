@@ -119,13 +119,15 @@ func (s *leader) surveyFor(ctx context.Context, m *switchover.Mirror, st ledger.
 // touchedTopics returns the names of the touched topics that a cluster has listed, and the hashes of the others. Clients know a
 // mirror topic by the id that it shows.
 func touchedTopics(touched []ledger.TopicHash, all *ask.Picture, view *ledger.View) (names map[string]bool, unlisted []ledger.TopicHash) {
-	names, found := map[string]bool{}, map[ledger.TopicHash]bool{}
+	names = map[string]bool{}
+	found := map[ledger.TopicHash]bool{}
 	look := func(name string, listed ledger.ID) {
 		ids := view.TopicIDs(name)
 		for _, known := range [...][]byte{[]byte(name), listed[:], ids.Shown[:], ids.Own[:]} {
 			h := ledger.HashTopic(known)
 			if _, ok := slices.BinarySearch(touched, h); ok {
-				names[name], found[h] = true, true
+				names[name] = true
+				found[h] = true
 			}
 		}
 	}

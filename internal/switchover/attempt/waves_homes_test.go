@@ -19,7 +19,8 @@ func TestEachTopicAndGroupHasOneHome(t *testing.T) {
 		offsets.AddOffset(testTopic, 0, 1, -1)
 		require.NoError(t, kadm.NewClient(r.source).CommitAllOffsets(t.Context(), "asleep", offsets))
 		r.move(s, "early")
-		moved, staying := s.Homes("early", []string{"late", testMirror}), s.Homes(testMirror, []string{"early", "late"})
+		moved := s.Homes("early", []string{"late", testMirror})
+		staying := s.Homes(testMirror, []string{"early", "late"})
 
 		require.Equal(t, waves.Home{Mirror: testMirror, Copied: true}, moved.Topic(testTopic, [16]byte{}))
 		require.Equal(t, waves.Home{Mirror: "late"}, moved.Topic("late.new", [16]byte{}))

@@ -29,7 +29,8 @@ func (a *attempt) loseWaves(ctx context.Context) {
 	for i, name := range names {
 		beginning.Go(func() {
 			r := a.req
-			r.Mirror, r.along = name, true
+			r.Mirror = name
+			r.along = true
 			var err error
 			a.waves[i], err = a.s.begin(ctx, r)
 			if err != nil {
@@ -55,7 +56,9 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 	for _, w := range a.waves {
 		r.Commands.Add(w.Commands...)
 		if w.Outcome != switchover.Switched {
-			r.Mirror, r.Outcome, r.Why = w.Mirror, switchover.GivenUp, "not every wave has failed over, so run the command again: "+w.Why
+			r.Mirror = w.Mirror
+			r.Outcome = switchover.GivenUp
+			r.Why = "not every wave has failed over, so run the command again: " + w.Why
 			continue
 		}
 		if w.PauseMillis > 0 { // otherwise they were here before
@@ -97,7 +100,8 @@ func (s *leader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limi
 	}
 	view.Until(ctx, func() bool {
 		return !slices.ContainsFunc(siblings, func(name string) bool {
-			st, comes := s.State(name), m.Waves.Has(name)
+			st := s.State(name)
+			comes := m.Waves.Has(name)
 			return (st.Lost || comes && st.Side == epoch.SideSource) && slices.ContainsFunc(s.Partitions(name), underWay)
 		})
 	})

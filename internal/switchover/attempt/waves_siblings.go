@@ -85,7 +85,10 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	var noting errgroup.Group
 	defer func() { err = cmp.Or(err, noting.Wait()) }()
 	var places groupmove.Places
-	from, to, meet, commit := a.m.Source, a.m.Destination, a.awaitInputs, func() error { return places.Commit(ctx, a.m.Destination, a.s.LogOf) }
+	from := a.m.Source
+	to := a.m.Destination
+	meet := a.awaitInputs
+	commit := func() error { return places.Commit(ctx, a.m.Destination, a.s.LogOf) }
 	if a.req.To == sites.Second {
 		noting.Go(func() error { return a.s.NoteEnds(ctx, a.m, c.Estate) })
 	} else {
@@ -182,7 +185,8 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 				return
 			}
 			if o.LeaderEpoch > e.Epoch || o.At > e.High { // a consumer would wait for that epoch for ever
-				o.At, o.LeaderEpoch = min(o.At, e.High), -1
+				o.At = min(o.At, e.High)
+				o.LeaderEpoch = -1
 			}
 			of[o.Topic][o.Partition], needs[k] = o, max(needs[k], o.At)
 		})

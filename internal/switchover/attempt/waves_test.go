@@ -41,7 +41,8 @@ func (r *rig) move(s *leader, wave string) {
 func TestTheLastSwitchNamesTheWavesThatAreLeft(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
-		s, all := r.withWaves(), request{Move: switchover.Move{Mirror: testMirror, To: sites.Second, Force: true}, unnamed: true}
+		s := r.withWaves()
+		all := request{Move: switchover.Move{Mirror: testMirror, To: sites.Second, Force: true}, unnamed: true}
 		for _, left := range [][]string{{"early", "late"}, {"late"}} {
 			p := s.plan(t.Context(), all, s.Mirrors()[testMirror])
 			g := switchover.Obstacle(p.check.Gates, true)

@@ -106,7 +106,8 @@ func (w *Watch) Gate(ctx context.Context, c Cluster, reuse time.Duration) switch
 	if w.last.Level == switchover.OK && time.Since(w.lastAt) < reuse {
 		return w.last
 	}
-	w.last, w.lastAt = w.look(ctx, c), time.Now()
+	w.last = w.look(ctx, c)
+	w.lastAt = time.Now()
 	return w.last
 }
 
@@ -208,10 +209,12 @@ func read(ctx context.Context, c Cluster) (reading, error) {
 // since returns the new stretches by topic, and whether every log could be compared. A log that has had an election can't, because it
 // may have lost records and got them again.
 func (r reading) since(was reading) (grown map[string][]stretch, all bool) {
-	grown, all = map[string][]stretch{}, true
+	grown = map[string][]stretch{}
+	all = true
 	for k, end := range r.ends {
 		before, known := was.ends[k]
-		now, then := r.topics.Topics[k.Topic], was.topics.Topics[k.Topic]
+		now := r.topics.Topics[k.Topic]
+		then := was.topics.Topics[k.Topic]
 		switch {
 		case !known || now.ID != then.ID || now.Partitions[k.Partition].LeaderEpoch != then.Partitions[k.Partition].LeaderEpoch:
 			all = false
@@ -229,7 +232,8 @@ func (c *comparison) judge(ctx context.Context, cluster Cluster, before, after C
 	logs := newReader(cluster.Client, topics)
 	for _, topic := range slices.Sorted(maps.Keys(grown)) {
 		names := namesOf(topic, append(cluster.IDs(topic), ledger.ID(topics.Topics[topic].ID)))
-		was, now := before.of(names), after.of(names)
+		was := before.of(names)
+		now := after.of(names)
 		passed := now.Offsets - was.Offsets
 		switch {
 		case length(grown[topic]) <= passed:

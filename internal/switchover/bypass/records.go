@@ -41,7 +41,8 @@ func newReader(cl *kgo.Client, topics *ask.Picture) *reader {
 
 // haveMoreThan reports whether some stretches have more than a number of producers' records. It reads only until that is certain.
 func (r *reader) haveMoreThan(ctx context.Context, stretches []stretch, passed int64) (bool, error) {
-	least, most := int64(0), length(stretches)
+	least := int64(0)
+	most := length(stretches)
 	for _, s := range stretches {
 		counted := s.from
 		err := r.each(ctx, s, func(b protocol.Batch) error {

@@ -28,9 +28,13 @@ func TestJudge(t *testing.T) {
 		want   Kind
 		change change
 	}{
-		"equal":              {whole, func(*Evidence, *Topic, *Partition) {}},
-		"an echo":            {whole, func(_ *Evidence, _ *Topic, p *Partition) { *p = Partition{Echo: true} }},
-		"an empty namesake":  {whole, func(_ *Evidence, t *Topic, p *Partition) { t.Place, p.Start, p.Copy = Moved, 7, Copy{} }},
+		"equal":   {whole, func(*Evidence, *Topic, *Partition) {}},
+		"an echo": {whole, func(_ *Evidence, _ *Topic, p *Partition) { *p = Partition{Echo: true} }},
+		"an empty namesake": {whole, func(_ *Evidence, t *Topic, p *Partition) {
+			t.Place = Moved
+			p.Start = 7
+			p.Copy = Copy{}
+		}},
 		"short":              {Differs, func(_ *Evidence, _ *Topic, p *Partition) { p.End++ }},
 		"long":               {Differs, func(_ *Evidence, _ *Topic, p *Partition) { p.End-- }},
 		"grown":              {Written, func(_ *Evidence, _ *Topic, p *Partition) { p.End, p.Grown = 8, 1 }},

@@ -65,7 +65,9 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 			names = append(names, key.String())
 		}
 	}
-	topics, parts, first := problem.Some(r.Topics(k), named), problem.Some(names, named), r.found[k][0].Topic
+	topics := problem.Some(r.Topics(k), named)
+	parts := problem.Some(names, named)
+	first := r.found[k][0].Topic
 	state := commands.Sprintf("%s shows its state", problem.Run("describe --topic", first))
 	watch := commands.Sprintf("%s names records that have stayed behind", problem.Run("status"))
 	const (

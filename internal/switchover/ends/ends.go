@@ -88,7 +88,8 @@ func (r Reading) try(ctx context.Context, wait func()) (Cluster, error) {
 	}
 	keys = slices.DeleteFunc(keys, func(k partkey.Key) bool {
 		x := out.Of[k]
-		x.Stable, x.High = x.Log, x.Log
+		x.Stable = x.Log
+		x.High = x.Log
 		return r.Known != nil && r.Known(k, x.Log)
 	})
 	return out, out.takeStable(ctx, keys, p.Fenced().Offsets(ctx, logread.Stable, keys))
@@ -102,7 +103,8 @@ func (e Cluster) takeStable(ctx context.Context, keys []partkey.Key, stable ask.
 	var unstable []partkey.Key
 	for _, k := range keys {
 		x := e.Of[k]
-		x.Stable, x.High = stable.Of(k.Topic, k.Partition).Offset, x.Log
+		x.Stable = stable.Of(k.Topic, k.Partition).Offset
+		x.High = x.Log
 		if x.Stable != x.Log {
 			unstable = append(unstable, k)
 		}
@@ -166,7 +168,8 @@ func (r Reading) changed(was, now *ask.Picture) bool {
 
 // Alike reports whether two lists have the same topic under a name, with as many partitions.
 func Alike(was, now *ask.Picture, name string) bool {
-	a, b := was.Topic(name), now.Topic(name)
+	a := was.Topic(name)
+	b := now.Topic(name)
 	return a.Err == nil && b.Err == nil && a.ID == b.ID && len(a.Partitions) == len(b.Partitions)
 }
 

@@ -28,7 +28,8 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	var call rollCall
 	for more := ctx.Err() == nil; more; {
 		wait := d.await(ctx, d.news[c])
-		e, st := d.effect.Load(), d.Stored(d.mirror, c)
+		e := d.effect.Load()
+		st := d.Stored(d.mirror, c)
 		switch {
 		case d.refuses(st):
 			ack = ledger.Member{Seq: st.Seq, Front: true, Error: "it serves both clusters: give the command to such an instance, once all are"}

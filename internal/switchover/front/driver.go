@@ -96,9 +96,11 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 		if site.Shown && site.Fresh {
 			worked[c] = time.Now()
 		}
-		site.Ready, site.Unreadable = site.Ready && (c == sites.Second || !d.blind()), st.Err != nil
+		site.Ready = site.Ready && (c == sites.Second || !d.blind())
+		site.Unreadable = st.Err != nil
 		site.UsedLately = recent(worked[c]) || recent(d.served(c)) || st.Side == epoch.SideDestination && recent(st.At)
-		f.States[c], f.Sites[c] = st.Switch, site
+		f.States[c] = st.Switch
+		f.Sites[c] = site
 	}
 	return f
 }
@@ -198,7 +200,9 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 	if d.fenced {
 		d.figures = d.front.Clients()
 	}
-	d.at, d.shown, d.fenced = c.At, true, false
+	d.at = c.At
+	d.shown = true
+	d.fenced = false
 	if armed && c.At == sites.Second && d.second.State(d.mirror).Peer {
 		return d.second.LeadsToPeer(ctx, d.mirror) // each instance has a configuration of its own
 	}

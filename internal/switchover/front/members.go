@@ -22,7 +22,8 @@ func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.No
 		return nil, call
 	}
 	var due ledger.Heard
-	own, leading := d.Stored(d.mirror, c), d.Stored(d.mirror, c.Other())
+	own := d.Stored(d.mirror, c)
+	leading := d.Stored(d.mirror, c.Other())
 	switch {
 	case own.Step == epoch.SwitchFenced && own.Leader != "" && !d.Halves[c].Foreign(own) && acked == own.Seq:
 		due = ledger.Heard{Attempt: own.Attempt, Seq: own.LeaderSeq}

@@ -56,7 +56,8 @@ func (s *Service) vouch(mirror string, raise int32) {
 // doWithoutLedger returns when the ledger has been read. Meanwhile it opens the fronts that are proven to show the source, and
 // says how to open the others.
 func (r oneLedger) doWithoutLedger(ctx context.Context) {
-	s, proven := r.s, map[string]proof{}
+	s := r.s
+	proven := map[string]proof{}
 	for mirror := range s.second.AllFronts() {
 		if p, ok := s.readProof(mirror); ok {
 			proven[mirror] = p

@@ -90,7 +90,8 @@ func (s *Service) Run(ctx context.Context) {
 
 // arrange makes the drivers fit the layout, and ends those that don't.
 func (s *Service) arrange() (all []*driver) {
-	fronts, read := s.second.AllFronts(), s.read
+	fronts := s.second.AllFronts()
+	read := s.read
 	s.read = s.second.View.Ready()
 	names := s.Driven()
 	for _, name := range names {

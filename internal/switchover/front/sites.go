@@ -28,7 +28,8 @@ const thereAndBack = 2 * int64(epoch.SwitchHeld+1)
 
 // Sites asks no cluster.
 func (s *Service) Sites() switchover.Sites {
-	states, at := s.States(s.Whole), s.InUse(s.Whole)
+	states := s.States(s.Whole)
+	at := s.InUse(s.Whole)
 	out := switchover.Sites{InUse: s.Names[at]}
 	for _, c := range []sites.Cluster{sites.First, sites.Second} {
 		x := switchover.Site{Name: s.Names[c], Readable: s.Halves[c].View.Fresh(), Served: s.served(c)}

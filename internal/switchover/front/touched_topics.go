@@ -20,7 +20,8 @@ func (w *watch) follow(c sites.Course, begin func(epoch.Side) func() ledger.Touc
 	known := c.Shut == "" && !c.Vouched
 	if w.end != nil {
 		t := w.end()
-		w.end, t.Seq = nil, c.Seq
+		w.end = nil
+		t.Seq = c.Seq
 		if known && c.Step == epoch.SwitchFenced && c.By == w.armed.By && c.Seq == w.armed.Seq+1 {
 			return &t
 		}

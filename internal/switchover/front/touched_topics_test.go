@@ -11,7 +11,9 @@ import (
 )
 
 func TestW36OnlyAWatchOfAllThatTimeCounts(t *testing.T) {
-	free, armed, fenced := sites.Course{}, sites.Course{Step: epoch.SwitchArmed, Seq: 1}, sites.Course{Step: epoch.SwitchFenced, Seq: 2}
+	free := sites.Course{}
+	armed := sites.Course{Step: epoch.SwitchArmed, Seq: 1}
+	fenced := sites.Course{Step: epoch.SwitchFenced, Seq: 2}
 	for name, row := range map[string]struct {
 		courses []sites.Course
 		counts  bool

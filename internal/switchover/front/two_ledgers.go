@@ -97,9 +97,11 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 
 // due returns the state that c's ledger lacks. An unusual one rests on an entry's absence, which only a full read proves.
 func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
-	own, theirs := d.Stored(d.mirror, c), d.Stored(d.mirror, c.Other())
+	own := d.Stored(d.mirror, c)
+	theirs := d.Stored(d.mirror, c.Other())
 	var s sites.States
-	s[c], s[c.Other()] = own.Switch, theirs.Switch
+	s[c] = own.Switch
+	s[c.Other()] = theirs.Switch
 	switch {
 	case own.Err != nil || theirs.Err != nil || !theirs.Settled() || !d.Born(d.mirror, c):
 		return next, false, false
@@ -108,7 +110,8 @@ func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 		return next, d.mirror == d.Whole && c == sites.First && d.Halves[sites.Second].View.Fresh() && d.untouched(), false
 	}
 	next.Switch, due = s.Copy(c, d.Names[c.Other()])
-	next.By, next.Why = theirs.By, theirs.Why
+	next.By = theirs.By
+	next.Why = theirs.Why
 	return next, due, s.Behind(c)
 }
 

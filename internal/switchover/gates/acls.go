@@ -124,7 +124,8 @@ func (s *survey) missingRules(ctx context.Context, f *findings, here map[string]
 	f.well = "the destination has all of the source's ACLs that the mirror selects, and allows no more"
 	f.addRights(diff.Problems)
 	if len(missing) > 0 {
-		no, remedy := f.no, "set acls.enabled and acls.writes_at_once to true"+orExclude
+		no := f.no
+		remedy := "set acls.enabled and acls.writes_at_once to true" + orExclude
 		if c := s.Config.ACLs; c.DryRun {
 			remedy = "set acls.dry_run to false"
 		} else if c.Enabled && c.WritesAtOnce {

@@ -15,7 +15,9 @@ const noticeable = 1
 // they were at the source's end a short while ago. Whether the time fits into the pause is for the switch to decide.
 func (s *survey) backlog(f *findings, far []string, keepsUp bool) {
 	b := s.progress.Backlog
-	f.BehindBytes, f.BytesPerSecond, f.CatchUpMillis = b.Bytes, int64(math.Ceil(b.Rate)), int64(math.Ceil(1000*max(b.Seconds, 0)))
+	f.BehindBytes = b.Bytes
+	f.BytesPerSecond = int64(math.Ceil(b.Rate))
+	f.CatchUpMillis = int64(math.Ceil(1000 * max(b.Seconds, 0)))
 	f.Limited = b.Limited
 	text, remedy := f.well, f.named.Sprintf("ask %s how it gets on", problem.Run("status"))
 	if amount := b.Amount(); amount != "" {

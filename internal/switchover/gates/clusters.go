@@ -147,7 +147,10 @@ func (s *survey) rebalance(ctx context.Context, f *findings) {
 	const key, what = "group.initial.rebalance.delay.ms", "how long the destination lets a new group wait"
 	const remedy = "set " + key + "=0 on the destination's brokers, which needs their restart"
 	if s.Paired {
-		defer func() { f.well, f.warnings = "any delay for new groups passes before clients are held back", nil }()
+		defer func() {
+			f.well = "any delay for new groups passes before clients are held back"
+			f.warnings = nil
+		}()
 	}
 	f.well = "the destination starts a group without delay"
 	values, err := s.dst.setting(ctx, key)

@@ -58,8 +58,10 @@ func (s *survey) deletedTopics(f *findings) {
 		if len(topics) == 0 {
 			continue
 		}
-		name, first := some("topic", topics), slices.Min(topics)
-		keep, drop := f.named.Sprintf("%s keeps it", problem.Run("failover --topic", first)), f.named.Sprintf("%s", problem.Run("delete --topic", first))
+		name := some("topic", topics)
+		first := slices.Min(topics)
+		keep := f.named.Sprintf("%s keeps it", problem.Run("failover --topic", first))
+		drop := f.named.Sprintf("%s", problem.Run("delete --topic", first))
 		switch {
 		case k.lost && k.again:
 			f.no("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones", "save the new records if you need them, and then --force goes on with the old ones")

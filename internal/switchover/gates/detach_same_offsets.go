@@ -31,7 +31,9 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		note := view.Fill(p.Topic, p.Partition)
 		switch lead, known := p.Lead(); {
 		case note.UnderWay(p) && note.Target > 0:
-			filling, left, most = append(filling, p.Topic), left+note.Target-note.At, max(most, note.Target-note.At)
+			filling = append(filling, p.Topic)
+			left = left + note.Target - note.At
+			most = max(most, note.Target-note.At)
 		case note == nil && p.Log.Open() == nil && p.Record.State == epoch.StateLogAlignment:
 			filling = append(filling, p.Topic) // its fill may turn out too long for the clients' pause
 		case !known:

@@ -89,7 +89,8 @@ func Run(ctx context.Context, o Options) []switchover.Gate {
 		src:     &cluster{name: "source", cl: o.Source, adm: kadm.NewClient(o.Source)},
 		dst:     &cluster{name: "destination", cl: o.Destination, adm: kadm.NewClient(o.Destination)},
 	}
-	s.src.offer, s.dst.offer = &s.offers.Source, &s.offers.Destination
+	s.src.offer = &s.offers.Source
+	s.dst.offer = &s.offers.Destination
 	s.setOrphansAside()
 	for _, p := range o.Ledger.All() {
 		if s.Topic(p.Topic) && (p.Record == nil || p.Record.Mirror == o.Mirror) {
@@ -206,7 +207,8 @@ func (f *findings) gate() switchover.Gate {
 	g := switchover.GateOf(found...)
 	g.Name, g.Text, g.Firm, g.Broken, g.Measures = f.name, plain.Cause(g.Text), f.firm, f.bad, f.Measures
 	g.Commands.Add(f.named.In(g.Text + g.Remedy)...)
-	g.Passing, g.Replaced = f.passing > 0 && f.passing == len(f.noes), slices.Sorted(slices.Values(f.replaced))
+	g.Passing = f.passing > 0 && f.passing == len(f.noes)
+	g.Replaced = slices.Sorted(slices.Values(f.replaced))
 	return g
 }
 

@@ -94,7 +94,8 @@ type skips struct {
 }
 
 func (k *skips) add(group string, records int64) {
-	k.groups, k.records = append(k.groups, group), k.records+records
+	k.groups = append(k.groups, group)
+	k.records += records
 }
 
 func (k *skips) String() string {
@@ -136,7 +137,10 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	var absent, blocked []string
 	var skipping, ahead, early skips
 	for name, offsets := range there {
-		lacks, behind, skipped, missed := false, false, int64(0), int64(0)
+		lacks := false
+		behind := false
+		skipped := int64(0)
+		missed := int64(0)
 		offsets.Each(func(o kadm.Offset) {
 			point, unread := beginnote.Here.Shared(s.Ledger, o.Topic)
 			err = cmp.Or(err, unread)

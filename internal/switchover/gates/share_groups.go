@@ -88,9 +88,11 @@ func (s *survey) unread(f *findings, c *cluster, failed map[string]error, what s
 	for _, name := range slices.Sorted(maps.Keys(failed)) {
 		switch err := failed[name]; {
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
-			denied, groups = append(denied, quoted(name)), append(groups, name)
+			denied = append(denied, quoted(name))
+			groups = append(groups, name)
 		case err != nil:
-			others, cause = append(others, quoted(name)), err
+			others = append(others, quoted(name))
+			cause = err
 		}
 	}
 	about := func(names []string) string { return strings.Replace(what, "%s", some("share group", names), 1) }

@@ -23,7 +23,9 @@ import (
 )
 
 func (s *survey) index() {
-	s.entries, s.refused, s.retired = map[string]*ledger.Partition{}, map[string]string{}, map[string]bool{}
+	s.entries = map[string]*ledger.Partition{}
+	s.refused = map[string]string{}
+	s.retired = map[string]bool{}
 	s.retried = map[string]bool{}
 	for _, p := range s.parts {
 		s.entries[partitionName(p.Topic, p.Partition)] = p
@@ -40,7 +42,8 @@ func (s *survey) index() {
 			s.refused[t.Topic] = t.Text
 		}
 		if t.Mirror == s.Mirror && t.Reason == "destination_topic_deleted" {
-			s.refused[t.Topic], s.retired[t.Topic] = t.Text, true
+			s.refused[t.Topic] = t.Text
+			s.retired[t.Topic] = true
 		}
 	}
 }
@@ -84,7 +87,8 @@ const mostArriving = 100
 const withoutThem = "add --force to switch without the missing records of such partitions"
 
 func (s *survey) partitions(_ context.Context, f *findings) {
-	troubled, topics := map[trouble][]string{}, map[trouble][]string{}
+	troubled := map[trouble][]string{}
+	topics := map[trouble][]string{}
 	var arriving []string
 	note := func(topic string, partition int32, t trouble) {
 		switch {
@@ -97,7 +101,8 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 	for _, p := range s.parts {
 		note(p.Topic, p.Partition, s.trouble(p))
 	}
-	all, unconsented := len(s.parts), map[string]bool{}
+	all := len(s.parts)
+	unconsented := map[string]bool{}
 	for _, t := range s.Topics {
 		if t.Mirror == s.Mirror && t.Reason == "needs_failback" {
 			unconsented[t.Topic] = true
@@ -136,7 +141,8 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 			remedy = "run " + s.command(f, t.verb, names[:min(len(names), 10)]...)
 		}
 		if t.bad {
-			f.bad, remedy = append(f.bad, troubled[t]...), remedy+", or "+withoutThem
+			f.bad = append(f.bad, troubled[t]...)
+			remedy = remedy + ", or " + withoutThem
 		}
 		if t.state == awaitsFailback { // a forced switch would leave behind all that clients have written since the failover
 			remedy = "run " + s.command(f, "failback --all")
@@ -158,7 +164,8 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 // would send their keys to other partitions after the switch.
 func (s *survey) grownHere(f *findings) {
 	for _, p := range s.parts {
-		there, here := s.src.meta.Topics[p.Topic], s.dst.meta.Topics[p.Topic]
+		there := s.src.meta.Topics[p.Topic]
+		here := s.dst.meta.Topics[p.Topic]
 		if p.Partition != 0 || p.Record == nil || p.Record.SourceTopicID != ledger.ID(there.ID) || s.refused[p.Topic] != "" {
 			continue
 		}
@@ -263,7 +270,8 @@ func (s *survey) lag(ctx context.Context, f *findings) {
 		if name := partitionName(k.Topic, k.Partition); s.entries[name] == nil && s.arriving(k.Topic, k.Partition) {
 			total += end
 			if end > nearOffsets {
-				far, keepsUp = append(far, name), false
+				far = append(far, name)
+				keepsUp = false
 			}
 		}
 	}
@@ -356,7 +364,8 @@ func (s *survey) topicIDs(_ context.Context, f *findings) {
 	f.well = "no topic changes its id"
 	var changing []string
 	for _, p := range s.parts {
-		source, here := ledger.ID(s.src.meta.Topics[p.Topic].ID), s.Ledger.TopicIDs(p.Topic)
+		source := ledger.ID(s.src.meta.Topics[p.Topic].ID)
+		here := s.Ledger.TopicIDs(p.Topic)
 		if !source.IsZero() && !s.arriving(p.Topic, p.Partition) && !s.outlived(p.Record) && source != cmp.Or(here.Shown, here.Own) {
 			changing = append(changing, p.Topic)
 		}

@@ -10,9 +10,13 @@ import (
 
 func TestAFrontsCourse(t *testing.T) {
 	well := Site{Ready: true, Fresh: true, Listed: true}
-	stale, used, shown := Site{Ready: true, Listed: true}, well, well
+	stale := Site{Ready: true, Listed: true}
+	used := well
+	shown := well
 	used.UsedLately, shown.Shown = true, true
-	free, armed, pointed := epoch.Switch{}, epoch.Switch{}.Next(), epoch.Switch{}.Next().Next().Next().Next()
+	free := epoch.Switch{}
+	armed := epoch.Switch{}.Next()
+	pointed := epoch.Switch{}.Next().Next().Next().Next()
 	oneWay := func(st epoch.Switch, s Site, voucher *int32) Course {
 		return DecideAlone(Facts{States: States{Second: st}, Sites: [2]Site{Second: s}, Voucher: voucher})
 	}

@@ -27,7 +27,9 @@ func eachPartition(yield func(Partition) bool) {
 // Instances of the releases work these out from the switch's fields, and run beside this one during an upgrade.
 func TestRolesAgreeWithTheReleases(t *testing.T) {
 	for p := range eachPartition {
-		st, mark, stopped := p.under, p.Mark, p.State == epoch.StateStopped
+		st := p.under
+		mark := p.Mark
+		stopped := p.State == epoch.StateStopped
 		here, armed := st.Side == epoch.SideDestination, st
 		armed.Step = epoch.SwitchArmed
 		for name, both := range map[string][2]bool{

@@ -96,7 +96,8 @@ func (s States) Claim(to Cluster, now int64) epoch.Switch {
 	if s[to].Seq == 0 {
 		next.Seq = max(next.Seq, now) // the other ledger may know states of a lost predecessor
 	}
-	next.Claim, next.Raise = next.Seq, s.Raise(to)
+	next.Claim = next.Seq
+	next.Raise = s.Raise(to)
 	if !next.Settled() {
 		next.Raise = max(next.Raise, s.Raise(to.Other()))
 	}
@@ -105,8 +106,10 @@ func (s States) Claim(to Cluster, now int64) epoch.Switch {
 
 func (s States) lead(c Cluster, next epoch.Switch) epoch.Switch {
 	own, theirs := s[c], s[c.Other()]
-	next.Seq, next.Attempt = max(own.Seq, theirs.LeaderSeq)+1, max(own.Attempt, theirs.Attempt)+1
-	next.Leader, next.LeaderSeq = "", max(own.LeaderSeq, theirs.Seq)
+	next.Seq = max(own.Seq, theirs.LeaderSeq) + 1
+	next.Attempt = max(own.Attempt, theirs.Attempt) + 1
+	next.Leader = ""
+	next.LeaderSeq = max(own.LeaderSeq, theirs.Seq)
 	return next
 }
 
@@ -128,9 +131,14 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 			own.Keep = own.Seq
 		}
 	}
-	own.Seq, own.Attempt = max(own.Seq, theirs.LeaderSeq)+1, max(own.Attempt, theirs.Attempt)
-	own.Side, own.Step, own.Lost, own.Raise = side, theirs.Step, false, s.Raise(c.Other())
-	own.Leader, own.LeaderSeq = leader, theirs.Seq
+	own.Seq = max(own.Seq, theirs.LeaderSeq) + 1
+	own.Attempt = max(own.Attempt, theirs.Attempt)
+	own.Side = side
+	own.Step = theirs.Step
+	own.Lost = false
+	own.Raise = s.Raise(c.Other())
+	own.Leader = leader
+	own.LeaderSeq = theirs.Seq
 	return own, true
 }
 

@@ -41,7 +41,9 @@ func (w Way) Wording() problem.Wording {
 func (w Way) prose(text string) string {
 	return roles.ReplaceAllStringFunc(w.keys(text), func(found string) string {
 		m := roles.FindStringSubmatch(found)
-		role, word, name := m[1]+m[3], "cluster ", w.To
+		role := m[1] + m[3]
+		word := "cluster "
+		name := w.To
 		if m[2] != "" {
 			return found
 		}
@@ -67,7 +69,8 @@ func (w Way) command(c problem.Command) problem.Command {
 	case c[1] != "switch":
 		return c
 	}
-	to, rest := w.To, []string{}
+	to := w.To
+	rest := []string{}
 	for i := 2; i < len(c); i++ {
 		switch c[i] {
 		case "--mirror":
@@ -78,7 +81,8 @@ func (w Way) command(c problem.Command) problem.Command {
 		case "--back":
 			to = w.From
 		case "--destination-lost":
-			to, rest = w.From, append(rest, "--lost")
+			to = w.From
+			rest = append(rest, "--lost")
 		case "--source-lost":
 			rest = append(rest, "--lost")
 		default:

@@ -30,7 +30,9 @@ func TestIsolate(t *testing.T) {
 func TestEveryPackageIsIsolated(t *testing.T) {
 	const module = "github.com/lockstep-kafka/lockstep/"
 	tree := os.DirFS("../../..")
-	imports, ofTests, isolated := map[string][]string{}, map[string][]string{}, map[string]bool{}
+	imports := map[string][]string{}
+	ofTests := map[string][]string{}
+	isolated := map[string]bool{}
 	require.NoError(t, fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && name != "." && (d.Name()[0] == '.' || d.Name() == "testdata") {
 			return fs.SkipDir

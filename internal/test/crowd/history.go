@@ -115,7 +115,9 @@ func (h *history) hear(line string) error {
 	if err != nil {
 		return fmt.Errorf("a driver said %q: %w", line, err)
 	}
-	name, what, rest := words[0], words[2], words[3]
+	name := words[0]
+	what := words[2]
+	rest := words[3]
 	switch what {
 	case "ACK", "GOT":
 		r, sent, err := h.parse(rest)
@@ -151,7 +153,9 @@ func (h *history) hear(line string) error {
 func (h *history) acknowledged(a ack) {
 	p := a.producer
 	h.move(a.at).Producers.note(p.name(), a.at, a.sent, p.rested)
-	p.acks[a.number], p.next, p.rested = a, max(p.next, a.number+1), 0
+	p.acks[a.number] = a
+	p.next = max(p.next, a.number+1)
+	p.rested = 0
 }
 
 func (h *history) consumed(g *group, r record, at int64) {

@@ -30,7 +30,9 @@ type cluster struct {
 }
 
 func startCluster(t *testing.T) *cluster {
-	dir, ports, ca := t.TempDir(), reserve(t, 3), tlstest.NewCA(t)
+	dir := t.TempDir()
+	ports := reserve(t, 3)
+	ca := tlstest.NewCA(t)
 	k := &cluster{
 		// The environment is emptied, so that no setting can lead kubectl or helm to another cluster.
 		shell: shell{dir: dir, prefix: []string{"env", "-i", "PATH=" + os.Getenv("PATH"), "HOME=" + dir, "KUBECONFIG=" + dir + "/kubeconfig"}},

@@ -102,7 +102,11 @@ func bare(t *testing.T, root string) *container {
 	require.NoError(t, os.Chown(root, nobody, nobody))
 	c := &container{root: root}
 	p := &c.Process
-	p.Args, p.Env, p.Cwd, p.User.UID, p.User.GID = []string{"/lockstep", "serve"}, []string{"HOME=/"}, "/", nobody, nobody
+	p.Args = []string{"/lockstep", "serve"}
+	p.Env = []string{"HOME=/"}
+	p.Cwd = "/"
+	p.User.UID = nobody
+	p.User.GID = nobody
 	return c
 }
 
@@ -154,7 +158,8 @@ func TestDiskEstimate(t *testing.T) {
 		_, err := content.Produce(t.Context(), kafka.Source(t).Bootstrap(), topic, 0, batch)
 		require.NoError(t, err)
 	}
-	c, example := unpackImage(t, newVersion, "amd64"), read(t, repository, "deploy/lockstep.yaml")
+	c := unpackImage(t, newVersion, "amd64")
+	example := read(t, repository, "deploy/lockstep.yaml")
 	var err error
 	c.network, err = newNetwork(t, brokers(t))
 	require.NoError(t, err)

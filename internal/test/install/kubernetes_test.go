@@ -74,7 +74,9 @@ kubectl apply --server-side -f `+file)+" --warnings-as-errors; "+rolledOut)
 }
 
 func (k *cluster) testSNI(t *testing.T) {
-	n, topic, ca := k.startNode(t, brokers(t)), sourceTopic(t), tlstest.NewCA(t)
+	n := k.startNode(t, brokers(t))
+	topic := sourceTopic(t)
+	ca := tlstest.NewCA(t)
 	ca.Files(t, k.dir, "kafka", "kafka", "kafka.example", "*.kafka.example")
 	k.run(t, "kubectl create secret tls kafka-tls --cert kafka.crt --key kafka.key")
 	require.Contains(t, k.install(t, enterClusters(t, example(t, "sni"))), "  kafka.example:443\n")
@@ -91,12 +93,15 @@ func (k *cluster) testSNI(t *testing.T) {
 
 // This part has embedded clusters, which demand TLS and a password each.
 func (k *cluster) testLockedDown(t *testing.T) {
-	values, ca, token := example(t, "locked-down"), tlstest.NewCA(t), rand.Text()
+	values := example(t, "locked-down")
+	ca := tlstest.NewCA(t)
+	token := rand.Text()
 	var reachable []string
 	for _, side := range []string{"source", "destination"} {
 		c := fakekafka.Start(t, kfake.Ports(reserve(t, 1).First), kfake.ClusterID(side), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "lockstep", side+"-password"),
 			kfake.TLS(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, side, "127.0.0.1")}}), kfake.SeedTopics(1, "orders"))
-		reachable, values = append(reachable, c.ListenAddrs()...), strings.Replace(values, side+".example:9093", c.ListenAddrs()[0], 1)
+		reachable = append(reachable, c.ListenAddrs()...)
+		values = strings.Replace(values, side+".example:9093", c.ListenAddrs()[0], 1)
 	}
 	n := k.startNode(t, reachable)
 	k.run(t, `kubectl create secret generic lockstep-token --from-literal={read-token="$1",token="admin-$1"}
@@ -125,7 +130,9 @@ func (k *cluster) testLockedDown(t *testing.T) {
 }
 
 func (k *cluster) testRollout(t *testing.T) {
-	n, topic, ports := k.startNode(t, brokers(t)), sourceTopic(t), reserve(t, 3)
+	n := k.startNode(t, brokers(t))
+	topic := sourceTopic(t)
+	ports := reserve(t, 3)
 	// Stock clients can't resolve the Service's name here, so they are told loopback.
 	write(t, k.dir+"/values.yaml", enterClusters(t, example(t, "in-cluster"))+
 		fmt.Sprintf("  listeners: [{address: '0.0.0.0:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n", ports.First, ports.First+1, ports.First+2))
@@ -135,7 +142,8 @@ func (k *cluster) testRollout(t *testing.T) {
 	k.run(t, "ln -s old/dist; "+documented(t, "kubernetes.md", "helm install lockstep dist/lockstep-*.tgz -n lockstep --create-namespace -f values.yaml --wait"))
 	mirrors(t, topic, ports.Addr(0), n.dial)
 	token := read(t, n.pod("lockstep-0").root, "admin/token")
-	endReaders, endWriters := startReaders(t, ports.Addr(0), topic), startWriters(t, ports.Addr(0))
+	endReaders := startReaders(t, ports.Addr(0), topic)
+	endWriters := startWriters(t, ports.Addr(0))
 	n.history()
 	n.connections()
 	knocking := repeat(t, func() error {

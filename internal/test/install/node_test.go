@@ -158,13 +158,15 @@ func (n *node) start(ctx context.Context, o podObject) (err error) {
 	}
 	p := &pod{podObject: o, container: image, ip: netip.AddrFrom4([4]byte{192, 0, 2, byte(len(n.pods) + 1)})}
 	p.root = filepath.Join(n.dir, o.Metadata.UID)
-	p.Process.User.UID, p.Process.User.GID = o.Spec.SecurityContext.RunAsUser, o.Spec.SecurityContext.RunAsGroup
+	p.Process.User.UID = o.Spec.SecurityContext.RunAsUser
+	p.Process.User.GID = o.Spec.SecurityContext.RunAsGroup
 	p.Process.Args = slices.Concat(image.Process.Args[:1], spec.Args)
 	fields := map[string]string{"metadata.name": name, "metadata.namespace": o.Metadata.Namespace}
 	var references []string
 	for _, e := range spec.Env {
 		value := strings.NewReplacer(references...).Replace(e.Value) + fields[e.ValueFrom.FieldRef.FieldPath]
-		references, p.Process.Env = append(references, "$("+e.Name+")", value), append(slices.Clip(p.Process.Env), e.Name+"="+value)
+		references = append(references, "$("+e.Name+")", value)
+		p.Process.Env = append(slices.Clip(p.Process.Env), e.Name+"="+value)
 	}
 	p.network, err = newNetwork(n.t, n.reachable)
 	// The copy belongs to root, which makes it read-only for the pod.
@@ -335,6 +337,9 @@ func (n *node) dial(ctx context.Context, _, address string) (c net.Conn, err err
 func (n *node) connections() (dialled int, refused []error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	dialled, refused, n.dialled, n.refused = n.dialled, n.refused, 0, nil
+	dialled = n.dialled
+	refused = n.refused
+	n.dialled = 0
+	n.refused = nil
 	return dialled, refused
 }

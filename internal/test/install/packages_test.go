@@ -25,7 +25,8 @@ type way struct {
 }
 
 func TestDeb(t *testing.T) {
-	m, w := bootSystemd(t), way{
+	m := bootSystemd(t)
+	w := way{
 		install: documented(t, "install.md", "dpkg -i dist/lockstep_*_amd64.deb"),
 		start:   documented(t, "install.md", "systemctl enable --now lockstep"),
 		remove:  documented(t, "install.md", "dpkg --purge lockstep"),

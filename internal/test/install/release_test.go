@@ -38,7 +38,8 @@ func released(t *testing.T, version string) string {
 }
 
 func TestReleaseIsReproducible(t *testing.T) {
-	first, sh := released(t, newVersion), shell{dir: filepath.Join(t.TempDir(), "another folder")}
+	first := released(t, newVersion)
+	sh := shell{dir: filepath.Join(t.TempDir(), "another folder")}
 	shell{}.run(t, `umask 077; git clone -q "$1" "$2"; cp -r "$3/dist" "$2"; touch "$2/dist/mine"`, first, sh.dir, released(t, oldVersion))
 	sh.run(t, "umask 077; TZ=Asia/Tokyo GOMAXPROCS=3 make packages")
 	require.Equal(t, read(t, first, "dist/SHA256SUMS"), read(t, sh.dir, "dist/SHA256SUMS"))

@@ -127,7 +127,8 @@ func krb5Files(t *testing.T, r reader) {
 	for name, content := range map[string]string{"realms.conf": realms, "crypto-policies": "[libdefaults]\npermitted_enctypes = aes\n", "realms.rpmsave": strings.Replace(realms, "kdc1", "old", 1)} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
 	}
-	usual, elsewhere := both("A.TEST at kdc1.test, broker in A.TEST"), both("A.TEST at kdc1.test, broker in B.TEST")
+	usual := both("A.TEST at kdc1.test, broker in A.TEST")
+	elsewhere := both("A.TEST at kdc1.test, broker in B.TEST")
 	two := both("A.TEST at kdc1.test kdc2.test:750, broker in A.TEST")
 	for name, x := range map[string]struct {
 		text string

@@ -50,7 +50,8 @@ func issue(t *testing.T, by tls.Certificate, c x509.Certificate) tls.Certificate
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
-	c.NotBefore, c.NotAfter = time.Now().Add(-2*time.Hour), cmp.Or(c.NotAfter, time.Now().Add(time.Hour))
+	c.NotBefore = time.Now().Add(-2 * time.Hour)
+	c.NotAfter = cmp.Or(c.NotAfter, time.Now().Add(time.Hour))
 	c.BasicConstraintsValid = true
 	if by.Leaf == nil {
 		by.Leaf, by.PrivateKey = &c, key

@@ -54,7 +54,9 @@ func (b Batch) encode(attributes int16) protocol.Batch {
 		ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
 	}
 	if b.Idempotent || b.Transactional {
-		rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = b.Producer, b.Epoch, b.Sequence
+		rb.ProducerID = b.Producer
+		rb.ProducerEpoch = b.Epoch
+		rb.FirstSequence = b.Sequence
 	}
 	if b.Transactional {
 		rb.Attributes |= transactional

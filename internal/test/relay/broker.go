@@ -73,7 +73,9 @@ func (r *Broker) carry(client, broker net.Conn) {
 		if len(f) < 8 {
 			return nil
 		}
-		key, version, corr := int16(binary.BigEndian.Uint16(f)), int16(binary.BigEndian.Uint16(f[2:])), int32(binary.BigEndian.Uint32(f[4:]))
+		key := int16(binary.BigEndian.Uint16(f))
+		version := int16(binary.BigEndian.Uint16(f[2:]))
+		corr := int32(binary.BigEndian.Uint32(f[4:]))
 		r.mu.Lock()
 		if key == int16(kmsg.Fetch) && age == r.age { // not what one of before had still to say
 			r.answered[version]++

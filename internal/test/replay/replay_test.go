@@ -51,7 +51,9 @@ func gamble(t *testing.T) {
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	locked := func(f func()) { mu.Lock(); defer mu.Unlock(); f() }
-	sum, count, file := fnv.New64(), 0, filepath.Join(t.TempDir(), "file")
+	sum := fnv.New64()
+	count := 0
+	file := filepath.Join(t.TempDir(), "file")
 	note := func(a ...any) { locked(func() { _, _ = fmt.Fprintln(sum, a...) }) }
 	pool := sync.Pool{New: func() any { return new(rand.Int()) }}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -130,7 +130,8 @@ func (c *Cluster) prepare(id, controller int, clusterID string, k kit) error {
 	var roles, listeners []string
 	if id != ControllerID {
 		roles, listeners = append(roles, "broker"), append(listeners, "PLAINTEXT://"+broker)
-		p["advertised.listeners"], p["inter.broker.listener.name"] = "PLAINTEXT://"+broker, "PLAINTEXT"
+		p["advertised.listeners"] = "PLAINTEXT://" + broker
+		p["inter.broker.listener.name"] = "PLAINTEXT"
 	}
 	for _, l := range c.opts.Listeners {
 		if id == cmp.Or(l.Broker, 1) {
@@ -142,7 +143,8 @@ func (c *Cluster) prepare(id, controller int, clusterID string, k kit) error {
 	if id == controller {
 		roles, listeners = append(roles, "controller"), append(listeners, "CONTROLLER://"+quorum)
 	}
-	p["process.roles"], p["listeners"] = strings.Join(roles, ","), strings.Join(listeners, ",")
+	p["process.roles"] = strings.Join(roles, ",")
+	p["listeners"] = strings.Join(listeners, ",")
 	maps.Copy(p, c.opts.Props)
 	if err := writeProps(c.PropsFile(id), p); err != nil {
 		return err

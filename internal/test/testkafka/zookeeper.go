@@ -90,7 +90,8 @@ func (c *Cluster) beginZooKeeper(ctx context.Context) error {
 		}
 		p := c.zooKeeperProps(id, logs)
 		p["listeners"], p["advertised.listeners"] = "PLAINTEXT://"+n.addr, "PLAINTEXT://"+n.addr
-		p["listener.security.protocol.map"], p["inter.broker.listener.name"] = "PLAINTEXT:PLAINTEXT", "PLAINTEXT"
+		p["listener.security.protocol.map"] = "PLAINTEXT:PLAINTEXT"
+		p["inter.broker.listener.name"] = "PLAINTEXT"
 		if id == 1 {
 			for _, l := range c.opts.Listeners {
 				p["listeners"] += "," + l.Name + "://" + l.Listen

@@ -28,7 +28,9 @@ func promtool(t *testing.T, dir string, args ...string) {
 func TestRules(t *testing.T) {
 	head, rules := entries(t, "alerts.yml", "      - alert: ")
 	testsHead, tests := entries(t, "alerts_test.yml", "  - name: ")
-	dir, args, tested := t.TempDir(), []string{"test", "rules"}, map[int]bool{}
+	dir := t.TempDir()
+	args := []string{"test", "rules"}
+	tested := map[int]bool{}
 	for i, test := range tests {
 		own := head
 		for n, rule := range rules {

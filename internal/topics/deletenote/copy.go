@@ -28,16 +28,23 @@ type Copy struct {
 
 // CopyOf sums up the records of a topic.
 func CopyOf(v *ledger.View, topic string) Copy {
-	c, running := Copy{Topic: topic}, false
+	c := Copy{Topic: topic}
+	running := false
 	v.EachOf(topic, func(p *ledger.Partition) {
-		c.Records, c.Partitions = c.Records+1, p.Partition+1
+		c.Records++
+		c.Partitions = p.Partition + 1
 		r := p.Record
 		if r == nil {
-			c.Begun, c.Unreadable, c.Follows, running = true, true, true, true
+			c.Begun = true
+			c.Unreadable = true
+			c.Follows = true
+			running = true
 			return
 		}
-		c.Mirror, c.Cluster = cmp.Or(c.Mirror, r.Mirror), cmp.Or(c.Cluster, r.SourceCluster)
-		c.Here, c.Source = cmp.Or(c.Here, r.TopicID), cmp.Or(c.Source, r.SourceTopicID)
+		c.Mirror = cmp.Or(c.Mirror, r.Mirror)
+		c.Cluster = cmp.Or(c.Cluster, r.SourceCluster)
+		c.Here = cmp.Or(c.Here, r.TopicID)
+		c.Source = cmp.Or(c.Source, r.SourceTopicID)
 		c.Begun = c.Begun || r.Begun()
 		running = running || r.State != epoch.StateStopped
 		role := v.Role(p)

@@ -166,7 +166,8 @@ var ErrKept = errors.New("the copy could not be deleted")
 
 // Drop has the copy that f is about deleted, and waits until the ledger has forgotten it.
 func Drop(ctx context.Context, v *ledger.View, w *ledger.Writer, f Fate) error {
-	f.Step, f.Error = Dropping, ""
+	f.Step = Dropping
+	f.Error = ""
 	for asked := false; ; {
 		changed := v.Changed()
 		switch c, now := CopyOf(v, f.Topic), Of(v, f.Topic); {

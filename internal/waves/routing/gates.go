@@ -60,7 +60,8 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	if len(unborn) > 0 || s.Selection(m.Mirror).Digest() != sel.Digest() {
 		return notYet("the waves of mirror "+sel.Mirror()+" are being set up", "check again in a moment")
 	}
-	coming, stuck := map[string]bool{}, map[string]bool{}
+	coming := map[string]bool{}
+	stuck := map[string]bool{}
 	view.Each(func(p *ledger.Partition) {
 		if p.Record == nil || ledger.DrillTopic(p.Topic) || wavenote.Whole(view, p.Record.Mirror) != sel.Mirror() {
 			return
@@ -105,7 +106,8 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	if len(f.siblings(r.Mirror)) == 0 {
 		return nil
 	}
-	seen, now := s.seen(), time.Now()
+	seen := s.seen()
+	now := time.Now()
 	e := s.estate(f, r.Mirror, seen.Uses)
 	var recent, old []waves.Conflict
 	for _, c := range e.Conflicts(r.Mirror) {
@@ -132,7 +134,8 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	}
 	g := switchover.GateOf(found...)
 	lasts := len(recent) > 0 || len(silent) > 0 && !starting || !coming
-	g.Name, g.Passing = "order", g.Level == switchover.No && !lasts
+	g.Name = "order"
+	g.Passing = g.Level == switchover.No && !lasts
 	return []switchover.Gate{g}
 }
 
@@ -145,11 +148,13 @@ func watched(since, now time.Time) string {
 
 // unwatched finds the fronts that would neither close the source nor tell of their clients. starting says that all have just started.
 func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, starting bool) {
-	ids, starting := map[string]bool{}, true
+	ids := map[string]bool{}
+	starting = true
 	for _, name := range append(f.siblings(mirror), mirror) {
 		for id, m := range s.View.Members(name) {
 			if i := s.View.Instance(id); m.Front && id != s.ID && i != nil && time.Now().Before(i.Lease) && !wavenote.Watches(s.View, i) {
-				ids[id], starting = true, starting && time.Since(i.Started) < switchover.ArmLimit
+				ids[id] = true
+				starting = starting && time.Since(i.Started) < switchover.ArmLimit
 			}
 		}
 	}
@@ -264,7 +269,8 @@ func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []strin
 		if f.Again && e.Staying(mirror, f.Topic) && deletenote.Orphan(s.View, f.Topic) != nil {
 			m := s.Mirrors()[f.Mirror]
 			drops := m != nil && m.DeleteAfter > 0 && f.Cause != deletenote.Disaster && time.Until(f.At.Add(m.DeleteAfter)) < dropsSoon
-			topics, coming = append(topics, f.Topic), coming && f.Error == "" && (drops || f.Step == deletenote.Dropping)
+			topics = append(topics, f.Topic)
+			coming = coming && f.Error == "" && (drops || f.Step == deletenote.Dropping)
 		}
 	}
 	refused, _, _ := s.Control.Topics(control.Selection{}) // only a pattern can be wrong

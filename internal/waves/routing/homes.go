@@ -92,7 +92,8 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	there, err := groupmove.Exist(ctx, m.Source, groups)
-	found, e := map[string]waves.Home{}, h.s.estate(h.s.families(), h.mirror, h.s.seen().Uses)
+	found := map[string]waves.Home{}
+	e := h.s.estate(h.s.families(), h.mirror, h.s.seen().Uses)
 	stays := func(name string) bool {
 		return there[name] || slices.ContainsFunc(e.Uses, func(u waves.Use) bool {
 			return u.Kind == waves.Joins && u.Name == name && !e.Moved[e.MirrorOf(u.Client)]

@@ -46,7 +46,8 @@ func (s *Service) IsWave(name string) bool {
 // arrange puts the configured selections into effect. A change waits for the end of any attempt, because a client that changed
 // its front meanwhile could get past both fences. The caller holds s.ruling.
 func (s *Service) arrange() {
-	mirrors, was := s.Mirrors(), s.layout.Load()
+	mirrors := s.Mirrors()
+	was := s.layout.Load()
 	wanted := map[string]*waves.Selection{}
 	for name, m := range mirrors {
 		if m.Waves != nil {
@@ -73,7 +74,8 @@ func (s *Service) arrange() {
 
 // CutOut gives a new wave the state of its mirror.
 func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
-	own, whole := s.State(wave), s.State(mirror)
+	own := s.State(wave)
+	whole := s.State(mirror)
 	if !whole.Settled() {
 		return fmt.Errorf("mirror %s is being switched", mirror)
 	}
@@ -109,9 +111,12 @@ func (s *Service) putBack(ctx context.Context) error {
 		}
 		mirror := wavenote.Whole(view, wave)
 		// Its clients have seen the raised epochs (W11), and a partition takes writes only from the state on that has stopped it.
-		next, own, left := s.State(mirror), s.State(wave), len(s.Partitions(wave)) > 0
+		next := s.State(mirror)
+		own := s.State(wave)
+		left := len(s.Partitions(wave)) > 0
 		if next.Raise < own.Raise || left && next.Side == epoch.SideDestination && next.Seq < own.Seq {
-			next.Seq, next.Raise = next.Seq+1, max(next.Raise, own.Raise)
+			next.Seq++
+			next.Raise = max(next.Raise, own.Raise)
 			if next.Side == epoch.SideDestination {
 				next.Seq = max(next.Seq, own.Seq)
 			}

@@ -33,7 +33,9 @@ type Company struct {
 
 // NoteAlong finds a mirror's company and stores it. With keep, the groups that the note has stay in it.
 func (s *Service) NoteAlong(ctx context.Context, mirror string, keep bool, listed ...string) (*Company, error) {
-	f, seen, was := s.families(), s.seen(), s.Along(mirror)
+	f := s.families()
+	seen := s.seen()
+	was := s.Along(mirror)
 	c := &Company{Estate: s.estate(f, mirror, seen.Uses)}
 	c.Groups, c.Read, c.Selection = c.Estate.Groups(mirror, listed...), c.Estate.Inputs(mirror), s.Selection(mirror).Digest()
 	if keep {
@@ -57,7 +59,8 @@ func (s *Service) Moves(mirror string) func(group string) bool {
 		return func(string) bool { return true }
 	}
 	e := s.estate(s.families(), mirror, s.seen().Uses)
-	used, noted := Company{Along: wavenote.Along{Groups: e.Groups(mirror)}}, Company{}
+	used := Company{Along: wavenote.Along{Groups: e.Groups(mirror)}}
+	noted := Company{}
 	if waves.Leaving(s.Where(mirror)) {
 		noted.Along = *s.Along(mirror)
 	}

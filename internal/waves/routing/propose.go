@@ -84,11 +84,14 @@ func (s *Service) Propose(ctx context.Context, name string) (*switchover.Proposa
 }
 
 func (s *Service) fill(ctx context.Context, p *switchover.Proposal) {
-	f, seen := s.survey(), s.seen()
-	e, parts := s.estate(f, p.Mirror, seen.Uses), append([]string{p.Mirror}, s.Selection(p.Mirror).Waves()...)
+	f := s.survey()
+	seen := s.seen()
+	e := s.estate(f, p.Mirror, seen.Uses)
+	parts := append([]string{p.Mirror}, s.Selection(p.Mirror).Waves()...)
 	asleep := s.sleepers(ctx, p.Mirror, e)
 	taken := slices.DeleteFunc(slices.Clone(f.names), func(name string) bool { return slices.Contains(parts, name) })
-	p.Since, p.Plan = seen.Since, e.Propose(parts, taken, asleep.topics)
+	p.Since = seen.Since
+	p.Plan = e.Propose(parts, taken, asleep.topics)
 	if p.Since.IsZero() {
 		p.Since = p.At
 	}

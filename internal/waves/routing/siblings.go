@@ -35,7 +35,8 @@ func (s *Service) Siblings(mirror string) []string { return s.families().sibling
 func (s *Service) survey() families { return s.familiesOf(1) }
 
 func (s *Service) familiesOf(least int) (f families) {
-	mirrors, view := s.Mirrors(), s.View
+	mirrors := s.Mirrors()
+	view := s.View
 	names := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(view.Switched(), maps.Keys(mirrors)))))
 	if len(names) < least {
 		return f
@@ -43,7 +44,8 @@ func (s *Service) familiesOf(least int) (f families) {
 	f = families{names, map[string][]string{}, map[string]string{}, map[string][]waves.Topic{}}
 	known := func(mirror, cluster string) {
 		if cluster != "" && !slices.Contains(f.sources[mirror], cluster) {
-			f.sources[mirror], f.cluster[mirror] = append(f.sources[mirror], cluster), cluster
+			f.sources[mirror] = append(f.sources[mirror], cluster)
+			f.cluster[mirror] = cluster
 		}
 	}
 	for _, name := range names {
@@ -127,7 +129,8 @@ func (s *Service) Along(mirror string) *wavenote.Along {
 func (s *Service) keepRules(ctx context.Context) {
 	fenced := func(mirror string) bool { return s.State(mirror).Step == epoch.SwitchFenced }
 	for ctx.Err() == nil {
-		changed, pause := s.View.SwitchChanged(), switchover.RetryPause
+		changed := s.View.SwitchChanged()
+		pause := switchover.RetryPause
 		s.watching.Store(s.SetRules())
 		if s.watching.Load() && slices.ContainsFunc(s.View.Switched(), fenced) {
 			pause = switchover.QuickPause

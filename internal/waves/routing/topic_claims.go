@@ -153,7 +153,8 @@ func (c *claim) heedSource(ctx context.Context) error {
 
 // stake stores a claim for each open topic that has no rival yet. If it has stored any, now has all earlier claims.
 func (c *claim) stake(ctx context.Context) (own map[string]*ledger.Note, now ledger.Current, err error) {
-	own, rivals := map[string]*ledger.Note{}, c.rivals(c.s.View)
+	own = map[string]*ledger.Note{}
+	rivals := c.rivals(c.s.View)
 	var notes []*ledger.Note
 	for _, topic := range c.open {
 		if !rivals[topic] && own[topic] == nil {
@@ -272,7 +273,8 @@ func (s *Service) recalls(o outcome) bool {
 
 // endClaims removes the claims that this instance has seen for their whole life, so no two clocks need to agree.
 func (w *watcher) endClaims(ctx context.Context) error {
-	s, seen := w.s, map[string]time.Time{}
+	s := w.s
+	seen := map[string]time.Time{}
 	s.mu.Lock()
 	maps.DeleteFunc(s.outcomes, func(_ outcome, at time.Time) bool { return time.Since(at) >= recall })
 	s.mu.Unlock()

@@ -57,7 +57,9 @@ func (s *Service) seen() wavenote.Seen {
 
 // estate describes the source of a mirror.
 func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Estate {
-	e, selections, sorted := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}, s.layout.Load().selections, map[clients.Client]string{}
+	e := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}
+	selections := s.layout.Load().selections
+	sorted := map[clients.Client]string{}
 	e.MirrorOf = func(c clients.Client) string {
 		if sel := selections[c.Front]; sel != nil && sorted[c] == "" {
 			sorted[c] = sel.OfClient(c)
@@ -78,8 +80,10 @@ func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Est
 
 // tellNews notes what the ledger does not know yet of a mirror's clients. They are behind their fence, so that is all.
 func (s *Service) tellNews(ctx context.Context, mirror string) error {
-	now, known := time.Now(), s.told.Load()
-	news, e := s.ownUses(now), s.estate(families{}, mirror, nil)
+	now := time.Now()
+	known := s.told.Load()
+	news := s.ownUses(now)
+	e := s.estate(families{}, mirror, nil)
 	news.Uses = slices.DeleteFunc(news.Uses, func(u waves.Use) bool { return e.MirrorOf(u.Client) != mirror || !known.lacks(u) })
 	if len(news.Uses) == 0 && now.Sub(news.Missed) > waves.Renewal {
 		return nil
@@ -120,13 +124,15 @@ func (w *watcher) run(ctx context.Context) {
 }
 
 func (w *watcher) note(ctx context.Context) error {
-	s, now := w.s, time.Now()
+	s := w.s
+	now := time.Now()
 	if !s.watching.Load() || s.o.Uses == nil {
 		return w.forget(ctx)
 	}
 	w.earlier.Add(wavenote.Seen{Since: now})
 	taken := w.inherit(now)
-	seen, known := s.ownUses(now), s.told.Load()
+	seen := s.ownUses(now)
+	known := s.told.Load()
 	if len(taken) == 0 && now.Sub(w.noted) < waves.Renewal && !slices.ContainsFunc(seen.Uses, known.lacks) {
 		return nil
 	}
@@ -176,7 +182,8 @@ func (w *watcher) inherit(now time.Time) (taken []*ledger.Note) {
 		return i.ID < s.ID && now.Before(i.Lease) && wavenote.Watches(s.View, i)
 	})
 	for _, n := range wavenote.All(s.View) {
-		i, own := s.View.Instance(n.Instance), n.Instance == s.ID
+		i := s.View.Instance(n.Instance)
+		own := n.Instance == s.ID
 		switch {
 		case own && !n.News && !w.noted.IsZero():
 			continue

@@ -23,7 +23,8 @@ func TestAnEndThatWasToldHoldsUntilAStopOrACut(t *testing.T) {
 		"a stop":        {func(r *ledger.Record) { r.State = epoch.StateStopped }, 0},
 		"another topic": {func(r *ledger.Record) { r.TopicID[0]++ }, 0},
 	} {
-		p, ends := &ledger.Partition{Topic: "orders", Record: &ledger.Record{State: epoch.StateMirroring, CutAt: 2}}, Ends{}
+		p := &ledger.Partition{Topic: "orders", Record: &ledger.Record{State: epoch.StateMirroring, CutAt: 2}}
+		ends := Ends{}
 		ends.Add(p, 10, 11)
 		c.change(p.Record)
 		require.Equal(t, c.want, Told(oneNote{EndsNote.New("readers", ends)}, "readers", p).High, name)

@@ -32,7 +32,8 @@ func JustAdopted(v *ledger.View, topic string) string {
 
 // Adopted returns the wave of each such topic. If two waves have created one at once, the one with the lesser name has it.
 func Adopted(v *ledger.View) map[string]string {
-	waves, prefix := map[string]string{}, adoptedNote.With("").Name()
+	waves := map[string]string{}
+	prefix := adoptedNote.With("").Name()
 	for n := range v.EachNote {
 		if topic, ok := strings.CutPrefix(n.Subject, prefix); ok && (waves[topic] == "" || n.ID < waves[topic]) {
 			waves[topic] = n.ID

@@ -66,11 +66,13 @@ func note(subject ledger.Subject[stored], id string, s Seen, now time.Time) *led
 	uses := waves.Merge(s.Uses)
 	slices.SortStableFunc(uses, func(a, b waves.Use) int { return b.Last.Compare(a.Last) })
 	for {
-		out, places := stored{At: now.UTC(), Since: s.Since.UTC(), Missed: s.Missed.UTC()}, map[clients.Client]int{}
+		out := stored{At: now.UTC(), Since: s.Since.UTC(), Missed: s.Missed.UTC()}
+		places := map[clients.Client]int{}
 		for _, u := range uses {
 			i, known := places[u.Client]
 			if !known {
-				i, places[u.Client] = len(out.Clients), len(out.Clients)
+				i = len(out.Clients)
+				places[u.Client] = len(out.Clients)
 				out.Clients = append(out.Clients, storedClient{u.Client, map[waves.Kind]map[string]int64{}})
 			}
 			ages := out.Clients[i].Ages
@@ -127,10 +129,12 @@ func (s Stored) Seen(now time.Time) Seen {
 // All returns the notes of all instances, in no order.
 func All(v *ledger.View) (all []Stored) {
 	for n := range v.EachNote {
-		s, subject := Stored{Note: n, Instance: n.ID}, usesNote
+		s := Stored{Note: n, Instance: n.ID}
+		subject := usesNote
 		if escaped, ok := strings.CutPrefix(n.Subject, newsNote.With("").Name()); ok {
 			s.Instance, _ = url.PathUnescape(escaped) // a broken name is no instance's
-			s.News, subject = true, newsNote.With(escaped)
+			s.News = true
+			subject = newsNote.With(escaped)
 		} else if n.Subject != usesNote.Name() {
 			continue
 		}

@@ -26,7 +26,8 @@ func Whole(v ledger.Notes, name string) string {
 // Together reports whether topics can change hands between a mirror and its waves: the clients of both are on one side, and
 // no attempt is under way.
 func Together(v *ledger.View, a, b string) bool {
-	x, y := v.Switch(a), v.Switch(b)
+	x := v.Switch(a)
+	y := v.Switch(b)
 	return Whole(v, a) == Whole(v, b) && x.Settled() && y.Settled() && x.Side == y.Side
 }
 
@@ -65,7 +66,8 @@ func Dissenters(v *ledger.View, s *waves.Selection, now time.Time) (ids []string
 
 // Deleted reports whether a verb has deleted a mirror or a wave. A wave ends with its mirror.
 func Deleted(v *ledger.View, name string) bool {
-	own, whole := v.MirrorSettings(name), v.MirrorSettings(Whole(v, name))
+	own := v.MirrorSettings(name)
+	whole := v.MirrorSettings(Whole(v, name))
 	return own != nil && own.Deleted || whole != nil && whole.Deleted
 }
 

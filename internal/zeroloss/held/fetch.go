@@ -34,7 +34,8 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
 				continue
 			}
 			// A reader that gets nothing stands at its end of the log.
-			n, reader := zeroloss.Need{Key: partkey.Of(t.Name, p.Partition), ID: t.ID, End: p.HighWatermark}, p.LastStableOffset
+			n := zeroloss.Need{Key: partkey.Of(t.Name, p.Partition), ID: t.ID, End: p.HighWatermark}
+			reader := p.LastStableOffset
 			if a.uncommitted {
 				reader = p.HighWatermark
 			}
@@ -43,7 +44,8 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
 				if !a.uncommitted {
 					n.Stable = min(n.Safe, p.LastStableOffset)
 				}
-				start, end := startOf(p.Records[0]), n.Safe
+				start := startOf(p.Records[0])
+				end := n.Safe
 				if unmet := f(number, n); unmet != nil {
 					p.Records[0] = a.safePart(p.Records[0], *unmet)
 				}
@@ -73,7 +75,9 @@ func (a *Answer) lower(p *protocol.FetchPartition, n *zeroloss.Need, reader int6
 	}
 	high := min(p.HighWatermark, max(end.Safe, reader))
 	if stable := min(p.LastStableOffset, end.Stable, high); high != p.HighWatermark || stable != p.LastStableOffset {
-		p.HighWatermark, p.LastStableOffset, a.beyond = high, stable, true
+		p.HighWatermark = high
+		p.LastStableOffset = stable
+		a.beyond = true
 	}
 }
 
@@ -95,7 +99,8 @@ func endOf(records []byte, high int64) (end int64) {
 		case err != nil:
 			return max(end, high)
 		}
-		end, records = max(end, b.NextOffset()), rest
+		end = max(end, b.NextOffset())
+		records = rest
 	}
 }
 
@@ -105,7 +110,8 @@ func (a *Answer) safePart(records []byte, whole zeroloss.Need) []byte {
 		b, after, err := protocol.NextBatch(rest)
 		n := whole
 		if err == nil {
-			n.Safe, n.Stable = b.NextOffset(), min(b.NextOffset(), whole.Stable)
+			n.Safe = b.NextOffset()
+			n.Stable = min(b.NextOffset(), whole.Stable)
 		}
 		if err != nil || !a.Gate.Passes(&n) {
 			return records[:len(records)-len(rest)]

@@ -74,7 +74,8 @@ type place struct {
 // Read finds out what a body must wait for.
 func (a *Answer) Read(body []byte) error {
 	_, err := a.walk(body, false, func(number int, n zeroloss.Need) *zeroloss.Need {
-		n.Since, n.Timeout = a.Since, a.Timeout
+		n.Since = a.Since
+		n.Timeout = a.Timeout
 		if a.Gate.Passes(&n) {
 			return nil
 		}

@@ -24,7 +24,8 @@ func (q *Request) readListOffsets(version int16, body []byte) {
 	if protocol.DecodeBody(version, body, r) != nil {
 		return
 	}
-	q.uncommitted, q.timestamps = r.IsolationLevel == 0, map[partkey.Key]int64{}
+	q.uncommitted = r.IsolationLevel == 0
+	q.timestamps = map[partkey.Key]int64{}
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			q.timestamps[partkey.Of(t.Topic, p.Partition)] = p.Timestamp
@@ -34,7 +35,8 @@ func (q *Request) readListOffsets(version int16, body []byte) {
 
 // listOffsets waits too, because Spark and others store its answers.
 func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
-	number, now := 0, time.Now()
+	number := 0
+	now := time.Now()
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
@@ -43,7 +45,8 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 				n.Safe = max(n.Safe, old)
 			}
 			asked, known := a.timestamps[n.Key]
-			isLatest, found := asked == latest, known && a.Version > 0 && (asked >= 0 || asked == largest)
+			isLatest := asked == latest
+			found := known && a.Version > 0 && (asked >= 0 || asked == largest)
 			if found { // the offset is a record's
 				n.Safe++
 			}
@@ -73,7 +76,10 @@ func (a *Answer) lowerOffset(p *kmsg.ListOffsetsResponseTopicPartition, end zero
 		}
 		return
 	}
-	p.Offset, p.Timestamp, p.LeaderEpoch, p.OldStyleOffsets = -1, -1, -1, nil
+	p.Offset = -1
+	p.Timestamp = -1
+	p.LeaderEpoch = -1
+	p.OldStyleOffsets = nil
 	switch {
 	case end.Known && found: // no record is that late
 	case a.Version < withOffsetNotAvailable:

@@ -106,8 +106,10 @@ func hashOf(version int16, name string, id [16]byte) ledger.TopicHash {
 // zeros takes the header out. Thus no record has to be read, decompressed or kept.
 func sumOf(header protocol.Batch) uint64 {
 	const checkedFrom = 21
-	table, size := crc32.MakeTable(crc32.Castagnoli), max(header.Size()-len(header), 0)
-	sum, zeros := crc32.Checksum(header[checkedFrom:], table), make([]byte, min(size, 8<<10))
+	table := crc32.MakeTable(crc32.Castagnoli)
+	size := max(header.Size()-len(header), 0)
+	sum := crc32.Checksum(header[checkedFrom:], table)
+	zeros := make([]byte, min(size, 8<<10))
 	for left := size; left > 0; left -= len(zeros) {
 		sum = crc32.Update(sum, table, zeros[:min(left, len(zeros))])
 	}
@@ -117,7 +119,8 @@ func sumOf(header protocol.Batch) uint64 {
 // Ending returns what tells a gate that an EndTxn has succeeded. It changes no answer. Without KIP-890, the next transaction
 // has the same epoch, and the broker would take its first batch for a duplicate of an aborted one.
 func Ending(g zeroloss.Gate, version int16, body []byte) moved.Edit {
-	q, came := kmsg.NewPtrEndTxnRequest(), time.Now()
+	q := kmsg.NewPtrEndTxnRequest()
+	came := time.Now()
 	if protocol.DecodeBody(version, body, q) != nil { // the broker refuses it
 		return nil
 	}

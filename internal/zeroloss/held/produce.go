@@ -30,9 +30,12 @@ func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 			// Clients take a duplicate for a success.
 			number++
 			if p.ErrorCode == kerr.DuplicateSequenceNumber.Code || p.ErrorCode == 0 && p.BaseOffset < 0 {
-				n.Safe, n.End, n.Blind = 0, -1, true
+				n.Safe = 0
+				n.End = -1
+				n.Blind = true
 			} else if p.ErrorCode != 0 {
-				a.failed, a.refused = true, a.refused || p.ErrorCode == kerr.NotEnoughReplicas.Code
+				a.failed = true
+				a.refused = a.refused || p.ErrorCode == kerr.NotEnoughReplicas.Code
 				continue
 			}
 			if f(number, n) != nil {
@@ -43,7 +46,11 @@ func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 }
 
 func fail(p *kmsg.ProduceResponseTopicPartition, err *kerr.Error, message string) {
-	p.ErrorCode, p.ErrorMessage, p.ErrorRecords, p.BaseOffset, p.LogAppendTime = err.Code, &message, nil, -1, -1
+	p.ErrorCode = err.Code
+	p.ErrorMessage = &message
+	p.ErrorRecords = nil
+	p.BaseOffset = -1
+	p.LogAppendTime = -1
 }
 
 // Refuse takes the records out of a Produce whose partitions stand still, so that retries don't pile up. It returns the new body
@@ -67,7 +74,8 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
 			stands := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
 			if refused[at] || stands && !appended(g, hashOf(version, t.Topic, t.TopicID), p) {
-				t.Partitions[i].Records, refused[at] = []byte{}, true
+				t.Partitions[i].Records = []byte{}
+				refused[at] = true
 			}
 		}
 	}

@@ -81,10 +81,19 @@ func (f *follower) step(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		f.id, f.next, f.load, f.seek, f.read = l.target.TopicID, start, &zeroloss.State{}, start, true
-		f.j.publish(func() { f.j.state, f.j.readAt, f.j.snapshot = &zeroloss.State{}, time.Time{}, 0 }) // its marks may be of a lost log
+		f.id = l.target.TopicID
+		f.next = start
+		f.load = &zeroloss.State{}
+		f.seek = start
+		f.read = true
+		f.j.publish(func() {
+			f.j.state = &zeroloss.State{}
+			f.j.readAt = time.Time{}
+			f.j.snapshot = 0
+		}) // its marks may be of a lost log
 	}
-	q, asked := logread.Query{Target: l.target, MaxBytes: 4 << 20}, time.Now()
+	q := logread.Query{Target: l.target, MaxBytes: 4 << 20}
+	asked := time.Now()
 	if f.load == nil {
 		q.MaxWait = poll
 	}
@@ -140,10 +149,12 @@ func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) er
 		if f.load == nil {
 			apply(j.state)
 		} else if apply(f.load); f.next >= a.HighWatermark {
-			j.state, f.load = f.load, nil
+			j.state = f.load
+			f.load = nil
 		}
 		if f.load == nil && f.next >= a.HighWatermark {
-			j.readAt, j.err = asked, nil
+			j.readAt = asked
+			j.err = nil
 		}
 	})
 	return nil
@@ -157,7 +168,8 @@ func (j *Journal) apply(s *zeroloss.State, records []placed) {
 		}
 		s.Apply(r.at, r.Entries...)
 		if r.State != nil && r.State.At < r.at {
-			j.snapshot, j.snapped = r.State.At, time.Now()
+			j.snapshot = r.State.At
+			j.snapped = time.Now()
 		}
 	}
 }
@@ -169,7 +181,9 @@ func (f *follower) lookForSnapshot(records []placed, end int64) error {
 	for _, r := range records {
 		if r.State != nil && r.State.At >= f.seek && r.State.At < r.at {
 			r.State.Restore()
-			f.load, f.next, f.seek = r.State, r.State.At, 0
+			f.load = r.State
+			f.next = r.State.At
+			f.seek = 0
 			return nil
 		}
 		f.next = r.at

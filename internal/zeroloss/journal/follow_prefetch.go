@@ -78,7 +78,8 @@ func (j *Journal) readAhead(ctx context.Context, f *followed) error {
 		defer j.mu.RUnlock()
 		return f.state.At
 	}
-	from, asked := position(), time.Now()
+	from := position()
+	asked := time.Now()
 	a, err := logread.Fetch(ctx, f.broker, logread.Query{Target: f.target, MaxBytes: 64 << 10}, from)
 	if err != nil {
 		return err

@@ -76,7 +76,11 @@ func (j *Journal) Run(ctx context.Context) error {
 		return fmt.Errorf("client for the journal: %w", err)
 	}
 	defer cl.Close()
-	defer j.publish(func() { j.state, j.readAt, j.err = &zeroloss.State{}, time.Time{}, nil })
+	defer j.publish(func() {
+		j.state = &zeroloss.State{}
+		j.readAt = time.Time{}
+		j.err = nil
+	})
 	defer j.leader.Store(nil)
 	defer j.followed.Store(nil)
 	var wg sync.WaitGroup
@@ -164,7 +168,9 @@ func (j *Journal) Sync(ctx context.Context) error {
 func (j *Journal) Await(ctx context.Context, done func(*zeroloss.State) bool) error {
 	for {
 		j.mu.RLock()
-		ok, moved, cause := !j.readAt.IsZero() && done(j.state), j.moved, j.err
+		ok := !j.readAt.IsZero() && done(j.state)
+		moved := j.moved
+		cause := j.err
 		j.mu.RUnlock()
 		if ok {
 			return nil

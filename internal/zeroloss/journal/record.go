@@ -102,7 +102,8 @@ func (r record) sound() bool {
 
 // batchOf returns a batch with one record.
 func batchOf(value []byte) []byte {
-	one, now := kmsg.Record{Value: value}, time.Now().UnixMilli()
+	one := kmsg.Record{Value: value}
+	now := time.Now().UnixMilli()
 	one.Length = int32(len(one.AppendTo(nil)) - 1) // a length of 0 takes one byte
 	b := kmsg.RecordBatch{
 		PartitionLeaderEpoch: -1, Magic: 2, FirstTimestamp: now, MaxTimestamp: now, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,

@@ -75,7 +75,8 @@ func (j *Journal) send(ctx context.Context) {
 			at, err = j.produce(ctx, value)
 		}
 		for _, w := range all {
-			w.at, w.err = at, err
+			w.at = at
+			w.err = err
 			close(w.done)
 		}
 	}
@@ -100,7 +101,8 @@ func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error
 	ctx, cancel := transit.WithTimeout(ctx, requestLimit)
 	defer cancel()
 	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, int32(requestLimit.Milliseconds())
+	req.Acks = -1
+	req.TimeoutMillis = int32(requestLimit.Milliseconds())
 	req.Topics = []kmsg.ProduceRequestTopic{{Topic: Topic, TopicID: l.target.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batchOf(value)}}}}
 	resp, err := req.RequestWith(ctx, l.broker)
 	if err != nil {
@@ -119,7 +121,8 @@ const snapshotAge = time.Hour
 // shorten writes snapshots, so that an instance that starts has little to read. Each instance waits for another number of
 // records, so that one is mostly first.
 func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
-	every, started := j.o.SnapshotEvery+rand.N(j.o.SnapshotEvery/2+1), time.Now()
+	every := j.o.SnapshotEvery + rand.N(j.o.SnapshotEvery/2+1)
+	started := time.Now()
 	for backoff.Sleep(ctx, 5*time.Second) {
 		var value []byte
 		var err error

@@ -46,7 +46,8 @@ func (k *Keeper) watchSettings(ctx context.Context) {
 		if len(topics) == 0 || time.Since(asked) < settingsEvery && !slices.ContainsFunc(topics, unknown) {
 			continue
 		}
-		asked, known.copies = time.Now(), reread(ctx, k.o.DestinationClient, topics, known.copies)
+		asked = time.Now()
+		known.copies = reread(ctx, k.o.DestinationClient, topics, known.copies)
 		k.settings.Store(new(known)) // a source that is away must not delay this
 		known.originals = reread(ctx, k.o.Client, topics, known.originals)
 		k.settings.Store(new(known))

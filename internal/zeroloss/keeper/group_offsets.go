@@ -54,7 +54,9 @@ func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zer
 			}
 		}
 	})
-	adm, due, done := kadm.NewClient(k.o.DestinationClient), map[string]kadm.Offsets{}, true
+	adm := kadm.NewClient(k.o.DestinationClient)
+	due := map[string]kadm.Offsets{}
+	done := true
 	here := fetchOffsets(ctx, adm, offsets)
 	for _, o := range offsets {
 		at, known := here(o)

@@ -49,7 +49,8 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 		if passes {
 			return
 		}
-		free, safe := k.mayShow(s), s.Meets(n) || k.ends.bounds.Load().Meet(s, n)
+		free := k.mayShow(s)
+		safe := s.Meets(n) || k.ends.bounds.Load().Meet(s, n)
 		passes = safe && (free || !f.Holds(n.Key)) || k.copied(n.Topic)
 		if passes || safe {
 			return
@@ -62,7 +63,8 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 			if n.Stable > s.Part(n.Key).Stable {
 				k.released.Raise(n.Key, n.End) // a reader relies on markers that may lie anywhere below it
 			}
-			passes, k.blind = true, k.blind || n.Blind
+			passes = true
+			k.blind = k.blind || n.Blind
 			return
 		}
 		k.await(s, n)
@@ -84,13 +86,16 @@ func (w *wait) over(s *zeroloss.State) bool { return s.Meets(&w.Need) || s.Compa
 // await notes that an answer waits, and asks the partition's owner if only that can end the wait. mu is held.
 func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
 	if n.Ask == nil && s.Doubtful(n) {
-		n.Ask, k.asks[n.Key] = k.askedAt, true
+		n.Ask = k.askedAt
+		k.asks[n.Key] = true
 		wake(k.asked)
 	}
 	if n.Ask == nil && n.Unsure && s.Part(n.Key).Safe >= n.Safe { // such asks are frequent, so they wait for the pace
-		n.Ask, k.asks[n.Key] = k.askedAt, true
+		n.Ask = k.askedAt
+		k.asks[n.Key] = true
 	}
-	w, now := k.waits[n.Key], time.Now()
+	w := k.waits[n.Key]
+	now := time.Now()
 	if w == nil || w.over(s) {
 		w = (&wait{Need: *n, since: now})
 		if n.Unsure { // an open transaction is no stall
@@ -112,7 +117,8 @@ func (w *wait) renew(until time.Time) {
 // askIfNew has the mirror look for a partition that no owner has claimed. mu is held.
 func (k *Keeper) askIfNew(s *zeroloss.State, w *wait) {
 	if s.At > 0 && s.Part(w.Key).History == "" && time.Since(w.asked) > askAgainAfter {
-		w.asked, k.asks[w.Key] = time.Now(), true
+		w.asked = time.Now()
+		k.asks[w.Key] = true
 		wake(k.asked)
 	}
 }
@@ -125,8 +131,10 @@ func (k *Keeper) sendAsks(ctx context.Context) {
 			return
 		}
 		k.mu.Lock()
-		keys, askedAt := slices.Collect(maps.Keys(k.asks)), k.askedAt
-		k.asks, k.askedAt = map[partkey.Key]bool{}, new(atomic.Int64)
+		keys := slices.Collect(maps.Keys(k.asks))
+		askedAt := k.askedAt
+		k.asks = map[partkey.Key]bool{}
+		k.askedAt = new(atomic.Int64)
 		k.mu.Unlock()
 		for len(keys) > 0 && ctx.Err() == nil {
 			if at, err := k.journal.Write(ctx, zeroloss.Entry{Asks: keys}); err == nil {
@@ -153,7 +161,8 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 			}
 			k.askIfNew(s, w)
 			if w.checked == nil && time.Since(w.since) >= zeroloss.LagsAfter {
-				w.checked, k.asks[key] = k.askedAt, true
+				w.checked = k.askedAt
+				k.asks[key] = true
 			}
 			if time.Since(w.since) >= timing.StalledAfter {
 				keys = append(keys, key)
@@ -178,7 +187,8 @@ func (k *Keeper) watch(ctx context.Context) {
 	defer k.silent.Store(nil)
 	defer k.stalls.Store(false)
 	for ctx.Err() == nil && k.Active() {
-		here, there := k.o.Source.SwitchChanged(), k.o.Destination.SwitchChanged()
+		here := k.o.Source.SwitchChanged()
+		there := k.o.Destination.SwitchChanged()
 		keys, goOn := k.stalled()
 		k.noteStalls(len(keys) > 0)
 		if len(keys) > 0 && goOn {
@@ -228,7 +238,8 @@ func (k *Keeper) remember() {
 		maps.DeleteFunc(k.released, func(topic string, _ map[int32]int64) bool { return k.goneBefore(topic, math.MaxInt64) })
 	}
 	if leaving && claim == 0 && (len(k.released) > 0 || k.blind) { // a failback may give those offsets to other records
-		k.released, k.blind = zeroloss.Offsets{}, false
+		k.released = zeroloss.Offsets{}
+		k.blind = false
 		k.newProcess()
 	}
 }

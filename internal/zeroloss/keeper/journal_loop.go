@@ -30,7 +30,8 @@ type upkeep struct {
 func (k *Keeper) keepJournal(ctx context.Context) {
 	u := &upkeep{Keeper: k, dropped: time.Now()}
 	for ctx.Err() == nil {
-		stirred, there := k.journal.Stirred(), k.o.Destination.SwitchChanged()
+		stirred := k.journal.Stirred()
+		there := k.o.Destination.SwitchChanged()
 		for _, step := range []func(context.Context) error{u.giveWord, u.promiseAndBegin, u.callRoll, u.dropCopied, u.dropDeleted, u.dropBounds} {
 			if k.journal.Err() != nil {
 				break
@@ -124,7 +125,8 @@ func (u *upkeep) promiseAndBegin(ctx context.Context) error {
 	u.judge(func(known zeroloss.Upkeep) {
 		switch due := known.Due(); {
 		case due.Equal(known.Promise):
-			b, inUse = known.Begin(), known.InUse
+			b = known.Begin()
+			inUse = known.InUse
 		case due == nil:
 			note = promiseNote.Tombstone(u.o.Mirror)
 		default:

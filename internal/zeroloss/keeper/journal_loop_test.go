@@ -22,7 +22,8 @@ func TestTheJournalKeepsWhatACurrentViewHas(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		ctx, quiet := t.Context(), slog.New(slog.DiscardHandler)
 		cluster := fakekafka.Start(t, kfake.NumBrokers(1))
-		opts, other := fakekafka.Options(t, cluster.ListenAddrs()), fakekafka.Client(t, cluster, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		opts := fakekafka.Options(t, cluster.ListenAddrs())
+		other := fakekafka.Client(t, cluster, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		require.NoError(t, ledger.EnsureTopic(ctx, kadm.NewClient(other), 0))
 		for key, entry := range map[string]interface{ Encode() ([]byte, error) }{
 			ledger.RecordKey("copied", 0): &ledger.Record{Mirror: "m", Topic: "copied", State: epoch.StateLogAlignment, StateEpoch: 1},

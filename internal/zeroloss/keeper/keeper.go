@@ -111,7 +111,8 @@ func New(o Options) *Keeper {
 		asks: map[partkey.Key]bool{}, askedAt: new(atomic.Int64),
 	}
 	k.overdue, k.ownNote = overdue.New(), k.noteID(o.ID)
-	k.names.wake, k.bound.wake = make(chan struct{}, 1), make(chan struct{}, 1)
+	k.names.wake = make(chan struct{}, 1)
+	k.bound.wake = make(chan struct{}, 1)
 	k.ends.init()
 	k.journal = journal.New(journal.Options{Client: o.JournalClient, Replicas: o.Replicas, Logger: o.Logger, Changed: o.Recheck})
 	k.newProcess()
@@ -197,7 +198,8 @@ func (k *Keeper) registeredIn(views ...*ledger.View) map[string]bool {
 	for _, v := range views {
 		for _, i := range v.Instances() {
 			if !i.Lease.Before(newest[i.ID]) {
-				all[i.ID], newest[i.ID] = i.Mirrors[k.o.Mirror][Key] != "", i.Lease
+				all[i.ID] = i.Mirrors[k.o.Mirror][Key] != ""
+				newest[i.ID] = i.Lease
 			}
 		}
 	}

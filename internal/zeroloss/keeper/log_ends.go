@@ -74,10 +74,13 @@ func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
 		return end
 	}
 	// These come before the state and the lifts are read, which are then at least as new.
-	others, exact := k.ends.bounds.Load(), !n.Asked.IsZero()
-	current, synced := k.journal.Err() == nil, true
+	others := k.ends.bounds.Load()
+	exact := !n.Asked.IsZero()
+	current := k.journal.Err() == nil
+	synced := true
 	if exact {
-		current, synced = k.ends.journal.since(n.Asked), k.ends.ledger.since(n.Asked) && others.synced.After(n.Asked)
+		current = k.ends.journal.since(n.Asked)
+		synced = k.ends.ledger.since(n.Asked) && others.synced.After(n.Asked)
 	}
 	k.journal.Read(func(s *zeroloss.State) {
 		if synced && k.front(s).End(n.Key).Known {

@@ -62,7 +62,8 @@ func (k *Keeper) listed(v ledger.Current, claim int64) map[string]int32 {
 func (k *Keeper) awaitWords(ctx context.Context, st epoch.Switch) {
 	ctx, cancel := context.WithTimeout(ctx, wordsWait)
 	defer cancel()
-	others, acks := k.others(), k.o.Destination.Members(k.o.Mirror)
+	others := k.others()
+	acks := k.o.Destination.Members(k.o.Mirror)
 	for id := range others.Registered {
 		if acks[id].Seq < st.Seq {
 			return

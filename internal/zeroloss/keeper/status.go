@@ -27,7 +27,8 @@ func (k *Keeper) others() zeroloss.Others {
 // earlierReleases is for [zeroloss.State.Weakest]. Release 0.5 brought both lasting lifts and the hold of acks=1, and the next one
 // both bounds and the word that tells of that hold.
 func (k *Keeper) earlierReleases() map[string]bool {
-	all, holds := slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances()), map[string]bool{}
+	all := slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances())
+	holds := map[string]bool{}
 	slices.SortFunc(all, func(a, b *ledger.Instance) int { return a.Lease.Compare(b.Lease) })
 	for _, i := range all { // an instance's newer entry counts
 		holds[i.ID] = i.KeepsLifts()
@@ -53,11 +54,14 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	if !k.Active() {
 		return nil, nil
 	}
-	z, others, file := &verdict.ZeroLoss{Topics: []zeroloss.Topic{}}, k.others(), k.file.Load()
+	z := &verdict.ZeroLoss{Topics: []zeroloss.Topic{}}
+	others := k.others()
+	file := k.file.Load()
 	var inForce zeroloss.Terms
 	var holds bool
 	loaded := k.journal.Read(func(s *zeroloss.State) {
-		z.Topics, inForce = append(z.Topics, s.Topics(others)...), s.Terms
+		z.Topics = append(z.Topics, s.Topics(others)...)
+		inForce = s.Terms
 		f := k.front(s)
 		holds = f.Promise != nil && !f.Lift.After(f.Promise.Ended) && !f.GoesOn() && (s.Terms.None() || s.From > 0)
 	})
@@ -75,7 +79,8 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	for _, names := range []map[string]bool{k.o.Destination.Topics(), k.o.Source.Topics()} {
 		for name := range names {
 			if !named[name] && file.covers.Covers(name) && (!loaded || k.o.Destination.Topic(name) || missing == zeroloss.Lifted) {
-				z.Topics, named[name] = append(z.Topics, zeroloss.Topic{Name: name, Cause: missing}), true
+				z.Topics = append(z.Topics, zeroloss.Topic{Name: name, Cause: missing})
+				named[name] = true
 			}
 		}
 	}
@@ -95,7 +100,8 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 		if t.Protected {
 			protected = append(protected, t.Name)
 			if unheard {
-				t.Protected, t.Cause = false, zeroloss.Unheard
+				t.Protected = false
+				t.Cause = zeroloss.Unheard
 			}
 		}
 		if !t.Protected {
@@ -182,27 +188,35 @@ func (k *Keeper) unprotected(t zeroloss.Topic) verdict.Trouble {
 	out := verdict.Trouble{Kind: verdict.KindUnprotected, Title: "not protected", Cause: why(t)}
 	switch t.Cause {
 	case zeroloss.Unheard:
-		out.Title, out.Remedy = "not known to be protected", "Ask an instance at the other site. If that site is lost, the failover's report says more."
+		out.Title = "not known to be protected"
+		out.Remedy = "Ask an instance at the other site. If that site is lost, the failover's report says more."
 	case zeroloss.Unconfirmed:
-		out.Remedy, out.Command = "Start it again, or forget it if it is gone for good.", problem.Run("forget", t.Front)
+		out.Remedy = "Start it again, or forget it if it is gone for good."
+		out.Command = problem.Run("forget", t.Front)
 	case zeroloss.Acks1:
-		out.Remedy, out.Command = "Upgrade it, or forget it if it is gone for good. Writes with acks=all are held meanwhile.", problem.Run("instances")
+		out.Remedy = "Upgrade it, or forget it if it is gone for good. Writes with acks=all are held meanwhile."
+		out.Command = problem.Run("instances")
 	case zeroloss.Garbled:
-		out.Remedy, out.Command = "Ask an instance of the newest release.", problem.Run("instances")
+		out.Remedy = "Ask an instance of the newest release."
+		out.Command = problem.Run("instances")
 	case zeroloss.NoKey, zeroloss.NotBegun:
-		out.Remedy, out.Command = "Give all instances the same file, and forget those that are gone.", problem.Run("instances")
+		out.Remedy = "Give all instances the same file, and forget those that are gone."
+		out.Command = problem.Run("instances")
 	case zeroloss.NotMirrored:
-		out.Remedy, out.Command = "Protection begins when it is mirrored again. This says why it is not.", problem.Run("describe")
+		out.Remedy = "Protection begins when it is mirrored again. This says why it is not."
+		out.Command = problem.Run("describe")
 	case zeroloss.Unclean:
 		out.Remedy = forbidUnclean(k.o.Way.To)
 	case zeroloss.Undescribed:
-		out.Remedy, out.Command = "If this lasts, Lockstep's user may lack DescribeConfigs there.", problem.Run("check")
+		out.Remedy = "If this lasts, Lockstep's user may lack DescribeConfigs there."
+		out.Command = problem.Run("check")
 	default:
 		out.Remedy = "Protection begins by itself when the destination follows and has caught up."
 	}
 	if l := k.lasts(); l != nil && t.Cause == zeroloss.Lifted {
 		out.Cause = cmp.Or(problem.Name(l.By, 100), "an operator") + " has lifted the hold until " + clock(l.Until)
-		out.Remedy, out.Command = "When the maintenance is over, end the lift.", problem.Run("lift --end")
+		out.Remedy = "When the maintenance is over, end the lift."
+		out.Command = problem.Run("lift --end")
 	}
 	return out
 }

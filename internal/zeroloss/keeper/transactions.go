@@ -54,7 +54,8 @@ const (
 func (k *Keeper) keepTransactions(ctx context.Context) {
 	u := &txnUpkeep{upkeep: upkeep{Keeper: k}}
 	for ctx.Err() == nil {
-		here, there := k.o.Source.SwitchChanged(), k.o.Destination.SwitchChanged()
+		here := k.o.Source.SwitchChanged()
+		there := k.o.Destination.SwitchChanged()
 		var needed bool
 		k.journal.Read(func(s *zeroloss.State) { needed = s.Terms.Transactions || s.Sealed > 0 })
 		for _, step := range []func(context.Context) error{u.open, u.awaitEarlier, u.forgetOffsets, u.forgetProducers} {
@@ -156,14 +157,16 @@ func (u *txnUpkeep) awaitEnded(ctx context.Context, held int64) error {
 		was := e.open[id]
 		return held == 0 && (t.ProducerID != was.ProducerID || t.StartTimestamp != was.StartTimestamp)
 	})
-	e.at, e.open = max(e.at, held), open
+	e.at = max(e.at, held)
+	e.open = open
 	if len(open) > 0 {
 		return nil
 	}
 	if lingers, err := u.membersLinger(ctx); lingers || err != nil {
 		return err
 	}
-	e.ended, e.ends = time.Now(), map[partkey.Key]int64{}
+	e.ended = time.Now()
+	e.ends = map[partkey.Key]int64{}
 	u.journal.Read(func(s *zeroloss.State) {
 		for k, p := range s.Each {
 			e.ends[k] = p.MostSafe
@@ -222,7 +225,8 @@ func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 		}
 	})
 	// An offset is stable only when its marker has been written. But until then a group's first one looks like none.
-	there, passed := fetchOffsets(kadm.RequireStable(ctx), kadm.NewClient(u.o.Client), offsets), []zeroloss.Offset{}
+	there := fetchOffsets(kadm.RequireStable(ctx), kadm.NewClient(u.o.Client), offsets)
+	passed := []zeroloss.Offset{}
 	offsets = slices.DeleteFunc(offsets, func(o zeroloss.Offset) bool {
 		at, known := there(o)
 		if known && at > o.Offset {
@@ -257,7 +261,11 @@ func fetchOffsets(ctx context.Context, adm *kadm.Client, offsets []zeroloss.Offs
 // forgetProducers keeps the journal small. Some applications take a new transactional id for each transaction.
 func (u *txnUpkeep) forgetProducers(ctx context.Context) error {
 	var f zeroloss.Forget
-	u.since(&u.producers, producersEvery, func(s *zeroloss.State, at int64) { f.Producers, f.Since, u.old = s.Idle(at), at, at })
+	u.since(&u.producers, producersEvery, func(s *zeroloss.State, at int64) {
+		f.Producers = s.Idle(at)
+		f.Since = at
+		u.old = at
+	})
 	open, err := u.describe(ctx, f.Producers)
 	f.Producers = slices.DeleteFunc(f.Producers, func(id string) bool { _, ok := open[id]; return ok })
 	if err != nil || len(f.Producers) == 0 {

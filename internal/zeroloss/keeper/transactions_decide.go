@@ -114,7 +114,10 @@ func (k *Keeper) record(ctx context.Context, st *zeroloss.Step) (has bool, _ err
 func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
 	for k.Active() {
 		var sealed, decides bool
-		loaded := k.journal.Read(func(s *zeroloss.State) { sealed, decides = max(s.Sealed, s.Opened) >= seq, s.Terms.Transactions })
+		loaded := k.journal.Read(func(s *zeroloss.State) {
+			sealed = max(s.Sealed, s.Opened) >= seq
+			decides = s.Terms.Transactions
+		})
 		if loaded && (sealed || !decides) || !loaded && !k.Decides() {
 			break
 		}

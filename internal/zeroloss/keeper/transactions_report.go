@@ -17,10 +17,12 @@ import (
 
 // statusOfTransactions adds to what Status has found about the topics. missing is the cause if the journal has no such terms.
 func (k *Keeper) statusOfTransactions(z *verdict.ZeroLoss, troubles *verdict.Findings, others zeroloss.Others, missing zeroloss.Cause, unheard bool) {
-	standing, asked := zeroloss.TxnProtection{Cause: missing}, k.file.Load().terms.Transactions
+	standing := zeroloss.TxnProtection{Cause: missing}
+	asked := k.file.Load().terms.Transactions
 	k.journal.Read(func(s *zeroloss.State) {
 		if s.Terms.Transactions {
-			standing, asked = s.Transactions(others), true
+			standing = s.Transactions(others)
+			asked = true
 		}
 	})
 	if !asked {

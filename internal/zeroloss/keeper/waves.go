@@ -35,7 +35,8 @@ func (k *Keeper) goneBefore(topic string, claim int64) bool {
 	if p == nil || p.Record == nil {
 		return false
 	}
-	here, there := k.o.Destination.Switch(p.Record.Mirror), k.o.Source.Switch(p.Record.Mirror)
+	here := k.o.Destination.Switch(p.Record.Mirror)
+	there := k.o.Source.Switch(p.Record.Mirror)
 	return here.Side == epoch.SideDestination && here.Seq <= claim && there.Side == epoch.SideSource
 }
 

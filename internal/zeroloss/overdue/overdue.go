@@ -102,7 +102,8 @@ func (t *Table) Add(batches ...Batch) {
 	t.mu.Lock()
 	defer t.unlock()
 	for _, b := range batches {
-		b.At, b.heard = cmp.Or(b.At, time.Now().Unix()), time.Now()
+		b.At = cmp.Or(b.At, time.Now().Unix())
+		b.heard = time.Now()
 		if b.Ended || len(t.find(b)) == 0 {
 			t.put(b)
 		}
@@ -216,7 +217,8 @@ func (t *Table) SetOthers(batches []Batch) {
 	t.mu.Lock()
 	was := t.others // which is replaced, but never changed
 	t.mu.Unlock()
-	others, now := map[Stream][]Batch{}, time.Now()
+	others := map[Stream][]Batch{}
+	now := time.Now()
 	for _, b := range batches {
 		b.heard = now
 		if i := slices.IndexFunc(was[b.Stream], b.samePlace); i >= 0 {

@@ -37,7 +37,9 @@ func TestALateAnswerEndsOnlyItsOwnTransaction(t *testing.T) {
 		noted := func(partition int32, after time.Duration) Batch {
 			return Batch{Stream: Stream{Producer: 7, Partition: partition}, At: came.Add(after).Unix()}
 		}
-		byAFastClock, toldLate, next := noted(0, time.Minute), noted(1, -time.Second), noted(2, After)
+		byAFastClock := noted(0, time.Minute)
+		toldLate := noted(1, -time.Second)
+		next := noted(2, After)
 		time.Sleep(After / 2)
 		table.SetOthers([]Batch{byAFastClock})
 		time.Sleep(After)

@@ -65,7 +65,8 @@ type comparison struct {
 // for each ACL.
 func (c *comparison) run() {
 	everybody := move{from: users.Everybody, to: users.Everybody}
-	commonDenies, commonAllows := c.lostDenies(everybody), c.extraAllows(everybody)
+	commonDenies := c.lostDenies(everybody)
+	commonAllows := c.extraAllows(everybody)
 	unguarded := c.unguarded()
 	for _, mover := range c.movers() {
 		for m := range mover.moves {

@@ -40,9 +40,11 @@ func NewRenamedPlan(n principals.Names, want, have, memory []ledger.ACL, held fu
 	p := NewPlan(renamed, have, memory, held)
 	p.Unnamed = unnamed
 
-	noted, denied := map[ledger.ACL]ledger.ACL{}, map[ledger.ACL]bool{}
+	noted := map[ledger.ACL]ledger.ACL{}
+	denied := map[ledger.ACL]bool{}
 	for _, r := range want {
-		r.Wanted, r.Added = true, false
+		r.Wanted = true
+		r.Added = false
 		noted[bare(r)], denied[of("", r)] = r, denies(r)
 	}
 	for _, r := range p.Memory {
@@ -65,7 +67,8 @@ func NewRenamedPlan(n principals.Names, want, have, memory []ledger.ACL, held fu
 // WithoutStale leaves out the rules that the opposite mirror, whose memory is theirs, has copied to the source under another table.
 // They would come back as another user's, and each mirror would then keep the other's copy alive.
 func WithoutStale(n principals.Names, rules, theirs []ledger.ACL) []ledger.ACL {
-	copies, originals := map[ledger.ACL]bool{}, map[ledger.ACL]bool{}
+	copies := map[ledger.ACL]bool{}
+	originals := map[ledger.ACL]bool{}
 	for _, r := range theirs {
 		copies[bare(r)] = r.Added
 		if r.Wanted {

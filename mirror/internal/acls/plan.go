@@ -130,7 +130,9 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 	for _, r := range memory {
 		ours[bare(r)] = r.Added
 	}
-	wanted, given, added := map[ledger.ACL]bool{}, map[ledger.ACL]bool{}, map[ledger.ACL]bool{}
+	wanted := map[ledger.ACL]bool{}
+	given := map[ledger.ACL]bool{}
+	added := map[ledger.ACL]bool{}
 	for _, r := range want {
 		r = bare(r)
 		if wanted[r] {
@@ -251,7 +253,8 @@ func (p *Plan) Settled(memory []ledger.ACL) bool {
 
 // bare returns a rule without the ledger's flags.
 func bare(r ledger.ACL) ledger.ACL {
-	r.Wanted, r.Added = false, false
+	r.Wanted = false
+	r.Added = false
 	return r
 }
 

@@ -218,7 +218,8 @@ func TestAC01Deltas(t *testing.T) {
 }
 
 func TestARuleForAllThatIsThereNeedsNoParts(t *testing.T) {
-	all, held := []ledger.ACL{topicRule("t", "a", "ALL")}, func(ledger.ACL) bool { return true }
+	all := []ledger.ACL{topicRule("t", "a", "ALL")}
+	held := func(ledger.ACL) bool { return true }
 	require.Empty(t, NewPlan(all, all, nil, held).Create)
 
 	added := all[0]

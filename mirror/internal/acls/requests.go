@@ -18,8 +18,10 @@ import (
 // because this release does not know their kind.
 func List(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, err error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
-	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
+	req.ResourceType = kmsg.ACLResourceTypeAny
+	req.ResourcePatternType = kmsg.ACLResourcePatternTypeAny
+	req.Operation = kmsg.ACLOperationAny
+	req.PermissionType = kmsg.ACLPermissionTypeAny
 	resp, err := req.RequestWith(ctx, cl)
 	if err == nil {
 		err = withText(resp.ErrorCode, resp.ErrorMessage)
@@ -59,7 +61,9 @@ func parseACL(r ledger.ACL) (c kmsg.CreateACLsRequestCreation, err error) {
 	c.ResourcePatternType, errs[1] = kmsg.ParseACLResourcePatternType(r.Pattern)
 	c.Operation, errs[2] = kmsg.ParseACLOperation(r.Operation)
 	c.PermissionType, errs[3] = kmsg.ParseACLPermissionType(r.Permission)
-	c.ResourceName, c.Principal, c.Host = r.Name, r.Principal, r.Host
+	c.ResourceName = r.Name
+	c.Principal = r.Principal
+	c.Host = r.Host
 	for _, v := range []int8{int8(c.ResourceType), int8(c.ResourcePatternType), int8(c.Operation), int8(c.PermissionType)} {
 		if v == 0 {
 			errs[0] = errors.Join(errs[0], fmt.Errorf("rule %s is of a kind that is not known here", &r))
@@ -126,8 +130,13 @@ func Delete(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 				return err
 			}
 			f := kmsg.NewDeleteACLsRequestFilter()
-			f.ResourceType, f.ResourceName, f.ResourcePatternType = c.ResourceType, kmsg.StringPtr(r.Name), c.ResourcePatternType
-			f.Principal, f.Host, f.Operation, f.PermissionType = kmsg.StringPtr(r.Principal), kmsg.StringPtr(r.Host), c.Operation, c.PermissionType
+			f.ResourceType = c.ResourceType
+			f.ResourceName = kmsg.StringPtr(r.Name)
+			f.ResourcePatternType = c.ResourcePatternType
+			f.Principal = kmsg.StringPtr(r.Principal)
+			f.Host = kmsg.StringPtr(r.Host)
+			f.Operation = c.Operation
+			f.PermissionType = c.PermissionType
 			req.Filters = append(req.Filters, f)
 		}
 		resp, err := req.RequestWith(ctx, cl)

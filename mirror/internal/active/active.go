@@ -50,7 +50,10 @@ func (m *Member[T]) Join() {
 		s.border = s.order.PushBack(nil)
 	}
 	s.clock++
-	m.at, m.reasons, m.changed, s.roster = s.order.InsertBefore(m, s.border), 0, s.clock, s.clock
+	m.at = s.order.InsertBefore(m, s.border)
+	m.reasons = 0
+	m.changed = s.clock
+	s.roster = s.clock
 }
 
 // Remove takes the member out of its set. Later calls of its methods do nothing.
@@ -61,7 +64,9 @@ func (m *Member[T]) Remove() {
 	if m.at != nil {
 		s.order.Remove(m.at)
 		s.clock++
-		m.at, s.roster, s.left = nil, s.clock, s.clock
+		m.at = nil
+		s.roster = s.clock
+		s.left = s.clock
 	}
 }
 
@@ -113,7 +118,8 @@ func (s *Set[T]) Since(c *Cursor) (values []T, lost bool) {
 			values = append(values, m.value)
 		}
 	}
-	lost, *c = s.left > uint64(*c), Cursor(s.clock)
+	lost = s.left > uint64(*c)
+	*c = Cursor(s.clock)
 	return values, lost
 }
 

@@ -13,7 +13,9 @@ func TestAgainstAModel(t *testing.T) {
 	var s Set[int]
 	var cursors [2]Cursor
 	var lost [2]bool
-	members, reasons, changed := map[int]*Member[int]{}, map[int]Reason{}, [2]map[int]bool{{}, {}}
+	members := map[int]*Member[int]{}
+	reasons := map[int]Reason{}
+	changed := [2]map[int]bool{{}, {}}
 	require.Empty(t, s.Active(nil))
 	for range 5000 {
 		n, reader := rng.IntN(12), rng.IntN(2)

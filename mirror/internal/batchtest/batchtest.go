@@ -50,14 +50,16 @@ func (r Batch) Bytes() protocol.Batch {
 		b = append(b, 0)
 		b = binary.AppendVarint(b, 0)
 		b = binary.AppendVarint(b, int64(i*step))
-		key, val := []byte(fmt.Sprintf("k%d", i)), []byte(fmt.Sprintf("v%d", r.Base+int64(i*step)))
+		key := []byte(fmt.Sprintf("k%d", i))
+		val := []byte(fmt.Sprintf("v%d", r.Base+int64(i*step)))
 		val = append(val, strings.Repeat("x", r.Pad)...)
 		if r.Control {
 			typ := byte(1)
 			if r.Abort {
 				typ = 0
 			}
-			key, val = []byte{0, 0, 0, typ}, []byte{0, 0, 0, 0, 0, 0}
+			key = []byte{0, 0, 0, typ}
+			val = []byte{0, 0, 0, 0, 0, 0}
 		}
 		b = binary.AppendVarint(b, int64(len(key)))
 		b = append(b, key...)

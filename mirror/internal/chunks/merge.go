@@ -111,7 +111,8 @@ func (r *Run) Size() int { return r.size }
 // Add gathers c. sparse is what Joins has said.
 func (r *Run) Add(c Chunk, sparse bool) {
 	r.list, r.size, r.sparse = append(r.list, c), r.size+c.Batch.Size(), sparse
-	r.codec, r.largest = stronger(r.codec, c.Batch.Codec()), max(r.largest, c.Batch.Size())
+	r.codec = stronger(r.codec, c.Batch.Codec())
+	r.largest = max(r.largest, c.Batch.Size())
 }
 
 // Take empties the run and returns it as one chunk. parts are the batches that have
@@ -123,7 +124,9 @@ func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
 	}
 	for _, c := range r.list[1:] {
 		parts = append(parts, c.Batch)
-		all.Next, all.Count, all.MaxTS = c.Next, all.Count+c.Count, max(all.MaxTS, c.MaxTS)
+		all.Next = c.Next
+		all.Count += c.Count
+		all.MaxTS = max(all.MaxTS, c.MaxTS)
 		all.Stamp.Flags = all.Stamp.Flags&^epoch.FlagOpen | c.Stamp.Flags&epoch.FlagOpen // it speaks of the batch's end
 	}
 	if r.sparse {
@@ -136,7 +139,11 @@ func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
 // Clear empties the run.
 func (r *Run) Clear() {
 	clear(r.list)
-	r.list, r.size, r.sparse, r.codec, r.largest = r.list[:0], 0, false, protocol.CodecNone, 0
+	r.list = r.list[:0]
+	r.size = 0
+	r.sparse = false
+	r.codec = protocol.CodecNone
+	r.largest = 0
 }
 
 // Holed reports whether records are missing inside c.

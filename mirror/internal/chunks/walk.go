@@ -72,7 +72,8 @@ type Stop struct {
 // It skips aborted and control batches, as a read_committed consumer does (Kafka's CompletedFetch), and empty ones.
 // Adjacent skipped batches of one epoch are emitted as one chunk without a batch.
 func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, emit func(Chunk)) Stop {
-	ab, answer := protocol.NewAbortedTxns(aborted), len(records)
+	ab := protocol.NewAbortedTxns(aborted)
+	answer := len(records)
 	var skip Chunk // the range not yet emitted, unless its base is negative
 	skip.Base = -1
 	flush := func() {
@@ -97,7 +98,9 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 			return Stop{Kind: StopCorrupt, Base: st.Position, Err: err}
 		}
 		records = rest
-		base, next, e := b.BaseOffset(), b.NextOffset(), b.PartitionLeaderEpoch()
+		base := b.BaseOffset()
+		next := b.NextOffset()
+		e := b.PartitionLeaderEpoch()
 		if e < 0 {
 			e = max(st.Epoch, 0) // written before brokers knew leader epochs
 		}
@@ -109,7 +112,8 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		case known >= 0 && e > known:
 			stop.Kind = StopNewerEpoch
 		case b.ProducerID() < -1:
-			stop.Kind, stop.Err = StopBareMirror, ErrBareMirror
+			stop.Kind = StopBareMirror
+			stop.Err = ErrBareMirror
 		case e < st.Epoch:
 			stop.Kind = StopEpochFell
 			stop.Err = fmt.Errorf("batch at offset %d has leader epoch %d, the one before it %d", base, e, st.Epoch)
@@ -136,7 +140,8 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 				skip = Chunk{Base: from, Epoch: e}
 			}
 			skip.Next = next
-			st.Position, st.Epoch = next, e
+			st.Position = next
+			st.Epoch = e
 			continue
 		}
 		if base < st.Position && base < st.Floor {
@@ -150,7 +155,8 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 			Stamp: protocol.Stamp{V: base, Epoch: e, Hole: hole(base - st.ChainEnd)},
 		}
 		if b.HasHoles() {
-			c.Count, c.Slow = int64(b.NumRecords()), true
+			c.Count = int64(b.NumRecords())
+			c.Slow = true
 			c.Stamp.Flags |= epoch.FlagRenumbered
 		}
 		if b.LogAppendTime() {
@@ -163,7 +169,9 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		if st.Open.Any(next) {
 			c.Stamp.Flags |= epoch.FlagOpen
 		}
-		st.Position, st.Floor, st.Epoch = next, next, e
+		st.Position = next
+		st.Floor = next
+		st.Epoch = e
 		st.ChainEnd = base + c.Count
 		emit(c)
 	}

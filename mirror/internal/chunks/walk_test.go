@@ -209,7 +209,10 @@ func TestWalkRecordsSplit(t *testing.T) {
 				if !ok {
 					continue
 				}
-				b.N, b.PID, b.Control, b.Abort = 1, pid, true, rng.IntN(2) == 0
+				b.N = 1
+				b.PID = pid
+				b.Control = true
+				b.Abort = rng.IntN(2) == 0
 				if b.Abort {
 					list, ends = append(list, aborted(pid, first)...), append(ends, off)
 				}

@@ -77,7 +77,8 @@ func (l *Lines[K, T]) begin(b *batch[T]) (items []T) {
 			items = append(items, w.item)
 		}
 	}
-	b.waiting, b.begun = nil, true
+	b.waiting = nil
+	b.begun = true
 	return items
 }
 

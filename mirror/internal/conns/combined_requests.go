@@ -161,9 +161,14 @@ func merged(all []*question) kmsg.Request {
 		}
 		return i, known
 	}
-	offsets, epochs, fetch := kmsg.NewPtrListOffsetsRequest(), kmsg.NewPtrOffsetForLeaderEpochRequest(), kmsg.NewPtrFetchRequest()
-	offsets.ReplicaID, epochs.ReplicaID, fetch.ReplicaID = -1, -1, -1
-	fetch.MaxBytes, fetch.SessionEpoch = sharedBytes, -1
+	offsets := kmsg.NewPtrListOffsetsRequest()
+	epochs := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	fetch := kmsg.NewPtrFetchRequest()
+	offsets.ReplicaID = -1
+	epochs.ReplicaID = -1
+	fetch.ReplicaID = -1
+	fetch.MaxBytes = sharedBytes
+	fetch.SessionEpoch = -1
 	var req kmsg.Request
 	for _, q := range all {
 		i, known := place(q)

@@ -114,7 +114,8 @@ func (e *Ends) queue(kind endKind, x *endLook) (first bool) {
 		e.lines[kind] = l
 	}
 	l.waiting = append(l.waiting, x)
-	first, l.asking = !l.asking, true
+	first = !l.asking
+	l.asking = true
 	return first
 }
 

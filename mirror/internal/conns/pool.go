@@ -140,7 +140,8 @@ func (p *Pool) Warm(ctx context.Context, addr string) {
 	if c, err := p.d.Dial(ctx, addr); err == nil {
 		p.mu.Lock()
 		if _, there := p.spare[addr]; !there && !p.closed {
-			p.spare[addr], c = spareConn{c, time.Now()}, nil
+			p.spare[addr] = spareConn{c, time.Now()}
+			c = nil
 		}
 		p.mu.Unlock()
 		if c != nil {
@@ -193,7 +194,8 @@ func (p *Pool) Trim() {
 	for addr, l := range p.idle {
 		n := max(min(p.least[addr], len(l)-1), 0) // the first ones have lain there longest
 		needless = append(needless, l[:n]...)
-		p.idle[addr], p.least[addr] = slices.Clone(l[n:]), len(l)-n
+		p.idle[addr] = slices.Clone(l[n:])
+		p.least[addr] = len(l) - n
 	}
 	for addr, s := range p.spare {
 		if time.Since(s.at) > spareFor {

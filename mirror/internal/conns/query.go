@@ -36,11 +36,16 @@ func EndOfEpoch(ctx context.Context, c Broker, topic string, p, cur, epoch int32
 		return 0, 0, err
 	}
 	rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	rp.Partition, rp.CurrentLeaderEpoch, rp.LeaderEpoch = p, cur, epoch
+	rp.Partition = p
+	rp.CurrentLeaderEpoch = cur
+	rp.LeaderEpoch = epoch
 	rt := kmsg.NewOffsetForLeaderEpochRequestTopic()
-	rt.Topic, rt.Partitions = topic, append(rt.Partitions, rp)
+	rt.Topic = topic
+	rt.Partitions = append(rt.Partitions, rp)
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
-	req.Version, req.ReplicaID, req.Topics = v, -1, append(req.Topics, rt)
+	req.Version = v
+	req.ReplicaID = -1
+	req.Topics = append(req.Topics, rt)
 	r, err := c.Request(ctx, req)
 	if err != nil {
 		return 0, 0, err

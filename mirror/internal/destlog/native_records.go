@@ -103,7 +103,8 @@ func (d *Reader) LocalLog(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 		return nil, err
 	}
 	out.VEnd = l.NativeEnd(ph.End)
-	out.LSO, out.LiveNative = out.VEnd, liveNative(l, ph)
+	out.LSO = out.VEnd
+	out.LiveNative = liveNative(l, ph)
 	if out.LSOBehind {
 		out.LSO, err = d.VirtualAt(ctx, c, l, dst, ph, stable)
 	}

@@ -17,9 +17,11 @@ func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		return l.Spans[0].VStart, nil
 	}
 	s := &l.Spans[i]
-	limit, to := l.NativeEnd(ph.End), ph.End
+	limit := l.NativeEnd(ph.End)
+	to := ph.End
 	if i+1 < len(l.Spans) {
-		limit, to = l.Spans[i+1].VStart, min(to, l.Spans[i+1].PStart)
+		limit = l.Spans[i+1].VStart
+		to = min(to, l.Spans[i+1].PStart)
 	}
 	if s.Kind == epoch.Native {
 		return min(s.VStart+at-s.PStart, limit), nil
@@ -45,7 +47,9 @@ func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 func (d *Reader) PhysicalAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, v int64) (int64, error) {
 	for i := max(l.SpanAtV(v), 0); ; i++ {
 		s := &l.Spans[i]
-		lo, hi, last := max(s.PStart, ph.Start), ph.End, i+1 == len(l.Spans)
+		lo := max(s.PStart, ph.Start)
+		hi := ph.End
+		last := i+1 == len(l.Spans)
 		if !last {
 			hi = min(hi, l.Spans[i+1].PStart)
 		}

@@ -215,7 +215,9 @@ func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Ch
 	case cp == nil:
 	case got.Basis == epoch.BasisLog && got.VEnd == cp.V && got.Position < cp.Position && cp.Stands(rec):
 		// The checkpoint's last batch has been written again since (H31).
-		got.Position, got.Open, got.LastEpoch = cp.Position, cp.Open, cp.LastEpoch
+		got.Position = cp.Position
+		got.Open = cp.Open
+		got.LastEpoch = cp.LastEpoch
 	default:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: cp.Gen, Under: cp.Under, Position: cp.Position, Open: cp.Open})
 	}

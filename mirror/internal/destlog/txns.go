@@ -44,14 +44,18 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 	})
 	first := map[int64]int64{}
 	// Only markers tell the time: producers choose the timestamps of their records.
-	oldest, newest := time.Now().UnixMilli(), int64(0)
+	oldest := time.Now().UnixMilli()
+	newest := int64(0)
 	for step := int64(64); err == nil && at > ph.Start && len(sought) > 0 && newest-oldest < longestTxn.Milliseconds(); step *= 2 {
 		from := max(ph.Start, at-step)
-		open, ended := map[int64]int64{}, map[int64]bool{}
+		open := map[int64]int64{}
+		ended := map[int64]bool{}
 		err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, at, func(b protocol.Batch) error {
 			id := b.ProducerID()
 			if b.IsControl() {
-				oldest, newest, ended[id] = min(oldest, b.MaxTimestamp()), max(newest, b.MaxTimestamp()), true
+				oldest = min(oldest, b.MaxTimestamp())
+				newest = max(newest, b.MaxTimestamp())
+				ended[id] = true
 				delete(open, id)
 			} else if _, begun := open[id]; !begun && b.IsTransactional() && sought[id] {
 				open[id] = b.BaseOffset()
@@ -78,7 +82,8 @@ func (d *Reader) OnlyMarkers(ctx context.Context, c conns.Broker, dst conns.Lead
 	if from >= end || end-from > MaxMarkers {
 		return false, nil
 	}
-	errRecord, markers := errors.New("a record"), int64(0)
+	errRecord := errors.New("a record")
+	markers := int64(0)
 	err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, end, func(b protocol.Batch) error {
 		if !b.IsControl() {
 			return errRecord

@@ -69,7 +69,8 @@ type watch struct {
 // Run follows the drills until ctx ends.
 func (s *Sweeper) Run(ctx context.Context) {
 	for {
-		changed, began := s.View.Changed(), time.Now()
+		changed := s.View.Changed()
+		began := time.Now()
 		notes := ledger.DrillNote.All(s.View)
 		// That walks all notes, so it is rarer in a ledger that has many.
 		rest := min(max(lookEvery, 100*time.Since(began)), retryEvery)
@@ -86,7 +87,8 @@ func (s *Sweeper) Run(ctx context.Context) {
 }
 
 func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
-	next, warnings := map[string]*watch{}, map[string][]string{}
+	next := map[string]*watch{}
+	warnings := map[string][]string{}
 	for _, n := range notes {
 		d, err := ledger.DrillNote.Read(n)
 		if err != nil { // it is left to the release that wrote it
@@ -143,7 +145,8 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 	ctx, cancel := context.WithTimeout(ctx, 3*patience)
 	defer cancel()
 	if found, err := s.dropRecords(ctx, d); found {
-		w.due, w.swept = time.Time{}, false
+		w.due = time.Time{}
+		w.swept = false
 		return err
 	}
 	if !s.Mirrors.Owns(home) || end != (ledger.DrillEnd{}) && time.Now().Before(w.due) {
@@ -165,18 +168,21 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 		return s.Writer.PutNotes(ctx, ledger.DrillEndNote.Tombstone(d.ID))
 	}
 	now := ledger.DrillEnd{Removed: true}
-	w.due, w.swept = time.Now().Add(s.Grace), err == nil
+	w.due = time.Now().Add(s.Grace)
+	w.swept = err == nil
 	if end.Removed {
 		return nil // a second removal that fails has most likely nothing to remove, so it is not urgent
 	}
 	if err != nil {
-		w.due, now = time.Now().Add(retryEvery), ledger.DrillEnd{Error: strings.ReplaceAll(err.Error(), "\n", "; ")}
+		w.due = time.Now().Add(retryEvery)
+		now = ledger.DrillEnd{Error: strings.ReplaceAll(err.Error(), "\n", "; ")}
 	}
 	if now == end {
 		return nil
 	}
 	if e := s.Writer.PutNotes(ctx, ledger.DrillEndNote.New(d.ID, now)); e != nil {
-		w.due, err = time.Time{}, errors.Join(err, e)
+		w.due = time.Time{}
+		err = errors.Join(err, e)
 	}
 	return err
 }

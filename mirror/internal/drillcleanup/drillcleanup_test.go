@@ -48,7 +48,9 @@ func TestASilentDrillIsRemovedAndForgotten(t *testing.T) {
 	s := running(t, "orders", gone, kept)
 	_, source := cluster(t, "orders", gone, kept)
 	s.Mirrors = alone{source}
-	view, writer, destination := s.View, s.Writer, s.Destination
+	view := s.View
+	writer := s.Writer
+	destination := s.Destination
 	for _, d := range []ledger.Drill{dead, alive} {
 		require.NoError(t, writer.PutNotes(ctx, ledger.DrillNote.New(d.ID, d)))
 		require.NoError(t, writer.PutNotes(ctx, &ledger.Note{Subject: "any", ID: ledger.RecordKey(d.StandIns()[0], 0), Value: []byte("1")}))

@@ -34,7 +34,9 @@ func (p *aligning) next() job { return p.step }
 func (p *aligning) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
-	rec, src, dst := p.rec, p.src, p.dst
+	rec := p.rec
+	src := p.src
+	dst := p.dst
 	if p.al != nil && p.al.Local != nil && p.al.Local.PEpoch != dst.Epoch {
 		p.al = nil // the log was read under another leader
 	}
@@ -51,7 +53,10 @@ func (p *aligning) step(ctx context.Context) error {
 	if self == "" || source == "" || !src.Known {
 		return errNotKnown
 	}
-	al.Book, al.Cluster, al.TopicID, al.Discard = epochstate.Of(rec, self), source, epochstate.IDText(src.ID), rec.DiscardLocal
+	al.Book = epochstate.Of(rec, self)
+	al.Cluster = source
+	al.TopicID = epochstate.IDText(src.ID)
+	al.Discard = rec.DiscardLocal
 	al.Book.Self.TopicID = epochstate.IDText(dst.ID)
 	al.Discard = al.Discard || p.leftEmpty(rec, al.Record, src.ID)
 	al.Transactions = true
@@ -225,9 +230,14 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	}
 	if adopt != nil {
 		p.slog.Info("the topic held records before it was mirrored: taken over as they are")
-		return p.put(ctx, func(r *ledger.Record) { r.Log, r.TopicID = *adopt, dst.ID })
+		return p.put(ctx, func(r *ledger.Record) {
+			r.Log = *adopt
+			r.TopicID = dst.ID
+		})
 	}
-	al.Local, al.OnlyMarkers, p.front = local, false, ph.Start
+	al.Local = local
+	al.OnlyMarkers = false
+	p.front = ph.Start
 	return nil
 }
 
@@ -325,7 +335,8 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	}
 	cut := ledger.Cut{From: al.Local.VEnd, End: al.Local.VEnd}
 	if !step.Live && al.OnlyMarkers && !anew {
-		cut.From, cut.End = step.T, step.T
+		cut.From = step.T
+		cut.End = step.T
 	}
 	if step.Live {
 		cut.From = o.VStart
@@ -349,10 +360,15 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		epochstate.Set(r, b)
 		r.TopicID = dst.ID
 		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has looked for dead records
-		r.SourceCluster, r.SourceTopicID = al.Cluster, src.ID
-		r.SourceLineage, r.SourcePast = b.Source.Lineage, b.Source.Before
+		r.SourceCluster = al.Cluster
+		r.SourceTopicID = src.ID
+		r.SourceLineage = b.Source.Lineage
+		r.SourcePast = b.Source.Before
 		r.Path = al.Record.PathOf(al.Cluster)
-		r.Error, r.Checked, r.Cut, r.CutAt = "", 0, &cut, r.StateEpoch
+		r.Error = ""
+		r.Checked = 0
+		r.Cut = &cut
+		r.CutAt = r.StateEpoch
 		if p.compacted && (anew || step.Shadow) {
 			r.CopyFrom = time.Now().UTC()
 		}

@@ -470,7 +470,10 @@ func TestH7StartOfAnotherLog(t *testing.T) {
 			replace.Do(func() {
 				<-early
 				r.src.with("t", 0, func(l *fakeLog) {
-					l.batches, l.chain, l.start, l.epoch = nil, nil, 0, 1
+					l.batches = nil
+					l.chain = nil
+					l.start = 0
+					l.epoch = 1
 					l.append(rawBatch{base: 0, n: 3, epoch: 1}.bytes())
 					l.append(rawBatch{base: 3, n: 2, epoch: 1}.bytes())
 				})

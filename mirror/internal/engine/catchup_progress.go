@@ -113,7 +113,10 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 		return // it could not read the fields below, and would refuse to serve the partition
 	}
 	if v := p.probe.stop; v.Released && v.Seq == p.rec.CommandSeq {
-		left.Asked, left.Why, left.Writing, left.Trimmed = v.Asked, v.Why, v.Writing, v.Trimmed
+		left.Asked = v.Asked
+		left.Why = v.Why
+		left.Writing = v.Writing
+		left.Trimmed = v.Trimmed
 		if v.Asked {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}
@@ -122,7 +125,8 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	var heard time.Time
 	var fellBack bool
 	p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) {
-		heard, fellBack = m.Safe(left.Offset), m.FellBack(left.Offset)
+		heard = m.Safe(left.Offset)
+		fellBack = m.FellBack(left.Offset)
 	})
 	if h := p.probe.high; h.at.After(heard) && left.Offset >= left.SourceEnd {
 		heard = h.at
@@ -220,7 +224,8 @@ func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.Record) {
 	for _, p := range e.Active() {
 		p.mu.Lock()
 		if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered(p.look()) {
-			parts, recs = append(parts, p), append(recs, r)
+			parts = append(parts, p)
+			recs = append(recs, r)
 		}
 		p.mu.Unlock()
 	}

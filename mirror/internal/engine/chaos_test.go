@@ -105,7 +105,10 @@ func randomFaults(t testing.TB, seed uint64) {
 					if !ok {
 						continue
 					}
-					b.n, b.pid, b.control, b.abort = 1, pid, true, rng.IntN(2) == 0
+					b.n = 1
+					b.pid = pid
+					b.control = true
+					b.abort = rng.IntN(2) == 0
 					if b.abort {
 						l.aborted = append(l.aborted, aborted(pid, first)...)
 						l.abortedEnd = append(l.abortedEnd, off)

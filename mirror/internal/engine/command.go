@@ -116,7 +116,8 @@ func (p *Partition) obey(ctx context.Context) error {
 		p.mu.Unlock()
 		return nil
 	}
-	leaves, due := p.leaves(cmd), p.watchDue()
+	leaves := p.leaves(cmd)
+	due := p.watchDue()
 	again := cmd != nil && cmd.Desired == epoch.StateStopped && p.rec.Log.Open() != nil && p.forLostSource(cmd.By.Mark)
 	st := p.asStopped()
 	p.mu.Unlock()
@@ -143,14 +144,17 @@ func (p *Partition) obey(ctx context.Context) error {
 		}
 		if again && r.State == epoch.StateStopped {
 			// The source was lost before the start that follows a switch back. No other state leads to STOPPING.
-			r.State, r.DiscardLocal = epoch.StateLogAlignment, false
+			r.State = epoch.StateLogAlignment
+			r.DiscardLocal = false
 			return
 		}
 		to, ok := nextState(r.State, r.Desired)
 		if !ok {
 			return
 		}
-		r.State, r.Error, r.Retries = to, "", 0
+		r.State = to
+		r.Error = ""
+		r.Retries = 0
 		if to == epoch.StateLogAlignment {
 			r.DiscardLocal = cmd != nil && cmd.DiscardLocal
 			r.Left = nil
@@ -194,13 +198,17 @@ func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
 	}
 	again := cmd.Recover
 	if cmd.DiscardLocal && r.State == epoch.StateFailed && r.Previous == epoch.StateLogAlignment {
-		r.DiscardLocal, again = true, true // retries a start that failed without --discard-local
+		// retries a start that failed without --discard-local
+		r.DiscardLocal = true
+		again = true
 	}
 	if cmd.DiscardLocal && !cmd.Recover && r.State == epoch.StateLogAlignment {
 		r.DiscardLocal = true // the topic has got records of its own since it was announced
 	}
 	if again && r.State == epoch.StateFailed && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
-		r.State, r.Error, r.Retries = r.Previous, "", 0
+		r.State = r.Previous
+		r.Error = ""
+		r.Retries = 0
 	}
 	if cmd.Desired != "" {
 		r.Desired = cmd.Desired

@@ -50,7 +50,9 @@ func randomShadows(t testing.TB, seed uint64) {
 	r, unclean := rand.New(rand.NewPCG(seed, 77)), seed%2 == 1
 	a, b := newSite(t, "A"), newSite(t, "B")
 	cleaner := &heldCleaner{}
-	b.compact, b.cleaner, b.watches = true, cleaner, true
+	b.compact = true
+	b.cleaner = cleaner
+	b.watches = true
 	b.tuning.RetryAttempts = 1 << 20
 	b.tuning.FetchPartitionMaxBytes = int32(150 + r.IntN(800))
 	b.unclean.Store(unclean)

@@ -88,7 +88,8 @@ func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s
 		if err != nil {
 			return b, t, err
 		}
-		t.Position, t.Epoch = max(o.VStart, b.Work().Start), b.Work().Chain.Newest()
+		t.Position = max(o.VStart, b.Work().Start)
+		t.Epoch = b.Work().Chain.Newest()
 	}
 	p.met.generation("shadow")
 	p.slog.Warn("the compacted topic is rebuilt, and clients read the old copy until that is done",
@@ -265,7 +266,8 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 	}
 	if away := time.Since(last); epoch.TombstonesMissed(p.compacted, away.Milliseconds(), p.keepTombs.Milliseconds()) {
 		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is rebuilt", "away", away, "delete.retention.ms", p.keepTombs.Milliseconds())
-		r.force, r.rebuild = true, &rebuild{}
+		r.force = true
+		r.rebuild = &rebuild{}
 	}
 }
 
@@ -274,7 +276,8 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	if p.compacted && epochstate.Of(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and may hold hidden records that compaction would keep: it is rebuilt")
-		r.force, r.rebuild = true, &rebuild{}
+		r.force = true
+		r.rebuild = &rebuild{}
 	}
 }
 

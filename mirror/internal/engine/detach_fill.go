@@ -68,7 +68,8 @@ func newFiller(o *FillOptions) *filler {
 	if o == nil {
 		return nil
 	}
-	f, some := &filler{FillOptions: *o}, func() chan struct{} { return make(chan struct{}, fill.AtOnce) }
+	f := &filler{FillOptions: *o}
+	some := func() chan struct{} { return make(chan struct{}, fill.AtOnce) }
 	for i := range f.places {
 		f.places[i] = places{some(), some(), some()}
 	}
@@ -163,7 +164,8 @@ func (f *filler) look(ctx context.Context, p *Partition, ask func() (bool, error
 		if err != nil {
 			return false, err
 		}
-		look.at, look.found = time.Now(), found
+		look.at = time.Now()
+		look.found = found
 	}
 	return look.found, nil
 }
@@ -218,7 +220,8 @@ func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledg
 		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror will find that out too
 			return note, fmt.Errorf("read the source's first batch: %w", err)
 		}
-		p.filling.first, p.filling.start = &first, start
+		p.filling.first = &first
+		p.filling.start = start
 	}
 	if note.Room > 0 && note.Target > start {
 		return note, nil
@@ -242,7 +245,8 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 	if err != nil {
 		return end, false, err
 	}
-	note.TopicID, note.At = id, min(end, note.Target)
+	note.TopicID = id
+	note.At = min(end, note.Target)
 	if was := f.noteOf(p); was == nil || *was != note && (was.Target != note.Target || time.Since(p.filling.noted) > fillNotes) {
 		if err := f.Writer.PutNotes(ctx, ledger.FillNote.New(ledger.RecordKey(p.topic, p.partition), note)); err != nil {
 			return end, false, err
@@ -311,7 +315,8 @@ func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64,
 	if allowed, err := f.allowed(ctx, p.Partition); !allowed {
 		return err == nil, err
 	}
-	p.filling.round, p.filling.discard = 0, 0
+	p.filling.round = 0
+	p.filling.discard = 0
 	p.mu.Lock()
 	known := p.rec.TopicID
 	p.mu.Unlock()
@@ -346,7 +351,8 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 		if err := p.put(ctx, func(*ledger.Record) {}); err != nil {
 			return false, err
 		}
-		p.filling.round, p.filling.discard = round, end
+		p.filling.round = round
+		p.filling.discard = end
 		return false, nil
 	}
 	_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end)
@@ -364,11 +370,13 @@ func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record
 	if p.eng.filler == nil || p.primed || p.compacted || st.Read == nil || st.Read.PEnd > 0 || st.Book.BeforeCut() {
 		return false
 	}
-	start, end := st.Book.Log.Start, st.Read.Recovered.Position
+	start := st.Book.Log.Start
+	end := st.Read.Recovered.Position
 	if max(start, end) <= 0 {
 		return false
 	}
-	p.primed, st.Read = true, nil
+	p.primed = true
+	st.Read = nil
 	if err := p.primeAbove(ctx, rec, start, end); err != nil {
 		p.slog.Info("the log has never had a record, so Kafka 4.5 and later will refuse the first batch of a producer that moves here", "err", err)
 	}

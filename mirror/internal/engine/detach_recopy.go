@@ -173,22 +173,30 @@ func (p *recovering) emptyForRoom(ctx context.Context, r *regen, rec *ledger.Rec
 	}
 	p.slog.Info("the log has got its first holes, so it is copied again with room for them", "room", note.Room)
 	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow}) // now, because the ledger's write may land without an answer
-	r.force, r.hasRestart, r.restart, p.filling.first = true, true, firstShown(&rec.Log), nil
+	r.force = true
+	r.hasRestart = true
+	r.restart = firstShown(&rec.Log)
+	p.filling.first = nil
 	return nil
 }
 
 // fillForRoom takes a turn of step 3, and reports whether the recovery can go on with r.
 func (p *recovering) fillForRoom(ctx context.Context, r *regen, rec *ledger.Record) (done bool, err error) {
-	f, start := p.eng.filler, firstShown(&rec.Log)
-	p.filling.round, p.filling.discard = max(rec.Log.LastGen, 1), r.room.read
+	f := p.eng.filler
+	start := firstShown(&rec.Log)
+	p.filling.round = max(rec.Log.LastGen, 1)
+	p.filling.discard = r.room.read
 	end, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, Discard: p.filling.discard}.Clear(ctx)
 	if err == nil {
 		_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end)
 	}
-	p.filling.round, r.room, r.force = 0, nil, true
+	p.filling.round = 0
+	r.room = nil
+	r.force = true
 	if errors.Is(err, fill.ErrForeign) {
 		return true, nil
 	}
-	r.hasRestart, r.restart = true, start
+	r.hasRestart = true
+	r.restart = start
 	return done, err
 }

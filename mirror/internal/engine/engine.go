@@ -229,9 +229,12 @@ func New(o Options) *Engine {
 	}
 	var beside *pipeline.Workers
 	if b := o.Beside; b != nil {
-		e.src, e.dst, beside = b.src.Beside(), b.dst.Beside(), b.workers
+		e.src = b.src.Beside()
+		e.dst = b.dst.Beside()
+		beside = b.workers
 	} else {
-		e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
+		e.src = conns.NewPool(o.Source)
+		e.dst = conns.NewPool(o.Dest)
 	}
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
 	e.workers = pipeline.NewWorkers(e.workersConfig())

@@ -255,7 +255,9 @@ func TestForeignTopic(t *testing.T) {
 		r.failedWith(0, "--discard-local")
 		r.stop()
 		rec := r.store.parts[partkey.Of("t", 0)].Record
-		rec.DiscardLocal, rec.State, rec.Retries = true, epoch.StateLogAlignment, 0
+		rec.DiscardLocal = true
+		rec.State = epoch.StateLogAlignment
+		rec.Retries = 0
 		r.start()
 		r.reached(0, 1)
 		r.same(0)

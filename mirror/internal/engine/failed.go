@@ -52,7 +52,9 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	p.pipe.SetError(f.Error(), true) // the reason for FAILED is more useful than any later error
 	retries := p.rec.Retries + 1
 	if bytes := p.pipe.Snapshot().Bytes; bytes > p.appended { // the last try got somewhere
-		retries, p.outside, p.appended = 1, 0, bytes
+		retries = 1
+		p.outside = 0
+		p.appended = bytes
 	}
 	switch {
 	case f.Permanent:
@@ -73,7 +75,10 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	p.met.failures(f.Kind)
 	p.slog.Error("FAILED", "reason", f.Kind, "err", f.Cause, "retries", retries)
 	err = p.putAnyway(ctx, func(r *ledger.Record) {
-		r.State, r.Previous, r.Error, r.Retries = epoch.StateFailed, prev, f.Error(), retries
+		r.State = epoch.StateFailed
+		r.Previous = prev
+		r.Error = f.Error()
+		r.Retries = retries
 	})
 	if err != nil && !errors.Is(err, ledger.ErrFenced) && ctx.Err() == nil {
 		// The partition is FAILED in memory only. A new owner would meet the error itself.
@@ -93,13 +98,15 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 // the failure, and `lockstep recover` would find nothing to recover.
 func (p *failed) tellFailed(ctx context.Context) error {
 	p.mu.Lock()
-	text, retries := p.pipe.Snapshot().Error, p.rec.Retries
+	text := p.pipe.Snapshot().Error
+	retries := p.rec.Retries
 	p.mu.Unlock()
 	return p.putAnyway(ctx, func(r *ledger.Record) {
 		if r.State != epoch.StateFailed {
 			r.State, r.Previous = epoch.StateFailed, r.State
 		}
-		r.Error, r.Retries = text, retries
+		r.Error = text
+		r.Retries = retries
 	})
 }
 
@@ -108,7 +115,8 @@ func (p *failed) tellFailed(ctx context.Context) error {
 func (p *failed) retry(ctx context.Context) error {
 	p.mu.Lock()
 	n := max(p.rec.Retries, p.outside, 1)
-	prev, written := p.rec.Previous, p.rec.State == epoch.StateFailed
+	prev := p.rec.Previous
+	written := p.rec.State == epoch.StateFailed
 	if !written { // FAILED was never written, so the ledger still has the previous state
 		prev = p.rec.State
 	}

@@ -243,7 +243,8 @@ func (b *fakeBroker) serve(c net.Conn) error {
 		if _, err := io.ReadFull(c, frame); err != nil {
 			return err
 		}
-		key, version := int16(binary.BigEndian.Uint16(frame)), int16(binary.BigEndian.Uint16(frame[2:]))
+		key := int16(binary.BigEndian.Uint16(frame))
+		version := int16(binary.BigEndian.Uint16(frame[2:]))
 		corr := frame[4:8]
 		body := frame[10+int(binary.BigEndian.Uint16(frame[8:])):]
 		req := kmsg.RequestForKey(key)
@@ -438,7 +439,10 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 				}
 			}
 			a := kmsg.NewFetchResponseTopicPartition()
-			a.Partition, a.HighWatermark, a.LastStableOffset, a.LogStartOffset = p.Partition, -1, -1, -1
+			a.Partition = p.Partition
+			a.HighWatermark = -1
+			a.LastStableOffset = -1
+			a.LogStartOffset = -1
 			a.ErrorCode = fenced(p.CurrentLeaderEpoch, l)
 			last := p.LastFetchedEpoch
 			e, end := l.chain.EndOffsetFor(last, l.end())
@@ -448,13 +452,17 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 				p.FetchOffset < l.start:
 				a.ErrorCode = kerr.OffsetOutOfRange.Code
 			case r.Version >= 12 && last >= 0 && end >= 0 && (e < last || end < p.FetchOffset):
-				a.HighWatermark, a.LastStableOffset, a.LogStartOffset = l.end(), l.end(), l.start
+				a.HighWatermark = l.end()
+				a.LastStableOffset = l.end()
+				a.LogStartOffset = l.start
 				a.DivergingEpoch.Epoch, a.DivergingEpoch.EndOffset = e, end
 				some = true
 			case p.FetchOffset > l.end():
 				a.ErrorCode = kerr.OffsetOutOfRange.Code
 			default:
-				a.HighWatermark, a.LastStableOffset, a.LogStartOffset = l.end(), l.end(), l.start
+				a.HighWatermark = l.end()
+				a.LastStableOffset = l.end()
+				a.LogStartOffset = l.start
 				if l.lso >= 0 {
 					a.LastStableOffset = l.lso
 				}

@@ -21,7 +21,8 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	case epoch.StateStopped:
 		if left := p.rec.Left; left != nil && left.Offset >= 0 {
 			b := groups.Local(&p.rec.Log, left.Offset)
-			b.Replaced, b.Omitted = p.replaced(), omitted(s, &p.rec.Log)
+			b.Replaced = p.replaced()
+			b.Omitted = omitted(s, &p.rec.Log)
 			return b, groups.Stopped
 		}
 		return groups.Bounds{}, groups.Stopped
@@ -88,13 +89,16 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 
 // lastBounds completes the bounds of a partition that has copied nothing since a time. mu is held.
 func (p *Partition) lastBounds(final groups.Bounds, since time.Time) groups.Bounds {
-	s, l := p.look(), final.Log
+	s := p.look()
+	l := final.Log
 	if p.keepsStart.Load() {
-		s.SourceStart, s.AllowedStart = l.Start, l.Start
+		s.SourceStart = l.Start
+		s.AllowedStart = l.Start
 	}
 	final.Refill, final.TopicID, final.Replaced = p.refill(), p.rec.SourceTopicID, p.replaced()
 	final.Following = since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
-	final.NextStart, final.Omitted = heldStart(s, l), omitted(s, l)
+	final.NextStart = heldStart(s, l)
+	final.Omitted = omitted(s, l)
 	// The stop will move the start this far. A group that stayed below it would be reset, and might skip records.
 	final.Start = max(final.Start, min(s.AllowedStart, final.End))
 	return final

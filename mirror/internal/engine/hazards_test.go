@@ -190,7 +190,9 @@ func TestH1LateCopyBehindLive(t *testing.T) {
 func TestH1LateCopyInAnIdlePartition(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
-		b.compact, b.watches, b.tuning.KeepBatches = true, true, true
+		b.compact = true
+		b.watches = true
+		b.tuning.KeepBatches = true
 		a.write(1)
 		a.write(1)
 		b.mirrors(a)

@@ -63,7 +63,8 @@ func (e *Engine) Distrust(topic string, source, dest ledger.ID) {
 
 // follow takes newer metadata of a cluster. Quiet partitions hear of it only if something has changed. mu is held.
 func (e *Engine) follow(known **Cluster, c *Cluster, set func(*Partition, conns.Leader)) {
-	was, parts := *known, e.Active()
+	was := *known
+	parts := e.Active()
 	*known = was.with(c)
 	same := was.equal(*known)
 	if !same {
@@ -117,7 +118,8 @@ func (c *Cluster) with(newer *Cluster) *Cluster {
 	}
 	sum := &Cluster{Brokers: newer.Brokers, Topics: c.Topics, Unsure: c.Unsure, Only: c.Only}
 	if len(newer.Only) > 0 {
-		sum.Topics, sum.Unsure = overlay(c.Topics, newer.Topics, newer.Only), overlay(c.Unsure, newer.Unsure, newer.Only)
+		sum.Topics = overlay(c.Topics, newer.Topics, newer.Only)
+		sum.Unsure = overlay(c.Unsure, newer.Unsure, newer.Only)
 	}
 	return sum
 }
@@ -171,7 +173,10 @@ func (c *Cluster) Leader(topic string, p int32) conns.Leader {
 		return l
 	}
 	m := t.Partitions[p]
-	l.Known, l.ID, l.Broker, l.Epoch = true, t.ID, m.Leader, m.Epoch
+	l.Known = true
+	l.ID = t.ID
+	l.Broker = m.Leader
+	l.Epoch = m.Epoch
 	l.Addr = c.Brokers[m.Leader]
 	if l.Addr == "" {
 		l.Broker = -1

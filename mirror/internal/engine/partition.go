@@ -376,7 +376,8 @@ func (p *Partition) Status() Status {
 	}
 	s.Waiting = p.waiting
 	if p.rec != nil {
-		s.State, s.Left = p.rec.State, p.rec.Left
+		s.State = p.rec.State
+		s.Left = p.rec.Left
 	}
 	if s.Failed {
 		s.State = epoch.StateFailed

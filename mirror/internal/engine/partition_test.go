@@ -119,7 +119,9 @@ func TestClosedStaysClosed(t *testing.T) {
 func TestLedgersRecordIsNotChanged(t *testing.T) {
 	p := runningPartition(t)
 	rec := p.rec.Next()
-	rec.State, rec.Previous, rec.Retries = epoch.StateFailed, epoch.StateMirroring, 1
+	rec.State = epoch.StateFailed
+	rec.Previous = epoch.StateMirroring
+	rec.Retries = 1
 	p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}
 	idle := newPartition(p.eng, Spec{Topic: "t", Idle: true})
 	require.True(t, idle.begin())

@@ -136,7 +136,8 @@ func pausedTrickle(t *bubble.T, parts int32, records int64) *rig {
 	time.Sleep(time.Second) // all partitions have joined the fetch
 	resumes := time.Now().Add(time.Duration(records+20) * time.Millisecond)
 	r.dst.with("t", 0, func(*fakeLog) {
-		r.dst.produces, r.dst.delay = 0, func(kmsg.Request) time.Duration { return time.Until(resumes) }
+		r.dst.produces = 0
+		r.dst.delay = func(kmsg.Request) time.Duration { return time.Until(resumes) }
 	})
 	for i := range records {
 		write(1 + i)

@@ -166,7 +166,9 @@ func (s shaken) write(l *fakeLog, bytes int) {
 	for bytes > 0 {
 		b := batchtest.Batch{Base: l.end(), N: 1 + s.IntN(most), Epoch: l.epoch, Pad: farRecord, MaxTS: 1 + int64(l.epoch), Holes: s.IntN(20) == 0}
 		if pid := s.Int64N(4); s.txns && pid > 0 {
-			b.PID, b.Txn, open[pid] = pid, true, 0
+			b.PID = pid
+			b.Txn = true
+			open[pid] = 0
 		}
 		l.append(b.Bytes())
 		bytes -= b.N * farRecord
@@ -217,7 +219,8 @@ func (s shaken) cut(l *fakeLog, position int64) {
 
 // randomRanges lets each fault fall while ranges are under way.
 func randomRanges(tb testing.TB, seed uint64) {
-	t, s := tb.(*bubble.T), shaken{rand.New(rand.NewPCG(seed, 9)), seed%2 == 0, map[string]int64{}}
+	t := tb.(*bubble.T)
+	s := shaken{rand.New(rand.NewPCG(seed, 9)), seed%2 == 0, map[string]int64{}}
 	a, b, _ := txnSites(t)
 	a.phys.moveAway(t, simnet.Link{Window: tcpwindow.Stock})
 	b.unclean.Store(true)
@@ -288,7 +291,8 @@ func (s shaken) awaitSame(t *bubble.T, a, b *site) {
 		b.meta()
 		return b.rec().State == epoch.StateMirroring && b.rec().Shadow == nil && b.eng.Partition("t", 0).Status().Position == a.end()
 	})
-	want, got := a.records(), slices.DeleteFunc(b.records(), func(record string) bool { _, gone := s.cleaned[record]; return gone })
+	want := a.records()
+	got := slices.DeleteFunc(b.records(), func(record string) bool { _, gone := s.cleaned[record]; return gone })
 	for i := range min(len(want), len(got)) {
 		require.True(t, want[i] == got[i], "the source has %.30s, and the copy %.30s", want[i], got[i])
 	}

@@ -130,7 +130,8 @@ func (p *Partition) audit(since active.Cursor) string {
 	if _, quiet := p.member.Quiet(); !quiet || p.rec == nil || is[closed](p.state) || p.due() {
 		return ""
 	}
-	src, dst := p.eng.source.Leader(p.topic, p.partition), p.eng.dest.Leader(p.topic, p.partition)
+	src := p.eng.source.Leader(p.topic, p.partition)
+	dst := p.eng.dest.Leader(p.topic, p.partition)
 	cp, ok := p.position(p.look(), false, false)
 	was := p.audited
 	p.audited = audited{since, maphash.Comparable(p.eng.seed, groups.Scope{Bounds: bounds, Why: why})}

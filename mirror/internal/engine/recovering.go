@@ -55,11 +55,13 @@ func (r *regen) merge(o regen) *regen {
 		if m.hasCut {
 			m.cut = min(m.cut, o.cut)
 		} else {
-			m.hasCut, m.cut = true, o.cut
+			m.hasCut = true
+			m.cut = o.cut
 		}
 	}
 	if o.hasRestart {
-		m.hasRestart, m.restart = true, o.restart
+		m.hasRestart = true
+		m.restart = o.restart
 	}
 	if o.why != "" {
 		m.why = o.why
@@ -74,7 +76,8 @@ func (p *recovering) step(ctx context.Context) error {
 	p.reload()
 	r := p.regen.merge(regen{}) // a copy, because the steps below add to it
 	dst, rec, l := p.dst, p.rec, p.rec.Work()
-	m, suspect := p.written(), p.pipe.Snapshot().Suspect
+	m := p.written()
+	suspect := p.pipe.Snapshot().Suspect
 	p.mu.Unlock()
 	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
@@ -175,10 +178,15 @@ func (p *recovering) step(ctx context.Context) error {
 			if restarted {
 				// An emptied log begins another history. No earlier pair, in this ledger or in the other cluster's, may
 				// apply to it (H7).
-				rec.Lineage, rec.Past, rec.Pairs = epochstate.NewLineage(), nil, nil
-				rec.Lacks, rec.Plain = false, false // the source's whole log is copied again
+				rec.Lineage = epochstate.NewLineage()
+				rec.Past = nil
+				rec.Pairs = nil
+				// the source's whole log is copied again
+				rec.Lacks = false
+				rec.Plain = false
 			}
-			rec.State, rec.Error = state, ""
+			rec.State = state
+			rec.Error = ""
 		})
 		if err != nil {
 			return err
@@ -276,7 +284,8 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 			t.Gen = s.Gen
 		}
 	case epoch.BasisCheckpoint:
-		t.Gen, t.P = anchor.Gen, anchor.P
+		t.Gen = anchor.Gen
+		t.P = anchor.P
 	default:
 		t.P = min(l.Open().PStart, ph.End)
 	}

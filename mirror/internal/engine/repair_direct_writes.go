@@ -126,7 +126,8 @@ func (w *watch) takeChanges() {
 	lost := false
 	for e, seen := range w.seen {
 		more, gone := e.Changed(seen)
-		changed, lost = append(changed, more...), lost || gone
+		changed = append(changed, more...)
+		lost = lost || gone
 	}
 	if lost {
 		changed = slices.AppendSeq(changed, maps.Keys(w.read))
@@ -193,7 +194,8 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 		if planned[p.Key()] || b.kept[p.Key()] != nil { // it is changing hands, and the next round sees the other one end
 			continue
 		}
-		planned[p.Key()], b.parts = true, append(b.parts, p)
+		planned[p.Key()] = true
+		b.parts = append(b.parts, p)
 		b.want = append(b.want, fetchsession.Partition{Topic: p.topic, TopicID: dst.ID, Partition: p.partition, Offset: read.To, LeaderEpoch: dst.Epoch, LastEpoch: -1, MaxBytes: 1})
 	}
 	if len(w.open) == 0 {
@@ -215,7 +217,9 @@ func (w *watch) judge(ctx context.Context, p *Partition, dst conns.Leader, newes
 		if !due {
 			u.Stretch = *newest
 		}
-		u.From, u.To, due = min(u.From, newest.From), max(u.To, newest.To), true
+		u.From = min(u.From, newest.From)
+		u.To = max(u.To, newest.To)
+		due = true
 	}
 	if !due || p.readForeign(ctx, dst, u.From, u.To) {
 		return true
@@ -234,7 +238,8 @@ var errUnvouched = errors.New("the answer says nothing about the partitions that
 
 // ask sends one request, if there is anything to ask.
 func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
-	b.high, b.err = map[int]int64{}, errUnvouched
+	b.high = map[int]int64{}
+	b.err = errUnvouched
 	if len(b.want)+len(b.kept) == 0 {
 		return
 	}
@@ -245,8 +250,12 @@ func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
 		if err != nil {
 			return err
 		}
-		req, resp := kmsg.NewFetchRequest(), kmsg.NewFetchResponse()
-		req.Version, req.ReplicaID, req.MaxBytes, resp.Version = v, -1, 1, v
+		req := kmsg.NewFetchRequest()
+		resp := kmsg.NewFetchResponse()
+		req.Version = v
+		req.ReplicaID = -1
+		req.MaxBytes = 1
+		resp.Version = v
 		b.session.Fill(&req, b.want, time.Now())
 		buf, err := c.RoundTripRaw(ctx, int16(kmsg.Fetch), v, net.Buffers{req.AppendTo(nil)}, 0)
 		if err != nil {
@@ -272,7 +281,8 @@ func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
 // take acts on an answer. The metadata poll covers whatever no session keeps afterwards.
 func (w *watch) take(ctx context.Context, b *brokerWatch) {
 	parts := b.parts
-	b.parts, b.want = nil, nil
+	b.parts = nil
+	b.want = nil
 	if b.err != nil {
 		if len(b.kept) > 0 {
 			w.RefreshDest()

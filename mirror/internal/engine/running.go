@@ -66,7 +66,8 @@ func (p *running) assign(ctx context.Context) error {
 		p.mu.Unlock()
 		return nil
 	}
-	l, sle := p.rec.Work(), max(p.src.Epoch, next.Epoch)
+	l := p.rec.Work()
+	sle := max(p.src.Epoch, next.Epoch)
 	pe := max(p.dst.Epoch, l.Open().PEpoch)
 	p.mu.Unlock()
 	l = l.WithEpoch(next.Epoch, next.Start)
@@ -103,7 +104,8 @@ func (p *Partition) raised(l *epoch.Log, sle, pe int32) *epoch.Log {
 func (p *running) raise(ctx context.Context) error {
 	p.mu.Lock()
 	l := p.rec.Work()
-	sle, pe := p.src.Epoch, max(p.dst.Epoch, l.Open().PEpoch)
+	sle := p.src.Epoch
+	pe := max(p.dst.Epoch, l.Open().PEpoch)
 	p.bump = false
 	p.mu.Unlock()
 	n := p.raised(l, sle, pe)

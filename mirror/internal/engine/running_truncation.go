@@ -17,7 +17,9 @@ import (
 func (p *running) askSource(ctx context.Context) error {
 	p.mu.Lock()
 	a, now := p.pipe.Needs().Question, p.look()
-	t, l, src := now.Tail, p.rec.Work(), p.src
+	t := now.Tail
+	l := p.rec.Work()
+	src := p.src
 	deleted := min(now.SourceStart, t.Position) // the source knows nothing of records that are only kept for groups
 	p.mu.Unlock()
 	if a == nil { // the destination changed its leader since the job was taken (setDest): recovery comes first
@@ -148,7 +150,8 @@ func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r r
 		if err != nil {
 			return err
 		}
-		r.hasRestart, r.restart = true, start
+		r.hasRestart = true
+		r.restart = start
 		return p.regenerate(a, r)
 	})
 }

@@ -299,7 +299,9 @@ func (s *site) command(c ledger.Command) {
 	s.store.mu.Lock()
 	k := partkey.Of("t", 0)
 	n := *s.store.parts[k]
-	c.Topic, c.Mirror, c.Seq = "t", "m", n.Record.CommandSeq+1
+	c.Topic = "t"
+	c.Mirror = "m"
+	c.Seq = n.Record.CommandSeq + 1
 	n.Command = &c
 	s.store.parts[k] = &n
 	s.store.mu.Unlock()

@@ -52,7 +52,8 @@ func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
 // mayHide returns an error if the start of l, whose records reach up to end, must not move to an offset, or if that is not
 // known now. Only a move that hides most of the records is looked into.
 func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (err error) {
-	start, swept := epochstate.ShownStart(l), false
+	start := epochstate.ShownStart(l)
+	swept := false
 	if p.eng.Swept != nil && end > start && 2*(to-start) > end-start && !lossnote.Transient(p.topic) && !p.lossAccepted() {
 		swept, err = p.eng.Swept(ctx, p.topic)
 	}

@@ -146,7 +146,9 @@ func (p *Partition) enter(why string) {
 	if rests || !copies || !p.mayFail() {
 		p.pipe.Fail(nil) // a failure that waits concerns only a state that goes on copying
 	}
-	p.waiting, p.stepping, p.state = nil, "", (&idle{})
+	p.waiting = nil
+	p.stepping = ""
+	p.state = (&idle{})
 	if rests {
 		return
 	}
@@ -187,7 +189,8 @@ func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) 
 	case len(ids) == 0:
 		p.waitsSince = time.Time{}
 	case p.waitsSince.IsZero():
-		p.waitsSince, p.waitTold = now, false
+		p.waitsSince = now
+		p.waitTold = false
 	case !p.waitTold && now.Sub(p.waitsSince) >= waitUnsaid:
 		p.slog.Info("waiting", "state", p.rec.State, "for", ids)
 		p.waitTold = true

@@ -28,13 +28,17 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	high, position := s.SourceHigh, p.knownPosition(s)
 	r.Heard, r.Fetched, r.Rate = s.LastFetch, s.LastFetch, meter.Rate(s.Bytes, now)
 	if h := p.probe.high; h.at.After(r.Heard) {
-		r.Heard, high = h.at, h.offset
+		r.Heard = h.at
+		high = h.offset
 		// Only a fetch shows that a new leader has the same records at these offsets.
 		if s.Verified == p.src.Epoch {
 			meter.Told(h.offset, h.at, position)
 		}
 	}
-	r.Limited, r.Singly, r.Distant, r.TCPWindow = s.Limited, s.Singly, s.Distant, s.TCPWindow
+	r.Limited = s.Limited
+	r.Singly = s.Singly
+	r.Distant = s.Distant
+	r.TCPWindow = s.TCPWindow
 	r.SourceError, r.DestinationError = p.blame(s, meter.Refusal)
 	if f, ok := errors.AsType[*fault.Error](meter.Refusal); ok {
 		r.DestinationKind = f.Kind
@@ -47,7 +51,8 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		inHand = s.InHand
 	}
 	r.Safe, r.Stored = meter.Safe(inHand), meter.Safe(position)
-	r.Queued, r.Held = s.Busy, s.Held
+	r.Queued = s.Busy
+	r.Held = s.Held
 	if high >= 0 {
 		r.Records = max(high-max(inHand, s.SourceStart), 0)
 	}
@@ -56,7 +61,9 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		meter.Paused()
 	} else if r.Records >= 0 {
 		pace = meter.Pace(exposure.Sighting{At: now, Position: inHand, Lag: r.Records, Bytes: s.Bytes})
-		r.Pace, r.Gain, r.Still = pace.Bytes, pace.Gain, pace.Still
+		r.Pace = pace.Bytes
+		r.Gain = pace.Gain
+		r.Still = pace.Still
 	}
 	if pace.Bytes > 0 && pace.Offsets > 0 { // the backlog's own records tell its size better than all earlier ones
 		r.Bytes = int64(float64(r.Records) * pace.Bytes / pace.Offsets)

@@ -28,7 +28,8 @@ type stopped struct {
 // enterStopped forgets what was known of the source. mu is held.
 func (p *Partition) enterStopped() {
 	p.state = &stopped{Partition: p}
-	p.everRan, p.awaits = false, 0
+	p.everRan = false
+	p.awaits = 0
 	p.probe = sourceProbe{}
 	p.pipe.Advance(pipeline.Done{Stopped: true})
 	p.live.Retract()
@@ -118,7 +119,10 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	if p.rehearsed.IsZero() {
 		p.rehearsed = time.Now()
 	}
-	rec, src, dst, since := p.rec, p.src, p.dst, p.rehearsed
+	rec := p.rec
+	src := p.src
+	dst := p.dst
+	since := p.rehearsed
 	p.mu.Unlock()
 	if why := p.unstartable(discard); why != "" {
 		return why, nil
@@ -193,7 +197,8 @@ func refuseStart(r *ledger.Record, cmd *ledger.Command, why string) {
 	if cmd != nil {
 		r.CommandSeq = cmd.Seq
 	}
-	r.Desired, r.Error = epoch.StateStopped, why
+	r.Desired = epoch.StateStopped
+	r.Error = why
 }
 
 // unstartable returns why a detach forbids the start, or "".

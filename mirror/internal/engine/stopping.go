@@ -91,7 +91,8 @@ func (p *stopping) step(ctx context.Context) error {
 		return err
 	}
 	self, _ := p.eng.Clusters()
-	st.Book, st.Leader = epochstate.Of(rec, self), dst.Epoch
+	st.Book = epochstate.Of(rec, self)
+	st.Leader = dst.Epoch
 	if p.clean != (cleanEnd{}) {
 		p.answerClean(ctx, st, rec)
 	}
@@ -126,7 +127,9 @@ func (p *stopping) step(ctx context.Context) error {
 	case epoch.StopLook:
 		return p.stopLook(ctx, st, dst)
 	case epoch.StopWaitTxns:
-		st.Read, st.Opened, st.Unstable = nil, nil, false
+		st.Read = nil
+		st.Opened = nil
+		st.Unstable = false
 		return p.endLocalTxns(ctx)
 	case epoch.StopWrite:
 		if err := p.prepareNote(ctx, step, st); err != nil {
@@ -171,7 +174,8 @@ func (p *Partition) endLocalTxns(ctx context.Context) error {
 func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst conns.Leader) error {
 	l := &rec.Log
 	p.mu.Lock()
-	m, awaits := p.written(), p.awaits
+	m := p.written()
+	awaits := p.awaits
 	p.mu.Unlock()
 	if m.Unsure >= m.Tail.P {
 		// Readers have seen a write that landed without an answer, and the source may
@@ -212,7 +216,8 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 			}
 		}
 		m.Passed(l, ph, rec, cp, &r.Recovered)
-		st.Read, p.start = r, ph.Start
+		st.Read = r
+		p.start = ph.Start
 		return nil
 	})
 	switch {
@@ -252,7 +257,8 @@ func (p *stopping) stopLook(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	if err != nil {
 		return err
 	}
-	st.Opened, st.Unstable = found, stable < read.PEnd
+	st.Opened = found
+	st.Unstable = stable < read.PEnd
 	return nil
 }
 
@@ -268,7 +274,8 @@ func stopEnd(step epoch.StopStep, st *epoch.Stop) int64 {
 // sync. That sync releases all partitions at once, and their last writes then share few transactions.
 func (p *stopping) prepareNote(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
 	if st.Opened == nil || p.eng.NoteProducers == nil {
-		p.producersNote, p.noteFor = nil, noteBasis{}
+		p.producersNote = nil
+		p.noteFor = noteBasis{}
 		return nil
 	}
 	basis := noteBasis{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, stopEnd(step, st)}
@@ -280,7 +287,8 @@ func (p *stopping) prepareNote(ctx context.Context, step epoch.StopStep, st *epo
 	if err != nil {
 		return fmt.Errorf("note the source's producers: %w", err)
 	}
-	p.producersNote, p.noteFor = note, basis
+	p.producersNote = note
+	p.noteFor = basis
 	return nil
 }
 
@@ -300,9 +308,11 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 		left.SourceEnd = s.Checkpoint.SourceEnd
 	}
 	if st.Opened != nil {
-		left.Offset, left.Epoch = stopEnd(step, st), step.Pair.LME
+		left.Offset = stopEnd(step, st)
+		left.Epoch = step.Pair.LME
 		if !st.Away {
-			left.Open, left.Part = step.Pair.LeftOut(), step.Pair.Part()
+			left.Open = step.Pair.LeftOut()
+			left.Part = step.Pair.Part()
 		}
 		if st.Read.Recovered.Basis == epoch.BasisLog || st.Read.Log != nil {
 			left.Timestamp = ts
@@ -311,7 +321,8 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	p.tellLeft(left)
 	err := p.putBy(ctx, p.store, func(r *ledger.Record) {
 		epochstate.Set(r, step.Book)
-		r.Error, r.Retries = "", 0
+		r.Error = ""
+		r.Retries = 0
 		if st.Opened == nil {
 			return
 		}

@@ -113,13 +113,15 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 		return err
 	}
 	p.mu.Lock()
-	p.everRan, p.awaits = false, 0
+	p.everRan = false
+	p.awaits = 0
 	p.pipe.Advance(pipeline.Done{Settled: true})
 	p.anew = groups.Rebuild{Done: true, Gen: b.Log.Open().Gen, At: rec.Log.Open().VStart}
 	p.waiting = nil
 	p.live.Forget(0)
 	p.mu.Unlock()
-	st.Read, st.Opened = &epoch.StopReading{PEpoch: dst.Epoch, PEnd: end, Recovered: *done}, nil
+	st.Read = &epoch.StopReading{PEpoch: dst.Epoch, PEnd: end, Recovered: *done}
+	st.Opened = nil
 	p.slog.Info("the copy is shown now", "v", done.Position, "p", end)
 	return nil
 }
@@ -170,7 +172,8 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 		p.slog.Warn("the local copy starts over, because another write landed after it", "from", own.VStart)
 		s := epoch.ShadowStart{From: own.VStart, Keep: true, Local: true, Target: b.Shadow.Target, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}
 		if !shared || own == work.Spans[0] {
-			s.From, s.Keep = b.Log.Spans[0].VStart, false
+			s.From = b.Log.Spans[0].VStart
+			s.Keep = false
 		}
 		b, err = b.Beside(s)
 	}
@@ -185,7 +188,8 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 		return nil, err
 	}
 	v := b.Work().Open().VStart
-	x.start, x.at = ph.Start, ph.End
+	x.start = ph.Start
+	x.at = ph.End
 	x.st = chunks.Cursor{Position: v, Floor: v, ChainEnd: v, Epoch: -1}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -284,7 +288,8 @@ func (x *localCopy) append(ctx context.Context, run *chunks.Run, open bool, gen 
 		return fmt.Errorf("the copy was appended at offset %d, not %d: somebody else writes, or the destination lost its end", base, x.at)
 	}
 	x.at = base + c.Count
-	x.out.VEnd, x.out.LivePEnd = c.Next, x.at
+	x.out.VEnd = c.Next
+	x.out.LivePEnd = x.at
 	x.out.Open = open
 	if t := c.MaxTS; t >= 0 {
 		x.p.mu.Lock()

@@ -26,7 +26,8 @@ import (
 
 // spare returns a batch's place, and whether it is a spare.
 func (x *localCopy) spare(raw protocol.Batch) (at spares.Place, ok bool, _ error) {
-	b, view := logread.Header(raw), &x.rec.Log
+	b := logread.Header(raw)
+	view := &x.rec.Log
 	if !b.Stamped || b.Flags&epoch.FlagHidden != 0 || raw.NumRecords() == 0 || b.P < view.Open().PStart || view.Chain.At(max(b.V, view.Start)) != b.Epoch {
 		return at, false, nil
 	}
@@ -101,7 +102,8 @@ type traits struct {
 // each calls f for the committed records from virtual offset v on, in order.
 func (x *localCopy) each(ctx context.Context, v int64, f func(protocol.Batch, traits) error) error {
 	view := &x.rec.Log
-	end, first := view.Open(), &view.Spans[max(view.SpanAtV(v), 0)]
+	end := view.Open()
+	first := &view.Spans[max(view.SpanAtV(v), 0)]
 	from := first.PStart
 	if first.Kind == epoch.Native {
 		from += max(v-first.VStart, 0)
@@ -109,7 +111,8 @@ func (x *localCopy) each(ctx context.Context, v int64, f func(protocol.Batch, tr
 	from = max(from, x.start) // retention or DeleteRecords may have taken the span's first batches
 	r := &restorer{rec: protocol.NewRecoder(protocol.DefaultMaxOut)}
 	read := func(ctx context.Context, p int64) (map[int64]protocol.Batch, error) { return x.readSpares(ctx, r, p) }
-	weaver, committed := spares.New(x.spares, v, read), chunks.Cursor{Position: v, Floor: -1, Epoch: -1}
+	weaver := spares.New(x.spares, v, read)
+	committed := chunks.Cursor{Position: v, Floor: -1, Epoch: -1}
 	openAt := map[int64]bool{} // by the end of a batch
 	emit := func(b protocol.Batch) error { return f(b, traits{openAt[b.NextOffset()], r.mergedAt(b.BaseOffset())}) }
 	for from < end.PStart {

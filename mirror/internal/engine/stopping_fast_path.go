@@ -65,7 +65,9 @@ func (p *Partition) stopClean(cmd *ledger.Command) bool {
 	}
 	r := *p.rec // a copy, because the ledger's view shares the record
 	note(&r, cmd, true)
-	r.State, r.Error, r.Retries = epoch.StateStopping, "", 0
+	r.State = epoch.StateStopping
+	r.Error = ""
+	r.Retries = 0
 	p.setRecord(&r)
 	p.pipe.SetError("", false)
 	p.enter("")
@@ -97,7 +99,8 @@ func (p *stopping) answerClean(ctx context.Context, st *epoch.Stop, rec *ledger.
 		p.slog.Debug("the failover reads the log again", "err", err)
 		return
 	}
-	st.Read, st.Opened = &r.read, &r.opened
+	st.Read = &r.read
+	st.Opened = &r.opened
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lastTS = r.lastTS
@@ -117,7 +120,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	if err := p.stableAt(ctx, at); err != nil {
 		return nil, err
 	}
-	dst, m := at.leader, destlog.Written{Known: true, Tail: at.tail, Unsure: -1}
+	dst := at.leader
+	m := destlog.Written{Known: true, Tail: at.tail, Unsure: -1}
 	ph := destlog.Ends{End: at.end, Bound: at.end}
 	// The log start matters only if more than the last batch is read. If retention has taken that, the read fails.
 	if at.end > 0 && (p.compacted || at.tail.Gen != l.Open().Gen || at.tail.P != at.end) {
@@ -140,7 +144,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		if got.Foreign > 0 || got.Lost || max(got.Position, l.Start) != at.tail.Position {
 			return errNotClean
 		}
-		r.read.Recovered, r.lastTS = got.Recovered, got.LastTS
+		r.read.Recovered = got.Recovered
+		r.lastTS = got.LastTS
 		r.read.Recovered.Open = got.Open && !at.windowed
 		opened, err := p.dest.Look(ctx, c, l, dst, &r.read, ph.Start)
 		if err != nil {

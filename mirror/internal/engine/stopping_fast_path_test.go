@@ -38,7 +38,8 @@ func statesOf(records []*ledger.Record) (states []ledger.State) {
 
 // Each case is played twice. The short cuts must end in the same record as an operator's stop.
 func TestW26ACleanStopIsLikeAnyOther(t *testing.T) {
-	one, two := []ledger.State{epoch.StateStopped}, []ledger.State{epoch.StateStopping, epoch.StateStopped}
+	one := []ledger.State{epoch.StateStopped}
+	two := []ledger.State{epoch.StateStopping, epoch.StateStopped}
 	onLog := func(f func(*fakeLog)) func(a, b *site) { return func(_, b *site) { b.phys.with("t", 0, f) } }
 	for name, c := range map[string]struct {
 		compact       bool

@@ -253,7 +253,10 @@ func TestH4StopBeforeTheCutAfterALoss(t *testing.T) {
 		require.Equal(t, "0(0) 1(1) 2(2) 3(2)", b.dump())
 		b.stop()
 		rec := *b.rec()
-		rec.State, rec.Desired, rec.Log.Bump, rec.StateEpoch = epoch.StateStopping, epoch.StateStopped, rec.Log.Bump+5, rec.StateEpoch+1
+		rec.State = epoch.StateStopping
+		rec.Desired = epoch.StateStopped
+		rec.Log.Bump += 5
+		rec.StateEpoch++
 		require.NoError(t, b.store.Put(t.Context(), &rec))
 		b.phys.with("t", 0, func(l *fakeLog) { l.truncate(1); l.epoch++ })
 		b.run()

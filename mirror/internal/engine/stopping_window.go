@@ -25,7 +25,8 @@ import (
 // has to be read again.
 func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst conns.Leader) error {
 	read := *st.Read
-	st.Read, read.WindowDone = nil, true
+	st.Read = nil
+	read.WindowDone = true
 	from := max(read.Recovered.Position, rec.Log.Start)
 	w, err := p.pipe.Leftover(ctx, window.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()}, !p.noWindow)
 	if err != nil {
@@ -61,10 +62,13 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 		default:
 			return err
 		}
-		read.Log, read.PEnd, read.Recovered.Position = withLiveEnd(x.log, read.Recovered.LivePEnd), x.at, x.end
+		read.Log = withLiveEnd(x.log, read.Recovered.LivePEnd)
+		read.PEnd = x.at
+		read.Recovered.Position = x.end
 		read.Recovered.LivePEnd = x.at
 	}
-	read.LeftOut, read.Recovered.Open = x.open, read.Recovered.Open && !w.Whole
+	read.LeftOut = x.open
+	read.Recovered.Open = read.Recovered.Open && !w.Whole
 	st.Read = &read
 	return nil
 }
@@ -123,7 +127,8 @@ func (x *windowCopy) begin(ctx context.Context, rec *ledger.Record, read *epoch.
 	x.log.Chain = rec.Log.Chain.Truncate(from)
 	vStart := x.log.Open().VStart
 	x.walk = chunks.Cursor{Position: from, Floor: max(vStart, read.Recovered.VEnd), Epoch: x.log.Chain.Newest()}
-	x.gathered.ChainEnd, x.recoder = vStart, protocol.NewRecoder(protocol.DefaultMaxOut)
+	x.gathered.ChainEnd = vStart
+	x.recoder = protocol.NewRecoder(protocol.DefaultMaxOut)
 	x.p.waitFor(ctx, []string{"the records that were committed behind open transactions to be appended"}, 0)
 	return x.p.put(ctx, func(r *ledger.Record) { r.Log.LastGen = gen })
 }
@@ -166,7 +171,8 @@ func (x *windowCopy) gather(ctx context.Context, c chunks.Chunk) error {
 		return nil
 	}
 	c.Stamp.Flags &^= epoch.FlagOpen // the span is shown whole or not at all
-	r, alone := &x.gathered, !x.merges || !chunks.Small(c)
+	r := &x.gathered
+	alone := !x.merges || !chunks.Small(c)
 	joins, sparse := r.Joins(c, true)
 	if alone || !joins {
 		if err := x.flush(ctx); err != nil {

@@ -39,7 +39,8 @@ func (p *complete) next() job {
 func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, soon bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s, cmd := p.look(), p.pendingCommand()
+	s := p.look()
+	cmd := p.pendingCommand()
 	if !p.mayComplete() || !p.awaitsSwitch() || cmd.Seq != v.Seq {
 		return false, false
 	}
@@ -82,7 +83,8 @@ func (p *Partition) mayComplete() bool {
 func (p *Partition) Quiet() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s, e := p.look(), p.eng.Store.Partition(p.topic, p.partition)
+	s := p.look()
+	e := p.eng.Store.Partition(p.topic, p.partition)
 	return p.mayComplete() && e != nil && e.Record != nil && e.Position() == s.Tail.Position && s.SourceHigh <= s.Tail.Position &&
 		max(s.SourceStart, s.AllowedStart) <= p.rec.Log.Start && p.undoubted(&s) && p.state.next() == nil && p.fetchesAnswered(s) && p.bumpStep(false) == 0
 }
@@ -131,7 +133,8 @@ func (p *Partition) CompleteBounds() (_ groups.Bounds, ok bool) {
 	if !ok {
 		return groups.Bounds{}, false
 	}
-	s, l := p.pipe.Snapshot(), &p.rec.Log
+	s := p.pipe.Snapshot()
+	l := &p.rec.Log
 	end := max(s.Tail.Position, l.Start)
 	return p.lastBounds(groups.Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: s.Verified, Exact: true}, c.since), true
 }

@@ -22,13 +22,17 @@ import (
 // indexTxns works out the last stable offset and the aborted transactions from the
 // batches, as a broker does. It returns the first offsets of the open ones.
 func (l *fakeLog) indexTxns() (open map[int64]int64) {
-	open, l.aborted, l.abortedEnd, l.lso = map[int64]int64{}, nil, nil, -1
+	open = map[int64]int64{}
+	l.aborted = nil
+	l.abortedEnd = nil
+	l.lso = -1
 	for _, b := range l.batches {
 		first, begun := open[b.ProducerID()]
 		switch {
 		case b.IsControl():
 			if begun && !b.IsCommitMarker() {
-				l.aborted, l.abortedEnd = append(l.aborted, aborted(b.ProducerID(), first)...), append(l.abortedEnd, b.BaseOffset())
+				l.aborted = append(l.aborted, aborted(b.ProducerID(), first)...)
+				l.abortedEnd = append(l.abortedEnd, b.BaseOffset())
 			}
 			delete(open, b.ProducerID())
 		case b.IsTransactional() && !begun:
@@ -59,7 +63,10 @@ func (s *site) play(script string) {
 		for word := range strings.FieldsSeq(script) {
 			b := rawBatch{base: l.end(), n: 1, epoch: l.epoch, maxTS: int64(s.name[0])}
 			if word != "." {
-				b.pid, b.txn, b.control, b.abort = int64(word[0]), true, len(word) > 1, word[1:] == "-"
+				b.pid = int64(word[0])
+				b.txn = true
+				b.control = len(word) > 1
+				b.abort = word[1:] == "-"
 			}
 			l.append(b.bytes())
 		}
@@ -181,8 +188,12 @@ func (s *site) spooledAll() {
 // txnSites are a source A that ends its transactions when asked, and a site B with
 // a spool.
 func txnSites(t testing.TB) (a, b *site, spool fakeSpool) {
-	a, b, spool = newSite(t, "A"), newSite(t, "B"), fakeSpool{newFakeBroker(t)}
-	b.spool, b.spoolAfter, b.tuning.BumpStep = spool, time.Hour, 100
+	a = newSite(t, "A")
+	b = newSite(t, "B")
+	spool = fakeSpool{newFakeBroker(t)}
+	b.spool = spool
+	b.spoolAfter = time.Hour
+	b.tuning.BumpStep = 100
 	a.endTxns = func() error { _, err := a.abortTxns(t.Context(), partkey.Key{}, nil); return err }
 	return a, b, spool
 }

@@ -40,7 +40,10 @@ func (p *afterCut) forgetCut() { p.pending = nil }
 
 // mirroring writes MIRRORING and goes on.
 func (p *afterCut) mirroring(ctx context.Context) error {
-	err := p.put(ctx, func(r *ledger.Record) { r.State, r.Error = epoch.StateMirroring, "" })
+	err := p.put(ctx, func(r *ledger.Record) {
+		r.State = epoch.StateMirroring
+		r.Error = ""
+	})
 	if err != nil {
 		return err
 	}

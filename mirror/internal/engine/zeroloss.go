@@ -128,7 +128,8 @@ func (p *Partition) Reach() (r Reach, ok bool) {
 	if p.claimed.token == 0 || p.claimed.history != historyOf(p.rec) {
 		return r, false
 	}
-	r.Token, r.SourceID = p.claimed.token, p.rec.SourceTopicID
+	r.Token = p.claimed.token
+	r.SourceID = p.rec.SourceTopicID
 	r.Reach, ok = p.pipe.Reach(p.usable(p.rec))
 	return r, ok
 }

@@ -191,7 +191,8 @@ func (k *Kind) validate(ctx context.Context, dst *kgo.Client, p *plan) error {
 	}
 	refused, err := k.alter(ctx, dst, p.changes, true)
 	if lasting(err) {
-		refused, err = refuseAll(p.changes, err), nil
+		refused = refuseAll(p.changes, err)
+		err = nil
 	}
 	for entity, keys := range refused {
 		for key, why := range keys {

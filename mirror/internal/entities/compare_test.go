@@ -50,7 +50,8 @@ func newRig(t testing.TB, source, destination *kversion.Versions) *rig {
 
 func (r *rig) commit(group string) {
 	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group, req.Topics = group, []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: r.src.TopicInfo("t").TopicID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}
+	req.Group = group
+	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: r.src.TopicInfo("t").TopicID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}
 	_, err := req.RequestWith(r.t.Context(), r.Source)
 	require.NoError(r.t, err)
 }

@@ -82,9 +82,11 @@ func lasting(err error) bool {
 func (k *Kind) unread(role string, err error) reason {
 	r := reason{cause: "it is not known whether the destination has %s, because ", fault: k.copies}
 	if denied(err) {
-		r.cause, r.denied = r.cause+"Lockstep's user may not read them on the "+role, role
+		r.cause = r.cause + "Lockstep's user may not read them on the " + role
+		r.denied = role
 	} else {
-		r.cause, r.remedy = fmt.Sprintf("%sthe %s does not tell them (%v)", r.cause, role, err), "compare them yourself"+k.orElse
+		r.cause = fmt.Sprintf("%sthe %s does not tell them (%v)", r.cause, role, err)
+		r.remedy = "compare them yourself" + k.orElse
 	}
 	return r
 }

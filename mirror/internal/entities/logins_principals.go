@@ -20,7 +20,8 @@ func withUser(entity, name string) string {
 
 // renamed returns values of the source under the destination's names, and those of the selected users that have none there.
 func (q quotas) renamed(all Values) (renamed, unnamed Values) {
-	renamed, unnamed = Values{}, Values{}
+	renamed = Values{}
+	unnamed = Values{}
 	for entity, values := range all {
 		w := parse(entity)
 		principal, _ := q.names.AtDestination(principals.User + w[user])

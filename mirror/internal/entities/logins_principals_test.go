@@ -21,10 +21,11 @@ func renamedQuotas(t *testing.T, table string) (forth, back *Kind) {
 
 func TestRenamedQuotasGoThereAndBack(t *testing.T) {
 	forth, back := renamedQuotas(t, "a=b b=a mirror=reader admin=root")
-	a, b := newSide(Values{
+	a := newSide(Values{
 		"user=a": {rate: "1"}, "client-id=x&user=b": {rate: "2"}, "client-id=y&user=": {rate: "3"}, "client-id=z": {rate: "4"},
 		"user=mirror": {rate: "5"}, "user=reader": {rate: "6"}, "user=admin": {rate: "7"}, "user=stranger": {rate: "8"},
-	}), newSide(nil)
+	})
+	b := newSide(nil)
 	gaps := b.sync(forth, a, false).gaps.list()
 	require.Equal(t, Values{
 		"user=b": {rate: "1"}, "client-id=x&user=a": {rate: "2"}, "client-id=y&user=": {rate: "3"}, "client-id=z": {rate: "4"}, "user=reader": {rate: "5"},

@@ -73,7 +73,8 @@ func TestGroupsGoByTheRuleForTopics(t *testing.T) {
 	keys, err := topicrules.NewConfigFilter([]string{".*"}, []string{"left"})
 	require.NoError(t, err)
 	k := Groups(func(string) bool { return selected }, keys)
-	a, b := newSide(Values{"g": {"x": "1", "y": "1", "z": "1", "left": "1"}}), newSide(Values{"g": {"x": "9", "own": "9"}})
+	a := newSide(Values{"g": {"x": "1", "y": "1", "z": "1", "left": "1"}})
+	b := newSide(Values{"g": {"x": "9", "own": "9"}})
 	require.Contains(t, b.sync(k, a, false).gaps.list()[0].Cause, `lacks "left=1" of group "g"`)
 	require.Equal(t, Values{"g": {"x": "1", "y": "1", "z": "1", "own": "9"}}, b.values)
 
@@ -206,7 +207,8 @@ func TestACopyDoesNotUndoAChangeOfItsOriginal(t *testing.T) {
 
 func TestWhatTheSourceLosesAtOnceStays(t *testing.T) {
 	for _, k := range []*Kind{allGroups(), sureQuotas()} {
-		a, b := newSide(Values{"user=a": {rate: "1"}, "user=b": {rate: "1"}, "user=": {rate: "1"}}), newSide(nil)
+		a := newSide(Values{"user=a": {rate: "1"}, "user=b": {rate: "1"}, "user=": {rate: "1"}})
+		b := newSide(nil)
 		b.sync(k, a, false)
 		for range 2 {
 			p := b.sync(k, newSide(nil), false)

@@ -172,7 +172,8 @@ var errExposed = errors.New("it would throttle Lockstep, whose exemption was ref
 
 // alter sets Lockstep's exemptions first, and sets no default without them.
 func (q quotas) alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error) {
-	first, rest := map[string]topicrules.Plan{}, map[string]topicrules.Plan{}
+	first := map[string]topicrules.Plan{}
+	rest := map[string]topicrules.Plan{}
 	for entity, c := range changes {
 		if q.selects(entity) || len(c.Alter) == 0 {
 			rest[entity] = c

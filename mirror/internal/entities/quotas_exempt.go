@@ -42,7 +42,9 @@ func (q quotas) reachesLockstep(w whom) bool {
 func (q quotas) exempt(want, here, ours Values) {
 	for _, id := range clientid.Own() {
 		ranks := q.ranks(id)
-		own, exposed := map[string]string{}, map[string]bool{} // by key
+		// by key
+		own := map[string]string{}
+		exposed := map[string]bool{}
 		for _, entity := range ranks {
 			for key := range want[entity] {
 				exposed[key] = exposed[key] || own[key] == ""

@@ -42,7 +42,8 @@ func pairsOf(ps []ledger.Pair) []epoch.Pair {
 // SetWork replaces the log in r that is written to: the shadow, if there is one.
 func SetWork(r *ledger.Record, l *epoch.Log) {
 	b := Of(r, "").WithWork(l)
-	r.Log, r.Shadow = *b.Log, b.Shadow
+	r.Log = *b.Log
+	r.Shadow = b.Shadow
 }
 
 // Lowered returns b after a cut from log was to log next. It lowers the pairs and the earlier lineages too, which must

@@ -124,7 +124,8 @@ func (c *catchUp) run(ctx context.Context) {
 
 // catchUp returns when it has released all partitions that wait here.
 func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
-	wait, due := c.s.firstPatience(), time.Now().Add(progressEvery/2)
+	wait := c.s.firstPatience()
+	due := time.Now().Add(progressEvery / 2)
 	for ctx.Err() == nil {
 		recs, held := c.members()
 		if len(held) == 0 {
@@ -248,7 +249,8 @@ func (c *catchUp) members() (recs []*ledger.Record, held map[Partition]int64) {
 	for _, r := range recs {
 		p := c.s.Host.Partition(r.Topic, r.Partition)
 		if cmd := heldStop(p); cmd != nil && cmd.At.Equal(c.at) && (c.drained != nil || !cmd.By.Prepared) {
-			held[p], own = cmd.Seq, append(own, r)
+			held[p] = cmd.Seq
+			own = append(own, r)
 		}
 	}
 	if c.plan.Fenced { // the ends are final, so nobody waits for the others' writers
@@ -271,13 +273,15 @@ func (c *catchUp) sights(recs []*ledger.Record, held map[Partition]int64, ends *
 			// A topic that is STOPPED gets no more partitions, so the known ones wait for the new.
 			if n := ends.Partitions[k.Topic]; n > 0 && refused == "" && x.Agreed {
 				if e := view.Partition(k.Topic, n-1); e == nil || !topics.Begun(e) {
-					x.Agreed, x.Trouble = false, "the topic's new partitions were not set up"
+					x.Agreed = false
+					x.Trouble = "the topic's new partitions were not set up"
 				}
 			}
 		}
 		x.End = ends.High[k]
 		if err := ends.Absent[k]; err != nil {
-			x.End, x.Hopeless = -1, err.Error()
+			x.End = -1
+			x.Hopeless = err.Error()
 		}
 		out[k] = x
 	}

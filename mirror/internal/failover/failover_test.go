@@ -55,7 +55,8 @@ type part struct {
 
 func newRig(t *testing.T) *rig {
 	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic))
-	opts, quiet := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}, slog.New(slog.DiscardHandler)
+	opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}
+	quiet := slog.New(slog.DiscardHandler)
 	cl, err := kgo.NewClient(opts...)
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)

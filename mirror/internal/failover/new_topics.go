@@ -32,7 +32,8 @@ func (co *Coordinator) followOrders(ctx context.Context) {
 	defer work.Wait()
 	view := co.View
 	for ctx.Err() == nil {
-		changed, began := view.Changed(), time.Now()
+		changed := view.Changed()
+		began := time.Now()
 		for _, n := range ledger.StopOrderNote.All(view) {
 			o, a := view.StopOrder(n.ID, time.Now())
 			if o == nil || o.At.IsZero() { // an order that can't be read is left to the release that wrote it
@@ -102,7 +103,8 @@ func (w *orderWork) run(ctx context.Context) error {
 	for {
 		all, err := w.list(ctx)
 		if err != nil {
-			w.answer.Error, w.answer.New = err.Error(), nil
+			w.answer.Error = err.Error()
+			w.answer.New = nil
 			break
 		}
 		err = w.carry(ctx, all)
@@ -174,7 +176,8 @@ func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
 func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	a := &w.answer
 	before := a.New
-	a.New, a.LeftOut = map[string]int32{}, map[string]string{}
+	a.New = map[string]int32{}
+	a.LeftOut = map[string]string{}
 	began := time.Now()
 	for topic, n := range all {
 		cs, whole, err := w.needed(ctx, began, topic, n)

@@ -35,7 +35,8 @@ func (co *Coordinator) ProducerNotes(mirror string) NoteProducers {
 		if was := view.StopOf(next); was != nil && was.End == end && t.Next() == 0 {
 			return nil, nil // the owner before this one got as far as the note
 		}
-		stop.Lineage, stop.Generation = next.Lineage, b.Log.LastGen
+		stop.Lineage = next.Lineage
+		stop.Generation = b.Log.LastGen
 		txns.describe(ctx, stop, fencedBy(view, mirror, k))
 		return stopNote(next.Key(), stop), nil
 	}
@@ -101,7 +102,8 @@ func (c *sourceTxns) since(ctx context.Context, at time.Time, fence int64) map[i
 	defer cancel()
 	all, err := c.s.admin.DescribeTransactions(ctx)
 	if err != nil {
-		c.good, c.fence = c.good.Add(coordinatorPause), 0
+		c.good = c.good.Add(coordinatorPause)
+		c.fence = 0
 		c.s.log.Info("the source did not describe its transactions: a commit that is sent again is judged by the mirrored markers alone", "err", err)
 		return c.found
 	}

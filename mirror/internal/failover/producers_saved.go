@@ -135,7 +135,8 @@ func (v *tableSaver) save(ctx context.Context) {
 			unsaved.forget(k)
 			continue
 		}
-		notes, saved = append(notes, SavedNote.New(id, *s)), append(saved, k)
+		notes = append(notes, SavedNote.New(id, *s))
+		saved = append(saved, k)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveProducersWait)
 	defer cancel()

@@ -72,7 +72,8 @@ func (w *lateWatch) look(ctx context.Context) error {
 	forks := latenote.Forks(ctx, s.admin, recs)
 	moved := map[*ledger.Record]latenote.Seen{}
 	for _, r := range recs {
-		was, end := latenote.SeenOf(view, r), ends.High[partkey.Of(r.Topic, r.Partition)]
+		was := latenote.SeenOf(view, r)
+		end := ends.High[partkey.Of(r.Topic, r.Partition)]
 		from, ok := forks[r.Key()]
 		if !ok {
 			from = was.From

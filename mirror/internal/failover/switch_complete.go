@@ -57,7 +57,8 @@ func (s *Mirror) undecided(d *completenote.Drained) bool {
 func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Permit) {
 	c.vouching.Wait() // an earlier note must not cover these
 	var waiting, done []Partition
-	shapes, trimmed := c.s.shapers(), c.s.Host.Trimmed()
+	shapes := c.s.shapers()
+	trimmed := c.s.Host.Trimmed()
 	for p := range held {
 		if !shapes(p.Key().Topic) {
 			waiting = append(waiting, p)

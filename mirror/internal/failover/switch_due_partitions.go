@@ -54,9 +54,11 @@ func (s *Mirror) stopDue(ctx context.Context) {
 		}
 		return parts
 	}
-	first, quiet := due(true), due(false)
+	first := due(true)
+	quiet := due(false)
 	if len(quiet) <= fewQuiet {
-		first, quiet = append(first, quiet...), nil
+		first = append(first, quiet...)
+		quiet = nil
 	}
 	s.Host.ExpectStops(len(first))
 	s.stopTogether(ctx, first)

@@ -27,7 +27,8 @@ func (co *Coordinator) Survey(mirror string) {
 	}
 	q := &quietTopics{names: co.View.Topics(), mine: co.Owned.Mine()}
 	s.Host.Changed(&q.seen)
-	unsynced, shapes := s.Host.Unsynced(), s.shapers()
+	unsynced := s.Host.Unsynced()
+	shapes := s.shapers()
 	maps.DeleteFunc(q.names, func(topic string, _ bool) bool {
 		busy := unsynced[topic] || shapes(topic)
 		co.View.EachOf(topic, func(e *ledger.Partition) {

@@ -80,7 +80,9 @@ func (s *Session) addKept(req *kmsg.FetchRequest, now time.Time) {
 	for _, e := range s.heavy {
 		e.heavy = false
 	}
-	s.heavy, s.lightened, s.lightAfter = nil, now, s.request
+	s.heavy = nil
+	s.lightened = now
+	s.lightAfter = s.request
 	if s.kept == 0 {
 		return
 	}
@@ -91,7 +93,8 @@ func (s *Session) addKept(req *kmsg.FetchRequest, now time.Time) {
 	}
 	for _, e := range s.sorted {
 		if e.kept {
-			e.told, e.light = 0, false
+			e.told = 0
+			e.light = false
 			s.weigh(e)
 			s.add(req, &e.sent)
 		}
@@ -131,12 +134,14 @@ func (s *Session) lighten(req *kmsg.FetchRequest, now time.Time) {
 		e.heavy = e.kept && e.asked > s.lightAfter
 		if e.kept && !e.heavy {
 			p := e.sent
-			p.LastEpoch, e.light = -1, true
+			p.LastEpoch = -1
+			e.light = true
 			s.add(req, &p)
 		}
 		return !e.heavy
 	})
-	s.lightened, s.lightAfter = now, s.request
+	s.lightened = now
+	s.lightAfter = s.request
 }
 
 // continues reports whether an answer begins with a batch of an epoch. The source's log then has all that lies before it.

@@ -70,8 +70,12 @@ func TestRecordsWithoutTheLastEpochMustContinueIt(t *testing.T) {
 	require.Len(t, req.Topics[0].Partitions, 2)
 	require.EqualValues(t, -1, req.Topics[0].Partitions[0].LastFetchedEpoch)
 	same, other := atFive(0), atFive(1)
-	same.HighWatermark, same.LastStableOffset, same.RecordBatches = 6, 6, batchtest.Batch{Base: 5, N: 1, Epoch: 3}.Bytes()
-	other.HighWatermark, other.LastStableOffset, other.RecordBatches = 6, 6, batchtest.Batch{Base: 5, N: 1, Epoch: 4}.Bytes()
+	same.HighWatermark = 6
+	same.LastStableOffset = 6
+	same.RecordBatches = batchtest.Batch{Base: 5, N: 1, Epoch: 3}.Bytes()
+	other.HighWatermark = 6
+	other.LastStableOffset = 6
+	other.RecordBatches = batchtest.Batch{Base: 5, N: 1, Epoch: 4}.Bytes()
 	news := x.hears(t, same, other)
 	require.NotEmpty(t, news[0].RecordBatches)
 	require.Empty(t, news[1].RecordBatches)

@@ -55,7 +55,9 @@ func withBroker(t *testing.T, addr string) {
 	type ends map[int]int64 // of the partitions in an answer; nil if the session is lost
 	fetch := func(s *Session, want []Partition) ends {
 		req := kmsg.NewPtrFetchRequest()
-		req.Version, req.ReplicaID, req.IsolationLevel = v, -1, 1
+		req.Version = v
+		req.ReplicaID = -1
+		req.IsolationLevel = 1
 		s.Fill(req, want, time.Time{})
 		r, err := conn.Request(ctx, req)
 		require.NoError(t, err)

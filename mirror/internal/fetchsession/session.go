@@ -82,23 +82,29 @@ func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) 
 	s.request++
 	same := s.match(want)
 	full := !s.inStep || !same || req.Version != s.version || now.Sub(s.began) >= Lifetime
-	s.inStep, s.version = false, req.Version
+	s.inStep = false
+	s.version = req.Version
 	if full {
-		s.epoch, s.began = 0, now
+		s.epoch = 0
+		s.began = now
 		clear(s.names)
 	} else {
 		s.epoch = s.epoch%math.MaxInt32 + 1
 	}
-	req.SessionID, req.SessionEpoch = s.id, s.epoch // a full request closes the session that it names
+	// a full request closes the session that it names
+	req.SessionID = s.id
+	req.SessionEpoch = s.epoch
 	if s.Off || req.Version < sessionsFrom {
-		req.SessionID, req.SessionEpoch = 0, -1
+		req.SessionID = 0
+		req.SessionEpoch = -1
 	}
 	for i, e := range s.wanted {
 		if full {
 			e.told = 0
 		}
 		if e.told == 0 || e.sent != want[i] || e.light {
-			e.sent, e.light = want[i], false
+			e.sent = want[i]
+			e.light = false
 			s.add(req, &e.sent)
 		}
 	}
@@ -114,16 +120,20 @@ func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) 
 // could equal the cached one by chance.
 func (s *Session) match(want []Partition) (same bool) {
 	if s.entries == nil {
-		s.entries, s.names = map[partkey.Key]*entry{}, map[[16]byte]string{}
+		s.entries = map[partkey.Key]*entry{}
+		s.names = map[[16]byte]string{}
 	}
-	same, s.loose, s.wanted = true, append(s.loose, s.wanted...), s.wanted[:0]
+	same = true
+	s.loose = append(s.loose, s.wanted...)
+	s.wanted = s.wanted[:0]
 	for i := range want {
 		p := &want[i]
 		k := partkey.Of(p.Topic, p.Partition)
 		e := s.entries[k]
 		if e == nil {
 			e = &entry{}
-			s.entries[k], s.sorted = e, nil
+			s.entries[k] = e
+			s.sorted = nil
 		} else if e.sent.TopicID != p.TopicID || e.sent.LeaderEpoch != p.LeaderEpoch {
 			same = false
 		}
@@ -135,7 +145,8 @@ func (s *Session) match(want []Partition) (same bool) {
 // want gives an entry the next index of the newest request.
 func (s *Session) want(e *entry) {
 	s.setKept(e, false)
-	e.asked, e.at = s.request, len(s.wanted)
+	e.asked = s.request
+	e.at = len(s.wanted)
 	s.wanted = append(s.wanted, e)
 }
 
@@ -148,8 +159,11 @@ func (s *Session) add(req *kmsg.FetchRequest, p *Partition) {
 		n++
 	}
 	rp := kmsg.NewFetchRequestTopicPartition()
-	rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = p.Partition, p.LeaderEpoch, p.Offset
-	rp.LastFetchedEpoch, rp.PartitionMaxBytes = p.LastEpoch, p.MaxBytes
+	rp.Partition = p.Partition
+	rp.CurrentLeaderEpoch = p.LeaderEpoch
+	rp.FetchOffset = p.Offset
+	rp.LastFetchedEpoch = p.LastEpoch
+	rp.PartitionMaxBytes = p.MaxBytes
 	req.Topics[n-1].Partitions = append(req.Topics[n-1].Partitions, rp)
 }
 
@@ -243,6 +257,9 @@ func (s *Session) Unchanged(i int) (a Answer, ok bool) {
 		return a, false
 	}
 	a = kmsg.NewFetchResponseTopicPartition()
-	a.Partition, a.HighWatermark, a.LastStableOffset, a.LogStartOffset = e.sent.Partition, e.high, e.stable, e.start
+	a.Partition = e.sent.Partition
+	a.HighWatermark = e.high
+	a.LastStableOffset = e.stable
+	a.LogStartOffset = e.start
 	return a, true
 }

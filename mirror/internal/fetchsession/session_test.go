@@ -29,7 +29,10 @@ func newTalk() *talk {
 
 func atFive(p int32) Answer {
 	a := kmsg.NewFetchResponseTopicPartition()
-	a.Partition, a.HighWatermark, a.LastStableOffset, a.LogStartOffset = p, 5, 5, 2
+	a.Partition = p
+	a.HighWatermark = 5
+	a.LastStableOffset = 5
+	a.LogStartOffset = 2
 	return a
 }
 

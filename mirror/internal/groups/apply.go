@@ -211,7 +211,8 @@ func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
 	if g.share && d.Commit {
 		d.To.Epoch = -1
 		if d.To == e.dst {
-			d.Commit, d.Reason = false, Synced
+			d.Commit = false
+			d.Reason = Synced
 		}
 	}
 	return d
@@ -219,8 +220,12 @@ func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
 
 // inStep notes that the destination's commit matches the source's.
 func (e *entry) inStep(now time.Time, dst Offset) {
-	e.dst, e.ours, e.text, e.skips = dst, true, nil, 0
-	e.last, e.synced = syncedOffset{e.src, dst}, now.Unix()
+	e.dst = dst
+	e.ours = true
+	e.text = nil
+	e.skips = 0
+	e.last = syncedOffset{e.src, dst}
+	e.synced = now.Unix()
 	if e.src.At >= 0 {
 		e.claim(true)
 	}
@@ -242,7 +247,8 @@ func (s *Sync) commit(ctx context.Context, j job, x pass) {
 	var places []int
 	for i, c := range j.list {
 		if s.mayWrite(j.g.entries[j.places[i]].part) {
-			list, places = append(list, c), append(places, j.places[i])
+			list = append(list, c)
+			places = append(places, j.places[i])
 		}
 	}
 	if len(list) == 0 || ctx.Err() != nil {

@@ -61,24 +61,32 @@ func (p *Part) local() bool { return p.stopped && p.reason == Stopped && p.bound
 // Look takes in a partition's bounds.
 func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 	p.unsettle()
-	p.reason, p.cycle = why, cycle
+	p.reason = why
+	p.cycle = cycle
 	if b.Local {
-		p.bounds, p.stopped = b, true
+		p.bounds = b
+		p.stopped = true
 	}
 	if why != 0 {
 		p.heldStart = 0
 		return
 	}
 	if b != p.bounds {
-		p.bounds, p.moved = b, cycle
+		p.bounds = b
+		p.moved = cycle
 	}
-	at, upTo := cutSince(p.seen, b.Log, p.end, b.Rebuild), int64(-1)
+	at := cutSince(p.seen, b.Log, p.end, b.Rebuild)
+	upTo := int64(-1)
 	if p.seen == nil || at < 0 && p.stopped && !b.Exact {
 		at, upTo = nativeCutOf(b.Log)
 	}
 	if p.stopped && !b.Exact {
-		p.stopped, p.began, p.recalled = false, cycle, false
-		p.report, p.answered = nil, 0 // the report may have been an answer that was not stored
+		p.stopped = false
+		p.began = cycle
+		p.recalled = false
+		// the report may have been an answer that was not stored
+		p.report = nil
+		p.answered = 0
 	}
 	if r := b.Refill; at >= 0 && r != p.refill && r.From <= at && at < r.To {
 		at = r.To
@@ -91,7 +99,8 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 			p.cuts = p.cuts[1:]
 		}
 	}
-	p.seen, p.end = b.Log, b.Position
+	p.seen = b.Log
+	p.end = b.Position
 }
 
 // Cut returns the lowest cut found after the cycle looked that can affect dst, or -1.

@@ -131,14 +131,18 @@ func (st *standing) track(r Reach, end int64, now time.Time) {
 		st.lost = false
 	}
 	if r.InHand != st.inHand || r.InHand >= end || r.Motion >= Ending {
-		st.inHand, st.stuck, st.failed = r.InHand, time.Time{}, false
+		st.inHand = r.InHand
+		st.stuck = time.Time{}
+		st.failed = false
 	}
 	if r.InHand < end && r.Motion < Ending {
 		st.stuck = cmp.Or(st.stuck, now)
 		st.failed = st.failed || r.Motion == Stalled || end == unknownEnd
 	}
 	if st.givenUp(now) {
-		st.excused, st.lost, st.target = true, true, unknownEnd
+		st.excused = true
+		st.lost = true
+		st.target = unknownEnd
 	} else if st.excused && r.Motion == Moving {
 		st.target = min(st.target, end)
 		st.excused = r.InHand < st.target
@@ -187,7 +191,10 @@ func (t *offsetGate) newest(now time.Time) *round {
 // observe notes which partitions are excused.
 func (t *offsetGate) observe(reach map[partkey.Key]Reach, now time.Time) {
 	maps.DeleteFunc(t.standings, func(k partkey.Key, _ *standing) bool { _, ok := reach[k]; return !ok })
-	t.observed, t.rest, t.running, t.recovering = now, rest{}, false, false
+	t.observed = now
+	t.rest = rest{}
+	t.running = false
+	t.recovering = false
 	t.observeSome(reach)
 }
 
@@ -205,7 +212,8 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 		}
 		st.paused = r.Motion == Paused
 		if r.Motion == Resting || r.Motion == Ended && !r.Switched {
-			st.excused, st.target = true, unknownEnd
+			st.excused = true
+			st.target = unknownEnd
 		}
 		t.recovering = t.recovering || st.excused && r.Motion == Moving || !st.lost && r.Motion == Stalled
 		t.running = t.running || r.Motion != Ended
@@ -228,7 +236,8 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 		return
 	}
 	s.dropCutEnds(ctx, ends, x)
-	t.ends, t.passedOver = ends, nil
+	t.ends = ends
+	t.passedOver = nil
 	if x.fenced {
 		t.observeSome(reach)
 	} else {
@@ -236,7 +245,9 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 	}
 	need := needs{}
 	for _, k := range keys {
-		r, st, end := reach[k], t.standings[k], int64(unknownEnd)
+		r := reach[k]
+		st := t.standings[k]
+		end := int64(unknownEnd)
 		if e, told := ends[k]; told {
 			end = e.offset
 		}
@@ -261,7 +272,8 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 	t, now := &s.gate, s.now()
 	if !answers { // the backlog after an outage must hold groups, so the outage excuses nothing
 		for _, st := range t.standings {
-			st.stuck, st.failed = time.Time{}, false
+			st.stuck = time.Time{}
+			st.failed = false
 		}
 	}
 	if len(t.rounds) == 0 {

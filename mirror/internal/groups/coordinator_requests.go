@@ -111,7 +111,8 @@ func (c *cluster) list(ctx context.Context, limit time.Duration) (groups map[str
 
 // locate finds the coordinators of groups, or why not.
 func (c *cluster) locate(ctx context.Context, groups []string) (at map[int32][]string, failed map[string]error) {
-	at, failed = map[int32][]string{}, map[string]error{}
+	at = map[int32][]string{}
+	failed = map[string]error{}
 	var unknown []string
 	c.mu.Lock()
 	for _, g := range groups {
@@ -302,17 +303,23 @@ type groupCommit struct {
 // commit commits offsets in a member's name. It returns one error or nil for each offset.
 func (c *cluster) commit(ctx context.Context, group string, as seats.Name, list []groupCommit) []error {
 	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group, req.MemberID, req.Generation = group, as.ID, as.Generation
+	req.Group = group
+	req.MemberID = as.ID
+	req.Generation = as.Generation
 	topics := map[string]int{}
 	for i := range list {
 		x := &list[i]
 		ti, ok := topics[x.Topic]
 		if !ok {
 			ti = len(req.Topics)
-			topics[x.Topic], req.Topics = ti, append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: x.Topic})
+			topics[x.Topic] = ti
+			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: x.Topic})
 		}
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
-		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = x.Partition, x.At, x.Epoch, x.meta
+		p.Partition = x.Partition
+		p.Offset = x.At
+		p.LeaderEpoch = x.Epoch
+		p.Metadata = x.meta
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
 	return c.change(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {

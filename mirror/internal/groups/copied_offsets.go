@@ -40,7 +40,8 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 	s.recallDue = time.Time{}
 	var theirs ledger.Notes
 	var theirErr error
-	asked, noted := false, map[*Part][]*groupreport.Copies{}
+	asked := false
+	noted := map[*Part][]*groupreport.Copies{}
 	for p := range s.parts {
 		if p.recalled || p.bounds.Local || !x.scope(p) {
 			continue
@@ -96,7 +97,9 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	defer s.mu.Unlock()
 	adopted := map[string]bool{}
 	for _, p := range slices.SortedFunc(maps.Keys(noted), func(a, b *Part) int { return cmp.Compare(a.id, b.id) }) {
-		p.recalled, p.inherits, p.unsaved = true, true, true
+		p.recalled = true
+		p.inherits = true
+		p.unsaved = true
 		p.unsettle()
 		for _, c := range noted[p] {
 			for h := range c.All() {
@@ -105,7 +108,9 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 					g.share = s.here.groups[name].share
 					s.plan.watch(name).share = g.share
 					e := g.add(p, s.cycles, s.now())
-					e.follows, e.compared, adopted[name] = true, false, true
+					e.follows = true
+					e.compared = false
+					adopted[name] = true
 				}
 			}
 		}
@@ -197,10 +202,12 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 // read them right after the stop.
 func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	var notes []*ledger.Note
-	saved, size := s.changedCopies(stopping), 0
+	saved := s.changedCopies(stopping)
+	size := 0
 	for p, c := range saved {
 		note := groupreport.CopiesNote.New(ledger.RecordKey(p.Topic, p.Partition), *c)
-		notes, size = append(notes, note), size+len(note.Value)
+		notes = append(notes, note)
+		size += len(note.Value)
 	}
 	if len(notes) == 0 {
 		return
@@ -214,6 +221,7 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 		return
 	}
 	for p, c := range saved {
-		p.copies, p.unsaved = c, false
+		p.copies = c
+		p.unsaved = false
 	}
 }

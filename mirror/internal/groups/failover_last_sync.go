@@ -91,12 +91,17 @@ func (s *Sync) finish(ctx context.Context) {
 	}
 	last := pass{fenced: s.fenced()}
 	if c := s.o.Common; last.fenced && c.urgentSrc != nil {
-		s.src, s.dst = c.urgentSrc, c.urgentDst
-		defer func() { s.src, s.dst = c.src, c.dst }()
+		s.src = c.urgentSrc
+		s.dst = c.urgentDst
+		defer func() {
+			s.src = c.src
+			s.dst = c.dst
+		}()
 	}
 	s.gather(ctx, last)
 	s.cycles++
-	parts, resumed := partSet{}, partSet{}
+	parts := partSet{}
+	resumed := partSet{}
 	s.mu.Lock()
 	all := s.takeWaiting(false)
 	s.mu.Unlock()
@@ -118,7 +123,9 @@ func (s *Sync) finish(ctx context.Context) {
 			}
 			p.Look(b, 0, s.cycles)
 			p.heldStart = 0 // an earlier round may not pass in time
-			p.reason, p.stopped, p.since = Stopped, true, s.now().Unix()
+			p.reason = Stopped
+			p.stopped = true
+			p.since = s.now().Unix()
 			p.report, parts[p] = &report{complete: true}, true
 		}
 	}
@@ -160,7 +167,9 @@ type partSet map[*Part]bool
 
 func (ps partSet) markStopped() {
 	for p := range ps {
-		p.report.Stop, p.report.unsaved, p.unsaved = groupreport.StopOf(p.bounds.Log), true, true
+		p.report.Stop = groupreport.StopOf(p.bounds.Log)
+		p.report.unsaved = true
+		p.unsaved = true
 		p.unsettle()
 	}
 }
@@ -189,7 +198,8 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	}
 	beside.Wait()
 	if here.whole {
-		s.here, x.listed = here.listing, true
+		s.here = here.listing
+		x.listed = true
 	}
 	if stopping {
 		if err == nil {
@@ -221,7 +231,9 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	}
 	for p := range parts {
 		r := p.report
-		r.Asked, r.Waiting, r.unsaved = asked, waiting && p.stopped, true
+		r.Asked = asked
+		r.Waiting = waiting && p.stopped
+		r.unsaved = true
 		if asked {
 			r.Heard = s.now().UTC()
 		} else if (stopping || !p.stopped) && p.began <= s.plan.done {
@@ -243,9 +255,11 @@ func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
 		urgent = s.onlyHere()
 	}
 	for name, g := range s.groups {
-		concerned, inStep := false, stopping && !s.here.groups[name].active && !s.vanished(g)
+		concerned := false
+		inStep := stopping && !s.here.groups[name].active && !s.vanished(g)
 		g.each(x.scope, func(e *entry) {
-			concerned, inStep = true, inStep && e.settled() && e.dst.At <= e.part.bounds.End
+			concerned = true
+			inStep = inStep && e.settled() && e.dst.At <= e.part.bounds.End
 		})
 		switch {
 		case !concerned || !x.covers(name):

@@ -27,7 +27,8 @@ func (s *Sync) load(p *Part) {
 	}
 	p.report = &report{}
 	if r := groupreport.Read(s.o.Notes, p.Topic, p.Partition); r.Describes(p.bounds.Log) {
-		p.report.Report, p.report.unsaved = *r, r.Waiting
+		p.report.Report = *r
+		p.report.unsaved = r.Waiting
 		p.report.Waiting = false // the ends that it waited for went with the old owner
 		s.restore(p)
 	} else {
@@ -39,7 +40,8 @@ func (s *Sync) load(p *Part) {
 // of the group lingered on the destination.
 func (s *Sync) repay(ctx context.Context) {
 	s.releaseLate()
-	parts, names := partSet{}, map[string]bool{}
+	parts := partSet{}
+	names := map[string]bool{}
 	for _, p := range s.unsettled() {
 		if !p.local() {
 			continue
@@ -47,7 +49,8 @@ func (s *Sync) repay(ctx context.Context) {
 		s.load(p)
 		for i := range p.report.Behind {
 			if row := &p.report.Behind[i]; row.Owed {
-				parts[p], names[row.Group] = true, true
+				parts[p] = true
+				names[row.Group] = true
 			}
 		}
 	}
@@ -78,7 +81,8 @@ func (s *Sync) releaseLate() {
 		}
 		for p := range l.parts {
 			s.restore(p)
-			p.report.Waiting, p.report.unsaved = false, true
+			p.report.Waiting = false
+			p.report.unsaved = true
 			p.unsettle()
 		}
 		if !hopeless {
@@ -91,7 +95,8 @@ func (s *Sync) releaseLate() {
 
 // answerRequests does what `lockstep groups sync` has asked for.
 func (s *Sync) answerRequests(ctx context.Context) {
-	requests, parts := map[int64]groupreport.Request{}, map[int64]partSet{}
+	requests := map[int64]groupreport.Request{}
+	parts := map[int64]partSet{}
 	declined := map[*Part]int64{}
 	defer s.decline(ctx, declined)
 	for topic, ps := range s.topics {
@@ -114,7 +119,8 @@ func (s *Sync) answerRequests(ctx context.Context) {
 				continue
 			}
 			if parts[req.Seq] == nil {
-				requests[req.Seq], parts[req.Seq] = *req, partSet{}
+				requests[req.Seq] = *req
+				parts[req.Seq] = partSet{}
 			}
 			parts[req.Seq][p] = true
 		}
@@ -134,7 +140,8 @@ func (s *Sync) answerRequests(ctx context.Context) {
 			return
 		}
 		for p := range parts[seq] {
-			p.answered, p.report.Request = seq, seq
+			p.answered = seq
+			p.report.Request = seq
 		}
 	}
 }

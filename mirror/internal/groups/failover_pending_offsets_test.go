@@ -32,7 +32,8 @@ func (r *groupRig) stop() *groupreport.Report {
 	r.reach[input] = Reach{Motion: Ending, Stop: 1}
 	r.s.finish(r.t.Context())
 	require.NoError(r.t, <-x.done)
-	r.reach[input], r.looks[input] = Reach{Motion: Ended, Stop: 1}, Scope{Local(l, 1000), Stopped}
+	r.reach[input] = Reach{Motion: Ended, Stop: 1}
+	r.looks[input] = Scope{Local(l, 1000), Stopped}
 	return groupreport.Read(r, "in", 0)
 }
 

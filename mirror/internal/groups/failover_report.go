@@ -32,13 +32,16 @@ const (
 // summarize stores the groups' names and the warnings in one report of each topic. The names are those with an offset in scope,
 // which has no other topics than parts.
 func (s *Sync) summarize(parts partSet, scope func(*Part) bool) {
-	names, first := map[string]groupreport.Set{}, map[string]*Part{}
+	names := map[string]groupreport.Set{}
+	first := map[string]*Part{}
 	for p := range parts {
 		if first[p.Topic] == nil {
-			first[p.Topic], names[p.Topic] = p, groupreport.Set{}
+			first[p.Topic] = p
+			names[p.Topic] = groupreport.Set{}
 		}
 		names[p.Topic].Merge(p.report.Names)
-		p.report.Names, p.report.Warnings = nil, nil
+		p.report.Names = nil
+		p.report.Warnings = nil
 	}
 	for name, g := range s.groups {
 		topic := ""
@@ -52,7 +55,8 @@ func (s *Sync) summarize(parts partSet, scope func(*Part) bool) {
 	spots, _ := s.blindSpots()
 	warnings := textsOf(spots)
 	for topic, p := range first {
-		p.report.Names, p.report.Warnings = names[topic].Names(), warnings
+		p.report.Names = names[topic].Names()
+		p.report.Warnings = warnings
 	}
 }
 
@@ -76,7 +80,8 @@ func (s *Sync) listBehind(parts partSet) {
 		slices.SortFunc(list, func(a, b groupreport.Offset) int {
 			return cmp.Or(cmp.Compare(count(b.Owed), count(a.Owed)), cmp.Compare(count(b.Error != ""), count(a.Error != "")), cmp.Compare(a.Group, b.Group))
 		})
-		n, room := 0, min(max(reportsBytes/len(parts), minListBytes), maxListBytes)
+		n := 0
+		room := min(max(reportsBytes/len(parts), minListBytes), maxListBytes)
 		for ; n < len(list); n++ {
 			encoded, _ := json.Marshal(&list[n]) // it holds only strings and numbers
 			room -= len(encoded) + 1
@@ -89,7 +94,8 @@ func (s *Sync) listBehind(parts partSet) {
 			unlisted = max(unlisted, r.Unlisted)
 		}
 		r.unsaved = r.unsaved || unlisted != r.Unlisted || !reflect.DeepEqual(r.Behind, list[:n])
-		r.Behind, r.Unlisted = slices.Clone(list[:n]), unlisted
+		r.Behind = slices.Clone(list[:n])
+		r.Unlisted = unlisted
 		r.Waiting = r.Waiting && slices.ContainsFunc(list, func(o groupreport.Offset) bool { return o.Held != nil })
 	}
 }
@@ -106,7 +112,9 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 	reason := d.Reason
 	switch {
 	case d.Commit && d.To.At != e.dst.At, e.unsure && (d.Commit || reason == Synced):
-		row.Owed, row.Error = d.To.At >= 0, g.err // after the stop nothing is deleted
+		// after the stop nothing is deleted
+		row.Owed = d.To.At >= 0
+		row.Error = g.err
 		row.Source = groupreport.Commit{Offset: d.To.At, Epoch: d.To.Epoch, Metadata: e.text}
 		reason = e.reason
 		if reason == Synced || reason == Null || reason == 0 {
@@ -127,11 +135,14 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 		case row.Held != nil:
 			reason = OutputBehind
 		case g.reason == Denied || g.reason == Share:
-			reason, row.Stale = g.reason, true
+			reason = g.reason
+			row.Stale = true
 		case e.unread != 0:
-			reason, row.Stale = e.unread, true
+			reason = e.unread
+			row.Stale = true
 		case e.missed() > 0:
-			reason, row.Error = BeforeBegin, wouldMiss(e.missed())
+			reason = BeforeBegin
+			row.Error = wouldMiss(e.missed())
 		default:
 			return row, false
 		}
@@ -156,12 +167,16 @@ func (s *Sync) restore(p *Part) {
 		e.read = from(&row.Source)
 		e.release(e.read)
 		if row.Held != nil {
-			e.read, e.held = from(row.Held), true
+			e.read = from(row.Held)
+			e.held = true
 		}
 		e.mark(Reason(max(slices.Index(reasonWords[:], row.State), 0)), s.now())
 		e.dst = Offset{max(row.Here, -1), -1}
-		e.compared, e.skips = row.Here != groupreport.Unknown, row.Skips
-		e.ours, e.last.dst, e.owed = e.compared && (row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At), e.dst, row.Owed
+		e.compared = row.Here != groupreport.Unknown
+		e.skips = row.Skips
+		e.ours = e.compared && (row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At)
+		e.last.dst = e.dst
+		e.owed = row.Owed
 		switch e.reason {
 		case Moved:
 			e.last.dst.At = groupreport.Unknown // no offset here counts as untouched
@@ -180,7 +195,8 @@ func (s *Sync) save(ctx context.Context) error {
 			continue
 		}
 		note := groupreport.ReportNote.New(ledger.RecordKey(p.Topic, p.Partition), p.report.Report)
-		notes, saved = append(notes, note), append(saved, p.report)
+		notes = append(notes, note)
+		saved = append(saved, p.report)
 	}
 	if len(notes) == 0 {
 		return nil

@@ -21,7 +21,8 @@ func (s *Sync) holdStarts(x pass) {
 		p.heldStart = p.bounds.NextStart
 		if p.heldStart > 0 {
 			r := s.gate.newest(s.now())
-			r.starts[p], r.unscreened = p.heldStart, s.now()
+			r.starts[p] = p.heldStart
+			r.unscreened = s.now()
 		}
 	}
 }

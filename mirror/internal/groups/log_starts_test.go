@@ -109,7 +109,9 @@ func TestR9LogStartAtTheStop(t *testing.T) {
 		"the output is here":    {func(*groupRig, *Bounds) {}, 20},
 		"the output is missing": {func(r *groupRig, _ *Bounds) { r.reach[output] = Reach{Motion: Ended, Stop: 1} }, 0},
 		"it is overtaken": {func(r *groupRig, b *Bounds) {
-			b.End, b.Position, r.reach[input] = 10, 10, Reach{InHand: 10, Motion: Ending, Stop: 1}
+			b.End = 10
+			b.Position = 10
+			r.reach[input] = Reach{InHand: 10, Motion: Ending, Stop: 1}
 		}, 0},
 		"the source is dead":  {func(r *groupRig, b *Bounds) { b.NextStart = 20; r.src.Close() }, 0},
 		"it was paused":       {func(_ *groupRig, b *Bounds) { b.Following = false }, 0},
@@ -120,7 +122,8 @@ func TestR9LogStartAtTheStop(t *testing.T) {
 				r := newPipeline(t)
 				r.process(20)
 				r.purge(input, 30, 20)
-				r.reach[input], r.reach[output] = Reach{InHand: 30, Motion: Ending, Stop: 1}, Reach{InHand: 1}
+				r.reach[input] = Reach{InHand: 30, Motion: Ending, Stop: 1}
+				r.reach[output] = Reach{InHand: 1}
 				final := Final(stoppedLog(t))
 				final.Following = true
 				x.change(r, &final)

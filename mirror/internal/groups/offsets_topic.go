@@ -90,7 +90,8 @@ func (c *Common) feedWanted() bool {
 // joinFeed lets the sync hear of the commits from next on.
 func (s *Sync) joinFeed(next map[int32]int64) {
 	s.mu.Lock()
-	s.feed.progress.next, s.feed.progress.ends = maps.Clone(next), nil
+	s.feed.progress.next = maps.Clone(next)
+	s.feed.progress.ends = nil
 	s.mu.Unlock()
 	s.feed.gap.Store(true)
 	s.feed.live.Store(true)
@@ -125,7 +126,8 @@ func (c *Common) consume(ctx context.Context) error {
 		return kerr.UnknownTopicOrPartition
 	}
 	cl.AddConsumePartitions(map[string]map[int32]kgo.Offset{grouprights.OffsetsTopic: from})
-	next, joined := byPartition(ends), map[*Sync]openCommits{}
+	next := byPartition(ends)
+	joined := map[*Sync]openCommits{}
 	defer func() {
 		for s := range joined {
 			s.leaveFeed()

@@ -26,7 +26,8 @@ func (p *progress) advance() time.Time {
 		}
 	}
 	if p.ends != nil {
-		p.ends, p.through = nil, p.asked
+		p.ends = nil
+		p.through = p.asked
 	}
 	return p.through
 }

@@ -58,7 +58,10 @@ func (s *Sync) publishReach(ctx context.Context) {
 		if !s.busy.Load() && !s.fenced() || s.lasts(idle) || s.ownsAll() {
 			continue
 		}
-		own, lowest, shared := toldReach{}, int32(ledger.Partitions), s.fenced() // the others may have only quiet topics
+		// the others may have only quiet topics
+		own := toldReach{}
+		lowest := int32(ledger.Partitions)
+		shared := s.fenced()
 		idle = s.newRest(len(reach))
 		reach = s.fencedReach()
 		for k, r := range reach {

@@ -136,7 +136,8 @@ func (s *Sync) watchListed(l listed, err error) (added []string, _ error) {
 
 // readDue reads the hinted groups, the polled ones and a slice of the sweep.
 func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
-	now, p := s.now(), &s.plan
+	now := s.now()
+	p := &s.plan
 	if whole || s.contact.down || now.Sub(s.contact.greeted) >= time.Second {
 		if err := s.greet(ctx, askLimit, s.acceptedSince(whole || s.contact.down, time.Second)); err != nil {
 			return err
@@ -153,11 +154,16 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		}
 		p.listed = now
 		if begin {
-			p.sweep, p.began, p.cycle, p.seeks, p.again = p.names, now, s.cycles, p.again, false
+			p.sweep = p.names
+			p.began = now
+			p.cycle = s.cycles
+			p.seeks = p.again
+			p.again = false
 			s.src.forgetVersions()
 			s.dst.forgetVersions()
 		} else {
-			p.sweep, p.seeks = append(added, p.sweep...), p.seeks || len(added) > 0
+			p.sweep = append(added, p.sweep...)
+			p.seeks = p.seeks || len(added) > 0
 		}
 	}
 	if !s.recallDue.IsZero() && !now.Before(s.recallDue) { // after the listing, which says what kind each group is
@@ -277,7 +283,9 @@ func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit t
 
 // take takes in the source's answer about one group. mu is held.
 func (s *Sync) take(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error, x pass) {
-	now, w, g := s.now(), s.plan.watch(name), s.group(name)
+	now := s.now()
+	w := s.plan.watch(name)
+	g := s.group(name)
 	if g.share != w.share { // another kind of group has taken the name
 		*g = group{name: name, share: w.share}
 	}

@@ -26,7 +26,8 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 	for _, g := range s.groups {
 		offsets += len(g.entries)
 	}
-	turn, budget := min(time.Duration(offsets)*perRecheck, s.o.Interval), sweepBudget
+	turn := min(time.Duration(offsets)*perRecheck, s.o.Interval)
+	budget := sweepBudget
 	for name, g := range s.groups {
 		if !slices.ContainsFunc(g.entries, func(e entry) bool { return mirrored(e.part) }) {
 			continue
@@ -35,7 +36,9 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 		// A share group's offsets have to be looked up in the log.
 		due := budget > 0 && age >= turn && (!g.share || age >= s.o.Interval)
 		if due || s.here.groups[name].active != g.members || s.vanished(g) {
-			names, budget, g.rechecked = append(names, name), budget-len(g.entries), now
+			names = append(names, name)
+			budget -= len(g.entries)
+			g.rechecked = now
 		}
 	}
 	return names, nil

@@ -26,7 +26,8 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 		return
 	}
 	same, err := s.stillMirrored(ctx, j.g.name, parts)
-	why, doomed := NoAnswer, kadm.TopicsSet{}
+	why := NoAnswer
+	doomed := kadm.TopicsSet{}
 	for _, p := range parts {
 		if err == nil && same[p.Topic] {
 			doomed.Add(p.Topic, p.Partition)
@@ -74,7 +75,8 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 func (s *Sync) letGo(e *entry) {
 	e.claim(false)
 	e.mark(Null, s.now())
-	e.ours, e.looked = false, s.cycles
+	e.ours = false
+	e.looked = s.cycles
 }
 
 // stillMirrored reports which topics the source still has and shows. A coordinator also tells no offsets of a topic that

@@ -99,7 +99,8 @@ func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 		for n := len(p.names); n > 0 && budget > 0; n-- {
 			*next++
 			if *next >= len(p.names) {
-				*next, wrapped = 0, true
+				*next = 0
+				wrapped = true
 			}
 			if w := p.watched[p.names[*next]]; w != nil && (!fed || w.share || w.failed) && want(w) {
 				names = append(names, p.names[*next])
@@ -113,9 +114,11 @@ func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 	budget = max(budget, 0) + pollBudget/4
 	wrapped := take(&p.rest, func(w *watched) bool { return !allLively || now.Sub(w.changed) >= livelyFor })
 	if budget > 0 {
-		p.lastLap, p.lap = now, now
+		p.lastLap = now
+		p.lap = now
 	} else if wrapped {
-		p.lastLap, p.lap = p.lap, now
+		p.lastLap = p.lap
+		p.lap = now
 	}
 	return names
 }

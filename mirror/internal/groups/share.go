@@ -106,7 +106,8 @@ func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetch
 				return err
 			}
 			s.notePlace(s.groups[name], p, a.Offset, v)
-			a.Offset, a.LeaderEpoch = v, -1
+			a.Offset = v
+			a.LeaderEpoch = -1
 		}
 	}
 	return nil

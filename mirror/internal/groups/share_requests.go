@@ -109,10 +109,12 @@ func (c *cluster) alterShare(ctx context.Context, group string, list []groupComm
 		ti, ok := topics[x.Topic]
 		if !ok {
 			ti = len(req.Topics)
-			topics[x.Topic], req.Topics = ti, append(req.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{Topic: x.Topic})
+			topics[x.Topic] = ti
+			req.Topics = append(req.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{Topic: x.Topic})
 		}
 		p := kmsg.NewAlterShareGroupOffsetsRequestTopicPartition()
-		p.Partition, p.StartOffset = x.Partition, x.At
+		p.Partition = x.Partition
+		p.StartOffset = x.At
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
 	return c.change(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {

@@ -46,7 +46,8 @@ const resetLife = 10 * time.Second
 
 // fillStarts replaces the starts of -1 in the source's answer, and returns those that it has assumed.
 func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) map[*Part]int64 {
-	blank, topics := s.keepStarts(name, ts, x), []string{}
+	blank := s.keepStarts(name, ts, x)
+	topics := []string{}
 	w := s.plan.watch(name)
 	if len(blank) == 0 || s.now().Before(w.notAtEnd) && !x.fenced {
 		return nil
@@ -79,7 +80,8 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 func (s *Sync) keepStarts(name string, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) map[*Part]*kmsg.OffsetFetchResponseGroupTopicPartition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g, blank := s.groups[name], map[*Part]*kmsg.OffsetFetchResponseGroupTopicPartition{}
+	g := s.groups[name]
+	blank := map[*Part]*kmsg.OffsetFetchResponseGroupTopicPartition{}
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]

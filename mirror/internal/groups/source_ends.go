@@ -34,7 +34,8 @@ const (
 func (c *cluster) listOffsets(ctx context.Context, keys []partkey.Key, which logread.Which) map[partkey.Key]sourceEnd {
 	ctx, cancel := context.WithTimeout(ctx, endsLimit)
 	defer cancel()
-	listed, ends := c.leaders.Offsets(ctx, which, keys), make(map[partkey.Key]sourceEnd, len(keys))
+	listed := c.leaders.Offsets(ctx, which, keys)
+	ends := make(map[partkey.Key]sourceEnd, len(keys))
 	for _, k := range keys {
 		switch a := listed.Of(k.Topic, k.Partition); {
 		case a.Err == nil:
@@ -61,7 +62,8 @@ func sameTopics(ctx context.Context, broker kmsg.Requestor, parts []*Part) (map[
 	if err != nil {
 		return nil, err
 	}
-	same, none := map[string]bool{}, kadm.TopicID{}
+	same := map[string]bool{}
+	none := kadm.TopicID{}
 	for name, id := range ids {
 		switch t := p.Topic(name); {
 		case t.Err == nil:

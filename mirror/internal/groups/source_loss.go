@@ -68,7 +68,8 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	gone, parts := map[string]bool{}, partSet{}
+	gone := map[string]bool{}
+	parts := partSet{}
 	for name, entries := range copies {
 		_, exists := listed[name]
 		if !exists && missing == nil || !slices.ContainsFunc(entries, func(e *entry) bool { return !e.told || e.read.At >= 0 }) {

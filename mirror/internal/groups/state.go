@@ -63,9 +63,11 @@ func (e *entry) release(c commit) {
 	if c.meta != e.meta || c.text != nil {
 		e.text = c.text
 	}
-	e.src, e.meta = c.Offset, c.meta
+	e.src = c.Offset
+	e.meta = c.meta
 	if c.same(e.read) {
-		e.held, e.read.text = false, nil
+		e.held = false
+		e.read.text = nil
 	}
 }
 
@@ -88,7 +90,8 @@ type group struct {
 
 func (e *entry) mark(r Reason, now time.Time) {
 	if e.reason != r {
-		e.reason, e.since = r, now.Unix()
+		e.reason = r
+		e.since = now.Unix()
 	}
 	if r == Synced {
 		e.synced = now.Unix()
@@ -97,7 +100,8 @@ func (e *entry) mark(r Reason, now time.Time) {
 
 func (g *group) mark(r Reason, err error, now time.Time) {
 	if g.reason != r {
-		g.reason, g.since = r, now.Unix()
+		g.reason = r
+		g.since = now.Unix()
 	}
 	g.err = ""
 	if err != nil {
@@ -115,7 +119,9 @@ const groupRewrite = 12 * time.Hour
 // afterwards.
 func (e *entry) see(dst Offset, members bool) {
 	moved := e.compared && dst.At != e.dst.At
-	e.dst, e.compared, e.unsure = dst, true, false
+	e.dst = dst
+	e.compared = true
+	e.unsure = false
 	switch {
 	case e.part.bounds.Local:
 	case e.news && !members:
@@ -144,9 +150,11 @@ func (e *entry) known(members bool, order Order) *Known {
 	case e.skips > 0:
 		k.Claim = Skipping
 	case e.ours && e.dst.At == e.last.dst.At:
-		k.Claim, k.Left = Sources, &e.last.dst
+		k.Claim = Sources
+		k.Left = &e.last.dst
 	case e.ours:
-		k.Claim, k.Left = Clients, &e.last.dst
+		k.Claim = Clients
+		k.Left = &e.last.dst
 	}
 	return k
 }
@@ -214,14 +222,17 @@ func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool)
 		e.news = c.At >= 0 && (e.told || swept)
 	}
 	known := c.same(e.read) && !e.outdated
-	e.told, e.outdated, e.absent = true, false, false
+	e.told = true
+	e.outdated = false
+	e.absent = false
 	if known {
 		return false
 	}
 	if c.meta != 0 {
 		c.text = a.Metadata
 	}
-	e.read, e.held = c, true
+	e.read = c
+	e.held = true
 	return true
 }
 
@@ -280,11 +291,14 @@ func (g *group) due(now time.Time, active bool) (due, waits bool) {
 			due = true
 		case e.reason == Moved, e.reason == Null && e.src.At == -1, e.reason == Garbled, e.reason == Synced && e.dst.At >= e.src.At:
 		case e.reason == Synced, e.reason == EpochUnknown, e.reason == EndBehind:
-			due, waits = due || p.moved > e.looked, true
+			due = due || p.moved > e.looked
+			waits = true
 		case e.reason == Refused, e.reason == DeniedHere, e.reason == Share:
-			due, waits = due || now.Sub(g.tried) >= 10*retryPause, true
+			due = due || now.Sub(g.tried) >= 10*retryPause
+			waits = true
 		default:
-			due, waits = due || now.Sub(g.tried) >= retryPause, true
+			due = due || now.Sub(g.tried) >= retryPause
+			waits = true
 		}
 	}
 	g.touched = false

@@ -67,7 +67,8 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 				r.Error = wouldMiss(e.missed())
 			}
 			if g.reason != 0 && !e.part.stopped {
-				r.Reason, r.Since = g.reason, time.Unix(g.since, 0)
+				r.Reason = g.reason
+				r.Since = time.Unix(g.since, 0)
 			}
 			out = append(out, r)
 		}

@@ -32,7 +32,9 @@ func (s *Sync) findMisses() []verdict.Trouble {
 	for name, g := range s.groups {
 		for i := range g.entries {
 			if e := &g.entries[i]; !e.part.stopped && !e.part.gone && e.missed() > 0 {
-				sum.groups[name], sum.parts[e.part.Key], sum.records = true, true, sum.records+e.missed()
+				sum.groups[name] = true
+				sum.parts[e.part.Key] = true
+				sum.records += e.missed()
 			}
 		}
 	}

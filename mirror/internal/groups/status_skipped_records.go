@@ -38,10 +38,13 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 				continue
 			}
 			if sum.groups == nil {
-				sum.groups, sum.parts = map[string]bool{}, map[partkey.Key]bool{}
+				sum.groups = map[string]bool{}
+				sum.parts = map[partkey.Key]bool{}
 			}
-			sum.groups[name], sum.parts[e.part.Key] = true, true
-			sum.records, sum.read = sum.records+e.skips, sum.read || s.plan.groups[name].active
+			sum.groups[name] = true
+			sum.parts[e.part.Key] = true
+			sum.records += e.skips
+			sum.read = sum.read || s.plan.groups[name].active
 		}
 		if !found {
 			delete(s.ahead, name)

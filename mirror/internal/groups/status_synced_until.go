@@ -54,13 +54,15 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	}
 	for _, p := range s.unsettled() {
 		if p.reason == 0 && p.began > s.plan.done && !ledger.DrillTopic(p.Topic) {
-			unread, c.Safe = true, time.Time{}
+			unread = true
+			c.Safe = time.Time{}
 		}
 	}
 	switch {
 	case cycleErr != nil || c.Why != "" || unread:
 	case len(unwritten) > 0:
-		c.Safe, c.Why = *unwritten[0].after, "offsets wait until the records that their groups may have written are here"
+		c.Safe = *unwritten[0].after
+		c.Why = "offsets wait until the records that their groups may have written are here"
 	default:
 		c.Safe = s.contact.heard
 	}
@@ -161,9 +163,11 @@ func (s *Sync) Sums() []verdict.Group {
 	defer s.mu.Unlock()
 	out := make([]verdict.Group, 0, len(s.groups))
 	for name, g := range s.groups {
-		sum, reason := verdict.Group{Name: name, Partitions: len(g.entries)}, cmp.Or(g.reason, Synced)
+		sum := verdict.Group{Name: name, Partitions: len(g.entries)}
+		reason := cmp.Or(g.reason, Synced)
 		if g.reason != 0 {
-			sum.Again, sum.Lag = -1, -1
+			sum.Again = -1
+			sum.Lag = -1
 		}
 		for i := range g.entries {
 			e := &g.entries[i]

@@ -139,7 +139,9 @@ func (s *Sync) review() {
 			some(slices.Collect(maps.Keys(owed))), problem.Run("describe --groups")).Words})
 	}
 	s.mu.Lock()
-	s.health.denied, s.health.held, s.health.owed = denied, held, len(owed)
+	s.health.denied = denied
+	s.health.held = held
+	s.health.owed = len(owed)
 	if denied {
 		s.health.deniedWhy = warnings[0].Text
 	}

@@ -33,7 +33,8 @@ func (s *Sync) Complete(ctx context.Context, bounds map[partkey.Key]Bounds, quie
 // sumUp fills in a request's result, and returns its partitions, which it takes out of parts.
 func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 	taken := s.endQuiet(x)
-	sum, names := &x.result.Report, groupreport.Set{}
+	sum := &x.result.Report
+	names := groupreport.Set{}
 	sum.Asked = true
 	for k := range x.bounds {
 		taken[s.find(k.Topic, k.Partition)] = true
@@ -83,7 +84,8 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 	s.expected = expected{}
 	s.mu.Unlock()
 	s.awaitWaiting(ctx, time.Until(x.until), func(waiting int) bool { return waiting >= x.stops })
-	parts, asker := partSet{}, map[*Part]*lastSync{}
+	parts := partSet{}
+	asker := map[*Part]*lastSync{}
 	s.mu.Lock()
 	all := s.takeWaiting(true)
 	for _, x := range all {
@@ -107,9 +109,12 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 	copies := s.changedCopies(parts)
 	for p, x := range asker {
 		key := ledger.RecordKey(p.Topic, p.Partition)
-		x.notes, p.report.unsaved = append(x.notes, groupreport.ReportNote.New(key, p.report.Report)), false
+		x.notes = append(x.notes, groupreport.ReportNote.New(key, p.report.Report))
+		p.report.unsaved = false
 		if c := copies[p]; c != nil {
-			x.notes, p.copies, p.unsaved = append(x.notes, groupreport.CopiesNote.New(key, *c)), c, false
+			x.notes = append(x.notes, groupreport.CopiesNote.New(key, *c))
+			p.copies = c
+			p.unsaved = false
 		}
 		home := ledger.PartitionOf(p.Topic, p.Partition)
 		byHome[home] = append(byHome[home], x)

@@ -27,22 +27,28 @@ func (s *Sync) Unsynced() map[string]bool {
 // endQuiet ends the sync of the quiet topics that are in step, and names them in the result. It returns those of their partitions
 // that have something to report or to store.
 func (s *Sync) endQuiet(x *lastSync) partSet {
-	quiet, telling := s.inStep(x.quiet), partSet{}
+	quiet := s.inStep(x.quiet)
+	telling := partSet{}
 	if len(quiet) == 0 {
 		return telling
 	}
 	now := s.now()
 	s.mu.Lock()
 	for topic := range quiet {
-		reports, first := make([]report, len(s.topics[topic])), true
+		reports := make([]report, len(s.topics[topic]))
+		first := true
 		for i, p := range s.topics[topic] {
 			if p == nil {
 				continue
 			}
 			reports[i] = report{Report: groupreport.Report{Asked: true, Heard: now.UTC()}, complete: true}
-			p.reason, p.stopped, p.since, p.report = Stopped, true, now.Unix(), &reports[i]
+			p.reason = Stopped
+			p.stopped = true
+			p.since = now.Unix()
+			p.report = &reports[i]
 			if first || p.unsaved {
-				telling[p], first = true, false
+				telling[p] = true
+				first = false
 			}
 		}
 	}

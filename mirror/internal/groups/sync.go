@@ -133,7 +133,8 @@ func New(o Options) *Sync {
 		topics: map[string][]*Part{}, groups: map[string]*group{}, open: map[string]bool{}, ahead: map[string]bool{}, hints: map[string]hint{},
 	}
 	s.o.Match = func(group string) bool { return o.Match(group) && !s.hasLeft(group) }
-	s.src, s.dst = o.Common.src, o.Common.dst
+	s.src = o.Common.src
+	s.dst = o.Common.dst
 	o.Common.syncs = append(o.Common.syncs, s)
 	o.Metrics.add(o.Mirror, s)
 	return s
@@ -341,7 +342,9 @@ func (s *Sync) tenure(k partkey.Key) int64 {
 
 // drop forgets a partition. Its entries stay until the next prune. mu is held.
 func (s *Sync) drop(p *Part) {
-	p.gone, s.topics[p.Topic][p.Partition], s.dropped = true, nil, true
+	p.gone = true
+	s.topics[p.Topic][p.Partition] = nil
+	s.dropped = true
 	p.member.Remove()
 }
 
@@ -366,7 +369,12 @@ func (s *Sync) outdate(parts partSet) {
 		return
 	}
 	for _, g := range s.groups {
-		g.each(parts.has, func(e *entry) { e.src, e.held, e.owed, e.outdated = noOffset, false, false, true })
+		g.each(parts.has, func(e *entry) {
+			e.src = noOffset
+			e.held = false
+			e.owed = false
+			e.outdated = true
+		})
 	}
 	for _, r := range s.gate.rounds {
 		for g, held := range r.offsets {
@@ -431,7 +439,10 @@ func (s *Sync) group(name string) *group {
 }
 
 // touch has this cycle or the next look at all of a group's unsettled offsets.
-func (s *Sync) touch(g *group) { g.touched, s.open[g.name] = true, true }
+func (s *Sync) touch(g *group) {
+	g.touched = true
+	s.open[g.name] = true
+}
 
 // due returns the groups to compare with the destination now, and closes those
 // that wait for nothing.

@@ -27,7 +27,8 @@ func among(sorted []string, name string) bool {
 
 // letLeave forgets the groups that have left, and looks for those that are back.
 func (s *Sync) letLeave() {
-	now, was := s.left(), s.departed.Load()
+	now := s.left()
+	was := s.departed.Load()
 	if was == nil && len(now) == 0 || was != nil && slices.Equal(*was, now) {
 		return
 	}

@@ -85,7 +85,8 @@ func (c *cluster) fetchTogether(ctx context.Context, broker int32, groups []stri
 		var names []string
 		answers := map[string]fetched{}
 		for _, x := range all {
-			names, x.answers = append(names, x.groups...), answers
+			names = append(names, x.groups...)
+			x.answers = answers
 		}
 		slices.Sort(names)
 		for chunk := range slices.Chunk(slices.Compact(names), groupsAFetch) {

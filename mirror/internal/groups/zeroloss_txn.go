@@ -36,7 +36,8 @@ func (s *Sync) readDecided(ctx, reading context.Context, names []string, x pass,
 		if err != nil || !s.outcomes.Decides() {
 			take(name, ts, err)
 		} else {
-			read, answers[name] = append(read, name), ts
+			read = append(read, name)
+			answers[name] = ts
 		}
 	})
 	if len(read) == 0 {
@@ -72,7 +73,10 @@ func (s *Sync) raise(parts partSet) {
 			if e.read.At <= o.Offset || !e.held {
 				e.read = c
 			}
-			e.told, e.outdated, e.absent, e.unread = true, false, false, 0
+			e.told = true
+			e.outdated = false
+			e.absent = false
+			e.unread = 0
 			e.release(c)
 		}
 		s.mu.Unlock()

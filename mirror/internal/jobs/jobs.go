@@ -28,7 +28,8 @@ type Rounds struct {
 func (r *Rounds) Finish(asked time.Time, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.asked, r.err = asked, err
+	r.asked = asked
+	r.err = err
 	if r.next != nil {
 		close(r.next)
 		r.next = nil

@@ -82,7 +82,8 @@ func (t *Task) start() {
 		return
 	}
 	ctx, cancel := context.WithCancel(c.ctx)
-	t.cancel, t.done = cancel, make(chan struct{})
+	t.cancel = cancel
+	t.done = make(chan struct{})
 	c.busy++
 	c.running.Go(func() {
 		for t.again(ctx) {
@@ -105,7 +106,9 @@ func (t *Task) again(ctx context.Context) bool {
 	t.cancel()
 	close(t.done)
 	t.crew.busy--
-	t.due, t.cancel, t.done = false, nil, nil
+	t.due = false
+	t.cancel = nil
+	t.done = nil
 	t.busy(false)
 	return false
 }

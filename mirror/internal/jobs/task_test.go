@@ -13,7 +13,9 @@ import (
 func TestATaskRunsOnlyWhileItHasWork(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
 		var crew Crew
-		runs, busy, finish := 0, false, make(chan struct{})
+		runs := 0
+		busy := false
+		finish := make(chan struct{})
 		task := crew.Add(func(ctx context.Context) {
 			runs++
 			select {

@@ -47,7 +47,9 @@ func (w *Owner) heartbeat(ctx context.Context, cl *kgo.Client) {
 	ctx, cancel := context.WithTimeout(ctx, w.o.SessionTimeout/4)
 	defer cancel()
 	req := kmsg.NewPtrHeartbeatRequest()
-	req.Group, req.MemberID, req.Generation = w.o.group, member, generation
+	req.Group = w.o.group
+	req.MemberID = member
+	req.Generation = generation
 	if w.o.InstanceID != "" {
 		req.InstanceID = kmsg.StringPtr(w.o.InstanceID)
 	}

@@ -152,7 +152,8 @@ func (w *Owner) deadline() time.Time {
 // healthy goes by both clocks: the monotonic one stands still while the machine
 // is suspended, the wall clock may be set back.
 func (w *Owner) healthy() bool {
-	now, end := time.Now(), w.deadline()
+	now := time.Now()
+	end := w.deadline()
 	if w.o.Urgent != nil && !end.IsZero() {
 		if w.slept() {
 			return false
@@ -289,7 +290,9 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.confirmed, w.since, w.watched = time.Time{}, time.Time{}, false
+	w.confirmed = time.Time{}
+	w.since = time.Time{}
+	w.watched = false
 	w.tell()
 	return again && w.fatal == nil, w.fatal
 }
@@ -305,7 +308,8 @@ func (w *Owner) leave(ctx context.Context, member string) {
 		req := kmsg.NewPtrLeaveGroupRequest()
 		req.Group = w.o.group
 		m := kmsg.NewLeaveGroupRequestMember()
-		m.MemberID, m.InstanceID = member, &w.o.InstanceID
+		m.MemberID = member
+		m.InstanceID = &w.o.InstanceID
 		req.Members = append(req.Members, m)
 		_, err = req.RequestWith(ctx, cl) // an unknown member has left already, so the code is ignored
 	}

@@ -199,7 +199,8 @@ func (o *Store) PutAll(ctx context.Context, rs []*ledger.Record) []error {
 			errs[i] = fmt.Errorf("ledger partition %d: %w", n, ledger.ErrFenced)
 			continue
 		}
-		mine, at = append(mine, r), append(at, i)
+		mine = append(mine, r)
+		at = append(at, i)
 	}
 	for j, err := range o.writer.PutAll(ctx, mine) {
 		switch {

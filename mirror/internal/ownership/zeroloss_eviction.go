@@ -95,7 +95,8 @@ func (w *Owner) patience() int {
 func (w *Owner) pulse(ctx context.Context, cl *kgo.Client, topic string) {
 	var beating sync.WaitGroup
 	defer beating.Wait()
-	due, tick := make(chan struct{}, 1), time.NewTicker(beatPace)
+	due := make(chan struct{}, 1)
+	tick := time.NewTicker(beatPace)
 	defer tick.Stop()
 	beating.Go(func() { w.beatWhen(ctx, due, cl, topic) })
 	for {
@@ -137,15 +138,18 @@ func (w *Owner) beatWhen(ctx context.Context, due <-chan struct{}, member *kgo.C
 		defer cl.Close()
 		clients[i] = cl
 	}
-	b, others := &beater{cl: clients[0], aside: clients[1], group: w.o.group, topic: topic}, silences{}
+	b := &beater{cl: clients[0], aside: clients[1], group: w.o.group, topic: topic}
+	others := silences{}
 	for n, was := int64(1), ""; turn.Wait(ctx, due); n++ {
 		id, generation := member.GroupMetadata()
 		w.mu.Lock()
 		if id != "" && was != "" && id != was { // only a member that the group has dropped gets another id
-			w.patient, w.evictedAt = min(2*w.patience(), mostPatience), time.Now()
+			w.patient = min(2*w.patience(), mostPatience)
+			w.evictedAt = time.Now()
 		}
 		was = cmp.Or(id, was)
-		own, parts := beat{id, n, w.patience()}, slices.Collect(maps.Keys(w.assigned))
+		own := beat{id, n, w.patience()}
+		parts := slices.Collect(maps.Keys(w.assigned))
 		w.mu.Unlock()
 		if id == "" || len(parts) == 0 {
 			continue
@@ -279,9 +283,14 @@ func (b *beater) store(ctx context.Context, own beat, generation, partition int3
 		return err
 	}
 	p := kmsg.NewOffsetCommitRequestTopicPartition()
-	p.Partition, p.Offset, p.Metadata = partition, -1, new(string(text)) // so that no monitor shows a lag
+	// so that no monitor shows a lag
+	p.Partition = partition
+	p.Offset = -1
+	p.Metadata = new(string(text))
 	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group, req.MemberID, req.Generation = b.group, own.Member, generation
+	req.Group = b.group
+	req.MemberID = own.Member
+	req.Generation = generation
 	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: b.topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}
 	resp, err := req.RequestWith(ctx, b.coordinator)
 	if err != nil {

@@ -38,7 +38,8 @@ func sharing(t *bubble.T, first OwnerOptions) (a, b *ownerRun, stalls *atomic.In
 			return nil, nil, false
 		})
 	}
-	a, b = startOwner(t, fake.ListenAddrs(), "beats", first), startOwner(t, fake.ListenAddrs(), "beats", urgent())
+	a = startOwner(t, fake.ListenAddrs(), "beats", first)
+	b = startOwner(t, fake.ListenAddrs(), "beats", urgent())
 	a.until(t, count(half))
 	b.until(t, count(half))
 	time.Sleep(5 * time.Second)

@@ -77,7 +77,8 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.stats.CaughtUp = p.stats.LastFetch // the partition was caught up until this answer
 	}
 	if a.HighWatermark >= 0 && a.HighWatermark != p.stats.SourceHigh {
-		p.stats.SourceHigh, p.stats.HighMoved = a.HighWatermark, now
+		p.stats.SourceHigh = a.HighWatermark
+		p.stats.HighMoved = now
 	}
 	if a.LastStableOffset >= 0 {
 		p.stats.SourceEnd = a.LastStableOffset
@@ -118,7 +119,8 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	p.stats.Verified = spec.current
 	p.exposure.Told(a.HighWatermark, spec.asked, p.tail.Position)
 	if p.setOpen && a.HighWatermark >= 0 {
-		p.walk.Open.Until, p.setOpen = max(a.HighWatermark, a.LastStableOffset), false
+		p.walk.Open.Until = max(a.HighWatermark, a.LastStableOffset)
+		p.setOpen = false
 	}
 	p.lastErr = ""
 	bad := p.badTries
@@ -129,10 +131,12 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, p.producers, buf))
 	}
 	if p.badTries == bad {
-		p.badTries, p.badText = 0, ""
+		p.badTries = 0
+		p.badText = ""
 	}
 	if p.fetchOffset() >= p.stats.SourceEnd {
-		p.reached, p.standing.recopies = now, false
+		p.reached = now
+		p.standing.recopies = false
 	}
 	p.prioritize()
 	p.advance()
@@ -221,12 +225,14 @@ const badAnswers = 5
 // mu is held.
 func (p *Pipeline) badAnswer(err error) {
 	if text := err.Error(); text != p.badText {
-		p.badTries, p.badText = 0, text
+		p.badTries = 0
+		p.badText = text
 	}
 	p.badTries++
 	p.ws.Metrics.FetchErrors.WithLabelValues("bad_data").Inc()
 	if p.badTries >= badAnswers {
-		p.badTries, p.badText = 0, ""
+		p.badTries = 0
+		p.badText = ""
 		p.fail(err)
 		return
 	}

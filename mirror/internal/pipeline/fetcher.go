@@ -34,8 +34,10 @@ type fetcher struct {
 
 func newFetcher(ws *Workers, k laneKey, addr string) *fetcher {
 	f := &fetcher{link: ws.linkTo(k)}
-	f.side, f.sleepers = fetcherSeat, map[partkey.Key]sleeper{}
-	f.aside.Off, f.pace.reader.Limiter = true, &ws.Limit
+	f.side = fetcherSeat
+	f.sleepers = map[partkey.Key]sleeper{}
+	f.aside.Off = true
+	f.pace.reader.Limiter = &ws.Limit
 	f.pace.exempt = k.level == priority.Protected
 	f.init(ws, k, addr)
 	return f
@@ -288,7 +290,8 @@ func (c *newcomers) wait(n, quiet int, wait time.Duration) time.Duration {
 // collect returns the partitions for the next request, but for the quiet ones. turn selects the first one, because brokers
 // fill an answer in the order of the request. If the list is empty, again says when to look next.
 func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []asked, kind fetchKind, wait, again time.Duration) {
-	ps, all := f.awakeParts(), f.partitions()
+	ps := f.awakeParts()
+	all := f.partitions()
 	r, _ := conn.Versions(int16(kmsg.Fetch))
 	now := time.Now()
 	limit := func(ps []*Pipeline) int { return 2 * int(f.partitionBytes(conn, len(ps))) }
@@ -321,7 +324,8 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 
 // ready appends to list those of ps that can be fetched now and have less than limit bytes queued.
 func (f *fetcher) ready(list []asked, ps []*Pipeline, turn int, truncates bool, limit int, now time.Time) (_ []asked, wait, again time.Duration) {
-	wait, again = f.ws.Tuning.FetchWaitMax, time.Second
+	wait = f.ws.Tuning.FetchWaitMax
+	again = time.Second
 	for i := range ps {
 		at := (i + turn) % len(ps)
 		p := ps[at]
@@ -419,7 +423,10 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 	if w := p.runningWindow(); w != nil {
 		// A full window without a spool takes nothing undecided, but must still hear
 		// when the last stable offset moves.
-		spec.offset, spec.lastEpoch, spec.windowed, spec.uncommitted = w.End(), w.Epoch(), true, w.Unstable() && !w.Full()
+		spec.offset = w.End()
+		spec.lastEpoch = w.Epoch()
+		spec.windowed = true
+		spec.uncommitted = w.Unstable() && !w.Full()
 		spec.urgent = spec.uncommitted && (p.protection.moved != nil || w.Urgent(now))
 		full = w.Backlogged(p.walk.Position, limit)
 		if w.Full() && p.spoolErr() == nil {
@@ -442,7 +449,8 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		p.wake()
 		return fetchSpec{}, 0, fetchNot
 	}
-	spec.rank, spec.lags = p.rank(spec.offset, now), spec.offset < p.stats.SourceEnd
+	spec.rank = p.rank(spec.offset, now)
+	spec.lags = spec.offset < p.stats.SourceEnd
 	return spec, p.token, fetchReady
 }
 

@@ -45,7 +45,8 @@ func (f *fetcher) weigh(q *asked, a *fetchsession.Answer) {
 	if f.fit == 0 || len(a.RecordBatches) <= f.heavy.bytes {
 		return
 	}
-	end, available := endOf(a, q.spec.offset), a.LastStableOffset
+	end := endOf(a, q.spec.offset)
+	available := a.LastStableOffset
 	if q.spec.uncommitted || available < 0 {
 		available = a.HighWatermark
 	}
@@ -61,7 +62,8 @@ func (f *fetcher) weigh(q *asked, a *fetchsession.Answer) {
 
 // sizeFor is called before each request.
 func (f *fetcher) sizeFor(rtt time.Duration) {
-	f.stalled, f.heavy = 0, (heaviest{})
+	f.stalled = 0
+	f.heavy = heaviest{}
 	if rtt <= f.ws.Tuning.FarAway {
 		f.fit = 0
 	} else if f.fit == 0 {
@@ -72,12 +74,15 @@ func (f *fetcher) sizeFor(rtt time.Duration) {
 // measure takes in how long the last answer took. That tells something only if the broker had its records at hand, as it
 // has after an answer that left some behind.
 func (f *fetcher) measure(list []asked, took, rtt time.Duration) {
-	each, atHand := perTrip(f.brought, took, rtt), f.behind
+	each := perTrip(f.brought, took, rtt)
+	atHand := f.behind
 	f.skipped = f.fit > 0 && slices.ContainsFunc(list, func(a asked) bool { return a.spec.lags && !a.fed })
 	full := f.fit > 0 && (f.heavy.p != nil || f.skipped || f.brought >= max(int(f.fit), leastAnswer)) && f.brought >= largeBatch/2
 	f.setBehind(full)
 	if !full {
-		f.fit, f.best, f.capped = max(f.fit, leastAnswer), 0, false
+		f.fit = max(f.fit, leastAnswer)
+		f.best = 0
+		f.capped = false
 		return
 	}
 	// While an answer waits for memory, an unknown part of it arrives in the socket's buffer.

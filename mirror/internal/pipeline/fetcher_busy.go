@@ -54,7 +54,8 @@ func (f *fetcher) trade(ctx context.Context, list []asked, now time.Time) {
 		b := f.partner.Load()
 		if b == nil {
 			b = newFetcher(f.ws, laneKey{broker: f.broker, level: f.level}, f.addr)
-			b.routed, b.returned = &f.brokerLoop, now
+			b.routed = &f.brokerLoop
+			b.returned = now
 			b.partner.Store(f)
 			f.partner.Store(b)
 			f.started.Go(func() { b.run(ctx) })

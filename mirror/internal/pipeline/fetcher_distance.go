@@ -35,7 +35,8 @@ func (d *distance) learn(rtt, farAway time.Duration, needed bool) (news bool) {
 	d.answers++
 	switch {
 	case rtt <= farAway:
-		d.near, d.far = true, false
+		d.near = true
+		d.far = false
 	case needed && (d.answers >= settled || rtt > surelyFar*farAway):
 		d.far = true
 	}
@@ -47,7 +48,8 @@ func (d *distance) learn(rtt, farAway time.Duration, needed bool) (news bool) {
 // It closes the connection at an error.
 func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) error {
 	for alike, began := 0, time.Now(); most > 0 && alike < 2 && c.RTT() > near && time.Since(began) < soundFor; most-- {
-		shortest, sent := c.RTT(), time.Now()
+		shortest := c.RTT()
+		sent := time.Now()
 		if _, err := c.Request(ctx, kmsg.NewPtrApiVersionsRequest()); err != nil {
 			c.Close()
 			return err
@@ -62,7 +64,8 @@ func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) err
 
 // learnDistance is called after each answer. Protected partitions don't wait for soundings.
 func (f *fetcher) learnDistance(ctx context.Context, c *kconn.Conn, way *distance) error {
-	protected, backlog := f.level == priority.Protected, f.behind || f.brought >= trickleBytes
+	protected := f.level == priority.Protected
+	backlog := f.behind || f.brought >= trickleBytes
 	if backlog && !protected && !way.near && !way.far && !f.ws.isFar(f.broker) {
 		if err := sound(ctx, c, f.ws.Tuning.FarAway, soundings); err != nil {
 			return err

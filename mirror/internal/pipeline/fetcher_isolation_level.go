@@ -62,9 +62,12 @@ type answerEnd struct {
 
 func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e answerEnd) {
 	for b := range window.Batches(a.RecordBatches) {
-		offset, e.marker, e.producer = b.NextOffset(), b.IsControl(), b.ProducerID()
+		offset = b.NextOffset()
+		e.marker = b.IsControl()
+		e.producer = b.ProducerID()
 	}
-	e.next, e.atHigh = offset, offset >= a.HighWatermark
+	e.next = offset
+	e.atHigh = offset >= a.HighWatermark
 	return e
 }
 

@@ -44,7 +44,8 @@ func (p *Pipeline) Hurry() {
 	p.mu.Lock()
 	now := time.Now()
 	waited := p.limited(now)
-	p.hurry, p.withheld = now.Add(hurryFor), time.Time{}
+	p.hurry = now.Add(hurryFor)
+	p.withheld = time.Time{}
 	p.mu.Unlock()
 	if waited {
 		p.kick()
@@ -84,7 +85,8 @@ func (c *pacer) forBacklog() bool { return c.permit.Limited && c.permit.Backlog 
 // there is none, it is the time after which to ask again. An answer may have most bytes.
 func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Time) ([]asked, time.Duration) {
 	if c.exempt {
-		c.permit, c.bytes = ratelimit.Permit{Live: true, MaxBytes: most}, [hurried + 1]int{}
+		c.permit = ratelimit.Permit{Live: true, MaxBytes: most}
+		c.bytes = [hurried + 1]int{}
 		return list, wait
 	}
 	has := [hurried + 1]bool{live: c.quiet}
@@ -99,7 +101,8 @@ func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Tim
 	if has[hurried] {
 		p.MaxBytes = most
 	}
-	c.permit, c.bytes = p, [hurried + 1]int{}
+	c.permit = p
+	c.bytes = [hurried + 1]int{}
 	if !p.Limited {
 		return list, wait
 	}
@@ -150,7 +153,8 @@ func (c *pacer) prepay(a asked, n int) bool {
 
 // settle counts the bytes by which an answer has exceeded what was prepaid. They may be negative.
 func (c *pacer) settle(r rank, n int) {
-	c.permit, c.bytes = ratelimit.Permit{}, [hurried + 1]int{}
+	c.permit = ratelimit.Permit{}
+	c.bytes = [hurried + 1]int{}
 	c.bytes[r] = n
 	c.done(nil, -1, time.Now())
 }

@@ -101,8 +101,12 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 		return nil, 0, err
 	}
 	req := kmsg.NewFetchRequest()
-	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes = v, -1, int32(wait.Milliseconds()), 1
-	req.MaxBytes, req.IsolationLevel = f.pace.permit.MaxBytes, 1
+	req.Version = v
+	req.ReplicaID = -1
+	req.MaxWaitMillis = int32(wait.Milliseconds())
+	req.MinBytes = 1
+	req.MaxBytes = f.pace.permit.MaxBytes
+	req.IsolationLevel = 1
 	if len(list) > 0 && list[0].spec.uncommitted {
 		req.IsolationLevel = 0
 	}
@@ -123,7 +127,8 @@ func (p *Pipeline) wanted(spec fetchSpec, most int32) fetchsession.Partition {
 func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time.Time, resp *kmsg.FetchResponse, buf *kconn.Buffer) (_ []asked, last int, err error) {
 	var due wakeUps
 	defer due.send(f.ws)
-	last, now := -1, time.Now()
+	last = -1
+	now := time.Now()
 	f.brought = len(buf.Bytes())
 	f.trickles = f.brought < trickleBytes
 	if f.trickles && f.level == priority.Ordinary && !f.windows.Load() {

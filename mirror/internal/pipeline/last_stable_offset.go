@@ -45,7 +45,8 @@ func (p *Pipeline) HeldBy(found []ledger.SourceTxn, err error) {
 	if p.held.offset < 0 {
 		return
 	}
-	p.held.found, p.held.err = found, ""
+	p.held.found = found
+	p.held.err = ""
 	if err != nil {
 		p.held.err = err.Error()
 	}

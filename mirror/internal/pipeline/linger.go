@@ -50,11 +50,14 @@ func (p *Pipeline) awaitsWrite() bool {
 func (p *Pipeline) beginGathering(records []byte) {
 	if p.trips[1] == 0 && p.ws.DestPool != nil { // nothing has been written yet
 		if way := p.ws.DestPool.Way(); way > slowTrip {
-			p.trips, p.gathered.Eager = [2]time.Duration{way, way}, chunks.Compressed
+			p.trips = [2]time.Duration{way, way}
+			p.gathered.Eager = chunks.Compressed
 		}
 	}
 	p.behind = batchesUpTo(records, p.stats.SourceEnd)
-	p.merging, p.gathered.ChainEnd, p.gathered.Bound = p.merges(), p.walk.ChainEnd, 0
+	p.merging = p.merges()
+	p.gathered.ChainEnd = p.walk.ChainEnd
+	p.gathered.Bound = 0
 	if p.shadowing() {
 		p.gathered.Bound = p.shown.VEnd // where a downstream mirror mostly stands
 	}
@@ -72,7 +75,8 @@ func batchesUpTo(records []byte, end int64) int {
 		if n == 0 {
 			base = b.BaseOffset()
 		}
-		n, next = n+1, b.NextOffset()
+		n++
+		next = b.NextOffset()
 		if n == sample {
 			break
 		}
@@ -125,7 +129,8 @@ func (p *Pipeline) flushBatches() error {
 		return nil
 	}
 	defer p.dropGathered()
-	size, buf := p.gathered.Size(), p.answers[0]
+	size := p.gathered.Size()
+	buf := p.answers[0]
 	c, batches := p.gathered.Take()
 	if batches == nil {
 		return p.enqueue(c, buf)

@@ -42,7 +42,8 @@ func (l *link) backOff(now time.Time) {
 	if !l.wary(now) || l.lent/2 < l.bound {
 		l.bound = l.lent / 2
 	}
-	l.refused, l.needed = now, time.Time{}
+	l.refused = now
+	l.needed = time.Time{}
 	l.closeIdle(now)
 }
 

@@ -25,7 +25,8 @@ func (p *Pipeline) heardStart(start int64) {
 	if start != p.stats.SourceStart {
 		p.ws.moves.Add(1)
 	}
-	p.stats.SourceStart, p.start.passed = start, min(p.start.passed, start)
+	p.stats.SourceStart = start
+	p.start.passed = min(p.start.passed, start)
 }
 
 // allowedStart is the offset up to which the log start may move. mu is held.
@@ -42,7 +43,8 @@ func (p *Pipeline) allowedStart() int64 {
 // followStart asks the owner to move the log start as far as it may. mu is held.
 func (p *Pipeline) followStart() {
 	if to := min(p.allowedStart(), p.tail.Position); to > p.log.Start {
-		p.todo.start, p.advanced = to, time.Now()
+		p.todo.start = to
+		p.advanced = time.Now()
 		p.wake()
 	}
 }
@@ -74,6 +76,7 @@ func (p *Pipeline) Overtaken(start int64) (first, passed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.heardStart(start)
-	first, p.start.overtaken = !p.start.overtaken, true
+	first = !p.start.overtaken
+	p.start.overtaken = true
 	return first, p.allowedStart() >= start
 }

@@ -150,7 +150,9 @@ func (p *Pipeline) Advance(d Done) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if d.Stopped {
-		d.Settled, d.Inspected, d.Window = true, p.suspect, DropWindows
+		d.Settled = true
+		d.Inspected = p.suspect
+		d.Window = DropWindows
 		p.txns.spool.unused = p.txns.spool.end // no later owner needs them
 		p.countUnexamined()
 	}
@@ -164,11 +166,16 @@ func (p *Pipeline) Advance(d Done) {
 	switch q := p.todo.question; {
 	case q == nil:
 	case q == d.Postponed:
-		p.todo.question, p.sourceWait = nil, time.Now().Add(advanceEvery)
+		p.todo.question = nil
+		p.sourceWait = time.Now().Add(advanceEvery)
 	case q == d.Answered && q.Kind == NewLeader:
-		p.todo.question, p.asked = nil, d.Under // a newer leader is asked again
+		// a newer leader is asked again
+		p.todo.question = nil
+		p.asked = d.Under
 	case q == d.Answered:
-		p.todo.question, p.sourceWait = nil, time.Now().Add(fault.PauseMin) // the next fetch may get the same answer
+		// the next fetch may get the same answer
+		p.todo.question = nil
+		p.sourceWait = time.Now().Add(fault.PauseMin)
 	}
 	if d.Prepared != nil {
 		p.shown = *d.Prepared
@@ -187,10 +194,12 @@ func (p *Pipeline) logChanged(d Done) {
 		p.mayShow = *d.Cut
 	}
 	if d.Settled {
-		p.unsure, p.disowned = -1, false
+		p.unsure = -1
+		p.disowned = false
 	}
 	if d.Recopy {
-		p.caught, p.standing.recopies = time.Time{}, true
+		p.caught = time.Time{}
+		p.standing.recopies = true
 	}
 	switch d.Window {
 	case KeepWindow:

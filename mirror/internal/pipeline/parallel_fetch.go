@@ -57,7 +57,9 @@ type marks struct {
 
 func (m *marks) raise(q *rangeRequest) {
 	a := q.answer
-	m.start, m.stable, m.high = max(m.start, a.LogStartOffset), max(m.stable, a.LastStableOffset), max(m.high, a.HighWatermark)
+	m.start = max(m.start, a.LogStartOffset)
+	m.stable = max(m.stable, a.LastStableOffset)
+	m.high = max(m.high, a.HighWatermark)
 	m.arrived = time.Now()
 	if q.spec.asked.After(m.asked) {
 		m.asked = q.spec.asked
@@ -87,7 +89,8 @@ func newReader(f *fetcher, p *Pipeline, plan *ranges.Plan, truncates bool) *read
 		f: f, p: p, plan: plan, truncates: truncates, requests: map[*ranges.Range]*rangeRequest{}, answers: make(chan *rangeRequest),
 		until: time.Now().Add(aheadFor), moved: time.Now(), marks: marks{start: -1},
 	}
-	r.pace.reader.Limiter, r.pace.exempt = f.pace.reader.Limiter, f.pace.exempt
+	r.pace.reader.Limiter = f.pace.reader.Limiter
+	r.pace.exempt = f.pace.exempt
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	r.token = p.token
@@ -177,7 +180,10 @@ func (r *reader) passOn(q *rangeRequest, spec fetchSpec) {
 	}
 	r.join(q)
 	a, m := q.answer, r.marks
-	a.LogStartOffset, a.LastStableOffset, a.HighWatermark, spec.asked = m.start, m.stable, m.high, m.asked
+	a.LogStartOffset = m.start
+	a.LastStableOffset = m.stable
+	a.HighWatermark = m.high
+	spec.asked = m.asked
 	var due wakeUps
 	r.p.fetched(&asked{p: r.p, token: r.token, spec: spec}, a, q.buf, m.arrived, &due)
 	due.send(r.f.ws)
@@ -186,8 +192,13 @@ func (r *reader) passOn(q *rangeRequest, spec fetchSpec) {
 
 func (r *reader) askMore(ctx context.Context, spec fetchSpec, stable int64) {
 	for {
-		now, share, free := time.Now(), 0, false
-		r.f.changeLink(func(l *link) { share, free = l.share(now), l.behind+l.lent < l.most(now) })
+		now := time.Now()
+		share := 0
+		free := false
+		r.f.changeLink(func(l *link) {
+			share = l.share(now)
+			free = l.behind+l.lent < l.most(now)
+		})
 		if share < leastShare-1 {
 			r.until = now
 		}
@@ -213,11 +224,13 @@ func (r *reader) ask(ctx context.Context, next *ranges.Range, spec fetchSpec) bo
 		return false
 	}
 	if next.From != spec.offset {
-		q.spec.offset, q.spec.lastEpoch = next.From, -1
+		q.spec.offset = next.From
+		q.spec.lastEpoch = -1
 	}
 	r.f.changeLink(func(l *link) { q.conn = l.borrow(r.f.addr) })
 	r.plan.Add(next)
-	r.requests[next], r.flying = q, r.flying+1
+	r.requests[next] = q
+	r.flying++
 	go func() {
 		q.err = r.fetch(ctx, q)
 		r.answers <- q // end waits for it

@@ -8,13 +8,16 @@ import (
 // join appends the small answers that follow q without a gap or an overlap. Only batches of one answer are merged, and each
 // would otherwise take a round trip to the destination. Transactions need no joining, because they are merged from their window.
 func (r *reader) join(q *rangeRequest) {
-	run, size := []*rangeRequest{q}, q.Size
+	run := []*rangeRequest{q}
+	size := q.Size
 	for last := q; len(q.answer.AbortedTransactions) == 0; {
 		next := r.requests[r.plan.After(last.Range)]
 		if next == nil || size+next.Size > chunks.MergeMax || len(next.answer.AbortedTransactions) > 0 || !ranges.Adjoins(last.whole(), next.whole()) {
 			break
 		}
-		run, size, last = append(run, next), size+next.Size, next
+		run = append(run, next)
+		size += next.Size
+		last = next
 	}
 	if len(run) == 1 {
 		return
@@ -26,7 +29,8 @@ func (r *reader) join(q *rangeRequest) {
 		r.forget(next)
 	}
 	q.buf.Release()
-	q.buf, q.answer.RecordBatches = buf, records
+	q.buf = buf
+	q.answer.RecordBatches = records
 }
 
 // whole leaves out the batch that the broker has cut off.

@@ -62,21 +62,26 @@ func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	}
 	defer func() { q.conn.Alloc = nil }()
 
-	session, req := fetchsession.Session{Off: true}, kmsg.NewFetchRequest()
+	session := fetchsession.Session{Off: true}
+	req := kmsg.NewFetchRequest()
 	want := []fetchsession.Partition{r.p.wanted(q.spec, q.MaxBytes)}
 	req.Version, err = q.conn.Version(int16(kmsg.Fetch), fencesFrom, session.Newest(want))
 	if err != nil {
 		return err
 	}
-	req.ReplicaID, req.MaxBytes, req.IsolationLevel = -1, min(q.MaxBytes, r.f.ws.mostBytes()), 1
-	req.MinBytes, req.MaxWaitMillis = 1, int32(r.f.ws.Tuning.FetchWaitMax.Milliseconds())
+	req.ReplicaID = -1
+	req.MaxBytes = min(q.MaxBytes, r.f.ws.mostBytes())
+	req.IsolationLevel = 1
+	req.MinBytes = 1
+	req.MaxWaitMillis = int32(r.f.ws.Tuning.FetchWaitMax.Milliseconds())
 	sent := time.Now()
 	session.Fill(&req, want, sent)
 	q.buf, err = q.conn.RoundTripRaw(ctx, req.Key(), req.Version, net.Buffers{req.AppendTo(nil)}, r.f.ws.Tuning.FetchWaitMax)
 	if err != nil {
 		return err
 	}
-	q.brought, q.took = len(q.buf.Bytes()), time.Since(sent)
+	q.brought = len(q.buf.Bytes())
+	q.took = time.Since(sent)
 	resp := &kmsg.FetchResponse{Version: req.Version}
 	if err := errors.Join(resp.ReadFrom(q.buf.Bytes()), kerr.ErrorForCode(resp.ErrorCode)); err != nil {
 		q.conn.Close()

@@ -106,7 +106,8 @@ func (p *Pipeline) SetRecord(rec *ledger.Record, live *ledger.Live) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rouse()
-	p.rec, p.live = rec, live
+	p.rec = rec
+	p.live = live
 	if rec != nil {
 		p.log = rec.Work()
 	}
@@ -124,10 +125,12 @@ func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 	}
 	if src.Broker != p.src.Broker || src.Epoch != p.src.Epoch {
 		p.token++ // an answer of the old leader doesn't count
-		p.sourceWait, p.sourceTry = time.Time{}, 0
+		p.sourceWait = time.Time{}
+		p.sourceTry = 0
 	}
 	was := p.dst
-	p.src, p.dst = src, dst
+	p.src = src
+	p.dst = dst
 	switch {
 	case !p.flowing || dst == was:
 	case dst.Broker < 0: // the queue must not hold memory while there is no leader
@@ -153,19 +156,28 @@ func (p *Pipeline) Start(from From) {
 	defer p.kick()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	o, t := p.log.Open(), from.Tail
+	o := p.log.Open()
+	t := from.Tail
 	t.Under = o.Gen
-	p.gen, p.tail, p.expected, p.caughtOnce = o.Gen, t, max(t.P, o.PStart), from.CaughtUp
+	p.gen = o.Gen
+	p.tail = t
+	p.expected = max(t.P, o.PStart)
+	p.caughtOnce = from.CaughtUp
 	p.recent.dropFrom(t.P)
-	p.txns.written, p.txns.safe = window.Start{}, window.Start{}
+	p.txns.written = window.Start{}
+	p.txns.safe = window.Start{}
 	if p.reached.IsZero() && !from.CaughtUp.IsZero() { // it keeps its rank over a change of the owner
 		p.reached = time.Now()
 	}
 	if from.Fresh {
-		p.unsure, p.disowned = -1, false
+		p.unsure = -1
+		p.disowned = false
 	}
-	p.lastErr, p.doubted, p.drain = "", Doubt{}, false
-	p.produceTry, p.writeWait = 0, time.Time{}
+	p.lastErr = ""
+	p.doubted = Doubt{}
+	p.drain = false
+	p.produceTry = 0
+	p.writeWait = time.Time{}
 	p.walk.Open = chunks.OpenTxns{}
 	p.dropQueue()
 	if t.OpenAt {
@@ -186,7 +198,8 @@ func (p *Pipeline) Start(from From) {
 func (p *Pipeline) Halt() (flowed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	flowed, p.pinned = p.flowing, false
+	flowed = p.flowing
+	p.pinned = false
 	p.halt()
 	p.report()
 	return flowed
@@ -194,7 +207,8 @@ func (p *Pipeline) Halt() (flowed bool) {
 
 // halt is the only way to stop flowing. mu is held.
 func (p *Pipeline) halt() {
-	p.flowing, p.todo = false, todo{err: p.todo.err}
+	p.flowing = false
+	p.todo = todo{err: p.todo.err}
 	p.rouse()
 	p.dropQueue()
 }
@@ -281,7 +295,9 @@ func (p *Pipeline) leaders() (src, dst conns.Leader) {
 func (p *Pipeline) kick() {
 	p.mu.Lock()
 	p.rouse()
-	flowing, src, dst := p.flowing, p.src.Broker, p.dst.Broker
+	flowing := p.flowing
+	src := p.src.Broker
+	dst := p.dst.Broker
 	p.mu.Unlock()
 	if flowing {
 		p.ws.kickFetcher(src)

@@ -294,7 +294,9 @@ func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
 	p := flowing(t)
 	p.mayShow, p.unmerged = 0, true // cut to 0
 	a := kmsg.NewFetchResponseTopicPartition()
-	a.HighWatermark, a.LastStableOffset, a.LogStartOffset = 5, 5, 0
+	a.HighWatermark = 5
+	a.LastStableOffset = 5
+	a.LogStartOffset = 0
 	for _, b := range []batchtest.Batch{{Base: 0, N: 2, Epoch: 2}, {Base: 2, N: 1, Epoch: 2}, {Base: 3, N: 2, Epoch: 4}} {
 		a.RecordBatches = append(a.RecordBatches, b.Bytes()...)
 	}

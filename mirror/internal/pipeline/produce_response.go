@@ -124,7 +124,8 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	p.tail = destlog.Tail{VEnd: it.vEnd, ChainEnd: it.base + it.count, P: base + it.count, Position: it.next, Epoch: it.epoch, Open: it.open, OpenAt: it.openAt, Gen: p.gen, Under: p.gen, At: now.UnixMilli()}
 	p.recent.add(p.tail)
 	p.expected = p.tail.P
-	p.produceTry, p.cutOff = 0, cutOff{}
+	p.produceTry = 0
+	p.cutOff = cutOff{}
 	p.stats.LastAppend, p.trips = now, [2]time.Duration{p.trips[1], now.Sub(p.takenAt)}
 	p.exposure.Wrote(nil)
 	p.stats.Bytes += int64(it.size)

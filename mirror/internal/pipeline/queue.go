@@ -98,16 +98,23 @@ func (p *Pipeline) dropQueue() {
 	}
 	clear(p.queue)
 	p.dropGathered()
-	p.queue, p.queued, p.todo.told = p.queue[:0], 0, nil
+	p.queue = p.queue[:0]
+	p.queued = 0
+	p.todo.told = nil
 	p.token++
 	if it := p.inflight; it == nil {
-		p.walk.Position, p.walk.Epoch, p.walk.ChainEnd = p.tail.Position, p.tail.Epoch, p.tail.ChainEnd
+		p.walk.Position = p.tail.Position
+		p.walk.Epoch = p.tail.Epoch
+		p.walk.ChainEnd = p.tail.ChainEnd
 		if p.tail.Gen != p.gen { // this generation has no live batch yet
 			p.walk.ChainEnd = p.vStart()
 		}
 		p.walk.Floor = max(p.tail.VEnd, p.vStart())
 	} else {
-		p.walk.Position, p.walk.Epoch, p.walk.ChainEnd, p.walk.Floor = it.next, it.epoch, it.base+it.count, it.vEnd
+		p.walk.Position = it.next
+		p.walk.Epoch = it.epoch
+		p.walk.ChainEnd = it.base + it.count
+		p.walk.Floor = it.vEnd
 	}
 	// The next fetch shows again which transactions begin in the dropped batches.
 	if p.walk.Open.Clear() {
@@ -119,7 +126,8 @@ func (p *Pipeline) dropQueue() {
 // transaction, up to the source's end in the next answer. That is enough, because took accepts no answer whose last
 // stable offset is below the position. All earlier transactions thus have their markers below that end.
 func (p *Pipeline) forgetOpen() {
-	p.walk.Open.Until, p.setOpen = math.MaxInt64, true
+	p.walk.Open.Until = math.MaxInt64
+	p.setOpen = true
 }
 
 func (p *Pipeline) vStart() int64 {
@@ -145,7 +153,8 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	c.Stamp.Gen, c.Stamp.Hole = p.gen, p.gathered.Hole(c.Base, c.Count)
 	it.batch, it.size = c.Batch, c.Batch.Size()
 	it.open = c.Stamp.Flags&epoch.FlagOpen != 0
-	it.openAt, it.logTime = it.open, c.Stamp.Flags&epoch.FlagLogAppend != 0
+	it.openAt = it.open
+	it.logTime = c.Stamp.Flags&epoch.FlagLogAppend != 0
 	if c.Slow {
 		it.ready = false
 	} else if err := c.Batch.WriteStamp(c.Stamp); err != nil {
@@ -171,7 +180,9 @@ func (p *Pipeline) advance() {
 		if !p.knownEpoch(it) {
 			break
 		}
-		p.tail.Position, p.tail.Epoch, p.tail.OpenAt = it.next, it.epoch, it.openAt
+		p.tail.Position = it.next
+		p.tail.Epoch = it.epoch
+		p.tail.OpenAt = it.openAt
 		p.pop()
 		moved = true
 	}
@@ -241,7 +252,9 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	if p.mayShow >= 0 && it.vEnd > p.mayShow {
 		p.mayHaveShown(p.epochsEnd(it))
 	}
-	p.inflight, p.sentAt, p.takenAt = it, p.expected, now
+	p.inflight = it
+	p.sentAt = p.expected
+	p.takenAt = now
 	return it, p.dst, true
 }
 

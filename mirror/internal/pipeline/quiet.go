@@ -26,7 +26,8 @@ type voucher struct {
 func (v *voucher) renew(asked, heard time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.asked, v.heard = asked, heard
+	v.asked = asked
+	v.heard = heard
 }
 
 // seat is a pipeline's place with a fetcher or a writer.
@@ -81,7 +82,8 @@ func (p *Pipeline) rouse() {
 		p.exposure.Rested(exposure.Sighting{At: p.stats.LastFetch, Position: p.tail.Position, Bytes: p.stats.Bytes})
 		p.voucher = nil
 		v.mu.Lock()
-		v.quiet, v.roused = v.quiet-1, append(v.roused, p)
+		v.quiet--
+		v.roused = append(v.roused, p)
 		v.mu.Unlock()
 	}
 	p.mark(p.flowing)
@@ -125,7 +127,10 @@ func (p *Pipeline) takeProof() {
 	asked, heard := v.asked, v.heard
 	v.mu.Unlock()
 	if heard.After(p.stats.LastFetch) {
-		p.stats.LastFetch, p.stats.CaughtUp, p.reached, p.caught = heard, heard, heard, asked
+		p.stats.LastFetch = heard
+		p.stats.CaughtUp = heard
+		p.reached = heard
+		p.caught = asked
 		p.exposure.Told(p.stats.SourceHigh, asked, p.tail.Position)
 	}
 }
@@ -168,7 +173,10 @@ func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
 		return false
 	}
 	p.voucher = &f.voucher
-	p.queue, p.answers, p.gathered = nil, nil, chunks.Run{Eager: p.gathered.Eager, ChainEnd: p.gathered.ChainEnd} // all are empty, but hold memory
+	// all are empty, but hold memory
+	p.queue = nil
+	p.answers = nil
+	p.gathered = chunks.Run{Eager: p.gathered.Eager, ChainEnd: p.gathered.ChainEnd}
 	f.voucher.mu.Lock()
 	f.voucher.quiet++
 	f.voucher.mu.Unlock()

@@ -120,7 +120,8 @@ func (j slowJob) run(rec *protocol.Recoder) {
 
 // encode builds the batch to write, in a buffer that counts against Memory.
 func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.Buffer, err error) {
-	memory, pool := j.p.memory(), j.p.ws.Source.Pool
+	memory := j.p.memory()
+	pool := j.p.ws.Source.Pool
 	rec.Alloc = func(n int) []byte {
 		buf = memory.take(pool, n)
 		return buf.Empty()

@@ -100,7 +100,9 @@ func (p rig) asks(t testing.TB) *asked {
 // answerOf is an answer of the source with this high watermark and last stable offset.
 func answerOf(high, stable int64, batches ...batchtest.Batch) *kmsg.FetchResponseTopicPartition {
 	a := kmsg.NewFetchResponseTopicPartition()
-	a.HighWatermark, a.LastStableOffset, a.LogStartOffset = high, stable, 0
+	a.HighWatermark = high
+	a.LastStableOffset = stable
+	a.LogStartOffset = 0
 	for _, b := range batches {
 		a.RecordBatches = append(a.RecordBatches, b.Bytes()...)
 	}

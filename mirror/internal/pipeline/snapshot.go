@@ -98,7 +98,9 @@ func (p *Pipeline) snapshot() Snapshot {
 		s.Shown = p.shown
 	}
 	if w != nil {
-		s.Window.Open, s.Window.Whole, s.Window.Full = true, w.Whole(), w.Full()
+		s.Window.Open = true
+		s.Window.Whole = w.Whole()
+		s.Window.Full = w.Full()
 		s.Window.Drained = p.txns.parked == nil && w.Drained(p.tail.Position)
 		_, s.Window.Spooled = w.Spooled()
 	}
@@ -128,7 +130,8 @@ func (p *Pipeline) Written() destlog.Written {
 func (p *Pipeline) SetError(text string, pinned bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lastErr, p.pinned = text, pinned
+	p.lastErr = text
+	p.pinned = pinned
 	p.report()
 }
 

@@ -208,7 +208,8 @@ func (p *Pipeline) HandOver(ctx context.Context) {
 func (p *Pipeline) trimSpool(ctx context.Context) error {
 	p.mu.Lock()
 	s := &p.txns.spool
-	from, to := s.start, min(s.unused, p.spoolUnused())
+	from := s.start
+	to := min(s.unused, p.spoolUnused())
 	p.mu.Unlock()
 	var err error
 	if to > from {
@@ -223,7 +224,9 @@ func (p *Pipeline) trimSpool(ctx context.Context) error {
 	}
 	p.spoolDone(err)
 	if err == nil {
-		s.start, s.unused, s.trimAt = max(from, to), p.spoolUnused(), time.Now().Add(spoolTrimEvery)
+		s.unused = p.spoolUnused()
+		s.start = max(from, to)
+		s.trimAt = time.Now().Add(spoolTrimEvery)
 	}
 	return nil
 }
@@ -275,7 +278,9 @@ func (p *Pipeline) load(ctx context.Context, w *window.Window, s window.Stretch)
 // source answers, the records are fetched from there again.
 func (p *Pipeline) loadWanted(ctx context.Context) error {
 	p.mu.Lock()
-	w, s, src := p.txns.window, p.txns.wanted, p.src
+	w := p.txns.window
+	s := p.txns.wanted
+	src := p.src
 	p.mu.Unlock()
 	if s == nil {
 		return nil

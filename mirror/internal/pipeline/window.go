@@ -46,8 +46,10 @@ func (p *Pipeline) inHand() int64 {
 // setWindow replaces the window. mu is held.
 func (p *Pipeline) setWindow(w *window.Window) {
 	p.txns.window.Close()
-	p.txns.window, p.txns.wanted = w, nil
-	p.txns.written, p.txns.safe = window.Start{}, window.Start{}
+	p.txns.window = w
+	p.txns.wanted = nil
+	p.txns.written = window.Start{}
+	p.txns.safe = window.Start{}
 	p.token++ // a fetch that is under way asked at the old one's end
 	p.tellEnded()
 }
@@ -209,7 +211,8 @@ func (p *Pipeline) CheckWindow(ctx context.Context, c *kconn.Conn, src conns.Lea
 		p.mu.Unlock()
 		return nil
 	}
-	last, end := w.Epoch(), w.End()
+	last := w.Epoch()
+	end := w.End()
 	p.mu.Unlock()
 	known, reaches, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.Epoch, last)
 	if err == nil && (known != last || reaches < end) {

@@ -23,10 +23,12 @@ func BenchmarkWindow(b *testing.B) {
 			var source []byte
 			var end int64
 			for i := range int64(writers) {
-				source, end = append(source, batchtest.Batch{Base: end, N: records, PID: i + 1, Txn: txn}.Bytes()...), end+records
+				source = append(source, batchtest.Batch{Base: end, N: records, PID: i + 1, Txn: txn}.Bytes()...)
+				end += records
 			}
 			for i := int64(0); txn && i < writers; i++ {
-				source, end = append(source, batchtest.Batch{Base: end, N: 1, PID: i + 1, Control: true}.Bytes()...), end+1
+				source = append(source, batchtest.Batch{Base: end, N: 1, PID: i + 1, Control: true}.Bytes()...)
+				end++
 			}
 			p := flowing(b)
 			p.unmerged = true

@@ -31,9 +31,12 @@ func (ws *Workers) route() {
 	if ws.ctx == nil {
 		return
 	}
-	fetch, write := map[laneKey][]*Pipeline{}, map[laneKey][]*Pipeline{}
-	from, to := map[int32]string{}, map[int32]string{} // broker addresses, from the newest metadata if it has them
-	led := map[laneKey][]*Pipeline{}                   // under the key of lane 0
+	fetch := map[laneKey][]*Pipeline{}
+	write := map[laneKey][]*Pipeline{}
+	// broker addresses, from the newest metadata if it has them
+	from := map[int32]string{}
+	to := map[int32]string{}
+	led := map[laneKey][]*Pipeline{} // under the key of lane 0
 	for _, p := range sortParts(slices.Collect(maps.Keys(ws.parts))) {
 		s, d := p.leaders()
 		level := p.Priority()
@@ -115,7 +118,8 @@ func assign[W worker](ws *Workers, have map[laneKey]W, want map[laneKey][]*Pipel
 			}
 			old.retire()
 		}
-		w, ctx := start(cmp.Or(k.of, ws.common), k, addrs[k.broker]), ws.ctx
+		w := start(cmp.Or(k.of, ws.common), k, addrs[k.broker])
+		ctx := ws.ctx
 		have[k] = w
 		w.setParts(ps) // before it runs, or no partition would hear of its first error
 		ws.loops.Go(func() { w.run(ctx) })
@@ -308,7 +312,8 @@ func (p *Pipeline) Carrying() (d time.Duration) {
 func (l *brokerLoop) retire() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.retired, l.parts = true, nil
+	l.retired = true
+	l.parts = nil
 	if l.cancel != nil {
 		l.cancel()
 	}

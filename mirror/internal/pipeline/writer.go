@@ -198,7 +198,8 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 
 // produce sends one request and hands the answers out.
 func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) error {
-	hi, size := protocol.MaxVersion(protocol.KeyProduce), 0
+	hi := protocol.MaxVersion(protocol.KeyProduce)
+	size := 0
 	for i := range list {
 		size += list[i].it.size
 		if list[i].at.ID.IsZero() {

@@ -70,7 +70,8 @@ type lingered struct {
 
 func (l *lingered) add(p *Pipeline) *trickle {
 	if l.trickle == nil {
-		l.parts, l.trickle = map[*Pipeline]bool{}, newTrickle(false)
+		l.parts = map[*Pipeline]bool{}
+		l.trickle = newTrickle(false)
 		l.trickle.merged = make(chan struct{})
 	}
 	l.parts[p] = true
@@ -129,7 +130,8 @@ func (w *writer) takeGuests() (all []*Pipeline) {
 	if guests := w.guests.Swap(nil); guests != nil {
 		all = *guests
 	}
-	all, w.stay = slices.AppendSeq(all, maps.Keys(w.stay)), nil
+	all = slices.AppendSeq(all, maps.Keys(w.stay))
+	w.stay = nil
 	return all
 }
 

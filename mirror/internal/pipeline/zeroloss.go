@@ -95,7 +95,8 @@ func (p *Pipeline) Reach(cp *ledger.Checkpoint) (r Reach, ok bool) {
 	r = Reach{Safe: stored, Stable: stored, Leader: p.dst, P: t.P}
 	if w := p.txns.window; w.Covers(t.Position) {
 		end, stable := w.Copied()
-		r.Safe, r.Stable = max(r.Safe, end), max(r.Stable, stable)
+		r.Safe = max(r.Safe, end)
+		r.Stable = max(r.Stable, stable)
 	}
 	p.protection.promised = max(p.protection.promised, r.Safe)
 	return r, true

@@ -41,7 +41,8 @@ func TestWhatDecidesThePriority(t *testing.T) {
 // A full window goes to the spool and must be read back, for which a protected write would wait.
 func TestWindowsOfOthersDoNotFillAProtectedOne(t *testing.T) {
 	p := flowing(t)
-	ordinary, protected := &p.ws.Memory[priority.Ordinary].Windows, &p.ws.Memory[priority.Protected].Windows
+	ordinary := &p.ws.Memory[priority.Ordinary].Windows
+	protected := &p.ws.Memory[priority.Protected].Windows
 	ordinary.Limit = 1 // as if a hanging transaction had used it up
 	p.hears(t, 2, 0)
 	q := p.asks(t)
@@ -57,7 +58,9 @@ func TestWindowsOfOthersDoNotFillAProtectedOne(t *testing.T) {
 }
 
 func TestProtectedBatchesAreRecodedFirst(t *testing.T) {
-	bulk, protected, pool := flowing(t), flowing(t), newSlowPool()
+	bulk := flowing(t)
+	protected := flowing(t)
+	pool := newSlowPool()
 	protected.SetDemand(Held)
 	for _, p := range []rig{bulk, bulk, protected} {
 		pool.submit(slowJob{p: p.Pipeline})

@@ -40,5 +40,6 @@ func (p *Pipeline) SettleLeftover(l *Leftover, keeps func(r zeroloss.Run, end in
 	defer p.mu.Unlock()
 	w := p.txns.window
 	w.Settle(keeps)
-	l.Open, l.Whole = w.Open(), w.Whole()
+	l.Open = w.Open()
+	l.Whole = w.Whole()
 }

@@ -102,9 +102,13 @@ func OneRecordBatch(key, value []byte, at time.Time) protocol.Batch {
 	rec = append(binary.AppendVarint(rec, int64(len(value))), value...)
 	rec = append(rec, 0) // no headers
 	rb := kmsg.NewRecordBatch()
-	rb.Magic, rb.PartitionLeaderEpoch = 2, -1
-	rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = -1, -1, -1
-	rb.FirstTimestamp, rb.MaxTimestamp = at.UnixMilli(), at.UnixMilli()
+	rb.Magic = 2
+	rb.PartitionLeaderEpoch = -1
+	rb.ProducerID = -1
+	rb.ProducerEpoch = -1
+	rb.FirstSequence = -1
+	rb.FirstTimestamp = at.UnixMilli()
+	rb.MaxTimestamp = at.UnixMilli()
 	rb.NumRecords = 1
 	rb.Records = append(binary.AppendVarint(nil, int64(len(rec))), rec...)
 	rb.Length = int32(49 + len(rb.Records))

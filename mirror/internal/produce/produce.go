@@ -54,14 +54,19 @@ func Decode(c *kconn.Conn, version int16, body []byte) (*kmsg.ProduceResponse, e
 // Each is One for different partitions in one request. It returns the request's error, and stores each
 // partition's outcome in its element.
 func Each(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*Append) error {
-	hi, unanswered := protocol.MaxVersion(protocol.KeyProduce), fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
-	list, asked, names := make([]Append, len(all)), map[partkey.Key]*Append{}, map[[16]byte]string{}
+	hi := protocol.MaxVersion(protocol.KeyProduce)
+	unanswered := fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+	list := make([]Append, len(all))
+	asked := map[partkey.Key]*Append{}
+	names := map[[16]byte]string{}
 	for i, x := range all {
 		if x.At.ID.IsZero() {
 			hi = 12
 		}
 		list[i] = *x
-		asked[x.Key], names[x.At.ID], x.Err = x, x.Topic, unanswered
+		asked[x.Key] = x
+		names[x.At.ID] = x.Topic
+		x.Err = unanswered
 	}
 	v, err := c.Version(int16(kmsg.Produce), 3, hi)
 	if err != nil {
@@ -87,7 +92,8 @@ func Each(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*App
 			case a.ErrorCode != 0:
 				x.Err = fmt.Errorf("produce: %w", kerr.ErrorForCode(a.ErrorCode))
 			default:
-				x.Base, x.Err = a.BaseOffset, nil
+				x.Base = a.BaseOffset
+				x.Err = nil
 			}
 		}
 	}

@@ -19,11 +19,14 @@ func (s *shape) learn(records []byte) (base, next int64, size int) {
 	*s = shape{s.batches * fade, s.offsets * fade, s.bytes * fade, s.squares * fade, s.longest * fadeExtremes, s.largest * fadeExtremes}
 	for b := range window.Batches(records) {
 		if size == 0 {
-			base, next = b.BaseOffset(), b.BaseOffset()
+			base = b.BaseOffset()
+			next = b.BaseOffset()
 		}
-		offsets, bytes := float64(max(b.NextOffset()-next, 1)), float64(len(b))
+		offsets := float64(max(b.NextOffset()-next, 1))
+		bytes := float64(len(b))
 		*s = shape{s.batches + 1, s.offsets + offsets, s.bytes + bytes, s.squares + bytes*bytes, max(s.longest, offsets), max(s.largest, bytes)}
-		next, size = b.NextOffset(), size+len(b)
+		next = b.NextOffset()
+		size += len(b)
 	}
 	return base, next, size
 }

@@ -95,7 +95,10 @@ func (p *Plan) Answer(r *Range, records []byte) bool {
 	}
 	p.shape.offsets += float64(max(base-r.From, 0)) // the cleaner has removed those
 	p.Remove(r)
-	r.From, r.To, r.Size, r.answered = min(r.From, base), next, size, true
+	r.From = min(r.From, base)
+	r.To = next
+	r.Size = size
+	r.answered = true
 	p.Add(r)
 	return true
 }

@@ -35,7 +35,8 @@ func New(places []Place, from int64, read Read) *Weaver {
 	w := &Weaver{read: read, at: from, ahead: map[int64]protocol.Batch{}, wanted: map[int64]bool{}, rec: protocol.NewRecoder(protocol.DefaultMaxOut)}
 	for _, x := range places {
 		if x.VEnd > from {
-			w.places, w.wanted[x.P] = append(w.places, x), true
+			w.places = append(w.places, x)
+			w.wanted[x.P] = true
 		}
 	}
 	slices.SortFunc(w.places, func(a, b Place) int { return cmp.Compare(a.V, b.V) })
@@ -137,7 +138,8 @@ func (w *Weaver) take(ctx context.Context, p int64) error {
 
 // part emits the records of b between two offsets.
 func (w *Weaver) part(b protocol.Batch, from, to int64, emit func(protocol.Batch) error) (err error) {
-	from, to = max(from, b.BaseOffset()), min(to, b.NextOffset())
+	from = max(from, b.BaseOffset())
+	to = min(to, b.NextOffset())
 	switch {
 	case from >= to || b.NumRecords() == 0:
 		return nil

@@ -16,7 +16,8 @@ import (
 func TestEveryRecordThatIsLeftComesOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const end = 24
-		rec, from := protocol.NewRecoder(protocol.DefaultMaxOut), rapid.Int64Range(0, 8).Draw(t, "from")
+		rec := protocol.NewRecoder(protocol.DefaultMaxOut)
+		from := rapid.Int64Range(0, 8).Draw(t, "from")
 		whole := batchtest.Batch{N: end}.Bytes()
 		offsets := func(b protocol.Batch) (out []int64) {
 			require.NoError(t, rec.Records(b, func(r protocol.RecordView) bool {

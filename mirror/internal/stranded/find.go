@@ -58,7 +58,8 @@ func endsAsNoted(l *epoch.Log, livePEnd int64) bool {
 
 // takes reports whether the next batch of the log continues the run.
 func (r *run) takes(raw protocol.Batch) bool {
-	b, o := logread.Header(raw), r.log.Open()
+	b := logread.Header(raw)
+	o := r.log.Open()
 	inTime := b
 	inTime.PEpoch = o.PEpoch
 	if _, v := r.log.Classify(inTime); r.ended || v != epoch.Live || b.P < r.pEnd || b.PEpoch <= o.PEpoch || b.V < r.chainEnd {
@@ -70,7 +71,9 @@ func (r *run) takes(raw protocol.Batch) bool {
 	if r.ended {
 		return false
 	}
-	r.chainEnd, r.pEnd, r.pEpoch = b.ChainEnd(), b.PEnd(), b.PEpoch
+	r.chainEnd = b.ChainEnd()
+	r.pEnd = b.PEnd()
+	r.pEpoch = b.PEpoch
 	r.unproven = (r.unproven || vague) && !slices.Contains(r.confirmed, confirmed{r.pEnd, r.chainEnd})
 	if !r.unproven {
 		r.proven = r.pEnd

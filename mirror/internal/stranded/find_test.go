@@ -40,7 +40,7 @@ func TestH31OnlyWhatProvablyContinuesIsKept(t *testing.T) {
 		r := newRun(l, &epoch.Recovered{Position: 10, ChainEnd: 10, LivePEnd: 10}, x.confirmed)
 		for i, b := range x.log {
 			raw := batchtest.Batch{N: 2}.Bytes()
-			stamp := (protocol.Stamp{V: b.v, Hole: b.hole, Gen: 3})
+			stamp := protocol.Stamp{V: b.v, Hole: b.hole, Gen: 3}
 			if b.v >= 0 {
 				if b.older {
 					stamp.Gen--

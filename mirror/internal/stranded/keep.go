@@ -71,7 +71,8 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 		return nil, nil
 	}
 	o.Merges = o.Merges && !k.unmerged
-	x, found := &copier{Owner: o, Reading: r, at: r.Ends.End, unused: k.unused}, *first
+	x := &copier{Owner: o, Reading: r, at: r.Ends.End, unused: k.unused}
+	found := *first
 	if err := x.each(ctx, &found, r.Ends.End, func(protocol.Batch) error { return nil }); err != nil || found.proven == 0 {
 		return nil, err
 	}
@@ -81,7 +82,8 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 		k.unused = &x.log.Open().Gen
 	}
 	if f, ok := errors.AsType[*fault.Error](err); ok && (f.Kind == fault.Rejected || f.Kind == fault.SourceData) {
-		k.unmerged, k.givenUp = true, !o.Merges
+		k.unmerged = true
+		k.givenUp = !o.Merges
 		if k.givenUp {
 			o.Logger.Error("batches that were confirmed under a new leader epoch can't be written again, so only the source has them", "from", r.Recovered.Position, "err", err)
 		}
@@ -92,7 +94,9 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 	o.Logger.Info("batches that were confirmed under a new leader epoch are written again", "from", x.log.Open().VStart, "to", x.tail.VEnd, "epoch", r.Leader.Epoch)
 	for _, t := range r.tails() { // readers have been taken over the markers behind the last batch
 		if t.P == found.proven && t.VEnd == x.tail.VEnd && t.Position > x.tail.Position {
-			x.tail.Position, x.tail.Epoch, x.tail.OpenAt = t.Position, t.Epoch, t.OpenAt
+			x.tail.Position = t.Position
+			x.tail.Epoch = t.Epoch
+			x.tail.OpenAt = t.OpenAt
 		}
 	}
 	x.log.Chain = r.Log.Chain.Truncate(x.tail.Position) // a batch is sent or passed only when the ledger has its epoch
@@ -172,7 +176,8 @@ func (x *copier) begin(ctx context.Context, first int64) error {
 		return fault.New(fault.Ledger, "%w", err)
 	}
 	x.log = x.log.WithLiveEnd(x.Recovered.LivePEnd)
-	x.gathered.ChainEnd, x.recoder = x.log.Open().VStart, protocol.NewRecoder(protocol.DefaultMaxOut)
+	x.gathered.ChainEnd = x.log.Open().VStart
+	x.recoder = protocol.NewRecoder(protocol.DefaultMaxOut)
 	if reserved {
 		return nil
 	}

@@ -162,7 +162,8 @@ func Inherits(ctx context.Context, dst *kadm.Client, topic string) topicrules.Co
 // apply alters the topic's configs, and returns a warning for each optional one
 // that the destination refuses.
 func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refused map[string]string, err error) {
-	required, each := plan.Without(w.Optional...), plan.ByKey()
+	required := plan.Without(w.Optional...)
+	each := plan.ByKey()
 	err = a.alter(ctx, w.Topic, plan)
 	if !RefusedConfig(err) || len(required.ByKey()) == len(each) {
 		return nil, err
@@ -204,7 +205,8 @@ func (a *Admin) Lookup(ctx context.Context, topic string) (*kadm.TopicDetail, er
 // create returns the configs in force on the new topic, or nil if the broker
 // does not tell them.
 func (a *Admin) create(ctx context.Context, w Wish, rf int16, want map[string]string) (topicrules.Configs, error) {
-	topic, cs := w.Topic, map[string]*string{}
+	topic := w.Topic
+	cs := map[string]*string{}
 	for k, v := range want {
 		cs[k] = &v
 	}

@@ -28,7 +28,8 @@ func CreateWithMost(ctx context.Context, adm *kadm.Client, topic string, partiti
 		}
 		return err
 	}
-	best, taken := map[string]*string{}, map[string]*string{}
+	best := map[string]*string{}
+	taken := map[string]*string{}
 	for _, c := range choices {
 		best[c.Key] = &c.Values[0]
 		if c.Needed {

@@ -21,7 +21,8 @@ func TestAForbiddenKeyIsNeededOnlyIfItDiffers(t *testing.T) {
 	c.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
 		req := r.(*kmsg.CreateTopicsRequest)
-		resp, answer := req.ResponseKind().(*kmsg.CreateTopicsResponse), kmsg.CreateTopicsResponseTopic{Topic: req.Topics[0].Topic}
+		resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
+		answer := kmsg.CreateTopicsResponseTopic{Topic: req.Topics[0].Topic}
 		answer.Configs = []kmsg.CreateTopicsResponseTopicConfig{{Name: key, Value: new("producer"), Source: int8(kmsg.ConfigSourceDefaultConfig)}}
 		for _, set := range req.Topics[0].Configs {
 			if set.Name == key {

@@ -74,7 +74,8 @@ func (f Facts) allowFill(want map[string]string) {
 	if !f.Source.Compacted() || f.Source.deletes() || !f.Filling && !f.ForFill() {
 		return
 	}
-	want["retention.ms"], want["retention.bytes"] = "-1", "-1"
+	want["retention.ms"] = "-1"
+	want["retention.bytes"] = "-1"
 	if f.Filling && f.Topic["retention.ms"].Value == "-1" && f.Topic["retention.bytes"].Value == "-1" {
 		want["cleanup.policy"] = fillPolicy
 	}
@@ -91,7 +92,8 @@ func (f Facts) together(p Plan, want map[string]string) {
 		p.Alter["cleanup.policy"] = want["cleanup.policy"]
 	}
 	if p.Alter["cleanup.policy"] == fillPolicy {
-		p.Alter["retention.ms"], p.Alter["retention.bytes"] = "-1", "-1"
+		p.Alter["retention.ms"] = "-1"
+		p.Alter["retention.bytes"] = "-1"
 	}
 }
 
@@ -161,7 +163,8 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 			return have, true
 		}
 	case "retention.bytes":
-		keep, room := number(src.Value), number(have.Value)-number(src.Value)
+		keep := number(src.Value)
+		room := number(have.Value) - number(src.Value)
 		if !have.Dynamic || room < 0 || room > 0 && keep <= 0 {
 			return have, true
 		}
@@ -194,7 +197,8 @@ func Relevant(src Configs) Configs {
 
 // Split returns the values that are set on the topic, and those that it inherits.
 func (c Configs) Split() (own, inherited map[string]string) {
-	own, inherited = map[string]string{}, map[string]string{}
+	own = map[string]string{}
+	inherited = map[string]string{}
 	for k, e := range c {
 		if e.Dynamic {
 			own[k] = e.Value

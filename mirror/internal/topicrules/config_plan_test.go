@@ -125,7 +125,8 @@ func TestAHoldIsLeftAlone(t *testing.T) {
 }
 
 func TestMinInSyncReplicas(t *testing.T) {
-	own, inherits := func(v string) Entry { return Entry{v, true} }, func(v string) Entry { return Entry{v, false} }
+	own := func(v string) Entry { return Entry{v, true} }
+	inherits := func(v string) Entry { return Entry{v, false} }
 	for name, x := range map[string]struct {
 		source, here Entry
 		replicas     Replicas

@@ -198,7 +198,8 @@ func PlanChanges(have Configs, want, set map[string]string) Plan {
 	for k, v := range want {
 		_, ours := set[k]
 		if e, ok := have[k]; !ok || e.Value != v {
-			p.Alter[k], ours = v, true
+			p.Alter[k] = v
+			ours = true
 		}
 		if ours || have[k].Dynamic {
 			p.Set[k] = v
@@ -206,7 +207,9 @@ func PlanChanges(have Configs, want, set map[string]string) Plan {
 	}
 	for k, v := range set {
 		if _, wanted := want[k]; !wanted && have[k].Dynamic && have[k].Value == v {
-			p.Drop, p.Set[k] = append(p.Drop, k), v // forgotten at the next sync, when it is gone
+			// forgotten at the next sync, when it is gone
+			p.Drop = append(p.Drop, k)
+			p.Set[k] = v
 		}
 	}
 	slices.Sort(p.Drop)

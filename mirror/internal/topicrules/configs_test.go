@@ -51,7 +51,9 @@ func TestWantedConfigs(t *testing.T) {
 
 	f, err := NewConfigFilter([]string{"retention.*", "segment.ms"}, []string{"retention.ms"})
 	require.NoError(t, err)
-	src["segment.ms"], src["retention.bytes"], src["cleanup.policy"] = Entry{"7", true}, Entry{"9", true}, Entry{"delete", true}
+	src["segment.ms"] = Entry{"7", true}
+	src["retention.bytes"] = Entry{"9", true}
+	src["cleanup.policy"] = Entry{"delete", true}
 	require.Equal(t, map[string]string{
 		"segment.ms": "7", "retention.bytes": "9", "cleanup.policy": "delete", "compression.type": "producer", "message.timestamp.type": "CreateTime",
 		"message.timestamp.before.max.ms": "9223372036854775807", "message.timestamp.after.max.ms": "9223372036854775807",

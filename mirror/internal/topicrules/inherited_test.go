@@ -8,7 +8,8 @@ import (
 
 func TestInheritedRetention(t *testing.T) {
 	const key = "retention.ms"
-	own, inherits := func(v string) Entry { return Entry{v, true} }, func(v string) Entry { return Entry{v, false} }
+	own := func(v string) Entry { return Entry{v, true} }
+	inherits := func(v string) Entry { return Entry{v, false} }
 	for name, x := range map[string]struct {
 		source, here Entry  // here is zero for a new topic; the destination's default is 7
 		set, want    string // want "": the key is not set

@@ -13,7 +13,9 @@ type Replicas struct {
 // inSync returns the source's min.insync.replicas, as far as the copy's replicas allow it. A copy with fewer replicas
 // stays writable without one of them, if the source does.
 func (f Facts) inSync() int64 {
-	n, there, here := f.Source.Int(minInSync), int64(f.Replicas.Source), int64(f.Replicas.Here)
+	n := f.Source.Int(minInSync)
+	there := int64(f.Replicas.Source)
+	here := int64(f.Replicas.Here)
 	if here < there && n < there {
 		return min(n, max(here-1, 1))
 	}
@@ -23,7 +25,9 @@ func (f Facts) inSync() int64 {
 // minInSync returns the value to set, or 0 to leave the key alone. The operator's own value wins. A default of the
 // destination stays if it is no lower than the source's default.
 func (f Facts) minInSync() int64 {
-	n, src, have := f.inSync(), f.Source[minInSync], f.Topic[minInSync]
+	n := f.inSync()
+	src := f.Source[minInSync]
+	have := f.Topic[minInSync]
 	if f.Replicas.Here == 0 || !f.Rules.Filter.Selects(minInSync) {
 		return 0
 	}

@@ -33,7 +33,8 @@ func (d Destination) replaceFormerBound(want, set map[string]string) {
 		return
 	}
 	delete(want, formerBound)
-	want[boundBefore], want[boundAfter] = d.unbounded(), d.unbounded()
+	want[boundBefore] = d.unbounded()
+	want[boundAfter] = d.unbounded()
 	if e := d.Topic[formerBound]; e.Dynamic {
 		set[formerBound] = e.Value
 	}

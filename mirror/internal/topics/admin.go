@@ -30,7 +30,8 @@ func refuse(reason, format string, args ...any) error {
 // Select returns the source's selected topics, and the reason for each topic
 // that is left out although topics.include matches it.
 func (s *Syncer) Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, left map[string]string) {
-	found, left = map[string]kadm.TopicDetail{}, map[string]string{}
+	found = map[string]kadm.TopicDetail{}
+	left = map[string]string{}
 	for name, t := range all {
 		switch ok, why := s.o.Filter.Select(name, t.IsInternal); {
 		case ok:

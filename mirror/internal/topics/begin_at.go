@@ -84,7 +84,8 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 		return nil, err
 	}
 	view, self := s.local.View, s.local.Instance.ClusterID()
-	returned, failedOver := map[string]bool{}, false
+	returned := map[string]bool{}
+	failedOver := false
 	if followed, _ := s.theirs.Followed(); followed != nil {
 		theirs, err := s.theirs.Sync(ctx, followed, l.Listed)
 		if err != nil {
@@ -92,7 +93,8 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 		}
 		theirs.Each(func(e *ledger.Partition) {
 			if r := e.Record; r != nil && r.SourceCluster == self {
-				returned[e.Topic], failedOver = true, failedOver || r.State == epoch.StateStopped && !ledger.DrillTopic(e.Topic)
+				returned[e.Topic] = true
+				failedOver = failedOver || r.State == epoch.StateStopped && !ledger.DrillTopic(e.Topic)
 			}
 		})
 	}
@@ -130,7 +132,9 @@ func (s *Syncer) notePoints(ctx context.Context, l *Snapshot, names []string) er
 		p := beginnote.Point{Cluster: l.Cluster, TopicID: ledger.ID(l.Found[name].ID), Offsets: make([]int64, len(l.Found[name].Partitions))}
 		for i := range p.Offsets {
 			n := int32(i)
-			start, from, end := starts.Of(name, n), first.Of(name, n), stable.Of(name, n)
+			start := starts.Of(name, n)
+			from := first.Of(name, n)
+			end := stable.Of(name, n)
 			if err := cmp.Or(start.Err, from.Err, end.Err); err != nil {
 				return fmt.Errorf("%s: %w", partkey.Of(name, n), err)
 			}

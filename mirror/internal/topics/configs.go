@@ -54,11 +54,14 @@ func (s *Syncer) lastFit(topic string) configFit {
 // fitTopic creates or grows the destination's topic, and gives it the configs for mirroring. have is nil if it does not
 // exist.
 func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail, known topicrules.Configs, began bool) error {
-	name, src, view := t.Source.Topic, t.Configs, s.local.View
+	name := t.Source.Topic
+	src := t.Configs
+	view := s.local.View
 	last := s.lastFit(name)
 	t.fit = configFit{undone: last.undone, undoneWhat: last.undoneWhat}
 	fit := t.fit
-	fit.at, fit.source = time.Now(), topicrules.Relevant(src)
+	fit.at = time.Now()
+	fit.source = topicrules.Relevant(src)
 	facts := topicrules.Facts{
 		Source: src, Rules: s.o.Rules,
 		Destination: topicrules.Destination{Defaults: known, Set: view.TopicConfigs(name)},
@@ -80,7 +83,9 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 			fit.at = time.Time{}
 			return topicrules.Plan{}, nil
 		}
-		facts.Topic, facts.Replicas.Here, facts.Held = now, replicas, holdsCleaner(view, name)
+		facts.Topic = now
+		facts.Replicas.Here = replicas
+		facts.Held = holdsCleaner(view, name)
 		// A topic that exists may have been created a moment ago, by this instance or another, and not count as begun yet.
 		var stored map[string]string
 		if now != nil {
@@ -127,7 +132,8 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	if len(d.Refused) > 0 {
 		fit.altered = nil
 	}
-	t.fit, t.Dest = fit, &Copy{
+	t.fit = fit
+	t.Dest = &Copy{
 		ID: d.ID, Configs: d.Configs, Compacted: src.Compacted(),
 		KeepsTombs: time.Duration(src.Int("delete.retention.ms")) * time.Millisecond,
 	}
@@ -200,7 +206,8 @@ func (s *Syncer) ownAtStart(topic string, have topicrules.Configs, stored map[st
 // compare notes which of Lockstep's values are in force, and which were so at the last sync and are gone. unbroken
 // says that the topic has been mirrored ever since.
 func (f *configFit) compare(last configFit, now topicrules.Configs, p topicrules.Plan, unbroken bool) {
-	f.found, f.altered = maps.Clone(p.Set), p.Alter
+	f.found = maps.Clone(p.Set)
+	f.altered = p.Alter
 	maps.DeleteFunc(f.found, func(k, v string) bool { return now[k].Value != v })
 	var gone []string
 	for _, k := range sortedKeys(p.Alter) {
@@ -213,7 +220,8 @@ func (f *configFit) compare(last configFit, now topicrules.Configs, p topicrules
 		}
 	}
 	if len(gone) > 0 {
-		f.undone, f.undoneWhat = time.Now(), strings.Join(gone, ", ")
+		f.undone = time.Now()
+		f.undoneWhat = strings.Join(gone, ", ")
 	}
 }
 

@@ -124,7 +124,8 @@ func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) 
 	}
 	var notes []*ledger.Note
 	for topic, note := range due {
-		note.Restored, note.Set = true, maps.Clone(plans[topic].Alter)
+		note.Restored = true
+		note.Set = maps.Clone(plans[topic].Alter)
 		for _, key := range sortedKeys(refused[topic]) {
 			delete(note.Set, key)
 			text := fmt.Sprintf("topic %s keeps mirroring's %s=%s, because the destination refuses the source's value: %v", topic, key, found[topic].Configs[key].Value, refused[topic][key])

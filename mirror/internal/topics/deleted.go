@@ -40,7 +40,8 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []deletenote.Fate, 
 	if len(all) == 0 {
 		return nil, false, nil
 	}
-	there, here := askAll(ctx, s.o.Client, sortedKeys(all)), askAll(ctx, s.local.Client, sortedKeys(all))
+	there := askAll(ctx, s.o.Client, sortedKeys(all))
+	here := askAll(ctx, s.local.Client, sortedKeys(all))
 	var g errgroup.Group
 	g.SetLimit(atOnce)
 	for _, d := range all {
@@ -52,7 +53,8 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []deletenote.Fate, 
 		if d.note.About(d.Copy) {
 			note = *d.note
 		}
-		note.Again, note.Cause = d.facts.Source == Other, d.cause
+		note.Again = d.facts.Source == Other
+		note.Cause = d.cause
 		switch next := Next(d.facts); {
 		case next == Wait:
 			unproven = true
@@ -178,7 +180,8 @@ func (l life) sourceID() ledger.ID {
 
 // sourceSide says what a topic that the source lists is to the one that the ledger names.
 func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, listed time.Time) Side {
-	was, is := l.sourceID(), ledger.ID(t.ID)
+	was := l.sourceID()
+	is := ledger.ID(t.ID)
 	switch {
 	case t.Err != nil:
 		return Unknown
@@ -244,7 +247,8 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool
 func (s *Syncer) dropCopies(ctx context.Context, now ledger.Current, drop []deletenote.Fate) (err error) {
 	for _, f := range drop {
 		was := lifeOf(now.View(), f.Topic)
-		f.Step, f.Error = deletenote.Dropping, ""
+		f.Step = deletenote.Dropping
+		f.Error = ""
 		if f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
 			s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
 			err = errors.Join(err, s.local.renote(ctx, was, &f))

@@ -97,7 +97,8 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 	if theirs == nil || s.Deleted() || !theirs.Fresh() {
 		return nil
 	}
-	kept, began := map[string]string{}, time.Now()
+	kept := map[string]string{}
+	began := time.Now()
 	for _, f := range s.originals(theirs) {
 		if !r.means(f.Topic) || s.local.View.Topic(f.Topic) || !s.follows(theirs, f) || s.inTheWay(f.Topic, r) {
 			continue

@@ -82,7 +82,8 @@ func (lc *Local) followTopics(ctx context.Context) {
 	view := lc.View
 	var told map[string]ending
 	for ctx.Err() == nil {
-		changed, began := view.Changed(), time.Now()
+		changed := view.Changed()
+		began := time.Now()
 		notes := deletenote.All(view)
 		work := lc.suspects(notes, lc.polled.Swap(nil))
 		told = lc.wakeForEnded(notes, told)
@@ -241,14 +242,16 @@ func (lc *Local) deleteCopy(ctx context.Context, l life) error {
 		return nil
 	}
 	kept := *l.note
-	kept.Step, kept.Error = deletenote.Orphaned, err.Error()
+	kept.Step = deletenote.Orphaned
+	kept.Error = err.Error()
 	return errors.Join(err, lc.renote(ctx, l, &kept))
 }
 
 // deleteByID can't hit a later topic of that name, unless the destination has no topic ids.
 func (lc *Local) deleteByID(ctx context.Context, topic string, id ledger.ID) error {
 	req := kmsg.NewPtrDeleteTopicsRequest()
-	req.TopicNames, req.Topics = []string{topic}, []kmsg.DeleteTopicsRequestTopic{{TopicID: id}}
+	req.TopicNames = []string{topic}
+	req.Topics = []kmsg.DeleteTopicsRequestTopic{{TopicID: id}}
 	if id.IsZero() {
 		req.Topics[0].Topic = &topic
 	}

@@ -57,7 +57,8 @@ func (s *Syncer) records(ctx context.Context, t *Topic, listed time.Time) error 
 // dropStrays removes this instance's first records of an earlier topic of the same name. The announcer may have begun the
 // copy of its successor without seeing them, and they would never run.
 func (s *Syncer) dropStrays(ctx context.Context, t *Topic) error {
-	id, begun := ledger.ID(t.Source.ID), false
+	id := ledger.ID(t.Source.ID)
+	begun := false
 	var strays []*ledger.Partition
 	s.local.View.EachOf(t.Source.Topic, func(e *ledger.Partition) {
 		switch {

@@ -79,7 +79,8 @@ func (lc *Local) noteEnd(ctx context.Context, l life) error {
 	f.Epoch = l.Epoch
 	switch {
 	case l.stage == Own:
-		f.Cause, f.Switched = deletenote.Retired, lc.View.Clients(l.Mirror).Here
+		f.Cause = deletenote.Retired
+		f.Switched = lc.View.Clients(l.Mirror).Here
 		lc.Logger.Info("a failed-over topic was deleted, so its name is free for an ordinary topic", "topic", l.Topic)
 	case l.stage == Announced || l.note.About(l.Copy):
 		f.Cause = deletenote.Dropped

@@ -54,7 +54,9 @@ func newRig(t *bubble.T, o ...kfake.Opt) *rig {
 	there, from, _ := start(o...)
 	here, to, opts := start()
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(to), 0))
-	r.there, r.here, r.view = there, here, ledger.NewView(ledger.ViewOptions{Client: opts, Logger: quiet, FetchWait: 20 * time.Millisecond})
+	r.there = there
+	r.here = here
+	r.view = ledger.NewView(ledger.ViewOptions{Client: opts, Logger: quiet, FetchWait: 20 * time.Millisecond})
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	running.Go(func() { _ = r.view.Run(t.Context()) })

@@ -251,7 +251,8 @@ func (s *Syncer) Displaces(topic string) bool {
 	if t == nil || !t.rested || !t.missed.IsZero() {
 		return false
 	}
-	l, is := lifeOf(s.local.View, t.Source.Topic), ledger.ID(t.Source.ID)
+	l := lifeOf(s.local.View, t.Source.Topic)
+	is := ledger.ID(t.Source.ID)
 	// A source that mirrors the topic from here shows it under an id of this cluster.
 	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
 	return l.stage == Own && !is.IsZero() && !l.Source.IsZero() && !slices.Contains(known, is)

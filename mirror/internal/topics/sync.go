@@ -46,7 +46,8 @@ func (s *Syncer) Pending() bool {
 func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client, s.local.Client)
 	defer cancel()
-	found, left := maps.Clone(l.Found), maps.Clone(l.Left)
+	found := maps.Clone(l.Found)
+	left := maps.Clone(l.Left)
 	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return Discarded(s.local.View, name) }) // the look may be older than a drill's end
 	s.leaveToAdopters(found)
 	if s.Deleted() {
@@ -60,15 +61,21 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	if self := s.local.Instance.ClusterID(); self == l.Cluster && self != "" {
 		return fmt.Errorf("source and destination are the same cluster (%s): correct source.bootstrap; nothing is mirrored until then", self)
 	}
-	old, bare, src := was.Topics, l.Bare, l.Configs
-	s.publish(func(st *State) { st.Cluster, st.Bare = l.Cluster, bare })
+	old := was.Topics
+	bare := l.Bare
+	src := l.Configs
+	s.publish(func(st *State) {
+		st.Cluster = l.Cluster
+		st.Bare = bare
+	})
 	s.host.Accepted(l)
 	names := sortedKeys(found)
 	known, err := topicadmin.Defaults(ctx, s.local.Client, s.local.View.Name())
 	if err != nil {
 		return err
 	}
-	originals, owned := s.originalsDue(), s.local.Owned.Mine()
+	originals := s.originalsDue()
+	owned := s.local.Owned.Mine()
 	unnoted := s.followDeletions(ctx, l)
 	s.begin.err = s.decideBeginnings(ctx, l)
 	next := make(map[string]*Topic, len(found))
@@ -110,8 +117,13 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		}
 	}
 	s.publish(func(st *State) {
-		st.Topics, st.left, st.originals, st.unnoted, st.At = next, left, originals, unnoted, l.Began
-		st.look, st.owned = l, owned
+		st.Topics = next
+		st.left = left
+		st.originals = originals
+		st.unnoted = unnoted
+		st.At = l.Began
+		st.look = l
+		st.owned = owned
 	})
 	s.warnOfConfigs(old, next)
 	return nil
@@ -194,7 +206,8 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	if err != nil {
 		return err
 	}
-	next, began := Next(f), l.Begun
+	next := Next(f)
+	began := l.Begun
 	switch next {
 	case Mirror:
 	case TakeOver:
@@ -276,7 +289,8 @@ func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm
 		err = s.closeNote(ctx, l)
 	}
 	if here, there := len(have.Partitions), len(t.Source.Partitions); here > there {
-		t.Dest, t.barred = nil, partitionCount(l.Topic, here, there)
+		t.Dest = nil
+		t.barred = partitionCount(l.Topic, here, there)
 	} else if err == nil {
 		t.Dest, err = s.destinationOnly(ctx, have)
 	}

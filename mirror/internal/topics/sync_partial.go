@@ -25,7 +25,9 @@ func (s *Syncer) unchanged(t *Topic) bool {
 		return t.Err == nil
 	}
 	theirs, _ := s.theirs.Followed()
-	name, lacksOwn, lacks := t.Source.Topic, false, false
+	name := t.Source.Topic
+	lacksOwn := false
+	lacks := false
 	for p := range int32(len(t.Source.Partitions)) {
 		if s.local.View.Partition(name, p) != nil {
 			continue
@@ -33,7 +35,8 @@ func (s *Syncer) unchanged(t *Topic) bool {
 		if theirs != nil && theirs.Due(theirs.Partition(name, p)) {
 			return true
 		}
-		lacksOwn, lacks = lacksOwn || s.local.Owned.Has(ledger.PartitionOf(name, p)), true
+		lacksOwn = lacksOwn || s.local.Owned.Has(ledger.PartitionOf(name, p))
+		lacks = true
 	}
 	return lacks && !lacksOwn
 }

@@ -229,7 +229,8 @@ func (s *Syncer) Run(ctx context.Context) {
 		if last.err == nil && !s.reusable(last.Snapshot) {
 			last = s.look(ctx)
 		}
-		err, before := last.err, s.State()
+		err := last.err
+		before := s.State()
 		if err == nil {
 			err = s.sync(ctx, last.Snapshot)
 		}

@@ -32,7 +32,8 @@ const needsFailback = "needs_failback"
 // ledger, read after since, can't rule that out.
 func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) error {
 	name := t.Source.Topic
-	self, source := s.local.Instance.ClusterID(), s.State().Cluster
+	self := s.local.Instance.ClusterID()
+	source := s.State().Cluster
 	if self == "" {
 		return ErrPending // the destination has not told its id yet
 	}
@@ -42,7 +43,8 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 			return err
 		}
 	}
-	dropped, there := map[int32]bool{}, map[int32]epoch.SourceRecord{}
+	dropped := map[int32]bool{}
+	there := map[int32]epoch.SourceRecord{}
 	for p := range int32(len(t.Source.Partitions)) {
 		if c := s.local.View.Command(name, p); c != nil && c.Mirror == s.o.Name && c.DiscardLocal {
 			dropped[p] = true
@@ -72,7 +74,8 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 // take is the part of takeOver that rests on what this ledger lacks, such as a front or a failover without a fence. dropped
 // are the partitions with --discard-local, and there holds the source's records of the others.
 func (s *Syncer) take(ctx context.Context, now ledger.Current, t *Topic, have *kadm.TopicDetail, dropped map[int32]bool, there map[int32]epoch.SourceRecord) error {
-	name, self := t.Source.Topic, s.local.Instance.ClusterID()
+	name := t.Source.Topic
+	self := s.local.Instance.ClusterID()
 	if len(there) > 0 && s.isOriginal(have) { // the source's ledger has only just been read that far
 		return ErrPending
 	}
@@ -118,7 +121,8 @@ func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.Current, 
 func (s *Syncer) mayCut(now ledger.Current, topic string, p int32) bool {
 	role := now.Clients(s.o.Name).Under(0)
 	if c := now.Command(topic, p); c != nil {
-		role.Mark, role.Asked = c.By.Mark, c.Desired
+		role.Mark = c.By.Mark
+		role.Asked = c.Desired
 	}
 	return role.MayCut()
 }
@@ -163,7 +167,8 @@ func (s *Syncer) Echoes(ctx context.Context, topic string, since time.Time) bool
 	if !proxied {
 		return false
 	}
-	r, self := s.theirs.Record(ctx, topic, 0, since), s.local.Instance.ClusterID()
+	r := s.theirs.Record(ctx, topic, 0, since)
+	self := s.local.Instance.ClusterID()
 	return r.Reading == epoch.Present && (r.From == self || slices.Contains(r.Path, self)) && (r.State.Active() || s.fronted(s.local.View, topic))
 }
 

@@ -44,7 +44,8 @@ func (r *Replay) Take(e Entry, at int64) bool {
 		r.w, r.longest = r.longest, r.w
 	default:
 		if w, f := r.Window(), (fork{at, e.From}); e.leaves(w) && !slices.Contains(r.forks, f) {
-			r.forks, r.forked = append(r.forks, f), true
+			r.forks = append(r.forks, f)
+			r.forked = true
 		}
 		return false
 	}
@@ -63,7 +64,9 @@ func (r *Replay) Take(e Entry, at int64) bool {
 func (r *Replay) Again() bool {
 	again := r.forked
 	if again {
-		r.w, r.longest, r.forked = nil, nil, false
+		r.w = nil
+		r.longest = nil
+		r.forked = false
 	}
 	return again
 }

@@ -70,7 +70,9 @@ func (w *Window) Spill() (Entry, bool) {
 		if i > 0 && len(e.Batches)+len(s.data) > maxEntry {
 			break
 		}
-		e.Batches, e.Next, s.sealed = append(e.Batches, s.data...), s.next, true
+		e.Batches = append(e.Batches, s.data...)
+		e.Next = s.next
+		s.sealed = true
 	}
 	if e.Next == w.end && w.Whole() {
 		e.Whole = max(w.marked(), w.start.Offset)
@@ -98,7 +100,8 @@ func (w *Window) Copied() (end, stable int64) {
 
 // Duplicated is [Window.Spilled], but keeps the batches in memory too.
 func (w *Window) Duplicated(e Entry, at int64) {
-	w.copied.end, w.copied.stable = e.Next, max(w.copied.stable, e.Whole)
+	w.copied.end = e.Next
+	w.copied.stable = max(w.copied.stable, e.Whole)
 	if e.Next <= w.start.Offset {
 		return
 	}
@@ -115,7 +118,8 @@ func (w *Window) Spooled() (oldest, size int64) {
 	if w == nil || len(w.spooled) == 0 {
 		return 0, 0
 	}
-	first, last := w.spooled[0], w.spooled[len(w.spooled)-1]
+	first := w.spooled[0]
+	last := w.spooled[len(w.spooled)-1]
 	return first.At, last.total - first.total + int64(first.size)
 }
 

@@ -48,9 +48,11 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 		return
 	}
 	if x.open == nil {
-		x.open, x.aborted = map[int64]openTxn{}, map[int64][]offsets{}
+		x.open = map[int64]openTxn{}
+		x.aborted = map[int64][]offsets{}
 	}
-	id, base := b.ProducerID(), b.BaseOffset()
+	id := b.ProducerID()
+	base := b.BaseOffset()
 	t, begun := x.open[id]
 	switch {
 	case b.IsControl():

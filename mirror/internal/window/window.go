@@ -141,7 +141,8 @@ type Answer struct {
 // transaction has ended and the window can't learn how. The caller then closes the
 // window and fetches its stretch again with READ_COMMITTED.
 func (w *Window) Add(a Answer, now time.Time) bool {
-	aborted, left := protocol.NewAbortedTxns(a.Aborted), len(a.Records)
+	aborted := protocol.NewAbortedTxns(a.Aborted)
+	left := len(a.Records)
 	w.txns.gated = a.Gated
 	for b := range Batches(a.Records) {
 		decided := a.Committed && b.BaseOffset() < a.Stable // old brokers may send more (KAFKA-9807)
@@ -160,7 +161,8 @@ func (w *Window) Add(a Answer, now time.Time) bool {
 			return false
 		}
 		if b.IsTransactional() {
-			w.lastTxn.next, w.lastTxn.at = b.NextOffset(), now
+			w.lastTxn.next = b.NextOffset()
+			w.lastTxn.at = now
 		}
 		if w.txns.othersOpen(b.ProducerID()) {
 			w.crossed = now
@@ -175,7 +177,8 @@ func (w *Window) Add(a Answer, now time.Time) bool {
 	if w.end >= a.High {
 		w.grew = now
 	}
-	w.stable, w.high = a.Stable, a.High
+	w.stable = a.Stable
+	w.high = a.High
 	if a.Stable < a.High {
 		w.lastTxn.at = now
 	}
@@ -185,7 +188,8 @@ func (w *Window) Add(a Answer, now time.Time) bool {
 // note takes in the header of the batch at the end.
 func (w *Window) note(b protocol.Batch, committed bool) {
 	w.txns.note(b, committed)
-	w.end, w.epoch = b.NextOffset(), max(w.epoch, b.PartitionLeaderEpoch(), 0)
+	w.end = b.NextOffset()
+	w.epoch = max(w.epoch, b.PartitionLeaderEpoch(), 0)
 }
 
 // settle ends the transactions whose markers will never come. A source that is a
@@ -196,7 +200,8 @@ func (w *Window) settle(a Answer, now time.Time) bool {
 		if a.Asked.Before(c.at) { // ranges are asked for at once
 			return true
 		}
-		c.stable, c.high = min(c.stable, a.Stable), a.High
+		c.stable = min(c.stable, a.Stable)
+		c.high = a.High
 	}
 	if c.stable >= 0 && w.end < c.high {
 		return true
@@ -380,7 +385,8 @@ func (w *Window) Read(from, to int64, most int) (out []protocol.Batch, size int,
 			if w.txns.hides(b) {
 				b = holeFor(b)
 			}
-			out, size = append(out, b), size+len(b)
+			out = append(out, b)
+			size += len(b)
 		}
 		return true
 	}

@@ -51,7 +51,8 @@ func (w *Window) Settle(keeps func(r zeroloss.Run, end int64) bool) {
 			slices.SortFunc(x.aborted[r.Producer], func(a, b offsets) int { return cmp.Compare(a.from, b.from) })
 		}
 	}
-	x.ended, w.settled = nil, true
+	x.ended = nil
+	w.settled = true
 }
 
 // Settled reports whether Settle has been called.

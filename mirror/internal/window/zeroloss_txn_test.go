@@ -22,7 +22,8 @@ func gated(t *testing.T) *Window {
 		{producer: 3},
 		{producer: 4},
 	}
-	w, a := New(&kconn.Pool{}, &Budget{Limit: 1 << 20}, Start{Epoch: -1}, true), s.answer(0, len(s), false)
+	w := New(&kconn.Pool{}, &Budget{Limit: 1 << 20}, Start{Epoch: -1}, true)
+	a := s.answer(0, len(s), false)
 	t.Cleanup(w.Close)
 	a.Gated = true
 	require.True(t, w.Add(a, time.Time{}))

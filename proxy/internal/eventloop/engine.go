@@ -99,7 +99,9 @@ func New(on network.Net, n int, gone chan<- struct{}, log *slog.Logger) (*Engine
 			e.Close()
 			return nil, fmt.Errorf("open an event loop (raise the limit on open files?): %w", err)
 		}
-		l.idx, l.gone, l.buf = i, gone, make([]byte, ReadBufferBytes)
+		l.idx = i
+		l.gone = gone
+		l.buf = make([]byte, ReadBufferBytes)
 		l.closed = false
 		e.loops = append(e.loops, l)
 	}

@@ -43,7 +43,8 @@ func (c *sockConn) update() error {
 		}
 		delete(c.l.conns, c.fd)
 		_ = unix.Close(c.fd)
-		c.fd, c.reg = fd, 0
+		c.fd = fd
+		c.reg = 0
 		c.l.conns[fd] = c
 	}
 	pa := &netpoll.PollAttachment{FD: c.fd}

@@ -22,7 +22,8 @@ func TestTheKernelTellsOfACutLink(t *testing.T) {
 		t.Cleanup(sock.Discard)
 		return sock
 	}
-	sender, receiver := own(network.OS{}.DialContext(t.Context(), "tcp", ln.Addr().String())), own(ln.Accept())
+	sender := own(network.OS{}.DialContext(t.Context(), "tcp", ln.Addr().String()))
+	receiver := own(ln.Accept())
 	require.False(t, Retransmits(sender))
 
 	dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}

@@ -90,7 +90,8 @@ func AdoptTLS(tc *tls.Conn, pipe *TLSPipe, name string) (NetConn, error) {
 }
 
 func (c *tlsConn) Attach(l *Loop, h Handler, in, sent Counter) error {
-	c.h, c.pipe.l = h, l
+	c.h = h
+	c.pipe.l = l
 	if l.plain == nil {
 		l.plain = make([]byte, ReadBufferBytes+2*tlsRecord)
 		l.stage = make([]byte, 0, tlsRecord)

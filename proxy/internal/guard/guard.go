@@ -152,7 +152,8 @@ func dispatch(x Exchange, req kmsg.Request) {
 }
 
 func decide(x Exchange, req kmsg.Request, topic func(name string, id [16]byte) *refusal) {
-	closed, sc := x.Closed(), scopeOf(req.Key())
+	closed := x.Closed()
+	sc := scopeOf(req.Key())
 	far, _ := x.(*located)
 	s := sifter{group: func(name string) *refusal { return cmp.Or(ofGroup(name), far.group(name)) }}
 	if sc&listed != 0 || req.Key() == protocol.KeyFetch {
@@ -200,8 +201,10 @@ func (s *sifter) refuse(x Exchange, req kmsg.Request) {
 }
 
 func (s *sifter) answer(x Exchange, req kmsg.Request) {
-	own, left := req.ResponseKind(), 0
-	q, a := reflect.ValueOf(req).Elem(), reflect.ValueOf(own).Elem()
+	own := req.ResponseKind()
+	left := 0
+	q := reflect.ValueOf(req).Elem()
+	a := reflect.ValueOf(own).Elem()
 	if s.first != nil {
 		echo(q, a, s.first)
 	} else if s.topic != nil {
@@ -245,7 +248,8 @@ func deletesNone(x Exchange, q *kmsg.DeleteTopicsRequest) {
 		return ofTopic(names[id])
 	}
 	look := kmsg.NewPtrMetadataRequest()
-	look.Version, look.AllowAutoTopicCreation = findsIDs, false
+	look.Version = findsIDs
+	look.AllowAutoTopicCreation = false
 	for _, t := range q.Topics {
 		if t.TopicID != [16]byte{} {
 			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{TopicID: t.TopicID})
@@ -256,7 +260,9 @@ func deletesNone(x Exchange, q *kmsg.DeleteTopicsRequest) {
 		return
 	}
 	if _, newest, _ := x.UpstreamVersion(protocol.KeyMetadata); newest < findsIDs {
-		look.Version, look.Topics = answersIDs, nil // all topics
+		// all topics
+		look.Version = answersIDs
+		look.Topics = nil
 	}
 	virtual.Ask(x, look, func(r *kmsg.MetadataResponse) {
 		for _, t := range r.Topics {

@@ -117,10 +117,20 @@ var errTooMany = errors.New("a Produce request names too many partitions that ar
 
 // Begin starts a request, whose client id follows the first skip bytes that Feed gets.
 func (p *Produce) Begin(version int16, ids *IDs, skip int) {
-	p.ids, p.version, p.field, p.skip = ids, version, atClientID, skip
-	p.number, p.digits, p.entries = 0, 0, 0
-	p.whole, p.current, p.refused, p.Heard, p.News = nil, nil, nil, nil, nil
-	p.Homes, p.Homeless = nil, false
+	p.ids = ids
+	p.version = version
+	p.field = atClientID
+	p.skip = skip
+	p.number = 0
+	p.digits = 0
+	p.entries = 0
+	p.whole = nil
+	p.current = nil
+	p.refused = nil
+	p.Heard = nil
+	p.News = nil
+	p.Homes = nil
+	p.Homeless = false
 }
 
 // Feed takes the next bytes of the request, and may change them. After an error they must not reach the broker.
@@ -130,7 +140,8 @@ func (p *Produce) Feed(b []byte) error {
 			p.skip -= len(b)
 			return nil
 		}
-		b, p.skip = b[p.skip:], 0
+		b = b[p.skip:]
+		p.skip = 0
 		switch p.field {
 		case atTransaction, atTopic:
 			b = p.readText(b)
@@ -175,7 +186,8 @@ func (p *Produce) readNumber(b []byte) (rest []byte) {
 		case width == 0 && p.field > atTagSize:
 			n-- // a compact length or count
 		}
-		p.number, p.digits = 0, 0
+		p.number = 0
+		p.digits = 0
 		p.take(n)
 		return b[i+1:]
 	}
@@ -255,7 +267,8 @@ func (p *Produce) tagsThen(next field) {
 		p.enter(next)
 		return
 	}
-	p.field, p.afterTags = atTagCount, next
+	p.field = atTagCount
+	p.afterTags = next
 }
 
 func (p *Produce) nextTag() {
@@ -295,7 +308,9 @@ func (p *Produce) toTopics() {
 }
 
 func (p *Produce) expect(f field, size int) {
-	p.field, p.have, p.all = f, 0, size
+	p.field = f
+	p.have = 0
+	p.all = size
 	if size == 0 {
 		p.readText(nil)
 	}
@@ -320,7 +335,8 @@ func (p *Produce) readText(b []byte) (rest []byte) {
 		p.toTopics()
 		return b[n:]
 	}
-	p.field, p.current = atPartitionCount, nil
+	p.field = atPartitionCount
+	p.current = nil
 	if p.all > 0 && p.all <= maxName {
 		p.judge(text, &b[n-1])
 	}
@@ -358,11 +374,13 @@ func (p *Produce) judge(text []byte, last *byte) {
 	t := refusedTopic{no: p.current}
 	if byID {
 		*last ^= 0xff
-		t.asked.id, t.sent.id = [16]byte(text), [16]byte(text)
+		t.asked.id = [16]byte(text)
+		t.sent.id = [16]byte(text)
 		t.sent.id[15] = *last
 	} else {
 		*last = '!' // Kafka allows it in no topic's name
-		t.asked.name, t.sent.name = string(text), string(text[:len(text)-1])+"!"
+		t.asked.name = string(text)
+		t.sent.name = string(text[:len(text)-1]) + "!"
 	}
 	p.refused = append(p.refused, t)
 	p.entries++
@@ -371,7 +389,8 @@ func (p *Produce) judge(text []byte, last *byte) {
 // End ends the request. If any of it was refused, it names one such thing, and returns the change to the broker's answer.
 func (p *Produce) End() (first Refusal, answer moved.Edit) {
 	refused, version := p.refused, p.version
-	p.field, p.refused = atEnd, nil
+	p.field = atEnd
+	p.refused = nil
 	if len(refused) == 0 {
 		return first, nil
 	}
@@ -393,7 +412,10 @@ func answerProduce(version int16, refused []refusedTopic) moved.Edit {
 			out, message := kmsg.ProduceResponseTopic{Topic: t.asked.name, TopicID: t.asked.id}, t.no.message()
 			for _, partition := range t.partitions {
 				o := kmsg.NewProduceResponseTopicPartition()
-				o.Partition, o.BaseOffset, o.ErrorCode, o.ErrorMessage = partition, -1, t.no.code, message
+				o.Partition = partition
+				o.BaseOffset = -1
+				o.ErrorCode = t.no.code
+				o.ErrorMessage = message
 				out.Partitions = append(out.Partitions, o)
 			}
 			a.Topics = append(a.Topics, out)

@@ -21,7 +21,9 @@ const maxHeaders = 50_000
 // Begin starts a request, whose client id follows the first skip bytes that Feed gets.
 func (h *Headers) Begin(version int16, skip int) {
 	h.walk.Begin(version, nil, skip)
-	h.missing, h.found, h.next.Owner = 0, nil, overdue.Anonymous
+	h.missing = 0
+	h.found = nil
+	h.next.Owner = overdue.Anonymous
 }
 
 // Feed takes the next bytes of the request. It does nothing unless one has begun.
@@ -31,7 +33,8 @@ func (h *Headers) Feed(b []byte) {
 			h.readHeader(b)
 		}
 		n := min(p.skip, len(b))
-		b, p.skip = b[n:], p.skip-n
+		b = b[n:]
+		p.skip -= n
 		if len(b) == 0 {
 			return
 		}
@@ -41,16 +44,19 @@ func (h *Headers) Feed(b []byte) {
 		case atTransaction:
 			n = min(p.all-p.have, len(b))
 			h.next.Owner = h.next.Owner.With(b[:n])
-			b, p.have = b[n:], p.have+n
+			b = b[n:]
+			p.have += n
 			if p.have == p.all {
 				p.toTopics()
 			}
 		case atTopic:
 			n = min(p.all-p.have, len(b))
 			copy(p.text[min(p.have, maxName):], b[:n])
-			b, p.have = b[n:], p.have+n
+			b = b[n:]
+			p.have += n
 			if p.have == p.all {
-				h.next.Topic, p.field = ledger.HashTopic(p.text[:min(p.all, maxName)]), atPartitionCount
+				h.next.Topic = ledger.HashTopic(p.text[:min(p.all, maxName)])
+				p.field = atPartitionCount
 			}
 		case atPartition:
 			h.next.Partition = h.next.Partition<<8 | int32(b[0])
@@ -59,7 +65,8 @@ func (h *Headers) Feed(b []byte) {
 		case atRecordsSize:
 			b = p.readNumber(b)
 			if p.skip >= len(h.next.Bytes) {
-				h.size, h.missing = p.skip, len(h.next.Bytes)
+				h.size = p.skip
+				h.missing = len(h.next.Bytes)
 			}
 		default:
 			b = p.readNumber(b)
@@ -77,6 +84,9 @@ func (h *Headers) readHeader(b []byte) {
 
 // End ends the request, and returns its headers.
 func (h *Headers) End() (found []held.Header) {
-	found, h.found, h.missing, h.walk.field = h.found, nil, 0, atEnd
+	found = h.found
+	h.found = nil
+	h.missing = 0
+	h.walk.field = atEnd
 	return found
 }

@@ -17,7 +17,8 @@ import (
 func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
 	var h Headers
 	for version := int16(withTransaction); version <= protocol.MaxVersion(protocol.KeyProduce); version++ {
-		q, records := &kmsg.ProduceRequest{Version: version, TransactionID: new("app")}, []memlog.Record{{Value: "v"}}
+		q := &kmsg.ProduceRequest{Version: version, TransactionID: new("app")}
+		records := []memlog.Record{{Value: "v"}}
 		var want []held.Header
 		for n, name := range []string{"first", "second"} {
 			id, batch := [16]byte{byte(n + 1)}, memlog.Batch{Records: records, Idempotent: true, Producer: 7, Sequence: int32(n)}.Bytes()

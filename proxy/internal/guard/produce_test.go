@@ -92,7 +92,8 @@ func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 			{Topic: "b", Partitions: []kmsg.ProduceRequestTopicPartition{batch(4, 0)}},
 		}}
 		for _, chunk := range []int{1, 7, 60, 1 << 20} {
-			got, frame := new(counter), q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, nil))
+			got := new(counter)
+			frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, nil))
 			require.NoError(t, watch(&Produce{Writer: got}, version, new(IDs), frame, func() int { return chunk }))
 			require.Equal(t, want, got.Count, "version %d in chunks of %d", version, chunk)
 		}

@@ -226,7 +226,8 @@ func echo(q, a reflect.Value, no *refusal) {
 		return
 	}
 	for _, list := range lists() {
-		entries, answers := q.FieldByName(list), a.FieldByName(list)
+		entries := q.FieldByName(list)
+		answers := a.FieldByName(list)
 		if entries.Kind() != reflect.Slice || answers.Kind() != reflect.Slice {
 			continue
 		}
@@ -239,7 +240,8 @@ func echo(q, a reflect.Value, no *refusal) {
 // merge adds the entries of the answer own to the broker's. A producer or a transaction that both have stays one entry.
 func merge(own, all reflect.Value) {
 	for _, list := range lists() {
-		from, to := own.FieldByName(list), all.FieldByName(list)
+		from := own.FieldByName(list)
+		to := all.FieldByName(list)
 		if !from.IsValid() {
 			continue
 		}

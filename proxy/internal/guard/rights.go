@@ -25,7 +25,8 @@ func (t described) denies(op kmsg.ACLOperation) bool {
 
 // describe asks over the client's connection, and creates nothing. Either all topics have a name, or none has.
 func describe(x Exchange, topics []topicRef, then func(map[topicRef]described)) {
-	found, look := map[topicRef]described{}, &kmsg.MetadataRequest{IncludeTopicAuthorizedOperations: true}
+	found := map[topicRef]described{}
+	look := &kmsg.MetadataRequest{IncludeTopicAuthorizedOperations: true}
 	_, newest, _ := x.UpstreamVersion(protocol.KeyMetadata)
 	look.Version = min(max(newest, createsOnRequest), findsIDs)
 	for _, ref := range topics {
@@ -33,7 +34,8 @@ func describe(x Exchange, topics []topicRef, then func(map[topicRef]described)) 
 		if ref.name != "" {
 			t.Topic = &ref.name
 		}
-		found[ref], look.Topics = described{ref.name, kerr.UnknownTopicOrPartition.Code, untold}, append(look.Topics, t)
+		found[ref] = described{ref.name, kerr.UnknownTopicOrPartition.Code, untold}
+		look.Topics = append(look.Topics, t)
 	}
 	if len(topics) == 0 {
 		then(found)

@@ -24,7 +24,8 @@ func (s *IDs) name(id [16]byte) string {
 // Learn takes the id of any topic.
 func (s *IDs) Learn(topic string, id [16]byte) {
 	for ledger.OwnTopic(topic) && id != [16]byte{} && s.name(id) == "" {
-		was, now := s.names.Load(), map[[16]byte]string{id: topic}
+		was := s.names.Load()
+		now := map[[16]byte]string{id: topic}
 		if was != nil {
 			maps.Copy(now, *was)
 		}

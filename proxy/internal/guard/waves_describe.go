@@ -35,7 +35,8 @@ func (l *located) answers(req kmsg.Request) bool {
 		}
 		s := sifter{group: l.group, topic: l.topic}
 		if group := subjectGroup(req); group != "" { // its offsets are its own, in whichever topic
-			s.first, s.topic = l.group(group), nil
+			s.first = l.group(group)
+			s.topic = nil
 		}
 		s.refuse(l, req)
 	}

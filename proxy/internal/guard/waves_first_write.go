@@ -100,7 +100,8 @@ func walk(x Exchange, judge func(byID bool, topic []byte) *refusal, then func(mo
 // refused too, because it could appear before the write arrives.
 func (l *located) claimByWrite(topics []topicRef, then func(refused map[topicRef]*refusal)) {
 	describe(l, topics, func(found map[topicRef]described) {
-		refused, homeless := map[topicRef]*refusal{}, map[string]topicRef{}
+		refused := map[topicRef]*refusal{}
+		homeless := map[string]topicRef{}
 		for ref, t := range found {
 			if ref.name == "" && t.name != "" {
 				l.Written().learn(ref.id, t.name)

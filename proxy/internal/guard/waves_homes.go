@@ -146,12 +146,16 @@ func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
 	if !home.Away(l.side) || l.asks && !home.Elsewhere(l.side) {
 		return nil
 	}
-	later, never, verb := kerr.RequestTimedOut, kerr.PolicyViolation, "change"
+	later := kerr.RequestTimedOut
+	never := kerr.PolicyViolation
+	verb := "change"
 	if l.asks {
-		never, verb = kerr.TopicAuthorizationFailed, "ask about"
+		never = kerr.TopicAuthorizationFailed
+		verb = "ask about"
 	}
 	if kind == "group" {
-		later, never = kerr.CoordinatorLoadInProgress, kerr.GroupAuthorizationFailed
+		later = kerr.CoordinatorLoadInProgress
+		never = kerr.GroupAuthorizationFailed
 	}
 	what := subject{kind, name}
 	if home.Moving {

@@ -48,7 +48,8 @@ func (p *Produce) atDoor(byID bool, text []byte) *refusal {
 		}
 	}
 	if p.see(waves.Writes, byID, text) {
-		p.admitted, p.under = append(p.admitted[:0], text...), p.Closed
+		p.admitted = append(p.admitted[:0], text...)
+		p.under = p.Closed
 	}
 	return nil
 }
@@ -73,12 +74,14 @@ func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 	if !closed || key == protocol.KeyMetadata || key == protocol.KeyFetch && !c.Moved {
 		return nil
 	}
-	later, never := kerr.RequestTimedOut, kerr.PolicyViolation
+	later := kerr.RequestTimedOut
+	never := kerr.PolicyViolation
 	switch key {
 	case protocol.KeyProduce:
 		later = kerr.NotEnoughReplicas
 	case protocol.KeyAddPartitionsToTxn, protocol.KeyFetch:
-		later, never = kerr.ConcurrentTransactions, kerr.TopicAuthorizationFailed
+		later = kerr.ConcurrentTransactions
+		never = kerr.TopicAuthorizationFailed
 	}
 	if !c.Moved {
 		return &refusal{code: later.Code, about: subject{"topic", name}, why: fmt.Sprintf("the topic %s takes no writes while the clients of mirror %s are being switched", problem.Quoted(name), c.Mirror)}
@@ -163,11 +166,13 @@ func answerShareFetch(x Exchange, q *kmsg.ShareFetchRequest, found []*refusal, v
 	var first *refusal
 	own := q.ResponseKind().(*kmsg.ShareFetchResponse)
 	for i, t := range q.Topics {
-		no, answer := vetted(found[i]), kmsg.NewShareFetchResponseTopic()
+		no := vetted(found[i])
+		answer := kmsg.NewShareFetchResponseTopic()
 		if no == nil {
 			continue
 		}
-		first, answer.TopicID = cmp.Or(first, no), t.TopicID
+		first = cmp.Or(first, no)
+		answer.TopicID = t.TopicID
 		for _, p := range t.Partitions {
 			a := kmsg.NewShareFetchResponseTopicPartition()
 			a.Partition, a.ErrorCode, a.ErrorMessage, a.Records = p.Partition, no.code, no.message(), []byte{}
@@ -188,7 +193,8 @@ func Allowed(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
 	if answer.ReadFrom(body) != nil {
 		return nil
 	}
-	a, denied := reflect.ValueOf(answer).Elem(), map[string]bool{}
+	a := reflect.ValueOf(answer).Elem()
+	denied := map[string]bool{}
 	if topics := a.FieldByName("Topics"); topics.IsValid() {
 		for _, t := range topics.Seq2() {
 			name := text(t, "Topic")

@@ -20,7 +20,8 @@ import (
 func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 	far, _ := x.(*located)
 	look := kmsg.NewPtrMetadataRequest()
-	look.Version, look.AllowAutoTopicCreation = max(q.Version, createsOnRequest), false
+	look.Version = max(q.Version, createsOnRequest)
+	look.AllowAutoTopicCreation = false
 	for _, t := range q.Topics {
 		if t.Topic != nil && (ledger.OwnTopic(*t.Topic) || far.mayLiveAfar(*t.Topic)) {
 			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
@@ -31,7 +32,8 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 		return
 	}
 	virtual.Ask(x, look, func(r *kmsg.MetadataResponse) {
-		absent, create := map[string]bool{}, &kmsg.CreateTopicsRequest{TimeoutMillis: 5000}
+		absent := map[string]bool{}
+		create := &kmsg.CreateTopicsRequest{TimeoutMillis: 5000}
 		for _, t := range r.Topics {
 			if t.Topic != nil && t.ErrorCode == kerr.UnknownTopicOrPartition.Code {
 				absent[*t.Topic] = true
@@ -72,7 +74,8 @@ func (l *located) claim(q *kmsg.CreateTopicsRequest, unasked bool, then func()) 
 	}
 	l.validation = q.ValidateOnly
 	try := *q
-	try.Version, try.ValidateOnly = max(q.Version, validates), true
+	try.Version = max(q.Version, validates)
+	try.ValidateOnly = true
 	try.Topics = slices.DeleteFunc(slices.Clone(q.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
 		_, sure := l.homes.Birthplace(t.Topic)
 		return sure

@@ -50,7 +50,9 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 		require.False(a.t, q.AllowAutoTopicCreation)
 		for _, t := range q.Topics {
 			rt := kmsg.NewMetadataResponseTopic()
-			rt.Topic, rt.TopicID, rt.AuthorizedOperations = t.Topic, t.TopicID, a.May
+			rt.Topic = t.Topic
+			rt.TopicID = t.TopicID
+			rt.AuthorizedOperations = a.May
 			r := resp.(*kmsg.MetadataResponse)
 			r.Topics = append(r.Topics, rt)
 		}
@@ -98,7 +100,8 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 			rt.ResourceName = t.ResourceName
 			for _, name := range t.ConfigNames {
 				c := kmsg.NewDescribeConfigsResponseResourceConfig()
-				c.Name, c.Value = name, kmsg.StringPtr(a.Sizes[t.ResourceName])
+				c.Name = name
+				c.Value = kmsg.StringPtr(a.Sizes[t.ResourceName])
 				rt.Configs = append(rt.Configs, c)
 			}
 			r.Resources = append(r.Resources, rt)

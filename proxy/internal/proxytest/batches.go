@@ -26,7 +26,8 @@ func Batch(t require.TestingT, base int64, last int32, recs ...Record) protocol.
 		NumRecords: int32(len(recs)),
 	}
 	if len(recs) > 0 {
-		h.FirstTimestamp, h.MaxTimestamp = recs[0].Time, recs[0].Time
+		h.FirstTimestamp = recs[0].Time
+		h.MaxTimestamp = recs[0].Time
 	}
 	for _, r := range recs {
 		k := kmsg.Record{TimestampDelta64: r.Time - h.FirstTimestamp, OffsetDelta: r.delta, Value: []byte(r.Value)}

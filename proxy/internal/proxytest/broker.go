@@ -197,14 +197,18 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 			name, unknownID = n, !ok
 		}
 		rt := kmsg.NewFetchResponseTopic()
-		rt.Topic, rt.TopicID = t.Topic, t.TopicID
+		rt.Topic = t.Topic
+		rt.TopicID = t.TopicID
 		for _, p := range t.Partitions {
 			if s.LeaveOut != nil && s.LeaveOut(q, name, p.Partition) {
 				continue
 			}
 			s.Reads++
 			a := kmsg.NewFetchResponseTopicPartition()
-			a.Partition, a.HighWatermark, a.LastStableOffset, a.LogStartOffset = p.Partition, -1, -1, -1
+			a.Partition = p.Partition
+			a.HighWatermark = -1
+			a.LastStableOffset = -1
+			a.LogStartOffset = -1
 			a.RecordBatches = []byte{}
 			part, code := s.refusal(name, 1, p.Partition)
 			switch {
@@ -221,7 +225,8 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 				case e < 0 || p.FetchOffset < part.Start:
 					code = kerr.OffsetOutOfRange.Code
 				case e < p.LastFetchedEpoch || end < p.FetchOffset:
-					a.DivergingEpoch.Epoch, a.DivergingEpoch.EndOffset = e, end
+					a.DivergingEpoch.Epoch = e
+					a.DivergingEpoch.EndOffset = end
 				}
 			}
 			if code == 0 && a.DivergingEpoch.EndOffset < 0 && (p.FetchOffset < part.Start || p.FetchOffset > part.End()) {
@@ -229,7 +234,9 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 			}
 			a.ErrorCode = code
 			if code == 0 && a.DivergingEpoch.EndOffset < 0 {
-				a.HighWatermark, a.LastStableOffset, a.LogStartOffset = part.high(), part.stable(), part.Start
+				a.HighWatermark = part.high()
+				a.LastStableOffset = part.stable()
+				a.LogStartOffset = part.Start
 				if q.Version >= 11 && (q.Rack != "" || !s.ByRack) {
 					a.PreferredReadReplica = part.Preferred
 				}
@@ -260,7 +267,8 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 					for _, txn := range part.aborted { // all up to the end: a broker may name too many
 						if txn.marker >= p.FetchOffset {
 							at := kmsg.NewFetchResponseTopicPartitionAbortedTransaction()
-							at.ProducerID, at.FirstOffset = txn.pid, txn.first
+							at.ProducerID = txn.pid
+							at.FirstOffset = txn.first
 							a.AbortedTransactions = append(a.AbortedTransactions, at)
 						}
 					}
@@ -280,7 +288,9 @@ func (s *Broker) listOffsets(q *kmsg.ListOffsetsRequest) kmsg.Response {
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			a := kmsg.NewListOffsetsResponseTopicPartition()
-			a.Partition, a.Timestamp, a.Offset = p.Partition, -1, -1
+			a.Partition = p.Partition
+			a.Timestamp = -1
+			a.Offset = -1
 			part, code := s.refusal(t.Topic, 2, p.Partition)
 			if part != nil && q.ReplicaID == debugReplica {
 				code = 0
@@ -328,10 +338,13 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 			}
 			if ts == protocol.TimestampMax {
 				if a.Offset < 0 || t > best {
-					best, a.Offset, a.Timestamp = t, at, t
+					best = t
+					a.Offset = at
+					a.Timestamp = t
 				}
 			} else if a.Offset < 0 && t >= ts {
-				a.Offset, a.Timestamp = at, t
+				a.Offset = at
+				a.Timestamp = t
 			}
 			return true
 		})
@@ -346,7 +359,9 @@ func (s *Broker) epochs(q *kmsg.OffsetForLeaderEpochRequest) kmsg.Response {
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			a := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
-			a.Partition, a.LeaderEpoch, a.EndOffset = p.Partition, -1, -1
+			a.Partition = p.Partition
+			a.LeaderEpoch = -1
+			a.EndOffset = -1
 			part, code := s.refusal(t.Topic, 23, p.Partition)
 			switch {
 			case code != 0:
@@ -369,14 +384,16 @@ func (s *Broker) produce(q *kmsg.ProduceRequest) kmsg.Response {
 	r := q.ResponseKind().(*kmsg.ProduceResponse)
 	for _, t := range q.Topics {
 		rt := kmsg.NewProduceResponseTopic()
-		rt.Topic, rt.TopicID = t.Topic, t.TopicID
+		rt.Topic = t.Topic
+		rt.TopicID = t.TopicID
 		name := t.Topic
 		if q.Version >= 13 {
 			name = s.IDs[t.TopicID]
 		}
 		for _, p := range t.Partitions {
 			a := kmsg.NewProduceResponseTopicPartition()
-			a.Partition, a.BaseOffset = p.Partition, -1
+			a.Partition = p.Partition
+			a.BaseOffset = -1
 			part, code := s.refusal(name, 0, p.Partition)
 			if code == 0 && len(p.Records) == 0 {
 				code = kerr.InvalidRecord.Code // ProduceRequest.validateRecords
@@ -406,7 +423,8 @@ func (s *Broker) deleteRecords(q *kmsg.DeleteRecordsRequest) kmsg.Response {
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			a := kmsg.NewDeleteRecordsResponseTopicPartition()
-			a.Partition, a.LowWatermark = p.Partition, -1
+			a.Partition = p.Partition
+			a.LowWatermark = -1
 			part, code := s.refusal(t.Topic, 21, p.Partition)
 			a.ErrorCode = code
 			if code == 0 {

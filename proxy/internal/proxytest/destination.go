@@ -33,8 +33,10 @@ func (b *Destination) Mirror(topic string, p int32, l *epoch.Log) *ledger.Partit
 	rec := &ledger.Record{Mirror: "dc1", Topic: topic, Partition: p, State: epoch.StateMirroring, Lineage: "a", Log: *l}
 	lp := &ledger.Partition{Topic: topic, Partition: p, Record: rec, Log: &rec.Log, Live: &ledger.Live{}}
 	if old := b.View.Parts[partkey.Of(topic, p)]; old != nil {
-		lp.Checkpoint, lp.Live = old.Checkpoint, old.Live
-		rec.TopicID, rec.State = old.Record.TopicID, old.Record.State
+		lp.Checkpoint = old.Checkpoint
+		lp.Live = old.Live
+		rec.TopicID = old.Record.TopicID
+		rec.State = old.Record.State
 	}
 	b.View.Parts[partkey.Of(topic, p)] = lp
 	return lp

@@ -103,7 +103,9 @@ func (h *History) Put(b protocol.Batch, v, vcount int64, flags uint8, deltas ...
 		}
 		h.Live = append(h.Live, LiveRecord{V: v + int64(d), Epoch: h.Src, Time: ts, Value: fmt.Sprint(v + int64(d)), Batch: v, End: v + vcount, P: p})
 	}
-	h.VEnd, h.Chain, h.PEnd = v+vcount, v+count, p+count
+	h.VEnd = v + vcount
+	h.Chain = v + count
+	h.PEnd = p + count
 }
 
 // Foreign simulates that somebody writes past Lockstep.
@@ -267,7 +269,8 @@ func (h *History) LoseAndMirrorAgain(n int) {
 	src := h.Src
 	for i := len(h.Live); i < len(before); {
 		r := before[i]
-		h.Src, h.Time = r.Epoch, r.Time
+		h.Src = r.Epoch
+		h.Time = r.Time
 		n := int(r.End - r.Batch)
 		recs := make([]Record, n)
 		for j := range recs {
@@ -303,7 +306,12 @@ func LogOf(t require.TestingT) *epoch.Log {
 func (h *History) place(b protocol.Batch) (epoch.Placed, bool) {
 	e := epoch.Batch{P: b.BaseOffset(), Count: b.NextOffset() - b.BaseOffset(), PEpoch: b.PartitionLeaderEpoch(), Control: b.IsControl()}
 	if s, ok := b.ReadStamp(); ok {
-		e.Stamped, e.V, e.Hole, e.Flags, e.Gen, e.Epoch = true, s.V, s.Hole, s.Flags, s.Gen, s.Epoch
+		e.Stamped = true
+		e.V = s.V
+		e.Hole = s.Hole
+		e.Flags = s.Flags
+		e.Gen = s.Gen
+		e.Epoch = s.Epoch
 	}
 	if e.Flags&epoch.FlagRenumbered == 0 {
 		e.VCount = e.Count

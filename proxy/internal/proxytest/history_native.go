@@ -19,7 +19,8 @@ func (h *History) StopBare(tail int64, step int32) {
 	}
 	l, err := h.Log.OpenAtEnd(e, step)
 	require.NoError(h.t, err)
-	h.Log, h.Native = l, true
+	h.Log = l
+	h.Native = true
 	h.Sync()
 }
 
@@ -39,7 +40,8 @@ func (h *History) Stop(tail int64, step int32) {
 		l, err = h.Log.OpenNative(h.VEnd+tail, h.Part.End(), h.Part.Epoch, step)
 		require.NoError(h.t, err)
 	}
-	h.Log, h.Native = l.WithLiveEnd(h.PEnd), true
+	h.Log = l.WithLiveEnd(h.PEnd)
+	h.Native = true
 	h.Sync()
 }
 
@@ -138,14 +140,16 @@ func (h *History) Repair() {
 	}
 	if i := h.Log.SpanAtP(r.P - 1); i >= 0 && h.Log.Spans[i].Kind == epoch.Native { // markers count there
 		s := h.Log.Spans[i]
-		vend, h.PEnd = s.VStart+r.P-s.PStart, r.P
+		vend = s.VStart + r.P - s.PStart
+		h.PEnd = r.P
 		if i+1 < len(h.Log.Spans) {
 			vend = min(vend, h.Log.Spans[i+1].VStart)
 		}
 	}
 	l, err := h.Log.OpenNative(vend, r.P, r.PEpoch, 0)
 	require.NoError(h.t, err)
-	h.Log, h.Lost = l.WithLiveEnd(h.PEnd), false
+	h.Log = l.WithLiveEnd(h.PEnd)
+	h.Lost = false
 	h.Markers = nil
 	o := h.Log.Open()
 	for _, b := range h.Part.Batches { // written before the owner had ruled

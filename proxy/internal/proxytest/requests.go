@@ -22,24 +22,30 @@ func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [1
 			case *kmsg.ProduceRequest:
 				q.Acks = -1
 				rt := kmsg.NewProduceRequestTopic()
-				rt.Topic, rt.TopicID = "m", id
+				rt.Topic = "m"
+				rt.TopicID = id
 				rp := kmsg.NewProduceRequestTopicPartition()
 				rp.Records = Idempotent(Dense(t, 0, 1, 5), 7)
 				rt.Partitions = append(rt.Partitions, rp)
 				q.Topics = append(q.Topics, rt)
 			case *kmsg.FetchRequest:
-				q.MaxBytes, q.SessionEpoch = 1<<20, -1
+				q.MaxBytes = 1 << 20
+				q.SessionEpoch = -1
 				rt := kmsg.NewFetchRequestTopic()
-				rt.Topic, rt.TopicID = "m", id
+				rt.Topic = "m"
+				rt.TopicID = id
 				rp := kmsg.NewFetchRequestTopicPartition()
-				rp.FetchOffset, rp.PartitionMaxBytes, rp.CurrentLeaderEpoch = 3, 1<<20, -1
+				rp.FetchOffset = 3
+				rp.PartitionMaxBytes = 1 << 20
+				rp.CurrentLeaderEpoch = -1
 				rt.Partitions = append(rt.Partitions, rp)
 				q.Topics = append(q.Topics, rt)
 			case *kmsg.ListOffsetsRequest:
 				rt := kmsg.NewListOffsetsRequestTopic()
 				rt.Topic = "m"
 				rp := kmsg.NewListOffsetsRequestTopicPartition()
-				rp.Timestamp, rp.MaxNumOffsets = 6, 1
+				rp.Timestamp = 6
+				rp.MaxNumOffsets = 1
 				rt.Partitions = append(rt.Partitions, rp)
 				q.Topics = append(q.Topics, rt)
 			case *kmsg.DeleteRecordsRequest:
@@ -54,7 +60,8 @@ func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [1
 				rt := kmsg.NewOffsetForLeaderEpochRequestTopic()
 				rt.Topic = "m"
 				rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-				rp.LeaderEpoch, rp.CurrentLeaderEpoch = 5, -1
+				rp.LeaderEpoch = 5
+				rp.CurrentLeaderEpoch = -1
 				rt.Partitions = append(rt.Partitions, rp)
 				q.Topics = append(q.Topics, rt)
 			case *kmsg.DeleteTopicsRequest:
@@ -65,21 +72,25 @@ func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [1
 				q.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: "m", Count: 3}}
 			case *kmsg.AlterConfigsRequest:
 				rc := kmsg.NewAlterConfigsRequestResource()
-				rc.ResourceType, rc.ResourceName = kmsg.ConfigResourceTypeTopic, "m"
+				rc.ResourceType = kmsg.ConfigResourceTypeTopic
+				rc.ResourceName = "m"
 				q.Resources = append(q.Resources, rc)
 			case *kmsg.IncrementalAlterConfigsRequest:
 				rc := kmsg.NewIncrementalAlterConfigsRequestResource()
-				rc.ResourceType, rc.ResourceName = kmsg.ConfigResourceTypeTopic, "m"
+				rc.ResourceType = kmsg.ConfigResourceTypeTopic
+				rc.ResourceName = "m"
 				rc.Configs = append(rc.Configs, SetConfig("max.message.bytes", "5"))
 				q.Resources = append(q.Resources, rc)
 			case *kmsg.ShareFetchRequest:
-				q.GroupID, q.MemberID = kmsg.StringPtr("g"), kmsg.StringPtr("me")
+				q.GroupID = kmsg.StringPtr("g")
+				q.MemberID = kmsg.StringPtr("me")
 				rt := kmsg.NewShareFetchRequestTopic()
 				rt.TopicID = id
 				rt.Partitions = append(rt.Partitions, kmsg.NewShareFetchRequestTopicPartition())
 				q.Topics = append(q.Topics, rt)
 			case *kmsg.ShareAcknowledgeRequest:
-				q.GroupID, q.MemberID = kmsg.StringPtr("g"), kmsg.StringPtr("me")
+				q.GroupID = kmsg.StringPtr("g")
+				q.MemberID = kmsg.StringPtr("me")
 				rt := kmsg.NewShareAcknowledgeRequestTopic()
 				rt.TopicID = id
 				rt.Partitions = append(rt.Partitions, kmsg.NewShareAcknowledgeRequestTopicPartition())
@@ -106,7 +117,9 @@ func SetConfig(name, value string) kmsg.IncrementalAlterConfigsRequestResourceCo
 // ProduceReq writes records to partition 0 of the topics "m" and "other".
 func ProduceReq(acks int16, topics map[string][]byte) *kmsg.ProduceRequest {
 	q := kmsg.NewPtrProduceRequest()
-	q.Version, q.Acks, q.TimeoutMillis = 9, acks, 1000
+	q.Version = 9
+	q.Acks = acks
+	q.TimeoutMillis = 1000
 	for _, name := range []string{"m", "other"} {
 		if records, ok := topics[name]; ok {
 			p := kmsg.NewProduceRequestTopicPartition()
@@ -120,10 +133,14 @@ func ProduceReq(acks int16, topics map[string][]byte) *kmsg.ProduceRequest {
 // FetchOne asks for one partition.
 func FetchOne(version int16, topic string, id [16]byte, offset int64, maxBytes int32) *kmsg.FetchRequest {
 	q := kmsg.NewPtrFetchRequest()
-	q.Version, q.MaxWaitMillis, q.MinBytes, q.MaxBytes = version, 500, 1, 1<<20
+	q.Version = version
+	q.MaxWaitMillis = 500
+	q.MinBytes = 1
+	q.MaxBytes = 1 << 20
 	q.SessionEpoch = -1
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.FetchOffset, p.PartitionMaxBytes = offset, maxBytes
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = maxBytes
 	q.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: id, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	return q
 }

@@ -43,7 +43,8 @@ type shareSession struct {
 
 // NewShareBroker makes b answer ShareFetch and ShareAcknowledge.
 func NewShareBroker(b *Broker) *ShareBroker {
-	s, others := &ShareBroker{b: b, state: map[[16]byte]map[int64]*Shared{}, sessions: map[string]*shareSession{}}, b.admin
+	s := &ShareBroker{b: b, state: map[[16]byte]map[int64]*Shared{}, sessions: map[string]*shareSession{}}
+	others := b.admin
 	b.admin = func(req kmsg.Request) kmsg.Response {
 		switch q := req.(type) {
 		case *kmsg.ShareFetchRequest:
@@ -101,7 +102,8 @@ func (s *ShareBroker) session(member string, epoch int32) *shareSession {
 }
 
 func (s *ShareBroker) apply(member string, id [16]byte, acks []kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) int16 {
-	types, last := map[*Shared]int8{}, int64(-1)
+	types := map[*Shared]int8{}
+	last := int64(-1)
 	for _, a := range acks {
 		n := int64(len(a.AcknowledgeTypes))
 		require.True(s.b.t, last < a.FirstOffset && a.FirstOffset <= a.LastOffset && (n == 1 || n == a.LastOffset-a.FirstOffset+1), "%v", acks)
@@ -115,7 +117,9 @@ func (s *ShareBroker) apply(member string, id [16]byte, acks []kmsg.ShareAcknowl
 	}
 	for o, t := range types {
 		if t != Renew {
-			o.Owner, o.Done, o.Type = "", t != Release, t
+			o.Owner = ""
+			o.Done = t != Release
+			o.Type = t
 		}
 	}
 	return 0
@@ -181,7 +185,8 @@ func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.Sh
 			if o.Done || o.Owner != "" {
 				continue
 			}
-			o.Owner, o.Deliveries = member, o.Deliveries+1
+			o.Owner = member
+			o.Deliveries++
 			if at >= b.BaseOffset() {
 				most--
 			}

@@ -26,7 +26,8 @@ func Later(hdr protocol.RequestHeader, frame []byte) []byte {
 			return q.answerBody(code)
 		}
 	}
-	q, a := kmsg.NewPtrOffsetCommitRequest(), kmsg.OffsetCommitResponse{Version: hdr.Version}
+	q := kmsg.NewPtrOffsetCommitRequest()
+	a := kmsg.OffsetCommitResponse{Version: hdr.Version}
 	if hdr.Key != protocol.KeyOffsetCommit || protocol.DecodeBody(hdr.Version, frame[hdr.HeaderLen:], q) != nil {
 		return nil
 	}

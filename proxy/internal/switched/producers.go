@@ -144,7 +144,8 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 			c.Handler.Handle(x)
 		}
 	case adopted == nil && (p.Client == nil || who != *p.Client) && !p.Outdated(who) && c.expectsStranger(x.Header(), q.TransactionalID):
-		p.Client, p.Broken = &who, true
+		p.Client = &who
+		p.Broken = true
 		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, stranger: true})
 	case p.Client == nil:
 		c.Handler.Handle(x)
@@ -155,7 +156,8 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 			c.Transactions.Handle(x)
 		}
 	case adopted == nil && behindItsCoordinator(q, p):
-		p.Client, p.Broken = &who, true
+		p.Client = &who
+		p.Broken = true
 		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, behind: true})
 	default:
 		c.fence(x, q)

@@ -96,7 +96,8 @@ func (a *arrival) look() {
 	_, _, describes := a.x.UpstreamVersion(kmsg.DescribeTransactions.Int16())
 	a.off(func(ctx context.Context) func() {
 		all, err := a.here.of.describe(ctx, id)
-		now, hidden := all[id], errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || err != nil && !describes
+		now := all[id]
+		hidden := errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || err != nil && !describes
 		if a.stay.HeldBefore(now) {
 			a.p.Here = now
 		}

@@ -122,7 +122,8 @@ func (s *succeeding) Reply(body [][]byte) {
 // resume serves a producer whose adoption the ledger has lost, as after an import from an old export. Its sequences may be lost
 // too, so it aborts and is adopted again. now is the identity under which it has worked here.
 func (a *arrival) resume(now *producers.Holder) {
-	a.p.Broken, a.resumed = true, true
+	a.p.Broken = true
+	a.resumed = true
 	switch r := a.q.decoded.(type) {
 	case *kmsg.EndTxnRequest:
 		if !r.Commit {

@@ -131,7 +131,8 @@ func (t *Transactions) move(x virtual.Exchange, q *request, o producers.Handover
 	switch r := q.decoded.(type) {
 	case *kmsg.InitProducerIDRequest:
 		fresh := *r
-		fresh.ProducerID, fresh.ProducerEpoch = -1, -1
+		fresh.ProducerID = -1
+		fresh.ProducerEpoch = -1
 		virtual.Ask(x, &fresh, func(a *kmsg.InitProducerIDResponse) { virtual.ReplyWithUnusedID(x, r, a) })
 		return
 	case *kmsg.EndTxnRequest:
@@ -154,7 +155,8 @@ func (t *Transactions) end(x virtual.Exchange, q *request, r *kmsg.EndTxnRequest
 	case r.Commit && !o.Uncommitted(q.Txn):
 		// Only the mirror knows whether the records are here. Its handler looks if the coordinator disowns the producer.
 		r.ProducerID = producers.Disowned(r.ProducerID)
-		body, changed := x.Frame()[x.Header().HeaderLen:], r.AppendTo(nil)
+		body := x.Frame()[x.Header().HeaderLen:]
+		changed := r.AppendTo(nil)
 		if len(changed) != len(body) {
 			x.Close(virtual.FaultBadFrame, fmt.Errorf("EndTxn: %w", protocol.ErrTrailing))
 			return
@@ -169,7 +171,8 @@ func (t *Transactions) end(x virtual.Exchange, q *request, r *kmsg.EndTxnRequest
 		q.answer(x, 0) // such a client asks for its next id by itself
 	default:
 		virtual.AbortWithNewID(x, r, o.TimeoutMillis(), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
-			next.ProducerID, next.ProducerEpoch = -1, -1
+			next.ProducerID = -1
+			next.ProducerEpoch = -1
 			virtual.Ask(x, next, done)
 		})
 	}

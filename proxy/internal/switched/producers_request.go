@@ -63,15 +63,21 @@ func readRequest(hdr protocol.RequestHeader, frame []byte) (*request, error) {
 	}
 	switch r := q.decoded.(type) {
 	case *kmsg.InitProducerIDRequest:
-		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+		q.ProducerID = r.ProducerID
+		q.Epoch = r.ProducerEpoch
 	case *kmsg.AddPartitionsToTxnRequest:
-		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+		q.ProducerID = r.ProducerID
+		q.Epoch = r.ProducerEpoch
 	case *kmsg.AddOffsetsToTxnRequest:
-		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+		q.ProducerID = r.ProducerID
+		q.Epoch = r.ProducerEpoch
 	case *kmsg.TxnOffsetCommitRequest:
-		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+		q.ProducerID = r.ProducerID
+		q.Epoch = r.ProducerEpoch
 	case *kmsg.EndTxnRequest:
-		q.ProducerID, q.Epoch, q.OwnEpoch = r.ProducerID, r.ProducerEpoch, r.Version >= ownEpochs
+		q.ProducerID = r.ProducerID
+		q.Epoch = r.ProducerEpoch
+		q.OwnEpoch = r.Version >= ownEpochs
 	}
 	return q, nil
 }
@@ -83,7 +89,8 @@ func (q *request) readProduce(version int16, body []byte) error {
 	for _, t := range q.produce.Topics {
 		for _, p := range t.Partitions {
 			if b, _, err := protocol.NextBatch(p.Records); err == nil {
-				q.ProducerID, q.Epoch = b.ProducerID(), b.ProducerEpoch()
+				q.ProducerID = b.ProducerID()
+				q.Epoch = b.ProducerEpoch()
 				return nil
 			}
 		}

@@ -21,18 +21,24 @@ func (q *request) identity() txnnote.Identity {
 // and returns false.
 func (q *request) become(x virtual.Exchange, to txnnote.Identity, lower func(topic string, id [16]byte, partition int32) int32) bool {
 	from := q.identity()
-	q.ProducerID, q.Epoch = to.ID, to.Epoch
+	q.ProducerID = to.ID
+	q.Epoch = to.Epoch
 	switch r := q.decoded.(type) {
 	case *kmsg.InitProducerIDRequest:
-		r.ProducerID, r.ProducerEpoch = to.ID, to.Epoch
+		r.ProducerID = to.ID
+		r.ProducerEpoch = to.Epoch
 	case *kmsg.AddPartitionsToTxnRequest:
-		r.ProducerID, r.ProducerEpoch = to.ID, to.Epoch
+		r.ProducerID = to.ID
+		r.ProducerEpoch = to.Epoch
 	case *kmsg.AddOffsetsToTxnRequest:
-		r.ProducerID, r.ProducerEpoch = to.ID, to.Epoch
+		r.ProducerID = to.ID
+		r.ProducerEpoch = to.Epoch
 	case *kmsg.TxnOffsetCommitRequest:
-		r.ProducerID, r.ProducerEpoch = to.ID, to.Epoch
+		r.ProducerID = to.ID
+		r.ProducerEpoch = to.Epoch
 	case *kmsg.EndTxnRequest:
-		r.ProducerID, r.ProducerEpoch = to.ID, to.Epoch
+		r.ProducerID = to.ID
+		r.ProducerEpoch = to.Epoch
 	default:
 		for _, t := range q.produce.Topics {
 			for _, p := range t.Partitions { // brokers refuse more than one batch for a partition
@@ -49,7 +55,8 @@ func (q *request) become(x virtual.Exchange, to txnnote.Identity, lower func(top
 		}
 		return true
 	}
-	body, changed := x.Frame()[x.Header().HeaderLen:], q.decoded.AppendTo(nil)
+	body := x.Frame()[x.Header().HeaderLen:]
+	changed := q.decoded.AppendTo(nil)
 	if len(changed) != len(body) {
 		x.Close(virtual.FaultBadFrame, fmt.Errorf("request of key %d: %w", q.decoded.Key(), protocol.ErrTrailing))
 		return false
@@ -67,7 +74,8 @@ const (
 
 // setProducer leaves a wrong CRC as wrong as it was.
 func setProducer(b protocol.Batch, who txnnote.Identity, first int32) {
-	fields, table := b[atProducer:afterProducer], crc32.MakeTable(crc32.Castagnoli)
+	fields := b[atProducer:afterProducer]
+	table := crc32.MakeTable(crc32.Castagnoli)
 	before := crc32.Checksum(fields, table)
 	binary.BigEndian.PutUint64(fields, uint64(who.ID))
 	binary.BigEndian.PutUint16(fields[8:], uint16(who.Epoch))

@@ -58,7 +58,8 @@ func (c *Carried) firstBatches(book txnnote.Book, q *request, p txnnote.Passage)
 
 // learn stores the first sequences of a Produce, and then serves it.
 func (c *Carried) learn(x virtual.Exchange, q *request, p txnnote.Passage) {
-	id, began := q.TransactionalID, time.Now()
+	id := q.TransactionalID
+	began := time.Now()
 	x.After(arrivalLimit, func() {
 		x.Close(virtual.FaultViewStale, fmt.Errorf("the sequences of transactional id %q could not be stored in time", id))
 	})

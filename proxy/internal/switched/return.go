@@ -69,7 +69,8 @@ func (r *Return) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte
 		return nil
 	}
 	if r.raise > 0 {
-		lost, lower := r.lostPositions(hdr, body[0]), r.lower
+		lost := r.lostPositions(hdr, body[0])
+		lower := r.lower
 		if hdr.Key == protocol.KeyFetch && len(r.ends) > 0 {
 			lower = r.lowerOrRefuse
 		}
@@ -117,10 +118,12 @@ func (r *Return) raiseFetch(version int16, body []byte) ([]byte, error) {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			if l := &p.CurrentLeader; l.Set && l.Epoch >= 0 {
-				l.Epoch, changed = r.raised(l.Epoch), true
+				l.Epoch = r.raised(l.Epoch)
+				changed = true
 			}
 			if p.ErrorCode == kerr.UnknownLeaderEpoch.Code && len(r.ends) > 0 { // see lowerOrRefuse
-				p.ErrorCode, changed = kerr.FencedLeaderEpoch.Code, true
+				p.ErrorCode = kerr.FencedLeaderEpoch.Code
+				changed = true
 			}
 		}
 	}

@@ -30,7 +30,9 @@ func TestDontWait(t *testing.T) {
 
 func TestNewLeaderInAFetchIsRaisedW11(t *testing.T) {
 	p := kmsg.NewFetchResponseTopicPartition()
-	p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch, p.RecordBatches = 2, 5, proxytest.Dense(t, 0, 3, 1)
+	p.CurrentLeader.LeaderID = 2
+	p.CurrentLeader.LeaderEpoch = 5
+	p.RecordBatches = proxytest.Dense(t, 0, 3, 1)
 	a := &kmsg.FetchResponse{Version: 16, Topics: []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{p}}}}
 	edit := NewReturn(1000, false, nil).Outgoing(protocol.RequestHeader{Key: protocol.KeyFetch, Version: 16}, false, nil)
 	got, err := edit(a.AppendTo(nil))

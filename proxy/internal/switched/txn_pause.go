@@ -94,7 +94,8 @@ func (h *Hold) openIDs(ctx context.Context) []string {
 		ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 		defer cancel()
 		listed, _ := kadm.NewClient(h.Client()).ListTransactions(ctx, nil, []string{"Ongoing"}) // the next round asks again
-		h.open, h.listed = listed.TransactionalIDs(), time.Now()
+		h.open = listed.TransactionalIDs()
+		h.listed = time.Now()
 	}
 	return h.open
 }

@@ -185,7 +185,9 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 // records with INVALID_RECORD without writing anything.
 func (f *produce) authorise(done func()) {
 	req := kmsg.NewPtrProduceRequest()
-	req.Version, req.Acks, req.TimeoutMillis = f.q.Version, -1, f.q.TimeoutMillis
+	req.Version = f.q.Version
+	req.Acks = -1
+	req.TimeoutMillis = f.q.TimeoutMillis
 	type place struct {
 		topic string
 		id    [16]byte
@@ -195,7 +197,8 @@ func (f *produce) authorise(done func()) {
 	for i := range f.q.Topics {
 		t := &f.q.Topics[i]
 		rt := kmsg.NewProduceRequestTopic()
-		rt.Topic, rt.TopicID = t.Name, t.ID
+		rt.Topic = t.Name
+		rt.TopicID = t.ID
 		for j := range t.Partitions {
 			p := &t.Partitions[j]
 			if !p.Refused() {
@@ -203,7 +206,8 @@ func (f *produce) authorise(done func()) {
 			}
 			at[place{t.Name, t.ID, p.Partition}] = p
 			rp := kmsg.NewProduceRequestTopicPartition()
-			rp.Partition, rp.Records = p.Partition, []byte{}
+			rp.Partition = p.Partition
+			rp.Records = []byte{}
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		if len(rt.Partitions) > 0 {
@@ -390,5 +394,7 @@ func (f *produce) mapOlder(s *stoppedPart, a *kmsg.ProduceResponseTopicPartition
 }
 
 func mapFailed(a *kmsg.ProduceResponseTopicPartition, code int16) {
-	a.ErrorCode, a.BaseOffset, a.LogAppendTime = code, -1, -1
+	a.ErrorCode = code
+	a.BaseOffset = -1
+	a.LogAppendTime = -1
 }

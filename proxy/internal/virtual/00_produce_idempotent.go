@@ -74,7 +74,8 @@ func (f *produce) inOrder(s *stoppedPart) bool {
 	if b == nil || f.h.moves == nil || f.q.Acks == 0 {
 		return true
 	}
-	stop, now := f.h.moves.StopOf(s.log.Record), f.h.now()
+	stop := f.h.moves.StopOf(s.log.Record)
+	now := f.h.now()
 	if stop == nil || now.Sub(stop.At) >= producers.Retention {
 		return true
 	}
@@ -119,7 +120,8 @@ func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceRe
 		}
 		switch {
 		case shown:
-			a.BaseOffset, a.LogAppendTime = v, got.LogAppendTime
+			a.BaseOffset = v
+			a.LogAppendTime = got.LogAppendTime
 		case got.ErrorCode != 0 && !kerr.IsRetriable(kerr.ErrorForCode(got.ErrorCode)):
 			mapFailed(a, got.ErrorCode)
 		default:

@@ -65,7 +65,8 @@ func (f *produce) addLeaders(r *kmsg.ProduceResponse, m *kmsg.MetadataResponse) 
 		for i := range t.Partitions {
 			a := &t.Partitions[i]
 			if p := led[partkey.Of(name, a.Partition)]; p != nil && a.ErrorCode == retryLater {
-				a.CurrentLeader.LeaderID, unnamed[p.Leader] = p.Leader, true
+				a.CurrentLeader.LeaderID = p.Leader
+				unnamed[p.Leader] = true
 				a.CurrentLeader.LeaderEpoch = f.h.shownEpoch(name, [16]byte{}, a.Partition, p.LeaderEpoch)
 			}
 		}

@@ -111,7 +111,8 @@ func (f *fetch) ask() {
 			tiny = append(tiny, p)
 			wait = 0
 		case p.mirror && f.q.IsolationLevel != 0 && f.x.State().cursor(p.partKey, p.log).ru:
-			side, p.uncommitted = append(side, p), true
+			side = append(side, p)
+			p.uncommitted = true
 		default:
 			main = append(main, p)
 		}
@@ -143,7 +144,8 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 	q.MinBytes, q.IsolationLevel, q.Rack = f.q.MinBytes, isolation, f.rack()
 	q.MaxBytes = min(f.q.MaxBytes, f.upstreamMax())
 	f.asked = max(f.asked, q.MaxBytes)
-	q.SessionID, q.SessionEpoch = 0, sessionEpochFinal
+	q.SessionID = 0
+	q.SessionEpoch = sessionEpochFinal
 	var t *protocol.FetchRequestTopic
 	for _, p := range parts {
 		if t == nil || t.Name != p.topic || t.ID != p.id {
@@ -202,7 +204,10 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 	a := protocol.NewFetchRequestPartition(p.partition)
 	a.MaxBytes = p.maxBytes
 	if !p.mirror {
-		a.CurrentLeaderEpoch, a.LastFetchedEpoch, a.FetchOffset, a.LogStartOffset = p.currentEpoch, p.lastEpoch, p.offset, p.logStart
+		a.CurrentLeaderEpoch = p.currentEpoch
+		a.LastFetchedEpoch = p.lastEpoch
+		a.FetchOffset = p.offset
+		a.LogStartOffset = p.logStart
 		return a
 	}
 	a.FetchOffset = p.p
@@ -225,7 +230,9 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 // answered decides, when every partition has been judged, between an answer and
 // another round.
 func (f *fetch) answered() {
-	held, moved, again := false, false, false
+	held := false
+	moved := false
+	again := false
 	for _, p := range f.parts {
 		switch p.outcome {
 		case outAnswer:

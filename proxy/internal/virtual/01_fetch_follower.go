@@ -93,16 +93,20 @@ func (f *fetch) rack() string {
 // referred passes on the leader's referral to a follower, unless the last one
 // did not help.
 func (f *fetch) referred(p *fetchPart, raw protocol.FetchPartition) {
-	c, now := f.x.State().cursor(p.partKey, p.log), f.h.now()
+	c := f.x.State().cursor(p.partKey, p.log)
+	now := f.h.now()
 	r := &c.referral
 	cameBack := !r.at.IsZero() && (r.offset == p.offset || now.Sub(r.at) < stayWithLeader)
 	if cameBack && f.q.Rack != "" && !now.Before(r.stay) {
-		r.at, r.stay = time.Time{}, now.Add(stayWithLeader)
+		r.at = time.Time{}
+		r.stay = now.Add(stayWithLeader)
 		p.fail(0)
-		p.absent, p.outcome = true, outAgain
+		p.absent = true
+		p.outcome = outAgain
 		return
 	}
-	r.at, r.offset = now, p.offset
+	r.at = now
+	r.offset = p.offset
 	p.fail(0)
 	p.answer.PreferredReplica = raw.PreferredReplica
 	p.marks(raw, pick{}, -1, c.seen)
@@ -119,7 +123,8 @@ func (f *fetch) referBack(done func()) {
 		return
 	}
 	q := kmsg.NewPtrMetadataRequest()
-	q.Version, q.AllowAutoTopicCreation = min(hi, 9), false
+	q.Version = min(hi, 9)
+	q.AllowAutoTopicCreation = false
 	named := map[string]bool{}
 	for k := range stuck {
 		if !named[k.Topic] {

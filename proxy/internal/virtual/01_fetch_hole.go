@@ -35,7 +35,8 @@ func (f *fetch) brokerWait() time.Duration {
 				wait = min(wait, 0)
 			}
 		case !p.decided() && !p.hurried && p.behindLastRecord(maxOffset) >= 0:
-			wait, p.hurried = min(wait, 0), true
+			wait = min(wait, 0)
+			p.hurried = true
 		case p.log.Record != nil && p.log.Record.State == epoch.StateStopping:
 			wait = min(wait, heldPause)
 		}
@@ -139,7 +140,8 @@ func (f *fetch) checkLeader(p *fetchPart, done func()) {
 		return
 	}
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
-	q.Version, q.ReplicaID = min(hi, 4), -1
+	q.Version = min(hi, 4)
+	q.ReplicaID = -1
 	addEpochQuestion(q, p.partKey.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p.partKey.Partition, CurrentLeaderEpoch: s.PEpoch, LeaderEpoch: s.PEpoch})
 	ask(f.x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
 		p.otherLeader = len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 || r.Topics[0].Partitions[0].ErrorCode != 0

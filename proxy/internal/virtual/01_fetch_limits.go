@@ -25,7 +25,8 @@ func (r *room) take(n int) bool {
 	if !r.fits(n) {
 		return false
 	}
-	r.bytes, r.empty = r.bytes-n, false
+	r.bytes -= n
+	r.empty = false
 	return true
 }
 
@@ -42,14 +43,17 @@ func (f *fetch) count(p *fetchPart) {
 		n += len(piece)
 	}
 	if n > 0 && (!f.roomFor(p).fits(n) || !f.room.take(n)) {
-		p.answer.Records, p.answer.Aborted = nil, nil
+		p.answer.Records = nil
+		p.answer.Aborted = nil
 	}
 }
 
 // stopAt ends a pick before its i-th batch, so that the next request reads that one again. With partly, the client gets
 // what is restored of it.
 func (out *pick) stopAt(i int, partly bool) {
-	out.next, out.chain, out.full = out.batches[i].at.P, out.batches[i].chain, true
+	out.next = out.batches[i].at.P
+	out.chain = out.batches[i].chain
+	out.full = true
 	if partly {
 		i++
 	}

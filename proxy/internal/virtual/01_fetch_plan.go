@@ -65,7 +65,10 @@ const (
 // decided reports whether the proxy has its answer without reading records.
 func (p *fetchPart) decided() bool { return p.code != 0 || p.split.Epoch >= 0 }
 
-func (p *fetchPart) refuse(code int16) { p.code, p.split = code, epoch.Entry{Epoch: -1, Start: -1} }
+func (p *fetchPart) refuse(code int16) {
+	p.code = code
+	p.split = epoch.Entry{Epoch: -1, Start: -1}
+}
 
 // wantedOf lists what a Fetch request names.
 func wantedOf(q *protocol.FetchRequest) (parts []wanted, forgotten []wantedKey) {
@@ -99,7 +102,9 @@ type sessionPlan struct {
 // unchanged.
 func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionPlan {
 	parts, forgotten := wantedOf(q)
-	version, mirrored := h.view.TopicsVersion(), false // read first, so that a topic added meanwhile changes it
+	// read first, so that a topic added meanwhile changes it
+	version := h.view.TopicsVersion()
+	mirrored := false
 	for i := range parts {
 		_, mirrored = h.mirrorTopic(parts[i].topic, parts[i].id)
 		if mirrored {
@@ -114,7 +119,8 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 		switch {
 		case !mirrored && !ours:
 			if creates {
-				st.passedVersion, st.hasPassed = version, true
+				st.passedVersion = version
+				st.hasPassed = true
 			}
 			return sessionPlan{forward: true}
 		case creates:
@@ -148,7 +154,8 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 
 // plan prepares each mirror partition and then asks the broker.
 func (f *fetch) plan() {
-	f.surveyed, f.time.left = false, fetchLookupTime
+	f.surveyed = false
+	f.time.left = fetchLookupTime
 	inTurn(len(f.parts), func(i int, next func()) {
 		if p := f.parts[i]; p.mirror {
 			f.planPart(p, next)
@@ -234,7 +241,8 @@ func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) 
 func (f *fetch) resume(p *fetchPart, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	if m, ok := c.find(p.offset); ok && (f.rounds > 0 || m.p == c.far || !p.astray(m.p)) {
-		p.p, p.chain = m.p, m.chain
+		p.p = m.p
+		p.chain = m.chain
 		done()
 		return
 	}
@@ -292,7 +300,8 @@ func (f *fetch) adrift() (readers []*reader) {
 		if !p.mirror {
 			continue
 		}
-		log, known := f.h.partition(p.partKey, p.id), false
+		log := f.h.partition(p.partKey, p.id)
+		known := false
 		if c := f.x.State().cursors[p.partKey]; c != nil && log != nil && c.spans == spansOf(log) {
 			_, known = c.find(p.offset)
 		}
@@ -305,7 +314,8 @@ func (f *fetch) adrift() (readers []*reader) {
 
 func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
 	found := func(at int64, code int16) {
-		p.p, p.chain = at, -1
+		p.p = at
+		p.chain = -1
 		if code != 0 {
 			p.p = 0
 			p.refuse(code)

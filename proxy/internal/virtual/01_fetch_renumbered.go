@@ -11,10 +11,12 @@ import (
 // fit cuts a pick down to the room in the answer. The size of a renumbered batch is known only once it is restored, which a
 // worker does. That works on copies, because the answer's buffer may be gone before it is done.
 func (f *fetch) fit(p *fetchPart, out *pick, done func()) {
-	room, slow := f.roomFor(p), false
+	room := f.roomFor(p)
+	slow := false
 	for i := range out.batches {
 		if s := &out.batches[i]; s.head.Flags&epoch.FlagRenumbered != 0 && s.head.Stamped && !p.inJump {
-			s.slow, slow = bytes.Clone(s.batch), true
+			s.slow = bytes.Clone(s.batch)
+			slow = true
 		}
 	}
 	if !slow {
@@ -26,7 +28,8 @@ func (f *fetch) fit(p *fetchPart, out *pick, done func()) {
 	f.h.work.offload(f.x, func() { err = p.fill(protocol.NewRecoder(protocol.DefaultMaxOut), out, room) }, func() {
 		if err != nil { // the client gets only the batches before the one that failed
 			f.x.Log().Error("a renumbered batch can't be put back", "topic", p.partKey.Topic, "partition", p.partKey.Partition, "err", err)
-			out.chain, out.held = -1, true
+			out.chain = -1
+			out.held = true
 		}
 		done()
 	})

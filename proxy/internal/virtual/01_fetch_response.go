@@ -49,7 +49,8 @@ func (f *fetch) collect() {
 			t := &resp.Topics[i]
 			for j := range t.Partitions {
 				if p := f.byKey[wantedKey{t.Name, t.ID, t.Partitions[j].Partition}]; p != nil {
-					p.answer, p.absent = t.Partitions[j], false
+					p.answer = t.Partitions[j]
+					p.absent = false
 				}
 			}
 		}
@@ -262,7 +263,8 @@ func (p *fetchPart) choose(records []byte) pick {
 			out.pe = max(out.pe, e.PEpoch)
 		}
 		out.batches = append(out.batches, shown{hit: hit{b, e, at}, from: from, to: from + len(b), chain: out.chain})
-		out.next, out.chain = e.PEnd(), e.ChainEnd()
+		out.next = e.PEnd()
+		out.chain = e.ChainEnd()
 		if !e.Stamped || p.inJump {
 			out.chain = at.VEnd
 		}
@@ -280,7 +282,8 @@ func (f *fetch) show(p *fetchPart, raw protocol.FetchPartition, done func()) {
 	f.alarm(p, raw)
 	out := p.choose(records)
 	if p.uncommitted && len(out.batches) > 0 && p.log.Log.Spans[out.batches[0].at.Span].Kind == epoch.Native { // clients' transactions may abort
-		f.x.State().cursor(p.partKey, p.log).ru, p.sided = false, false
+		f.x.State().cursor(p.partKey, p.log).ru = false
+		p.sided = false
 		p.failAgain()
 		done()
 		return
@@ -337,7 +340,8 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		}
 		end = s.at.VEnd
 		if s.slow != nil {
-			pieces, last = append(pieces, s.slow), -1
+			pieces = append(pieces, s.slow)
+			last = -1
 			continue
 		}
 		logread.RestoreHeader(s.batch, s.at.V, s.at.Epoch)
@@ -353,7 +357,8 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 	p.outcome = outNothing
 	to := f.hole(p, c, raw, out)
 	if len(pieces) > 0 && p.onlyEmptied(out) {
-		pieces, to = f.overEmptied(p, &out, end), -1
+		pieces = f.overEmptied(p, &out, end)
+		to = -1
 	}
 	switch {
 	case len(pieces) == 0 && to >= 0:
@@ -409,9 +414,11 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	_, ofSource := sourceEnd(p.log, raw.HighWatermark, hw)
 	hw = max(hw, ofSource)
 	a := &p.answer
-	a.HighWatermark, a.LastStableOffset = hw, hw
+	a.HighWatermark = hw
+	a.LastStableOffset = hw
 	if open.Kind == epoch.Native && raw.HighWatermark >= open.PStart {
-		a.HighWatermark, a.LastStableOffset = l.NativeAt(raw.HighWatermark), l.NativeAt(raw.LastStableOffset)
+		a.HighWatermark = l.NativeAt(raw.HighWatermark)
+		a.LastStableOffset = l.NativeAt(raw.LastStableOffset)
 		if p.inJump {
 			a.LastStableOffset = raw.LastStableOffset
 		}

@@ -138,7 +138,8 @@ func (fs *fetchSession) record(a answered) bool {
 		return true
 	}
 	must := a.data || a.always || sp.hw != a.hw || sp.logStart != a.logStart
-	sp.hw, sp.logStart = a.hw, a.logStart
+	sp.hw = a.hw
+	sp.logStart = a.logStart
 	if a.failed {
 		sp.hw = -1 // so that its next answer, whatever it is, is sent
 	}

@@ -31,13 +31,17 @@ func only(t require.TestingT, r *kmsg.FetchResponse) kmsg.FetchResponseTopicPart
 // sessionFetch is a request of a fetch session.
 func sessionFetch(id, epoch int32, topics ...kmsg.FetchRequestTopic) *kmsg.FetchRequest {
 	q := proxytest.FetchOne(12, "", [16]byte{}, 0, 0)
-	q.SessionID, q.SessionEpoch, q.Topics = id, epoch, topics
+	q.SessionID = id
+	q.SessionEpoch = epoch
+	q.Topics = topics
 	return q
 }
 
 func wants(topic string, partition int32, offset int64) kmsg.FetchRequestTopic {
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, 1<<20
+	p.Partition = partition
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = 1 << 20
 	return kmsg.FetchRequestTopic{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}
 }
 
@@ -452,7 +456,9 @@ func TestH2GapStopsReaders(t *testing.T) {
 	require.Len(t, recs, 3)
 
 	// The owner rules: new generation at 3.
-	h.VEnd, h.Chain, h.PEnd = lost.VEnd, lost.Chain, lost.PEnd
+	h.VEnd = lost.VEnd
+	h.Chain = lost.Chain
+	h.PEnd = lost.PEnd
 	h.TakeOver()
 	h.Append(4, 0)
 	b.Mirror("m", 0, h.Log)

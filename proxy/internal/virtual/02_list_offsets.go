@@ -61,7 +61,8 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 			continue
 		}
 		mirrored, stopped := t, t
-		mirrored.Partitions, stopped.Partitions = nil, nil
+		mirrored.Partitions = nil
+		stopped.Partitions = nil
 		for _, p := range t.Partitions {
 			l := &offsetLookup{key: partkey.Of(t.Topic, p.Partition), timestamp: p.Timestamp, current: p.CurrentLeaderEpoch}
 			l.log = h.partition(l.key, [16]byte{})
@@ -125,13 +126,15 @@ func (f *listOffsets) prepare(done func()) {
 		if !ok || raw.ErrorCode != 0 || l.log == nil {
 			continue
 		}
-		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
+		l.check = nativeCheck{key: l.key, log: l.log}
+		l.reader = &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
 		_, untrimmed := f.untrimmedStart(l, raw.Offset)
 		switch s := nativeSpan(l.log.Log); {
 		case untrimmed:
 			l.fromLedger = true
 		case l.timestamp != protocol.TimestampLatest:
-			checks, readers = append(checks, &l.check), append(readers, l.reader)
+			checks = append(checks, &l.check)
+			readers = append(readers, l.reader)
 		case s != nil && raw.LeaderEpoch == l.log.Log.NativeEpoch() && raw.Offset >= s.PStart: // the leader that opened the span still leads
 			f.x.State().cursor(l.key, l.log).sound = f.h.now()
 		default:
@@ -144,7 +147,8 @@ func (f *listOffsets) prepare(done func()) {
 // translate checks that the broker's answer still fits the ledger, and then translates it.
 func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	l.out = kmsg.NewListOffsetsResponseTopicPartition()
-	l.out.Partition, l.out.ErrorCode = l.key.Partition, kerr.UnknownServerError.Code
+	l.out.Partition = l.key.Partition
+	l.out.ErrorCode = kerr.UnknownServerError.Code
 	raw, ok := f.raw[l.key]
 	if !ok {
 		raw = l.out
@@ -174,7 +178,8 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		next()
 		return
 	}
-	l.log, l.raw = p, raw
+	l.log = p
+	l.raw = raw
 	if v, ok := f.untrimmedStart(l, raw.Offset); ok && l.fromLedger {
 		l.answer(v, -1, nativeEpoch(p.Log, raw.Offset, v, raw.LeaderEpoch))
 		next()
@@ -215,15 +220,20 @@ func (f *listOffsets) turn(l *offsetLookup, rd *reader, raw kmsg.ListOffsetsResp
 
 func (l *offsetLookup) fail(code int16) {
 	l.out = kmsg.NewListOffsetsResponseTopicPartition()
-	l.out.Partition, l.out.ErrorCode = l.key.Partition, code
-	l.out.Timestamp, l.out.Offset, l.out.LeaderEpoch = -1, -1, -1
+	l.out.Partition = l.key.Partition
+	l.out.ErrorCode = code
+	l.out.Timestamp = -1
+	l.out.Offset = -1
+	l.out.LeaderEpoch = -1
 }
 
 // answer sets the result. The epoch must come from the chain, because OffsetForLeaderEpoch may not know the one that
 // Metadata shows (M13).
 func (l *offsetLookup) answer(v, timestamp int64, epoch int32) {
 	l.fail(0)
-	l.out.Offset, l.out.Timestamp, l.out.LeaderEpoch = v, timestamp, epoch
+	l.out.Offset = v
+	l.out.Timestamp = timestamp
+	l.out.LeaderEpoch = epoch
 }
 
 // earliest answers with the virtual offset of the log start, or of the local log start for timestamp -4. The first

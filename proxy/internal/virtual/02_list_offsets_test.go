@@ -18,7 +18,9 @@ import (
 
 func askOffset(version int16, timestamp int64) *kmsg.ListOffsetsRequest {
 	q := kmsg.NewPtrListOffsetsRequest()
-	q.Version, q.ReplicaID, q.IsolationLevel = version, -1, 1
+	q.Version = version
+	q.ReplicaID = -1
+	q.IsolationLevel = 1
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Timestamp = timestamp
 	q.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "m", Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}

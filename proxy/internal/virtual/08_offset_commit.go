@@ -77,7 +77,8 @@ func (c *commit) restore(name string, id [16]byte, partition *int32, code *int16
 }
 
 func (h *Handlers) handleOffsetCommit(x Exchange, version int16, body []byte) {
-	q, c := kmsg.NewPtrOffsetCommitRequest(), &commit{groupOffsets: groupOffsets{h: h}, x: x}
+	q := kmsg.NewPtrOffsetCommitRequest()
+	c := &commit{groupOffsets: groupOffsets{h: h}, x: x}
 	if err := protocol.DecodeBody(version, body, q); err != nil {
 		badRequest(x, err)
 		return

@@ -79,7 +79,10 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 	}
 	for i := range r.Groups {
 		group := &r.Groups[i]
-		refuse := func(code int16) { group.ErrorCode, group.Topics = code, nil }
+		refuse := func(code int16) {
+			group.ErrorCode = code
+			group.Topics = nil
+		}
 		for _, t := range group.Topics {
 			for j := range t.Partitions {
 				p := &t.Partitions[j]

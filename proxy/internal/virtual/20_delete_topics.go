@@ -42,7 +42,8 @@ func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
 		return code != 0
 	}
 	rest := *q
-	rest.Topics, rest.TopicNames = nil, nil
+	rest.Topics = nil
+	rest.TopicNames = nil
 	for _, name := range q.TopicNames {
 		if !consider(topicRef{name: name}) {
 			rest.TopicNames = append(rest.TopicNames, name)
@@ -76,10 +77,13 @@ func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
 		for ref, no := range refused {
 			t := kmsg.NewDeleteTopicsResponseTopic()
 			name, _ := h.mirrorTopic(ref.name, ref.id)
-			t.Topic, t.TopicID = &name, ref.id
-			t.ErrorCode, t.ErrorMessage = no.code, &no.message
+			t.Topic = &name
+			t.TopicID = ref.id
+			t.ErrorCode = no.code
+			t.ErrorMessage = &no.message
 			if code, ok := denied[name]; ok {
-				t.ErrorCode, t.ErrorMessage = code, nil
+				t.ErrorCode = code
+				t.ErrorMessage = nil
 				if ref.name == "" {
 					t.Topic = nil // an unauthorised client must not learn the name
 				}

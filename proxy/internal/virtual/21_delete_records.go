@@ -86,7 +86,8 @@ func (f *deleteRecords) translate(d *deletion, next func()) {
 func (f *deleteRecords) look(d *deletion, next func()) {
 	r := &reader{h: f.h, x: f.x, key: d.key, spent: &f.spent}
 	f.find(d, r, func(p, v int64, code int16) {
-		d.physical, d.code = p, code
+		d.physical = p
+		d.code = code
 		if code != 0 {
 			next()
 			return
@@ -96,7 +97,9 @@ func (f *deleteRecords) look(d *deletion, next func()) {
 				v = known
 			}
 			v, _ = f.h.shownStart(d.key, r.chart(d.log), d.log.Record, p, v) // code tells of an error
-			d.start, d.code, d.inHole = start, code, code == 0 && d.v > start && v != d.v && f.h.putTrim != nil
+			d.start = start
+			d.code = code
+			d.inHole = code == 0 && d.v > start && v != d.v && f.h.putTrim != nil
 			next()
 		})
 	})

@@ -27,7 +27,9 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 
 func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	meta := kmsg.NewPtrMetadataRequest()
-	meta.Version, meta.Topics = 4, []kmsg.MetadataRequestTopic{} // as old as InitProducerId
+	// as old as InitProducerId
+	meta.Version = 4
+	meta.Topics = []kmsg.MetadataRequestTopic{}
 	if oldest, _, ok := x.UpstreamVersion(protocol.KeyMetadata); ok {
 		meta.Version = max(meta.Version, oldest)
 	}
@@ -71,7 +73,8 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 				for _, here := range a.TransactionStates {
 					if here.ErrorCode == 0 && here.ProducerID != q.ProducerID && there.Succeeds(here.StartTimestamp, here.TimeoutMillis) {
 						anew := *q
-						anew.ProducerID, anew.ProducerEpoch = -1, -1
+						anew.ProducerID = -1
+						anew.ProducerEpoch = -1
 						ask(x, &anew, done)
 						return
 					}

@@ -83,7 +83,8 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 			p := &t.Partitions[j]
 			l := &epochLookup{key: partkey.Of(t.Topic, p.Partition), current: p.CurrentLeaderEpoch, asked: p.LeaderEpoch}
 			l.log = h.partition(l.key, [16]byte{})
-			p.CurrentLeaderEpoch, p.LeaderEpoch = -1, 0
+			p.CurrentLeaderEpoch = -1
+			p.LeaderEpoch = 0
 			if l.log != nil {
 				p.CurrentLeaderEpoch = fencedBy(l.log, l.current)
 				// The broker answers (-1, -1) if the epoch is above the one shown. For an epoch of
@@ -93,7 +94,8 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 				if l.native {
 					p.LeaderEpoch = l.asked - l.log.Log.Open().Bump
 				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.asked < l.log.Log.Chain.Newest() {
-					p.LeaderEpoch, l.anchor = s.PEpoch, s
+					p.LeaderEpoch = s.PEpoch
+					l.anchor = s
 				} else if l.ending = h.aboutToEnd(l); l.ending {
 					p.LeaderEpoch = l.log.Log.Open().PEpoch
 				}
@@ -121,7 +123,8 @@ const validating = time.Minute
 // no record of that epoch lies in between (F12).
 func (h *Handlers) justEnded(l *epochLookup) bool {
 	found, end := l.log.Log.EndOffsetFor(l.asked, epoch.MaxVirtualOffset)
-	native, left := nativeSpan(l.log.Log), l.log.Record.Left
+	native := nativeSpan(l.log.Log)
+	left := l.log.Record.Left
 	return native != nil && found == l.asked && end == native.VStart && left != nil && h.now().Sub(left.At) < validating
 }
 
@@ -140,7 +143,8 @@ func (f *epochLookups) prepare(done func()) {
 		if l.log == nil || l.raw == nil || l.raw.ErrorCode != 0 {
 			continue
 		}
-		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
+		l.check = nativeCheck{key: l.key, log: l.log}
+		l.reader = &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
 		if l.anchor != nil && l.raw.EndOffset >= l.anchor.PStart {
 			f.x.State().cursor(l.key, l.log).sound = f.h.now()
 		} else {
@@ -185,7 +189,9 @@ func (f *epochLookups) index() {
 func (f *epochLookups) reply() {
 	for _, l := range f.parts {
 		if a := l.raw; a != nil {
-			a.ErrorCode, a.LeaderEpoch, a.EndOffset = l.code, l.epoch, l.end
+			a.ErrorCode = l.code
+			a.LeaderEpoch = l.epoch
+			a.EndOffset = l.end
 		}
 	}
 	replyKmsg(f.x, f.resp)
@@ -193,7 +199,8 @@ func (f *epochLookups) reply() {
 
 // answer decides about one partition.
 func (f *epochLookups) answer(l *epochLookup, next func()) {
-	l.epoch, l.end = -1, -1
+	l.epoch = -1
+	l.end = -1
 	raw := l.raw
 	now := f.h.partition(l.key, [16]byte{})
 	switch {
@@ -234,7 +241,9 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 
 // look answers for a partition whose ledger has not changed since the broker was asked.
 func (f *epochLookups) look(l *epochLookup, above bool, next func()) {
-	r, now, raw := l.reader, l.log, l.raw
+	r := l.reader
+	now := l.log
+	raw := l.raw
 	r.stillSurveyed(now)
 	// After any answer the client treats its position as valid under the current
 	// leader epoch. So if the broker has lost records below the native span, even

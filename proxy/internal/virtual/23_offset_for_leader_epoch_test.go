@@ -199,7 +199,9 @@ func TestH12NobodyWaitsForEver(t *testing.T) {
 	require.Zero(t, code(1000))
 	require.Zero(t, code(1000))
 	sure := *before
-	sure.Under, sure.SourceEnd, sure.EndShown = h.Gen(), 9, 9
+	sure.Under = h.Gen()
+	sure.SourceEnd = 9
+	sure.EndShown = 9
 	lp.Checkpoint = &sure
 	b.now, b.View.ReadAt = b.now.Add(earlyAgain), b.View.ReadAt.Add(earlyAgain)
 	require.Equal(t, kerr.OffsetOutOfRange.Code, code(1000))

@@ -37,7 +37,9 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		case q.Commit && sink && there.Outcome == producers.Committed && fate != zeroloss.FateWhole && h.outranMirror(x, q.TransactionalID, there):
 		case q.Commit && there.Outcome == producers.Committed:
 			// This is the source's answer. The next transaction is the one to be aborted.
-			r.ErrorCode, r.ProducerID, r.ProducerEpoch = 0, producers.Owned(q.ProducerID), q.ProducerEpoch+1
+			r.ErrorCode = 0
+			r.ProducerID = producers.Owned(q.ProducerID)
+			r.ProducerEpoch = q.ProducerEpoch + 1
 		case there.Fenced, moved.ReplacesProducer(x.Header()):
 		case q.Commit && sink:
 			// After an abortable error, Flink would drop the transaction and go on (KafkaCommitter.commit).

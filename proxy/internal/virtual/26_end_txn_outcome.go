@@ -22,7 +22,8 @@ func (h *Handlers) recall(t producers.Txn) (producers.History, zeroloss.Fate) {
 	if h.stopsAreDue() {
 		return producers.History{}, zeroloss.FateUnread
 	}
-	there, fate := producers.Recall(h.moves.Stops, t), zeroloss.FateUntold
+	there := producers.Recall(h.moves.Stops, t)
+	fate := zeroloss.FateUntold
 	if d := h.decider.Load(); d != nil {
 		fate = (*d).Fate(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
 	}
@@ -33,7 +34,8 @@ func (h *Handlers) recall(t producers.Txn) (producers.History, zeroloss.Fate) {
 	case fate == zeroloss.FateAbsent:
 		there.Outcome = producers.Absent
 	case fate == zeroloss.FateUnknown:
-		there.Outcome, there.Lacking = producers.Unknown, false
+		there.Outcome = producers.Unknown
+		there.Lacking = false
 	}
 	return there, fate
 }

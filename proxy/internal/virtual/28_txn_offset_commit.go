@@ -8,7 +8,8 @@ import (
 
 // handleTxnOffsetCommit treats the offsets of topics that leave as handleOffsetCommit does.
 func (h *Handlers) handleTxnOffsetCommit(x Exchange, version int16, body []byte) {
-	q, c := kmsg.NewPtrTxnOffsetCommitRequest(), &commit{groupOffsets: groupOffsets{h: h}, x: x}
+	q := kmsg.NewPtrTxnOffsetCommitRequest()
+	c := &commit{groupOffsets: groupOffsets{h: h}, x: x}
 	if err := protocol.DecodeBody(version, body, q); err != nil {
 		badRequest(x, err)
 		return

@@ -16,7 +16,8 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 	}
 	refused := map[string]refusal{}
 	rest, trial := *q, *q
-	rest.Resources, trial.Resources = nil, nil
+	rest.Resources = nil
+	trial.Resources = nil
 	trial.ValidateOnly = true
 	for _, r := range q.Resources {
 		var code int16
@@ -61,7 +62,8 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 		for _, a := range r.Resources {
 			no := refused[a.ResourceName]
 			if a.ErrorCode == 0 {
-				a.ErrorCode, a.ErrorMessage = no.code, &no.message
+				a.ErrorCode = no.code
+				a.ErrorMessage = &no.message
 			}
 			given[place{a.ResourceType, a.ResourceName}] = a
 		}

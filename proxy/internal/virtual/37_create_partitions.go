@@ -15,7 +15,8 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 	refused := map[string]refusal{}
 	grown := map[string]int32{} // the failed-over topics, with their new numbers of partitions
 	rest, trial := *q, *q
-	rest.Topics, trial.Topics = nil, nil
+	rest.Topics = nil
+	trial.Topics = nil
 	trial.ValidateOnly = true
 	for _, t := range q.Topics {
 		code, message := h.notStopped(t.Topic, "adding partitions")
@@ -70,7 +71,8 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 		for _, t := range r.Topics {
 			no := refused[t.Topic]
 			if t.ErrorCode == 0 {
-				t.ErrorCode, t.ErrorMessage = no.code, &no.message
+				t.ErrorCode = no.code
+				t.ErrorMessage = &no.message
 			}
 			given[t.Topic] = t
 		}

@@ -29,7 +29,9 @@ func (h *Handlers) handleIncrementalAlterConfigs(x Exchange, version int16, body
 		for _, c := range r.Configs {
 			if c.Name == maxMessageBytes && c.Value != nil {
 				d := kmsg.NewDescribeConfigsRequestResource()
-				d.ResourceType, d.ResourceName, d.ConfigNames = r.ResourceType, r.ResourceName, []string{maxMessageBytes}
+				d.ResourceType = r.ResourceType
+				d.ResourceName = r.ResourceName
+				d.ConfigNames = []string{maxMessageBytes}
 				sizes.Resources = append(sizes.Resources, d)
 			}
 		}
@@ -68,7 +70,8 @@ func (f *incremental) judge(now map[string]int64) {
 	h, q := f.h, f.q
 	refused := map[string]refusal{}
 	rest, trial := *q, *q
-	rest.Resources, trial.Resources = nil, nil
+	rest.Resources = nil
+	trial.Resources = nil
 	trial.ValidateOnly = true
 	for _, r := range q.Resources {
 		var no refusal
@@ -122,7 +125,8 @@ func (f *incremental) answer(rest, trial *kmsg.IncrementalAlterConfigsRequest, r
 		for _, a := range r.Resources {
 			no := refused[a.ResourceName]
 			if a.ErrorCode == 0 {
-				a.ErrorCode, a.ErrorMessage = no.code, &no.message
+				a.ErrorCode = no.code
+				a.ErrorMessage = &no.message
 			}
 			given[place{a.ResourceType, a.ResourceName}] = a
 		}

@@ -68,7 +68,8 @@ func (f *shareFetch) update() {
 	for _, t := range f.q.Topics {
 		for _, asked := range t.Partitions {
 			p := f.part(t.TopicID, asked.Partition)
-			p.wanted, p.maxBytes = true, asked.PartitionMaxBytes
+			p.wanted = true
+			p.maxBytes = asked.PartitionMaxBytes
 			var acks []acknowledgement
 			for _, a := range asked.AcknowledgementBatches {
 				acks = append(acks, acknowledgement(a))
@@ -112,18 +113,22 @@ func (f *shareFetch) fetches() bool { return !f.q.IsRenewAck && f.epoch != sessi
 // upstream returns the request that brings the broker's session in line with the client's.
 func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 	up := *f.q
-	up.ShareSessionEpoch, up.Topics, up.ForgottenTopicsData = f.s.brokerEpoch(f.epoch), nil, nil
+	up.ShareSessionEpoch = f.s.brokerEpoch(f.epoch)
+	up.Topics = nil
+	up.ForgottenTopicsData = nil
 	most := f.h.fetchUpstreamMax
 	if r, ok := f.x.(Rationer); ok {
 		most = r.Ration(most)
 	}
 	up.MaxBytes = min(up.MaxBytes, most)
 	up.MinBytes = min(up.MinBytes, up.MaxBytes)
-	fetches, sated := f.fetches(), f.s.hasSurplus()
+	fetches := f.fetches()
+	sated := f.s.hasSurplus()
 	if sated {
 		up.MaxWaitMillis = 0 // the member's records are here already
 	}
-	named, forgotten := map[[16]byte]int{}, map[[16]byte]int{}
+	named := map[[16]byte]int{}
+	forgotten := map[[16]byte]int{}
 	for _, p := range f.s.parts {
 		entry := kmsg.ShareFetchRequestTopicPartition{Partition: p.partition, PartitionMaxBytes: p.maxBytes}
 		if acks := f.acks[p]; acks != nil {
@@ -134,11 +139,13 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 		due := p.wanted && !sated && f.servable(p)
 		if len(entry.AcknowledgementBatches) > 0 || due && fetches && !p.fetched {
 			t := inTopic(&up.Topics, named, p.id, kmsg.ShareFetchRequestTopic{TopicID: p.id})
-			t.Partitions, p.fetched = append(t.Partitions, entry), true
+			t.Partitions = append(t.Partitions, entry)
+			p.fetched = true
 		}
 		if p.fetched && !due {
 			t := inTopic(&up.ForgottenTopicsData, forgotten, p.id, kmsg.ShareFetchRequestForgottenTopicsData{TopicID: p.id})
-			t.Partitions, p.fetched = append(t.Partitions, p.partition), false
+			t.Partitions = append(t.Partitions, p.partition)
+			p.fetched = false
 		}
 		if p.wanted && !due && fetches {
 			f.left = append(f.left, p)
@@ -181,7 +188,8 @@ func (f *shareFetch) deliver() {
 		f.restart()
 		return
 	}
-	own, places := f.ownAcknowledge(0), map[[16]byte]int{}
+	own := f.ownAcknowledge(0)
+	places := map[[16]byte]int{}
 	for _, p := range f.s.parts {
 		if acks := f.giveBack(p); len(acks) > 0 {
 			addAcks(own, places, p, acks)
@@ -232,7 +240,9 @@ func (f *shareFetch) linger() {
 
 // reply answers with the client's topic ids, and adds what only the proxy has to say.
 func (f *shareFetch) reply() {
-	theirs, places, told := f.r.Topics, map[[16]byte]int{}, map[*sharePart]bool{}
+	theirs := f.r.Topics
+	places := map[[16]byte]int{}
+	told := map[*sharePart]bool{}
 	f.r.Topics = nil
 	tell := func(p *sharePart, a kmsg.ShareFetchResponseTopicPartition) {
 		if acks := f.acks[p]; acks != nil {
@@ -242,7 +252,8 @@ func (f *shareFetch) reply() {
 			a.Records = []byte{} // Java takes no null here
 		}
 		t := inTopic(&f.r.Topics, places, p.shown, kmsg.ShareFetchResponseTopic{TopicID: p.shown})
-		t.Partitions, told[p] = append(t.Partitions, a), true
+		t.Partitions = append(t.Partitions, a)
+		told[p] = true
 	}
 	for _, t := range theirs {
 		for _, a := range t.Partitions {
@@ -267,7 +278,10 @@ func (f *shareFetch) reply() {
 
 func (p *sharePart) emptyAnswer(code int16) kmsg.ShareFetchResponseTopicPartition {
 	a := kmsg.NewShareFetchResponseTopicPartition()
-	a.Partition, a.ErrorCode, a.CurrentLeader.LeaderID, a.CurrentLeader.LeaderEpoch = p.partition, code, -1, -1
+	a.Partition = p.partition
+	a.ErrorCode = code
+	a.CurrentLeader.LeaderID = -1
+	a.CurrentLeader.LeaderEpoch = -1
 	return a
 }
 

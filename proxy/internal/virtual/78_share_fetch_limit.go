@@ -30,7 +30,9 @@ func (s *shareSession) hasSurplus() bool {
 
 // serve moves as much of a partition's surplus into its answer as there is room for.
 func (p *sharePart) serve(a *kmsg.ShareFetchResponseTopicPartition, room *room) {
-	s, n, end := p.surplus, 0, int64(0)
+	s := p.surplus
+	n := 0
+	end := int64(0)
 	for {
 		b, _, err := protocol.NextBatch(s.records[n:])
 		if err != nil || !room.take(len(b)) {
@@ -38,10 +40,12 @@ func (p *sharePart) serve(a *kmsg.ShareFetchResponseTopicPartition, room *room) 
 		}
 		n, end = n+len(b), b.NextOffset()
 	}
-	a.Records, a.AcquiredRecords = s.records[:n], nil
+	a.Records = s.records[:n]
+	a.AcquiredRecords = nil
 	left := sorter{ranges: s.ranges}
 	left.below(end, func(r acquiredRange) { a.AcquiredRecords = append(a.AcquiredRecords, r) })
-	s.records, s.ranges = s.records[n:], left.ranges
+	s.records = s.records[n:]
+	s.ranges = left.ranges
 	if len(s.records) == 0 {
 		p.surplus = nil
 	}
@@ -52,12 +56,15 @@ func (f *shareFetch) fit() {
 	room := room{int(min(f.q.MaxBytes, brokerFetchMax)), true}
 	for _, g := range f.got {
 		if a := g.answer; g.recoded() && len(a.Records) > 0 { // these records have a buffer of their own
-			g.part.surplus, a.Records, a.AcquiredRecords = &surplus{a.Records, a.AcquiredRecords, spansOf(g.log)}, nil, nil
+			g.part.surplus = &surplus{a.Records, a.AcquiredRecords, spansOf(g.log)}
+			a.Records = nil
+			a.AcquiredRecords = nil
 		}
 	}
 	for _, t := range f.r.Topics {
 		for _, a := range t.Partitions {
-			room.bytes, room.empty = room.bytes-len(a.Records), room.empty && len(a.Records) == 0
+			room.bytes -= len(a.Records)
+			room.empty = room.empty && len(a.Records) == 0
 		}
 	}
 	for _, p := range f.s.parts {

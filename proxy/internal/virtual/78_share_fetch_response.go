@@ -193,7 +193,8 @@ func (s *sorter) below(end int64, each func(acquiredRange)) {
 		if r.LastOffset < end {
 			s.ranges = s.ranges[1:]
 		} else {
-			r.LastOffset, s.ranges[0].FirstOffset = end-1, end
+			r.LastOffset = end - 1
+			s.ranges[0].FirstOffset = end
 		}
 		each(r)
 	}
@@ -211,9 +212,12 @@ func (s *sorter) hide(r acquiredRange) {
 func (s *sorter) show(run translate.Run) (some bool) {
 	s.below(run.P, s.hide)
 	s.below(run.P+run.N, func(r acquiredRange) {
-		p, v, n := r.FirstOffset, run.V+r.FirstOffset-run.P, r.LastOffset-r.FirstOffset+1
+		p := r.FirstOffset
+		v := run.V + r.FirstOffset - run.P
+		n := r.LastOffset - r.FirstOffset + 1
 		if i := len(s.runs) - 1; i >= 0 && s.runs[i].V+s.runs[i].N == v && s.runs[i].P+s.runs[i].N == p && s.shown[i].DeliveryCount == r.DeliveryCount {
-			s.runs[i].N, s.shown[i].LastOffset = s.runs[i].N+n, v+n-1
+			s.runs[i].N = s.runs[i].N + n
+			s.shown[i].LastOffset = v + n - 1
 		} else {
 			s.runs = append(s.runs, translate.Run{V: v, P: p, N: n})
 			s.shown = append(s.shown, acquiredRange{FirstOffset: v, LastOffset: v + n - 1, DeliveryCount: r.DeliveryCount})
@@ -226,12 +230,15 @@ func (s *sorter) show(run translate.Run) (some bool) {
 // sort turns a partition's answer into the client's, and returns the acknowledgements of what it hides. It fails if the
 // member can't hold the records.
 func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
-	a, s := g.answer, sorter{ranges: g.answer.AcquiredRecords}
+	a := g.answer
+	s := sorter{ranges: g.answer.AcquiredRecords}
 	if g.sound != nil && g.sound.code != 0 {
 		a.ErrorCode = g.sound.code
 	}
 	// The batches that are shown move up within the answer's buffer, unless one of them has another size now.
-	records, from, dead := a.Records[:0], int64(0), 0
+	records := a.Records[:0]
+	from := int64(0)
+	dead := 0
 	if g.recoded() {
 		records = make([]byte, 0, len(a.Records))
 	}
@@ -265,7 +272,8 @@ func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
 	if dead > 0 && f.h.count.Hidden != nil {
 		f.h.count.Hidden(g.part.topic, g.part.partition, dead)
 	}
-	a.Records, a.AcquiredRecords = records, s.shown
+	a.Records = records
+	a.AcquiredRecords = s.shown
 	return s.hidden, !slices.ContainsFunc(s.runs, func(r translate.Run) bool { return !g.part.held.add(r) })
 }
 
@@ -317,7 +325,9 @@ const parkedFor = 30 * time.Second
 // released, so the broker hands them out again.
 func (f *shareFetch) unpark(p *sharePart) (acks []acknowledgement) {
 	for _, k := range p.parked {
-		what, read := ackGap, f.h.readSince(k.at) // before the snapshot, which must be at least as new
+		// before the snapshot, which must be at least as new
+		what := ackGap
+		read := f.h.readSince(k.at)
 		now := f.h.shareLog(p)
 		switch _, fate := fateOf(now, k.head, read); {
 		case fate == fateOpen, fate == fateShown && now.Log == k.under && f.h.now().Sub(k.at) < parkedFor:

@@ -33,8 +33,10 @@ func (h *Handlers) handleShareAcknowledge(x Exchange, version int16, body []byte
 			c.acknowledge(c.part(t.TopicID, p.Partition), p.AcknowledgementBatches)
 		}
 	}
-	up, places := *q, map[[16]byte]int{}
-	up.ShareSessionEpoch, up.Topics = c.s.brokerEpoch(c.epoch), nil
+	up := *q
+	places := map[[16]byte]int{}
+	up.ShareSessionEpoch = c.s.brokerEpoch(c.epoch)
+	up.Topics = nil
 	for p, a := range c.acks {
 		addAcks(&up, places, p, a.physical)
 	}
@@ -66,7 +68,9 @@ func (c *shareCall) acknowledged(r *kmsg.ShareAcknowledgeResponse) {
 				continue
 			} else if !ok {
 				a = kmsg.NewShareAcknowledgeResponseTopicPartition()
-				a.Partition, a.CurrentLeader.LeaderID, a.CurrentLeader.LeaderEpoch = p.partition, -1, -1
+				a.Partition = p.partition
+				a.CurrentLeader.LeaderID = -1
+				a.CurrentLeader.LeaderEpoch = -1
 			}
 			a.ErrorCode = cmp.Or(acks.code, a.ErrorCode)
 			acks.code = a.ErrorCode

@@ -60,8 +60,14 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 	if a.ErrorCode != 0 || a.StartOffset < 0 {
 		return
 	}
-	refuse := func(code int16) { a.ErrorCode, a.StartOffset, a.LeaderEpoch, a.Lag = code, -1, -1, -1 }
-	k, physical := partkey.Of(topic, a.Partition), a.StartOffset
+	refuse := func(code int16) {
+		a.ErrorCode = code
+		a.StartOffset = -1
+		a.LeaderEpoch = -1
+		a.Lag = -1
+	}
+	k := partkey.Of(topic, a.Partition)
+	physical := a.StartOffset
 	p := d.h.snapshot(k, [16]byte{})
 	if p == nil {
 		refuse(groupWaits)

@@ -88,7 +88,9 @@ func incrementalReq(topic string, configs ...kmsg.IncrementalAlterConfigsRequest
 	q.Version = 1
 	for _, name := range []string{topic, "x"} {
 		r := kmsg.NewIncrementalAlterConfigsRequestResource()
-		r.ResourceType, r.ResourceName, r.Configs = kmsg.ConfigResourceTypeTopic, name, configs
+		r.ResourceType = kmsg.ConfigResourceTypeTopic
+		r.ResourceName = name
+		r.Configs = configs
 		q.Resources = append(q.Resources, r)
 	}
 	return q

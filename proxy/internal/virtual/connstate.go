@@ -135,8 +135,15 @@ func (c *cursor) advance(m mark) {
 // forget resets what the cursor knows of the log. It keeps ru.
 func (c *cursor) forget() {
 	c.lose()
-	c.seen, c.deadPE, c.far, c.sound, c.early = -1, -1, -1, time.Time{}, time.Time{}
+	c.seen = -1
+	c.deadPE = -1
+	c.far = -1
+	c.sound = time.Time{}
+	c.early = time.Time{}
 }
 
 // lose drops both marks, so the next read needs a look-up.
-func (c *cursor) lose() { c.next, c.prev = mark{-1, -1, -1}, mark{-1, -1, -1} }
+func (c *cursor) lose() {
+	c.next = mark{-1, -1, -1}
+	c.prev = mark{-1, -1, -1}
+}

@@ -115,7 +115,8 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 		if !toBrokers {
 			o.move = ledger.MoveNote.Find(g.h.detach, g.h.detach.MoveID(o.topic, o.group))
 		}
-		due, topics[o.topic] = append(due, o), true
+		due = append(due, o)
+		topics[o.topic] = true
 	}
 	if len(due) == 0 {
 		done()
@@ -195,7 +196,9 @@ func (h *Handlers) inJump(p *ledger.Partition, offset int64) bool {
 // atBrokers returns the place of a live batch for a reader within the jump. It has the epoch of the jump, so that the
 // reader's position is still valid after an election.
 func atBrokers(l *epoch.Log, at epoch.Placed) epoch.Placed {
-	at.V, at.VEnd, at.Epoch = at.P, at.PEnd, max(at.Epoch, l.Chain.At(l.Open().VStart-1))
+	at.V = at.P
+	at.VEnd = at.PEnd
+	at.Epoch = max(at.Epoch, l.Chain.At(l.Open().VStart-1))
 	return at
 }
 
@@ -215,7 +218,8 @@ func (f *fetch) straggling(p *fetchPart) {
 	if same == 0 {
 		return
 	}
-	c, level := f.x.State().cursor(p.partKey, p.log), p.offset >= same
+	c := f.x.State().cursor(p.partKey, p.log)
+	level := p.offset >= same
 	if level && c.level {
 		return
 	}

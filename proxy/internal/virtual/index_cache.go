@@ -86,7 +86,8 @@ func (c *chart) noteDead(from, to int64) {
 	defer c.mu.Unlock()
 	for i := range c.dead {
 		if d := &c.dead[i]; from <= d.to && to >= d.from {
-			d.from, d.to = min(d.from, from), max(d.to, to)
+			d.from = min(d.from, from)
+			d.to = max(d.to, to)
 			return
 		}
 	}
@@ -131,7 +132,8 @@ func (c *chart) skipBack(p int64) int64 {
 func (c *chart) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.index, c.dead = epoch.NewIndex(maxSamples), nil
+	c.index = epoch.NewIndex(maxSamples)
+	c.dead = nil
 }
 
 // floor returns the last known live batch that begins at or below virtual offset
@@ -154,7 +156,8 @@ func (c *chart) vouched(pe int32) int32 {
 func (c *chart) setStart(p, v int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.startP, c.startV = p, v
+	c.startP = p
+	c.startV = v
 }
 
 // start returns the virtual offset of the first live batch at or above physical

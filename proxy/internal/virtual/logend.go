@@ -285,7 +285,8 @@ func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code
 // not reached v, a lower bound will do: a reader of new records must not depend
 // on the remote storage that holds the oldest ones.
 func (r *reader) startFor(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
-	end, span := endBelow(p, maxOffset), p.Log.SpanAtV(v)
+	end := endBelow(p, maxOffset)
+	span := p.Log.SpanAtV(v)
 	sample, sampled := r.chart(p).floor(v)
 	kept := end.ok && end.p >= r.start && v >= end.v || span >= 0 && p.Log.Spans[span].PStart >= r.start || sampled && sample.P >= r.start
 	r.optional = kept

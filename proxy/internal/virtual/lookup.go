@@ -92,7 +92,8 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 		f := &search{r: r, log: p, chart: r.chart(p), v: v, lo: lo, loEnd: lo, hi: hi, cb: cb}
 		f.guess = s.PStart + v - s.VStart
 		if known, ok := f.chart.floor(v); ok && known.V >= s.VStart && known.P > lo && known.P < hi {
-			f.lo, f.loEnd = known.P, known.P
+			f.lo = known.P
+			f.loEnd = known.P
 			f.guess = known.P + v - known.V
 		}
 		f.step()
@@ -124,7 +125,9 @@ func (f *search) judge(q int64, h hit, code int16) {
 		f.guess = h.at.P - (h.at.V - f.v)
 	default:
 		f.chart.add(h.at.V, h.at.P)
-		f.lo, f.loEnd = max(h.at.P, f.r.start), h.at.PEnd // DeleteRecords may have cut into the batch
+		// DeleteRecords may have cut into the batch
+		f.lo = max(h.at.P, f.r.start)
+		f.loEnd = h.at.PEnd
 		f.guess = h.at.P + (f.v - h.at.V)
 		end := h.head.ChainEnd()
 		switch {

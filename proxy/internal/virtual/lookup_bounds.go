@@ -20,7 +20,9 @@ func survey(readers []*reader, done func()) {
 		done()
 		return
 	}
-	h, x, isolation := readers[0].h, readers[0].x, readers[0].isolation
+	h := readers[0].h
+	x := readers[0].x
+	isolation := readers[0].isolation
 	_, hi, ok := x.UpstreamVersion(protocol.KeyListOffsets)
 	if !ok || hi < 1 || muted(x) {
 		done()
@@ -39,8 +41,12 @@ func survey(readers []*reader, done func()) {
 	listAll(readers, hi, protocol.TimestampLatest, func(ends listed) {
 		for _, r := range readers {
 			if start, end, p := starts[r.key], ends[r.key], under[r.key]; start != nil && end != nil && p != nil {
-				r.start, r.end, r.leader = start.Offset, frozen(p, end.Offset), end.LeaderEpoch
-				r.bounded, r.private, r.surveyed = true, nil, p
+				r.start = start.Offset
+				r.end = frozen(p, end.Offset)
+				r.leader = end.LeaderEpoch
+				r.bounded = true
+				r.private = nil
+				r.surveyed = p
 			}
 		}
 		done()
@@ -62,13 +68,17 @@ type listed map[partkey.Key]*kmsg.ListOffsetsResponseTopicPartition
 
 func listAll(readers []*reader, version int16, timestamp int64, cb func(listed)) {
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.Version, req.ReplicaID, req.IsolationLevel = min(version, firstLocalOffsets), -1, readers[0].isolation
+	req.Version = min(version, firstLocalOffsets)
+	req.ReplicaID = -1
+	req.IsolationLevel = readers[0].isolation
 	for i, r := range readers {
 		if i == 0 || readers[i-1].key.Topic != r.key.Topic {
 			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: r.key.Topic})
 		}
-		t, part := &req.Topics[len(req.Topics)-1], kmsg.NewListOffsetsRequestTopicPartition()
-		part.Partition, part.Timestamp = r.key.Partition, timestamp
+		t := &req.Topics[len(req.Topics)-1]
+		part := kmsg.NewListOffsetsRequestTopicPartition()
+		part.Partition = r.key.Partition
+		part.Timestamp = timestamp
 		t.Partitions = append(t.Partitions, part)
 	}
 	ask(readers[0].x, req, func(resp *kmsg.ListOffsetsResponse) {

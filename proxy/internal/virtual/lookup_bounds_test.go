@@ -16,8 +16,11 @@ import (
 func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 	const partitions, unsound = 200, 8
 	b := newBench(t)
-	epochs, offsets := kmsg.NewPtrOffsetForLeaderEpochRequest(), kmsg.NewPtrListOffsetsRequest()
-	epochs.Version, offsets.Version, offsets.Topics = 4, 7, []kmsg.ListOffsetsRequestTopic{{Topic: "m"}}
+	epochs := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	offsets := kmsg.NewPtrListOffsetsRequest()
+	epochs.Version = 4
+	offsets.Version = 7
+	offsets.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "m"}}
 	fetch := proxytest.FetchOne(12, "m", [16]byte{}, 0, 1<<20)
 	read := fetch.Topics[0].Partitions[0]
 	fetch.Topics[0].Partitions = nil

@@ -91,7 +91,9 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 			return
 		}
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = c.key.Partition, -1, s.PEpoch
+		p.Partition = c.key.Partition
+		p.CurrentLeaderEpoch = -1
+		p.LeaderEpoch = s.PEpoch
 		addEpochQuestion(q, c.key.Topic, p)
 	}
 	for _, c := range parts {
@@ -206,9 +208,12 @@ func (r *reader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, en
 		return
 	}
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
-	q.Version, q.ReplicaID = min(hi, 4), -1
+	q.Version = min(hi, 4)
+	q.ReplicaID = -1
 	part := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	part.Partition, part.CurrentLeaderEpoch, part.LeaderEpoch = r.key.Partition, -1, e-s.Bump
+	part.Partition = r.key.Partition
+	part.CurrentLeaderEpoch = -1
+	part.LeaderEpoch = e - s.Bump
 	addEpochQuestion(q, r.key.Topic, part)
 	ask(r.x, q, func(resp *kmsg.OffsetForLeaderEpochResponse) {
 		for _, t := range resp.Topics {
@@ -264,6 +269,7 @@ func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 func epochQuestions(x Exchange) (*kmsg.OffsetForLeaderEpochRequest, bool) {
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	_, hi, ok := x.UpstreamVersion(q.Key())
-	q.Version, q.ReplicaID = min(hi, 4), -1
+	q.Version = min(hi, 4)
+	q.ReplicaID = -1
 	return q, ok
 }

@@ -49,7 +49,8 @@ func TestEpochThatComesWhileOneIsAskedFor(t *testing.T) {
 					}
 				}
 				publish()
-				view.left, view.on = k, func() {
+				view.left = k
+				view.on = func() {
 					moved++
 					h.Src = 7
 					h.Append(3, 0)

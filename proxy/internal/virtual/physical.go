@@ -91,13 +91,18 @@ func (r *reader) bounds(cb func(code int16)) {
 		return
 	}
 	var first int16
-	r.listOffset(protocol.TimestampEarliest, func(p int64, _ int32, code int16) { r.start, first = p, code })
+	r.listOffset(protocol.TimestampEarliest, func(p int64, _ int32, code int16) {
+		r.start = p
+		first = code
+	})
 	r.listOffset(protocol.TimestampLatest, func(p int64, pe int32, code int16) {
 		if first != 0 {
 			code = first
 		}
-		r.leader, r.private = pe, nil
-		r.end, r.bounded = frozen(r.h.view.Partition(r.key.Topic, r.key.Partition), p), code == 0
+		r.leader = pe
+		r.private = nil
+		r.end = frozen(r.h.view.Partition(r.key.Topic, r.key.Partition), p)
+		r.bounded = code == 0
 		cb(code)
 	})
 }
@@ -119,9 +124,12 @@ func (r *reader) listOffsetAs(replica int32, timestamp int64, cb func(p int64, p
 		return
 	}
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.Version, req.ReplicaID, req.IsolationLevel = min(hi, firstLocalOffsets), replica, r.isolation
+	req.Version = min(hi, firstLocalOffsets)
+	req.ReplicaID = replica
+	req.IsolationLevel = r.isolation
 	part := kmsg.NewListOffsetsRequestTopicPartition()
-	part.Partition, part.Timestamp = r.key.Partition, timestamp
+	part.Partition = r.key.Partition
+	part.Timestamp = timestamp
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: r.key.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{part}}}
 	ask(r.x, req, func(resp *kmsg.ListOffsetsResponse) {
 		for _, t := range resp.Topics {

@@ -137,13 +137,17 @@ func (r *reader) fetch(q physicalRead, cb func(chunk)) {
 	}
 	req := kmsg.NewPtrFetchRequest()
 	req.Version = version
-	req.SessionID, req.SessionEpoch = 0, sessionEpochFinal
+	req.SessionID = 0
+	req.SessionEpoch = sessionEpochFinal
 	req.MaxBytes = q.maxBytes
 	if q.wait > 0 {
-		req.MinBytes, req.MaxWaitMillis = 1, int32(q.wait.Milliseconds())
+		req.MinBytes = 1
+		req.MaxWaitMillis = int32(q.wait.Milliseconds())
 	}
 	part := kmsg.NewFetchRequestTopicPartition()
-	part.Partition, part.FetchOffset, part.PartitionMaxBytes = r.key.Partition, q.from, q.maxBytes
+	part.Partition = r.key.Partition
+	part.FetchOffset = q.from
+	part.PartitionMaxBytes = q.maxBytes
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: r.key.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
 	ask(r.x, req, func(resp *kmsg.FetchResponse) {
 		switch a := r.partitionOf(resp); {

@@ -19,7 +19,8 @@ func findRecord(b protocol.Batch, h hit, least int64, want func(delta, timestamp
 	v, timestamp = -1, -1
 	n := 0 // place of the record among those of the batch
 	err = protocol.NewRecoder(protocol.DefaultMaxOut).Records(b, func(r protocol.RecordView) bool {
-		at, t := offset(n, r), b.Timestamp(r)
+		at := offset(n, r)
+		t := b.Timestamp(r)
 		n++
 		if at < least || !want(int64(r.OffsetDelta), t) {
 			return true

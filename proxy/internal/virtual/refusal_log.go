@@ -42,7 +42,8 @@ func (l *refusalLog) first(r refusedWrite, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.said == nil || now.Sub(l.since) >= refusalEvery {
-		l.since, l.said = now, map[refusedWrite]bool{}
+		l.since = now
+		l.said = map[refusedWrite]bool{}
 	}
 	if l.said[r] || len(l.said) >= maxRefusals {
 		return false

@@ -120,7 +120,8 @@ func (c *shareCall) begin() {
 	}
 	c.s.own = 0
 	for k, p := range c.s.parts {
-		p.wanted, p.fetched = false, false
+		p.wanted = false
+		p.fetched = false
 		if c.outdated(p) {
 			delete(c.s.parts, k)
 		}
@@ -163,7 +164,8 @@ func (c *shareCall) part(id [16]byte, partition int32) *sharePart {
 // acknowledge takes in what the client says about a partition.
 func (c *shareCall) acknowledge(p *sharePart, given []acknowledgement) {
 	if before := c.acks[p]; before != nil { // the request names the partition twice
-		before.physical, before.code = nil, kerr.InvalidRequest.Code
+		before.physical = nil
+		before.code = kerr.InvalidRequest.Code
 		return
 	}
 	a := &shareAcks{given: given, physical: given}
@@ -185,7 +187,10 @@ func (c *shareCall) settle() {
 // ownAcknowledge returns an empty ShareAcknowledge of the member.
 func (c *shareCall) ownAcknowledge(epoch int32) *kmsg.ShareAcknowledgeRequest {
 	q := kmsg.NewPtrShareAcknowledgeRequest()
-	q.Version, q.GroupID, q.MemberID, q.ShareSessionEpoch = c.request.GetVersion(), c.group, c.member, epoch
+	q.Version = c.request.GetVersion()
+	q.GroupID = c.group
+	q.MemberID = c.member
+	q.ShareSessionEpoch = epoch
 	if lo, hi, ok := c.x.UpstreamVersion(protocol.KeyShareAcknowledge); ok {
 		q.Version = max(lo, min(hi, q.Version))
 	}
@@ -220,7 +225,8 @@ func (h *Handlers) shareLog(p *sharePart) *ledger.Partition { return h.snapshot(
 func inTopic[T any](topics *[]T, places map[[16]byte]int, id [16]byte, empty T) *T {
 	i, ok := places[id]
 	if !ok {
-		i, *topics = len(*topics), append(*topics, empty)
+		i = len(*topics)
+		*topics = append(*topics, empty)
 		places[id] = i
 	}
 	return &(*topics)[i]

@@ -44,8 +44,13 @@ func shareBench(t *testing.T) (*bench, *proxytest.History, *sharer) {
 
 func (m *sharer) fetchRequest(most int32, acks ...acknowledgement) *kmsg.ShareFetchRequest {
 	q := kmsg.NewPtrShareFetchRequest()
-	q.Version, q.GroupID, q.MemberID, q.ShareSessionEpoch, q.MaxRecords, q.MaxWaitMillis = 2, new("g"), &m.name, m.epoch, most, 500
-	p := (kmsg.ShareFetchRequestTopicPartition{})
+	q.Version = 2
+	q.GroupID = new("g")
+	q.MemberID = &m.name
+	q.ShareSessionEpoch = m.epoch
+	q.MaxRecords = most
+	q.MaxWaitMillis = 500
+	p := kmsg.ShareFetchRequestTopicPartition{}
 	if m.epoch == 0 || len(acks) > 0 {
 		for _, a := range acks {
 			p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
@@ -94,7 +99,10 @@ func (m *sharer) fetch(most int32, acks ...acknowledgement) (got []proxytest.Liv
 
 func (m *sharer) acknowledge(acks ...acknowledgement) int16 {
 	q := kmsg.NewPtrShareAcknowledgeRequest()
-	q.Version, q.GroupID, q.MemberID, q.ShareSessionEpoch = 2, new("g"), &m.name, m.epoch
+	q.Version = 2
+	q.GroupID = new("g")
+	q.MemberID = &m.name
+	q.ShareSessionEpoch = m.epoch
 	q.Topics = []kmsg.ShareAcknowledgeRequestTopic{{TopicID: m.id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{AcknowledgementBatches: acks}}}}
 	m.b.st = m.st
 	r := respond[*kmsg.ShareAcknowledgeResponse](m.b, q)
@@ -181,7 +189,8 @@ func drawShareStep(t *rapid.T, h *proxytest.History) {
 func TestM12ShareGroups(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)
-		h, broker := proxytest.NewHistory(rt, b.Broker.Part("m", 0)), proxytest.NewShareBroker(b.Broker)
+		h := proxytest.NewHistory(rt, b.Broker.Part("m", 0))
+		broker := proxytest.NewShareBroker(b.Broker)
 		h.Show(b.Destination)
 		id := b.ID("m", 1)
 		b.onWait = func() { h.Show(b.Destination) }
@@ -426,7 +435,9 @@ func TestHeldOffsets(t *testing.T) {
 			}
 			count := int(rapid.SampledFrom([]int64{1, n}).Draw(rt, "types"))
 			a := ack(v, v+n-1, rapid.SliceOfN(rapid.Int8Range(0, 4), count, count).Draw(rt, "type")...)
-			want, got, valid := map[int64]int8{}, map[int64]int8{}, true
+			want := map[int64]int8{}
+			got := map[int64]int8{}
+			valid := true
 			for at := v; at < v+n; at++ {
 				t := a.AcknowledgeTypes[int(at-v)%count]
 				if p, ok := model[at]; ok {

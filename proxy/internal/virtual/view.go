@@ -123,7 +123,8 @@ func everShown(p *ledger.Partition) int64 {
 	if p.Record.Shadow != nil {
 		return p.Record.Shadow.Target
 	}
-	t, cp := p.Tail(), p.Checkpoint
+	t := p.Tail()
+	cp := p.Checkpoint
 	switch {
 	case t.Known && t.Sure:
 		return t.EverShown

@@ -55,7 +55,8 @@ func (s *Set) meetPredecessor() error {
 }
 
 func receive(c *net.UnixConn) (fds []int, _ error) {
-	kind, oob := make([]byte, 1), make([]byte, unix.CmsgSpace(4))
+	kind := make([]byte, 1)
+	oob := make([]byte, unix.CmsgSpace(4))
 	for len(fds) < maxSockets {
 		_, n, _, _, err := c.ReadMsgUnix(kind, oob)
 		if err != nil || kind[0] == msgEnd {

@@ -122,7 +122,8 @@ func (s *Set) Listen(network, address string) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
-	k.used, k.lent = true, true
+	k.used = true
+	k.lent = true
 	return &loan{Listener: ln, giveBack: sync.OnceFunc(func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()

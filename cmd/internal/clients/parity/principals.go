@@ -50,7 +50,9 @@ func certificates(c *config.Config) *users.Certificates {
 func ACLOptions(m *config.Mirror, dst config.Destination) (mirror.ACLOptions, error) {
 	o, err := mirror.NewACLOptions(m.ACLs.Include, m.ACLs.Exclude, m.ACLs.ExcludePrincipals)
 	if err == nil {
-		o.Enabled, o.DryRun, o.AtOnce = m.ACLs.Enabled, m.ACLs.DryRun, m.ACLs.WritesAtOnce
+		o.Enabled = m.ACLs.Enabled
+		o.DryRun = m.ACLs.DryRun
+		o.AtOnce = m.ACLs.WritesAtOnce
 		o.Tool = aclTool(login(dst))
 		o.Quotas, err = QuotaOptions(m, dst)
 	}
@@ -88,7 +90,8 @@ func (c Clusters) GainsOnReturn(ctx context.Context, topics []string) ([]problem
 	if err != nil {
 		return nil, err
 	}
-	o.Tool, o.Quotas.User = aclTool(c.Config.Source), o.Quotas.SourceUser
+	o.Tool = aclTool(c.Config.Source)
+	o.Quotas.User = o.Quotas.SourceUser
 	back := mirror.Comparison{Mirror: c.Config.Name, Source: c.Destination, Destination: c.Source}
 	return back.Gains(ctx, o, filter, topics, true)
 }

@@ -37,7 +37,8 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 	if err != nil {
 		return r, err
 	}
-	seen, entered := needs.Logins(known), map[string]bool{}
+	seen := needs.Logins(known)
+	entered := map[string]bool{}
 	if known.Ways.Swap() {
 		entered = known.Entries.Principals(known.To.Other())
 	}

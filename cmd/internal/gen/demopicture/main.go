@@ -50,11 +50,14 @@ func picture(screen string) string {
 	}
 	var b strings.Builder
 	rows := strings.Split(screen[:strings.LastIndex(screen, "\n")], "\n")
-	w, h := (demo.Width-1)*cellWidth+2*margin, len(rows)*cellHeight+2*margin
+	w := (demo.Width-1)*cellWidth + 2*margin
+	h := len(rows)*cellHeight + 2*margin
 	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" font-size="15" font-family="ui-monospace, Menlo, Consolas, 'DejaVu Sans Mono', monospace">`+"\n", w, h)
 	b.WriteString(`<rect width="100%" height="100%" rx="10" fill="#12151d"/>` + "\n")
 	for row, line := range rows {
-		x, y, style := margin, margin+row*cellHeight, ""
+		x := margin
+		y := margin + row*cellHeight
+		style := ""
 		paths := map[string]string{}
 		var order []string
 		for _, m := range pieceRE.FindAllStringSubmatch(line, -1) {

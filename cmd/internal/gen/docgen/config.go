@@ -50,7 +50,8 @@ var olderRE = regexp.MustCompile(`^(destination|mirrors\[]\.source(_admin)?|list
 
 func (t *tables) rows(prefix string, v reflect.Value) {
 	for i := range v.NumField() {
-		f, inner := v.Type().Field(i), v.Field(i)
+		f := v.Type().Field(i)
+		inner := v.Field(i)
 		if !f.IsExported() {
 			continue
 		}
@@ -59,19 +60,24 @@ func (t *tables) rows(prefix string, v reflect.Value) {
 		case f.Type == reflect.TypeFor[config.PortRange]():
 			inner = reflect.Value{}
 		case f.Type == reflect.TypeFor[[]config.Mirror]():
-			key, inner = key+"[]", reflect.ValueOf(config.DefaultMirror())
+			key = key + "[]"
+			inner = reflect.ValueOf(config.DefaultMirror())
 		case f.Type.Kind() == reflect.Slice && f.Type.Elem().Kind() == reflect.Struct:
-			key, inner = key+"[]", reflect.Zero(f.Type.Elem())
+			key = key + "[]"
+			inner = reflect.Zero(f.Type.Elem())
 		case f.Type.Kind() == reflect.Map && f.Type.Elem().Kind() == reflect.Struct:
-			key, inner = key+".NAME", reflect.Zero(f.Type.Elem())
+			key = key + ".NAME"
+			inner = reflect.Zero(f.Type.Elem())
 		case f.Type.Kind() != reflect.Struct:
-			def, inner = show(inner), reflect.Value{}
+			def = show(inner)
+			inner = reflect.Value{}
 		}
 		if also := strings.Fields(f.Tag.Get("also")); len(also) > 0 {
 			doc += " Other names: `" + strings.Join(also, "`, `") + "`."
 		}
 		if first := t.first[f.Type]; first != "" && inner.IsZero() {
-			doc, inner = doc+" It has the keys of `"+first+"`.", reflect.Value{}
+			doc = doc + " It has the keys of `" + first + "`."
+			inner = reflect.Value{}
 		}
 		b := &t.today
 		if olderRE.MatchString(key) {

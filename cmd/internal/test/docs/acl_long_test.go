@@ -87,7 +87,8 @@ func TestRightsAreEnough(t *testing.T) {
 	_, err = content.Produce(ctx, dst.Bootstrap(), "other", 0, content.Batch(1_700_000_000_000, "k", "v"))
 	require.Error(t, err)
 
-	conf, port := filepath.Join(t.TempDir(), "lockstep.yaml"), netip.MustParseAddrPort(l.Bootstrap()).Port()
+	conf := filepath.Join(t.TempDir(), "lockstep.yaml")
+	port := netip.MustParseAddrPort(l.Bootstrap()).Port()
 	require.NoError(t, os.WriteFile(conf, fmt.Appendf(nil, "listeners:\n- {address: %s, broker_ports: %d-%d}\n"+
 		"destination: {bootstrap: [%q]}\nmirrors:\n- {name: dc1, source: {bootstrap: [%q]}, topics: {include: [rights]}, groups: {include: [rights-group]}}\n",
 		l.Bootstrap(), port+2, port+15, dst.Bootstrap(), src.Bootstrap()), 0o600))
@@ -162,7 +163,9 @@ func ungrant(ctx context.Context, t *testing.T, c *testkafka.Cluster, kind kmsg.
 	req := kmsg.NewPtrDeleteACLsRequest()
 	f := kmsg.NewDeleteACLsRequestFilter()
 	f.ResourceType, f.ResourcePatternType = kind, kmsg.ACLResourcePatternTypeAny
-	f.Principal, f.Operation, f.PermissionType = kmsg.StringPtr("User:ANONYMOUS"), kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAllow
+	f.Principal = kmsg.StringPtr("User:ANONYMOUS")
+	f.Operation = kmsg.ACLOperationAny
+	f.PermissionType = kmsg.ACLPermissionTypeAllow
 	req.Filters = append(req.Filters, f)
 	resp, err := req.RequestWith(ctx, aclClient(t, c))
 	require.NoError(t, err)
@@ -186,8 +189,13 @@ func grant(ctx context.Context, t *testing.T, c *testkafka.Cluster, table string
 	add := func(user string, kind kmsg.ACLResourceType, name string, pattern kmsg.ACLResourcePatternType, ops ...kmsg.ACLOperation) {
 		for _, op := range ops {
 			a := kmsg.NewCreateACLsRequestCreation()
-			a.ResourceType, a.ResourceName, a.ResourcePatternType = kind, name, pattern
-			a.Principal, a.Host, a.Operation, a.PermissionType = "User:"+user, "*", op, kmsg.ACLPermissionTypeAllow
+			a.ResourceType = kind
+			a.ResourceName = name
+			a.ResourcePatternType = pattern
+			a.Principal = "User:" + user
+			a.Host = "*"
+			a.Operation = op
+			a.PermissionType = kmsg.ACLPermissionTypeAllow
 			req.Creations = append(req.Creations, a)
 		}
 	}

@@ -58,7 +58,8 @@ func TestReleasesAgree(t *testing.T) {
 	var table []e2e.Release
 	var commits []string
 	for _, m := range releaseRE.FindAllStringSubmatch(page(t, "docs/changelog.md"), -1) {
-		table, commits = append(table, e2e.Release{Name: m[1], Commit: m[2]}), append(commits, m[2])
+		table = append(table, e2e.Release{Name: m[1], Commit: m[2]})
+		commits = append(commits, m[2])
 	}
 	require.Equal(t, e2e.Releases(), table)
 	require.Contains(t, page(t, "Makefile"), "\nRELEASES := "+strings.Join(commits, " ")+"\n")

@@ -92,7 +92,8 @@ func TestDeployAlerts(t *testing.T) {
 	}
 	require.NoError(t, yaml.UnmarshalWithOptions([]byte(page(t, "deploy/alerts.yml")), &file, yaml.Strict()))
 	require.Len(t, file.Groups, 1)
-	list, told := rows(t, "docs/reference/metrics.md", ""), rows(t, "docs/reference/alerts.md", "Alerts")
+	list := rows(t, "docs/reference/metrics.md", "")
+	told := rows(t, "docs/reference/alerts.md", "Alerts")
 	have := map[string]bool{}
 	for _, r := range file.Groups[0].Rules {
 		have[r.Alert] = true

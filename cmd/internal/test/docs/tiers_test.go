@@ -12,7 +12,8 @@ import (
 
 // A long test whose file names no part would never run. A part has only long tests, because the others run in their own tiers.
 func TestTiers(t *testing.T) {
-	mark, test := regexp.MustCompile(`(?m)^//test:part (\S+)$`), regexp.MustCompile(`(?m)^func Test\w+\(t `)
+	mark := regexp.MustCompile(`(?m)^//test:part (\S+)$`)
+	test := regexp.MustCompile(`(?m)^func Test\w+\(t `)
 	parts := map[string]bool{}
 	for name, text := range sources(t) {
 		marks := mark.FindAllStringSubmatch(text, -1)

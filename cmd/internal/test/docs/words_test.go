@@ -156,7 +156,8 @@ func TestNamesExist(t *testing.T) {
 		}
 	}
 	internals := append(designPages(t), "docs/internals/hazards.md", "docs/internals/libraries.md")
-	test, file := regexp.MustCompile(`^(?:Test|Fuzz|Benchmark)[A-Z]`), regexp.MustCompile(`\.(?:go|txt)$`)
+	test := regexp.MustCompile(`^(?:Test|Fuzz|Benchmark)[A-Z]`)
+	file := regexp.MustCompile(`\.(?:go|txt)$`)
 	for name, text := range pages(t) {
 		for _, m := range regexp.MustCompile("`([A-Za-z]\\w*(?:\\.\\w+)*)`").FindAllStringSubmatch(text, -1) {
 			if file.MatchString(m[1]) || !test.MatchString(m[1]) && !slices.Contains(internals, name) {

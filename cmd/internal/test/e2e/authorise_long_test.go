@@ -87,10 +87,12 @@ func questions() []question {
 			r.TimeoutMillis, r.Topics = 5000, []kmsg.DeleteTopicsRequestTopic{{TopicID: id}}
 		})},
 		{"CreatePartitions", 0, fill(&kmsg.CreatePartitionsRequest{}, func(r *kmsg.CreatePartitionsRequest, topic string, _ [16]byte) {
-			r.TimeoutMillis, r.Topics = 5000, []kmsg.CreatePartitionsRequestTopic{{Topic: topic, Count: 2}}
+			r.TimeoutMillis = 5000
+			r.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: topic, Count: 2}}
 		})},
 		{"CreateTopics", 0, fill(&kmsg.CreateTopicsRequest{}, func(r *kmsg.CreateTopicsRequest, topic string, _ [16]byte) {
-			r.TimeoutMillis, r.Topics = 5000, []kmsg.CreateTopicsRequestTopic{{Topic: topic, NumPartitions: 1, ReplicationFactor: 1}}
+			r.TimeoutMillis = 5000
+			r.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: topic, NumPartitions: 1, ReplicationFactor: 1}}
 		})},
 		{"AlterConfigs", 0, fill(&kmsg.AlterConfigsRequest{}, func(r *kmsg.AlterConfigsRequest, topic string, _ [16]byte) {
 			v := "compact"
@@ -108,12 +110,18 @@ func questions() []question {
 		})},
 		{"ShareFetch", 0, fill(&kmsg.ShareFetchRequest{}, func(r *kmsg.ShareFetchRequest, _ string, id [16]byte) {
 			member := shareMember
-			r.GroupID, r.MemberID, r.MaxBytes, r.MaxRecords, r.BatchSize = &group, &member, 1<<20, 10, 10
+			r.GroupID = &group
+			r.MemberID = &member
+			r.MaxBytes = 1 << 20
+			r.MaxRecords = 10
+			r.BatchSize = 10
 			r.Topics = []kmsg.ShareFetchRequestTopic{{TopicID: id, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}}}
 		})},
 		{"ShareAcknowledge", 0, fill(&kmsg.ShareAcknowledgeRequest{}, func(r *kmsg.ShareAcknowledgeRequest, _ string, id [16]byte) {
 			member := "AAAAAAAAAAAAAAAAAAAAAg" // without a session
-			r.GroupID, r.MemberID, r.ShareSessionEpoch = &group, &member, 1
+			r.GroupID = &group
+			r.MemberID = &member
+			r.ShareSessionEpoch = 1
 			r.Topics = []kmsg.ShareAcknowledgeRequestTopic{{TopicID: id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{}}}}
 		})},
 		{"DescribeShareGroupOffsets", 0, fill(&kmsg.DescribeShareGroupOffsetsRequest{}, func(r *kmsg.DescribeShareGroupOffsetsRequest, topic string, _ [16]byte) {
@@ -138,7 +146,10 @@ func questions() []question {
 			r.Topics = []kmsg.OffsetDeleteRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{}}}}
 		})},
 		{"TxnOffsetCommit", 0, fill(&kmsg.TxnOffsetCommitRequest{}, func(r *kmsg.TxnOffsetCommitRequest, topic string, _ [16]byte) {
-			r.TransactionalID, r.Group, r.ProducerID, r.Generation = "x", group, 1, -1
+			r.TransactionalID = "x"
+			r.Group = group
+			r.ProducerID = 1
+			r.Generation = -1
 			r.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}}}}
 		})},
 		{"AddPartitionsToTxn", 3, fill(&kmsg.AddPartitionsToTxnRequest{}, func(r *kmsg.AddPartitionsToTxnRequest, topic string, _ [16]byte) {

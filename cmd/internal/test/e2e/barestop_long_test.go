@@ -62,7 +62,8 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 
 	same := func(topic string) {
 		t.Helper()
-		shown, bare := recordsAt(ctx, t, l.Bootstrap(), topic), recordsAt(ctx, t, dst.Bootstrap(), topic)
+		shown := recordsAt(ctx, t, l.Bootstrap(), topic)
+		bare := recordsAt(ctx, t, dst.Bootstrap(), topic)
 		require.Len(t, bare, len(shown), topic)
 		for i := range bare {
 			bare[i].LeaderEpoch = shown[i].LeaderEpoch

@@ -33,7 +33,8 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	}
 	s.create("s-compacted", 1, 10, map[string]string{"cleanup.policy": "compact"})
 	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Source: s.src, Destination: s.dst, Include: []string{"s-.*"}, Front: true})
-	there, here := kadm.NewClient(s.producer()), kadm.NewClient(groupClient(t, s.dst.Bootstrap()))
+	there := kadm.NewClient(s.producer())
+	here := kadm.NewClient(groupClient(t, s.dst.Bootstrap()))
 	// comesTo repeats a command until its output matches.
 	comesTo := func(pattern string, args ...string) {
 		t.Helper()

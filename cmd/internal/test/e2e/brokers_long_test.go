@@ -130,7 +130,10 @@ func TestReadersOutlastTheBroker(t *testing.T) {
 			part := kmsg.NewFetchRequestTopicPartition()
 			part.FetchOffset, part.PartitionMaxBytes = offset, 1<<20
 			q := kmsg.NewPtrFetchRequest()
-			q.Version, q.MinBytes, q.MaxWaitMillis = 12, 1, 600_000 // far beyond the connection's timeout
+			// far beyond the connection's timeout
+			q.Version = 12
+			q.MinBytes = 1
+			q.MaxWaitMillis = 600_000
 			q.Topics = []kmsg.FetchRequestTopic{{Topic: "marker", Partitions: []kmsg.FetchRequestTopicPartition{part}}}
 			began := time.Now()
 			resp, err := q.RequestWith(ctx, c)
@@ -291,7 +294,9 @@ func TestReadersOfATieredTopic(t *testing.T) {
 // The destination loses its disks and comes back empty at its address: first with the same cluster id, then with another.
 func TestDestinationComesBackEmpty(t *testing.T) {
 	const topic = "replaced"
-	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
+	ctx := withTimeout(t, 2*time.Minute)
+	src := sharedSource(t)
+	dst := destination(t, 1)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}})
@@ -330,7 +335,9 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 // keeps changing. A member that follows one with another instance id waits for that one's session, with or without
 // the proxy, because a static member does not leave its group when it closes.
 func TestStaticMembersGetTheirFirstRecords(t *testing.T) {
-	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
+	ctx := withTimeout(t, 2*time.Minute)
+	src := sharedSource(t)
+	dst := destination(t, 1)
 	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"churn-.*"}})
 	first := func(addr, topic, group, instance string) (time.Duration, error) {
 		began := time.Now()

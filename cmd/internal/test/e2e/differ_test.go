@@ -35,7 +35,8 @@ type scramKafka struct {
 func startScramKafka(h *firstHour, name, version, port string, props map[string]string) *scramKafka {
 	const module = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 	k := &scramKafka{h: h, address: h.host + port}
-	props["sasl.enabled.mechanisms"], props["listener.name.apps.scram-sha-512.sasl.jaas.config"] = "SCRAM-SHA-512", module+";"
+	props["sasl.enabled.mechanisms"] = "SCRAM-SHA-512"
+	props["listener.name.apps.scram-sha-512.sasl.jaas.config"] = module + ";"
 	props["broker.session.timeout.ms"] = "9000" // Kafka's default
 	k.Cluster = testkafka.Start(h.T, testkafka.Options{Name: name, Version: version, Props: props, Listeners: []testkafka.Listener{
 		{Name: "APPS", Protocol: "SASL_PLAINTEXT", Listen: k.address, Advertised: k.address},
@@ -62,7 +63,8 @@ func (k *scramKafka) setPassword(user, password string) {
 func (k *scramKafka) requireClassified() {
 	text, err := os.ReadFile("../../../../internal/clients/needs/testdata/other_settings.txt")
 	require.NoError(k.h, err)
-	others, compared := strings.Fields(regexp.MustCompile(`#.*`).ReplaceAllString(string(text), "")), needs.SettingKeys()
+	others := strings.Fields(regexp.MustCompile(`#.*`).ReplaceAllString(string(text), ""))
+	compared := needs.SettingKeys()
 	described, err := k.adm.DescribeBrokerConfigs(k.h.ctx, 1)
 	require.NoError(k.h, err)
 	keys := []string{needs.AllowEveryone} // brokers list the authorizer's keys only if they are set

@@ -24,7 +24,8 @@ var requestsRE = regexp.MustCompile(`msg="connection closed".* requests=(\d+)`)
 // again and again (OT-23, PX-075 in the large).
 func TestGroupEpochsAfterManyElections(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
-	src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2, Props: steady}), destination(t, 1)
+	src := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2, Props: steady})
+	dst := destination(t, 1)
 	const topic, elections = "elections", 12
 	replicated(ctx, t, src, topic)
 	l := e2e.Start(t, &binary, e2e.Setup{

@@ -34,7 +34,9 @@ type ghosts struct {
 // classic leaves the group in the middle of its rebalance unless stable is set.
 func (g ghosts) classic(group, topic string, instance *string, stable bool) {
 	join := kmsg.NewPtrJoinGroupRequest()
-	join.Group, join.InstanceID, join.ProtocolType = group, instance, "consumer"
+	join.Group = group
+	join.InstanceID = instance
+	join.ProtocolType = "consumer"
 	join.SessionTimeoutMillis, join.RebalanceTimeoutMillis = 300_000, 300_000
 	join.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: (&kmsg.ConsumerMemberMetadata{Topics: []string{topic}}).AppendTo(nil)}}
 	sync := &kmsg.SyncGroupRequest{Group: group, InstanceID: instance, ProtocolType: new("consumer"), Protocol: new("range")}

@@ -90,9 +90,13 @@ func followLogins(t *testing.T, marked string) {
 	}
 	key := kgo.SASL(plain.Auth{User: "KEY17", Pass: "c4nary-KEY17"}.AsMechanism())
 	password := kgo.SASL(scram.Auth{User: "billing", Pass: "c4nary-billing"}.AsSha512Mechanism())
-	users, login, other := g.files[1], key, password
+	users := g.files[1]
+	login := key
+	other := password
 	if marked == "new" {
-		users, login, other = g.files[2], password, key
+		users = g.files[2]
+		login = password
+		other = key
 	}
 
 	h.once(line("lockstep init --source old.properties --destination new.properties --address lockstep.example:9092 --cert-file front.crt --key-file front.key")+

@@ -72,7 +72,9 @@ func migrationLines(c *country, g *guide) func(string) string {
 
 // leaveLockstep gives the guide's last three steps.
 func leaveLockstep(c *country, g *guide, w *workload, line func(string) string) {
-	t, old, site := g.t, c.sites[0].kafka, c.sites[1]
+	t := g.t
+	old := c.sites[0].kafka
+	site := c.sites[1]
 	l1, l2 := site.machines[0], site.machines[1]
 	for i, m := range site.machines {
 		m.save("lockstep.yaml", regexp.MustCompile(`(?m)^  - name: old\n(    .*\n)+|^mirrors:\n( .*\n)+`).ReplaceAllString(m.read("lockstep.yaml"), ""))

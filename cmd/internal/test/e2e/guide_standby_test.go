@@ -20,7 +20,10 @@ func TestStandbyRunbook(t *testing.T) {
 	g.ctx = c.ctx
 	w := newWorkload(c)
 	primary, standby := c.sites[0], c.sites[1]
-	p1, p2, s1, s2 := primary.machines[0], primary.machines[1], standby.machines[0], standby.machines[1]
+	p1 := primary.machines[0]
+	p2 := primary.machines[1]
+	s1 := standby.machines[0]
+	s2 := standby.machines[1]
 	line := func(command string) string {
 		t.Helper()
 		g.tick(strings.TrimPrefix(command, "lockstep "))

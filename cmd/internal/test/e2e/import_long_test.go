@@ -26,7 +26,8 @@ func TestDivergedImport(t *testing.T) {
 	const topic, table, many = "cut-orders", "cut-table", 25_000
 	ctx := withTimeout(t, 3*time.Minute)
 	ca, cb := destination(t, 1), destination(t, 1)
-	a, b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", ca), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", cb)
+	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", ca)
+	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", cb)
 	a.Mirrors("from-b", b.Bootstrap(), []string{"cut-.*"})
 	b.Mirrors("from-a", ca.Bootstrap(), []string{"cut-.*"})
 	s := stopSite{b.Lockstep, t, ctx, ca, cb}

@@ -139,9 +139,15 @@ func (h *firstHour) olderFile() string {
 	c, err := config.Load(filepath.Join(h.dir, "lockstep.yaml"))
 	require.NoError(h, err)
 	plain := c.Listeners[0]
-	plain.Address, plain.BrokerPorts, plain.Cutover = h.host+":19192", config.PortRange{First: 19200, Last: 19249}, ""
+	plain.Address = h.host + ":19192"
+	plain.BrokerPorts = config.PortRange{First: 19200, Last: 19249}
+	plain.Cutover = ""
 	older := config.Default()
-	older.Listeners, older.Destination, older.Mirrors, older.Admin, older.Instance = append(c.Listeners, plain), c.Destination, c.Mirrors, c.Admin, c.Instance
+	older.Listeners = append(c.Listeners, plain)
+	older.Destination = c.Destination
+	older.Mirrors = c.Mirrors
+	older.Admin = c.Admin
+	older.Instance = c.Instance
 	text, err := older.YAML()
 	require.NoError(h, err)
 	require.NotContains(h, string(text), "clusters:")

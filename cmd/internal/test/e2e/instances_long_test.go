@@ -112,11 +112,18 @@ func secondSignalOnce(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic 
 // longPoll is a Fetch from an offset that waits for so long.
 func longPoll(ctx context.Context, c *oracle.Conn, topic string, offset int64, wait time.Duration) (*kmsg.FetchResponse, error) {
 	r := kmsg.NewPtrFetchRequest()
-	r.ReplicaID, r.MaxWaitMillis, r.MinBytes, r.MaxBytes, r.SessionEpoch = -1, int32(wait/time.Millisecond), 1, 1<<20, -1
+	r.ReplicaID = -1
+	r.MaxWaitMillis = int32(wait / time.Millisecond)
+	r.MinBytes = 1
+	r.MaxBytes = 1 << 20
+	r.SessionEpoch = -1
 	rt := kmsg.NewFetchRequestTopic()
 	rt.Topic = topic
 	rp := kmsg.NewFetchRequestTopicPartition()
-	rp.FetchOffset, rp.PartitionMaxBytes, rp.CurrentLeaderEpoch, rp.LastFetchedEpoch = offset, 1<<20, -1, -1
+	rp.FetchOffset = offset
+	rp.PartitionMaxBytes = 1 << 20
+	rp.CurrentLeaderEpoch = -1
+	rp.LastFetchedEpoch = -1
 	rt.Partitions = append(rt.Partitions, rp)
 	r.Topics = append(r.Topics, rt)
 	resp, err := c.Do(ctx, r, 12)

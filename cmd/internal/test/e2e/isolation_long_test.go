@@ -94,7 +94,8 @@ func TestOneFailingPartitionOfHundreds(t *testing.T) {
 func TestRO01NewSourceBroker(t *testing.T) {
 	const topic = "moved-away"
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2}), sharedDestination(t)
+	src := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2})
+	dst := sharedDestination(t)
 	require.NoError(t, src.Stop(2))
 	cl := groupClient(t, src.Bootstrap())
 	adm := kadm.NewClient(cl)

@@ -29,7 +29,9 @@ import (
 func TestKerberos(t *testing.T) {
 	const topic = "kerberos"
 	testkafka.Require(t)
-	ctx, dir, kdc := withTimeout(t, 2*time.Minute), t.TempDir(), testkafka.StartKDC(t)
+	ctx := withTimeout(t, 2*time.Minute)
+	dir := t.TempDir()
+	kdc := testkafka.StartKDC(t)
 	hosts := filepath.Join(dir, "hosts")
 	tlstest.Write(t, hosts, []byte("127.0.0.1 lockstep.test\n127.0.0.1 localhost\n"))
 	jvm := []string{"-Djava.security.krb5.conf=" + kdc.Config, "-Djdk.net.hosts.file=" + hosts}
@@ -51,7 +53,8 @@ func TestKerberos(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
 
-	keytab, cache := kdc.Add("lockstep/host", "-maxlife", "15 seconds"), kdc.Kinit("mirror", kdc.Add("mirror"))
+	keytab := kdc.Add("lockstep/host", "-maxlife", "15 seconds")
+	cache := kdc.Kinit("mirror", kdc.Add("mirror"))
 	service := "kafka/lockstep.test"
 	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Config: func(bootstrap string) string {
 		return fmt.Sprintf(`listeners:

@@ -18,7 +18,9 @@ import (
 
 // Two transactions are open at the stop. The source aborts one, which loses nothing, and commits the other.
 func TestAnAbortAfterTheStopIsNotLate(t *testing.T) {
-	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
+	ctx := withTimeout(t, 2*time.Minute)
+	src := sharedSource(t)
+	dst := destination(t, 1)
 	topics := []string{"ends-in-abort", "ends-in-commit"}
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: topics})
 	var open []*kgo.Client

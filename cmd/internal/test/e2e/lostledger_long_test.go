@@ -54,7 +54,9 @@ func TestLostLedger(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), ordinary, 1, nil))
 	appendNumbers(ctx, t, dst.Bootstrap(), ordinary, 0, 3)
 	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"lostl-.*"}, Front: true, Limits: []string{"drain_timeout: 1s"}})
-	proxy, adm, dir := l.Bootstrap(), adminAt(t, dst.Bootstrap()), t.TempDir()
+	proxy := l.Bootstrap()
+	adm := adminAt(t, dst.Bootstrap())
+	dir := t.TempDir()
 	all := []string{running, stopped, twice, compacted, aged}
 	for _, topic := range all {
 		l.WaitCaughtUp(ctx, topic, 1)

@@ -26,7 +26,8 @@ import (
 // consumerSites starts two clusters with the topic "in", and an instance.
 func consumerSites(ctx context.Context, t *testing.T, standbyVersion, policy string) *e2e.Lockstep {
 	props := maps.Clone(steady)
-	props["group.consumer.heartbeat.interval.ms"], props["group.consumer.min.heartbeat.interval.ms"] = "1000", "1000"
+	props["group.consumer.heartbeat.interval.ms"] = "1000"
+	props["group.consumer.min.heartbeat.interval.ms"] = "1000"
 	primary := testkafka.Start(t, testkafka.Options{Name: "primary", Props: maps.Clone(props)})
 	props["group.consumer.migration.policy"] = policy
 	standby := testkafka.Start(t, testkafka.Options{Name: "standby", Version: standbyVersion, Props: props})
@@ -37,7 +38,8 @@ func consumerSites(ctx context.Context, t *testing.T, standbyVersion, policy str
 // feed writes a round of records, which takes some heartbeats, and waits until so many groups have got each of them once.
 func (g *runningGroups) feed(ctx context.Context, groups int64) {
 	const records = 24
-	producer, want := groupClient(g.t, g.address, kgo.RecordPartitioner(kgo.RoundRobinPartitioner())), g.got.Load()+groups*records
+	producer := groupClient(g.t, g.address, kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	want := g.got.Load() + groups*records
 	defer producer.Close()
 	for range records {
 		require.NoError(g.t, producer.ProduceSync(ctx, &kgo.Record{Topic: "in"}).FirstErr())
@@ -132,7 +134,9 @@ func TestAClusterThatUpgradesNoGroupIsNamed(t *testing.T) {
 func TestTheConsumerProtocolFollowsChangesAroundASwitch(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	l := consumerSites(ctx, t, "", "bidirectional")
-	g, modern, adm := newRunningGroups(t, l.Bootstrap()), kgo.ServerSideBalancer(), kadm.NewClient(groupClient(t, l.Bootstrap()))
+	g := newRunningGroups(t, l.Bootstrap())
+	modern := kgo.ServerSideBalancer()
+	adm := kadm.NewClient(groupClient(t, l.Bootstrap()))
 	static := func(id string) *kgo.Client { return g.join(ctx, "static", true, modern, kgo.InstanceID(id)) }
 	staying, restarting := static("a"), static("b")
 	g.join(ctx, "cache", false, modern, kgo.DisableAutoCommit())

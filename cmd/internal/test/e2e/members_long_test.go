@@ -97,7 +97,9 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 	}
 	setup := e2e.Setup{Source: primary, Destination: standby, Config: file(fmt.Sprintf("clusters: [{name: primary, bootstrap: %q}, {name: standby, bootstrap: %q}]\n"+
 		"mirrors: [{name: dc1, topics: {include: [in]}, same_offsets: {enabled: true}}]", primary.Bootstrap(), standby.Bootstrap()))}
-	release, first, second := e2e.BinaryAt(t, e2e.Release05), e2e.BinaryAt(t, firstSeats), e2e.BinaryAt(t, firstUpgrades)
+	release := e2e.BinaryAt(t, e2e.Release05)
+	first := e2e.BinaryAt(t, firstSeats)
+	second := e2e.BinaryAt(t, firstUpgrades)
 	binary.Path(t) // no member may wait for the compiler
 	program := &upgradable{release}
 	l := e2e.Prepare(t, program, setup)
@@ -114,7 +116,8 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 		g.join(ctx, "cache", false, hasty, kgo.DisableAutoCommit())
 		statics[id] = static(id)
 	}
-	producer, written := groupClient(t, l.Bootstrap(), kgo.RecordPartitioner(kgo.RoundRobinPartitioner())), int64(0)
+	producer := groupClient(t, l.Bootstrap(), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	written := int64(0)
 	var modern *runningGroups
 	var joined int64
 	unnoticed := func(what string) {

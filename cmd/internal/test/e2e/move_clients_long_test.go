@@ -60,7 +60,9 @@ func (m *mover) await(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	require.NoError(t, await.Poll{Every: 50 * time.Millisecond, Limit: 3 * time.Minute}.For(t.Context(), func(context.Context) error {
 		m.mu.Lock()
-		ok, errs, aborts := done(), m.errs, m.aborts
+		ok := done()
+		errs := m.errs
+		aborts := m.aborts
 		m.mu.Unlock()
 		require.Empty(t, errs, "%s, after the aborts %q", m.name, aborts)
 		require.Less(t, len(aborts), 10, "%s: %q", m.name, aborts)
@@ -121,7 +123,8 @@ func (ms movers) run(t *testing.T, bootstrap string) (finish func()) {
 			t.Log(drivers.Tail())
 		}
 	})
-	run, byName := crowd.Run{Bootstrap: bootstrap, Partitions: 1, Tick: 40 * time.Millisecond, Burst: 1, Patient: true}, map[string]*mover{}
+	run := crowd.Run{Bootstrap: bootstrap, Partitions: 1, Tick: 40 * time.Millisecond, Burst: 1, Patient: true}
+	byName := map[string]*mover{}
 	for _, m := range ms {
 		s := crowd.Spec{Name: m.name, Library: crowd.Library(m.family), Role: crowd.Role(m.role), Topic: m.topic}
 		if !m.produces() {

@@ -53,7 +53,10 @@ func newProducerID(ctx context.Context, t *testing.T, at string, txnID *string) 
 
 func (s moveSites) producerIDs(ctx context.Context, t *testing.T) {
 	const topic, bare = "move-ids", "bare"
-	source, broker, here, now := s.a.Cluster.Bootstrap(), s.b.Cluster.Bootstrap(), s.b.Bootstrap(), time.Now().UnixMilli()
+	source := s.a.Cluster.Bootstrap()
+	broker := s.b.Cluster.Bootstrap()
+	here := s.b.Bootstrap()
+	now := time.Now().UnixMilli()
 	batch := func(id int64, sequence uint32, value string) []byte {
 		b := content.Batch(now, "k", value)
 		be.BigEndian.PutUint64(b[43:], uint64(id))
@@ -155,7 +158,9 @@ func (s moveSites) commits(ctx context.Context, t *testing.T) {
 		return r
 	}
 	doneOld, done := begin("done-old", 3, true), begin("done", 5, true)
-	openOld, open, zombie := begin("open-old", 3, false), begin("open", 5, false), begin("zombie", 5, false)
+	openOld := begin("open-old", 3, false)
+	open := begin("open", 5, false)
+	zombie := begin("zombie", 5, false)
 	// A failback had ended a transaction of this producer here.
 	back := begin("back", 5, false)
 	askBroker[*kmsg.InitProducerIDResponse](ctx, t, here, &kmsg.InitProducerIDRequest{

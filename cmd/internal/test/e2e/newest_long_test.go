@@ -26,7 +26,8 @@ import (
 // The newest Kafka is the destination until a failover, and the source of the failback.
 func TestNewestKafka(t *testing.T) {
 	const topic, group = "new-codecs", "new-group"
-	ctx, topics := withTimeout(t, 3*time.Minute), []string{topic, "new-transactions", "new-compacted"}
+	ctx := withTimeout(t, 3*time.Minute)
+	topics := []string{topic, "new-transactions", "new-compacted"}
 	a := testkafka.Start(t, testkafka.Options{Name: "a", Props: steady})
 	b := testkafka.Start(t, testkafka.Options{Name: "b", Props: steady, Version: testkafka.NewestVersion})
 	l := e2e.Prepare(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{"new-.*", "born-.*"}, Mirror: []string{"groups: {interval: 1s}"}})

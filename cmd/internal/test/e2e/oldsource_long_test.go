@@ -22,7 +22,8 @@ import (
 // The oldest source: Fetch v10, no topic ids, OffsetFetch v5, ZooKeeper.
 func TestOldSource(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Version: "2.1.1"}), destination(t, 1)
+	src := testkafka.Start(t, testkafka.Options{Name: "source", Version: "2.1.1"})
+	dst := destination(t, 1)
 	fromOldSource(ctx, t, src, dst, "codecs", "transactions", "compacted")
 }
 
@@ -78,7 +79,8 @@ func TestOldSourceEveryKind(t *testing.T) {
 	for _, v := range oldVersions {
 		t.Run(v, func(t *testing.T) {
 			ctx := withTimeout(t, 8*time.Minute)
-			src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Version: v}), destination(t, 1)
+			src := testkafka.Start(t, testkafka.Options{Name: "source", Version: v})
+			dst := destination(t, 1)
 			var kinds []string
 			for _, k := range content.Kinds() {
 				if k.Name != "epochs" {
@@ -96,7 +98,8 @@ func TestOldSourceUncleanElection(t *testing.T) {
 	for _, v := range oldVersions {
 		t.Run(v, func(t *testing.T) {
 			ctx := withTimeout(t, 8*time.Minute)
-			src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 3, Version: v}), destination(t, 1)
+			src := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 3, Version: v})
+			dst := destination(t, 1)
 			uncleanTopic(ctx, t, src)
 			putAll(ctx, t, src, 0, "a", 5)
 			l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.OldSource, Source: src, Destination: dst, Include: []string{uleTopic}})

@@ -132,7 +132,11 @@ func TestPositionsAndGroups(t *testing.T) {
 			l.CompareClient(ctx, r, at, from(27))
 
 			group := read
-			group.Group, group.Subscribe, group.Commit, group.Max, group.From = fmt.Sprintf("g-%s-%d", r.Name, iso), true, true, 9, "group"
+			group.Group = fmt.Sprintf("g-%s-%d", r.Name, iso)
+			group.Subscribe = true
+			group.Commit = true
+			group.Max = 9
+			group.From = "group"
 			got := l.CompareClient(ctx, r, group, all[:9])
 			m, ok := got.Find("committed", 0)
 			require.True(t, ok, r.Name)

@@ -39,7 +39,8 @@ func karapace(t *testing.T, bootstrap, topic string, standby bool) *registry {
 	t.Cleanup(ports.Release)
 	host, port, err := net.SplitHostPort(ports.Addr(0))
 	require.NoError(t, err)
-	cmd, log := exec.Command(os.Getenv("LOCKSTEP_KARAPACE"), "-m", "karapace"), filepath.Join(t.TempDir(), "karapace.log")
+	cmd := exec.Command(os.Getenv("LOCKSTEP_KARAPACE"), "-m", "karapace")
+	log := filepath.Join(t.TempDir(), "karapace.log")
 	cmd.Env = []string{
 		"KARAPACE_KARAPACE_REGISTRY=true", "KARAPACE_HOST=" + host, "KARAPACE_ADVERTISED_HOSTNAME=" + host, "KARAPACE_PORT=" + port,
 		"KARAPACE_BOOTSTRAP_URI=" + bootstrap, "KARAPACE_TOPIC_NAME=" + topic, "KARAPACE_GROUP_ID=" + topic, "KARAPACE_CLIENT_ID=k" + port,

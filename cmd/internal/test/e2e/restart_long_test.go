@@ -99,7 +99,9 @@ func (s *steadyClients) produce(addr, topic string) *heartbeat {
 
 // consume wants each record of produce once and in order.
 func (s *steadyClients) consume(addr, topic string) *heartbeat {
-	cl, h, next := s.client(addr, kgo.ConsumeTopics(topic)), &heartbeat{}, 0
+	cl := s.client(addr, kgo.ConsumeTopics(topic))
+	h := &heartbeat{}
+	next := 0
 	s.repeat(func(ctx context.Context) {
 		records := cl.PollFetches(ctx).Records()
 		for _, r := range records {
@@ -142,7 +144,9 @@ func TestCleanRestart(t *testing.T) {
 	for _, how := range []string{"handover", "activation", "unaided"} {
 		t.Run(how, func(t *testing.T) {
 			ctx := withTimeout(t, 3*time.Minute)
-			mirrored, ordinary, quiet := "restart-"+how, "ordinary-"+how, "quiet-"+how
+			mirrored := "restart-" + how
+			ordinary := "ordinary-" + how
+			quiet := "quiet-" + how
 			require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), mirrored, 1, nil))
 			require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), ordinary, 1, nil))
 			require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), quiet, 1, nil))

@@ -56,7 +56,9 @@ func addRules(ctx context.Context, t *testing.T, c *testkafka.Cluster, rules ...
 	req := kmsg.NewPtrCreateACLsRequest()
 	for _, r := range rules {
 		a := kmsg.NewCreateACLsRequestCreation()
-		a.ResourceType, a.ResourceName, a.ResourcePatternType = r.kind, r.name, kmsg.ACLResourcePatternTypeLiteral
+		a.ResourceType = r.kind
+		a.ResourceName = r.name
+		a.ResourcePatternType = kmsg.ACLResourcePatternTypeLiteral
 		a.Principal, a.Host, a.Operation, a.PermissionType = "User:"+r.user, "*", r.op, r.permission()
 		req.Creations = append(req.Creations, a)
 	}
@@ -87,7 +89,10 @@ func removeRules(ctx context.Context, t *testing.T, c *testkafka.Cluster, rules 
 func rulesOf(ctx context.Context, t *testing.T, c *testkafka.Cluster) map[rule]bool {
 	t.Helper()
 	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType, req.Operation, req.PermissionType = 1, 1, 1, 1
+	req.ResourceType = 1
+	req.ResourcePatternType = 1
+	req.Operation = 1
+	req.PermissionType = 1
 	resp, err := req.RequestWith(ctx, aclClientOf(t, c))
 	require.NoError(t, err)
 	require.Zero(t, resp.ErrorCode)
@@ -226,7 +231,8 @@ func TestACLsOnRealBrokers(t *testing.T) {
 	require.NoError(t, err)
 	const topic, group = kmsg.ACLResourceTypeTopic, kmsg.ACLResourceTypeGroup
 	all := rule{topic, "acl", kmsg.ACLOperationAll, "ANONYMOUS", true}
-	read, write := rule{topic, "acl", kmsg.ACLOperationRead, "bob", true}, rule{topic, "acl", kmsg.ACLOperationWrite, "bob", true}
+	read := rule{topic, "acl", kmsg.ACLOperationRead, "bob", true}
+	write := rule{topic, "acl", kmsg.ACLOperationWrite, "bob", true}
 	reader := rule{group, "app", kmsg.ACLOperationRead, "bob", true}
 	own := rule{topic, "acl", kmsg.ACLOperationDescribe, "carol", true}
 	parts := []rule{}

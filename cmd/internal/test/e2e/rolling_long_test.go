@@ -123,7 +123,9 @@ func atLeastOnce(t *testing.T, topic string, got clients.Result, n int) error {
 	if got.TimedOut() {
 		return fmt.Errorf("%s: the consumer waited in vain for more than %d records", topic, len(got.Recs))
 	}
-	failed, back, next := 0, 0, int64(0)
+	failed := 0
+	back := 0
+	next := int64(0)
 	for _, m := range got.Meta {
 		if m.What == "commit-failed" {
 			failed++

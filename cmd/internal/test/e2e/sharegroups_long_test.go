@@ -118,7 +118,9 @@ func TestShareGroupsFollow(t *testing.T) {
 	// One that has members here is left alone.
 	member := groupClient(t, dst.Bootstrap())
 	hb := kmsg.NewPtrShareGroupHeartbeatRequest()
-	hb.GroupID, hb.MemberID, hb.SubscribedTopicNames = "dealt-end", "AAAAAAAAAAAAAAAAAAAAAA", []string{"another"}
+	hb.GroupID = "dealt-end"
+	hb.MemberID = "AAAAAAAAAAAAAAAAAAAAAA"
+	hb.SubscribedTopicNames = []string{"another"}
 	beat, err := hb.RequestWith(ctx, member)
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(beat.ErrorCode))

@@ -265,7 +265,8 @@ func (r *killedRound) sourceLog(p int32, n int64) (log []*kgo.Record) {
 
 func (r *killedRound) judgeGroups() {
 	t, rep := r.t, r.stop.Groups
-	here, there := kadm.NewClient(groupClient(t, r.l.Bootstrap())), kadm.NewClient(groupClient(t, r.src.Bootstrap()))
+	here := kadm.NewClient(groupClient(t, r.l.Bootstrap()))
+	there := kadm.NewClient(groupClient(t, r.src.Bootstrap()))
 	places := map[string]map[int32]kadm.OffsetResponse{}
 	var back time.Duration
 	for _, a := range r.acks {

@@ -212,7 +212,9 @@ func newTroubledSite(t *testing.T) *troubledSite {
 
 func TestTroublesThatAreMended(t *testing.T) {
 	disk, s := t.TempDir(), newTroubledSite(t)
-	l, src, dst := s.fleet[0], s.setup.Source, s.setup.Destination
+	l := s.fleet[0]
+	src := s.setup.Source
+	dst := s.setup.Destination
 
 	grant := s.acl(reserved().Topics("t-one"))
 	s.named("1 (partition FAILED|topic can't be mirrored)", "TOPIC_AUTHORIZATION_FAILED")

@@ -115,7 +115,8 @@ func TestW13W15SwitchBesideOthers(t *testing.T) {
 	for _, name := range []string{topic, other} {
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), name, 1, nil))
 	}
-	b, c := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", destination(t, 1)), e2e.NewSide(t, &binary, e2e.TwoInstallations, "c", destination(t, 1))
+	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", destination(t, 1))
+	c := e2e.NewSide(t, &binary, e2e.TwoInstallations, "c", destination(t, 1))
 	b.AddFront("dc1")
 	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", src)
 	a.Mirrors("dc1", b.Bootstrap(), []string{topic})
@@ -126,7 +127,8 @@ func TestW13W15SwitchBesideOthers(t *testing.T) {
 	b.Up()
 	c.Up()
 	c.WaitState(ctx, topic, 1, "MIRRORING")
-	moved, stays := startCounting(ctx, t, topic, b.Front()), startCounting(ctx, t, other, src.Seeds()...)
+	moved := startCounting(ctx, t, topic, b.Front())
+	stays := startCounting(ctx, t, other, src.Seeds()...)
 	moved.goesOn(t)
 	_, _, _, err := content.HangTransaction(ctx, src.Bootstrap(), topic, 0, "beside-hangs")
 	require.NoError(t, err)
@@ -168,7 +170,9 @@ func TestW12W13SwitchWithFaults(t *testing.T) {
 	producer.goesOn(t)
 	api, err := adminapi.NewClient(network.OS{}, f[0].Admin(), "")
 	require.NoError(t, err)
-	clusters, from, to := map[string]*testkafka.Cluster{e2e.Primary: old, e2e.Standby: dst}, e2e.Primary, e2e.Standby
+	clusters := map[string]*testkafka.Cluster{e2e.Primary: old, e2e.Standby: dst}
+	from := e2e.Primary
+	to := e2e.Standby
 	var last switchover.Report
 	await := func(done func() bool) {
 		require.Eventually(t, func() bool {

@@ -26,7 +26,8 @@ import (
 // TX-07: where the source's log ends in a marker, readers get to the end that a stop leaves.
 func TestH9TransactionsOnTheDestination(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	a, b := testkafka.Start(t, testkafka.Options{Name: e2e.Primary}), testkafka.Start(t, testkafka.Options{Name: e2e.Standby})
+	a := testkafka.Start(t, testkafka.Options{Name: e2e.Primary})
+	b := testkafka.Start(t, testkafka.Options{Name: e2e.Standby})
 	const topic = "txn-here"
 	require.NoError(t, content.CreateTopic(ctx, a.Bootstrap(), topic, 1, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{topic}})

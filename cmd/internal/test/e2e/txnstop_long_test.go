@@ -125,7 +125,8 @@ func waitSpooled(ctx context.Context, t *testing.T, destination, topic string, n
 // writeBulk writes n records of 1 KiB.
 func writeBulk(ctx context.Context, t *testing.T, bootstrap, topic string, n int) {
 	t.Helper()
-	cl, value := groupClient(t, bootstrap, kgo.ProducerBatchCompression(kgo.NoCompression())), make([]byte, 1<<10)
+	cl := groupClient(t, bootstrap, kgo.ProducerBatchCompression(kgo.NoCompression()))
+	value := make([]byte, 1<<10)
 	var first kgo.FirstErrPromise
 	for range n {
 		cl.Produce(ctx, &kgo.Record{Topic: topic, Value: value}, first.Promise())
@@ -247,7 +248,8 @@ func startStreams(ctx context.Context, t *testing.T, bootstrap, from, to string,
 // Started again at the proxy, it skips no input.
 func TestStreamsOverAFailover(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Props: steady}), destination(t, 1)
+	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: steady})
+	dst := destination(t, 1)
 	const in, out, threads = "streams-in", "streams-out", 12
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), in, threads, nil))
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), out, 1, nil))
@@ -336,7 +338,8 @@ func TestStopBehindAnOpenTransaction(t *testing.T) {
 // H9: Kafka 2.8 has no ListTransactions. A transaction that is open in its log must not block a stop.
 func TestStopEndsTransactionsOnKafka28(t *testing.T) {
 	ctx := withTimeout(t, 3*time.Minute)
-	src, dst := sharedSource(t), testkafka.Start(t, testkafka.Options{Name: "destination", Version: "2.8.2"})
+	src := sharedSource(t)
+	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Version: "2.8.2"})
 	const topic = "txn-old-destination"
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	writeBulk(ctx, t, src.Bootstrap(), topic, 3)

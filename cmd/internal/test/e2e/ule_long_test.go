@@ -43,7 +43,9 @@ func uncleanTopic(ctx context.Context, t *testing.T, c *testkafka.Cluster) {
 	defer cl.Close()
 	req := kmsg.NewPtrCreateTopicsRequest()
 	top := kmsg.NewCreateTopicsRequestTopic()
-	top.Topic, top.NumPartitions, top.ReplicationFactor = uleTopic, -1, -1
+	top.Topic = uleTopic
+	top.NumPartitions = -1
+	top.ReplicationFactor = -1
 	as := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
 	as.Partition, as.Replicas = 0, []int32{1, 2}
 	top.ReplicaAssignment = append(top.ReplicaAssignment, as)

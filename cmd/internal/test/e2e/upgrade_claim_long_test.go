@@ -37,7 +37,8 @@ clusters: [{name: primary, bootstrap: %q}, {name: standby, bootstrap: %q}]
 mirrors: [{name: dc1, topics: {include: [%s]}, metadata_refresh: 1s}]
 `, bootstrap, first+2, first+15, primary.Bootstrap(), standby.Bootstrap(), topic)
 	}}
-	old, today := e2e.Prepare(t, e2e.BinaryAt(t, firstClaim), setup), e2e.Prepare(t, &binary, setup)
+	old := e2e.Prepare(t, e2e.BinaryAt(t, firstClaim), setup)
+	today := e2e.Prepare(t, &binary, setup)
 	says := func(l *e2e.Lockstep, text string, args ...string) {
 		until(ctx, t, fmt.Sprint(args, " says ", text), func() bool {
 			said, _ := l.CLI(ctx, args...)

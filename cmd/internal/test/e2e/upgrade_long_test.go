@@ -117,7 +117,8 @@ func TestUpgradeInMidStep(t *testing.T) {
 	l.WaitState(ctx, aligning, 1, "LOG_ALIGNMENT")
 	shown, physical := map[string]string{}, map[string]int64{}
 	for topic := range topics {
-		shown[topic], physical[topic] = log(ctx, t, l.Bootstrap(), topic), end(ctx, t, dst.Bootstrap(), topic)
+		shown[topic] = log(ctx, t, l.Bootstrap(), topic)
+		physical[topic] = end(ctx, t, dst.Bootstrap(), topic)
 	}
 	l.Kill9()
 
@@ -148,7 +149,8 @@ func TestUpgradeInMidStep(t *testing.T) {
 func TestUpgradeRollingAndBack(t *testing.T) {
 	const mirrored, stopped, partitions = "rollup-mirrored", "rollup-stopped", 24
 	ctx := withTimeout(t, 5*time.Minute)
-	src, dst := sharedSource(t), testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
+	src := sharedSource(t)
+	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), mirrored, partitions, nil))
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), stopped, 1, nil))
 	old := e2e.BinaryAt(t, e2e.Release01)
@@ -214,7 +216,8 @@ func TestUpgradeRollingAndBack(t *testing.T) {
 	}
 	acks, said, err := load.Acks()
 	require.NoError(t, err)
-	written, next := values(ctx, t, f[0].Bootstrap(), stopped, oracle.ReadCommitted), map[string]int{}
+	written := values(ctx, t, f[0].Bootstrap(), stopped, oracle.ReadCommitted)
+	next := map[string]int{}
 	for _, a := range acks {
 		require.Equal(t, next[a.Client], a.Number, "a record of %s has failed: %s", a.Client, said)
 		require.Equal(t, fmt.Sprint(a.Client, " ", a.Number), written[a.Offset])

@@ -80,7 +80,9 @@ func (s *estateSite) configureSites(keys string) {
 }
 
 func (s *estateSite) configure(mirrors ...estate.Mirror) {
-	login, listeners, entries := s.login(), s.listener(2, ""), ""
+	login := s.login()
+	listeners := s.listener(2, "")
+	entries := ""
 	for n, m := range mirrors {
 		listeners += s.listener(n, ", switch: "+m.Name)
 		entries += fmt.Sprintf("  - {name: %s, source: {bootstrap: [%q], %s}, metadata_refresh: 3s, %s}\n", m.Name, s.source, login, m.Keys)

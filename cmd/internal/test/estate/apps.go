@@ -57,7 +57,11 @@ type Crowd struct {
 
 // Start runs applications until [Crowd.End]. It must be called once.
 func (c *Crowd) Start(ctx context.Context, apps ...App) {
-	c.apps, c.acked, c.refused, c.got, c.waited = apps, map[string][]string{}, map[string]int{}, map[string]map[string]bool{}, map[string]time.Duration{}
+	c.apps = apps
+	c.acked = map[string][]string{}
+	c.refused = map[string]int{}
+	c.got = map[string]map[string]bool{}
+	c.waited = map[string]time.Duration{}
 	c.repeats, c.stops = map[string]int{}, map[string]func() func(){}
 	ctx, c.end = context.WithCancel(ctx)
 	var producing context.Context

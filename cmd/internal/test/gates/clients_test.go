@@ -45,7 +45,9 @@ func TestASwitchWaitsOnlyForAnACLThatWillBeCopied(t *testing.T) {
 			planned         []string
 			atOnce, passing bool
 		}{{[]string{"the rule"}, true, true}, {[]string{"the rule"}, false, false}, {nil, true, false}} {
-			r.acls.Add, r.Config.ACLs.Enabled, r.Config.ACLs.WritesAtOnce = c.planned, true, c.atOnce
+			r.acls.Add = c.planned
+			r.Config.ACLs.Enabled = true
+			r.Config.ACLs.WritesAtOnce = c.atOnce
 			g := r.gateNamed(needs.GateRights)
 			require.Equal(t, switchover.No, g.Level)
 			require.Contains(t, g.Text, `client "shop"`)

@@ -53,7 +53,8 @@ func TestCrashAtEveryStep(t *testing.T) {
 	s.each("create", topics, func(s *site, _ int, topic string) { s.create(ctx, topic) })
 	resumed, undone := topics[:steps], topics[steps:]
 	s.migrateAsBefore(ctx, topics...)
-	shown, configs := make([][]oracle.Rec, len(topics)), make([]map[string]string, len(topics))
+	shown := make([][]oracle.Rec, len(topics))
+	configs := make([]map[string]string, len(topics))
 	s.each("use", topics, func(s *site, n int, topic string) {
 		if n < 2*steps {
 			require.NoError(s, content.SetConfig(ctx, s.broker, topic, "cleanup.policy", "compact"))

@@ -39,7 +39,8 @@ func (f *fuse) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.D
 
 // run detaches topics with a rewrite, or undoes that.
 func (s *site) run(ctx context.Context, o detach.Options, undo bool, topics ...string) error {
-	o.Destination, o.Rewrite = append(o.Destination, kgo.SeedBrokers(s.broker)), !undo && !o.AsIs
+	o.Destination = append(o.Destination, kgo.SeedBrokers(s.broker))
+	o.Rewrite = !undo && !o.AsIs
 	return detach.With(ctx, o, func(ctx context.Context, d *detach.Session) error {
 		check, change := d.Check, d.Detach
 		if undo {

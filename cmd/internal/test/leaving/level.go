@@ -83,7 +83,8 @@ func SameOffsets(t testing.TB, on Stage) {
 	mirrored := s.dump(ctx, s.proxy, txn)
 	s.commit(ctx, "same-late", txn, mirrored[12].Offset, mirrored[11].LeaderEpoch)
 	// These stay open across the level, and keep the member below it.
-	abort, commit := s.openTransaction(ctx, s.proxy, txn, 100, 102), s.openTransaction(ctx, s.proxy, txn, 102, 104)
+	abort := s.openTransaction(ctx, s.proxy, txn, 100, 102)
+	commit := s.openTransaction(ctx, s.proxy, txn, 102, 104)
 
 	said, code := s.l.CLI(ctx, "detach", "--check", "--regex", "same-.*")
 	require.Zero(t, code)

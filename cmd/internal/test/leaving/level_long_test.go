@@ -167,7 +167,9 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 		"spark":   {Framework: foreign.Spark, In: txn},
 	}
 	for name, app := range apps {
-		app.ID, app.Out, app.Dir = "leave-"+name, "leave-"+name+"-out", t.TempDir()
+		app.ID = "leave-" + name
+		app.Out = "leave-" + name + "-out"
+		app.Dir = t.TempDir()
 		apps[name] = app
 		require.NoError(t, content.CreateTopic(ctx, s.source, app.Out, 1, nil))
 	}

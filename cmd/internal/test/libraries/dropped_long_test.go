@@ -34,8 +34,10 @@ func TestLoopsOutliveTheirConnections(t *testing.T) {
 	alone := testkafka.Start(t, testkafka.Options{Name: "alone", Props: props, Listeners: []testkafka.Listener{
 		{Name: "BALANCED", Listen: fmt.Sprint("127.0.0.2:", ports.First+4), Advertised: ports.Addr(4)},
 	}})
-	primary, standby := testkafka.Start(t, testkafka.Options{Name: "primary", Props: props}), testkafka.Start(t, testkafka.Options{Name: "standby", Props: props})
-	control, front := newCast(t, steady, "control", ports.Addr(4)), newCast(t, steady, "front", ports.Addr(0))
+	primary := testkafka.Start(t, testkafka.Options{Name: "primary", Props: props})
+	standby := testkafka.Start(t, testkafka.Options{Name: "standby", Props: props})
+	control := newCast(t, steady, "control", ports.Addr(4))
+	front := newCast(t, steady, "front", ports.Addr(0))
 	for c, at := range map[*cast]*testkafka.Cluster{control: alone, front: primary} {
 		c.parts = slices.DeleteFunc(c.parts, func(p part) bool { return p.Role != foreign.Transformer })
 		c.parts = append(c.parts, c.part(foreign.Client{Name: "librdkafka", Library: "librdkafka"}, foreign.Transformer, "no-rebootstrap", "without rebootstrap"))

@@ -29,7 +29,8 @@ func TestEveryLibraryReachesTheEnd(t *testing.T) {
 		testkafka.Require(t, c.Driver.Tools()...)
 		require.NoError(t, c.Driver.Install(ctx))
 	}
-	primary, standby := testkafka.Start(t, testkafka.Options{Name: "primary", Props: patient()}), testkafka.Start(t, testkafka.Options{Name: "standby", Props: patient()})
+	primary := testkafka.Start(t, testkafka.Options{Name: "primary", Props: patient()})
+	standby := testkafka.Start(t, testkafka.Options{Name: "standby", Props: patient()})
 	adm, _ := adminOf(t, primary.Addr(1))
 	made, err := adm.CreateTopics(ctx, 1, 1, nil, "committed", "aborted")
 	require.NoError(t, err)

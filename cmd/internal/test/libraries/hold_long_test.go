@@ -306,7 +306,8 @@ func compare(t *testing.T, cluster, front *side, stories []story) string {
 		for i, p := range front.parts {
 			r, f := cluster.fate(cluster.parts[i], st), front.fate(p, st)
 			line := fmt.Sprintf("%s, %v: at the cluster %v; at the front %v", st.title, p, r, f)
-			worse, mark := f.lost > r.lost || more(f.doubled, r.doubled) || more(f.errors, r.errors) || more(f.replaced, r.replaced), ""
+			worse := f.lost > r.lost || more(f.doubled, r.doubled) || more(f.errors, r.errors) || more(f.replaced, r.replaced)
+			mark := ""
 			switch {
 			case f.lost > 0, !r.hangs && (f.hangs || f.back > r.back+laterBy), worse && !knownToBeWorse(p, st, f):
 				t.Error("WORSE:", line)

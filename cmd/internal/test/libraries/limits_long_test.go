@@ -37,7 +37,8 @@ func TestMergedBatchesKeepAConsumersLimit(t *testing.T) {
 	const topic, records, limit, frame = "changes", 8000, 64 << 10, 1 << 10
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
-	primary, standby := testkafka.Start(t, testkafka.Options{Name: "primary", Props: patient()}), testkafka.Start(t, testkafka.Options{Name: "standby", Props: patient()})
+	primary := testkafka.Start(t, testkafka.Options{Name: "primary", Props: patient()})
+	standby := testkafka.Start(t, testkafka.Options{Name: "standby", Props: patient()})
 	client := func(address string, opts ...kgo.Opt) *kgo.Client {
 		cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(address))...)
 		require.NoError(t, err)

@@ -269,7 +269,8 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 		}
 		alike = append(alike, g.commits)
 		if i+1 == len(groups) || groups[i+1].library != g.library || cells(i+1) != cells(i) {
-			table, alike = table+fmt.Sprintf("| %s | %s | %s |\n", g.library, strings.Join(alike, ", "), cells(i)), nil
+			table = table + fmt.Sprintf("| %s | %s | %s |\n", g.library, strings.Join(alike, ", "), cells(i))
+			alike = nil
 		}
 	}
 	e2e.Publish(t, "reference/clients.md", "a rolling restart", table)

@@ -185,7 +185,9 @@ func newMixedEstate(ctx context.Context, t *testing.T) *mixedEstate {
 	e.allow(ctx, "bearer", "bearer", "bearer")
 	e.allow(ctx, anonymous)
 	for name, mechanism := range map[string]string{"certified": scram, "plain": "PLAIN", "oauth": "OAUTHBEARER", "kerberos": "GSSAPI", "iam": "AWS_MSK_IAM"} {
-		client, first, second := "subject: CN=certified", loginOf(mechanism, "primary-"+name), loginOf(mechanism, "standby-"+name)
+		client := "subject: CN=certified"
+		first := loginOf(mechanism, "primary-"+name)
+		second := loginOf(mechanism, "standby-"+name)
 		options[name] = []kgo.Opt{kgo.SeedBrokers(swapped), kgo.DialTLSConfig(certified)}
 		if name != "certified" {
 			l := loginOf(scram256, name)

@@ -96,7 +96,8 @@ type loginCase struct {
 
 func (r *swapRig) loginCases(ctx context.Context, version int16, broker string, logins []foreign.Login) []loginCase {
 	with := func(m sasl.Mechanism) func(*wire) { return func(w *wire) { w.logIn(ctx, version, m) } }
-	versions, right := &kmsg.ApiVersionsRequest{}, with(mechanismOf(loginOf(scram, "app"), ""))
+	versions := &kmsg.ApiVersionsRequest{}
+	right := with(mechanismOf(loginOf(scram, "app"), ""))
 	other := []byte("\x00other\x00" + canary + "other")
 	cases := []loginCase{
 		{"ApiVersions before and after the login", true, func(w *wire) { w.ask(versions); right(w); w.ask(versions) }},
@@ -148,7 +149,10 @@ func oneRecord() kmsg.Request {
 
 func TestSwapFollowsItsFiles(t *testing.T) {
 	ctx, r := t.Context(), newSwapRig(t)
-	app, key, leaver, leaversKey := loginOf(scram, "app"), loginOf(scram, "key"), loginOf("PLAIN", "leaver"), loginOf("PLAIN", "leavers-key")
+	app := loginOf(scram, "app")
+	key := loginOf(scram, "key")
+	leaver := loginOf("PLAIN", "leaver")
+	leaversKey := loginOf("PLAIN", "leavers-key")
 	at := r.broker(ctx, testkafka.Options{Name: e2e.Standby}, true, key, leaversKey)
 	address, front := r.front(r.frontTLS())
 	stays := entry(r.password(app), [2]string{1: r.account(key)})
@@ -158,7 +162,9 @@ func TestSwapFollowsItsFiles(t *testing.T) {
 		require.True(t, w.logIn(ctx, 1, mechanismOf(l, "")) && w.served(), w.heard)
 		return w
 	}
-	outdated, leaving, control := open(address, app), open(address, leaver), open(at.address, key)
+	outdated := open(address, app)
+	leaving := open(address, leaver)
+	control := open(at.address, key)
 
 	rotated := app
 	rotated.Password += "-2"

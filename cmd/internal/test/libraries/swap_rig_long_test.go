@@ -111,7 +111,8 @@ type secureSite struct {
 func (r *swapRig) broker(ctx context.Context, o testkafka.Options, swaps bool, logins ...foreign.Login) *secureSite {
 	ports := r.ports()
 	s := &secureSite{site: site{name: o.Name}, address: ports.Addr(0)}
-	plain, salted := kafkaModules+"plain.PlainLoginModule required", []foreign.Login{loginOf(scram256, "lockstep")}
+	plain := kafkaModules + "plain.PlainLoginModule required"
+	salted := []foreign.Login{loginOf(scram256, "lockstep")}
 	for _, l := range logins {
 		if l.Mechanism == "PLAIN" {
 			plain += fmt.Sprintf(" user_%s=%q", l.User, l.Password)
@@ -127,7 +128,8 @@ func (r *swapRig) broker(ctx context.Context, o testkafka.Options, swaps bool, l
 		secureListener+"scram-sha-256.connections.max.reauth.ms", "0")
 	way := "pass"
 	if swaps {
-		way, props[secureListener+"connections.max.reauth.ms"] = "swap", fmt.Sprint(session.Milliseconds())
+		way = "swap"
+		props[secureListener+"connections.max.reauth.ms"] = fmt.Sprint(session.Milliseconds())
 	}
 	maps.Copy(props, o.Props)
 	o.Props, o.JVMArgs = props, append(o.JVMArgs, testkafka.LogSessions)
@@ -184,7 +186,8 @@ func (r *swapRig) closedFor(ctx context.Context, l *e2e.Lockstep) (reasons []str
 
 // keepsNoSecret searches the admin API, the ledgers and the log for passwords, SCRAM's proofs, tokens and signatures.
 func (r *swapRig) keepsNoSecret(ctx context.Context, l *e2e.Lockstep, sites ...*secureSite) {
-	kept, paths := map[string]string{}, []string{"/metrics", "/v1/status", "/v1/verdict", "/v1/overview", "/v1/instances"}
+	kept := map[string]string{}
+	paths := []string{"/metrics", "/v1/status", "/v1/verdict", "/v1/overview", "/v1/instances"}
 	if len(sites) == 2 {
 		paths = append(paths, "/v1/clusters", "/v1/switch/check?to=standby")
 	}

@@ -52,9 +52,14 @@ func listenerCertificate(t *testing.T, stated []time.Duration) {
 }
 
 func clientCA(t *testing.T, stated []time.Duration) {
-	works, refuses, silences, closes := stated[0], stated[1], stated[2], stated[3]
+	works := stated[0]
+	refuses := stated[1]
+	silences := stated[2]
+	closes := stated[3]
 	run(t, func(r *rig) {
-		old, kept, added := tlstest.NewCA(r), tlstest.NewCA(r), tlstest.NewCA(r)
+		old := tlstest.NewCA(r)
+		kept := tlstest.NewCA(r)
+		added := tlstest.NewCA(r)
 		r.write("clients.pem", string(old.PEM), string(kept.PEM))
 		r.listenerTLS(clientAuth)
 		r.start()

@@ -104,7 +104,8 @@ var placeRE = regexp.MustCompile(`<([^=]+)=([^>]*)>`)
 
 // paste writes both files with a value for one key. It reports whether they have that key.
 func (r *rig) paste(key, value string) (found bool) {
-	own, theirs := logins("clusters[].sasl", "lockstep"), logins("users[].at.NAME.sasl", "app")
+	own := logins("clusters[].sasl", "lockstep")
+	theirs := logins("users[].at.NAME.sasl", "app")
 	has := func(text string) bool { return strings.Contains(text, "<"+key+"=") }
 	for name, text := range map[string]string{
 		"lockstep.yaml": fmt.Sprintf(everyKey, own[max(slices.IndexFunc(own, has), 0)]),

@@ -220,9 +220,12 @@ func (r *rig) ask(c *kconn.Conn) error {
 // poll begins a Fetch that the broker would keep for an hour. The channel closes when that ends.
 func (r *rig) poll(c *kconn.Conn) <-chan struct{} {
 	q := kmsg.NewPtrFetchRequest()
-	q.Version, q.MaxWaitMillis, q.MinBytes = 12, 3_600_000, 1<<20
+	q.Version = 12
+	q.MaxWaitMillis = 3_600_000
+	q.MinBytes = 1 << 20
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.PartitionMaxBytes, p.FetchOffset = 1<<20, r.in.Sites[0].Cluster.PartitionInfo("t", 0).HighWatermark
+	p.PartitionMaxBytes = 1 << 20
+	p.FetchOffset = r.in.Sites[0].Cluster.PartitionInfo("t", 0).HighWatermark
 	q.Topics = []kmsg.FetchRequestTopic{{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	ended := make(chan struct{})
 	go func() {

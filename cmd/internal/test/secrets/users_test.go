@@ -53,7 +53,10 @@ func (r *rig) revokes(change func(), refuses, closes time.Duration, settings *tl
 }
 
 func clientPassword(t *testing.T, stated []time.Duration) {
-	works, refuses, refusesEmptied, closes := stated[0], stated[1], stated[2], stated[3]
+	works := stated[0]
+	refuses := stated[1]
+	refusesEmptied := stated[2]
+	closes := stated[3]
 	run(t, func(r *rig) {
 		r.swap("ann")
 		r.write("users.yaml", "users:", withPassword("ann"))
@@ -68,7 +71,10 @@ func clientPassword(t *testing.T, stated []time.Duration) {
 }
 
 func userEntry(t *testing.T, stated []time.Duration) {
-	works, refuses, refusesEmptied, closes := stated[0], stated[1], stated[2], stated[3]
+	works := stated[0]
+	refuses := stated[1]
+	refusesEmptied := stated[2]
+	closes := stated[3]
 	run(t, func(r *rig) {
 		r.swap("ann", "bob")
 		r.write("users.yaml", "users:", withPassword("ann"))

@@ -156,7 +156,9 @@ func (r *run) newAuditor(shown logs) *auditor {
 
 // records checks that each record was sent, was not aborted, and is there once.
 func (a *auditor) records() error {
-	invented, shown, twice := findings{kind: "a record is invented"}, findings{kind: "an aborted record shows"}, findings{kind: "a record is there twice"}
+	invented := findings{kind: "a record is invented"}
+	shown := findings{kind: "an aborted record shows"}
+	twice := findings{kind: "a record is there twice"}
 	for value, places := range a.places {
 		switch w := a.journal.writes[value]; {
 		case w == nil:
@@ -187,7 +189,8 @@ func (a *auditor) retryForgotten(w *write) bool {
 // writes checks that each acknowledged record is at its offset. Only within a loss that was named, it may have come
 // back from an export instead, or have gone with the disks.
 func (a *auditor) writes() error {
-	lost, moved := findings{kind: "an acknowledged record is lost"}, findings{kind: "an acknowledged record has another offset"}
+	lost := findings{kind: "an acknowledged record is lost"}
+	moved := findings{kind: "an acknowledged record has another offset"}
 	beyond := findings{kind: "more is lost than verdict and report say"}
 	for value, w := range a.journal.writes {
 		if w.fate != acknowledged || a.shown[w.place] == value {
@@ -221,7 +224,8 @@ func (a *auditor) said() (text string) {
 
 // deliveries checks that the group has got every record, and none that the logs lack, but for those of a lost source.
 func (a *auditor) deliveries() error {
-	wrong, skipped := findings{kind: "a consumer gets a record that the log lacks"}, findings{kind: "a group skips a record"}
+	wrong := findings{kind: "a consumer gets a record that the log lacks"}
+	skipped := findings{kind: "a group skips a record"}
 	missing := maps.Clone(a.shown)
 	for _, d := range a.journal.deliveries {
 		switch w := a.journal.writes[d.value]; {
@@ -247,7 +251,8 @@ func (a *auditor) inPlace(w *write) bool { return !a.exported[w.value] || a.show
 
 // outputs checks that the application has written one record for each event. Each loss may add one to an event that it had to read again.
 func (a *auditor) outputs() error {
-	skipped, repeated := findings{kind: "the application skips an input"}, findings{kind: "the application repeats an output"}
+	skipped := findings{kind: "the application skips an input"}
+	repeated := findings{kind: "the application repeats an output"}
 	outputs := map[string][]*write{}
 	for at, value := range a.shown {
 		input, _, _ := strings.Cut(value, "/")

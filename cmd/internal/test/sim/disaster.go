@@ -27,7 +27,8 @@ func (r *run) beforeLoss(ctx context.Context, at *instance, lost *site) *loss {
 	l.since = r.copied
 	if at != nil {
 		v, err := r.verdictAt(ctx, at)
-		l.protectedTxns, l.unready = v.ZeroLoss.Transactions.Protected, err != nil || v.State != "ready"
+		l.protectedTxns = v.ZeroLoss.Transactions.Protected
+		l.unready = err != nil || v.State != "ready"
 		l.protected = v.ZeroLoss.protected()
 		if err == nil && v.State == "ready" {
 			l.since, l.said = v.copied(), v.Text

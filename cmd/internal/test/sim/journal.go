@@ -110,7 +110,9 @@ func (j *journal) tell(f fate, records ...*kgo.Record) {
 	defer j.mu.Unlock()
 	for _, r := range records {
 		w := j.writes[string(r.Value)]
-		w.fate, w.told, w.offset = f, time.Now(), r.Offset
+		w.fate = f
+		w.told = time.Now()
+		w.offset = r.Offset
 		if f == acknowledged {
 			j.told = append(j.told, *w)
 		}

@@ -17,7 +17,8 @@ import (
 // repeats checks that the readers get no record twice at two sites, unless something has broken. That also finds a partition
 // with two owners.
 func (a *auditor) repeats() error {
-	twice, got := findings{kind: "a record is read twice without a fault"}, map[place]delivery{}
+	twice := findings{kind: "a record is read twice without a fault"}
+	got := map[place]delivery{}
 	for _, d := range a.journal.deliveries {
 		switch first := got[d.place]; {
 		case !a.Has("sites") || first.value != d.value:

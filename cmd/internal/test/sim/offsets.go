@@ -128,7 +128,8 @@ func (c *crowd) noteCut(name string, err error) bool {
 func (a *auditor) offsets() error {
 	a.falls.mu.Lock()
 	defer a.falls.mu.Unlock()
-	needless, deep := findings{kind: "an offset goes back although nothing was lost"}, findings{kind: "an offset goes back further than the loss"}
+	needless := findings{kind: "an offset goes back although nothing was lost"}
+	deep := findings{kind: "an offset goes back further than the loss"}
 	for _, f := range a.falls.all {
 		across := slices.DeleteFunc(slices.Clone(a.losses), func(l *loss) bool {
 			return f.at.Before(l.began) || !l.until.IsZero() && f.since.After(l.until) || !l.lingers && f.since.After(l.left)

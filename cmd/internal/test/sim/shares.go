@@ -107,8 +107,10 @@ func (a *auditor) beganAtTheEnd(at place, w *write) bool {
 
 // shares checks that the share group has got every record at its offset. It reads uncommitted, as is Kafka's default.
 func (a *auditor) shares() error {
-	wrong, skipped := findings{kind: "a share group gets a record that the log lacks"}, findings{kind: "a share group skips a record"}
-	repeated, got := findings{kind: "a share group gets a record that it was done with"}, map[place]delivery{}
+	wrong := findings{kind: "a share group gets a record that the log lacks"}
+	skipped := findings{kind: "a share group skips a record"}
+	repeated := findings{kind: "a share group gets a record that it was done with"}
+	got := map[place]delivery{}
 	for _, d := range a.journal.shared {
 		switch w := a.journal.writes[d.value]; {
 		case a.shown[d.place] == d.value:

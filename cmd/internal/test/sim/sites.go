@@ -70,7 +70,9 @@ func (r *run) findClients(ctx context.Context) error {
 		if err := i.get(ctx, r.terminal, 10*time.Second, "/v1/clusters", &s); err != nil {
 			return err
 		}
-		at[fmt.Sprint(s)], r.onNew, r.apart = true, s.InUse == newSite, s.Apart
+		at[fmt.Sprint(s)] = true
+		r.onNew = s.InUse == newSite
+		r.apart = s.Apart
 	}
 	if len(at) > 1 {
 		return plot.Faultf("the instances never agree where the clients are", "%v", at)

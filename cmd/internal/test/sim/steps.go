@@ -152,7 +152,8 @@ func (r *run) freeze(_ context.Context, s plot.Step) error {
 	if i.site == r.new || r.Has("sites") { // its successors get as little of its memory as after a kill
 		r.kills = append(r.kills, time.Now())
 	}
-	i.thaw, i.thawAt = time.AfterFunc(d, func() { process.SetFrozen(false) }), time.Now().Add(d)
+	i.thaw = time.AfterFunc(d, func() { process.SetFrozen(false) })
+	i.thawAt = time.Now().Add(d)
 	return nil
 }
 

@@ -36,8 +36,10 @@ func (a *auditor) transactions() error {
 	if !a.Has("txn") || slices.ContainsFunc(a.losses, func(l *loss) bool { return !a.exactThrough(l) }) {
 		return nil
 	}
-	torn, lost := findings{kind: "a protected transaction is torn"}, findings{kind: "a protected commit is lost"}
-	shown, inexact := findings{kind: "a transaction shows whose producer was told to repeat it"}, findings{kind: "the protected application is not exact"}
+	torn := findings{kind: "a protected transaction is torn"}
+	lost := findings{kind: "a protected commit is lost"}
+	shown := findings{kind: "a transaction shows whose producer was told to repeat it"}
+	inexact := findings{kind: "the protected application is not exact"}
 	members, outputs := map[string]*write{}, map[string]int{}
 	there := func(w *write) bool { return len(a.places[w.value]) > 0 && !a.exported[w.value] }
 	for value, w := range a.journal.writes {

@@ -46,7 +46,9 @@ func (c *crowd) commit(ctx context.Context, cl *kgo.Client, name string) error {
 func (r *run) fence(ctx context.Context, s plot.Step) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // a fault may be in the way
 	defer cancel()
-	c, name, protocol := r.crowd, fmt.Sprint("heir-", r.step), s.Args[0]
+	c := r.crowd
+	name := fmt.Sprint("heir-", r.step)
+	protocol := s.Args[0]
 	z, heir := &zombie{Client: c.transactional(name, protocol), name: name}, c.transactional(name, protocol)
 	r.w.Cleanup(func() { z.Close(); heir.Close() })
 	if c.commit(ctx, z.Client, name+"-before") != nil {

@@ -79,7 +79,8 @@ limits: {drain_timeout: 100ms}
 		t.Fatal(err)
 	}
 	s.proxy = ports.Addr(0)
-	s.url, s.end = "http://"+ports.Addr(1)+"/", sync.OnceFunc(func() { cancel(); require.NoError(t, <-done) })
+	s.url = "http://" + ports.Addr(1) + "/"
+	s.end = sync.OnceFunc(func() { cancel(); require.NoError(t, <-done) })
 	t.Cleanup(s.end)
 	return s
 }

@@ -140,7 +140,8 @@ func commitOffset(k groupKey, offset int64, asConsumer bool) act {
 			}
 		}
 		req := kmsg.NewPtrOffsetCommitRequest()
-		req.Group, req.Topics = k.group, []kmsg.OffsetCommitRequestTopic{{Topic: k.topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}
+		req.Group = k.group
+		req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: k.topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}
 		_, err := ask(ctx, c, req, 8, func(r *kmsg.OffsetCommitResponse) []int16 { return []int16{r.Topics[0].Partitions[0].ErrorCode} })
 		return err
 	}

@@ -131,7 +131,9 @@ func (r *run) glance(ctx context.Context, without func(topic string) bool) (got 
 		}
 		was := r.told[want.id]
 		for i := range min(len(t.partitions), len(want.partitions)) {
-			p, w, where := &t.partitions[i], want.partitions[i], fmt.Sprintf("%s-%d", name, i)
+			p := &t.partitions[i]
+			w := want.partitions[i]
+			where := fmt.Sprintf("%s-%d", name, i)
 			if unread(name) {
 				p.records = slices.DeleteFunc(slices.Clone(w.records), func(rec oracle.Rec) bool { return rec.Offset >= p.end })
 			}

@@ -108,7 +108,9 @@ func (c *comparison) topic(name string) {
 		c.differ("partitions differ", "topic %s has %d partitions instead of %d", name, len(got), len(want))
 	}
 	for i := range min(len(got), len(want)) {
-		g, w, where := got[i], want[i], fmt.Sprintf("%s-%d", name, i)
+		g := got[i]
+		w := want[i]
+		where := fmt.Sprintf("%s-%d", name, i)
 		c.records(where, slices.DeleteFunc(slices.Clone(g.records), func(r oracle.Rec) bool { return r.Offset < w.start }), w.records)
 		if g.start != w.start {
 			c.differ("starts differ", "%s starts at %d instead of %d", where, g.start, w.start)

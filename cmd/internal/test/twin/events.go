@@ -187,7 +187,8 @@ func (r *run) spoilFile(ctx context.Context, s plot.Step) error {
 	}
 	spoiled, word := p.config+"mirors: []\n", "mirors"
 	if s.Verb == "misspell" {
-		spoiled, word = strings.Replace(p.config, allTopics, `include: [".*", "paymnets"]`, 1), "paymnets"
+		spoiled = strings.Replace(p.config, allTopics, `include: [".*", "paymnets"]`, 1)
+		word = "paymnets"
 	}
 	if err := errors.Join(p.save(served, spoiled), p.child.Signal(syscall.SIGHUP)); err != nil {
 		return err

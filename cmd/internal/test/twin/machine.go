@@ -61,7 +61,11 @@ func (e executable) serve(dir string) (child, error) {
 func (e executable) shell(ctx context.Context, dir, line string) output {
 	cmd := exec.CommandContext(ctx, "sh", "-c", `exec "$0"`+strings.TrimPrefix(line, "lockstep"), string(e))
 	var stdout, stderr strings.Builder
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = dir, childEnv(), &stdout, &stderr, time.Second
+	cmd.Dir = dir
+	cmd.Env = childEnv()
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+	cmd.WaitDelay = time.Second
 	if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
 		return output{stderr: err.Error(), code: -1}
 	}

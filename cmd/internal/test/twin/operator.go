@@ -246,7 +246,8 @@ func (r *run) doublyWritable(ctx context.Context) (topics []string) {
 	if p == nil || r.Has(sites) { // there, every listener shows the same cluster
 		return nil
 	}
-	front, other := &client{address: r.processes[first].addr(frontPort), suffix: r.front.suffix}, &client{address: p.addr(proxyPort)}
+	front := &client{address: r.processes[first].addr(frontPort), suffix: r.front.suffix}
+	other := &client{address: p.addr(proxyPort)}
 	defer front.close()
 	defer other.close()
 	for topic := range r.now().topics {

@@ -109,7 +109,8 @@ func (at *site) configOf(p *process, c Clusters, s plot.History) string {
 	} else if s.Has(peer) {
 		f.Shape = world.WithPeer
 	}
-	topics, pace := allTopics, fmt.Sprintf("metadata_refresh: %v, groups: {interval: 1s}", metadataRefresh)
+	topics := allTopics
+	pace := fmt.Sprintf("metadata_refresh: %v, groups: {interval: 1s}", metadataRefresh)
 	if s.Has(follow) {
 		topics += ", delete_after: 1s"
 	}

@@ -223,7 +223,12 @@ func (c *client) read(ctx context.Context, topic string, id [16]byte, partition 
 		from.Partition, from.FetchOffset, from.CurrentLeaderEpoch, from.PartitionMaxBytes = partition, next, p.epoch, fetchLimit(next)
 		from.LastFetchedEpoch = lastEpoch
 		req := kmsg.NewPtrFetchRequest()
-		req.ReplicaID, req.SessionEpoch, req.IsolationLevel, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, -1, 1, 500, 1, 1<<20
+		req.ReplicaID = -1
+		req.SessionEpoch = -1
+		req.IsolationLevel = 1
+		req.MaxWaitMillis = 500
+		req.MinBytes = 1
+		req.MaxBytes = 1 << 20
 		req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: id, Partitions: []kmsg.FetchRequestTopicPartition{from}}}
 		resp, err := ask(ctx, c, req, 13, func(r *kmsg.FetchResponse) []int16 {
 			if r.ErrorCode != 0 {

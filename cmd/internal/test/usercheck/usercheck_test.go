@@ -82,7 +82,9 @@ func inWorld(t *testing.T, names []string, f func(*world.World, *rig, [2]*world.
 		for _, name := range names {
 			opts = append(opts, kfake.EnableSASL(), kfake.Superuser("PLAIN", name, "pw"))
 		}
-		host, r, clusters := w.Net.Host("new", "lockstep"), &rig{}, [2]*world.Cluster{}
+		host := w.Net.Host("new", "lockstep")
+		r := &rig{}
+		clusters := [2]*world.Cluster{}
 		for i, name := range []string{"old", "new"} {
 			c := w.Cluster(world.ClusterOptions{ID: name, Site: name, IP: fmt.Sprintf("127.0.%d.1", i+1), Brokers: 2, Fake: opts})
 			c.ControlKey(kmsg.SASLAuthenticate.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) { r.tokens[i].Add(1); return nil, nil, false })
@@ -169,7 +171,8 @@ func TestADeadClusterHoldsNoneOfManyUsersUp(t *testing.T) {
 
 func TestAPasswordThatComesWithTLSGoesNowhereWithout(t *testing.T) {
 	inWorld(t, []string{"app"}, func(w *world.World, r *rig, _ [2]*world.Cluster) {
-		r.listenerKeys, r.seen = ", tls: {enabled: true, cert_file: c, key_file: k}", []needs.Login{{Mechanism: "PLAIN", User: "app"}}
+		r.listenerKeys = ", tls: {enabled: true, cert_file: c, key_file: k}"
+		r.seen = []needs.Login{{Mechanism: "PLAIN", User: "app"}}
 		r.enter("app", key("app"))
 		r.enter("unseen", key("unseen"))
 		require.Equal(w, states{needs.Unsafe: 2}, statesAt(r.prover(w).Once(w.Context()), passing))

@@ -118,7 +118,9 @@ func (c *coordinator) initProducerID(r *kmsg.InitProducerIDRequest) kmsg.Respons
 	}
 	h, known := c.holder(id)
 	if !known {
-		h, r.ProducerID, r.ProducerEpoch = c.seed(id), -1, -1
+		h = c.seed(id)
+		r.ProducerID = -1
+		r.ProducerEpoch = -1
 	}
 	switch {
 	case r.ProducerID < 0:
@@ -180,7 +182,9 @@ func (c *coordinator) describe(r *kmsg.DescribeTransactionsRequest) kmsg.Respons
 }
 
 func (c *coordinator) fill(s *kmsg.DescribeTransactionsResponseTransactionState, h holder) {
-	s.ProducerID, s.ProducerEpoch, s.TimeoutMillis = h.id(), h.epoch(), int32(field(h.Value, "txTimeout").Int())
+	s.ProducerID = h.id()
+	s.ProducerEpoch = h.epoch()
+	s.TimeoutMillis = int32(field(h.Value, "txTimeout").Int())
 	began := c.past[s.TransactionalID].began
 	switch {
 	case h.open():
@@ -244,7 +248,8 @@ func (c *coordinator) producersOf(topic string, partition int32) (all []kmsg.Des
 			p.CoordinatorEpoch = 0
 		}
 		if first := entry(h, "txPartFirstOffsets"); first.IsValid() {
-			p.CurrentTxnStartOffset, p.LastTimestamp = first.Elem().Int(), field(h, "txStart").Interface().(time.Time).UnixMilli()
+			p.CurrentTxnStartOffset = first.Elem().Int()
+			p.LastTimestamp = field(h, "txStart").Interface().(time.Time).UnixMilli()
 		}
 		all = append(all, p)
 	}

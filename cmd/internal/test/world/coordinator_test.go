@@ -145,7 +145,8 @@ func coordinatorFacts(t testing.TB, cl *kgo.Client) *producer {
 
 	_, err = adm.CreateTopics(t.Context(), 1, 1, nil, "ahead", "behind")
 	require.NoError(t, err)
-	before, after := &producer{TB: t, cl: cl, id: 20_000}, &producer{TB: t, cl: cl, id: 20_000, epoch: 1}
+	before := &producer{TB: t, cl: cl, id: 20_000}
+	after := &producer{TB: t, cl: cl, id: 20_000, epoch: 1}
 	require.NoError(t, after.writeTo("ahead", nil, 0))
 	require.NoError(t, before.writeTo("behind", nil, 0), "each partition has its own epoch of an idempotent producer")
 	require.ErrorIs(t, before.writeTo("ahead", nil, 1), kerr.InvalidProducerEpoch)

@@ -164,7 +164,8 @@ func (u upgrader) describe(r *kmsg.ConsumerGroupDescribeRequest, asked func(stri
 			d.ErrorCode = kerr.GroupIDNotFound.Code
 		default:
 			d.State, d.AssignorName = "Stable", field(g, "assignorName").String()
-			d.Epoch, d.AssignmentEpoch = int32(field(g, "groupEpoch").Int()), int32(field(g, "targetAssignmentEpoch").Int())
+			d.Epoch = int32(field(g, "groupEpoch").Int())
+			d.AssignmentEpoch = int32(field(g, "targetAssignmentEpoch").Int())
 			for _, m := range field(g, "consumerMembers").Seq2() {
 				member := u.member(m)
 				d.Members = append(d.Members, member)

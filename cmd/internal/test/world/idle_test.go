@@ -74,7 +74,8 @@ func (c *counted) take() map[string]int {
 
 func (c *counted) end(w *World, partition int32) int64 {
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.ReplicaID, req.Topics = -1, []kmsg.ListOffsetsRequestTopic{{Topic: "idle", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: partition, CurrentLeaderEpoch: -1, Timestamp: -1}}}}
+	req.ReplicaID = -1
+	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "idle", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: partition, CurrentLeaderEpoch: -1, Timestamp: -1}}}}
 	resp, err := req.RequestWith(w.Context(), c.cl.SeedBrokers()[0])
 	require.NoError(w, err)
 	return resp.Topics[0].Partitions[0].Offset

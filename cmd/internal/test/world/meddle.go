@@ -133,7 +133,9 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 					record, err := m.act(w.Context(), cl)
 					mu.Lock()
 					defer mu.Unlock()
-					got.Record, got.Err, failsUntil = record, err, time.Now().Add(m.For)
+					got.Record = record
+					got.Err = err
+					failsUntil = time.Now().Add(m.For)
 				})
 			}
 			return nil, nil, false
@@ -151,7 +153,8 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 func (m Meddling) act(ctx context.Context, cl *kgo.Client) (_ *kgo.Record, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	admin, record := kadm.NewClient(cl), &kgo.Record{Topic: m.Topic, Value: []byte("past the front")}
+	admin := kadm.NewClient(cl)
+	record := &kgo.Record{Topic: m.Topic, Value: []byte("past the front")}
 	if m.Act == "delete" || m.Act == "replace" {
 		_, err = admin.DeleteTopic(ctx, m.Topic)
 	}

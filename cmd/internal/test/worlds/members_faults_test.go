@@ -86,7 +86,11 @@ func TestSeatsOutlastASlowCoordinator(t *testing.T) {
 				before := a.offset(a.Source, "brief")
 				time.Sleep(3 * time.Second)
 				n, after := a.members(a.Destination, "brief"), a.offset(a.Destination, "brief")
-				a.locked(func() { seats, committed, copied = n, before, after })
+				a.locked(func() {
+					seats = n
+					committed = before
+					copied = after
+				})
 			})
 			a.moveTo("new")
 			a.locked(func() {
@@ -122,7 +126,8 @@ func (a *audience) seatNotes(c *world.Cluster) map[string]bool { return a.notesO
 
 // notesOf returns the keys of the notes in a cluster's ledger whose subject begins with a word.
 func (a *audience) notesOf(c *world.Cluster, subject string) map[string]bool {
-	cl, keys := a.Connect("auditor", c.Addr(0), kgo.ConsumeTopics(ledger.Topic)), map[string]bool{}
+	cl := a.Connect("auditor", c.Addr(0), kgo.ConsumeTopics(ledger.Topic))
+	keys := map[string]bool{}
 	defer cl.Close()
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		for r := range cl.PollFetches(a.ctx).RecordsAll() {

@@ -101,7 +101,9 @@ func runTwoParts(t *testing.T, topics, each int, roundTrip time.Duration, f func
 			_, err := n.Serve()
 			require.NoError(w, err)
 		}
-		s.stray, s.old, s.new = s.producer, source, in.Sites[1].Cluster
+		s.stray = s.producer
+		s.old = source
+		s.new = in.Sites[1].Cluster
 		s.dir, s.front = in.Sites[1].Nodes[0].Dir, in.Sites[1].Address(world.FrontPort)
 		s.producer = w.Client(w.Net.Host("site", "client"), s.front, manual...)
 		s.settle(false)
@@ -210,7 +212,9 @@ func (s *twoParts) count(cluster string, r kmsg.Request) {
 // PAUSE_TRACE=1 adds each request.
 func TestThePauseHoldsOnlyWhatItMust(t *testing.T) {
 	const roundTrip = 10 * time.Millisecond
-	topics, each, busy := 5, 30, 10
+	topics := 5
+	each := 30
+	busy := 10
 	if n, err := strconv.Atoi(os.Getenv("PAUSE_PARTITIONS")); err == nil {
 		topics = max(n/each, topics)
 	}

@@ -29,7 +29,8 @@ func runRenamed(t *testing.T, mirrorKeys, rules string, f func(renamed)) {
 		require.NoError(s, s.clusters[primary].CreateTopic("early", 1, nil))
 		r.add(primary, rules)
 		r.list("a=p b=q", primary, standby)
-		s.mirrorKeys, s.clusterKeys = ", metadata_refresh: 10s, "+mirrorKeys, ", client_logins: swap"
+		s.mirrorKeys = ", metadata_refresh: 10s, " + mirrorKeys
+		s.clusterKeys = ", client_logins: swap"
 		for _, site := range []string{primary, standby} {
 			s.startAs(world.TwoSites, site, func(f *world.File) { f.Lines = append(f.Lines, "users_file: "+filepath.Join(s.dir, site)) })
 		}

@@ -43,7 +43,9 @@ func (s *twoParts) offset(which logread.Which) int64 {
 func TestW36AQuietTopicIsTouchedAfterTheSurvey(t *testing.T) {
 	at := func(offset int64) (o kadm.Offsets) { o.AddOffset("t0", 0, offset, -1); return o }
 	runTwoParts(t, 2, 2, 10*time.Millisecond, func(s *twoParts) {
-		ctx, admin, back := s.Context(), kadm.NewClient(s.producer), false
+		ctx := s.Context()
+		admin := kadm.NewClient(s.producer)
+		back := false
 		write := func() error { return s.producer.ProduceSync(ctx, &kgo.Record{Topic: "t0"}).FirstErr() }
 		commit := func(offset int64) error { return admin.CommitAllOffsets(ctx, "readers", at(offset)) }
 		switchDuring := func(f func() error) (drained string) {

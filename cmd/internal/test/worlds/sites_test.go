@@ -81,7 +81,9 @@ func (s *twoSites) node(site string) *world.Node {
 func (s *twoSites) start(site string) { s.startAs(world.TwoSites, site) }
 
 func (s *twoSites) startAs(shape world.Shape, site string, changes ...func(*world.File)) {
-	s.plan.Shape, s.plan.ListenerKeys, s.plan.ClusterKeys = shape, s.listenerKeys, s.clusterKeys
+	s.plan.Shape = shape
+	s.plan.ListenerKeys = s.listenerKeys
+	s.plan.ClusterKeys = s.clusterKeys
 	s.plan.Mirrors = []world.Mirror{{Name: "dc1", Keys: `topics: {include: [".*"]}` + s.mirrorKeys}}
 	f := s.node(site).File()
 	for _, change := range changes {

@@ -118,7 +118,8 @@ func TestANewTopicIsWrittenOnOneCluster(t *testing.T) {
 
 func TestAReaderGivesATopicNoHome(t *testing.T) {
 	inNursery(t, world.TwoSites, []string{"sinks", "middle"}, func(n nursery) {
-		reader, shop := n.client("mid-reader", 0, kgo.ConsumeTopics("refunds", "letters", "unused")), n.client("shop", 1)
+		reader := n.client("mid-reader", 0, kgo.ConsumeTopics("refunds", "letters", "unused"))
+		shop := n.client("shop", 1)
 		time.Sleep(70 * time.Second) // the mirrors of both directions have looked at their topics
 		require.NoError(n, n.write(shop, "refunds", "stays"))
 		require.ErrorIs(n, n.write(n.client("middle", 0), "refunds", "stray"), kerr.PolicyViolation)

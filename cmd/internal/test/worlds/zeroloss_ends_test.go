@@ -26,7 +26,9 @@ type annex struct {
 func runWithAnnex(t *testing.T, f func(s *twoSites, a annex, producer *kgo.Client)) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
 		n := *s.node(primary)
-		n.ID, n.IP, n.Dir = "annex", "127.0.1.12", s.dir
+		n.ID = "annex"
+		n.IP = "127.0.1.12"
+		n.Dir = s.dir
 		require.NoError(s, n.Save(n.File()))
 		i, err := s.Serve("annex", filepath.Join(n.Dir, "lockstep.yaml"), filepath.Join(n.Dir, "log"))
 		require.NoError(s, err)

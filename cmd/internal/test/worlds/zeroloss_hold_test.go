@@ -28,7 +28,8 @@ func (s *twoSites) writeOnce(acks kgo.Acks, timeout time.Duration, topics ...str
 			Partitions: []kmsg.ProduceRequestTopicPartition{{Records: memlog.Batch{Records: []memlog.Record{{Value: "once"}}}.Bytes()}},
 		})
 	}
-	cl, began := s.client(primary, kgo.RequiredAcks(acks), kgo.DisableIdempotentWrite()), time.Now()
+	cl := s.client(primary, kgo.RequiredAcks(acks), kgo.DisableIdempotentWrite())
+	began := time.Now()
 	r, err := q.RequestWith(s.Context(), cl)
 	require.NoError(s, err)
 	by := map[[16]byte]error{}

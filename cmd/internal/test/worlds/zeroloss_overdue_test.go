@@ -58,7 +58,9 @@ func (p *forgetful) produce(site, value string, patience time.Duration) error {
 
 func TestNoOtherRecordIsAcknowledgedUnderTheSequenceOfAHeldWrite(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, _ map[string]*kgo.Client) {
-		patient, hasty, late := s.forgetful(nil), s.forgetful(nil), s.forgetful(nil)
+		patient := s.forgetful(nil)
+		hasty := s.forgetful(nil)
+		late := s.forgetful(nil)
 		s.run(primary, "pause --topic t")
 		require.ErrorIs(s, hasty.produce(primary, "first", 300*time.Millisecond), context.DeadlineExceeded)
 		for _, site := range []string{primary, primary, standby, standby} {

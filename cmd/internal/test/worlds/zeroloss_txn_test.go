@@ -121,7 +121,8 @@ func (x transaction) commitAgain(site string, protocol kgo.Opt) error {
 // has checks what a site shows of the transactions.
 func (s *twoSites) has(site string, offset int64, values ...string) {
 	s.Helper()
-	cl, found := s.client(site, kgo.ConsumeTopics("left", "right"), kgo.FetchIsolationLevel(kgo.ReadCommitted())), map[string][]string{}
+	cl := s.client(site, kgo.ConsumeTopics("left", "right"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	found := map[string][]string{}
 	defer cl.Close()
 	for n := 1; n > 0; {
 		ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)

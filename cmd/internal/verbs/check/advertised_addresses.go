@@ -28,7 +28,8 @@ const (
 func (k *checker) advertised(ctx context.Context, dst *side, sources map[string]*side) {
 	const what = "addresses"
 	for i := range k.c.Listeners {
-		l, where := &k.c.Listeners[i], fmt.Sprintf("listeners[%d]", i)
+		l := &k.c.Listeners[i]
+		where := fmt.Sprintf("listeners[%d]", i)
 		src := sources[l.Cutover]
 		if !dst.served() && (!k.c.Paired() || !src.served()) {
 			k.add(OK, where, what, "they were not tried, because no instance is known to run: check again when one does")

@@ -44,7 +44,9 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 		return nil
 	}
 	var whole []string
-	late, offsets, shares := 0, int64(0), map[partkey.Key]float64{}
+	late := 0
+	offsets := int64(0)
+	shares := map[partkey.Key]float64{}
 	for _, rc := range configs {
 		switch {
 		case slices.ContainsFunc(rc.Configs, func(c kadm.Config) bool {
@@ -56,7 +58,8 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 			for n := range selected[rc.Name].Partitions {
 				start, end := starts.Of(rc.Name, n).Offset, ends.Of(rc.Name, n).Offset
 				if left := min(first.Of(rc.Name, n).Offset, end-1) - start; start >= 0 && left > 0 {
-					offsets, shares[partkey.Of(rc.Name, n)] = offsets+left, float64(left)/float64(end-start)
+					offsets += left
+					shares[partkey.Of(rc.Name, n)] = float64(left) / float64(end-start)
 				}
 			}
 		}

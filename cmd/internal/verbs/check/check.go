@@ -128,7 +128,9 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 			short[i] = "[" + problem.Some(names, mostNames) + "]"
 		}
 	}
-	detail, brief, w := k.inNames(format, args), k.inNames(format, short), k.withCluster(where)
+	detail := k.inNames(format, args)
+	brief := k.inNames(format, short)
+	w := k.withCluster(where)
 	k.findings = append(k.findings, Finding{
 		Level: l, Where: where, What: what, Commands: w.Commands(detail.Commands),
 		Detail: w.Text(detail.Words, detail.Commands...), Brief: w.Text(brief.Words, brief.Commands...),

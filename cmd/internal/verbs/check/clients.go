@@ -35,7 +35,8 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 		c.Seen = neednote.Read(dst.view, "", c.Now)
 		c.Seen.Rows = slices.DeleteFunc(c.Seen.Rows, func(r needs.Row) bool { return !m.Has(r.Front) })
 	}
-	c.Source, c.Destination = k.offer(ctx, both, rights.OnSource, src, filter.Match), k.offer(ctx, both, rights.OnDestination, dst, filter.Match)
+	c.Source = k.offer(ctx, both, rights.OnSource, src, filter.Match)
+	c.Destination = k.offer(ctx, both, rights.OnDestination, dst, filter.Match)
 	k.prover.Describe(&c)
 	users, err := both.Users(ctx, &c.Offers, c)
 	settings := needs.Comparison{Well: c.Compared()}

@@ -52,7 +52,9 @@ func TestUsersAndQuotasThatStayBehind(t *testing.T) {
 
 func TestAMissingRightIsAWarningWithItsCommand(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
-		src, dst, denied := cluster(t, "S", kfake.SeedTopics(1, "orders")), cluster(t, "D"), kerr.ClusterAuthorizationFailed.Code
+		src := cluster(t, "S", kfake.SeedTopics(1, "orders"))
+		dst := cluster(t, "D")
+		denied := kerr.ClusterAuthorizationFailed.Code
 		answer(src, kmsg.ListConfigResources, func(_ kmsg.Request, a *kmsg.ListConfigResourcesResponse) bool { a.ErrorCode = denied; return true })
 		answer(src, kmsg.DescribeClientQuotas, func(_ kmsg.Request, a *kmsg.DescribeClientQuotasResponse) bool { a.ErrorCode = denied; return true })
 		answer(src, kmsg.DescribeUserSCRAMCredentials, func(_ kmsg.Request, a *kmsg.DescribeUserSCRAMCredentialsResponse) bool {

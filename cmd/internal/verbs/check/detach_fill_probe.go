@@ -53,12 +53,14 @@ func tryFillPolicy(ctx context.Context, m *config.Mirror, dst *side, topics int)
 // fillPace returns how fast some fills will go, and words what that rests on.
 func fillPace(ctx context.Context, m *config.Mirror, dst *side, fills []int64, total int64) (pace fill.Pace, basis string) {
 	streams := min(len(fills), fill.AtOnce)
-	pace, basis = fill.Usual(min(len(dst.meta.Brokers), streams)), "if the brokers are idle"
+	pace = fill.Usual(min(len(dst.meta.Brokers), streams))
+	basis = "if the brokers are idle"
 	if pace.Takes(total, slices.Max(fills)) > worthMeasuring {
 		err := onProbe(ctx, m, dst, "delete", streams, func(ctx context.Context) error {
 			measured, err := fill.Measure(ctx, dst.cl, probeTopic, streams, time.Second, probeTurns)
 			if err == nil {
-				pace, basis = measured, "at the rate that the brokers have just taken in topic "+probeTopic
+				pace = measured
+				basis = "at the rate that the brokers have just taken in topic " + probeTopic
 			}
 			return err
 		})

@@ -17,12 +17,14 @@ func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.Top
 	const what, shown = "old offsets", 5
 	var kept, lost, shifted []string
 	for _, topic := range selected.Names() {
-		keeps, moved := !slices.Contains(roomy, topic), false
+		keeps := !slices.Contains(roomy, topic)
+		moved := false
 		for n := range selected[topic].Partitions {
 			var p *ledger.Partition
 			var f *ledger.Fill
 			if view != nil {
-				p, f = view.Partition(topic, n), view.Fill(topic, n)
+				p = view.Partition(topic, n)
+				f = view.Fill(topic, n)
 			}
 			if p == nil || f == nil {
 				keeps = keeps && due.Lookup(topic, n)

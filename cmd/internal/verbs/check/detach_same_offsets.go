@@ -72,7 +72,8 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 			target = f.Target - f.At
 		}
 		if target > 0 {
-			fills, total = append(fills, target), total+target
+			fills = append(fills, target)
+			total += target
 			filled.Add(key.Topic, key.Partition)
 		}
 	}
@@ -131,7 +132,8 @@ func fillTargets(ctx context.Context, m *config.Mirror, src *side, due kadm.Topi
 		return nil, nil, err
 	}
 	var mu sync.Mutex
-	targets, roomy := map[partkey.Key]int64{}, []string{}
+	targets := map[partkey.Key]int64{}
+	roomy := []string{}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(16)
 	for _, topic := range names {

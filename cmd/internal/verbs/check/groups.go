@@ -73,7 +73,8 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 // tryCommit sends a heartbeat of an unknown member, which changes nothing and needs the same right as a commit.
 func tryCommit(ctx context.Context, s *side, group string) error {
 	req := kmsg.NewPtrHeartbeatRequest()
-	req.Group, req.MemberID = group, "lockstep-check"
+	req.Group = group
+	req.MemberID = "lockstep-check"
 	resp, err := req.RequestWith(ctx, s.cl)
 	if err != nil {
 		return err

@@ -91,7 +91,9 @@ func asLockstep(t testing.TB, c *kfake.Cluster) {
 	own, err := ask.RequestWith(t.Context(), cl)
 	require.NoError(t, err)
 	f := kmsg.NewApiVersionsResponseSupportedFeature()
-	f.Name, f.MinVersion, f.MaxVersion = kconn.LockstepFeature, 1, 1
+	f.Name = kconn.LockstepFeature
+	f.MinVersion = 1
+	f.MaxVersion = 1
 	own.SupportedFeatures = append(own.SupportedFeatures, f)
 	c.ControlKey(int16(kmsg.ApiVersions), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()

@@ -57,7 +57,8 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 // proven reports one side. A password that no client was seen with only warns, because its mechanism is a guess.
 func (k *checker) proven(proof *needs.Proof, side epoch.Side, name string) {
 	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
-		level, p := Warn, problem.Problem{}
+		level := Warn
+		p := problem.Problem{}
 		p.Cause, p.Remedy = explain("cluster " + name)
 		if fails {
 			level = Fail

@@ -32,7 +32,8 @@ func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
 		cluster = k.c.Sides()[0]
 	}
 	for i := range k.c.Listeners {
-		l, key := &k.c.Listeners[i], fmt.Sprintf("listeners[%d].client_identity", i)
+		l := &k.c.Listeners[i]
+		key := fmt.Sprintf("listeners[%d].client_identity", i)
 		if m != nil && l.Cutover != m.Name {
 			continue
 		}

@@ -56,9 +56,11 @@ func (k *checker) probeStamp(ctx context.Context, s *side) (err error) {
 		return fmt.Errorf("prepare the probe batch: %w", err)
 	}
 	preq := kmsg.NewPtrProduceRequest()
-	preq.Acks, preq.TimeoutMillis = -1, 10000
+	preq.Acks = -1
+	preq.TimeoutMillis = 10000
 	pt := kmsg.NewProduceRequestTopic()
-	pt.Topic, pt.TopicID = probeTopic, t.ID
+	pt.Topic = probeTopic
+	pt.TopicID = t.ID
 	pp := kmsg.NewProduceRequestTopicPartition()
 	pp.Records = batch
 	pt.Partitions = append(pt.Partitions, pp)
@@ -101,11 +103,19 @@ func awaitLeader(ctx context.Context, cl *kgo.Client) (kadm.TopicDetail, error) 
 func readBack(ctx context.Context, s *side, t kadm.TopicDetail, offset int64) (protocol.Batch, error) {
 	for {
 		freq := kmsg.NewPtrFetchRequest()
-		freq.ReplicaID, freq.MaxWaitMillis, freq.MinBytes, freq.MaxBytes, freq.SessionEpoch = -1, 500, 1, 1<<20, -1
+		freq.ReplicaID = -1
+		freq.MaxWaitMillis = 500
+		freq.MinBytes = 1
+		freq.MaxBytes = 1 << 20
+		freq.SessionEpoch = -1
 		ft := kmsg.NewFetchRequestTopic()
-		ft.Topic, ft.TopicID = probeTopic, t.ID
+		ft.Topic = probeTopic
+		ft.TopicID = t.ID
 		fp := kmsg.NewFetchRequestTopicPartition()
-		fp.FetchOffset, fp.PartitionMaxBytes, fp.CurrentLeaderEpoch, fp.LastFetchedEpoch = offset, 1<<20, -1, -1
+		fp.FetchOffset = offset
+		fp.PartitionMaxBytes = 1 << 20
+		fp.CurrentLeaderEpoch = -1
+		fp.LastFetchedEpoch = -1
 		ft.Partitions = append(ft.Partitions, fp)
 		freq.Topics = append(freq.Topics, ft)
 		resp, err := freq.RequestWith(ctx, s.cl.Broker(int(t.Partitions[0].Leader)))

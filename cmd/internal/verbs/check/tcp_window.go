@@ -17,13 +17,15 @@ func (k *checker) window(ctx context.Context, src, dst *side) {
 	if dst == nil {
 		return
 	}
-	there, here := src.roundTrip(ctx), dst.roundTrip(ctx)
+	there := src.roundTrip(ctx)
+	here := dst.roundTrip(ctx)
 	apart := (there - here).Abs()
 	if there == 0 || here == 0 || apart < farApart {
 		return
 	}
 	brokers, _ := ask.BrokerConfigs(ctx, src.cl, src.meta.Brokers.NodeIDs()...) // each has its error
-	smallest, unread := tcpwindow.Of(-1, apart), false
+	smallest := tcpwindow.Of(-1, apart)
+	unread := false
 	for _, c := range brokers {
 		if w := tcpwindow.Of(c.Int(tcpwindow.Setting), apart); w.Bytes < smallest.Bytes {
 			smallest = w

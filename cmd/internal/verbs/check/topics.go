@@ -38,7 +38,8 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.T
 		if ok, _ := filter.Select(name, t.IsInternal); !ok {
 			continue
 		}
-		names, selected[name] = append(names, name), t
+		names = append(names, name)
+		selected[name] = t
 		partitions += len(t.Partitions)
 		if t.Err != nil {
 			bad++
@@ -173,7 +174,8 @@ func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, fou
 		case !ok:
 			foreign = append(foreign, t)
 		case !m.Has(by):
-			other, name = append(other, t), by
+			other = append(other, t)
+			name = by
 		default:
 			ours = append(ours, t)
 		}

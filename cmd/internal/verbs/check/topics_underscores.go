@@ -16,7 +16,8 @@ import (
 // A file gets that from defaults, so its author may not know.
 func (k *checker) underscores(m *config.Mirror, filter *mirror.TopicFilter, all kadm.TopicDetails) {
 	wide := config.DefaultMirror()
-	topics, rules := wide.Topics.Exclude[0], wide.ACLs.Exclude[0]
+	topics := wide.Topics.Exclude[0]
+	rules := wide.ACLs.Exclude[0]
 	// The file has been loaded, so its expressions compile.
 	meant, _ := mirror.NewTopicFilter(m.Topics.Include, slices.DeleteFunc(slices.Clone(m.Topics.Exclude), func(x string) bool { return x == topics }))
 	asked, _ := mirror.NewTopicFilter(m.ZeroLoss.Covered(), nil)

@@ -47,7 +47,8 @@ func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetai
 	var total, less float64
 	for key := range sizes {
 		sizes[key] += remote[key]
-		total, less = total+sizes[key], less+sizes[key]*omitted[key]
+		total = total + sizes[key]
+		less = less + sizes[key]*omitted[key]
 	}
 	if less > 0 {
 		k.add(OK, src.where, "first copy", "about %s, because topics.begin_at leaves out about %s", cost.Size(total-less), cost.Size(less))
@@ -75,22 +76,30 @@ func (k *checker) disk(src *side, t tiers, local map[partkey.Key]float64, untold
 			tiered += size
 		}
 	}
-	level, text, args := OK, "each replica on the destination needs about %s, as on the source", []any{cost.Size(disks)}
+	level := OK
+	text := "each replica on the destination needs about %s, as on the source"
+	args := []any{cost.Size(disks)}
 	switch {
 	case untold != nil && landing > 0:
-		level, text = Warn, "each replica on the destination needs about %s more than one on the source, which keeps that in remote storage. That one's size is unknown: %v"
+		level = Warn
+		text = "each replica on the destination needs about %s more than one on the source, which keeps that in remote storage. That one's size is unknown: %v"
 		args = []any{cost.Size(landing), untold}
 	case untold != nil:
-		text, args = "each replica on the destination needs as much as one on the source. That size is unknown (asking needs Describe on the source cluster): %v", []any{untold}
+		text = "each replica on the destination needs as much as one on the source. That size is unknown (asking needs Describe on the source cluster): %v"
+		args = []any{untold}
 	case landing > 0:
-		level, text = Warn, "each replica on the destination needs about %s, of which the source keeps about %s in remote storage"
+		level = Warn
+		text = "each replica on the destination needs about %s, of which the source keeps about %s in remote storage"
 		args = []any{cost.Size(disks + landing), cost.Size(landing)}
 	}
 	if tiered > 0 {
-		text, args = text+"; about %s more go to its remote storage, by way of the disks", append(args, cost.Size(tiered))
+		text = text + "; about %s more go to its remote storage, by way of the disks"
+		args = append(args, cost.Size(tiered))
 	}
 	if unread != nil {
-		level, text, args = Warn, text+"; that leaves out some remote storage, whose size is unknown: %v", append(args, unread)
+		level = Warn
+		text = text + "; that leaves out some remote storage, whose size is unknown: %v"
+		args = append(args, unread)
 	}
 	k.add(level, src.where, "disk", text, args...)
 }
@@ -129,7 +138,8 @@ func recentRate(ctx context.Context, cl *kgo.Client, topics []string, sizes map[
 				bytes += sizes[k] * float64(end-from) / float64(end-start)
 			}
 		}
-		mbs, err = max(mbs, bytes/1e6/period.Seconds()), cmp.Or(err, failure)
+		mbs = max(mbs, bytes/1e6/period.Seconds())
+		err = cmp.Or(err, failure)
 	}
 	return mbs, err
 }
@@ -143,7 +153,8 @@ func (k *checker) cost(f cost.Figures) {
 	const where = "one instance"
 	traffic := cost.Size(l.mbs*1e6) + "/s"
 	if l.rated < mirrors {
-		l.mbs, traffic = 10, "an assumed 10 MB/s (the real traffic is unknown)"
+		l.mbs = 10
+		traffic = "an assumed 10 MB/s (the real traffic is unknown)"
 	}
 	e := f.Estimate(l.mbs, l.partitions)
 	k.add(OK, where, "CPU", "about %s to mirror %s and serve one reader (%s; benchmark on %s, see docs/reference/cost.md)", e.CPU(), traffic, e.Basis, f.Machine)

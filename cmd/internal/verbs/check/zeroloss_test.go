@@ -50,7 +50,8 @@ func TestTheStandbysDefaultsAreNamedBeforeTheFirstCopy(t *testing.T) {
 		"one broker has nobody to ask": {1, nil, nil, "orders", OK, ""},
 	} {
 		bubble.Sub(t, name, func(t *bubble.T) {
-			east, west := cluster(t, "E", kfake.NumBrokers(3)), cluster(t, "W", kfake.NumBrokers(c.brokers), kfake.BrokerConfigs(c.defaults))
+			east := cluster(t, "E", kfake.NumBrokers(3))
+			west := cluster(t, "W", kfake.NumBrokers(c.brokers), kfake.BrokerConfigs(c.defaults))
 			require.NoError(t, east.CreateTopic("orders", 1, c.source))
 			conf := parsePair(t, east.ListenAddrs()[0], west.ListenAddrs()[0])
 			conf.Mirrors[0].ZeroLoss.Topics = []string{c.topic}

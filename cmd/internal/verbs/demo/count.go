@@ -57,7 +57,8 @@ func tally(receipts []receipt, log logs) (lost, doubled int, _ error) {
 func (d *demo) count(ctx context.Context) error {
 	c := d.clients
 	c.mu.Lock()
-	receipts, refused := slices.Clone(c.receipts), c.refused
+	receipts := slices.Clone(c.receipts)
+	refused := c.refused
 	c.mu.Unlock()
 	if refused != nil {
 		return fmt.Errorf("the producer has given up a record: %w", refused)
@@ -75,7 +76,10 @@ func (d *demo) count(ctx context.Context) error {
 			return fmt.Errorf("the consumer has read something else in partition %d: %w", p, err)
 		}
 	}
-	d.change(func(s *scene) { s.Lost, s.Doubled = lost, doubled })
+	d.change(func(s *scene) {
+		s.Lost = lost
+		s.Doubled = doubled
+	})
 	if lost > 0 || doubled > 0 && !d.now().PrimaryDead {
 		return fmt.Errorf("%d records were lost and %d doubled", lost, doubled)
 	}

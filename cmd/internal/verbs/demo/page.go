@@ -44,7 +44,8 @@ func (d *demo) servePage(ln net.Listener) (stop func()) {
 		}
 		lockstep.ServeHTTP(w, r)
 	})
-	server, ended := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}, make(chan struct{})
+	server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+	ended := make(chan struct{})
 	go func() { defer close(ended); _ = server.Serve(ln) }()
 	return func() {
 		_ = server.Close()

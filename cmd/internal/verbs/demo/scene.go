@@ -67,7 +67,9 @@ func (d *demo) now() (s scene) {
 	if s.End == "" {
 		s.Seconds = int(time.Since(d.began).Seconds())
 	}
-	s.Written, s.Read, s.Again = len(d.clients.receipts), len(d.clients.readings), d.clients.again
+	s.Written = len(d.clients.receipts)
+	s.Read = len(d.clients.readings)
+	s.Again = d.clients.again
 	return s
 }
 

@@ -153,12 +153,14 @@ func (s *scene) diagram() []string {
 	rows := make([]string, 3)
 	for c := range s.Ends {
 		name := clusterName(c)
-		style, content := faint, spread(box-4, topic+"-0 ends at", digits(s.Ends[c]))
+		style := faint
+		content := spread(box-4, topic+"-0 ends at", digits(s.Ends[c]))
 		if s.InUse == c {
 			style = green
 		}
 		if c == primary && s.PrimaryDead {
-			style, content = red, styled(red, centred(box-4, "dead"))
+			style = red
+			content = styled(red, centred(box-4, "dead"))
 		}
 		rows[0] += styled(style, "┌─ ") + styled(bold, name) + styled(style, " "+line(box-5-len(name))+"┐")
 		rows[1] += styled(style, "│ ") + content + styled(style, " │")

@@ -97,7 +97,8 @@ func (s *site) start(ctx context.Context) (err error) {
 		if err != nil {
 			return fmt.Errorf("look at the %s: %w", clusterName(c), err)
 		}
-		s.looks[c], s.endLooks = opts, append(s.endLooks, end)
+		s.looks[c] = opts
+		s.endLooks = append(s.endLooks, end)
 	}
 	return nil
 }
@@ -127,9 +128,13 @@ func (s *site) path(c int) string { return filepath.Join(s.dir, clusterName(c)+"
 
 // text returns an instance's file, with further keys of the mirror.
 func (s *site) text(c int, keys string) []byte {
-	front, first, api := frontPort, frontBrokers, adminPort
+	front := frontPort
+	first := frontBrokers
+	api := adminPort
 	if c == primary {
-		front, first, api = primaryPort, primaryBrokers, primaryAdminPort
+		front = primaryPort
+		first = primaryBrokers
+		api = primaryAdminPort
 	}
 	return fmt.Appendf(nil, file, address(s.o.Port+front), s.o.Port+first, s.o.Port+first+brokers-1,
 		s.clusters[primary].ListenAddrs()[0], s.clusters[standby].ListenAddrs()[0], mirrorName, address(s.o.Port+api), clusterName(c), keys)

@@ -133,7 +133,11 @@ func (d *demo) failOver(ctx, pace context.Context) (string, error) {
 	}
 	d.site.lagBehind(ctx)
 	d.site.losePrimary()
-	d.change(func(s *scene) { s.PrimaryDead, s.Lost, s.Doubled = true, -1, -1 })
+	d.change(func(s *scene) {
+		s.PrimaryDead = true
+		s.Lost = -1
+		s.Doubled = -1
+	})
 	d.until(pace, 0.80)
 	return d.move(ctx, standby, true)
 }
@@ -159,7 +163,8 @@ func (d *demo) move(ctx context.Context, to int, lost bool) (string, error) {
 	if err := d.ready(ctx, r); err != nil {
 		return "", err
 	}
-	before, again := d.clients.seen(0), d.now().Again
+	before := d.clients.seen(0)
+	again := d.now().Again
 	d.clients.longestWait()
 	var report switchover.Report
 	if err := retry(ctx, func() (err error) {

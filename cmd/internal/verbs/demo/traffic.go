@@ -64,7 +64,8 @@ func newClients(front string) (_ *clients, err error) {
 	}
 	writing, stopWriting := context.WithCancel(context.Background())
 	reading, stopReading := context.WithCancel(context.Background())
-	c.stopWriting, c.stopReading = stopWriting, stopReading
+	c.stopWriting = stopWriting
+	c.stopReading = stopReading
 	c.writing.Go(func() { c.write(writing) })
 	c.reading.Go(func() {
 		for reading.Err() == nil {
@@ -85,7 +86,8 @@ func (c *clients) write(ctx context.Context) {
 			defer c.mu.Unlock()
 			c.refused = cmp.Or(c.refused, err)
 			if err == nil {
-				c.receipts, c.waited = append(c.receipts, receipt{n, r.Partition, r.Offset}), max(c.waited, time.Since(sent))
+				c.receipts = append(c.receipts, receipt{n, r.Partition, r.Offset})
+				c.waited = max(c.waited, time.Since(sent))
 			}
 		})
 	}
@@ -125,7 +127,8 @@ func (c *clients) seen(partition int) []*kgo.Record {
 func (c *clients) longestWait() (d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d, c.waited = c.waited, 0
+	d = c.waited
+	c.waited = 0
 	return d
 }
 

@@ -154,7 +154,8 @@ func (d *drill) do(ctx context.Context, s step) {
 		}
 		d.result.Commands.Add(problem.CommandsOf(err)...)
 		text = strings.TrimSuffix(strings.ReplaceAll(err.Error(), "\n", "; "), ".")
-		d.result.Passed, d.result.Text = false, cmp.Or(d.result.Text, fmt.Sprintf("The drill failed at the step %q: %s.", control.Verb(s.name).Name(), plain.Cause(text)))
+		d.result.Passed = false
+		d.result.Text = cmp.Or(d.result.Text, fmt.Sprintf("The drill failed at the step %q: %s.", control.Verb(s.name).Name(), plain.Cause(text)))
 	}
 	done := ledger.DrillStep{Name: s.name, Seconds: time.Since(began).Round(time.Millisecond).Seconds(), Passed: err == nil, Text: text}
 	d.result.Steps = append(d.result.Steps, done)

@@ -49,7 +49,8 @@ func (l *log) read(r *kgo.Record) error {
 	case r.Offset == l.stop && r.LeaderEpoch <= l.epoch:
 		return fmt.Errorf("%s: the first record after the failover has leader epoch %d, which is not above the source's %d", l, r.LeaderEpoch, l.epoch)
 	}
-	l.next, l.epoch = r.Offset+1, r.LeaderEpoch
+	l.next = r.Offset + 1
+	l.epoch = r.LeaderEpoch
 	return nil
 }
 

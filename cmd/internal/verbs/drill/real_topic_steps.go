@@ -124,7 +124,8 @@ func (d *drill) measure(ctx context.Context, topics []string) (string, error) {
 			n, end := d.count(ctx, o.Topic, o.Partition, from, to)
 			mu.Lock()
 			defer mu.Unlock()
-			lost, undecided = lost+n, undecided+max(last-to, 0)
+			lost += n
+			undecided = undecided + max(last-to, 0)
 			if end > from {
 				want.AddOffset(o.Topic, o.Partition, end, -1)
 			}
@@ -190,12 +191,16 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 	var worst string
 	var most int64
 	for _, g := range names {
-		back, reads, lacks := int64(0), false, there[g].Err != nil
+		back := int64(0)
+		reads := false
+		lacks := there[g].Err != nil
 		for _, topic := range topics {
 			for p, o := range there[g].Fetched[topic] {
 				h, ok := here[g].Fetched.Lookup(topic, p)
 				if o.At >= 0 {
-					back, reads, lacks = back+max(o.At-h.At, 0), true, lacks || !ok || h.Err != nil || h.At < 0
+					back = back + max(o.At-h.At, 0)
+					reads = true
+					lacks = lacks || !ok || h.Err != nil || h.At < 0
 				}
 			}
 		}
@@ -230,7 +235,8 @@ func (d *drill) compareNamed(ctx context.Context) (string, error) {
 
 // compare returns how many records it has found equal.
 func (d *drill) compare(ctx context.Context, o verify.Options) (int64, error) {
-	o.Source, o.Destination = d.Source, d.Proxy
+	o.Source = d.Source
+	o.Destination = d.Proxy
 	report, err := verify.Run(ctx, o)
 	if err != nil {
 		return 0, err

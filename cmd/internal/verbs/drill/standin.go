@@ -40,7 +40,8 @@ func shapesOf(ctx context.Context, source *kgo.Client, topics []string) ([]shape
 	configs, _ := ask.TopicConfigs(ctx, source, topics...) // each has its own error
 	out := make([]shape, len(topics))
 	for i, topic := range topics {
-		t, of := details.Topic(topic), configs[topic]
+		t := details.Topic(topic)
+		of := configs[topic]
 		if err := cmp.Or(t.Err, of.Err); err != nil {
 			return nil, fmt.Errorf("topic %s on the source: %w", topic, err)
 		}

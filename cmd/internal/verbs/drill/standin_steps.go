@@ -42,7 +42,8 @@ func (d *drill) produce(ctx context.Context, n int) error {
 	}
 	for i, r := range records {
 		l := d.logs[i/n]
-		l.acked[r.Offset], l.end = string(r.Value), max(l.end, r.Offset+1)
+		l.acked[r.Offset] = string(r.Value)
+		l.end = max(l.end, r.Offset+1)
 	}
 	return nil
 }
@@ -90,7 +91,8 @@ func (d *drill) mirror(ctx context.Context) (string, error) {
 	}
 	text := plural.Of(seeded*len(d.logs), "record")
 	if err == nil && d.Groups != nil {
-		text, err = text+" and a group's offsets", d.commit(ctx)
+		text = text + " and a group's offsets"
+		err = d.commit(ctx)
 	}
 	return text + " have arrived", err
 }
@@ -125,7 +127,8 @@ func (d *drill) measureStandIn(ctx context.Context) (text string, err error) {
 
 // command runs a verb on the stand-ins to its end.
 func (d *drill) command(ctx context.Context, r control.Request) (*control.Result, error) {
-	r.Selection, r.By = control.Selection{Mirror: d.Mirror, Topics: d.standIns}, "in a drill by "+d.By
+	r.Selection = control.Selection{Mirror: d.Mirror, Topics: d.standIns}
+	r.By = "in a drill by " + d.By
 	res, err := d.Command(ctx, r)
 	if err != nil {
 		return nil, err
@@ -189,9 +192,11 @@ func (d *drill) write(ctx context.Context) (string, error) {
 
 // readBack reads as a consumer that has moved here: from its group's offsets, across the stop, to the new record.
 func (d *drill) readBack(ctx context.Context) (string, error) {
-	opts, who := append(slices.Clone(d.Proxy), kgo.ConsumeTopics(d.standIns...), kgo.FetchMaxWait(200*time.Millisecond)), "a consumer"
+	opts := append(slices.Clone(d.Proxy), kgo.ConsumeTopics(d.standIns...), kgo.FetchMaxWait(200*time.Millisecond))
+	who := "a consumer"
 	if d.Groups != nil {
-		opts, who = append(opts, kgo.ConsumerGroup(d.group), kgo.DisableAutoCommit()), "the group joined here, went on at its offsets and"
+		opts = append(opts, kgo.ConsumerGroup(d.group), kgo.DisableAutoCommit())
+		who = "the group joined here, went on at its offsets and"
 	}
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {

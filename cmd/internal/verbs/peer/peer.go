@@ -90,7 +90,9 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 			m.Source.TLS.CAFile = plain.TLS.CertFile
 		}
 	}
-	m.ReplicationFactor, m.SameOffsets = 0, config.DefaultMirror().SameOffsets // they were meant for the other cluster
+	// they were meant for the other cluster
+	m.ReplicationFactor = 0
+	m.SameOffsets = config.DefaultMirror().SameOffsets
 	c.Mirrors = []config.Mirror{m}
 
 	_, adminPort := split(cmp.Or(first.Admin.Address, c.Admin.Address))
@@ -101,7 +103,9 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 	if max(own.BrokerPorts.Last, adminPort+shift) > 65535 || min(own.BrokerPorts.First, adminPort+shift) < 1 {
 		return nil, fmt.Errorf("the peer's other ports don't fit beside %d: choose one nearer to %d", port, plainPort)
 	}
-	c.Instance.ID, c.Limits, c.Log = "peer-1", first.Limits, first.Log
+	c.Instance.ID = "peer-1"
+	c.Limits = first.Limits
+	c.Log = first.Log
 	return &c, nil
 }
 

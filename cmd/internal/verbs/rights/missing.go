@@ -18,8 +18,10 @@ import (
 // Enforced reports whether a cluster has an authorizer.
 func Enforced(ctx context.Context, cl *kgo.Client) (bool, error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeAny
-	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
+	req.ResourceType = kmsg.ACLResourceTypeCluster
+	req.ResourcePatternType = kmsg.ACLResourcePatternTypeAny
+	req.Operation = kmsg.ACLOperationAny
+	req.PermissionType = kmsg.ACLPermissionTypeAny
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
 		return false, fmt.Errorf("ask for the ACLs: %w", err)

@@ -39,7 +39,8 @@ func TestGrantsAreTheManuals(t *testing.T) {
 		name, op string
 		prefix   bool
 	}
-	row, name := regexp.MustCompile(`(?m)^\| ((?:all )?(topic|group|transactional|cluster)[^|]*) \| ([^|]+) \|`), regexp.MustCompile("`(.+?)`")
+	row := regexp.MustCompile(`(?m)^\| ((?:all )?(topic|group|transactional|cluster)[^|]*) \| ([^|]+) \|`)
+	name := regexp.MustCompile("`(.+?)`")
 	for table, grants := range map[string][]Grant{onDestination: Destination(m), onSource: Source(m)} {
 		want, have := map[right]bool{}, map[right]bool{}
 		for _, r := range row.FindAllStringSubmatch(table, -1) {

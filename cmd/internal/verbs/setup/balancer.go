@@ -23,7 +23,8 @@ var hostRE = regexp.MustCompile(`^\w[\w.-]*$`)
 
 // parseHosts reads the values of --hosts, each of which is a list of machines, perhaps after a cluster's name and "=".
 func parseHosts(values []string, names [2]string) ([]Site, error) {
-	at, seen := map[string][]string{}, map[string]bool{}
+	at := map[string][]string{}
+	seen := map[string]bool{}
 	for _, value := range values {
 		name, list, named := strings.Cut(value, "=")
 		if !named {
@@ -39,7 +40,8 @@ func parseHosts(values []string, names [2]string) ([]Site, error) {
 			case seen[strings.ToLower(host)]:
 				return nil, fmt.Errorf("--hosts names %s twice, but a machine has the ports of only one instance", host)
 			}
-			at[name], seen[strings.ToLower(host)] = append(at[name], host), true
+			at[name] = append(at[name], host)
+			seen[strings.ToLower(host)] = true
 		}
 	}
 	switch {
@@ -120,10 +122,12 @@ func (p *plan) balancers(c *config.Config) error {
 	// The port +0 is the one to which the client has connected.
 	text := template.Must(template.New("").Funcs(template.FuncMap{"named": named, "server": func(host string) string { return net.JoinHostPort(host, "+0") }}).Parse(balancerText))
 	for i := range p.sites {
-		site, far := &p.sites[i], []string(nil)
+		site := &p.sites[i]
+		far := []string(nil)
 		name := "haproxy.cfg"
 		if site.Name != "" {
-			name, far = "haproxy-"+site.Name+".cfg", p.sites[1-i].Hosts
+			name = "haproxy-" + site.Name + ".cfg"
+			far = p.sites[1-i].Hosts
 		}
 		var b strings.Builder
 		err := text.Execute(&b, map[string]any{

@@ -39,7 +39,9 @@ func TestHostsAreChecked(t *testing.T) {
 		"primary=a standby=b c,d": "each cluster needs instances",
 	} {
 		o := options(t, "a:1", "b:1")
-		o.Standby, o.Offline, o.Hosts = true, true, strings.Split(hosts, " ")
+		o.Standby = true
+		o.Offline = true
+		o.Hosts = strings.Split(hosts, " ")
 		_, err := Run(t.Context(), o)
 		require.ErrorContains(t, err, want, hosts)
 		require.Len(t, tree(t, o), 1, "nothing is written")
@@ -57,7 +59,9 @@ func TestHAProxyTakesEveryFile(t *testing.T) {
 		{"localhost:19092", "127.0.0.2", []string{"lockstep-haproxy.cfg"}},
 	} {
 		o := options(t, "a:1", "b:1")
-		o.Offline, o.Address, o.Hosts = true, c.address, strings.Fields(c.hosts)
+		o.Offline = true
+		o.Address = c.address
+		o.Hosts = strings.Fields(c.hosts)
 		r, _ := run(t, o)
 		require.Len(t, r.Sites, len(c.files))
 		for i, site := range r.Sites {

@@ -78,7 +78,8 @@ func (p *plan) survey(ctx context.Context) error {
 		if len(p.sites) > 1 {
 			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: add --one-way, and give --hosts only the machines next to the destination")
 		}
-		p.OneWay, p.notes = true, append(p.notes, "The source is older than Kafka 2.8, so nothing can be mirrored back to it. The file marks it as read_only (docs/how-to/read-only.md)")
+		p.OneWay = true
+		p.notes = append(p.notes, "The source is older than Kafka 2.8, so nothing can be mirrored back to it. The file marks it as read_only (docs/how-to/read-only.md)")
 	}
 	return nil
 }

@@ -64,7 +64,8 @@ func (p *plan) listeners() ([]config.Listener, error) {
 		BrokerPorts: config.PortRange{First: port + firstBrokerPort, Last: port + firstBrokerPort + count - 1},
 	}
 	if !loopback(host) || p.sites != nil { // the name may be that of a load balancer
-		front.Address, front.AdvertisedHost = net.JoinHostPort(anyHost(host), strconv.Itoa(port)), host
+		front.Address = net.JoinHostPort(anyHost(host), strconv.Itoa(port))
+		front.AdvertisedHost = host
 	}
 	if p.sites != nil {
 		front.ProxyProtocol = config.ProxyAllowed

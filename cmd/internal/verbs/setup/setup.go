@@ -177,7 +177,8 @@ func newPlan(o Options) (*plan, error) {
 		}
 		f.Mirror.Topics.Include = o.Topics
 	}
-	f.Mirror.ZeroLoss.Topics, f.Mirror.ZeroLoss.Transactions = o.ZeroLoss, o.ZeroLossTransactions
+	f.Mirror.ZeroLoss.Topics = o.ZeroLoss
+	f.Mirror.ZeroLoss.Transactions = o.ZeroLossTransactions
 	if len(f.Mirror.Topics.Include) == 0 {
 		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker), errors.New(strings.Join(f.Notes, "\n")))
 	}
@@ -192,7 +193,8 @@ func read(o Options) (f *clientfile.Flow, err error) {
 		return clientfile.ReadMirrorMaker(o.MirrorMaker, cmp.Or(o.Source...), cmp.Or(o.Destination...))
 	}
 	f = &clientfile.Flow{Mirror: config.NewMirror()}
-	f.Mirror.Name, f.Mirror.Topics.Include = "dc1", []string{".*"}
+	f.Mirror.Name = "dc1"
+	f.Mirror.Topics.Include = []string{".*"}
 	f.Source, err = clientfile.Read(o.Source)
 	if err != nil {
 		return nil, fmt.Errorf("--source: %w", err)
@@ -223,7 +225,9 @@ func (p *plan) render() (*config.Config, string, error) {
 	m.Topics.OnExclude = config.OnExcludeHold
 	m.SameOffsets.Enabled = !p.Standby                 // a migration ends without Lockstep, and this can't be switched on later
 	if p.src.enforced && p.dst.enforced && !p.noACLs { // a switch is refused while the destination lacks the clients' rules
-		m.ACLs.Enabled, m.ACLs.WritesAtOnce, m.ACLs.Exclude = true, true, []string{config.SystemACLs()}
+		m.ACLs.Enabled = true
+		m.ACLs.WritesAtOnce = true
+		m.ACLs.Exclude = []string{config.SystemACLs()}
 	}
 	c.Mirrors = []config.Mirror{*m}
 	c.Clusters = []config.Cluster{

@@ -90,7 +90,8 @@ func TestOneFileNamesBothClusters(t *testing.T) {
 			require.NotContains(t, tree(t, o)["lockstep.yaml"], "instance:", "every instance can have this file")
 		}
 
-		o.Standby, o.Source = true, cluster(t, "S", kfake.MaxVersions(kversion.V2_7_0())).ListenAddrs()
+		o.Standby = true
+		o.Source = cluster(t, "S", kfake.MaxVersions(kversion.V2_7_0())).ListenAddrs()
 		r, c := run(t, o)
 		require.False(t, c.Paired())
 		require.Equal(t, [2]string{"primary", "standby"}, c.Names())
@@ -158,7 +159,8 @@ func TestSecuredClusters(t *testing.T) {
 		beside.Path = strings.TrimSuffix(o.Path, "yaml") + "yml"
 		_, err = Run(t.Context(), beside)
 		require.ErrorContains(t, err, "source-password exists")
-		beside.Force, beside.Source = true, []string{secured(t, "S", "ssl.endpoint.identification.algorithm=https")}
+		beside.Force = true
+		beside.Source = []string{secured(t, "S", "ssl.endpoint.identification.algorithm=https")}
 		_, err = Run(t.Context(), beside)
 		require.ErrorContains(t, err, "certificate")
 		beside.Source = o.Destination
@@ -175,7 +177,8 @@ func TestSecuredClusters(t *testing.T) {
 		require.Equal(t, before, tree(t, o))
 
 		// The source's user lacks rights.
-		o.Standby, o.Source = true, []string{secured(t, "S", `sasl.jaas.config=M required username="nobody" password="c4nary";`)}
+		o.Standby = true
+		o.Source = []string{secured(t, "S", `sasl.jaas.config=M required username="nobody" password="c4nary";`)}
 		r, c = run(t, o)
 		require.False(t, c.Mirrors[0].SameOffsets.Enabled)
 		require.Regexp(t, `(?s)User:nobody --topic '\*' .*--cluster .*__lockstep_drill_`, strings.Join(r.Clusters[0].Commands, "\n"))

@@ -193,7 +193,8 @@ func (c *cluster) configs(ctx context.Context, topics []string) map[string]confi
 		if t.Err != nil {
 			x = configs{err: fmt.Errorf("configs of topic %s on the %s: %w", topic, c.what, t.Err)}
 		} else if t.Deletes() {
-			x.retentionMS, x.retentionBytes = t.Int("retention.ms"), t.Int("retention.bytes")
+			x.retentionMS = t.Int("retention.ms")
+			x.retentionBytes = t.Int("retention.bytes")
 		}
 		out[topic] = x
 	}

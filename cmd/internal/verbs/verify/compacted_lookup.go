@@ -39,7 +39,8 @@ func (p *partition) settle(ctx context.Context, t *keyTable) (*Difference, error
 		return nil, err
 	}
 	d := &Difference{Kind: KindStale, Offset: first.offset}
-	what, where := "newest record", p.side(first.side.other()).c.what
+	what := "newest record"
+	where := p.side(first.side.other()).c.what
 	if first.tombstone {
 		what = "tombstone"
 	}

@@ -98,7 +98,9 @@ func logOf(bs ...protocol.Batch) *log { return &log{batches: bs} }
 
 // Differences that real brokers don't take: scripted.
 func TestScriptedDifferences(t *testing.T) {
-	a, b, c := one{0, "a", "1"}, one{1, "b", "2"}, one{2, "c", "3"}
+	a := one{0, "a", "1"}
+	b := one{1, "b", "2"}
+	c := one{2, "c", "3"}
 	flipped := append(protocol.Batch(nil), batchOf(1, a, b)...)
 	flipped[len(flipped)-2] ^= 1 // its CRC is wrong now
 	for _, x := range []struct {
@@ -131,7 +133,9 @@ func TestScriptedDifferences(t *testing.T) {
 }
 
 func TestScriptedEqual(t *testing.T) {
-	a, b, c := one{0, "a", "1"}, one{1, "b", "2"}, one{5, "c", "3"}
+	a := one{0, "a", "1"}
+	b := one{1, "b", "2"}
+	c := one{5, "c", "3"}
 	for _, x := range []struct {
 		name             string
 		src, dst         *log

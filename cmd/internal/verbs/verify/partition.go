@@ -48,14 +48,19 @@ func (p *partition) side(s side) *half {
 // bounds sets the range of offsets to compare.
 func (p *partition) bounds() {
 	r := p.report
-	r.SourceStart, r.DestinationStart, r.SourceEnd, r.DestinationEnd = p.src.start, p.dst.start, p.src.end, p.dst.end
+	r.SourceStart = p.src.start
+	r.DestinationStart = p.dst.start
+	r.SourceEnd = p.src.end
+	r.DestinationEnd = p.dst.end
 	r.Compacted = p.src.configs.compact || p.dst.configs.compact
-	r.From, r.To = max(p.src.start, p.dst.start), min(p.src.end, p.dst.end)
+	r.From = max(p.src.start, p.dst.start)
+	r.To = min(p.src.end, p.dst.end)
 	if p.caughtUp {
 		r.To = p.src.end
 	}
 	if p.resume != nil && !r.Compacted && p.resume.Next > r.From {
-		r.From, r.Resumed = p.resume.Next, true
+		r.From = p.resume.Next
+		r.Resumed = true
 	}
 	if p.newest > 0 {
 		r.From = max(r.From, r.To-p.newest)
@@ -69,10 +74,13 @@ func (p *partition) compare(ctx context.Context) {
 	d, err := p.find(ctx)
 	switch {
 	case err != nil:
-		r.Outcome, r.Error = Failed, err.Error()
+		r.Outcome = Failed
+		r.Error = err.Error()
 	case d != nil:
-		d.Topic, d.Partition = p.at.Topic, p.at.Partition
-		r.Outcome, r.Difference = Different, d
+		d.Topic = p.at.Topic
+		d.Partition = p.at.Partition
+		r.Outcome = Different
+		r.Difference = d
 	default:
 		r.Outcome = Equal
 	}
@@ -91,7 +99,8 @@ func (p *partition) find(ctx context.Context) (*Difference, error) {
 		}
 		if !same {
 			p.note("a log was cut or replaced since the earlier run: compared from the start")
-			p.resume, r.Resumed = nil, false
+			p.resume = nil
+			r.Resumed = false
 			p.bounds()
 		}
 	}
@@ -207,7 +216,10 @@ func (p *partition) walk(ctx context.Context, keys *keyTable) (epochsSeen, *Diff
 	}
 	c.step = func(next int64) { p.step(next, c.epochs) }
 	d, err := c.run(ctx)
-	r.Records, r.ByBatch, r.ByRecord, r.DestinationAborted = c.records, c.byBatch, c.byRecord, dst.dropped
+	r.Records = c.records
+	r.ByBatch = c.byBatch
+	r.ByRecord = c.byRecord
+	r.DestinationAborted = dst.dropped
 	if c.skippedTo > 0 {
 		p.note("a log's start moved to %d while it was read: what lies below was not compared to its end", c.skippedTo)
 	}

@@ -171,7 +171,8 @@ func sameHeaders(a, b *protocol.RecordView) bool {
 		_ = r.EachHeader(func(k, v []byte) bool { out = append(out, [2][]byte{k, v}); return true })
 		return out
 	}
-	x, y := list(a), list(b)
+	x := list(a)
+	y := list(b)
 	if len(x) != len(y) {
 		return false
 	}

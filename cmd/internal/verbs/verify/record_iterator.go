@@ -64,7 +64,9 @@ func (w *walker) fill(ctx context.Context) error {
 		} else { // written before brokers knew leader epochs
 			w.epoch = max(w.epoch, 0)
 		}
-		w.batch, w.decoded, w.at = b, false, 0
+		w.batch = b
+		w.decoded = false
+		w.at = 0
 		if b.BaseOffset() < w.from || b.NextOffset() > w.to {
 			if err := w.decode(); err != nil {
 				return err

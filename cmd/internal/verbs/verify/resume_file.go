@@ -118,7 +118,8 @@ func (k *keeper) save() error {
 
 // saveLocked replaces the file atomically.
 func (k *keeper) saveLocked() {
-	k.saved, k.err = time.Now(), nil
+	k.saved = time.Now()
+	k.err = nil
 	b, err := json.MarshalIndent(&k.state, "", " ")
 	if err == nil {
 		err = replaceFile(k.path, append(b, '\n'))

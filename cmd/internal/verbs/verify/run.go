@@ -38,7 +38,8 @@ func Run(ctx context.Context, o Options) (Report, error) {
 		return Report{Outcome: Failed}, err
 	}
 	defer dst.cl.Close()
-	r.src, r.dst = src, dst
+	r.src = src
+	r.dst = dst
 	err = r.run(ctx)
 	return r.finish(), err
 }
@@ -131,7 +132,8 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 	var both []string
 	var missing []error
 	for _, n := range names {
-		s, d := srcTopics.Topic(n), dstTopics.Topic(n)
+		s := srcTopics.Topic(n)
+		d := dstTopics.Topic(n)
 		switch {
 		case s.Err != nil || len(s.Partitions) == 0:
 			missing = append(missing, fmt.Errorf("topic %s on the source: %w", n, orMissing(s.Err)))
@@ -154,7 +156,8 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 	if len(both) == 0 {
 		return nil, nil
 	}
-	srcConfigs, dstConfigs := r.src.configs(ctx, both), r.dst.configs(ctx, both)
+	srcConfigs := r.src.configs(ctx, both)
+	dstConfigs := r.dst.configs(ctx, both)
 	var starts, ends [2]ask.Listed
 	order := []side{onDestination, onSource}
 	if r.o.CaughtUp {
@@ -172,7 +175,8 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 	}
 	var parts []*partition
 	for _, n := range both {
-		s, d := srcTopics.Topic(n), dstTopics.Topic(n)
+		s := srcTopics.Topic(n)
+		d := dstTopics.Topic(n)
 		for _, id := range union(s.Partitions, d.Partitions) {
 			at := partkey.Of(n, id)
 			_, onS := s.Partitions[id]
@@ -188,14 +192,16 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 				continue
 			}
 			p := &partition{at: at, maxKeys: r.o.MaxKeys, caughtUp: r.o.CaughtUp, newest: r.o.Newest, report: r.add(PartitionReport{Topic: n, Partition: id})}
-			p.src, p.dst = half{c: r.src, configs: srcConfigs[n]}, half{c: r.dst, configs: dstConfigs[n]}
+			p.src = half{c: r.src, configs: srcConfigs[n]}
+			p.dst = half{c: r.dst, configs: dstConfigs[n]}
 			for _, x := range []struct {
 				into *int64
 				from ask.Listed
 			}{{&p.src.start, starts[onSource]}, {&p.src.end, ends[onSource]}, {&p.dst.start, starts[onDestination]}, {&p.dst.end, ends[onDestination]}} {
 				l := x.from.Of(n, id)
 				if l.Err != nil {
-					p.report.Outcome, p.report.Error = Failed, fmt.Sprintf("its start and end offsets can't be read: %v", l.Err)
+					p.report.Outcome = Failed
+					p.report.Error = fmt.Sprintf("its start and end offsets can't be read: %v", l.Err)
 				}
 				*x.into = l.Offset
 			}
@@ -238,7 +244,8 @@ const stepOffsets = 4096
 
 // step notes that all records below next are equal.
 func (r *run) step(p *partition, next int64, seen epochsSeen) {
-	p.reached, p.seen = next, seen
+	p.reached = next
+	p.seen = seen
 	if next-p.told >= stepOffsets {
 		r.tell(p)
 	}
@@ -250,7 +257,8 @@ func (r *run) tell(p *partition) {
 		r.advance(n, 0)
 	}
 	if !p.report.Compacted && len(p.seen) > 0 {
-		p.ids.Next, p.ids.Epochs = p.reached, p.seen
+		p.ids.Next = p.reached
+		p.ids.Epochs = p.seen
 		r.keeper.compared(p.at, p.ids)
 	}
 }
@@ -281,13 +289,17 @@ func (r *run) advance(offsets, bytes int64) {
 
 func (r *run) finish() Report {
 	out := r.report
-	out.Outcome, out.Bytes, out.Seconds, out.Partitions = Equal, r.progress.Bytes, time.Since(r.began).Seconds(), []PartitionReport{}
+	out.Outcome = Equal
+	out.Bytes = r.progress.Bytes
+	out.Seconds = time.Since(r.began).Seconds()
+	out.Partitions = []PartitionReport{}
 	if len(r.partitions) == 0 {
 		out.Outcome = Failed
 	}
 	for _, p := range r.partitions {
 		if p.Outcome == "" {
-			p.Outcome, p.Error = Failed, "ended before it was compared"
+			p.Outcome = Failed
+			p.Error = "ended before it was compared"
 		}
 		if p.Outcome == Different || p.Outcome == Failed && out.Outcome != Different {
 			out.Outcome = p.Outcome

@@ -92,7 +92,10 @@ func (s *partStream) take() (protocol.Batch, error) {
 // fetch starts to fetch at pos in the background.
 func (s *partStream) fetch(ctx context.Context) {
 	ctx, s.cancel = context.WithCancel(ctx)
-	ahead, at, pos, to := make(chan chunk, 1), s.at, s.pos, s.to
+	ahead := make(chan chunk, 1)
+	at := s.at
+	pos := s.pos
+	to := s.to
 	go func() { ahead <- s.c.fetchPatiently(ctx, at, pos, to) }()
 	s.ahead = ahead
 }
@@ -116,7 +119,8 @@ func (c *cluster) fetchPatiently(ctx context.Context, at partkey.Key, from, to i
 
 func (s *partStream) stop() {
 	s.cancel()
-	s.ahead, s.cancel = nil, func() {}
+	s.ahead = nil
+	s.cancel = func() {}
 }
 
 func (s *partStream) skip(offset int64) {
@@ -125,7 +129,8 @@ func (s *partStream) skip(offset int64) {
 		return
 	}
 	s.close()
-	s.rest, s.pos = nil, offset
+	s.rest = nil
+	s.pos = offset
 }
 
 // close waits for the fetch under way.

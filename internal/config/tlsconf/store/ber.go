@@ -37,13 +37,15 @@ func berValue(in *cryptobyte.String, depth int) (tag byte, body []byte, ok bool)
 	if depth > maxDepth || !in.ReadUint8(&tag) || tag&0x1f == 0x1f || !in.ReadUint8(&size) {
 		return 0, nil, false
 	}
-	parts, more := in, func() bool { return !bytes.HasPrefix(*in, []byte{0, 0}) }
+	parts := in
+	more := func() bool { return !bytes.HasPrefix(*in, []byte{0, 0}) }
 	if size != openLength {
 		whole, ok := berBody(in, size)
 		if !ok || tag&constructed == 0 {
 			return tag, whole, ok
 		}
-		parts, more = &whole, func() bool { return !whole.Empty() }
+		parts = &whole
+		more = func() bool { return !whole.Empty() }
 	} else if tag&constructed == 0 {
 		return 0, nil, false
 	}

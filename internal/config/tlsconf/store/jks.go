@@ -99,7 +99,9 @@ func decryptJKS(data []byte, password string) ([]byte, error) {
 	if len(data) < 2*sha1.Size {
 		return nil, errDamaged
 	}
-	secret, stream, end := utf16BE(password), data[:sha1.Size], len(data)-sha1.Size
+	secret := utf16BE(password)
+	stream := data[:sha1.Size]
+	end := len(data) - sha1.Size
 	plain := slices.Clone(data[sha1.Size:end])
 	for part := range slices.Chunk(plain, sha1.Size) {
 		stream = digest(sha1.New, secret, stream)

@@ -100,7 +100,8 @@ func (m macData) check(signed []byte, passwords []string) error {
 }
 
 func (m macData) sum(signed []byte, password string, secret []byte) ([]byte, error) {
-	algorithm, derive := m.MAC.Algorithm, func(h hasher) ([]byte, error) {
+	algorithm := m.MAC.Algorithm
+	derive := func(h hasher) ([]byte, error) {
 		return pkcs12Key(h, secret, m.Salt, m.Iterations, forMAC, h().Size())
 	}
 	if algorithm.Algorithm.String() == oidPBMAC1 {
@@ -108,7 +109,8 @@ func (m macData) sum(signed []byte, password string, secret []byte) ([]byte, err
 		if err := unmarshal(algorithm.Parameters.FullBytes, &s); err != nil {
 			return nil, err
 		}
-		algorithm, derive = s.Use, func(hasher) ([]byte, error) { return s.key(password, 0) }
+		algorithm = s.Use
+		derive = func(hasher) ([]byte, error) { return s.key(password, 0) }
 	}
 	h, err := hashOf(algorithm)
 	if err != nil {

@@ -53,7 +53,9 @@ func NewCA(t testing.TB) *CA {
 func (ca *CA) Renewed(t testing.TB) (certPEM []byte) {
 	t.Helper()
 	tmpl := *ca.cert
-	tmpl.SerialNumber, tmpl.NotBefore, tmpl.NotAfter = serial(t), time.Now(), time.Now().Add(48*time.Hour)
+	tmpl.SerialNumber = serial(t)
+	tmpl.NotBefore = time.Now()
+	tmpl.NotAfter = time.Now().Add(48 * time.Hour)
 	der, err := x509.CreateCertificate(rand.Reader, &tmpl, &tmpl, &ca.key.PublicKey, ca.key)
 	require.NoError(t, err)
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
@@ -93,7 +95,8 @@ func (ca *CA) OwnFiles(t testing.TB, dir, name string) (cert, key string) {
 	t.Helper()
 	der, err := x509.MarshalPKCS8PrivateKey(ca.key)
 	require.NoError(t, err)
-	cert, key = filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key")
+	cert = filepath.Join(dir, name+".crt")
+	key = filepath.Join(dir, name+".key")
 	Write(t, cert, ca.PEM)
 	Write(t, key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
 	return cert, key
@@ -136,7 +139,8 @@ func (ca *CA) Certificate(t testing.TB, subject string, hosts ...string) tls.Cer
 func (ca *CA) Files(t testing.TB, dir, name, subject string, hosts ...string) (cert, key string) {
 	t.Helper()
 	c, k := ca.Issue(t, subject, hosts...)
-	cert, key = filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key")
+	cert = filepath.Join(dir, name+".crt")
+	key = filepath.Join(dir, name+".key")
 	Write(t, cert, c)
 	Write(t, key, k)
 	return cert, key

@@ -87,7 +87,8 @@ func (p *parser) file(path string) error {
 		line = strings.TrimSpace(commentRE.ReplaceAllString(line, ""))
 		before, value, isSetting := strings.Cut(line, "=")
 		if isSetting {
-			name, value = strings.TrimSpace(before), strings.TrimSpace(value)
+			name = strings.TrimSpace(before)
+			value = strings.TrimSpace(value)
 		}
 		switch m := includeRE.FindStringSubmatch(line); {
 		case m != nil:
@@ -133,7 +134,9 @@ func (p *parser) include(path string, isDir bool) {
 // libDefaults takes the first value of each setting. One that gokrb5 can't read keeps its default.
 func (c *Config) libDefaults(settings []setting) {
 	const section = "[libdefaults]\n"
-	first, understood := map[string]string{}, section+"dns_lookup_kdc = true\n" // the default of Java and MIT
+	// the default of Java and MIT
+	first := map[string]string{}
+	understood := section + "dns_lookup_kdc = true\n"
 	for _, s := range settings {
 		name := strings.ToLower(s.name)
 		if _, repeated := first[name]; repeated || !slices.Equal(s.in, []string{"libdefaults"}) {
@@ -186,7 +189,8 @@ func enctypes(list string) (ids []int32) {
 func (c *Config) addKDCs(realm, list string) {
 	i := slices.IndexFunc(c.Realms, func(r krbconfig.Realm) bool { return r.Realm == realm })
 	if i < 0 {
-		i, c.Realms = len(c.Realms), append(c.Realms, krbconfig.Realm{Realm: realm})
+		i = len(c.Realms)
+		c.Realms = append(c.Realms, krbconfig.Realm{Realm: realm})
 	}
 	for _, address := range words(strings.TrimSuffix(list, "*")) {
 		if _, _, err := net.SplitHostPort(address); err != nil {

@@ -50,7 +50,8 @@ func (segmentio) consume(ctx context.Context, topic, group string, n int, _ bool
 		if err != nil {
 			return out, errors.Join(err, r.Close())
 		}
-		out, read = append(out, rec{int32(m.Partition), m.Offset, m.Key, m.Value}), append(read, m)
+		out = append(out, rec{int32(m.Partition), m.Offset, m.Key, m.Value})
+		read = append(read, m)
 	}
 	return out, errors.Join(r.CommitMessages(ctx, read...), r.Close())
 }

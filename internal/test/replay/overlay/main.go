@@ -109,7 +109,8 @@ func change(src string) (map[string]string, error) {
 				text = string(b)
 			}
 			if strings.Contains(text, e.find) {
-				texts[path], found = strings.ReplaceAll(text, e.find, strings.ReplaceAll(e.put, "$0", e.find)), true
+				texts[path] = strings.ReplaceAll(text, e.find, strings.ReplaceAll(e.put, "$0", e.find))
+				found = true
 			}
 		}
 		if !found {

@@ -75,7 +75,11 @@ func TestPositions(t *testing.T) {
 		require.Empty(t, oracle.Diff(from(27), got.Recs), r.Name)
 
 		group := read
-		group.Group, group.Subscribe, group.Commit, group.Max, group.From = "g-"+r.Name, true, true, 9, "group"
+		group.Group = "g-" + r.Name
+		group.Subscribe = true
+		group.Commit = true
+		group.Max = 9
+		group.From = "group"
 		got, err = r.Read(ctx, group)
 		require.NoError(t, err, r.Name)
 		require.Empty(t, oracle.Diff(all[:9], got.Recs), r.Name)

@@ -59,7 +59,9 @@ func HangTransaction(ctx context.Context, bootstrap, topic string, partition int
 	}
 	defer c.Close()
 	req := kmsg.NewPtrProduceRequest()
-	req.TransactionID, req.Acks, req.TimeoutMillis = &txnID, -1, 10_000
+	req.TransactionID = &txnID
+	req.Acks = -1
+	req.TimeoutMillis = 10_000
 	rt := kmsg.NewProduceRequestTopic()
 	rt.Topic = topic
 	rp := kmsg.NewProduceRequestTopicPartition()

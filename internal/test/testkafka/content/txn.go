@@ -83,7 +83,10 @@ func fillTransactions(ctx context.Context, f *Filler) error {
 		defer p.Close()
 		ps = append(ps, p)
 	}
-	plain, a, b, c := ps[0], ps[1], ps[2], ps[3]
+	plain := ps[0]
+	a := ps[1]
+	b := ps[2]
+	c := ps[3]
 	const commit, abort = kgo.TryCommit, kgo.TryAbort
 	if err := run(
 		ctx,
@@ -156,7 +159,8 @@ func fillCompacted(ctx context.Context, f *Filler) error {
 	none, raw := kgo.NoCompression(), kgo.DisableIdempotentWrite()
 	plain, gz := mk(none, raw), mk(kgo.GzipCompression(), raw)
 	id1, id2 := mk(none), mk(none)
-	ta, tb := mk(none, kgo.TransactionalID(f.Topic+"-a")), mk(none, kgo.TransactionalID(f.Topic+"-b"))
+	ta := mk(none, kgo.TransactionalID(f.Topic+"-a"))
+	tb := mk(none, kgo.TransactionalID(f.Topic+"-b"))
 	for _, p := range []*producer{plain, gz, id1, id2, ta, tb} {
 		if p != nil {
 			defer p.Close()

@@ -60,7 +60,9 @@ func listOffset(ctx context.Context, c *Conn, topic string, partition int32, iso
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic = topic
 	p := kmsg.NewListOffsetsRequestTopicPartition()
-	p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, ts, -1
+	p.Partition = partition
+	p.Timestamp = ts
+	p.CurrentLeaderEpoch = -1
 	t.Partitions = append(t.Partitions, p)
 	r.Topics = append(r.Topics, t)
 	resp, err := c.Do(ctx, r, 9)
@@ -167,12 +169,18 @@ func readOnce(ctx context.Context, bootstrap, topic string, partition int32, iso
 // Fetch is one fetch of one partition without a session (v12), 8 MiB and 500 ms at most.
 func Fetch(ctx context.Context, c *Conn, topic string, partition int32, offset int64, iso Isolation) (kmsg.FetchResponseTopicPartition, error) {
 	r := kmsg.NewPtrFetchRequest()
-	r.ReplicaID, r.IsolationLevel, r.MaxWaitMillis, r.MinBytes, r.MaxBytes = -1, int8(iso), 500, 1, 8<<20
+	r.ReplicaID = -1
+	r.IsolationLevel = int8(iso)
+	r.MaxWaitMillis = 500
+	r.MinBytes = 1
+	r.MaxBytes = 8 << 20
 	r.SessionEpoch = -1
 	t := kmsg.NewFetchRequestTopic()
 	t.Topic = topic
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, 8<<20
+	p.Partition = partition
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = 8 << 20
 	p.CurrentLeaderEpoch, p.LastFetchedEpoch = -1, -1
 	t.Partitions = append(t.Partitions, p)
 	r.Topics = append(r.Topics, t)
@@ -275,7 +283,9 @@ func EndOffsetFor(ctx context.Context, bootstrap, topic string, partition, epoch
 		t := kmsg.NewOffsetForLeaderEpochRequestTopic()
 		t.Topic = topic
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = partition, -1, epoch
+		p.Partition = partition
+		p.CurrentLeaderEpoch = -1
+		p.LeaderEpoch = epoch
 		t.Partitions = append(t.Partitions, p)
 		r.Topics = append(r.Topics, t)
 		resp, err := c.Do(ctx, r, 3)

@@ -113,7 +113,8 @@ func (p *Plan[K]) see(now time.Time, k K, s Sight) *partition {
 		x = p.meet(now, k, s)
 	}
 	if s.End > x.end {
-		x.grew, p.active = now, now
+		x.grew = now
+		p.active = now
 	}
 	if s.End >= 0 {
 		x.end = s.End
@@ -132,7 +133,8 @@ func (p *Plan[K]) see(now time.Time, k K, s Sight) *partition {
 	}
 	x.carrying = s.Carrying
 	if s.Position != x.position || s.Excused || s.Agreed && x.Behind == 0 {
-		x.position, x.progressed = s.Position, now
+		x.position = s.Position
+		x.progressed = now
 	}
 	switch idle := now.Sub(x.progressed); {
 	case s.Hopeless != "":

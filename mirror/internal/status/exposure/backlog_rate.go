@@ -32,19 +32,25 @@ type pacer struct {
 
 // Rested takes the last moment of a time without a backlog, in which nobody may have measured. Rates then count from there.
 func (m *Meter) Rested(s Sighting) {
-	m.level, m.pacer = s, nil
+	m.level = s
+	m.pacer = nil
 	if s.Bytes == m.rateBytes && s.At.Sub(m.rateAt) > ratePeriod {
-		m.rate, m.rateAt = 0, s.At.Add(-ratePeriod)
+		m.rate = 0
+		m.rateAt = s.At.Add(-ratePeriod)
 	}
 }
 
 // Paused makes the pace count from the next sighting, because an operator's pause says nothing about how fast records arrive.
-func (m *Meter) Paused() { m.level, m.pacer = Sighting{}, nil }
+func (m *Meter) Paused() {
+	m.level = Sighting{}
+	m.pacer = nil
+}
 
 // Pace takes a sighting, and returns the pace since the partition fell behind, or about that of the last minute.
 func (m *Meter) Pace(s Sighting) Pace {
 	if s.Lag == 0 {
-		m.level, m.pacer = s, nil
+		m.level = s
+		m.pacer = nil
 		return Pace{}
 	}
 	if m.pacer == nil {
@@ -55,7 +61,9 @@ func (m *Meter) Pace(s Sighting) Pace {
 		*x = pacer{s, s, s, s}
 	}
 	if s.At.Sub(x.next.At) >= paceWindow {
-		x.base, x.behind, x.next = x.next, x.next, s
+		x.base = x.next
+		x.behind = x.next
+		x.next = s
 	}
 	if x.behind.Lag == 0 {
 		x.behind = s

@@ -97,9 +97,13 @@ const ratePeriod = 2 * time.Second
 func (m *Meter) Rate(bytes int64, now time.Time) float64 {
 	d := now.Sub(m.rateAt)
 	if m.rateAt.IsZero() {
-		m.rate, m.rateBytes, m.rateAt = -1, bytes, now
+		m.rate = -1
+		m.rateBytes = bytes
+		m.rateAt = now
 	} else if d >= ratePeriod {
-		m.rate, m.rateBytes, m.rateAt = float64(bytes-m.rateBytes)/d.Seconds(), bytes, now
+		m.rate = float64(bytes-m.rateBytes) / d.Seconds()
+		m.rateBytes = bytes
+		m.rateAt = now
 	}
 	return m.rate
 }

@@ -67,7 +67,9 @@ func (r *Reporter) unsent() (parts []*engine.Partition, marks []zeroloss.Mark) {
 		if size >= headersEach {
 			r.Observed(p)
 		} else if m, ok := p.UnsentHeaders(); ok {
-			parts, marks, size = append(parts, p), append(marks, m), size+1+len(m.Headers.Producers)
+			parts = append(parts, p)
+			marks = append(marks, m)
+			size = size + 1 + len(m.Headers.Producers)
 		}
 	}
 	return parts, marks

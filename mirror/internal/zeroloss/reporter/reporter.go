@@ -121,7 +121,8 @@ func (r *Reporter) Moved(p *engine.Partition) {
 
 // Run reports on the partitions of the engine that has r as its journal, until ctx ends.
 func (r *Reporter) Run(ctx context.Context, e *engine.Engine) {
-	r.engine, ctx = e, priority.With(ctx, priority.Protected)
+	r.engine = e
+	ctx = priority.With(ctx, priority.Protected)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { r.follow(ctx) })
@@ -160,7 +161,8 @@ func (r *Reporter) follow(ctx context.Context) {
 		r.o.Journal.Read(func(s *zeroloss.State) { protecting = !s.Terms.None() })
 		r.engine.Workers().Yield(protecting)
 		if stirred != swept { // no other partition becomes protected without an entry, such as its own claim
-			parts, swept = r.engine.All(), stirred
+			parts = r.engine.All()
+			swept = stirred
 		}
 		parts = slices.DeleteFunc(parts, func(p *engine.Partition) bool { return !p.FollowJournal() })
 		pause := sweepEvery

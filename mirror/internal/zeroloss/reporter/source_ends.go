@@ -40,12 +40,15 @@ func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows
 	r.mu.Unlock()
 	var keys []partkey.Key
 	var topics []string
-	at, before := r.o.Journal.Position(), map[*engine.Partition]engine.Reach{}
+	at := r.o.Journal.Position()
+	before := map[*engine.Partition]engine.Reach{}
 	for _, p := range wanted {
 		reach, ok := p.Reach()
 		told, _ := r.part(p.Key())
 		if was := pending[p.Key()]; ok && (was.token != reach.Token || was.at <= told.Upto) {
-			keys, topics, before[p] = append(keys, p.Key()), append(topics, p.Key().Topic), reach
+			keys = append(keys, p.Key())
+			topics = append(topics, p.Key().Topic)
+			before[p] = reach
 		}
 		flows = flows || ok
 	}
@@ -58,13 +61,15 @@ func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows
 	if err != nil {
 		return false
 	}
-	ends, answered := picture.Fenced().Offsets(ctx, logread.HighWatermark, keys), false
+	ends := picture.Fenced().Offsets(ctx, logread.HighWatermark, keys)
+	answered := false
 	for p, reach := range before {
 		k := p.Key()
 		// A source that has less than the copy, or another topic, says nothing about the copy.
 		if end := ends.Of(k.Topic, k.Partition); end.Err == nil && end.Offset >= reach.Safe && (reach.SourceID.IsZero() || [16]byte(reach.SourceID) == picture.Topic(k.Topic).ID) {
 			r.mu.Lock()
-			r.probes[k], answered = probe{reach.Token, at, end.Offset, time.Now().Add(near)}, true
+			r.probes[k] = probe{reach.Token, at, end.Offset, time.Now().Add(near)}
+			answered = true
 			r.mu.Unlock()
 			r.Moved(p)
 		}

@@ -94,9 +94,11 @@ func (r *Reporter) settle(ctx context.Context, w waiting) {
 
 // release returns what the journal has to be told about the rest, and whether a write could release more.
 func (r *Reporter) release(w waiting, fresh bool) (entries []zeroloss.Entry, useful bool) {
-	free, decides := waiting{}, r.Decides()
+	free := waiting{}
+	decides := r.Decides()
 	r.o.Journal.Read(func(s *zeroloss.State) {
-		index, told := s.Index(), map[zeroloss.Identity]bool{}
+		index := s.Index()
+		told := map[zeroloss.Identity]bool{}
 		for k, runs := range w {
 			w[k] = nil
 			for _, run := range runs {
@@ -105,9 +107,11 @@ func (r *Reporter) release(w waiting, fresh bool) (entries []zeroloss.Entry, use
 					free[k] = append(free[k], run)
 					continue
 				}
-				w[k], useful = append(w[k], run), useful || step == nil || s.Sealed == 0
+				w[k] = append(w[k], run)
+				useful = useful || step == nil || s.Sealed == 0
 				if step != nil && !told[run.Identity] {
-					entries, told[run.Identity] = append(entries, zeroloss.Entry{Step: step}), true
+					entries = append(entries, zeroloss.Entry{Step: step})
+					told[run.Identity] = true
 				}
 			}
 		}

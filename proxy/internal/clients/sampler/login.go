@@ -42,7 +42,8 @@ func (e *Ear) handshake(mechanism string) {
 		if e.SASLOutranks {
 			e.Login.Subject = ""
 		}
-		e.Login.Mechanism, e.sasl.library = mechanism, e.Library
+		e.Login.Mechanism = mechanism
+		e.sasl.library = e.Library
 		if !mechanismName.MatchString(mechanism) {
 			e.Login.Mechanism = "an unknown mechanism"
 		}
@@ -79,7 +80,8 @@ func (e *Ear) Token(token []byte) {
 		e.Login.User = userName(strings.NewReplacer("=2C", ",", "=3D", "=").Replace(attribute(token, "n=")))
 		s.nonce = attribute(token, "r=")
 		if strings.EqualFold(attribute(token, "tokenauth="), "true") {
-			e.Login.User, s.oddity = "", needs.Delegated
+			e.Login.User = ""
+			s.oddity = needs.Delegated
 		} else if s.fragile() {
 			s.oddity = needs.Fragile
 		}
@@ -170,7 +172,9 @@ func (e *Ear) admit() {
 		return
 	}
 	token := e.sasl.token
-	e.admitted, e.sasl.done, e.sasl.token = true, true, nil
+	e.admitted = true
+	e.sasl.done = true
+	e.sasl.token = nil
 	e.To.Heard(e.Login.Entrance(), "")
 	if e.Login.Mechanism != "" {
 		e.To.Heard(e.LogsIn(), "")

@@ -98,7 +98,8 @@ func (e *Ear) Answer(key, version int16, corr int32, body []byte) {
 	}
 	e.admit()
 	e.To.Heard(e.speaks(q.Request), "")
-	codes, doubted := e.codesIn(q, version, body), question{Request: q.Request, refused: true}
+	codes := e.codesIn(q, version, body)
+	doubted := question{Request: q.Request, refused: true}
 	for _, n := range q.needs {
 		code := codes.of(n)
 		absent := code == kerr.UnknownTopicOrPartition.Code || code == kerr.LeaderNotAvailable.Code || code == kerr.UnknownTopicID.Code
@@ -121,7 +122,8 @@ func (e *Ear) Told(key, version int16, corr int32, body ...[]byte) {
 		return
 	}
 	q := e.take(0)
-	codes, unwritten := e.codesIn(q, version, slices.Concat(body...)), map[string]bool{}
+	codes := e.codesIn(q, version, slices.Concat(body...))
+	unwritten := map[string]bool{}
 	for _, n := range q.needs {
 		if code := codes.of(n); slices.Contains(refuses(code), n.Kind) {
 			e.To.Heard(n, kerr.TypedErrorForCode(code).Message)

@@ -83,13 +83,18 @@ type question struct {
 }
 
 // Restart makes the ear tell everything again, for another cluster or another front.
-func (e *Ear) Restart() { e.admitted, e.began = false, time.Time{} }
+func (e *Ear) Restart() {
+	e.admitted = false
+	e.began = time.Time{}
+}
 
 // Wants reports whether [Ear.Begin] is to get a request's bytes. A client repeats its heartbeats and fetches, and one that names
 // something new mostly has a new size.
 func (e *Ear) Wants(key int16, size int, now time.Time) bool {
 	if now.Sub(e.began) >= period {
-		e.began, e.sample, e.largest = now, e.sample[:0], largeRequest
+		e.began = now
+		e.sample = e.sample[:0]
+		e.largest = largeRequest
 		clear(e.written)
 	}
 	rare := false

@@ -69,7 +69,8 @@ func TestRequests(t *testing.T) {
 		return &kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{Topic: new("t"), ErrorCode: code, Partitions: []kmsg.MetadataResponseTopicPartition{{ErrorCode: ofPartition}}}}}
 	}
 	begin := &kmsg.InitProducerIDRequest{Version: 4, TransactionalID: new("sink"), TransactionTimeoutMillis: 7}
-	timeout, creates := needs.Need{Kind: needs.TransactionTimeout, Value: 7}, needs.Need{Kind: needs.Creates, Name: "t"}
+	timeout := needs.Need{Kind: needs.TransactionTimeout, Value: 7}
+	creates := needs.Need{Kind: needs.Creates, Name: "t"}
 	large := &kmsg.JoinGroupRequest{Version: 9, Group: "g", SessionTimeoutMillis: 5, Protocols: []kmsg.JoinGroupRequestProtocol{{Metadata: make([]byte, 1<<20)}}}
 	for i, c := range []struct {
 		request kmsg.Request

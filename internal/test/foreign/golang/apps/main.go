@@ -17,7 +17,9 @@ import (
 )
 
 func main() {
-	bootstrap, dir, password := os.Args[1], os.Args[2], os.Args[3]
+	bootstrap := os.Args[1]
+	dir := os.Args[2]
+	password := os.Args[3]
 	order := func() string {
 		time.Sleep(200 * time.Millisecond)
 		return string(must(os.ReadFile(filepath.Join(dir, "order"))))
@@ -71,10 +73,18 @@ func config(dir, password, id string) *sarama.Config {
 	roots.AppendCertsFromPEM(must(os.ReadFile(filepath.Join(dir, "ca.pem"))))
 	c := sarama.NewConfig()
 	c.Net.TLS.Enable, c.Net.TLS.Config = true, &tls.Config{RootCAs: roots}
-	c.Net.SASL.Enable, c.Net.SASL.Mechanism, c.Net.SASL.User, c.Net.SASL.Password = true, sarama.SASLTypeSCRAMSHA512, "app", password
+	c.Net.SASL.Enable = true
+	c.Net.SASL.Mechanism = sarama.SASLTypeSCRAMSHA512
+	c.Net.SASL.User = "app"
+	c.Net.SASL.Password = password
 	c.Net.SASL.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &login{} }
-	c.Producer.Return.Successes, c.Producer.Partitioner, c.Producer.Transaction.ID = true, sarama.NewManualPartitioner, id
-	c.Producer.Idempotent, c.Producer.RequiredAcks, c.Net.MaxOpenRequests = true, sarama.WaitForAll, 1 // sarama insists on these
+	c.Producer.Return.Successes = true
+	c.Producer.Partitioner = sarama.NewManualPartitioner
+	c.Producer.Transaction.ID = id
+	// sarama insists on these
+	c.Producer.Idempotent = true
+	c.Producer.RequiredAcks = sarama.WaitForAll
+	c.Net.MaxOpenRequests = 1
 	return c
 }
 

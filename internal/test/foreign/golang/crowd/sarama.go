@@ -17,9 +17,13 @@ func logSarama() { sarama.Logger = log.Default() }
 
 func (s *saramaClient) openProducer() (err error) {
 	c := sarama.NewConfig()
-	c.ClientID, c.Producer.Return.Successes, c.Producer.Partitioner = s.name, true, sarama.NewManualPartitioner
+	c.ClientID = s.name
+	c.Producer.Return.Successes = true
+	c.Producer.Partitioner = sarama.NewManualPartitioner
 	if s.role != "plain" { // sarama insists on the other two settings
-		c.Producer.Idempotent, c.Producer.RequiredAcks, c.Net.MaxOpenRequests = true, sarama.WaitForAll, 1
+		c.Producer.Idempotent = true
+		c.Producer.RequiredAcks = sarama.WaitForAll
+		c.Net.MaxOpenRequests = 1
 	}
 	if s.role == "txn" {
 		c.Producer.Transaction.ID = s.topic + "-" + s.name
@@ -58,7 +62,9 @@ func (s *saramaClient) end(commit bool) error {
 
 func (s *saramaClient) consume(ctx context.Context) error {
 	c := sarama.NewConfig()
-	c.ClientID, c.Consumer.Offsets.Initial, c.Consumer.IsolationLevel = s.name, sarama.OffsetOldest, sarama.ReadCommitted
+	c.ClientID = s.name
+	c.Consumer.Offsets.Initial = sarama.OffsetOldest
+	c.Consumer.IsolationLevel = sarama.ReadCommitted
 	if strings.HasSuffix(s.role, "-static") {
 		c.Consumer.Group.InstanceId = s.name
 	}

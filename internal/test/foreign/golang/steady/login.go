@@ -66,7 +66,10 @@ func (l login) sarama() *sarama.Config {
 	c.Net.TLS.Enable, c.Net.TLS.Config = l.tls != nil, l.tls
 	s := &c.Net.SASL
 	if l.mechanism != "-" {
-		s.Enable, s.Mechanism, s.User, s.Password = true, sarama.SASLMechanism(l.mechanism), l.user, l.password
+		s.Enable = true
+		s.Mechanism = sarama.SASLMechanism(l.mechanism)
+		s.User = l.user
+		s.Password = l.password
 		s.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &conversation{} }
 	}
 	return c

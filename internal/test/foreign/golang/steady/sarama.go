@@ -16,16 +16,24 @@ type saramaClient struct {
 
 func (s *saramaClient) config() *sarama.Config {
 	c := s.login.sarama()
-	c.ClientID, c.Producer.Return.Successes, c.Consumer.Return.Errors, c.Consumer.Offsets.Initial = s.name, true, true, sarama.OffsetOldest
+	c.ClientID = s.name
+	c.Producer.Return.Successes = true
+	c.Consumer.Return.Errors = true
+	c.Consumer.Offsets.Initial = sarama.OffsetOldest
 	transactional := s.role == "transact" || s.role == "transform"
 	if s.option == "all" {
 		c.Producer.RequiredAcks = sarama.WaitForAll
 	}
 	if s.option == "idempotent" || transactional {
-		c.Producer.Idempotent, c.Producer.RequiredAcks, c.Net.MaxOpenRequests = true, sarama.WaitForAll, 1 // sarama insists on these
+		// sarama insists on these
+		c.Producer.Idempotent = true
+		c.Producer.RequiredAcks = sarama.WaitForAll
+		c.Net.MaxOpenRequests = 1
 	}
 	if transactional {
-		c.Producer.Transaction.ID, c.Consumer.IsolationLevel, c.Consumer.Offsets.AutoCommit.Enable = s.name, sarama.ReadCommitted, false
+		c.Producer.Transaction.ID = s.name
+		c.Consumer.IsolationLevel = sarama.ReadCommitted
+		c.Consumer.Offsets.AutoCommit.Enable = false
 	}
 	return c
 }
