@@ -19,7 +19,8 @@ func buildCommit(ctx context.Context, commit, dir string) (program string, err e
 		cmd := exec.CommandContext(ctx, step[0], step[1:]...)
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			return "", fmt.Errorf("build Lockstep at %q, which must be a commit or a tag of this clone: %s: %w\n%s", commit, step[0], err, out)
+			return "", fmt.Errorf("build Lockstep at %q, which must be a commit or a tag of this clone: %s: %w\n%s",
+				commit, step[0], err, out)
 		}
 	}
 	return program, nil

@@ -38,7 +38,8 @@ func TestRunThatLacksScenariosReplacesNothing(t *testing.T) {
 }
 
 func TestTooSlowNamesALongerBudget(t *testing.T) {
-	require.Contains(t, tooSlow(&report.Run{Mode: "core"}, 20*time.Minute, []string{"Transactions"}), "For a whole run: BENCH_BUDGET=50m make bench")
+	require.Contains(t, tooSlow(&report.Run{Mode: "core"}, 20*time.Minute, []string{"Transactions"}),
+		"For a whole run: BENCH_BUDGET=50m make bench")
 	s, _, err := parse(nil, func(key string) string { return map[string]string{"BENCH_BUDGET": "50m"}[key] })
 	require.NoError(t, err)
 	require.Equal(t, 50*time.Minute, s.budget)

@@ -29,7 +29,18 @@ func alone(ctx context.Context) (release func(), err error) {
 
 // room makes a folder where the brokers' logs will find room.
 func room(s settings) (dir, where string, remove func(), err error) {
-	gib := map[scenario.Mode]float64{scenario.Quick: 6, scenario.Core: 12, scenario.Gate: 12, scenario.Full: 30, scenario.Growth: 4, scenario.Sizes: 4, scenario.Distance: 8, scenario.Proxy: 8, scenario.ZeroLoss: 6, scenario.Logins: 3}[s.mode]
+	gib := map[scenario.Mode]float64{
+		scenario.Quick:    6,
+		scenario.Core:     12,
+		scenario.Gate:     12,
+		scenario.Full:     30,
+		scenario.Growth:   4,
+		scenario.Sizes:    4,
+		scenario.Distance: 8,
+		scenario.Proxy:    8,
+		scenario.ZeroLoss: 6,
+		scenario.Logins:   3,
+	}[s.mode]
 	need := max(gib*s.scale, 1) * (1 << 30)
 	dir, where, remove, err = testkafka.LogRoot("lockstep-bench-logs", uint64(need))
 	if err != nil {

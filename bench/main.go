@@ -93,14 +93,18 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 		return otherwise
 	}
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
-	mode := f.String("mode", or("BENCH", "core"), "how much: quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate (BENCH)")
-	scale := f.String("scale", or("BENCH_SCALE", "1"), "factor for amounts of data and counts; below 1 only to try the bench itself (BENCH_SCALE)")
+	mode := f.String("mode", or("BENCH", "core"),
+		"how much: quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate (BENCH)")
+	scale := f.String("scale", or("BENCH_SCALE", "1"),
+		"factor for amounts of data and counts; below 1 only to try the bench itself (BENCH_SCALE)")
 	rounds := f.String("rounds", or("BENCH_ROUNDS", "0"), "rounds of each scenario; 0: its own number (BENCH_ROUNDS)")
 	only := f.String("only", or("BENCH_ONLY", ""), "regular expression: only scenarios whose name has it (BENCH_ONLY)")
 	peers := f.String("peers", or("BENCH_PEERS", ""), "regular expression: only peers whose name has it (BENCH_PEERS)")
 	builds := f.String("against", or("BENCH_AGAINST", ""), "other builds of Lockstep to compare with, name=path,… (BENCH_AGAINST)")
-	others := f.String("proxies", or("BENCH_PROXY_ADDR", ""), "further proxies to compare with, name=host:port,…; they must lead to -upstream (BENCH_PROXY_ADDR)")
-	f.StringVar(&s.upstream, "upstream", or("BENCH_PROXY_UPSTREAM", ""), "host:port where the destination broker also listens, for those proxies (BENCH_PROXY_UPSTREAM)")
+	others := f.String("proxies", or("BENCH_PROXY_ADDR", ""),
+		"further proxies to compare with, name=host:port,…; they must lead to -upstream (BENCH_PROXY_ADDR)")
+	f.StringVar(&s.upstream, "upstream", or("BENCH_PROXY_UPSTREAM", ""),
+		"host:port where the destination broker also listens, for those proxies (BENCH_PROXY_UPSTREAM)")
 	f.StringVar(&s.base, "base", or("BENCH_BASE", ""), "a commit or tag that is built, and takes part like those of -against (BENCH_BASE)")
 	f.StringVar(&s.acks, "acks", or("BENCH_ACKS", "all"), "how Lockstep writes: all or leader (BENCH_ACKS)")
 	f.BoolVar(&s.profile, "profile", or("PROFILE", "0") != "0", "CPU profiles of Lockstep and flame graphs, beside the results (PROFILE=1)")
@@ -124,7 +128,8 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	case scenario.Full, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Gate:
 		s.budget = orTime(s.budget, 24*time.Hour)
 	default:
-		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate", *mode)
+		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate",
+			*mode)
 	}
 	s.scale, err = strconv.ParseFloat(*scale, 64)
 	if err != nil || s.scale <= 0 {
@@ -206,7 +211,10 @@ func writeDocs(s settings) error {
 		s.docs = "docs/internals"
 	}
 	var runs []*report.Run
-	for _, mode := range []scenario.Mode{scenario.Full, scenario.Core, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Quick} {
+	for _, mode := range []scenario.Mode{
+		scenario.Full, scenario.Core, scenario.Proxy, scenario.Growth, scenario.Switch,
+		scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Quick,
+	} {
 		if mode == scenario.Quick && len(runs) > 0 {
 			continue
 		}

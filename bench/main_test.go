@@ -26,7 +26,11 @@ func TestParse(t *testing.T) {
 	require.InDelta(t, 1, s.scale, 0)
 
 	s, _, err = parse([]string{"-only", "wan"}, env(map[string]string{
-		"BENCH": "quick", "BENCH_SCALE": "0.1", "PROFILE": "1", "BENCH_PROXY_ADDR": "kroxylicious=127.0.0.1:9,127.0.0.1:10", "BENCH_PROXY_UPSTREAM": "127.0.0.1:11",
+		"BENCH":                "quick",
+		"BENCH_SCALE":          "0.1",
+		"PROFILE":              "1",
+		"BENCH_PROXY_ADDR":     "kroxylicious=127.0.0.1:9,127.0.0.1:10",
+		"BENCH_PROXY_UPSTREAM": "127.0.0.1:11",
 	}))
 	require.NoError(t, err)
 	require.Equal(t, 5*time.Minute, s.budget)
@@ -37,9 +41,15 @@ func TestParse(t *testing.T) {
 
 func TestParseSaysWhatIsWrong(t *testing.T) {
 	for want, kv := range map[string][2]string{
-		`mode "long"`: {"BENCH", "long"}, `scale "0"`: {"BENCH_SCALE", "0"}, `rounds "-1"`: {"BENCH_ROUNDS", "-1"}, "only:": {"BENCH_ONLY", "("},
-		"needs a commit": {"BENCH", "gate"}, `budget "45"`: {"BENCH_BUDGET", "45"},
-		`acks "one"`: {"BENCH_ACKS", "one"}, `proxy "x"`: {"BENCH_PROXY_ADDR", "x"}, "set BENCH_PROXY_UPSTREAM": {"BENCH_PROXY_ADDR", "a=127.0.0.1:1"},
+		`mode "long"`:              {"BENCH", "long"},
+		`scale "0"`:                {"BENCH_SCALE", "0"},
+		`rounds "-1"`:              {"BENCH_ROUNDS", "-1"},
+		"only:":                    {"BENCH_ONLY", "("},
+		"needs a commit":           {"BENCH", "gate"},
+		`budget "45"`:              {"BENCH_BUDGET", "45"},
+		`acks "one"`:               {"BENCH_ACKS", "one"},
+		`proxy "x"`:                {"BENCH_PROXY_ADDR", "x"},
+		"set BENCH_PROXY_UPSTREAM": {"BENCH_PROXY_ADDR", "a=127.0.0.1:1"},
 	} {
 		_, _, err := parse(nil, func(k string) string {
 			if k == kv[0] {
@@ -61,7 +71,10 @@ func TestErrorsOfOnePeer(t *testing.T) {
 		failed int
 		ends   bool
 	}{
-		"missing": {err: fmt.Errorf("HAProxy: %w: apt-get install haproxy", peer.ErrMissing), note: "HAProxy: not installed: apt-get install haproxy"},
+		"missing": {
+			err:  fmt.Errorf("HAProxy: %w: apt-get install haproxy", peer.ErrMissing),
+			note: "HAProxy: not installed: apt-get install haproxy",
+		},
 		"failed":  {err: errors.New("boom"), note: "peer: failed: boom", failed: 1},
 		"no time": {err: errors.New("x"), cancel: cause, note: "peer: the time for all was used up"},
 		"stopped": {err: errors.New("x"), cancel: context.Canceled, ends: true},

@@ -47,8 +47,14 @@ func measureAll(ctx context.Context, s settings) error {
 	defer remove()
 	u := &suite{s: s, began: time.Now()}
 	u.result = &report.Run{
-		Mode: string(s.mode), Budget: s.givenBudget, Started: u.began.UTC().Truncate(time.Second), Machine: measure.ThisMachine(), LoadStart: measure.Load(), Scale: s.scale,
-		Versions: versions(ctx), Settings: map[string]string{
+		Mode:      string(s.mode),
+		Budget:    s.givenBudget,
+		Started:   u.began.UTC().Truncate(time.Second),
+		Machine:   measure.ThisMachine(),
+		LoadStart: measure.Load(),
+		Scale:     s.scale,
+		Versions:  versions(ctx),
+		Settings: map[string]string{
 			"Lockstep":                 "a file with `clusters` and one instance at the destination's site, unless a scenario says otherwise; default settings, acks=" + s.acks,
 			"Brokers":                  "one each, heap and collector as Kafka's scripts set them (1 GiB, G1), replication factor 1, two network and three I/O threads, and Kafka's delay of 3 s for a new group",
 			"Brokers' logs":            where,

@@ -19,7 +19,12 @@ import (
 
 // dying runs a scenario whose first peer finds something, and in whose second
 // turn a broker dies.
-func dying(t *testing.T, u *suite, kill func(), runs func(first scenario.Run, die func(context.Context)) []scenario.Run) (*scenario.Scenario, error) {
+func dying(
+	t *testing.T,
+	u *suite,
+	kill func(),
+	runs func(first scenario.Run, die func(context.Context)) []scenario.Run,
+) (*scenario.Scenario, error) {
 	t.Helper()
 	u.s.budget = time.Hour
 	u.began = time.Now()

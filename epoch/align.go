@@ -160,7 +160,11 @@ func (a *Alignment) source() (s AlignStep, bad bool) {
 	}
 	switch CheckLoop(a.Book.Self.Cluster, true, a.Cluster, *a.Record) {
 	case LoopFail:
-		return AlignStep{Do: AlignFail, Why: "mirror loop: the source " + a.Cluster + " mirrors this topic from here, directly or over other clusters. Fail one of the two over"}, true
+		return AlignStep{
+			Do: AlignFail,
+			Why: "mirror loop: the source " + a.Cluster +
+				" mirrors this topic from here, directly or over other clusters. Fail one of the two over",
+		}, true
 	case LoopWait:
 		return AlignStep{Do: AlignWait, Why: "the source is " + string(a.Record.State) + " itself"}, true
 	}
@@ -176,7 +180,11 @@ func (a *Alignment) pair() (Pair, PairHolder) {
 const OwnRecords = "this topic holds records of its own, and nothing says that they are the source's"
 
 func (a *Alignment) foreign(keep string) AlignStep {
-	return AlignStep{Do: AlignFail, Why: fmt.Sprintf("%s: lockstep failback --discard-local cuts them (lockstep diverged can still export them)%s (source %s)", OwnRecords, keep, a.Cluster)}
+	return AlignStep{
+		Do: AlignFail,
+		Why: fmt.Sprintf("%s: lockstep failback --discard-local cuts them (lockstep diverged can still export them)%s (source %s)",
+			OwnRecords, keep, a.Cluster),
+	}
 }
 
 func (a *Alignment) phaseOne() AlignStep {

@@ -53,7 +53,16 @@ func BenchmarkCheckFetch(b *testing.B) {
 	for i := range 100 {
 		l.Chain = append(l.Chain, Entry{int32(i), int64(i) * 1000})
 	}
-	c := FetchCheck{Offset: 95_000, CurrentLeaderEpoch: 99, LastFetchedEpoch: 94, LeaderEpoch: 99, Start: 5000, VirtualEnd: 100_000, Position: 100_000, EverShown: 100_000}
+	c := FetchCheck{
+		Offset:             95_000,
+		CurrentLeaderEpoch: 99,
+		LastFetchedEpoch:   94,
+		LeaderEpoch:        99,
+		Start:              5000,
+		VirtualEnd:         100_000,
+		Position:           100_000,
+		EverShown:          100_000,
+	}
 	b.ReportAllocs()
 	for b.Loop() {
 		if a, _ := l.CheckFetch(c); a != FetchRead {

@@ -512,7 +512,9 @@ func TestShadowHistories(t *testing.T) {
 		have := map[int]int{}
 		for _, x := range w.live(w.b.Log) {
 			have[x.key] = x.id
-			require.True(t, slices.ContainsFunc(w.src, func(y keyed) bool { return y.P == x.V && y.id == x.id }) || newest(w.src, x.key).P > x.V)
+			require.True(t, slices.ContainsFunc(w.src, func(y keyed) bool {
+				return y.P == x.V && y.id == x.id
+			}) || newest(w.src, x.key).P > x.V)
 			require.Equal(t, x.Epoch, w.b.Log.Chain.At(x.V))
 		}
 		require.Equal(t, want, have)

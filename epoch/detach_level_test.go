@@ -9,7 +9,10 @@ import (
 // filled is a stopped log that is 910 offsets ahead at the brokers, because it was filled to 1000 and had 10 holes.
 func filled() *Log {
 	return &Log{
-		Spans: []Span{{Kind: Mirrored, Gen: 1, VStart: 80, PStart: 1000, PEpoch: 1, PEnd: 1010}, {Kind: Native, VStart: 100, PStart: 1010, PEpoch: 1, Bump: 50, PEnd: -1}},
+		Spans: []Span{
+			{Kind: Mirrored, Gen: 1, VStart: 80, PStart: 1000, PEpoch: 1, PEnd: 1010},
+			{Kind: Native, VStart: 100, PStart: 1010, PEpoch: 1, Bump: 50, PEnd: -1},
+		},
 		Chain: Chain{{Epoch: 7, Start: 80}, {Epoch: 51, Start: 100}}, Start: 80, Bump: 50, MaxEpoch: 51, LastGen: 1,
 	}
 }
@@ -22,7 +25,11 @@ func TestLevelKeepsEveryRecordInPlace(t *testing.T) {
 	require.Equal(t, filled(), was)
 	require.Equal(t, [3]int64{0, 110, 1020}, [3]int64{l.Lead(), l.Skipped(), l.NativeEnd(1020)})
 	require.Equal(t, was.Shown(4), l.Shown(4))
-	for _, b := range []Batch{{P: 1000, Count: 10, PEpoch: 1, Stamped: true, V: 80, Gen: 1, Epoch: 7}, {P: 1010, Count: 5, PEpoch: 1}, {P: 1015, Count: 5, PEpoch: 3}} {
+	for _, b := range []Batch{
+		{P: 1000, Count: 10, PEpoch: 1, Stamped: true, V: 80, Gen: 1, Epoch: 7},
+		{P: 1010, Count: 5, PEpoch: 1},
+		{P: 1015, Count: 5, PEpoch: 3},
+	} {
 		before, _ := was.Classify(b)
 		after, verdict := l.Classify(b)
 		require.Equal(t, Live, verdict)
@@ -35,7 +42,10 @@ func TestLevelKeepsEveryRecordInPlace(t *testing.T) {
 		require.Equal(t, v, l.NativeAt(p), p)
 	}
 	require.Nil(t, l.NativeLost(broker, 1022))
-	require.NotNil(t, l.NativeLost(Chain{{Epoch: 1, Start: 1010}, {Epoch: 5, Start: 1015}}, 1030), "an unclean election has replaced records below the level")
+	require.NotNil(t, l.NativeLost(Chain{
+		{Epoch: 1, Start: 1010},
+		{Epoch: 5, Start: 1015},
+	}, 1030), "an unclean election has replaced records below the level")
 
 	again, err := l.Level(1030, broker)
 	require.NoError(t, err)

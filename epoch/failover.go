@@ -259,10 +259,12 @@ func (s *Stop) lmo() (int64, StopStep, bool) {
 	case s.Book.Shadow != nil: // the source may be gone, so only the log shown can fill a shadow
 		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "a rebuild from the source was unfinished"), false
 	case s.Compacted && s.Book.Unlooked():
-		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "the topic was not always compacted, and dead records may lie behind live ones"), false
+		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart),
+			"the topic was not always compacted, and dead records may lie behind live ones"), false
 	case s.Compacted && (r.Dead.Any() || r.Dead.SameAhead > 0):
 		// Dead batches above the end will never get a live copy, and they may displace any older record.
-		return 0, s.rebuild(r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
+		return 0, s.rebuild(r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0,
+			max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
 	}
 	return max(r.Position, s.Book.Log.Start), StopStep{}, true
 }
@@ -299,7 +301,13 @@ func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 	b.Pairs = LowerPairs(b.Pairs, l.Chain, t, false)
 	pair := ValidPair(b.Pairs, s.Book.Source)
 	if !before {
-		pair = Pair{Cluster: s.Book.Source.Cluster, TopicID: s.Book.Source.TopicID, Lineage: s.Book.Source.Lineage, LME: min(lme, l.Chain.Truncate(t).Newest()), LMO: t}
+		pair = Pair{
+			Cluster: s.Book.Source.Cluster,
+			TopicID: s.Book.Source.TopicID,
+			Lineage: s.Book.Source.Lineage,
+			LME:     min(lme, l.Chain.Truncate(t).Newest()),
+			LMO:     t,
+		}
 		pair.Unsettled = unsettled(s.Read.LeftOut, s.Read.Recovered.Open)
 		if pair.None() {
 			pair.LMO = -1

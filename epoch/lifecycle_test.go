@@ -135,7 +135,8 @@ func (s *scenario) lifecycle(t *testing.T, d *datadriven.TestData) (string, bool
 		return awaitTable(d), true
 	case "native-lost":
 		if r := s.l.NativeLost(parseChain(t, d.Input), num(d, "pend", 0)); r != nil {
-			return fmt.Sprintf("lost: new native span from p%d under %d", r.P, r.PEpoch) + map[bool]string{true: ", or further down"}[r.Partial], true
+			return fmt.Sprintf("lost: new native span from p%d under %d", r.P, r.PEpoch) +
+				map[bool]string{true: ", or further down"}[r.Partial], true
 		}
 		return "whole", true
 	case "repair":
@@ -181,8 +182,15 @@ func (s *scenario) alignTable(t *testing.T, d *datadriven.TestData) string {
 			a.Record = parseRecord(w)
 		case "local":
 			a.Local = &LocalLog{
-				PEnd: w.n("pend", 0), PEpoch: int32(w.n("pe", 0)), VStart: w.n("start", 0), VEnd: w.n("end", 0), LSO: w.n("lso", w.n("end", 0)),
-				LSOBehind: w.kv["lso"] != "", LiveNative: w.has("native"), Broker: w.chain(t, "broker"), NoChain: w.has("nochain"),
+				PEnd:       w.n("pend", 0),
+				PEpoch:     int32(w.n("pe", 0)),
+				VStart:     w.n("start", 0),
+				VEnd:       w.n("end", 0),
+				LSO:        w.n("lso", w.n("end", 0)),
+				LSOBehind:  w.kv["lso"] != "",
+				LiveNative: w.has("native"),
+				Broker:     w.chain(t, "broker"),
+				NoChain:    w.has("nochain"),
 			}
 			if w.kv["answer"] != "" {
 				e := w.chain(t, "answer")[0]
@@ -235,8 +243,14 @@ func (s *scenario) alignTable(t *testing.T, d *datadriven.TestData) string {
 		return fmt.Sprintf("ask the own leader for the end of epoch %d", st.Epoch)
 	}
 	out := map[AlignAction]string{
-		AlignGate: "wait for the gate", AlignReadLocal: "read the log again", AlignReadPair: "read the source's ledger", AlignRepair: "repair the native span",
-		AlignWait: "wait", AlignEndTxns: "end open transactions", AlignInstances: "wait for the instances", AlignMirror: "MIRRORING",
+		AlignGate:      "wait for the gate",
+		AlignReadLocal: "read the log again",
+		AlignReadPair:  "read the source's ledger",
+		AlignRepair:    "repair the native span",
+		AlignWait:      "wait",
+		AlignEndTxns:   "end open transactions",
+		AlignInstances: "wait for the instances",
+		AlignMirror:    "MIRRORING",
 	}[st.Do]
 	if st.Why != "" {
 		out += ": " + st.Why
@@ -245,7 +259,11 @@ func (s *scenario) alignTable(t *testing.T, d *datadriven.TestData) string {
 }
 
 func (s *scenario) stopTable(t *testing.T, d *datadriven.TestData) string {
-	st := &Stop{Book: Book{State: StateStopping, Log: s.l, Source: Identity{Cluster: "S", TopicID: "t", Lineage: "l"}}, BumpStep: int32(num(d, "step", 1)), Bare: d.HasArg("bare")}
+	st := &Stop{
+		Book:     Book{State: StateStopping, Log: s.l, Source: Identity{Cluster: "S", TopicID: "t", Lineage: "l"}},
+		BumpStep: int32(num(d, "step", 1)),
+		Bare:     d.HasArg("bare"),
+	}
 	var out []string
 	for _, line := range lines(d.Input) {
 		w := parseWords(line)
@@ -278,8 +296,15 @@ func (s *scenario) stopTable(t *testing.T, d *datadriven.TestData) string {
 		}
 		step := st.Next()
 		o := map[StopAction]string{
-			StopQuiesce: "stop fetching and writing", StopRead: "read the log again", StopClosed: "look further back for a closed batch", StopRebuild: "copy what is shown behind what is dead", StopCopy: "copy on",
-			StopOpen: "append the span-opening batch", StopWaitTxns: "wait for open transactions", StopWrite: "STOPPED", StopLook: "ask how the log ends",
+			StopQuiesce:  "stop fetching and writing",
+			StopRead:     "read the log again",
+			StopClosed:   "look further back for a closed batch",
+			StopRebuild:  "copy what is shown behind what is dead",
+			StopCopy:     "copy on",
+			StopOpen:     "append the span-opening batch",
+			StopWaitTxns: "wait for open transactions",
+			StopWrite:    "STOPPED",
+			StopLook:     "ask how the log ends",
 		}[step.Do]
 		switch step.Do {
 		case StopOpen:
@@ -364,7 +389,9 @@ func (s *scenario) fenceTable(d *datadriven.TestData) string {
 		e, _ := strconv.Atoi(f)
 		v := s.l.FenceFor(int32(e), pe)
 		n := s.l.Raised(int32(e), pe, int32(num(d, "headroom", int64(FenceHeadroom))))
-		out = append(out, fmt.Sprintf("%s → %s, shown %d", f, [...]string{"", "append", "append, raise later", "EPOCH_FENCING first"}[v], n.Shown(pe)))
+		out = append(out, fmt.Sprintf("%s → %s, shown %d", f, [...]string{
+			"", "append", "append, raise later", "EPOCH_FENCING first",
+		}[v], n.Shown(pe)))
 	}
 	return strings.Join(out, "\n")
 }

@@ -18,7 +18,9 @@ const (
 	Below                  // live, but ends at or below the position of a reader that is not exact
 )
 
-var verdictNames = [...]string{"none", "live", "dead-generation", "dead-epoch", "dead-range", "foreign", "late", "hidden", "duplicate", "gap", "invalid", "below"}
+var verdictNames = [...]string{
+	"none", "live", "dead-generation", "dead-epoch", "dead-range", "foreign", "late", "hidden", "duplicate", "gap", "invalid", "below",
+}
 
 // String returns the verdict's name for logs and metric labels.
 func (v Verdict) String() string {

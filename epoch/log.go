@@ -36,7 +36,8 @@ type Log struct {
 // that is broken.
 func (l *Log) Validate() error {
 	if len(l.Spans) > MaxSpans {
-		return fmt.Errorf("epoch: %d spans, more than %d: too many owner changes or cuts within the retention of this partition", len(l.Spans), MaxSpans)
+		return fmt.Errorf("epoch: %d spans, more than %d: too many owner changes or cuts within the retention of this partition",
+			len(l.Spans), MaxSpans)
 	}
 	for i := range l.Spans {
 		if err := l.validateSpan(i); err != nil {
@@ -48,7 +49,8 @@ func (l *Log) Validate() error {
 		case e.Epoch < 0 || e.Start < 0:
 			return fmt.Errorf("epoch: chain entry %d@%d is negative", e.Epoch, e.Start)
 		case i > 0 && (e.Epoch <= l.Chain[i-1].Epoch || e.Start <= l.Chain[i-1].Start):
-			return fmt.Errorf("epoch: chain entry %d@%d does not rise above %d@%d", e.Epoch, e.Start, l.Chain[i-1].Epoch, l.Chain[i-1].Start)
+			return fmt.Errorf("epoch: chain entry %d@%d does not rise above %d@%d",
+				e.Epoch, e.Start, l.Chain[i-1].Epoch, l.Chain[i-1].Start)
 		}
 	}
 	switch {
@@ -82,7 +84,8 @@ func (l *Log) validateSpan(i int) error {
 		case s.PStart < q.PStart, s.PStart == q.PStart && (i > 1 || !s.Unmarked):
 			return fmt.Errorf("physical start %d does not rise above %d (hazard H5)", s.PStart, q.PStart)
 		case s.PEpoch < q.PEpoch:
-			return fmt.Errorf("physical epoch %d falls below %d: stale metadata, or the destination topic was re-created", s.PEpoch, q.PEpoch)
+			return fmt.Errorf("physical epoch %d falls below %d: stale metadata, or the destination topic was re-created",
+				s.PEpoch, q.PEpoch)
 		}
 		if s.Kind == Mirrored {
 			for j := range l.Spans[:i] {

@@ -195,5 +195,6 @@ func (l *Log) NextGeneration(used func(int16) bool) (int16, error) {
 			return last, nil
 		}
 	}
-	return 0, fmt.Errorf("epoch: all %d generations still have batches in the log: wait for retention, or mirror the partition anew", int(MaxGeneration)+1)
+	return 0, fmt.Errorf("epoch: all %d generations still have batches in the log: wait for retention, or mirror the partition anew",
+		int(MaxGeneration)+1)
 }

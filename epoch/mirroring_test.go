@@ -28,7 +28,8 @@ func (s *side) cutTo(t int64, moveStart bool) {
 	t = s.round(min(t, r.Position))
 	b, err := s.book.Cut(CutTo{T: t, VEnd: r.VEnd, PEnd: s.k.leader().end(), PEpoch: s.k.pe, Gen: s.gen(), MoveStart: moveStart})
 	s.w.no(err)
-	s.put(b, "generation %d at v%d p%d under %d, chain %v, pairs %v", b.Log.Open().Gen, b.Log.Open().VStart, b.Log.Open().PStart, s.k.pe, b.Log.Chain, b.Pairs)
+	s.put(b, "generation %d at v%d p%d under %d, chain %v, pairs %v",
+		b.Log.Open().Gen, b.Log.Open().VStart, b.Log.Open().PStart, s.k.pe, b.Log.Chain, b.Pairs)
 	s.zombies = append(s.zombies, s.own.inflight...)
 	*s.own = owner{ready: true, pos: b.Log.Open().VStart, last: b.Log.Chain.Newest()}
 	s.own.chainEnd = s.own.pos
@@ -80,7 +81,8 @@ func (s *side) truncation(src *side) {
 		s.cutTo(d.T, true)
 	case TruncULE:
 		s.w.ule++
-		s.w.that(src.k.losses > s.baseLoss || s.ownLost, "%s: phase two cuts live records to %d (end %d) without a loss on %s", s.name, d.T, s.vEnd(), src.name)
+		s.w.that(src.k.losses > s.baseLoss || s.ownLost, "%s: phase two cuts live records to %d (end %d) without a loss on %s",
+			s.name, d.T, s.vEnd(), src.name)
 		b, err := s.book.To(StateULERecovery)
 		s.w.no(err)
 		s.put(b, "ULE_RECOVERY, cut to %d", d.T)
@@ -138,7 +140,8 @@ func (s *side) fetch(src *side) bool {
 		return true
 	case FetchRead, FetchEmpty:
 	default:
-		s.w.that(false, "%s: fetch at %d, last %d: %s (shown %d, chain %v, start %d, end %d, position %d)", s.name, o.pos, o.last, a, src.lead(), n.Chain, src.vStart(), end, pos)
+		s.w.that(false, "%s: fetch at %d, last %d: %s (shown %d, chain %v, start %d, end %d, position %d)",
+			s.name, o.pos, o.last, a, src.lead(), n.Chain, src.vStart(), end, pos)
 	}
 	s.valid = true
 	s.suspect = false
@@ -183,7 +186,13 @@ func (s *side) fetch(src *side) bool {
 	}
 	o.chainEnd = o.pos
 	o.inflight = append(o.inflight, kbatch{Batch: Batch{
-		Count: b.VEnd - b.V, Stamped: true, V: b.V, VCount: b.VEnd - b.V, Hole: uint8(min(hole, 255)), Gen: s.book.Log.Open().Gen, Epoch: b.Epoch,
+		Count:   b.VEnd - b.V,
+		Stamped: true,
+		V:       b.V,
+		VCount:  b.VEnd - b.V,
+		Hole:    uint8(min(hole, 255)),
+		Gen:     s.book.Log.Open().Gen,
+		Epoch:   b.Epoch,
 	}, ids: b.ids, kind: 'd'})
 	s.w.logf("%s: sends v%d..%d(%d) gen %d %v", s.name, b.V, b.VEnd, b.Epoch, s.book.Log.Open().Gen, b.ids)
 	return true

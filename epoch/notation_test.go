@@ -99,7 +99,13 @@ func parseChain(t *testing.T, s string) Chain {
 	return c
 }
 
-var batchFlags = map[string]uint8{"renumbered": FlagRenumbered, "open": FlagOpen, "hidden": FlagHidden, "logappend": FlagLogAppend, "transaction": FlagTransaction}
+var batchFlags = map[string]uint8{
+	"renumbered":  FlagRenumbered,
+	"open":        FlagOpen,
+	"hidden":      FlagHidden,
+	"logappend":   FlagLogAppend,
+	"transaction": FlagTransaction,
+}
 
 func parseBatch(t *testing.T, line string) Batch {
 	f := strings.Fields(line)

@@ -47,9 +47,11 @@ func TestScenariosCoverHazards(t *testing.T) {
 		"transitions", "epoch-ends", "fetch-epochs",
 		"H1", "H2", "H3", "H5", "H6", "H11", "H12", "H14", "M1", "M2", "M7", "M8", "M9", "M11", "M22",
 		"F2", "F3", "F4a", "F4b", "F4c", "F4d", "F6", "F7", "F8", "F9", "F12", "F13",
-		"H15-shadow", "H15-loss", "H1-keep", "E1", "E2", "E3", "E4", "E5", "E6", "alignment", "stopping", "ule", "flip", "fencing", "H4", "H7", "H9", "H10", "H15", "H17",
+		"H15-shadow", "H15-loss", "H1-keep", "E1", "E2", "E3", "E4", "E5", "E6", "alignment",
+		"stopping", "ule", "flip", "fencing", "H4", "H7", "H9", "H10", "H15", "H17",
 		"H3-opening", "H5-stop", "H6-history", "M4", "M5", "M10", "M11-stop", "M14", "M18", "M18-both", "M25", "M26",
-		"F1", "F1-stop", "F2-history", "F4d-ule", "F5", "F5-tail", "F6-stop", "F10", "F11", "F13-retry", "stop-below-start", "native-whole", "native-before", "bare-stop", "bare-empty-generation",
+		"F1", "F1-stop", "F2-history", "F4d-ule", "F5", "F5-tail", "F6-stop", "F10", "F11", "F13-retry",
+		"stop-below-start", "native-whole", "native-before", "bare-stop", "bare-empty-generation",
 	} {
 		require.True(t, have[id], "no scenario for %s in testdata", id)
 	}
@@ -147,7 +149,15 @@ func (s *scenario) shadow(t *testing.T, d *datadriven.TestData) string {
 	gen := int16(num(d, "gen", 0))
 	switch d.Cmd {
 	case "beside":
-		b, err = b.Beside(ShadowStart{From: num(d, "from", 0), Keep: d.HasArg("keep"), Local: d.HasArg("local"), Target: num(d, "target", 0), PEnd: pend, PEpoch: pe, Gen: gen})
+		b, err = b.Beside(ShadowStart{
+			From:   num(d, "from", 0),
+			Keep:   d.HasArg("keep"),
+			Local:  d.HasArg("local"),
+			Target: num(d, "target", 0),
+			PEnd:   pend,
+			PEpoch: pe,
+			Gen:    gen,
+		})
 	case "work":
 		b = b.WithWork(b.Work().WithEpoch(int32(num(d, "e", 0)), num(d, "start", 0)))
 	case "view-lost":
@@ -270,7 +280,8 @@ func (s *scenario) recover(t *testing.T, d *datadriven.TestData) string {
 		}
 		o = r.Result()
 	}
-	fmt.Fprintf(&b, "%s: end %d, position %d, chain end %d, live to p%d, last epoch %d", o.Basis, o.VEnd, o.Position, o.ChainEnd, o.LivePEnd, o.LastEpoch)
+	fmt.Fprintf(&b, "%s: end %d, position %d, chain end %d, live to p%d, last epoch %d",
+		o.Basis, o.VEnd, o.Position, o.ChainEnd, o.LivePEnd, o.LastEpoch)
 	for _, f := range []struct {
 		on   bool
 		name string
@@ -283,7 +294,8 @@ func (s *scenario) recover(t *testing.T, d *datadriven.TestData) string {
 		fmt.Fprintf(&b, ", closed at %d", o.ClosedV)
 	}
 	if d := o.Dead; d.Any() || d.SameAhead > 0 {
-		fmt.Fprintf(&b, "\ndead behind live: %d same branch ahead, %d same branch below (from v%d), %d foreign", d.SameAhead, d.SameBelow, d.LowestV, d.Foreign)
+		fmt.Fprintf(&b, "\ndead behind live: %d same branch ahead, %d same branch below (from v%d), %d foreign",
+			d.SameAhead, d.SameBelow, d.LowestV, d.Foreign)
 	}
 	if o.NewGeneration {
 		b.WriteString("\nnew generation: " + o.Why)

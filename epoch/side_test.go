@@ -436,7 +436,10 @@ func (s *side) stopStep(stale bool) bool {
 		s.own.readLoss = s.k.losses
 		st.Read = &StopReading{PEpoch: s.k.pe, PEnd: s.k.hw(), Broker: s.k.leader().epochs, Recovered: s.recovered(s.k.hw())}
 	case StopOpen:
-		x := s.k.append(kbatch{kind: 'o', Batch: Batch{Count: 1, Stamped: true, V: d.Opening.LMO, VCount: 1, Gen: d.Opening.Gen, Epoch: 0, Flags: FlagHidden}})
+		x := s.k.append(kbatch{
+			kind:  'o',
+			Batch: Batch{Count: 1, Stamped: true, V: d.Opening.LMO, VCount: 1, Gen: d.Opening.Gen, Epoch: 0, Flags: FlagHidden},
+		})
 		s.k.sync()
 		if s.k.hw() >= x.PEnd() {
 			st.Opened = &StopOpened{PEnd: x.PEnd(), PEpoch: x.PEpoch}
@@ -480,7 +483,8 @@ func (s *side) checkBare(st *Stop, l *Log) {
 	}
 	s.w.that(o.PStart == r.PEnd, "%s: the span begins at p%d, and the reading ends at p%d", s.name, o.PStart, r.PEnd)
 	if s.k.losses == 0 {
-		s.w.that(o.VStart >= r.Recovered.Position, "%s: the span begins at v%d, below the position %d", s.name, o.VStart, r.Recovered.Position)
+		s.w.that(o.VStart >= r.Recovered.Position, "%s: the span begins at v%d, below the position %d",
+			s.name, o.VStart, r.Recovered.Position)
 		s.w.that(l.NativeLost(s.k.leader().epochs, s.k.leader().end()) == nil, "%s: span %v counts as lost without a loss", s.name, *o)
 	}
 }

@@ -28,7 +28,15 @@ type sides struct {
 }
 
 func newSides(t interface{ Fatalf(string, ...any) }, out func(string), replicas int, names ...string) *sides {
-	w := &sides{t: t, out: out, by: map[string]*side{}, at: map[int][2]int64{}, both: map[int]bool{}, dead: map[int]bool{}, stat: map[string]int{}}
+	w := &sides{
+		t:    t,
+		out:  out,
+		by:   map[string]*side{},
+		at:   map[int][2]int64{},
+		both: map[int]bool{},
+		dead: map[int]bool{},
+		stat: map[string]int{},
+	}
 	for _, n := range names {
 		s := newSide(w, n, replicas)
 		w.by[n], w.all = s, append(w.all, s)
@@ -83,7 +91,8 @@ func (w *sides) cut(s *side, gone []lrec) {
 	}
 	for _, x := range gone {
 		for _, id := range x.ids {
-			w.that(!s.unsettled[id] || !w.both[id] || src[id] || w.dead[id], "%s: alignment cuts record %d at v%d, which was mirrored", s.name, id, x.V)
+			w.that(!s.unsettled[id] || !w.both[id] || src[id] || w.dead[id], "%s: alignment cuts record %d at v%d, which was mirrored",
+				s.name, id, x.V)
 		}
 	}
 }
@@ -117,7 +126,8 @@ func (w *sides) check() {
 		for _, x := range s.live() {
 			w.that(x.V >= end, "%s: v%d after %d", s.name, x.V, end)
 			w.that(x.Epoch >= epoch, "%s: epoch %d after %d at v%d", s.name, x.Epoch, epoch, x.V)
-			w.that(x.VEnd <= s.vStart() || chain.At(max(x.V, s.vStart())) == x.Epoch, "%s: chain %v at v%d, the record has %d", s.name, chain, x.V, x.Epoch)
+			w.that(x.VEnd <= s.vStart() || chain.At(max(x.V, s.vStart())) == x.Epoch, "%s: chain %v at v%d, the record has %d",
+				s.name, chain, x.V, x.Epoch)
 			end, epoch = x.VEnd, x.Epoch
 			if x.kind != 'd' {
 				continue
@@ -283,7 +293,9 @@ func (h *hist) op(name string, c *side) {
 	case "mirror":
 		c.mirror()
 	case "deliver":
-		c.deliver([]string{"lands", "lands", "lands", "lands", "lands", "lands", "refused", "timed out", "unconfirmed", "answer lost"}[h.n(10, "fate")])
+		c.deliver([]string{
+			"lands", "lands", "lands", "lands", "lands", "lands", "refused", "timed out", "unconfirmed", "answer lost",
+		}[h.n(10, "fate")])
 	case "crash":
 		c.crash()
 	case "takeover":
@@ -342,7 +354,10 @@ func (h *hist) step() {
 		}
 	}
 	if len(act) == 0 {
-		pick = []string{"write", "write", "write", "write", "write", "start", "elect", "unclean", "zombie", "logstart", "leave", "sync", "start", "leave", "start", "start"}
+		pick = []string{
+			"write", "write", "write", "write", "write", "start", "elect", "unclean",
+			"zombie", "logstart", "leave", "sync", "start", "leave", "start", "start",
+		}
 	} else if !h.yes(4, "any") {
 		c = act[h.n(len(act), "active")]
 	}

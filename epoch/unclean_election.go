@@ -144,11 +144,22 @@ func (x *Truncation) Next() TruncStep {
 	case x.ends:
 		return TruncStep{Do: TruncAskEnds}
 	case x.anew:
-		return TruncStep{Do: TruncRestart, T: x.restart, Why: "the source does not know the epoch seen last, and nothing of it is shown here"}
+		return TruncStep{
+			Do:  TruncRestart,
+			T:   x.restart,
+			Why: "the source does not know the epoch seen last, and nothing of it is shown here",
+		}
 	case x.restart >= 0:
-		return TruncStep{Do: TruncRestart, T: x.restart, Why: fmt.Sprintf("the source removed offsets %d to %d before they were mirrored", x.Position, x.restart)}
+		return TruncStep{
+			Do:  TruncRestart,
+			T:   x.restart,
+			Why: fmt.Sprintf("the source removed offsets %d to %d before they were mirrored", x.Position, x.restart),
+		}
 	case x.lost:
-		return TruncStep{Do: TruncFail, Why: "the source does not know the leader epoch that was mirrored last: its topic was made anew, or its metadata were put back. Compare the two topics"}
+		return TruncStep{
+			Do:  TruncFail,
+			Why: "the source does not know the leader epoch that was mirrored last: its topic was made anew, or its metadata were put back. Compare the two topics",
+		}
 	case x.ask >= 0:
 		return TruncStep{Do: TruncAskEnd, Epoch: x.ask}
 	case !x.stable && (x.low || x.t < x.Position):
@@ -161,7 +172,12 @@ func (x *Truncation) Next() TruncStep {
 	case x.t >= x.VEnd, x.VEnd <= x.Start: // the source's cut removes no live record; any loss below it is the destination's
 		return TruncStep{Do: TruncCut, T: t}
 	case !x.Support:
-		return TruncStep{Do: TruncFail, T: t, NeedsULE: true, Why: fmt.Sprintf("the source lost records that are mirrored already, from offset %d on (an unclean leader election there, or one here before the mirror was started): set %s=true to let the mirror cut them off", x.t, SettingULE)}
+		return TruncStep{
+			Do:       TruncFail,
+			T:        t,
+			NeedsULE: true,
+			Why:      fmt.Sprintf("the source lost records that are mirrored already, from offset %d on (an unclean leader election there, or one here before the mirror was started): set %s=true to let the mirror cut them off", x.t, SettingULE),
+		}
 	case x.Compacted:
 		return TruncStep{Do: TruncShadow, T: t}
 	}

@@ -116,7 +116,8 @@ func (s *source) followACLs(ctx context.Context) error {
 				s.m.metrics.aclsFailed(s.o.Name)
 				if text := err.Error(); text != told {
 					told = text
-					s.log.Error("ACLs are not in step with the source; mirroring goes on, and they are tried again every metadata_refresh", "err", err)
+					s.log.Error("ACLs are not in step with the source; mirroring goes on, and they are tried again every metadata_refresh",
+						"err", err)
 				}
 			}
 		}
@@ -191,12 +192,18 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 		return err
 	}
 	d := p.diff
-	for kind, n := range map[string]int{"in_step": p.InStep(), "to_add": len(p.Create), "to_remove": len(p.Remove), "held_back": len(p.Held)} {
+	for kind, n := range map[string]int{
+		"in_step":   p.InStep(),
+		"to_add":    len(p.Create),
+		"to_remove": len(p.Remove),
+		"held_back": len(p.Held),
+	} {
 		s.m.metrics.aclRules.WithLabelValues(s.o.Name, kind).Set(float64(n))
 	}
 	if s.o.ACLs.DryRun {
 		if len(p.Create)+len(p.Remove) > 0 {
-			s.log.Info("dry run of the ACLs: `lockstep acls` lists them", "to_add", len(p.Create), "to_remove", len(p.Remove), "held_back", len(p.Held))
+			s.log.Info("dry run of the ACLs: `lockstep acls` lists them",
+				"to_add", len(p.Create), "to_remove", len(p.Remove), "held_back", len(p.Held))
 		}
 		return nil
 	}
@@ -263,7 +270,8 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 		kept = s.keptACLs(ctx, acls.Without(remembered, all), len(remembered))
 		want = s.o.ACLs.copied(slices.Concat(all, kept), names, s.filter)
 	case errors.Is(err, kerr.SecurityDisabled):
-		return nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", errors.Unwrap(err))
+		return nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)",
+			errors.Unwrap(err))
 	default:
 		// The source may be gone at a failover, so the ledger supplies the rules that were
 		// held back.
@@ -279,7 +287,9 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 	}
 	want = acls.WithoutStale(names, acls.WithoutStale(names, want, before), after)
 	mirrored := s.mirrored()
-	p := acls.NewRenamedPlan(names, want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
+	p := acls.NewRenamedPlan(names, want, have, memory, func(r ledger.ACL) bool {
+		return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored)
+	})
 	d.InStep = p.InStep()
 	p.Kept = kept
 	d.Unnamed, d.Problems = p.Unnamed, acls.Problems(names, p.Unnamed)

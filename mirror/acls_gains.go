@@ -113,7 +113,13 @@ func (b *aclBrokers) unknown() []problem.Problem {
 
 // Gains reports what the source refuses its users and the destination allows them now. It is for a way on which no mirror copies ACLs.
 // topics are the mirrored ones. returns says that c's clusters are those of the mirror in exchanged roles.
-func (c Comparison) Gains(ctx context.Context, o ACLOptions, filter *TopicFilter, topics []string, returns bool) ([]problem.Problem, error) {
+func (c Comparison) Gains(
+	ctx context.Context,
+	o ACLOptions,
+	filter *TopicFilter,
+	topics []string,
+	returns bool,
+) ([]problem.Problem, error) {
 	atSource, _, err := acls.List(ctx, c.Source)
 	if errors.Is(err, kerr.SecurityDisabled) {
 		return nil, nil

@@ -174,7 +174,9 @@ func (m move) realGain() (found string) {
 			open = false
 		}
 		byRules := acls.NewAuthorizer(rules, false)
-		bySelected := acls.NewAuthorizer(rulesWhere(rules, func(r ledger.ACL) bool { return isDeny(r) || m.Copies[r] || m.Selects(r) }), false)
+		bySelected := acls.NewAuthorizer(rulesWhere(rules, func(r ledger.ACL) bool {
+			return isDeny(r) || m.Copies[r] || m.Selects(r)
+		}), false)
 		byDefault := acls.NewAuthorizer(guardsOf(m.Destination), open)
 		eachRequest(func(q acls.Request) {
 			before, after := q, q
@@ -204,7 +206,15 @@ func (m move) isUserOfSource(u realUser) bool {
 
 func allowAll() (rules []ledger.ACL) {
 	for _, resource := range []string{"TOPIC", "GROUP"} {
-		rules = append(rules, ledger.ACL{Resource: resource, Name: "*", Pattern: "LITERAL", Principal: "User:*", Host: "*", Operation: "ALL", Permission: "ALLOW"})
+		rules = append(rules, ledger.ACL{
+			Resource:   resource,
+			Name:       "*",
+			Pattern:    "LITERAL",
+			Principal:  "User:*",
+			Host:       "*",
+			Operation:  "ALL",
+			Permission: "ALLOW",
+		})
 	}
 	return rules
 }

@@ -54,7 +54,8 @@ func (s *source) noteKeptACLs(ctx context.Context, kept []ledger.ACL) error {
 func (s *source) noteKept(ctx context.Context, kind lossnote.Kind, kept int, example string) error {
 	switch known := lossnote.Of(s.m.opts.View, s.o.Name, kind); {
 	case kept > 0 && known == nil:
-		s.log.Error("the source has lost many ACLs, group configs or quotas at once, so they are kept here", "kind", kind, "kept", kept, "example", example)
+		s.log.Error("the source has lost many ACLs, group configs or quotas at once, so they are kept here",
+			"kind", kind, "kept", kept, "example", example)
 		return lossnote.Loss{Mirror: s.o.Name, Kind: kind, At: time.Now().UTC(), Count: kept, Example: example}.Put(ctx, s.m.opts.Writer)
 	case kept == 0 && known != nil:
 		return lossnote.Clear(ctx, s.m.opts.Writer, s.o.Name, kind)

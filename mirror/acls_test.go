@@ -96,7 +96,13 @@ func TestACLsFollow(t *testing.T) {
 
 		// Failover without the source: what was held back is in the ledger.
 		src.Close()
-		require.NoError(t, x.writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateStopped, Seq: 1, By: ledger.Origin{Verb: "stop"}}))
+		require.NoError(t, x.writer.PutCommands(t.Context(), ledger.Command{
+			Mirror:  "m",
+			Topic:   "t",
+			Desired: epoch.StateStopped,
+			Seq:     1,
+			By:      ledger.Origin{Verb: "stop"},
+		}))
 		eventually(t, "writers may write", here(own, read, more, write))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -136,5 +142,13 @@ func TestACLsDryRun(t *testing.T) {
 }
 
 func topicRule(name, user, op string) ledger.ACL {
-	return ledger.ACL{Resource: "TOPIC", Name: name, Pattern: "LITERAL", Principal: "User:" + user, Host: "*", Operation: op, Permission: "ALLOW"}
+	return ledger.ACL{
+		Resource:   "TOPIC",
+		Name:       name,
+		Pattern:    "LITERAL",
+		Principal:  "User:" + user,
+		Host:       "*",
+		Operation:  op,
+		Permission: "ALLOW",
+	}
 }

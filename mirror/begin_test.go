@@ -46,7 +46,13 @@ func (r *beginRig) create(topic, policy string) {
 func (r *beginRig) write(topic string, partition int32) {
 	cl := fakeClient(r.t, r.src, kgo.ManualFlushing())
 	for n := range 6 {
-		cl.Produce(r.t.Context(), &kgo.Record{Topic: topic, Partition: partition, Key: fmt.Append(nil, n), Value: fmt.Append(nil, n), Timestamp: hour(n / 2)}, nil)
+		cl.Produce(r.t.Context(), &kgo.Record{
+			Topic:     topic,
+			Partition: partition,
+			Key:       fmt.Append(nil, n),
+			Value:     fmt.Append(nil, n),
+			Timestamp: hour(n / 2),
+		}, nil)
 		if n%2 == 1 {
 			require.NoError(r.t, cl.Flush(r.t.Context()))
 		}
@@ -75,7 +81,12 @@ func TestBeginAtTheEndIsDecidedOnce(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newBeginRig(t)
-		for topic, policy := range map[string]string{"late": "delete", "late-table": "compact", "whole": "delete", "late-unselected": "delete"} {
+		for topic, policy := range map[string]string{
+			"late":            "delete",
+			"late-table":      "compact",
+			"whole":           "delete",
+			"late-unselected": "delete",
+		} {
 			r.create(topic, policy)
 		}
 		include := []string{"late", "late-table", "late-new.*", "whole"}
@@ -102,7 +113,9 @@ func TestBeginAtTheEndIsDecidedOnce(t *testing.T) {
 		eventually(t, "the rest", func() bool { return r.x.view.Partition("late", 0).Live.Tail().VEnd == 12 })
 		r.begins("late", 0, 5)
 		eventually(t, "status says so", func() bool {
-			return slices.ContainsFunc(r.x.m.Measure(r.x.view.All())[0].Findings, func(f judged.Finding) bool { return f.Kind == judged.KindBegin && f.Count == 2 && !f.Blocks })
+			return slices.ContainsFunc(r.x.m.Measure(r.x.view.All())[0].Findings, func(f judged.Finding) bool {
+				return f.Kind == judged.KindBegin && f.Count == 2 && !f.Blocks
+			})
 		})
 	})
 }
@@ -125,6 +138,9 @@ func TestBeginAtATimeKeepsAnOpenTransactionWhole(t *testing.T) {
 		r.begins("late-open", 0, 2)
 		require.NoError(t, txn.EndTransaction(t.Context(), kgo.TryCommit))
 		eventually(t, "the transaction", func() bool { return r.x.view.Partition("late-open", 0).Live.Tail().VEnd == 5 })
-		eventually(t, "four records", func() bool { end := r.x.view.Partition("late", 0).Live.Tail(); return end.VEnd == 6 && end.PEnd == 4 })
+		eventually(t, "four records", func() bool {
+			end := r.x.view.Partition("late", 0).Live.Tail()
+			return end.VEnd == 6 && end.PEnd == 4
+		})
 	})
 }

@@ -67,7 +67,9 @@ func refusePolicy(c *kfake.Cluster, refused func(to string, validateOnly bool) b
 		for _, set := range req.Resources[0].Configs {
 			if req.Resources[0].ResourceName == "t" && set.Name == "cleanup.policy" && set.Value != nil && refused(*set.Value, req.ValidateOnly) {
 				resp := q.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-				resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t", ErrorCode: kerr.PolicyViolation.Code}}
+				resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{
+					{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t", ErrorCode: kerr.PolicyViolation.Code},
+				}
 				return resp, nil, true
 			}
 		}

@@ -126,7 +126,11 @@ func TestKfakePlumbing(t *testing.T) {
 		for round := range int32(3) {
 			for i := range each {
 				for p := range int32(parts) {
-					require.NoError(t, x.clients[0].ProduceSync(t.Context(), &kgo.Record{Partition: p, Key: []byte("k"), Value: fmt.Appendf(nil, "%d-%d", round, i)}).FirstErr())
+					require.NoError(t, x.clients[0].ProduceSync(t.Context(), &kgo.Record{
+						Partition: p,
+						Key:       []byte("k"),
+						Value:     fmt.Appendf(nil, "%d-%d", round, i),
+					}).FirstErr())
 				}
 			}
 			for p := range int32(parts) {

@@ -35,7 +35,13 @@ func (m *Manager) groupSyncOf(s *source) {
 	o.Warn = func(found []groups.Warning) {
 		list := make([]problem.Problem, len(found))
 		for i, w := range found {
-			list[i] = problem.Problem{Mirror: s.o.Name, Kind: "groups", Title: w.Title, Cause: w.Text, Command: problem.Run("describe --mirror", s.o.Name, "--groups")}
+			list[i] = problem.Problem{
+				Mirror:  s.o.Name,
+				Kind:    "groups",
+				Title:   w.Title,
+				Cause:   w.Text,
+				Command: problem.Run("describe --mirror", s.o.Name, "--groups"),
+			}
 		}
 		s.setWarnings("groups", list)
 	}

@@ -70,14 +70,25 @@ func (m *Manager) Groups(keep func(mirror, group, topic string) bool) []GroupSta
 		}
 		for _, r := range s.groups.Status(s.o.Name, keep) {
 			out = append(out, GroupStatus{
-				Mirror: r.Mirror, Group: r.Group, Topic: r.Topic, Partition: r.Partition,
-				SourceOffset: r.SourceOffset, SourceEpoch: r.SourceEpoch, DestinationOffset: r.DestinationOffset, DestinationEpoch: r.DestinationEpoch,
-				Lag: r.Lag, Reason: GroupReason(r.Reason), Error: r.Error, Since: r.Since, Synced: r.Synced,
+				Mirror:            r.Mirror,
+				Group:             r.Group,
+				Topic:             r.Topic,
+				Partition:         r.Partition,
+				SourceOffset:      r.SourceOffset,
+				SourceEpoch:       r.SourceEpoch,
+				DestinationOffset: r.DestinationOffset,
+				DestinationEpoch:  r.DestinationEpoch,
+				Lag:               r.Lag,
+				Reason:            GroupReason(r.Reason),
+				Error:             r.Error,
+				Since:             r.Since,
+				Synced:            r.Synced,
 			})
 		}
 	}
 	slices.SortFunc(out, func(a, b GroupStatus) int {
-		return cmp.Or(cmp.Compare(a.Mirror, b.Mirror), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+		return cmp.Or(cmp.Compare(a.Mirror, b.Mirror), cmp.Compare(a.Group, b.Group),
+			cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return out
 }

@@ -184,7 +184,8 @@ func (t topicCleaner) alter(ctx context.Context, topic string, to map[string]str
 	var errs []error
 	for _, r := range rs {
 		if r.Err != nil {
-			errs = append(errs, fmt.Errorf("the destination refuses %v for topic %s (needs AlterConfigs on it): %w (%s)", to, topic, r.Err, problem.Quoted(r.ErrMessage)))
+			errs = append(errs, fmt.Errorf("the destination refuses %v for topic %s (needs AlterConfigs on it): %w (%s)",
+				to, topic, r.Err, problem.Quoted(r.ErrMessage)))
 		}
 	}
 	return errors.Join(errs...)

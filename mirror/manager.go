@@ -155,7 +155,14 @@ type Manager struct {
 
 // New returns a Manager. It connects nothing yet.
 func New(o Options) (*Manager, error) {
-	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: groups.NewMetrics(o.Registerer)}
+	m := &Manager{
+		opts:    o,
+		log:     o.Logger,
+		learned: make(chan struct{}),
+		owned:   ownership.NewStore(o.View, o.Writer),
+		metrics: newManagerMetrics(o.Registerer),
+		groups:  groups.NewMetrics(o.Registerer),
+	}
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
 	m.client, err = transit.NewClient(o.Destination.Client...)
@@ -163,8 +170,22 @@ func New(o Options) (*Manager, error) {
 		return nil, fmt.Errorf("client for the destination: %w", err)
 	}
 	m.admin, m.clients = kadm.NewClient(m.client), conns.NewClients(m.client, o.Destination.Client)
-	m.local = topics.NewLocal(topics.Destination{Client: m.client, View: o.View, Writer: o.Writer, Owned: m.owned, Instance: topicsInstance{m}, Logger: m.log})
-	m.stops = failover.New(failover.Options{View: o.View, Writer: o.Writer, Owned: m.owned, ClusterID: m.self, Logger: m.log, Unsaved: (*failover.Unsaved)(o.Unsaved)})
+	m.local = topics.NewLocal(topics.Destination{
+		Client:   m.client,
+		View:     o.View,
+		Writer:   o.Writer,
+		Owned:    m.owned,
+		Instance: topicsInstance{m},
+		Logger:   m.log,
+	})
+	m.stops = failover.New(failover.Options{
+		View:      o.View,
+		Writer:    o.Writer,
+		Owned:     m.owned,
+		ClusterID: m.self,
+		Logger:    m.log,
+		Unsaved:   (*failover.Unsaved)(o.Unsaved),
+	})
 	m.dest = newPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
 		&reader{topics: m.topics, urgent: m.unwatched, set: m.setDest})
 	m.dest.hurried = m.awaitsLeader
@@ -332,23 +353,47 @@ func (m *Manager) Run(ctx context.Context) error {
 	})
 	g.Go(func() error { return m.owner.Run(ctx) })
 	if !m.opts.Guest { // while the instance joins the group
-		g.Go(func() error { m.opts.Writer.Prepare(ctx); return nil })
+		g.Go(func() error {
+			m.opts.Writer.Prepare(ctx)
+			return nil
+		})
 	}
 	g.Go(func() error { return m.learnCluster(ctx) })
 	g.Go(func() error { return m.follow(ctx) })
 	g.Go(func() error { return m.notice(ctx) })
-	g.Go(func() error { m.stops.Run(ctx); return nil })
-	g.Go(func() error { m.local.Run(ctx); return nil })
-	g.Go(func() error { m.followDrills(ctx); return nil })
+	g.Go(func() error {
+		m.stops.Run(ctx)
+		return nil
+	})
+	g.Go(func() error {
+		m.local.Run(ctx)
+		return nil
+	})
+	g.Go(func() error {
+		m.followDrills(ctx)
+		return nil
+	})
 	g.Go(func() error { return m.checkpoints(ctx) })
-	g.Go(func() error { m.dest.run(ctx); return nil })
+	g.Go(func() error {
+		m.dest.run(ctx)
+		return nil
+	})
 	for _, c := range m.commons {
-		g.Go(func() error { c.run(ctx); return nil })
+		g.Go(func() error {
+			c.run(ctx)
+			return nil
+		})
 	}
 	for _, s := range m.sources {
 		g.Go(func() error { return s.run(ctx) })
-		g.Go(func() error { s.shareLimit(ctx); return nil })
-		g.Go(func() error { s.probeLags(ctx); return nil })
+		g.Go(func() error {
+			s.shareLimit(ctx)
+			return nil
+		})
+		g.Go(func() error {
+			s.probeLags(ctx)
+			return nil
+		})
 		g.Go(func() error { return s.followTxns(ctx) })
 		if s.o.ACLs.Enabled && s.whole() == s {
 			g.Go(func() error { return s.followACLs(ctx) })

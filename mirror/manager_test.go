@@ -43,7 +43,11 @@ func TestStopWithoutSource(t *testing.T) {
 				var writer *ledger.Writer
 				process := func(mirrors ...MirrorOptions) (end func()) {
 					ctx, cancel := context.WithCancel(t.Context())
-					view = ledger.NewView(ledger.ViewOptions{Client: to, Logger: slog.New(slog.DiscardHandler), FetchWait: 50 * time.Millisecond})
+					view = ledger.NewView(ledger.ViewOptions{
+						Client:    to,
+						Logger:    slog.New(slog.DiscardHandler),
+						FetchWait: 50 * time.Millisecond,
+					})
 					writer, err = ledger.NewWriter(ledger.WriterOptions{Client: to, View: view, Logger: slog.New(slog.DiscardHandler)})
 					require.NoError(t, err)
 					m, err := New(Options{
@@ -97,7 +101,13 @@ func TestStopWithoutSource(t *testing.T) {
 				}
 				require.NoError(t, view.WaitReady(t.Context()))
 				for p := range int32(2) {
-					require.NoError(t, writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Partition: p, Desired: epoch.StateStopped, Seq: 1}))
+					require.NoError(t, writer.PutCommands(t.Context(), ledger.Command{
+						Mirror:    "m",
+						Topic:     "t",
+						Partition: p,
+						Desired:   epoch.StateStopped,
+						Seq:       1,
+					}))
 				}
 				eventually(t, "stopped", in(epoch.StateStopped))
 				var n int64

@@ -37,6 +37,8 @@ func TestNonsenseMetadata(t *testing.T) {
 	led := func(leader int32) kadm.PartitionDetail {
 		return kadm.PartitionDetail{Leader: leader, LeaderEpoch: leader}
 	}
-	m := topicMeta(kadm.TopicDetail{Partitions: kadm.PartitionDetails{2: led(12), -1: led(9), 0: led(10), 1: led(11), math.MaxInt32: led(9)}})
+	m := topicMeta(kadm.TopicDetail{
+		Partitions: kadm.PartitionDetails{2: led(12), -1: led(9), 0: led(10), 1: led(11), math.MaxInt32: led(9)},
+	})
 	require.Equal(t, []engine.PartitionMeta{{Leader: 10, Epoch: 10}, {Leader: 11, Epoch: 11}, {Leader: 12, Epoch: 12}}, m.Partitions)
 }

@@ -27,7 +27,8 @@ func newManagerMetrics(r prometheus.Registerer) *managerMetrics {
 			Name: "lockstep_mirror_source_up", Help: "1 while the source answers, 0 while it can't be asked for metadata or topics.",
 		}, []string{"mirror"}),
 		aclRules: prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "lockstep_acl_rules", Help: "ACLs of a mirror at its newest sync: in_step, to_add, to_remove, held_back until a failover.",
+			Name: "lockstep_acl_rules",
+			Help: "ACLs of a mirror at its newest sync: in_step, to_add, to_remove, held_back until a failover.",
 		}, []string{"mirror", "kind"}),
 		aclFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "lockstep_acl_sync_failures_total", Help: "Syncs of ACLs that failed.",

@@ -51,7 +51,10 @@ func startManagedWith(t testing.TB, src, dst *kfake.Cluster, change func(*Mirror
 	t.Helper()
 	x := &managed{valve: relay.Relay{Via: fakekafka.Dial(t)}}
 	opts := func(c *kfake.Cluster) []kgo.Opt {
-		return []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond), kgo.Dialer(x.valve.Dial), kgo.DisableClientMetrics()}
+		return []kgo.Opt{
+			kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond),
+			kgo.Dialer(x.valve.Dial), kgo.DisableClientMetrics(),
+		}
 	}
 	valved := func() *kconn.Dialer { return (&kconn.Dialer{DialFunc: x.valve.Dial}).Init() }
 	log := slog.New(slog.DiscardHandler)
@@ -105,7 +108,8 @@ func fakeCluster(t testing.TB, o ...kfake.Opt) *kfake.Cluster {
 
 func fakeClient(t testing.TB, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	return fakekafka.Client(t, c, append(o, kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableClientMetrics())...)
+	return fakekafka.Client(t, c,
+		append(o, kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableClientMetrics())...)
 }
 
 // virtual are the values that a reader of a mirrored partition sees.
@@ -196,7 +200,8 @@ func TestM20PausedInstanceComesBack(t *testing.T) {
 			require.Equal(t, want[p], virtual(t, dst, b.view, "t", p))
 		}
 		// Each record follows from the one before it.
-		reader := fakeClient(t, dst, kgo.ConsumeTopics(ledger.Topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
+		reader := fakeClient(t, dst, kgo.ConsumeTopics(ledger.Topic),
+			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
 		ends, err := kadm.NewClient(fakeClient(t, dst)).ListEndOffsets(t.Context(), ledger.Topic)
 		require.NoError(t, err)
 		left := map[int32]int64{} // partitions not read to their end

@@ -44,7 +44,13 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 
 		b := startManaged(t, gone, dst, "none")
 		b.reaches(t, "t", epoch.StateMirroring)
-		require.NoError(t, b.writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateStopped, Seq: 1, At: time.Now()}))
+		require.NoError(t, b.writer.PutCommands(t.Context(), ledger.Command{
+			Mirror:  "m",
+			Topic:   "t",
+			Desired: epoch.StateStopped,
+			Seq:     1,
+			At:      time.Now(),
+		}))
 		rec := b.reaches(t, "t", epoch.StateStopped)
 		require.NoError(t, b.m.stops.Expire(t.Context(), time.Now()))
 		require.Contains(t, b.view.StopOf(rec).Producers, r.ProducerID&(1<<53-1)) // kfake uses all bits
@@ -88,9 +94,16 @@ func TestW1PairsNameEitherID(t *testing.T) {
 		pair := func(cluster string) []epoch.Pair {
 			return []epoch.Pair{{Cluster: cluster, TopicID: epochstate.IDText(ledger.ID{id}), LMO: 9}}
 		}
-		r := withShownIDs(epoch.SourceRecord{Reading: epoch.Present, TopicID: epochstate.IDText(theirs.Own), Pairs: pair("us")}, theirs, "us", ours)
+		r := withShownIDs(epoch.SourceRecord{
+			Reading: epoch.Present,
+			TopicID: epochstate.IDText(theirs.Own),
+			Pairs:   pair("us"),
+		}, theirs, "us", ours)
 		require.Equal(t, valid, [2]bool{
-			!epoch.ValidPair(r.PairsNow(epochstate.IDText(theirs.Shown)), epoch.Identity{Cluster: "us", TopicID: epochstate.IDText(ours.Own)}).None(),
+			!epoch.ValidPair(r.PairsNow(epochstate.IDText(theirs.Shown)), epoch.Identity{
+				Cluster: "us",
+				TopicID: epochstate.IDText(ours.Own),
+			}).None(),
 			!epoch.ValidPair(pair("them"), r.Identity("them", epochstate.IDText(theirs.Shown))).None(),
 		}, "id %d", id)
 		require.Empty(t, r.PairsNow(epochstate.IDText(ledger.ID{6})), "the source's topic was made anew")

@@ -69,7 +69,13 @@ func (c Comparison) Quotas(ctx context.Context, o QuotaOptions) (Compared, error
 }
 
 func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, error) {
-	d, err := k.Compare(ctx, entities.Mirror{Name: wavenote.Whole(c.Notes, c.Mirror), Source: c.Source, Destination: c.Destination, Notes: c.Notes, Most: c.MostGroups})
+	d, err := k.Compare(ctx, entities.Mirror{
+		Name:        wavenote.Whole(c.Notes, c.Mirror),
+		Source:      c.Source,
+		Destination: c.Destination,
+		Notes:       c.Notes,
+		Most:        c.MostGroups,
+	})
 	if err != nil {
 		return Compared{}, err
 	}
@@ -208,7 +214,13 @@ func (e *entitySync) round(ctx context.Context, leads bool, told string) (text s
 		return told
 	}
 	if err != nil {
-		gaps = []entities.Gap{{Fault: true, Cause: fmt.Sprintf("the %s may not be in step with the source: %v", e.name, err), Remedy: "Lockstep tries again every metadata_refresh"}}
+		gaps = []entities.Gap{
+			{
+				Fault:  true,
+				Cause:  fmt.Sprintf("the %s may not be in step with the source: %v", e.name, err),
+				Remedy: "Lockstep tries again every metadata_refresh",
+			},
+		}
 	}
 	var list []Warning
 	for _, g := range gaps {

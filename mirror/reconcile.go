@@ -36,7 +36,10 @@ func (w plan) fits(p *engine.Partition) bool {
 // while the source is down.
 func (s *source) wanted() map[partkey.Key]plan {
 	out := map[partkey.Key]plan{}
-	s.each(func(k partkey.Key, w plan) bool { out[k] = w; return true })
+	s.each(func(k partkey.Key, w plan) bool {
+		out[k] = w
+		return true
+	})
 	return out
 }
 
@@ -103,7 +106,10 @@ func (s *source) reconcile(ctx context.Context) error {
 	var errs []error
 	for _, p := range s.engine.All() {
 		if w, ok := want[p.Key()]; !ok || !w.fits(p) {
-			g.Go(func() error { s.m.stop(ctx, s.engine, p.Key()); return nil })
+			g.Go(func() error {
+				s.m.stop(ctx, s.engine, p.Key())
+				return nil
+			})
 		}
 	}
 	_ = g.Wait()
@@ -129,7 +135,10 @@ func (s *source) reconcile(ctx context.Context) error {
 	}
 	room := &startRoom{working: s.engine.Working, most: startAtOnce}
 	for _, group := range groups {
-		starting.Go(func() error { s.add(ctx, group, room, failed); return nil })
+		starting.Go(func() error {
+			s.add(ctx, group, room, failed)
+			return nil
+		})
 	}
 	starting.Go(func() error {
 		for k := range idle {
@@ -394,6 +403,7 @@ func (m *Manager) last(ctx context.Context, cps []ledger.Checkpoint) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
 	if err := m.owned.Checkpoint(ctx, cps); err != nil {
-		m.log.Warn("the last positions were not stored, so the next instance reads the logs' ends again", "partitions", len(cps), "err", err)
+		m.log.Warn("the last positions were not stored, so the next instance reads the logs' ends again",
+			"partitions", len(cps), "err", err)
 	}
 }

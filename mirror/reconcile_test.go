@@ -30,7 +30,8 @@ import (
 func looked(tb testing.TB, n int) *source {
 	tb.Helper()
 	quiet := slog.New(slog.DiscardHandler)
-	c := fakekafka.Start(tb, kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic), kfake.WithLogger(kfake.BasicLogger(io.Discard, kfake.LogLevelNone)))
+	c := fakekafka.Start(tb, kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic),
+		kfake.WithLogger(kfake.BasicLogger(io.Discard, kfake.LogLevelNone)))
 	cl, err := kgo.NewClient(fakekafka.Options(tb, c.ListenAddrs(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(n+1))...)
 	require.NoError(tb, err)
 	defer cl.Close()
@@ -38,12 +39,24 @@ func looked(tb testing.TB, n int) *source {
 	synced := map[string]*topics.Topic{}
 	for i := range n {
 		r := &ledger.Record{
-			Mirror: "m", Topic: fmt.Sprintf("orders-%06d", i/100), Partition: int32(i % 100), State: epoch.StateMirroring, Desired: epoch.StateMirroring, StateEpoch: 1,
-			TopicID: ledger.ID{byte(i / 100), byte(i / 100 >> 8), 1}, Lineage: "l", SourceCluster: "s",
+			Mirror:        "m",
+			Topic:         fmt.Sprintf("orders-%06d", i/100),
+			Partition:     int32(i % 100),
+			State:         epoch.StateMirroring,
+			Desired:       epoch.StateMirroring,
+			StateEpoch:    1,
+			TopicID:       ledger.ID{byte(i / 100), byte(i / 100 >> 8), 1},
+			Lineage:       "l",
+			SourceCluster: "s",
 		}
 		value, err := r.Encode()
 		require.NoError(tb, err)
-		cl.Produce(context.Background(), &kgo.Record{Topic: ledger.Topic, Partition: ledger.PartitionOf(r.Topic, r.Partition), Key: []byte(r.Key()), Value: value}, nil)
+		cl.Produce(context.Background(), &kgo.Record{
+			Topic:     ledger.Topic,
+			Partition: ledger.PartitionOf(r.Topic, r.Partition),
+			Key:       []byte(r.Key()),
+			Value:     value,
+		}, nil)
 		t := synced[r.Topic]
 		if t == nil {
 			t = &topics.Topic{Source: kadm.TopicDetail{Topic: r.Topic, Partitions: kadm.PartitionDetails{}}, Dest: &topics.Copy{}}
@@ -62,8 +75,23 @@ func looked(tb testing.TB, n int) *source {
 	s.topics = s.m.newSyncer(s)
 	s.topics.State().Topics = synced // no sync runs
 	d := (&kconn.Dialer{}).Init()
-	s.engine = engine.New(engine.Options{Mirror: "m", Source: d, Dest: d, Store: o, Memory: engine.NewMemory(1 << 20), Metrics: engine.NewMetrics(nil), Logger: quiet})
-	s.m.keeper = engine.New(engine.Options{Source: d, Dest: d, Store: o, Memory: engine.NewMemory(1 << 20), Metrics: engine.NewMetrics(nil), Logger: quiet})
+	s.engine = engine.New(engine.Options{
+		Mirror:  "m",
+		Source:  d,
+		Dest:    d,
+		Store:   o,
+		Memory:  engine.NewMemory(1 << 20),
+		Metrics: engine.NewMetrics(nil),
+		Logger:  quiet,
+	})
+	s.m.keeper = engine.New(engine.Options{
+		Source:  d,
+		Dest:    d,
+		Store:   o,
+		Memory:  engine.NewMemory(1 << 20),
+		Metrics: engine.NewMetrics(nil),
+		Logger:  quiet,
+	})
 	s.m.sources = []*source{s}
 	for _, e := range v.All() {
 		s.engine.Add(engine.Spec{Topic: e.Topic, Partition: e.Partition})

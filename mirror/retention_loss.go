@@ -189,7 +189,11 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 }
 
 // compareWithSource returns a loss, which may be empty, for each partition about which the source has answered.
-func (w *retentionWatch) compareWithSource(ctx context.Context, parts map[partkey.Key]*ledger.Partition, late []lateStart) (map[partkey.Key]retentionLoss, error) {
+func (w *retentionWatch) compareWithSource(
+	ctx context.Context,
+	parts map[partkey.Key]*ledger.Partition,
+	late []lateStart,
+) (map[partkey.Key]retentionLoss, error) {
 	if len(late) == 0 {
 		return nil, nil
 	}
@@ -231,7 +235,11 @@ func (w *retentionWatch) compareWithSource(ctx context.Context, parts map[partke
 
 // readFronts updates w.fronts. It returns the partitions for which that has
 // worked, and the destination's log starts.
-func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, names []string) ([]partkey.Key, ask.Listed, error) {
+func (w *retentionWatch) readFronts(
+	ctx context.Context,
+	parts map[partkey.Key]*ledger.Partition,
+	names []string,
+) ([]partkey.Key, ask.Listed, error) {
 	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	starts, _ := ask.Offsets(ctx, w.s.m.client, logread.Start, names...)

@@ -45,7 +45,12 @@ func TestRetentionLoss(t *testing.T) {
 		"nothing but an equal limit": {keeps(none, 9), keeps(none, 9), 10, 0, nil, 10, unknown},
 		"lower size limit":           {keeps(none, 9), keeps(none, 5), 10, 0, nil, 10, lost},
 	} {
-		l := lateStart{front: logFront{deleted: 100, exact: x.source == nil}, from: 10, src: x.src, dst: x.dst}.loss(x.young, x.size, x.size > 0, x.source)
+		l := lateStart{
+			front: logFront{deleted: 100, exact: x.source == nil},
+			from:  10,
+			src:   x.src,
+			dst:   x.dst,
+		}.loss(x.young, x.size, x.size > 0, x.source)
 		require.Equal(t, []any{x.kept, x.want}, []any{l.kept, l.oldest()}, name)
 	}
 }

@@ -122,8 +122,11 @@ func (x *purger) deleteBelow(ctx context.Context, upTo kadm.Offsets) error {
 			for _, p := range t.Partitions {
 				if err := kerr.ErrorForCode(p.ErrorCode); !warned[t.Topic] && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.PolicyViolation)) {
 					warned[t.Topic] = true
-					warnings = append(warnings, Warning{Topic: t.Topic, Text: fmt.Sprintf("the topic has no retention, and the destination keeps records that the source has deleted, "+
-						"so its disks fill up: grant Lockstep's user Delete on the topic there (%v)", err)})
+					warnings = append(warnings, Warning{
+						Topic: t.Topic,
+						Text: fmt.Sprintf("the topic has no retention, and the destination keeps records that the source has deleted, "+
+							"so its disks fill up: grant Lockstep's user Delete on the topic there (%v)", err),
+					})
 				}
 			}
 		}

@@ -58,10 +58,16 @@ func (s *source) run(ctx context.Context) error {
 		return nil
 	})
 	if s.safe != nil {
-		g.Go(func() error { s.safe.Run(ctx, s.engine); return nil })
+		g.Go(func() error {
+			s.safe.Run(ctx, s.engine)
+			return nil
+		})
 	}
 	g.Go(func() error { return s.watchRetention(ctx) })
-	g.Go(func() error { s.purgeRecords(ctx); return nil })
+	g.Go(func() error {
+		s.purgeRecords(ctx)
+		return nil
+	})
 	g.Go(func() error {
 		for ctx.Err() == nil {
 			var again <-chan time.Time

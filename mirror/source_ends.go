@@ -49,7 +49,9 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait failov
 		if len(e.Silent) == 0 || time.Since(e.At) >= wait.Errors || ctx.Err() != nil {
 			return e
 		}
-		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.Record) bool { return e.Silent[partkey.Of(r.Topic, r.Partition)] == nil })
+		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.Record) bool {
+			return e.Silent[partkey.Of(r.Topic, r.Partition)] == nil
+		})
 		backoff.Sleep(ctx, fault.PauseMin)
 	}
 }

@@ -108,7 +108,10 @@ func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()
 			cancel(errors.New("the source was declared lost"))
 		}
 	})
-	return ctx, func() { cancel(nil); watching.Wait() }
+	return ctx, func() {
+		cancel(nil)
+		watching.Wait()
+	}
 }
 
 // handsOver reports whether a source's switch is moving its clients here, and waits for this Lockstep to catch up. If
@@ -131,7 +134,9 @@ func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time)
 	case !errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return read, context.Cause(ctx)
 	}
-	return ledger.Current{}, fmt.Errorf("the source's ledger (topic %s there) could not be read to its end within %v: grant Read and Describe on it", v.Name(), ledgerWait)
+	return ledger.Current{},
+		fmt.Errorf("the source's ledger (topic %s there) could not be read to its end within %v: grant Read and Describe on it",
+			v.Name(), ledgerWait)
 }
 
 // follower is a view of the source's ledger. A mirror and its waves share one.
@@ -298,7 +303,8 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 	name, err := ledger.NameIn(ctx, s.client, md)
 	switch {
 	case err != nil: // unreadable is not absent (hazard M5)
-		return e, fmt.Errorf("look for a ledger on the source (needs Describe and Read on the topics %s and %s there, to tell mirrors from topics): %w", ledger.Topic, ledger.FormerTopic, err)
+		return e, fmt.Errorf("look for a ledger on the source (needs Describe and Read on the topics %s and %s there, to tell mirrors from topics): %w",
+			ledger.Topic, ledger.FormerTopic, err)
 	case e.proxied || name == "":
 		return e, nil
 	}

@@ -38,7 +38,13 @@ func TestH18StartWhenTheSourceBecameAMirror(t *testing.T) {
 			})
 		}
 		command := func(d ledger.State, seq int64) {
-			require.NoError(t, x.writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Desired: d, Seq: seq, By: ledger.Origin{Verb: "test"}}))
+			require.NoError(t, x.writer.PutCommands(t.Context(), ledger.Command{
+				Mirror:  "m",
+				Topic:   "t",
+				Desired: d,
+				Seq:     seq,
+				By:      ledger.Origin{Verb: "test"},
+			}))
 		}
 		eventually(t, "mirrored", func() bool { e := x.view.Partition("t", 0); return e != nil && e.Live.Tail().VEnd == 1 })
 		command(epoch.StateStopped, 1)

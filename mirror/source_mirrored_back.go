@@ -13,7 +13,11 @@ import (
 // EchoedUpTo reads the ledger of a mirror's source as it was at since or later. The function that it returns tells below which offset
 // a partition there is a copy of this destination's. That is math.MaxInt64 while the copy goes on, and 0 if it is no such copy.
 // ownEnd is where that partition's log ended before it was cut to become the copy. It is -1 if that has not happened.
-func (m *Manager) EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) (upTo, ownEnd int64), error) {
+func (m *Manager) EchoedUpTo(
+	ctx context.Context,
+	mirror string,
+	since time.Time,
+) (func(topic string, partition int32) (upTo, ownEnd int64), error) {
 	s := m.source(mirror)
 	if s == nil {
 		return nil, fmt.Errorf("this instance does not run mirror %s", mirror)

@@ -54,7 +54,9 @@ func TestALimitHoldsBackOnlyTheBacklog(t *testing.T) {
 		x.reaches(t, "second", epoch.StateMirroring)
 		eventually(t, "status names the limit", func() bool {
 			sample := x.m.Measure(x.view.All())[0]
-			return slices.ContainsFunc(sample.Sum("i", nil, time.Now()).Findings, func(f judged.Finding) bool { return strings.Contains(f.Cause, "max_bytes_per_second") })
+			return slices.ContainsFunc(sample.Sum("i", nil, time.Now()).Findings, func(f judged.Finding) bool {
+				return strings.Contains(f.Cause, "max_bytes_per_second")
+			})
 		})
 		for n := range int64(3) {
 			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "live"}).FirstErr())

@@ -39,7 +39,9 @@ func unready(t testing.TB, src, dst *kfake.Cluster, o ...kgo.Opt) *Manager {
 	filter, err := NewTopicFilter([]string{"t"}, nil)
 	require.NoError(t, err)
 	m, err := New(Options{
-		Mirrors:     []MirrorOptions{{Name: "m", Source: Access{Client: opts(src, o...), Dialer: dialer(t)}, Filter: filter, Refresh: time.Hour}},
+		Mirrors: []MirrorOptions{
+			{Name: "m", Source: Access{Client: opts(src, o...), Dialer: dialer(t)}, Filter: filter, Refresh: time.Hour},
+		},
 		Destination: Access{Client: opts(dst), Dialer: dialer(t)}, View: view, Writer: writer,
 		MemoryLimit: 1 << 20, SessionTimeout: time.Minute, Logger: slog.New(slog.DiscardHandler),
 	})

@@ -41,7 +41,9 @@ func (r *reach) tell(err error, fetched time.Time) {
 	}
 	r.why = err.Error()
 	_, answered := errors.AsType[*kerr.Error](err)
-	r.alive = answered && !kerr.IsRetriable(err) || slices.Contains([]string{"tls_mismatch", "certificate", "credentials", "sasl_mechanism"}, kconn.Name(err))
+	r.alive = answered && !kerr.IsRetriable(err) || slices.Contains([]string{
+		"tls_mismatch", "certificate", "credentials", "sasl_mechanism",
+	}, kconn.Name(err))
 }
 
 func (r *reach) cause() (why string, alive bool) {

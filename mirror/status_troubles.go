@@ -27,8 +27,11 @@ func (s *source) noteIdleIncludes(listed kadm.TopicDetails) {
 func (s *source) addUncovered(x *judged.Sample, lacking []uncopied, elsewhere bool, now time.Time) {
 	for _, topic := range s.grownSinceStop(now) {
 		x.Findings.Add("topic", topic, judged.Trouble{
-			Kind: judged.KindLate, Title: "with new partitions on the source", Cause: "somebody has added them on the old cluster since the failover, and may write to them",
-			Remedy: "Move that client here. Then add the partitions here too, and append their records.", Command: problem.Run("late list --topic", topic),
+			Kind:    judged.KindLate,
+			Title:   "with new partitions on the source",
+			Cause:   "somebody has added them on the old cluster since the failover, and may write to them",
+			Remedy:  "Move that client here. Then add the partitions here too, and append their records.",
+			Command: problem.Run("late list --topic", topic),
 		})
 	}
 	spare := elsewhere && len(x.Partitions) == 0 // it may get partitions at any time, so its own look at the source counts

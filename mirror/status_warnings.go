@@ -32,7 +32,13 @@ type warnings struct {
 func (s *source) warn(kind string, list ...Warning) {
 	found := make([]problem.Problem, len(list))
 	for i, w := range list {
-		found[i] = problem.Problem{Mirror: s.o.Name, Kind: kind, Title: "warning about " + kind, Cause: w.Text, Command: problem.Run("describe --mirror", s.o.Name)}
+		found[i] = problem.Problem{
+			Mirror:  s.o.Name,
+			Kind:    kind,
+			Title:   "warning about " + kind,
+			Cause:   w.Text,
+			Command: problem.Run("describe --mirror", s.o.Name),
+		}
 		p := &found[i]
 		if w.Topic != "" {
 			p.Where, p.Title, p.Command = []string{w.Topic}, "with a "+p.Title, problem.Run("describe --topic", w.Topic)
@@ -64,7 +70,8 @@ func (w *warnings) sorted() []problem.Problem {
 	defer w.mu.Unlock()
 	out := slices.Concat(slices.Collect(maps.Values(w.all))...)
 	slices.SortFunc(out, func(a, b problem.Problem) int {
-		return cmp.Or(cmp.Compare(a.Mirror, b.Mirror), slices.Compare(a.Where, b.Where), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Cause, b.Cause))
+		return cmp.Or(cmp.Compare(a.Mirror, b.Mirror), slices.Compare(a.Where, b.Where),
+			cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Cause, b.Cause))
 	})
 	return out
 }

@@ -39,7 +39,11 @@ type configRig struct {
 }
 
 func newConfigRig(t testing.TB, brokersThere, brokersHere int, configs ...string) *configRig {
-	r := &configRig{t: t, src: fakeCluster(t, kfake.NumBrokers(brokersThere), kfake.SeedTopics(1, "t")), dst: fakeCluster(t, kfake.NumBrokers(brokersHere))}
+	r := &configRig{
+		t:   t,
+		src: fakeCluster(t, kfake.NumBrokers(brokersThere), kfake.SeedTopics(1, "t")),
+		dst: fakeCluster(t, kfake.NumBrokers(brokersHere)),
+	}
 	r.from, r.to = fakeClient(t, r.src), fakeClient(t, r.dst)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(r.to), 0))
 	r.set(r.from, configs...)
@@ -138,7 +142,9 @@ func (r *configRig) answerAlter(code int16, keys ...string) {
 			return nil, nil, false
 		}
 		resp := q.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-		resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{{ResourceType: res.ResourceType, ResourceName: res.ResourceName, ErrorCode: code, ErrorMessage: new("not here")}}
+		resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{
+			{ResourceType: res.ResourceType, ResourceName: res.ResourceName, ErrorCode: code, ErrorMessage: new("not here")},
+		}
 		return resp, nil, true
 	})
 }
@@ -188,7 +194,8 @@ func TestAStopNamesConfigsThatStayBehind(t *testing.T) {
 
 func TestConfigsAfterALostSource(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
-		r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime", "compression.type=zstd", "cleanup.policy=compact", "max.message.bytes=50000").start()
+		r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime",
+			"compression.type=zstd", "cleanup.policy=compact", "max.message.bytes=50000").start()
 		want := r.own(r.from, "t")
 		require.Equal(t, "CreateTime", r.own(r.to, "t")["message.timestamp.type"])
 		r.end()
@@ -333,7 +340,9 @@ func TestDeletedRecordsLeaveTheDisk(t *testing.T) {
 		r.dst.ControlKey(int16(kmsg.DeleteRecords), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			r.dst.KeepControl()
 			resp := q.ResponseKind().(*kmsg.DeleteRecordsResponse)
-			resp.Topics = []kmsg.DeleteRecordsResponseTopic{{Topic: "t", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}}
+			resp.Topics = []kmsg.DeleteRecordsResponseTopic{
+				{Topic: "t", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}},
+			}
 			return resp, nil, refuse.Load()
 		})
 		trim := func(to int64) {
@@ -390,7 +399,11 @@ func TestTheCleanerIsHeldAnotherWay(t *testing.T) {
 					c.KeepControl()
 					res := kmsg.DescribeConfigsResponseResource{ResourceName: "t"}
 					for k, v := range own {
-						res.Configs = append(res.Configs, kmsg.DescribeConfigsResponseResourceConfig{Name: k, Value: &v, Source: kmsg.ConfigSourceDynamicTopicConfig})
+						res.Configs = append(res.Configs, kmsg.DescribeConfigsResponseResourceConfig{
+							Name:   k,
+							Value:  &v,
+							Source: kmsg.ConfigSourceDynamicTopicConfig,
+						})
 					}
 					resp := q.ResponseKind().(*kmsg.DescribeConfigsResponse)
 					resp.Resources = append(resp.Resources, res)
@@ -419,7 +432,9 @@ func TestTheCleanerIsHeldAnotherWay(t *testing.T) {
 					return resp, nil, true
 				})
 				cl := fakeClient(t, c)
-				cleaner := topicCleaner{&Manager{client: cl, admin: kadm.NewClient(cl), opts: Options{View: ledger.NewView(ledger.ViewOptions{})}}}
+				cleaner := topicCleaner{
+					&Manager{client: cl, admin: kadm.NewClient(cl), opts: Options{View: ledger.NewView(ledger.ViewOptions{})}},
+				}
 				was, err := cleaner.Was(t.Context(), "t")
 				require.NoError(t, err)
 				require.ErrorIs(t, cleaner.hold(t.Context(), "t", 100*time.Millisecond), x.want)
@@ -456,7 +471,11 @@ func TestASpoolDoesWithoutWhatAPolicyForbids(t *testing.T) {
 			return err == nil
 		})
 		require.Equal(t, map[string]string{
-			"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1", "max.message.bytes": "8388608", "compression.type": "producer",
+			"cleanup.policy":                 "delete",
+			"retention.ms":                   "-1",
+			"retention.bytes":                "-1",
+			"max.message.bytes":              "8388608",
+			"compression.type":               "producer",
 			"unclean.leader.election.enable": "false",
 		}, (&configRig{t: t}).own(cl, pipeline.SpoolTopic("t")))
 	})

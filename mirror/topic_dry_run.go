@@ -19,7 +19,14 @@ import (
 
 // TryTopics returns, by topic, why the destination would refuse to create the copy of a source topic. rf is the
 // mirror's replication factor, or 0 if it has none. The error says so if the mirror would do without the refused config.
-func TryTopics(ctx context.Context, dst *kadm.Client, f ConfigFilter, minCompactionLag time.Duration, rf int16, sources kadm.ResourceConfigs) map[string]error {
+func TryTopics(
+	ctx context.Context,
+	dst *kadm.Client,
+	f ConfigFilter,
+	minCompactionLag time.Duration,
+	rf int16,
+	sources kadm.ResourceConfigs,
+) map[string]error {
 	refused := map[string]error{}
 	if len(sources) == 0 {
 		return refused
@@ -37,7 +44,10 @@ func TryTopics(ctx context.Context, dst *kadm.Client, f ConfigFilter, minCompact
 		return tried[key]
 	}
 	for _, src := range sources {
-		facts := topicrules.Facts{Source: topicadmin.ConfigsOf(src.Configs), Rules: topicrules.Rules{Filter: f.rules(), MinLag: minCompactionLag}}
+		facts := topicrules.Facts{
+			Source: topicadmin.ConfigsOf(src.Configs),
+			Rules:  topicrules.Rules{Filter: f.rules(), MinLag: minCompactionLag},
+		}
 		facts.Defaults = defaults
 		plan := facts.Plan()
 		if err := try(src.Name, plan.Without(facts.Implied()...)); trial.Refused(err) {

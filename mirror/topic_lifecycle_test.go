@@ -45,7 +45,9 @@ func newLifeRig(t testing.TB, instances int, deleteAfter time.Duration) *lifeRig
 		selected = append(selected, "u")
 	}
 	for range instances {
-		r.managed = startManagedWith(t, r.src, r.dst, func(o *MirrorOptions) { o.DeleteAfter, o.Refresh = deleteAfter, 300*time.Millisecond }, selected...)
+		r.managed = startManagedWith(t, r.src, r.dst, func(o *MirrorOptions) {
+			o.DeleteAfter, o.Refresh = deleteAfter, 300*time.Millisecond
+		}, selected...)
 		r.all = append(r.all, r.managed)
 	}
 	r.until("the work is shared", func() bool {
@@ -120,7 +122,14 @@ func (r *lifeRig) command(partitions int32, desired ledger.State) {
 	r.t.Helper()
 	var cs []ledger.Command
 	for p := range partitions {
-		cs = append(cs, ledger.Command{Mirror: "m", Topic: "t", Partition: p, Desired: desired, Seq: time.Now().UnixMilli(), At: time.Now()})
+		cs = append(cs, ledger.Command{
+			Mirror:    "m",
+			Topic:     "t",
+			Partition: p,
+			Desired:   desired,
+			Seq:       time.Now().UnixMilli(),
+			At:        time.Now(),
+		})
 	}
 	require.NoError(r.t, r.writer.PutCommands(r.t.Context(), cs...))
 }
@@ -275,7 +284,10 @@ func TestTopicDeletedOnTheSourceIsKeptUntilDropped(t *testing.T) {
 			if allowed.Load() {
 				return nil, nil, false
 			}
-			return &kmsg.DeleteTopicsResponse{Version: q.GetVersion(), Topics: []kmsg.DeleteTopicsResponseTopic{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}, nil, true
+			return &kmsg.DeleteTopicsResponse{
+				Version: q.GetVersion(),
+				Topics:  []kmsg.DeleteTopicsResponseTopic{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
+			}, nil, true
 		})
 		err := deletenote.Drop(t.Context(), r.view, r.writer, *f)
 		require.ErrorIs(t, err, deletenote.ErrKept)
@@ -327,7 +339,11 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 				})
 				r.until("the sync is held", held.Load)
 				r.create(r.there, 5)
-				require.NoError(t, r.writer.PutNotes(t.Context(), ledger.StopOrderNote.New("o", ledger.StopOrder{Mirror: "m", LookOnly: true, At: time.Now().UTC()})))
+				require.NoError(t, r.writer.PutNotes(t.Context(), ledger.StopOrderNote.New("o", ledger.StopOrder{
+					Mirror:   "m",
+					LookOnly: true,
+					At:       time.Now().UTC(),
+				})))
 				var a ledger.StopTopics
 				r.until("the order has found the topic", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.New["t"] == 5 })
 				r.remove(r.there)
@@ -360,7 +376,9 @@ func TestDeletionsFollow(t *testing.T) {
 		bubble.Test(t, func(t *bubble.T) {
 			r := newLifeRig(t, 1, time.Millisecond)
 			r.remove(r.there)
-			r.until("nothing is left", func() bool { return r.id(r.dst).IsZero() && !r.view.Topic("t") && deletenote.Of(r.view, "t") == nil })
+			r.until("nothing is left", func() bool {
+				return r.id(r.dst).IsZero() && !r.view.Topic("t") && deletenote.Of(r.view, "t") == nil
+			})
 			r.create(r.there, 1)
 			r.write("new")
 			r.mirrors(1, "new")

@@ -172,7 +172,9 @@ func TestPA03RefusedLater(t *testing.T) {
 			})
 			require.Contains(t, rows[0].Text, words)
 		}
-		_, err := there.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "max.message.bytes", Value: new("9000000")}}, "t")
+		_, err := there.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{
+			{Op: kadm.SetConfig, Name: "max.message.bytes", Value: new("9000000")},
+		}, "t")
 		require.NoError(t, err)
 		named("alter_configs", "batches are small here")
 		write("t")
@@ -228,7 +230,9 @@ func TestExcludedIsStopped(t *testing.T) {
 		require.Equal(t, epoch.Native, x.view.Partition("t", 0).Log.Open().Kind)
 		var rows []TopicStatus
 		eventually(t, "listed", func() bool { rows, _ = x.m.Topics(); return len(rows) == 2 })
-		require.Equal(t, []string{"w", TopicUnselected, "t", TopicExcluded}, []string{rows[0].Topic, rows[0].State, rows[1].Topic, rows[1].State})
+		require.Equal(t, []string{"w", TopicUnselected, "t", TopicExcluded}, []string{
+			rows[0].Topic, rows[0].State, rows[1].Topic, rows[1].State,
+		})
 		require.True(t, all(x, epoch.StateMirroring, "u", "w")())
 		require.True(t, x.m.Unselected(x.view.Partition("w", 0).Record))
 		for _, topic := range []string{"u", "t"} { // mirrored, STOPPED
@@ -316,7 +320,12 @@ func TestConfigsFollow(t *testing.T) {
 			return nil, nil, false
 		})
 		eventually(t, "syncs", func() bool { return syncs.Load() > 3 })
-		for key, want := range map[string]string{"retention.ms": "222000", "min.insync.replicas": "1", "segment.ms": "70000", "delete.retention.ms": "333000"} {
+		for key, want := range map[string]string{
+			"retention.ms":        "222000",
+			"min.insync.replicas": "1",
+			"segment.ms":          "70000",
+			"delete.retention.ms": "333000",
+		} {
 			v, own := set(key)
 			require.Equal(t, want, v, key)
 			require.True(t, own, key)

@@ -140,7 +140,8 @@ func (m *Manager) abortMarker(ctx context.Context, x openProducer) error {
 	}
 	for _, r := range rs.SortedPartitions() {
 		if r.Err != nil {
-			return fmt.Errorf("abort a hanging transaction of producer id %d on %s-%d (needs ClusterAction): %w", x.ProducerID, r.Topic, r.Partition, r.Err)
+			return fmt.Errorf("abort a hanging transaction of producer id %d on %s-%d (needs ClusterAction): %w",
+				x.ProducerID, r.Topic, r.Partition, r.Err)
 		}
 	}
 	return nil

@@ -33,15 +33,36 @@ func TestH9EndTransactions(t *testing.T) {
 		code    int16 // of ListTransactions
 		fails   string
 	}{
-		"nothing open":                {},
-		"ongoing":                     {open: []int64{1}, known: map[int64]txn{1: {"Ongoing", true}}, fenced: []string{"t1"}},
-		"being ended":                 {open: []int64{1}, known: map[int64]txn{1: {"PrepareCommit", true}}, fenced: []string{"t1"}},
-		"unknown":                     {open: []int64{1}, later: []int64{1}, markers: []int64{1}},
-		"known, idle":                 {open: []int64{1}, later: []int64{1}, known: map[int64]txn{1: {"Empty", false}}, markers: []int64{1}},
-		"known, open elsewhere":       {open: []int64{1}, later: []int64{1}, known: map[int64]txn{1: {"Ongoing", false}}, markers: []int64{1}},
-		"known, ended meanwhile":      {open: []int64{1}, known: map[int64]txn{1: {"CompleteCommit", false}}},
-		"several":                     {open: []int64{1, 2, 3}, later: []int64{3, 1}, known: map[int64]txn{1: {"Ongoing", true}, 2: {"Empty", false}, 3: {"Dead", false}}, fenced: []string{"t1"}, markers: []int64{3}},
-		"coordinators can't be asked": {open: []int64{1}, later: []int64{1}, code: kerr.ClusterAuthorizationFailed.Code, fails: "list its transactions"},
+		"nothing open": {},
+		"ongoing":      {open: []int64{1}, known: map[int64]txn{1: {"Ongoing", true}}, fenced: []string{"t1"}},
+		"being ended":  {open: []int64{1}, known: map[int64]txn{1: {"PrepareCommit", true}}, fenced: []string{"t1"}},
+		"unknown":      {open: []int64{1}, later: []int64{1}, markers: []int64{1}},
+		"known, idle": {
+			open:    []int64{1},
+			later:   []int64{1},
+			known:   map[int64]txn{1: {"Empty", false}},
+			markers: []int64{1},
+		},
+		"known, open elsewhere": {
+			open:    []int64{1},
+			later:   []int64{1},
+			known:   map[int64]txn{1: {"Ongoing", false}},
+			markers: []int64{1},
+		},
+		"known, ended meanwhile": {open: []int64{1}, known: map[int64]txn{1: {"CompleteCommit", false}}},
+		"several": {
+			open:    []int64{1, 2, 3},
+			later:   []int64{3, 1},
+			known:   map[int64]txn{1: {"Ongoing", true}, 2: {"Empty", false}, 3: {"Dead", false}},
+			fenced:  []string{"t1"},
+			markers: []int64{3},
+		},
+		"coordinators can't be asked": {
+			open:  []int64{1},
+			later: []int64{1},
+			code:  kerr.ClusterAuthorizationFailed.Code,
+			fails: "list its transactions",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
@@ -117,7 +138,9 @@ func TestH9EndTransactions(t *testing.T) {
 					for _, m := range req.(*kmsg.WriteTxnMarkersRequest).Markers {
 						markers = append(markers, m.ProducerID)
 						require.Equal(t, int16(m.ProducerID), m.ProducerEpoch)
-						require.Equal(t, []any{false, int32(0), "t", []int32{0}}, []any{m.Committed, m.CoordinatorEpoch, m.Topics[0].Topic, m.Topics[0].Partitions})
+						require.Equal(t, []any{false, int32(0), "t", []int32{0}}, []any{
+							m.Committed, m.CoordinatorEpoch, m.Topics[0].Topic, m.Topics[0].Partitions,
+						})
 						rm := kmsg.NewWriteTxnMarkersResponseMarker()
 						rm.ProducerID = m.ProducerID
 						resp.Markers = append(resp.Markers, rm)

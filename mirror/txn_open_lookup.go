@@ -95,7 +95,11 @@ type openProducer struct {
 
 // describeOpen asks the partitions' leaders for their open transactions. It avoids kadm, which fails the whole call if
 // one topic may not be read.
-func describeOpen(ctx context.Context, cl *kgo.Client, keys []partkey.Key) (open map[partkey.Key][]openProducer, failed map[partkey.Key]error) {
+func describeOpen(
+	ctx context.Context,
+	cl *kgo.Client,
+	keys []partkey.Key,
+) (open map[partkey.Key][]openProducer, failed map[partkey.Key]error) {
 	open = map[partkey.Key][]openProducer{}
 	failed = map[partkey.Key]error{}
 	topics := map[string][]int32{}

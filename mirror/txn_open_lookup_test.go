@@ -38,7 +38,14 @@ func TestOpenTxnsOf(t *testing.T) {
 	}
 	got := openTxnsOf(open, known, true)
 	require.Equal(t, []ledger.SourceTxn{
-		{ProducerID: 4, TransactionalID: "a", State: "Ongoing", FirstOffset: 50, Started: time.UnixMilli(900), LastWrite: time.UnixMilli(1000)},
+		{
+			ProducerID:      4,
+			TransactionalID: "a",
+			State:           "Ongoing",
+			FirstOffset:     50,
+			Started:         time.UnixMilli(900),
+			LastWrite:       time.UnixMilli(1000),
+		},
 		{ProducerID: 6, TransactionalID: "c", State: "Empty", FirstOffset: 60, Hanging: true},
 		{ProducerID: 5, ProducerEpoch: 3, TransactionalID: "b", State: "Ongoing", FirstOffset: 70, Hanging: true},
 		{ProducerID: 7, TransactionalID: "d", State: "Ongoing", FirstOffset: 80},

@@ -31,7 +31,11 @@ func TestDU07ExactPrefix(t *testing.T) {
 			t.Helper()
 			cl := fakeClient(t, c)
 			for _, v := range values {
-				require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte(v), Timestamp: time.UnixMilli(1_700_000_000_000)}).FirstErr())
+				require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{
+					Topic:     "t",
+					Value:     []byte(v),
+					Timestamp: time.UnixMilli(1_700_000_000_000),
+				}).FirstErr())
 			}
 		}
 		write(src, "a", "b", "c")
@@ -55,7 +59,13 @@ func TestDU07ExactPrefix(t *testing.T) {
 		}
 		require.EqualValues(t, 3, end(), "nothing was written")
 
-		require.NoError(t, x.writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateMirroring, Seq: 1, DiscardLocal: true}))
+		require.NoError(t, x.writer.PutCommands(t.Context(), ledger.Command{
+			Mirror:       "m",
+			Topic:        "t",
+			Desired:      epoch.StateMirroring,
+			Seq:          1,
+			DiscardLocal: true,
+		}))
 		eventually(t, "mirrored", func() bool {
 			e := x.view.Partition("t", 0)
 			return e != nil && e.Record != nil && e.Record.State == epoch.StateMirroring && e.Live.Tail().VEnd == 5

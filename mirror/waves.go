@@ -99,7 +99,10 @@ func (s *source) handOver(ctx context.Context) error {
 	var ending errgroup.Group
 	ending.SetLimit(reconcilers)
 	for e := range leaving {
-		ending.Go(func() error { s.m.stop(ctx, s.engine, partkey.Of(e.Topic, e.Partition)); return nil })
+		ending.Go(func() error {
+			s.m.stop(ctx, s.engine, partkey.Of(e.Topic, e.Partition))
+			return nil
+		})
 	}
 	_ = ending.Wait()
 	var records []*ledger.Record

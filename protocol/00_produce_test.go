@@ -185,7 +185,8 @@ func TestProduceGolden(t *testing.T) {
 	var q ProduceRequest
 	require.NoError(t, q.Decode(9, unhex(t, `00 ffff 000001f4 02 02 74 02 00000002 04 616263 00 00 00`)))
 	q.Topics[0].Partitions[0].Refuse(44, "no")
-	require.Equal(t, unhex(t, `02 02 74 02 00000002 002c ffffffffffffffff ffffffffffffffff ffffffffffffffff 01 03 6e6f 00 00 00000000 00`), q.AppendAnswer(nil))
+	require.Equal(t, unhex(t, `02 02 74 02 00000002 002c ffffffffffffffff ffffffffffffffff ffffffffffffffff 01 03 6e6f 00 00 00000000 00`),
+		q.AppendAnswer(nil))
 }
 
 // Null records, null and empty transactional ids.
@@ -194,7 +195,9 @@ func TestProduceNulls(t *testing.T) {
 		for _, id := range []*string{nil, kmsg.StringPtr("")} {
 			k := kmsg.NewPtrProduceRequest()
 			k.Version, k.TransactionID = v, id
-			k.Topics = []kmsg.ProduceRequestTopic{{Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: 1}, {Partition: 2, Records: []byte{}}}}}
+			k.Topics = []kmsg.ProduceRequestTopic{
+				{Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: 1}, {Partition: 2, Records: []byte{}}}},
+			}
 			var q ProduceRequest
 			require.NoError(t, q.Decode(v, k.AppendTo(nil)))
 			require.Equal(t, id == nil, q.TransactionalID == nil)
@@ -209,7 +212,8 @@ func BenchmarkProduceWalk100Partitions(b *testing.B) {
 	k.Version = 13
 	k.Topics = []kmsg.ProduceRequestTopic{{TopicID: [16]byte{1}}}
 	for i := range int32(100) {
-		k.Topics[0].Partitions = append(k.Topics[0].Partitions, kmsg.ProduceRequestTopicPartition{Partition: i, Records: make([]byte, 16<<10)})
+		k.Topics[0].Partitions = append(k.Topics[0].Partitions,
+			kmsg.ProduceRequestTopicPartition{Partition: i, Records: make([]byte, 16<<10)})
 	}
 	body := k.AppendTo(nil)
 	var q ProduceRequest

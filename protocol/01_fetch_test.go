@@ -118,7 +118,9 @@ func requireFetchResponse(t *testing.T, k *kmsg.FetchResponse, r *FetchResponse)
 				require.Equal(t, len(kp.AbortedTransactions), len(p.Aborted))
 			}
 			if k.Version >= 12 {
-				require.Equal(t, LeaderEpoch{true, kp.CurrentLeader.LeaderID, kp.CurrentLeader.LeaderEpoch, p.CurrentLeader.Tags}, p.CurrentLeader)
+				require.Equal(t, LeaderEpoch{
+					true, kp.CurrentLeader.LeaderID, kp.CurrentLeader.LeaderEpoch, p.CurrentLeader.Tags,
+				}, p.CurrentLeader)
 				require.Equal(t, kp.DivergingEpoch.EndOffset, p.Diverging.EndOffset)
 				require.Equal(t, kp.SnapshotID.Epoch, p.Snapshot.Epoch)
 			} else {

@@ -12,14 +12,16 @@ import (
 
 func TestApiVersionsGolden(t *testing.T) {
 	// v0: Fetch 0–17, Metadata 0–99, LeaderAndIsr, key 500, telemetry.
-	got, err := IntersectApiVersions(unhex(t, `0000 00000005 0001 0000 0011 0003 0000 0063 0004 0000 0007 01f4 0000 0001 0047 0000 0000`), 0, ApiVersionsOptions{})
+	got, err := IntersectApiVersions(unhex(t, `0000 00000005 0001 0000 0011 0003 0000 0063 0004 0000 0007 01f4 0000 0001 0047 0000 0000`),
+		0, ApiVersionsOptions{})
 	require.NoError(t, err)
 	require.Equal(t, unhex(t, `0000 00000002 0001 0004 0011 0003 0000 000d`), got)
 
 	// v3: Produce 0–13 with a tagged field; throttle 9; no features, an unknown tagged field.
 	got, err = IntersectApiVersions(unhex(t, `0000 02 0000 0000 000d 01 05 01 78 00000009 01 09 01 79`), 3, ApiVersionsOptions{})
 	require.NoError(t, err)
-	require.Equal(t, unhex(t, `0000 02 0000 0000 000d 01 05 01 78 00000009 02 00 15 02 0f 6c6f636b737465702e70726f7879 0001 0001 00 09 01 79`), got)
+	require.Equal(t, unhex(t,
+		`0000 02 0000 0000 000d 01 05 01 78 00000009 02 00 15 02 0f 6c6f636b737465702e70726f7879 0001 0001 00 09 01 79`), got)
 
 	require.Equal(t, unhex(t, `0023 00000001 0012 0000 0004`), UnsupportedApiVersionsBody())
 	// What a broker says to a version above its own passes as the v0 body it is.

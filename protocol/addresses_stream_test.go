@@ -112,12 +112,16 @@ func TestTailKeepsItsLength(t *testing.T) {
 			for length := 1; length < 300; length += 3 {
 				r := kmsg.NewPtrFetchResponse()
 				r.Version = 16
-				r.Brokers = []kmsg.FetchResponseBroker{{NodeID: 1, Host: strings.Repeat("b", old), Port: 9092, Rack: kmsg.StringPtr("rack")}}
+				r.Brokers = []kmsg.FetchResponseBroker{
+					{NodeID: 1, Host: strings.Repeat("b", old), Port: 9092, Rack: kmsg.StringPtr("rack")},
+				}
 				for _, tag := range tags {
 					r.UnknownTags.Set(tag, nil)
 				}
 				body := r.AppendTo(nil)
-				tr, _ := NewTailRewriter(KeyFetch, 16, len(body), func(int32, string, int32) (string, int32, bool) { return strings.Repeat("p", length), 1, true })
+				tr, _ := NewTailRewriter(KeyFetch, 16, len(body), func(int32, string, int32) (string, int32, bool) {
+					return strings.Repeat("p", length), 1, true
+				})
 				pass, tail, err := tr.Feed(body)
 				if len(tags) == 1 && tags[0] == 1<<32-1 && err != nil {
 					continue // no number is left for the filler

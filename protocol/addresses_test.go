@@ -129,7 +129,9 @@ func TestFindCoordinatorGolden(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, none, got)
 	// v4: throttle, one coordinator "g", node 1, "b", 9092, no error, null message, tag 9 "z".
-	got, err = RewriteAddresses(KeyFindCoordinator, 4, []byte{0, 0, 0, 0, 2, 2, 'g', 0, 0, 0, 1, 2, 'b', 0, 0, 0x23, 0x84, 0, 0, 0, 1, 9, 1, 'z', 0}, f)
+	got, err = RewriteAddresses(KeyFindCoordinator, 4, []byte{
+		0, 0, 0, 0, 2, 2, 'g', 0, 0, 0, 1, 2, 'b', 0, 0, 0x23, 0x84, 0, 0, 0, 1, 9, 1, 'z', 0,
+	}, f)
 	require.NoError(t, err)
 	require.Equal(t, []byte{0, 0, 0, 0, 2, 2, 'g', 0, 0, 0, 1, 3, 'p', 'x', 0, 0, 0x23, 0x85, 0, 0, 0, 1, 9, 1, 'z', 0}, got)
 }

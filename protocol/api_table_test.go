@@ -25,7 +25,8 @@ func TestTableCoversKmsg(t *testing.T) {
 		if c, ok := clamped[key]; ok {
 			want = c
 		}
-		require.Equal(t, want, a.Max, "%s: kmsg knows up to v%d: review the new version for addresses, offsets, epochs", a.Name, req.MaxVersion())
+		require.Equal(t, want, a.Max, "%s: kmsg knows up to v%d: review the new version for addresses, offsets, epochs",
+			a.Name, req.MaxVersion())
 		require.True(t, strings.EqualFold(kmsg.NameForKey(key), a.Name) || key == 45, "%s: kmsg says %s", a.Name, kmsg.NameForKey(key))
 		for v := range a.Max + 1 {
 			req.SetVersion(v)
@@ -195,7 +196,14 @@ func TestHeaderCases(t *testing.T) {
 	require.EqualValues(t, 1000, h.Key)
 	require.Equal(t, "key 1000", h.Name())
 
-	for _, bad := range [][]byte{nil, {0, 3}, {0, 3, 0xff, 0xff, 0, 0, 0, 1, 0, 0}, {0, 3, 0, 1, 0, 0, 0, 1}, {0, 3, 0, 1, 0, 0, 0, 1, 0, 9, 'x'}, {0, 3, 0, 9, 0, 0, 0, 1, 0, 0}} {
+	for _, bad := range [][]byte{
+		nil,
+		{0, 3},
+		{0, 3, 0xff, 0xff, 0, 0, 0, 1, 0, 0},
+		{0, 3, 0, 1, 0, 0, 0, 1},
+		{0, 3, 0, 1, 0, 0, 0, 1, 0, 9, 'x'},
+		{0, 3, 0, 9, 0, 0, 0, 1, 0, 0},
+	} {
 		_, err := ParseRequestHeader(bad)
 		require.ErrorIs(t, err, ErrHeader, "%x", bad)
 	}

@@ -130,7 +130,14 @@ func TestDensifyGolden(t *testing.T) {
 func TestM9RenumberedBatchKeepsItsEnd(t *testing.T) {
 	for _, codec := range allCodecs {
 		b := testBatch{
-			head:    kmsg.RecordBatch{FirstOffset: 2, LastOffsetDelta: 4, Attributes: int16(codec), ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1},
+			head: kmsg.RecordBatch{
+				FirstOffset:     2,
+				LastOffsetDelta: 4,
+				Attributes:      int16(codec),
+				ProducerID:      -1,
+				ProducerEpoch:   -1,
+				FirstSequence:   -1,
+			},
 			records: []kmsg.Record{{OffsetDelta: 0, Key: []byte("a")}, {OffsetDelta: 3, Key: []byte("b")}},
 		}.build(t)
 		onDestination, shown := mirrored(t, b, 2)
@@ -215,7 +222,13 @@ func TestUndensifyWithoutTheFirstRecord(t *testing.T) {
 // An append time that every delta already says needs no re-encoding.
 func TestLogAppendHeaderOnly(t *testing.T) {
 	tb := testBatch{
-		head:    kmsg.RecordBatch{Magic: 2, FirstOffset: 9, Attributes: attrLogAppendTime | int16(CodecZstd), FirstTimestamp: 1000, MaxTimestamp: 2000},
+		head: kmsg.RecordBatch{
+			Magic:          2,
+			FirstOffset:    9,
+			Attributes:     attrLogAppendTime | int16(CodecZstd),
+			FirstTimestamp: 1000,
+			MaxTimestamp:   2000,
+		},
 		records: []kmsg.Record{{Key: []byte("k"), Value: []byte("v")}},
 	}
 	b := tb.build(t)

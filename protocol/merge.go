@@ -29,7 +29,8 @@ func oneCodec(list []Batch) (Codec, error) {
 	}
 	for _, b := range list {
 		if b.Codec() != list[0].Codec() {
-			return 0, fmt.Errorf("%w: the batch at offset %d has another codec than the one at %d", ErrCorruptBatch, b.BaseOffset(), list[0].BaseOffset())
+			return 0, fmt.Errorf("%w: the batch at offset %d has another codec than the one at %d",
+				ErrCorruptBatch, b.BaseOffset(), list[0].BaseOffset())
 		}
 	}
 	return list[0].Codec(), nil
@@ -70,7 +71,8 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	size, plain := 0, codec == CodecNone
 	for i, b := range list {
 		if i > 0 && !list[i-1].Adjoins(b) || !b.mergeable() {
-			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d", ErrCorruptBatch, b.BaseOffset(), first.BaseOffset())
+			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d",
+				ErrCorruptBatch, b.BaseOffset(), first.BaseOffset())
 		}
 		size += b.Size()
 	}
@@ -181,7 +183,8 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 	records := r.records[:0]
 	for i, b := range list {
 		if i > 0 && !list[i-1].Precedes(b) && !list[i-1].PrecedesAppended(b) || !b.rewritable() || b.LogAppendTime() && len(list) == 1 {
-			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d", ErrCorruptBatch, b.BaseOffset(), first.BaseOffset())
+			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d",
+				ErrCorruptBatch, b.BaseOffset(), first.BaseOffset())
 		}
 		if !b.CheckCRC() {
 			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())

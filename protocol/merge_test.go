@@ -52,7 +52,9 @@ func TestMergeAsTakesAnyCodecs(t *testing.T) {
 			require.Equal(t, codec, got.Codec())
 			require.True(t, got.CheckCRC())
 			require.Equal(t, takeApart(t, want).records, takeApart(t, got).records)
-			require.Equal(t, []int64{want.BaseOffset(), want.NextOffset(), want.BaseTimestamp()}, []int64{got.BaseOffset(), got.NextOffset(), got.BaseTimestamp()})
+			require.Equal(t, []int64{
+				want.BaseOffset(), want.NextOffset(), want.BaseTimestamp(),
+			}, []int64{got.BaseOffset(), got.NextOffset(), got.BaseTimestamp()})
 		}
 		same(r.Merge, r.MergeAs)
 		same(r.MergeSparse, r.MergeSparseAs)

@@ -148,7 +148,10 @@ func FuzzProduceAnswer(f *testing.F) {
 }
 
 // fuzzKeys: answers with addresses or epochs, by the fuzzer's choice.
-var fuzzKeys = []int16{KeyProduce, KeyFetch, KeyMetadata, KeyFindCoordinator, KeyDescribeCluster, KeyDescribeTopicPartitions, KeyShareFetch, KeyShareAcknowledge}
+var fuzzKeys = []int16{
+	KeyProduce, KeyFetch, KeyMetadata, KeyFindCoordinator, KeyDescribeCluster,
+	KeyDescribeTopicPartitions, KeyShareFetch, KeyShareAcknowledge,
+}
 
 func FuzzAnswers(f *testing.F) {
 	for i, key := range fuzzKeys {
@@ -165,7 +168,9 @@ func FuzzAnswers(f *testing.F) {
 		require.Equal(t, saved, body, "the input was written to")
 		if err == nil {
 			// Mapped again with "leave it": the same bytes.
-			again, err := RewriteAddresses(key, version, out, func(_ int32, host string, port int32) (string, int32, bool) { return host, port, true })
+			again, err := RewriteAddresses(key, version, out, func(_ int32, host string, port int32) (string, int32, bool) {
+				return host, port, true
+			})
 			require.NoError(t, err)
 			require.Equal(t, out, again)
 		}

@@ -17,7 +17,8 @@ var (
 	idPartitions    = array(anID, someInts, someTags)
 	namedPartitions = array(anID, aBytes, someInts, someTags)
 	fetchedTopics   = array(anID, array(fixed(4+4+8+4+8+4), someTags), someTags)
-	fetchedAnswer   = sequence(fixed(4+2+4), array(anID, array(fixed(4+2+8+8+8), array(fixed(8+8), someTags), fixed(4), aBytes, someTags), someTags))
+	fetchedAnswer   = sequence(fixed(4+2+4),
+		array(anID, array(fixed(4+2+8+8+8), array(fixed(8+8), someTags), fixed(4), aBytes, someTags), someTags))
 	committedTopics = array(anID, array(fixed(4+8+4), aBytes, someTags), someTags)
 	committedAnswer = sequence(fixed(4), array(anID, array(fixed(4+2), someTags), someTags))
 	heartbeatAnswer = sequence(fixed(4+2), aBytes, aBytes, fixed(4+4), skimField{kind: skimOptional, elem: sequence(idPartitions)})
@@ -43,7 +44,9 @@ var (
 			10, sequence(array(aBytes, aBytes, fixed(4), idPartitions, someTags)),
 			sequence(fixed(4), array(aBytes, array(anID, array(fixed(4+8+4), aBytes, fixed(2), someTags), someTags), fixed(2), someTags)),
 		}},
-		KeyDeleteTopics:    {{6, sequence(array(aBytes, anID, someTags)), sequence(fixed(4), array(aBytes, anID, fixed(2), aBytes, someTags))}},
+		KeyDeleteTopics: {
+			{6, sequence(array(aBytes, anID, someTags)), sequence(fixed(4), array(aBytes, anID, fixed(2), aBytes, someTags))},
+		},
 		KeyTxnOffsetCommit: {{6, sequence(aBytes, aBytes, fixed(8+2+4), aBytes, aBytes, committedTopics), committedAnswer}},
 		KeyConsumerGroupHeartbeat: {
 			{1, sequence(aBytes, aBytes, fixed(4), aBytes, aBytes, fixed(4), array(aBytes), aBytes, aBytes, idPartitions), heartbeatAnswer},
@@ -51,13 +54,18 @@ var (
 		},
 		KeyConsumerGroupDescribe: {{1, nil, describedConsumers(1)}, {0, nil, describedConsumers(0)}},
 		KeyDescribeTopicPartitions: {{0, nil, sequence(fixed(4), array(
-			fixed(2), aBytes, anID, fixed(1), array(fixed(2+4+4+4), someInts, someInts, someInts, someInts, someInts, someTags), fixed(4), someTags,
+			fixed(2), aBytes, anID, fixed(1),
+			array(fixed(2+4+4+4), someInts, someInts, someInts, someInts, someInts, someTags), fixed(4), someTags,
 		))}},
-		KeyShareGroupHeartbeat:  {{0, nil, heartbeatAnswer}},
-		KeyShareGroupDescribe:   {{0, nil, describedGroups(aBytes, aBytes, fixed(4), aBytes, aBytes, array(aBytes), namedPartitions, someTags, someTags)}},
+		KeyShareGroupHeartbeat: {{0, nil, heartbeatAnswer}},
+		KeyShareGroupDescribe: {
+			{0, nil, describedGroups(aBytes, aBytes, fixed(4), aBytes, aBytes, array(aBytes), namedPartitions, someTags, someTags)},
+		},
 		KeyDescribeShareOffsets: {{1, nil, describedShareOffsets(8)}, {0, nil, describedShareOffsets(0)}},
-		KeyAlterShareOffsets:    {{0, nil, sequence(fixed(4+2), aBytes, array(aBytes, anID, array(fixed(4+2), aBytes, someTags), someTags))}},
-		KeyDeleteShareOffsets:   {{0, nil, sequence(fixed(4+2), aBytes, array(aBytes, anID, fixed(2), aBytes, someTags))}},
+		KeyAlterShareOffsets: {
+			{0, nil, sequence(fixed(4+2), aBytes, array(aBytes, anID, array(fixed(4+2), aBytes, someTags), someTags))},
+		},
+		KeyDeleteShareOffsets: {{0, nil, sequence(fixed(4+2), aBytes, array(aBytes, anID, fixed(2), aBytes, someTags))}},
 	}
 )
 
@@ -71,7 +79,8 @@ func describedConsumers(typeBytes uint64) []skimField {
 }
 
 func describedShareOffsets(lagBytes uint64) []skimField {
-	return sequence(fixed(4), array(aBytes, array(aBytes, anID, array(fixed(4+8+4+lagBytes+2), aBytes, someTags), someTags), fixed(2), aBytes, someTags))
+	return sequence(fixed(4),
+		array(aBytes, array(aBytes, anID, array(fixed(4+8+4+lagBytes+2), aBytes, someTags), someTags), fixed(2), aBytes, someTags))
 }
 
 func idShapeOf(key, version int16) idShape {

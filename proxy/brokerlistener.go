@@ -22,7 +22,8 @@ func (b BrokerListener) address(own string) string { return network.WithPort(own
 func (b BrokerListener) tellsApart(t *topology, id int32, addr string) error {
 	for other, broker := range t.snap.Load().brokers {
 		if b.Port != 0 && other != id && b.address(broker.addr) == b.address(addr) {
-			return fmt.Errorf("brokers %d and %d of %s share a host, so port %d can't lead to both: remove it from the listener's key at", id, other, t.name, b.Port)
+			return fmt.Errorf("brokers %d and %d of %s share a host, so port %d can't lead to both: remove it from the listener's key at",
+				id, other, t.name, b.Port)
 		}
 	}
 	return nil

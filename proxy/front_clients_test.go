@@ -96,10 +96,11 @@ func TestFrontKeepsClientsOwnLoginW14(t *testing.T) {
 		}
 	})
 	client := func(opts ...kgo.Opt) func() string {
-		cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers("b1.kafka.test"), kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
-			host, _, _ := net.SplitHostPort(addr)
-			return (&tls.Dialer{Config: &tls.Config{RootCAs: ca.Pool, ServerName: host}}).DialContext(ctx, "tcp", r.p.Addr().String())
-		}))...)
+		cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers("b1.kafka.test"),
+			kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
+				host, _, _ := net.SplitHostPort(addr)
+				return (&tls.Dialer{Config: &tls.Config{RootCAs: ca.Pool, ServerName: host}}).DialContext(ctx, "tcp", r.p.Addr().String())
+			}))...)
 		require.NoError(t, err)
 		t.Cleanup(cl.Close)
 		return func() string {
@@ -125,7 +126,11 @@ func TestFrontOffersTransactionsThatBothSidesSpeakW5(t *testing.T) {
 		r := frontBetween(t, fakeCluster(t, "old", 1, old...).ListenAddrs(), fakeCluster(t, "new", 1).ListenAddrs(), nil)
 		r.switchTo(epoch.SideDestination, 0)
 		require.NoError(t, r.SetSource(Source{Bootstrap: []string{"127.0.0.1:1"}, ClientOptions: noOwnClient()}))
-		a := factAsk[*kmsg.ApiVersionsResponse](r.broker(0), &kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: "test", ClientSoftwareVersion: "1"})
+		a := factAsk[*kmsg.ApiVersionsResponse](r.broker(0), &kmsg.ApiVersionsRequest{
+			Version:               3,
+			ClientSoftwareName:    "test",
+			ClientSoftwareVersion: "1",
+		})
 		require.Zero(t, a.ErrorCode)
 		require.Equal(t, want, slices.ContainsFunc(a.FinalizedFeatures, newTransactions))
 	}

@@ -179,7 +179,8 @@ func (d *deletion) store(notes []*ledger.Note, reply func()) {
 		ctx, cancel := context.WithTimeout(ctx, trimWait)
 		defer cancel()
 		if err := d.w.writer.PutNotes(ctx, notes...); err != nil {
-			d.w.p.log.Warn("the ledger does not know that a client has deleted topics, records or ACLs, so their copies may be kept", "err", err)
+			d.w.p.log.Warn("the ledger does not know that a client has deleted topics, records or ACLs, so their copies may be kept",
+				"err", err)
 		}
 		d.Post(reply)
 	})

@@ -61,7 +61,8 @@ func (f *Front) Fence(ctx context.Context) error {
 		case busy == 0:
 			return nil
 		case ctx.Err() != nil:
-			return fmt.Errorf("%s has not answered clients' writes (connections that wait: %d): %w", g.route.topology.name, busy, context.Cause(ctx))
+			return fmt.Errorf("%s has not answered clients' writes (connections that wait: %d): %w",
+				g.route.topology.name, busy, context.Cause(ctx))
 		}
 		backoff.Sleep(ctx, fencePoll)
 	}
@@ -135,7 +136,8 @@ func (s *session) prove() {
 			s.close(ReasonStalledFrame, nil)
 		}
 	case s.fifo.unproven && s.x == nil && !s.awaitsLogin(): // the first answer of a login is as good a proof
-		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32), protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
+		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32),
+			protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
 		protocol.AppendFrameSize(frame[:0], len(frame)-protocol.FrameSizeLen)
 		s.fifo.push(awaited{key: protocol.KeyApiVersions, kind: respProof})
 		s.upstream.Write(frame)

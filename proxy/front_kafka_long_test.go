@@ -28,7 +28,9 @@ func TestFrontBetweenRealClusters(t *testing.T) {
 	direct := [2]string{testkafka.Start(t, testkafka.Options{}).Bootstrap(), testkafka.Start(t, testkafka.Options{}).Bootstrap()}
 	run := func(topic string, test func(k twoKafkas, topic string)) {
 		t.Run(topic, func(t *testing.T) {
-			k := twoKafkas{frontBetween(t, direct[:1], direct[1:], func(o *Options) { o.handler = liveHandlers(proxytest.NewDestination(t)) }), direct}
+			k := twoKafkas{
+				frontBetween(t, direct[:1], direct[1:], func(o *Options) { o.handler = liveHandlers(proxytest.NewDestination(t)) }), direct,
+			}
 			for _, addr := range direct {
 				cl := k.kgo(addr, kgo.TransactionalID("warm-up"))
 				_, err := kadm.NewClient(cl).CreateTopic(t.Context(), 1, 1, nil, topic)
@@ -120,7 +122,13 @@ func (k twoKafkas) zombies(topic string) {
 		k.commit(cl, "x")
 		id, e, err := cl.ProducerID(k.t.Context())
 		require.NoError(k.t, err)
-		return &kmsg.InitProducerIDRequest{Version: 3, TransactionalID: &topic, TransactionTimeoutMillis: 60000, ProducerID: id, ProducerEpoch: e}
+		return &kmsg.InitProducerIDRequest{
+			Version:                  3,
+			TransactionalID:          &topic,
+			TransactionTimeoutMillis: 60000,
+			ProducerID:               id,
+			ProducerEpoch:            e,
+		}
 	}
 	renew := func(q *kmsg.InitProducerIDRequest) (code int16) {
 		c := k.broker(1)
@@ -152,11 +160,17 @@ func (k twoKafkas) raisedEpochs(topic string) {
 	k.has(epoch.SideSource, topic, "before", "after")
 
 	c := k.broker(1)
-	meta := factAsk[*kmsg.MetadataResponse](c, &kmsg.MetadataRequest{Version: 12, Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}}).Topics[0]
+	meta := factAsk[*kmsg.MetadataResponse](c, &kmsg.MetadataRequest{
+		Version: 12,
+		Topics:  []kmsg.MetadataRequestTopic{{Topic: &topic}},
+	}).Topics[0]
 	require.EqualValues(t, raise, meta.Partitions[0].LeaderEpoch)
-	end := factAsk[*kmsg.OffsetForLeaderEpochResponse](c, &kmsg.OffsetForLeaderEpochRequest{Version: 4, ReplicaID: -1, Topics: []kmsg.OffsetForLeaderEpochRequestTopic{{
-		Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{{CurrentLeaderEpoch: raise, LeaderEpoch: theirs}},
-	}}}).Topics[0].Partitions[0]
+	end := factAsk[*kmsg.OffsetForLeaderEpochResponse](c, &kmsg.OffsetForLeaderEpochRequest{
+		Version:   4,
+		ReplicaID: -1, Topics: []kmsg.OffsetForLeaderEpochRequestTopic{{
+			Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{{CurrentLeaderEpoch: raise, LeaderEpoch: theirs}},
+		}},
+	}).Topics[0].Partitions[0]
 	require.Equal(t, kmsg.OffsetForLeaderEpochResponseTopicPartition{EndOffset: 2}, end)
 	for current, want := range map[int32]int16{raise: 0, -1: 0, raise + 1: kerr.UnknownLeaderEpoch.Code} {
 		q := proxytest.FetchOne(16, topic, meta.TopicID, 1, 1000)
@@ -180,20 +194,36 @@ func (k twoKafkas) members(group string) {
 	newer := group + "-consumer"
 	eventually(t, "a group of the new protocol exists", func() bool {
 		return factAsk[*kmsg.ConsumerGroupHeartbeatResponse](k.broker(1), &kmsg.ConsumerGroupHeartbeatRequest{
-			Group: newer, RebalanceTimeoutMillis: 300_000, SubscribedTopicNames: []string{"any"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+			Group:                  newer,
+			RebalanceTimeoutMillis: 300_000,
+			SubscribedTopicNames:   []string{"any"},
+			Topics:                 []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 		}).ErrorCode == 0
 	})
 	codes := func() [3]int16 {
 		c := k.broker(1)
 		return [3]int16{
-			factAsk[*kmsg.HeartbeatResponse](c, &kmsg.HeartbeatRequest{Version: 4, Group: group, Generation: 1, MemberID: "theirs", InstanceID: instance}).ErrorCode,
-			factAsk[*kmsg.ConsumerGroupHeartbeatResponse](c, &kmsg.ConsumerGroupHeartbeatRequest{Group: group, MemberID: "theirs", MemberEpoch: 3, RebalanceTimeoutMillis: -1}).ErrorCode,
+			factAsk[*kmsg.HeartbeatResponse](c, &kmsg.HeartbeatRequest{
+				Version:    4,
+				Group:      group,
+				Generation: 1,
+				MemberID:   "theirs",
+				InstanceID: instance,
+			}).ErrorCode,
+			factAsk[*kmsg.ConsumerGroupHeartbeatResponse](c, &kmsg.ConsumerGroupHeartbeatRequest{
+				Group:                  group,
+				MemberID:               "theirs",
+				MemberEpoch:            3,
+				RebalanceTimeoutMillis: -1,
+			}).ErrorCode,
 			factAsk[*kmsg.OffsetFetchResponse](c, &kmsg.OffsetFetchRequest{Version: 9, Groups: []kmsg.OffsetFetchRequestGroup{
 				{Group: newer, MemberID: new("theirs"), MemberEpoch: 3},
 			}}).Groups[0].ErrorCode,
 		}
 	}
-	require.Equal(t, [3]int16{kerr.FencedInstanceID.Code, kerr.GroupIDNotFound.Code, kerr.UnknownMemberID.Code}, codes(), "the front is transparent before a switch")
+	require.Equal(t, [3]int16{
+		kerr.FencedInstanceID.Code, kerr.GroupIDNotFound.Code, kerr.UnknownMemberID.Code,
+	}, codes(), "the front is transparent before a switch")
 	k.switchTo(epoch.SideDestination, 0)
 	k.switchTo(epoch.SideSource, 1)
 	require.Equal(t, [3]int16{kerr.UnknownMemberID.Code, kerr.UnknownMemberID.Code, kerr.CoordinatorLoadInProgress.Code}, codes())

@@ -209,7 +209,8 @@ func (s *session) closeMoved() {
 // warnOfAcks0 also applies to a connection that stays open, because its new broker may not lead the partitions.
 func (s *session) warnOfAcks0() {
 	if s.holdsAcks0() && s.route.warned.CompareAndSwap(false, true) {
-		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch may be lost: use acks=1 or acks=all", "mirror", s.front.mirror)
+		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch may be lost: use acks=1 or acks=all",
+			"mirror", s.front.mirror)
 	}
 }
 

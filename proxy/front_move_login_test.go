@@ -46,5 +46,7 @@ func TestAMoveLetsALoginFinish(t *testing.T) {
 	}
 	require.NoError(t, err)
 	require.Empty(t, c.ended(), "the login does not outlive the move (W14)")
-	require.True(t, slices.ContainsFunc(table.Seen(time.Now()).Rows, func(r needs.Row) bool { return r.Kind == needs.LogsIn && r.User == "app" && r.Refusal == "" }))
+	require.True(t, slices.ContainsFunc(table.Seen(time.Now()).Rows, func(r needs.Row) bool {
+		return r.Kind == needs.LogsIn && r.User == "app" && r.Refusal == ""
+	}))
 }

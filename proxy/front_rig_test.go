@@ -22,7 +22,11 @@ type twoKafkas struct {
 }
 
 func (k twoKafkas) kgo(addr string, opts ...kgo.Opt) *kgo.Client {
-	quick := []kgo.Opt{kgo.SeedBrokers(addr), kgo.MetadataMinAge(10 * time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond })}
+	quick := []kgo.Opt{
+		kgo.SeedBrokers(addr), kgo.MetadataMinAge(10 * time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration {
+			return 50 * time.Millisecond
+		}),
+	}
 	cl, err := kgo.NewClient(append(quick, opts...)...)
 	require.NoError(k.t, err)
 	k.t.Cleanup(cl.Close)

@@ -52,7 +52,9 @@ func hopThrough(t *testing.T, twoSites bool) hop {
 
 	c, h := dialRaw(t, p), hop{buffers: map[int16]bool{}}
 	batch := kmsg.ProduceRequestTopic{Topic: "orders", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, 1000)}}}
-	for i, req := range []kmsg.Request{&kmsg.ProduceRequest{Version: 12, Acks: -1, Topics: []kmsg.ProduceRequestTopic{batch}}, &kmsg.FetchRequest{Version: 12}} {
+	for i, req := range []kmsg.Request{
+		&kmsg.ProduceRequest{Version: 12, Acks: -1, Topics: []kmsg.ProduceRequestTopic{batch}}, &kmsg.FetchRequest{Version: 12},
+	} {
 		frame := request(req.Key(), req.GetVersion(), 1, nil, req.AppendTo(nil))
 		answer := answerFrame(1, answers[req.Key()])
 		h.allocs[i] = testing.AllocsPerRun(500, func() {

@@ -115,10 +115,15 @@ func TestHeldRequestsMakeWayForAHeartbeatW19(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, c := openFront(t)
 		r.fence()
-		commit := &kmsg.OffsetCommitRequest{Version: 7, Group: "g", Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "a", Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}}}
+		commit := &kmsg.OffsetCommitRequest{
+			Version: 7,
+			Group:   "g",
+			Topics:  []kmsg.OffsetCommitRequestTopic{{Topic: "a", Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}},
+		}
 		end := &kmsg.EndTxnRequest{Version: 2, TransactionalID: "t"}
 		var formatter kmsg.RequestFormatter
-		c.send(slices.Concat(formatter.AppendRequest(nil, commit, 2), formatter.AppendRequest(nil, end, 3), request(protocol.KeyHeartbeat, 1, 4, nil, nil)))
+		c.send(slices.Concat(formatter.AppendRequest(nil, commit, 2),
+			formatter.AppendRequest(nil, end, 3), request(protocol.KeyHeartbeat, 1, 4, nil, nil)))
 		committed, ended := kmsg.OffsetCommitResponse{Version: 7}, kmsg.EndTxnResponse{Version: 2}
 		for i, answer := range []kmsg.Response{&committed, &ended} {
 			corr, body := c.answer()
@@ -148,7 +153,12 @@ func TestWorkersGatherBeforeTheirAssignmentCountsW19(t *testing.T) {
 		r.switchTo(epoch.SideDestination, 0)
 		sync := func(kind string, corr int32) *rawClient {
 			c := r.client("destination")
-			c.send(new(kmsg.RequestFormatter).AppendRequest(nil, &kmsg.SyncGroupRequest{Version: 5, Group: "g", MemberID: "m", ProtocolType: &kind}, corr))
+			c.send(new(kmsg.RequestFormatter).AppendRequest(nil, &kmsg.SyncGroupRequest{
+				Version:      5,
+				Group:        "g",
+				MemberID:     "m",
+				ProtocolType: &kind,
+			}, corr))
 			return c
 		}
 		worker := sync("connect", 2)

@@ -49,7 +49,8 @@ func (s *session) sayRefused(key int16, r guard.Refusal) {
 	level, skipped := s.route.topology.refusals.next(time.Now())
 	if r.Moved {
 		s.turnedAway(key, r.What)
-		s.log.Log(context.Background(), level, "a client that stays on the source is refused what has moved to the destination", "what", r.What,
+		s.log.Log(context.Background(), level, "a client that stays on the source is refused what has moved to the destination",
+			"what", r.What,
 			"client", s.visit.client.ID, "api", kmsg.NameForKey(key), "more_like_it", skipped)
 		return
 	}

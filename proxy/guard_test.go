@@ -59,7 +59,10 @@ func nameAll(v reflect.Value, field, kind, own string, last bool) {
 		}
 	default:
 		if v.Type() == reflect.TypeFor[kmsg.ConfigResourceType]() {
-			v.SetInt(int64(map[string]kmsg.ConfigResourceType{"topic": kmsg.ConfigResourceTypeTopic, "group": kmsg.ConfigResourceTypeGroupConfig}[kind]))
+			v.SetInt(int64(map[string]kmsg.ConfigResourceType{
+				"topic": kmsg.ConfigResourceTypeTopic,
+				"group": kmsg.ConfigResourceTypeGroupConfig,
+			}[kind]))
 		} else if field == "Acks" {
 			v.SetInt(1)
 		} else if field == "AllowAutoTopicCreation" {
@@ -199,7 +202,8 @@ func TestOwnTopicsSurviveClients(t *testing.T) {
 	for _, way := range []string{"plain", "source", "destination"} {
 		t.Run(way, func(t *testing.T) {
 			proxytest.LeakCheck(t)
-			cluster := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, ledger, spool, drill, "a", "b"), kfake.AllowAutoTopicCreation())
+			cluster := fakekafka.Start(t, kfake.NumBrokers(1),
+				kfake.SeedTopics(1, ledger, spool, drill, "a", "b"), kfake.AllowAutoTopicCreation())
 			first := freePorts(t, 2)
 			p := testProxy(t, "", func(o *Options) {
 				o.Dial, o.Bootstrap = nil, cluster.ListenAddrs()
@@ -230,7 +234,11 @@ func TestOwnTopicsSurviveClients(t *testing.T) {
 
 			// This client has the id from elsewhere, as from another instance.
 			raw := dialRaw(t, p)
-			byID := &kmsg.ProduceRequest{Version: 13, Acks: 1, Topics: []kmsg.ProduceRequestTopic{{TopicID: topics[spool].ID, Partitions: make([]kmsg.ProduceRequestTopicPartition, 1)}}}
+			byID := &kmsg.ProduceRequest{
+				Version: 13,
+				Acks:    1,
+				Topics:  []kmsg.ProduceRequestTopic{{TopicID: topics[spool].ID, Partitions: make([]kmsg.ProduceRequestTopicPartition, 1)}},
+			}
 			eventually(t, "the brokers are known", func() bool { return shown.topology.versions(-1) != nil })
 			eventually(t, "the id is known", func() bool {
 				raw.send(request(protocol.KeyProduce, 13, 1, nil, byID.AppendTo(nil)))
@@ -254,7 +262,9 @@ func TestOwnTopicsSurviveClients(t *testing.T) {
 			require.ErrorIs(t, deleted[ledger].Err, kerr.PolicyViolation)
 			require.Contains(t, deleted[ledger].ErrMessage, "at the brokers")
 			require.NoError(t, deleted["a"].Err)
-			gone, err := (&kmsg.DeleteTopicsRequest{Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: topics[spool].ID}, {TopicID: topics["b"].ID}}}).RequestWith(ctx, cl)
+			gone, err := (&kmsg.DeleteTopicsRequest{
+				Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: topics[spool].ID}, {TopicID: topics["b"].ID}},
+			}).RequestWith(ctx, cl)
 			require.NoError(t, err)
 			require.Equal(t, []int16{kerr.PolicyViolation.Code}, errorCodes(reflect.ValueOf(*gone)))
 

@@ -94,7 +94,8 @@ func (p *Proxy) bind(cfg Listener) (_ *listener, err error) {
 		f.AdvertisedFirstPort = f.FirstPort
 	}
 	if ip := net.ParseIP(f.AdvertisedHost); f.AdvertisedHost == "" || ip != nil && ip.IsUnspecified() {
-		return nil, fmt.Errorf("listener %s: advertised host %q can't be dialled by clients: set advertised_host", cfg.Address, f.AdvertisedHost)
+		return nil, fmt.Errorf("listener %s: advertised host %q can't be dialled by clients: set advertised_host",
+			cfg.Address, f.AdvertisedHost)
 	}
 	defer func() {
 		if err != nil {

@@ -59,7 +59,11 @@ func TestIdentityAtTheBroker(t *testing.T) {
 		o.Listeners = nil
 		for _, auth := range []tls.ClientAuthType{tls.VerifyClientCertIfGiven, tls.RequireAnyClientCert} {
 			settings := &tls.Config{Certificates: server, ClientAuth: auth, ClientCAs: clients.Pool}
-			o.Listeners = append(o.Listeners, Listener{Address: "127.0.0.1:0", TLS: func() *tls.Config { return settings }, Identity: identity})
+			o.Listeners = append(o.Listeners, Listener{
+				Address:  "127.0.0.1:0",
+				TLS:      func() *tls.Config { return settings },
+				Identity: identity,
+			})
 		}
 	})
 	ask := func(listener int, name string) *tlsClient {

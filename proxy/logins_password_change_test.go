@@ -61,7 +61,8 @@ func TestBothPasswordsWorkWhereLoginsPass(t *testing.T) {
 		_, err := readFrame(bare.r)
 		require.NoError(t, err)
 		beat := request(keyHeartbeat, 0, 2, nil, nil)
-		eager.send(slices.Concat(frameOf(&kmsg.ApiVersionsRequest{}), saslHandshake(1, 1, "PLAIN"), tokenFrame("\x00ann\x00secret-password"), beat))
+		eager.send(slices.Concat(frameOf(&kmsg.ApiVersionsRequest{}),
+			saslHandshake(1, 1, "PLAIN"), tokenFrame("\x00ann\x00secret-password"), beat))
 		for range 3 {
 			eager.answer()
 		}

@@ -52,7 +52,8 @@ func (s *session) rawHandshake(frame []byte, hdr protocol.RequestHeader) error {
 	}
 	n := rawTokens(req.Mechanism)
 	if n == 0 {
-		return fmt.Errorf("%w: SaslHandshake version 0 with mechanism %.40q: use version 1 (SaslAuthenticate), which takes any mechanism", errUnknownAPI, req.Mechanism)
+		return fmt.Errorf("%w: SaslHandshake version 0 with mechanism %.40q: use version 1 (SaslAuthenticate), which takes any mechanism",
+			errUnknownAPI, req.Mechanism)
 	}
 	s.sasl = &rawSASL{mechanism: req.Mechanism, tokens: n}
 	return nil

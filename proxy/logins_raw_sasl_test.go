@@ -32,8 +32,14 @@ func rawMechanisms() map[string][]rawTurn {
 	return map[string][]rawTurn{
 		"PLAIN":         {{[]byte("\x00user\x00secret"), empty}},
 		"PLAIN/authzid": {{[]byte("a\x00A\x00\x01\x02"), empty}},
-		"SCRAM-SHA-256": {{[]byte("n,,n=user,r=abc"), []byte("r=abcdef,s=c2FsdA==,i=4096")}, {[]byte("c=biws,r=abcdef,p=cHJvb2Y="), []byte("v=c2ln")}},
-		"SCRAM-SHA-512": {{[]byte("n,,n=user,r=abc,tokenauth=true"), []byte("r=abcdef,s=c2FsdA==,i=4096")}, {[]byte("c=biws,r=abcdef,p=cHJvb2Y="), []byte("v=c2ln")}},
+		"SCRAM-SHA-256": {
+			{[]byte("n,,n=user,r=abc"), []byte("r=abcdef,s=c2FsdA==,i=4096")},
+			{[]byte("c=biws,r=abcdef,p=cHJvb2Y="), []byte("v=c2ln")},
+		},
+		"SCRAM-SHA-512": {
+			{[]byte("n,,n=user,r=abc,tokenauth=true"), []byte("r=abcdef,s=c2FsdA==,i=4096")},
+			{[]byte("c=biws,r=abcdef,p=cHJvb2Y="), []byte("v=c2ln")},
+		},
 		"OAUTHBEARER":   {{[]byte("n,,\x01auth=Bearer e30.e30.\x01\x01"), empty}},
 		"AWS_MSK_IAM":   {{[]byte(`{"version":"2020_10_22"}`), []byte(`{"version":"2020_10_22","request-id":"x"}`)}},
 		"GSSAPI":        {{gssInitial(0x0100), gssInitial(0x0200)}, {empty, v2}, {v2, nil}},
@@ -105,7 +111,8 @@ func TestRawSASL(t *testing.T) {
 						}
 						require.False(t, s.closed, "closed at step %d", i)
 						if i <= len(turns) || !ahead {
-							require.Equal(t, string(step.client), string(broker.out[got:min(len(broker.out), got+len(step.client))]), "step %d", i)
+							require.Equal(t, string(step.client),
+								string(broker.out[got:min(len(broker.out), got+len(step.client))]), "step %d", i)
 						}
 						got += len(step.client)
 						if i <= len(turns) && step.broker != nil && mechanism != "GSSAPI/answer" {
@@ -156,21 +163,43 @@ func TestRawSASLHostile(t *testing.T) {
 		turns     []rawTurn // after the handshake, sized already
 		reason    CloseReason
 	}{
-		"a request in place of the first token":       {"PLAIN", []rawTurn{{meta, answerFrame(9, metadataAnswer())}}, 0},
-		"a request in place of the second token":      {"SCRAM-SHA-256", []rawTurn{{sized([]byte("n,,n=u,r=a")), sized([]byte("r=ab"))}, {meta, answerFrame(9, metadataAnswer())}}, 0},
-		"a request in place of GSSAPI's":              {"GSSAPI", []rawTurn{{sized(gssInitial(0x100)), sized(nil)}, {meta, answerFrame(9, metadataAnswer())}}, 0},
-		"a broker that answers more on success":       {"OAUTHBEARER", []rawTurn{{sized([]byte("n,,\x01")), sized([]byte("welcome"))}, {meta, answerFrame(9, metadataAnswer())}}, 0},
-		"a token too many":                            {"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), sized(nil)}, {sized([]byte("\x00user\x00pass")), nil}}, ReasonUnknownAPI},
-		"a token too many, short":                     {"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), sized(nil)}, {sized([]byte{1}), nil}}, ReasonBadFrame},
-		"nonsense in GSSAPI":                          {"GSSAPI", []rawTurn{{sized([]byte("abcdefghijkl")), nil}}, ReasonUnknownAPI},
-		"a wrapped token, then context":               {"GSSAPI", []rawTurn{{sized([]byte{5, 4, 0, 0}), nil}, {sized(gssInitial(0x100)), nil}}, ReasonUnknownAPI},
-		"a huge token":                                {"PLAIN", []rawTurn{{[]byte{0x7f, 0, 0, 0}, nil}}, ReasonFrameTooLarge},
-		"a negative size":                             {"PLAIN", []rawTurn{{[]byte{0xff, 0xff, 0xff, 0xff}, nil}}, ReasonBadFrame},
-		"the broker's token has a negative size":      {"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), []byte{0xff, 0, 0, 0}}}, ReasonProtocolError},
-		"the broker wants another token":              {"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), sized(nil)}, {meta, sized([]byte("more, please"))}}, ReasonProtocolError},
-		"two answers to one token":                    {"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), append(sized(nil), sized([]byte("more"))...)}}, ReasonProtocolError},
-		"two empty answers to GSSAPI's last":          {"GSSAPI", []rawTurn{{sized([]byte{5, 4, 0, 0}), make([]byte, 8)}}, ReasonProtocolError},
-		"an answer to GSSAPI's last that isn't empty": {"GSSAPI", []rawTurn{{sized([]byte{5, 4, 0, 0}), sized([]byte("x"))}}, ReasonProtocolError},
+		"a request in place of the first token": {"PLAIN", []rawTurn{{meta, answerFrame(9, metadataAnswer())}}, 0},
+		"a request in place of the second token": {
+			"SCRAM-SHA-256", []rawTurn{{sized([]byte("n,,n=u,r=a")), sized([]byte("r=ab"))}, {meta, answerFrame(9, metadataAnswer())}}, 0,
+		},
+		"a request in place of GSSAPI's": {
+			"GSSAPI", []rawTurn{{sized(gssInitial(0x100)), sized(nil)}, {meta, answerFrame(9, metadataAnswer())}}, 0,
+		},
+		"a broker that answers more on success": {
+			"OAUTHBEARER", []rawTurn{{sized([]byte("n,,\x01")), sized([]byte("welcome"))}, {meta, answerFrame(9, metadataAnswer())}}, 0,
+		},
+		"a token too many": {
+			"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), sized(nil)}, {sized([]byte("\x00user\x00pass")), nil}}, ReasonUnknownAPI,
+		},
+		"a token too many, short": {
+			"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), sized(nil)}, {sized([]byte{1}), nil}}, ReasonBadFrame,
+		},
+		"nonsense in GSSAPI": {"GSSAPI", []rawTurn{{sized([]byte("abcdefghijkl")), nil}}, ReasonUnknownAPI},
+		"a wrapped token, then context": {
+			"GSSAPI", []rawTurn{{sized([]byte{5, 4, 0, 0}), nil}, {sized(gssInitial(0x100)), nil}}, ReasonUnknownAPI,
+		},
+		"a huge token":    {"PLAIN", []rawTurn{{[]byte{0x7f, 0, 0, 0}, nil}}, ReasonFrameTooLarge},
+		"a negative size": {"PLAIN", []rawTurn{{[]byte{0xff, 0xff, 0xff, 0xff}, nil}}, ReasonBadFrame},
+		"the broker's token has a negative size": {
+			"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), []byte{0xff, 0, 0, 0}}}, ReasonProtocolError,
+		},
+		"the broker wants another token": {
+			"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), sized(nil)}, {meta, sized([]byte("more, please"))}}, ReasonProtocolError,
+		},
+		"two answers to one token": {
+			"PLAIN", []rawTurn{{sized([]byte("\x00u\x00p")), append(sized(nil), sized([]byte("more"))...)}}, ReasonProtocolError,
+		},
+		"two empty answers to GSSAPI's last": {
+			"GSSAPI", []rawTurn{{sized([]byte{5, 4, 0, 0}), make([]byte, 8)}}, ReasonProtocolError,
+		},
+		"an answer to GSSAPI's last that isn't empty": {
+			"GSSAPI", []rawTurn{{sized([]byte{5, 4, 0, 0}), sized([]byte("x"))}}, ReasonProtocolError,
+		},
 	} {
 		for _, cuts := range [][]byte{nil, {0}, {2}} {
 			t.Run(fmt.Sprintf("%s/%v", name, cuts), func(t *testing.T) {

@@ -73,7 +73,9 @@ func TestSessionAsLongAsTheToken(t *testing.T) {
 			switch h.Key {
 			case protocol.KeyApiVersions:
 				r := kmsg.NewPtrApiVersionsResponse()
-				for _, k := range []int16{protocol.KeyMetadata, protocol.KeyApiVersions, protocol.KeySaslHandshake, protocol.KeySaslAuthenticate} {
+				for _, k := range []int16{
+					protocol.KeyMetadata, protocol.KeyApiVersions, protocol.KeySaslHandshake, protocol.KeySaslAuthenticate,
+				} {
 					r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: k, MaxVersion: 1})
 				}
 				resp = r
@@ -97,7 +99,8 @@ func TestSessionAsLongAsTheToken(t *testing.T) {
 	}), nil)
 	ctx, cancel := context.WithTimeout(t.Context(), testPatience)
 	defer cancel()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(p.Addr().String()), kgo.SASL(oauth.Auth{Token: "t"}.AsMechanism()), kgo.MetadataMinAge(10*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(p.Addr().String()),
+		kgo.SASL(oauth.Auth{Token: "t"}.AsMechanism()), kgo.MetadataMinAge(10*time.Millisecond))
 	require.NoError(t, err)
 	seed := cl.SeedBrokers()[0]
 	req := kmsg.NewPtrMetadataRequest()

@@ -75,7 +75,9 @@ func TestSASLOverKafka(t *testing.T) {
 	defer admin.Close()
 	_, err = kadm.NewClient(admin).CreateTopic(ctx, 1, 1, nil, "t")
 	require.NoError(t, err)
-	_, err = kadm.NewClient(admin).AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "s", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"}})
+	_, err = kadm.NewClient(admin).AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+		{User: "s", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"},
+	})
 	require.NoError(t, err)
 	addr := saslListener(t, c, "connections.max.reauth.ms=3000")
 	first := freePorts(t, 3)
@@ -124,7 +126,9 @@ func TestSASLOverKafka(t *testing.T) {
 	bearer := oauth.Oauth(func(context.Context) (oauth.Auth, error) {
 		tokens.Add(1)
 		enc, now := base64.RawURLEncoding.EncodeToString, time.Now().Unix()
-		return oauth.Auth{Token: enc([]byte(`{"alg":"none"}`)) + "." + enc(fmt.Appendf(nil, `{"sub":"o","iat":%d,"exp":%d}`, now, now+5)) + "."}, nil
+		return oauth.Auth{
+			Token: enc([]byte(`{"alg":"none"}`)) + "." + enc(fmt.Appendf(nil, `{"sub":"o","iat":%d,"exp":%d}`, now, now+5)) + ".",
+		}, nil
 	})
 	for _, m := range []sasl.Mechanism{
 		plain.Auth{User: "p", Pass: "secret"}.AsMechanism(), scram.Auth{User: "s", Pass: "secret"}.AsSha256Mechanism(), bearer,
@@ -145,7 +149,13 @@ func TestSASLOverKafka(t *testing.T) {
 		testkafka.Require(t, foreign.Node.Tools()...)
 		require.NoError(t, foreign.Node.Install(ctx))
 		cut := closedFor(p, ReasonBrokerEOF)
-		lines, err := foreign.Run(ctx, foreign.Node, foreign.Job{Bootstrap: p.Addr().String(), Prefix: "js", Client: "kafkajs", Cases: []foreign.Case{foreign.Reauth}, SASL: "p:secret"})
+		lines, err := foreign.Run(ctx, foreign.Node, foreign.Job{
+			Bootstrap: p.Addr().String(),
+			Prefix:    "js",
+			Client:    "kafkajs",
+			Cases:     []foreign.Case{foreign.Reauth},
+			SASL:      "p:secret",
+		})
 		require.NoError(t, err)
 		require.Len(t, lines, 1)
 		require.True(t, lines[0].Done, lines[0].Error)

@@ -115,7 +115,10 @@ func (s *session) logIn() {
 	s.p.wg.Go(func() {
 		defer cancel()
 		var life time.Duration
-		err := survive(func() (err error) { life, err = account.LogIn(ctx, broker); return err })
+		err := survive(func() (err error) {
+			life, err = account.LogIn(ctx, broker)
+			return err
+		})
 		onLoop(func() {
 			if err != nil {
 				// The client must not hear of a refusal. It would give up for good, although its own password is right.

@@ -228,7 +228,9 @@ func TestListenerLeadsToAnotherPort(t *testing.T) {
 	require.Nil(t, to.tlsFor(l))
 	_, err := p.dialBroker(t.Context(), to, l, nil, bootstrap)
 	require.Error(t, err)
-	to.topology.snap.Store(&topoSnap{brokers: map[int32]topoBroker{0: {addr: "[::1]:9093"}, 1: {addr: "b.test:9093"}, 2: {addr: "b.test:9193"}}})
+	to.topology.snap.Store(&topoSnap{
+		brokers: map[int32]topoBroker{0: {addr: "[::1]:9093"}, 1: {addr: "b.test:9093"}, 2: {addr: "b.test:9193"}},
+	})
 	for id, want := range []string{"down", "brokers 1 and 2 of the destination share a host"} {
 		_, err = p.dialBroker(t.Context(), to, l, nil, int32(id))
 		require.ErrorContains(t, err, want)

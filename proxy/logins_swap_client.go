@@ -98,7 +98,8 @@ func (s *session) takeUnproven() bool {
 	size, ok, err := protocol.ReadFrameSize(b, least, saslserver.MaxFrame)
 	switch {
 	case err != nil: // its text would quote the bytes, which may be a password
-		s.close(ReasonLoginRefused, fmt.Errorf("before its login, the client has sent what is no frame of up to %d bytes", saslserver.MaxFrame))
+		s.close(ReasonLoginRefused,
+			fmt.Errorf("before its login, the client has sent what is no frame of up to %d bytes", saslserver.MaxFrame))
 	case !ok || len(b) < at+size:
 		return s.awaitRest()
 	case versions:
@@ -149,7 +150,10 @@ func (s *session) verify(key int16, frame []byte) {
 	s.p.wg.Go(func() {
 		defer cancel()
 		var r saslserver.Result
-		err := survive(func() error { r = w.sasl.Take(ctx, frame); return r.Err })
+		err := survive(func() error {
+			r = w.sasl.Take(ctx, frame)
+			return r.Err
+		})
 		clear(frame)
 		s.post(func() {
 			w.verifying = nil

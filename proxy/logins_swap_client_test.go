@@ -31,7 +31,9 @@ func tokenFrame(token string) []byte {
 func TestSwapTakesEachMechanism(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, auth := swappingFront(t, nil), scram.Auth{User: "ann", Pass: "secret-password"}
-		for _, m := range []sasl.Mechanism{plain.Auth{User: auth.User, Pass: auth.Pass}.AsMechanism(), auth.AsSha256Mechanism(), auth.AsSha512Mechanism()} {
+		for _, m := range []sasl.Mechanism{
+			plain.Auth{User: auth.User, Pass: auth.Pass}.AsMechanism(), auth.AsSha256Mechanism(), auth.AsSha512Mechanism(),
+		} {
 			c := dialRaw(t, r.p)
 			c.asksVersions()
 			require.NoError(t, c.logIn(m))
@@ -142,7 +144,9 @@ func TestSecondLoginChangesNoUserW14(t *testing.T) {
 		c := r.as("ann")
 		c.is("ann@old")
 		time.Sleep(2 * time.Second) // the broker would take a login now
-		for _, frame := range [][]byte{saslHandshake(0, 1, "PLAIN"), saslHandshake(1, 1, "PLAIN"), tokenFrame("\x00bob@old\x00secret-key")} {
+		for _, frame := range [][]byte{
+			saslHandshake(0, 1, "PLAIN"), saslHandshake(1, 1, "PLAIN"), tokenFrame("\x00bob@old\x00secret-key"),
+		} {
 			c.send(frame)
 			_, body := c.answer()
 			require.EqualValues(t, kerr.IllegalSaslState.Code, body[1])
@@ -155,10 +159,18 @@ func TestSecondLoginChangesNoUserW14(t *testing.T) {
 func TestSwapByCertificateW14(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		ca := tlstest.NewCA(t)
-		server := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "front", "front.test")}, ClientCAs: ca.Pool, ClientAuth: tls.VerifyClientCertIfGiven}
+		server := &tls.Config{
+			Certificates: []tls.Certificate{ca.Certificate(t, "front", "front.test")},
+			ClientCAs:    ca.Pool,
+			ClientAuth:   tls.VerifyClientCertIfGiven,
+		}
 		r := swappingFront(t, func(o *Options) { tlsFront(server)(o); o.Limits.HandshakeTimeout = time.Second })
 		dial := func(r *swapRig, subject string) *rawClient {
-			tc := tls.Client(dialRaw(t, r.p), &tls.Config{RootCAs: ca.Pool, ServerName: "front.test", Certificates: []tls.Certificate{ca.Certificate(t, subject)}})
+			tc := tls.Client(dialRaw(t, r.p), &tls.Config{
+				RootCAs:      ca.Pool,
+				ServerName:   "front.test",
+				Certificates: []tls.Certificate{ca.Certificate(t, subject)},
+			})
 			return &rawClient{tc, t, bufio.NewReader(tc)}
 		}
 		unverified := swappingFront(t, tlsFront(&tls.Config{Certificates: server.Certificates, ClientAuth: tls.RequestClientCert}))

@@ -111,7 +111,8 @@ func passwordUser(name string) string {
 
 // usersIn has ann, bob, a certificate, and a user whose key the brokers refuse.
 func usersIn(t testing.TB, dir, more string) *users.Files {
-	entries := passwordUser("ann") + passwordUser("bob") + userEntry("cert", "subject: CN=cert", "key") + userEntry("stale", "password_file: password, username: stale", "password")
+	entries := passwordUser("ann") + passwordUser("bob") + userEntry("cert", "subject: CN=cert", "key") +
+		userEntry("stale", "password_file: password, username: stale", "password")
 	for name, text := range map[string]string{"users.yaml": "users:" + entries + more, "password": "secret-password", "key": "secret-key"} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}

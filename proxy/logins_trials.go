@@ -165,7 +165,12 @@ func (h *hearing) diverts(bare bool) bool {
 	d := &diverted{bare: bare, tokens: make(chan []byte, 2)}
 	challenge := func(token []byte) { s.post(func() { s.deliver(d.answer(token)) }) }
 	// The client never hears the outcome: a refusal would be fatal, and after a success it would be logged in at the wrong cluster.
-	end := func() { s.post(func() { eventloop.Reset(s.client); s.close(ReasonLoginTrial, nil) }) }
+	end := func() {
+		s.post(func() {
+			eventloop.Reset(s.client)
+			s.close(ReasonLoginTrial, nil)
+		})
+	}
 	if s.p.trials.Divert(h.trial(h.LogsIn()), d.tokens, challenge, end) {
 		h.diverted = d
 	}

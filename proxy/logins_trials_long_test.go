@@ -47,9 +47,11 @@ func kafkaWithUsers(t *testing.T, name string) (addr string) {
 
 func loginsOf(user, secret, scopes string) []sasl.Mechanism {
 	enc, now := base64.RawURLEncoding.EncodeToString, time.Now().Unix()
-	token := enc([]byte(`{"alg":"none"}`)) + "." + enc(fmt.Appendf(nil, `{"sub":%q,"scope":[%s],"iat":%d,"exp":%d}`, user, scopes, now, now+3600)) + "."
+	token := enc([]byte(`{"alg":"none"}`)) + "." +
+		enc(fmt.Appendf(nil, `{"sub":%q,"scope":[%s],"iat":%d,"exp":%d}`, user, scopes, now, now+3600)) + "."
 	return []sasl.Mechanism{
-		plain.Auth{User: user, Pass: secret}.AsMechanism(), scram.Auth{User: user, Pass: secret}.AsSha256Mechanism(), oauth.Auth{Token: token}.AsMechanism(),
+		plain.Auth{User: user, Pass: secret}.AsMechanism(),
+		scram.Auth{User: user, Pass: secret}.AsSha256Mechanism(), oauth.Auth{Token: token}.AsMechanism(),
 	}
 }
 

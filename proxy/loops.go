@@ -48,8 +48,12 @@ func newEngine(on network.Net, n int, log *slog.Logger) (*engine, error) {
 
 func newLoop(l *eventloop.Loop) *loop {
 	return &loop{
-		Loop: l, sessions: map[*session]struct{}{}, watches: map[*writeWatch]struct{}{}, orphans: map[eventloop.Conn]*Front{}, holding: map[*session]struct{}{},
-		passed: [2]passedCounts{newPassedCounts(), newPassedCounts()},
+		Loop:     l,
+		sessions: map[*session]struct{}{},
+		watches:  map[*writeWatch]struct{}{},
+		orphans:  map[eventloop.Conn]*Front{},
+		holding:  map[*session]struct{}{},
+		passed:   [2]passedCounts{newPassedCounts(), newPassedCounts()},
 	}
 }
 

@@ -108,5 +108,6 @@ func (p *Proxy) readSeats(r *route) {
 // awaitsSeats reports whether the frame at the start of b must wait for that.
 func (s *session) awaitsSeats(b []byte) bool {
 	const at = protocol.FrameSizeLen
-	return s.route.seatsUnread.Load() && (len(b) < at+4 || seats.NamesMember(int16(binary.BigEndian.Uint16(b[at:])), int16(binary.BigEndian.Uint16(b[at+2:]))))
+	return s.route.seatsUnread.Load() && (len(b) < at+4 || seats.NamesMember(int16(binary.BigEndian.Uint16(b[at:])),
+		int16(binary.BigEndian.Uint16(b[at+2:]))))
 }

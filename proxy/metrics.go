@@ -106,7 +106,10 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	if reg == nil {
 		return m, nil
 	}
-	for _, c := range []prometheus.Collector{closed, bytes, m.dialFailures, m.droppedCommits, hidden, alarms, refused, unsound, deadDup, blind, open, buffered, waiting, readable} {
+	for _, c := range []prometheus.Collector{
+		closed, bytes, m.dialFailures, m.droppedCommits, hidden, alarms,
+		refused, unsound, deadDup, blind, open, buffered, waiting, readable,
+	} {
 		if err := reg.Register(c); err != nil {
 			return nil, fmt.Errorf("register the proxy's metrics: %w", err)
 		}

@@ -120,14 +120,20 @@ func readMirrorWithFranz(t *testing.T, seeds []string) {
 					want = append(want, proxytest.LiveRecord{V: r.V, Epoch: r.Epoch, Time: r.Time, Value: r.Value})
 				}
 			}
-			cl := client(kgo.FetchIsolationLevel(level), kgo.FetchMaxPartitionBytes(300), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
-				"m": {0: kgo.NewOffset().At(from)},
-			}))
+			cl := client(kgo.FetchIsolationLevel(level), kgo.FetchMaxPartitionBytes(300),
+				kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
+					"m": {0: kgo.NewOffset().At(from)},
+				}))
 			for len(got) < len(want) {
 				fs := cl.PollFetches(ctx)
 				require.NoError(t, fs.Err())
 				fs.EachRecord(func(r *kgo.Record) {
-					got = append(got, proxytest.LiveRecord{V: r.Offset, Epoch: r.LeaderEpoch, Time: r.Timestamp.UnixMilli(), Value: string(r.Value)})
+					got = append(got, proxytest.LiveRecord{
+						V:     r.Offset,
+						Epoch: r.LeaderEpoch,
+						Time:  r.Timestamp.UnixMilli(),
+						Value: string(r.Value),
+					})
 				})
 			}
 			cl.Close()

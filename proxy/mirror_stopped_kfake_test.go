@@ -133,9 +133,10 @@ func writeStoppedWithFranz(t *testing.T, seeds []string, others func(ctx context
 		iso  kgo.IsolationLevel
 		want []seen
 	}{{kgo.ReadUncommitted(), all}, {kgo.ReadCommitted(), kept}} {
-		cl := client(kgo.FetchIsolationLevel(level.iso), kgo.FetchMaxPartitionBytes(300), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
-			"m": {0: kgo.NewOffset().At(0)},
-		}))
+		cl := client(kgo.FetchIsolationLevel(level.iso), kgo.FetchMaxPartitionBytes(300),
+			kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
+				"m": {0: kgo.NewOffset().At(0)},
+			}))
 		var got []seen
 		mirrored := 0
 		for len(got) < len(level.want) {

@@ -46,11 +46,15 @@ func TestMemoryOfPipelines(t *testing.T) {
 				return request(protocol.KeyProduce, 3, corr, nil, append([]byte{0xff, 0xff, 0, 1}, large...))
 			}, 8,
 		},
-		"large answers to handled requests": {asksWhole(), func(corr int32) []byte { return request(protocol.KeyListOffsets, 1, corr, nil, nil) }, size},
+		"large answers to handled requests": {
+			asksWhole(), func(corr int32) []byte { return request(protocol.KeyListOffsets, 1, corr, nil, nil) }, size,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			proxytest.LeakCheck(t)
-			p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { return large[:c.answer] })), func(o *Options) {
+			p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte {
+				return large[:c.answer]
+			})), func(o *Options) {
 				o.handler = c.handler
 				o.Limits.Memory = 64 << 20
 			})
@@ -287,7 +291,10 @@ func TestLingerEndsForDrips(t *testing.T) {
 func TestClientGoneWhileBrokerHangs(t *testing.T) {
 	proxytest.LeakCheck(t)
 	var got atomic.Int64
-	p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { got.Add(1); return nil })), func(o *Options) {
+	p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte {
+		got.Add(1)
+		return nil
+	})), func(o *Options) {
 		o.handler = asksWhole()
 		o.Limits.MaxInFlight = 2
 	})
@@ -295,7 +302,8 @@ func TestClientGoneWhileBrokerHangs(t *testing.T) {
 	for i, b := range [][]byte{
 		handled,
 		append(handled, request(keyHeartbeat, 0, 2, nil, make([]byte, 100))...),
-		append(append(request(keyHeartbeat, 0, 1, nil, nil), request(keyHeartbeat, 0, 2, nil, nil)...), request(keyHeartbeat, 0, 3, nil, nil)...),
+		append(append(request(keyHeartbeat, 0, 1, nil, nil), request(keyHeartbeat, 0, 2, nil, nil)...),
+			request(keyHeartbeat, 0, 3, nil, nil)...),
 	} {
 		p.SetLimits(Limits{MaxInFlight: 2})
 		before := got.Load()
@@ -393,7 +401,16 @@ func onLoop(p *Proxy, log *slog.Logger) (s *session, client, broker *memConn, ru
 		}
 	}
 	client, broker = &memConn{reading: true}, &memConn{reading: true}
-	s = &session{p: p, route: p.destination, l: l, client: client, upstream: broker, brokerID: bootstrap, listener: p.listeners[0], log: log}
+	s = &session{
+		p:        p,
+		route:    p.destination,
+		l:        l,
+		client:   client,
+		upstream: broker,
+		brokerID: bootstrap,
+		listener: p.listeners[0],
+		log:      log,
+	}
 	run(func() {
 		l.sessions[s] = struct{}{}
 		p.open.Add(1)

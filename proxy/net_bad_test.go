@@ -243,7 +243,8 @@ func TestProduceAcks(t *testing.T) {
 					frame := request(protocol.KeyProduce, version, 1, client, req.AppendTo(nil))[4:]
 					at := minRequest + 2 + len(client)
 					if api.Flexible(version) { // header tags, a long one among them
-						frame = slices.Replace(frame, at, at+1, append([]byte{2, 0, 3, 'a', 'b', 'c', 0xc8, 1, 0xac, 2}, make([]byte, 300)...)...)
+						frame = slices.Replace(frame, at, at+1,
+							append([]byte{2, 0, 3, 'a', 'b', 'c', 0xc8, 1, 0xac, 2}, make([]byte, 300)...)...)
 					}
 					step := minRequest
 					var got produceHead

@@ -115,7 +115,10 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 	if strings.HasPrefix(way, "lockstep") {
 		listener := Listener{Address: "127.0.0.1:0"}
 		if way == "lockstep-tls" {
-			cfg := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(b, "lockstep", "lockstep.test")}, DynamicRecordSizingDisabled: true}
+			cfg := &tls.Config{
+				Certificates:                []tls.Certificate{ca.Certificate(b, "lockstep", "lockstep.test")},
+				DynamicRecordSizingDisabled: true,
+			}
 			listener.TLS = func() *tls.Config { return cfg }
 		}
 		if way == "lockstep-front" || way == "lockstep-watch" {
@@ -161,7 +164,11 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 	}
 	const batch = 64
 	topic := kmsg.ProduceRequestTopic{Topic: "orders", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, ask)}}}
-	frame := request(protocol.KeyProduce, 9, 0, []byte("bench"), (&kmsg.ProduceRequest{Version: 9, Acks: 1, Topics: []kmsg.ProduceRequestTopic{topic}}).AppendTo(nil))
+	frame := request(protocol.KeyProduce, 9, 0, []byte("bench"), (&kmsg.ProduceRequest{
+		Version: 9,
+		Acks:    1,
+		Topics:  []kmsg.ProduceRequestTopic{topic},
+	}).AppendTo(nil))
 	many := []byte{}
 	for range max(1, min(batch, (256<<10)/len(frame))) {
 		many = append(many, frame...)

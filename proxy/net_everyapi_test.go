@@ -231,7 +231,8 @@ func TestEveryAPI(t *testing.T) {
 					return
 				}
 				if string(frame) != string(call.request[4:]) {
-					t.Errorf("%s v%d variant %d: the broker got %x, sent were %x", call.api.Name, call.version, call.variant, frame, call.request[4:])
+					t.Errorf("%s v%d variant %d: the broker got %x, sent were %x",
+						call.api.Name, call.version, call.variant, frame, call.request[4:])
 					return
 				}
 				if _, err := c.Write(call.answer); err != nil {
@@ -302,7 +303,9 @@ func TestEveryAPI(t *testing.T) {
 	// Whatever protocol's table says is changed was changed, in each version.
 	for _, api := range protocol.APIs() {
 		for v := api.Min; v <= api.Max; v++ {
-			changed := slices.ContainsFunc(sortedKeys(golden), func(n string) bool { return strings.HasPrefix(n, fmt.Sprintf("%s v%d ", api.Name, v)) })
+			changed := slices.ContainsFunc(sortedKeys(golden), func(n string) bool {
+				return strings.HasPrefix(n, fmt.Sprintf("%s v%d ", api.Name, v))
+			})
 			touched := apiCall{api: api, version: v}.hasAddresses() || api.Key == protocol.KeyApiVersions
 			require.Equal(t, touched, changed, "%s v%d", api.Name, v)
 		}

@@ -246,7 +246,8 @@ func TestMetadataOddities(t *testing.T) {
 		return append([]byte{0}, r.AppendTo(nil)...)
 	}
 	var next atomic.Pointer[[]byte]
-	p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { return *next.Load() })), func(o *Options) { o.handler = handler })
+	p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { return *next.Load() })),
+		func(o *Options) { o.handler = handler })
 	c := dialRaw(t, p)
 	for _, tc := range []struct {
 		version     int16

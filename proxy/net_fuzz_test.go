@@ -48,7 +48,16 @@ func memSession(t *testing.T, h requestHandler) (s *session, client, broker *mem
 	l := newLoop(eventloop.NewLoop(p.log))
 	client, broker = &memConn{reading: true}, &memConn{reading: true}
 	front := &listener{Listener: Listener{AdvertisedHost: "proxy", FirstPort: 100, LastPort: 200}, p: p}
-	s = &session{p: p, route: &route{cluster: &cluster{topology: &topology{}}, handler: h}, l: l, client: client, upstream: broker, brokerID: -1, listener: front, log: p.log}
+	s = &session{
+		p:        p,
+		route:    &route{cluster: &cluster{topology: &topology{}}, handler: h},
+		l:        l,
+		client:   client,
+		upstream: broker,
+		brokerID: -1,
+		listener: front,
+		log:      p.log,
+	}
 	p.open.Add(1)
 	l.sessions[s] = struct{}{}
 	return s, client, broker
@@ -101,7 +110,8 @@ func FuzzBrokerBytes(f *testing.F) {
 	meta := kmsg.NewPtrMetadataResponse()
 	meta.SetVersion(1)
 	meta.Brokers = []kmsg.MetadataResponseBroker{{NodeID: 2, Host: "internal", Port: 9092}}
-	f.Add(append(append(answerFrame(1, []byte("x")), answerFrame(2, append([]byte{0}, fetch.AppendTo(nil)...))...), answerFrame(3, meta.AppendTo(nil))...), []byte{5})
+	f.Add(append(append(answerFrame(1, []byte("x")), answerFrame(2, append([]byte{0}, fetch.AppendTo(nil)...))...),
+		answerFrame(3, meta.AppendTo(nil))...), []byte{5})
 	f.Add(answerFrame(9, nil), []byte{})
 	f.Fuzz(func(t *testing.T, b, cuts []byte) {
 		s, client, broker := memSession(t, noHandler{})

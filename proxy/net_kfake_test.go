@@ -69,7 +69,8 @@ func TestKfakeProduceConsume(t *testing.T) {
 	require.NoError(t, producer.ProduceSync(ctx, &kgo.Record{Key: []byte("big"), Value: make([]byte, 900_000)}).FirstErr())
 
 	for round := range 2 {
-		consumer := client(kgo.ConsumeTopics("t"), kgo.ConsumerGroup("g"+strconv.Itoa(round)), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+		consumer := client(kgo.ConsumeTopics("t"), kgo.ConsumerGroup("g"+strconv.Itoa(round)),
+			kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 		seen := map[string]bool{}
 		for len(seen) < n+1 {
 			fs := consumer.PollFetches(ctx)
@@ -103,7 +104,8 @@ func TestKfakeAcks0(t *testing.T) {
 	p, _ := kfakeProxy(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testPatience)
 	defer cancel()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(p.Addr().String()), kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite(), kgo.DefaultProduceTopic("t"))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(p.Addr().String()), kgo.RequiredAcks(kgo.NoAck()),
+		kgo.DisableIdempotentWrite(), kgo.DefaultProduceTopic("t"))
 	require.NoError(t, err)
 	defer cl.Close()
 	for i := range 500 {

@@ -123,7 +123,9 @@ func TestOneAddressOfTwoInstances(t *testing.T) {
 		opts := testOptions("")
 		opts.Dial = nil
 		opts.Bootstrap = cluster.ListenAddrs()
-		opts.Listeners = []Listener{{Address: "127.0.0.1:0", FirstPort: first + i*brokers, LastPort: first + (i+1)*brokers - 1, AdvertisedFirstPort: first}}
+		opts.Listeners = []Listener{
+			{Address: "127.0.0.1:0", FirstPort: first + i*brokers, LastPort: first + (i+1)*brokers - 1, AdvertisedFirstPort: first},
+		}
 		opts.Limits.DrainTimeout = 10 * time.Second
 		p, err := New(opts)
 		require.NoError(t, err)
@@ -138,7 +140,8 @@ func TestOneAddressOfTwoInstances(t *testing.T) {
 	p, stop := start(1)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testPatience)
 	defer cancel()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(p.Addr().String()), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(p.Addr().String()),
+		kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	require.NoError(t, err)
 	defer cl.Close()
 	produce := func() {

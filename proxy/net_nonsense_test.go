@@ -74,7 +74,11 @@ func (s *simServer) answer(req kmsg.Request) kmsg.Response {
 		resp.SetVersion(req.GetVersion())
 		for _, api := range protocol.APIs() {
 			if api.Advertised() {
-				resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: api.Key, MinVersion: api.Min, MaxVersion: api.Max})
+				resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{
+					ApiKey:     api.Key,
+					MinVersion: api.Min,
+					MaxVersion: api.Max,
+				})
 			}
 		}
 		return resp
@@ -166,7 +170,9 @@ func nonsense(rnd *rand.Rand) spoilt {
 			}
 		case 6: // a huge count or length somewhere
 			if len(body) >= 4 {
-				binary.BigEndian.PutUint32(body[rnd.IntN(len(body)-3):], []uint32{0x7fffffff, 0xffffffff, 0x80000000, 0xffffff7f}[rnd.IntN(4)])
+				binary.BigEndian.PutUint32(body[rnd.IntN(len(body)-3):], []uint32{
+					0x7fffffff, 0xffffffff, 0x80000000, 0xffffff7f,
+				}[rnd.IntN(4)])
 			}
 		case 7: // more than there should be
 			a = append(a, make([]byte, 1+rnd.IntN(50))...)
@@ -190,7 +196,10 @@ func TestNonsenseToHandlers(t *testing.T) {
 	if testing.Short() {
 		rounds = 2
 	}
-	for name, start := range map[string]func(*testing.T) (*proxytest.Destination, *proxytest.History){"mirroring": proxytest.Mirroring, "stopped": proxytest.Stopped} {
+	for name, start := range map[string]func(*testing.T) (*proxytest.Destination, *proxytest.History){
+		"mirroring": proxytest.Mirroring,
+		"stopped":   proxytest.Stopped,
+	} {
 		t.Run(name, func(t *testing.T) {
 			b, _ := start(t)
 			id := b.ID("m", 9)
@@ -216,7 +225,8 @@ func TestNonsenseToHandlers(t *testing.T) {
 					c.send(request(req.Key(), req.GetVersion(), 2, clientID, req.AppendTo(nil)))
 					frame, err := readFrame(c.r)
 					var ne net.Error
-					require.False(t, errors.As(err, &ne) && ne.Timeout(), "%s v%d: no answer and no end", kmsg.NameForKey(req.Key()), req.GetVersion())
+					require.False(t, errors.As(err, &ne) && ne.Timeout(), "%s v%d: no answer and no end",
+						kmsg.NameForKey(req.Key()), req.GetVersion())
 					if err == nil {
 						require.EqualValues(t, 2, binary.BigEndian.Uint32(frame))
 						answered++
@@ -264,7 +274,9 @@ func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
 	meta.Brokers = []kmsg.MetadataResponseBroker{{NodeID: 3, Host: "internal.example", Port: 9092}}
 	fetch := kmsg.NewPtrShareFetchResponse()
 	fetch.SetVersion(1)
-	fetch.Topics = []kmsg.ShareFetchResponseTopic{{TopicID: [16]byte{1}, Partitions: []kmsg.ShareFetchResponseTopicPartition{{Records: []byte("records")}}}}
+	fetch.Topics = []kmsg.ShareFetchResponseTopic{
+		{TopicID: [16]byte{1}, Partitions: []kmsg.ShareFetchResponseTopicPartition{{Records: []byte("records")}}},
+	}
 	fetch.NodeEndpoints = []kmsg.ShareFetchResponseNodeEndpoint{{NodeID: 3, Host: "internal.example", Port: 9092}}
 	list := kmsg.NewPtrListOffsetsResponse()
 	list.SetVersion(4)

@@ -111,7 +111,8 @@ func TestReadProxyHeader(t *testing.T) {
 func FuzzProxyHeader(f *testing.F) {
 	for _, s := range []string{
 		"", "PROXY", proxyV1Header, "PROXY UNKNOWN\r\n\x00", proxyV2Header(0x21, 0x11, v4Addresses...), proxyV2Header(0x20, 0), proxyV2,
-		proxyV2Header(0x21, 0x31, make([]byte, 216)...), "\x00\x00\x00\x08", "\x16\x03\x01\x02\x00", proxyV2Header(0x21, 0x11, append(v4Addresses[:12:12], someTLV...)...),
+		proxyV2Header(0x21, 0x31, make([]byte, 216)...), "\x00\x00\x00\x08",
+		"\x16\x03\x01\x02\x00", proxyV2Header(0x21, 0x11, append(v4Addresses[:12:12], someTLV...)...),
 	} {
 		f.Add([]byte(s))
 	}

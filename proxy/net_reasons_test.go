@@ -140,12 +140,21 @@ func TestCloseReasons(t *testing.T) {
 				time.Sleep(2 * time.Millisecond)
 			}
 		}},
-		ReasonHandshakeTimeout: {limits: func(l *Limits) { l.HandshakeTimeout = 20 * time.Millisecond }, run: func(t *testing.T, p *Proxy) { dialRaw(t, p).ended() }},
-		ReasonConnectFailed:    {run: sends(beat), dial: errors.New("no route")},
-		ReasonDraining:         {run: sends(beat), broker: func(c net.Conn) { _, _ = readFrame(c); _, _ = readFrame(c) }},
-		ReasonAcks0Refused:     {run: sends(request(protocol.KeyProduce, 3, 1, nil, []byte{0xff, 0xff, 0, 0}))},
-		ReasonProtocolError:    {run: sends(beat), broker: func(c net.Conn) { _, _ = c.Write(answerFrame(8, nil)); _, _ = readFrame(c); _, _ = readFrame(c) }},
-		ReasonViewStale:        {run: sends(request(protocol.KeyMetadata, 0, 1, nil, nil)), broker: serveFrames(func(protocol.RequestHeader, []byte) []byte { return make([]byte, 8) })},
+		ReasonHandshakeTimeout: {
+			limits: func(l *Limits) { l.HandshakeTimeout = 20 * time.Millisecond },
+			run:    func(t *testing.T, p *Proxy) { dialRaw(t, p).ended() },
+		},
+		ReasonConnectFailed: {run: sends(beat), dial: errors.New("no route")},
+		ReasonDraining:      {run: sends(beat), broker: func(c net.Conn) { _, _ = readFrame(c); _, _ = readFrame(c) }},
+		ReasonAcks0Refused:  {run: sends(request(protocol.KeyProduce, 3, 1, nil, []byte{0xff, 0xff, 0, 0}))},
+		ReasonProtocolError: {
+			run:    sends(beat),
+			broker: func(c net.Conn) { _, _ = c.Write(answerFrame(8, nil)); _, _ = readFrame(c); _, _ = readFrame(c) },
+		},
+		ReasonViewStale: {
+			run:    sends(request(protocol.KeyMetadata, 0, 1, nil, nil)),
+			broker: serveFrames(func(protocol.RequestHeader, []byte) []byte { return make([]byte, 8) }),
+		},
 		ReasonMaxConnections: {limits: func(l *Limits) { l.MaxConnections = 1 }, run: func(t *testing.T, p *Proxy) {
 			dialRaw(t, p)
 			dialRaw(t, p).ended()
@@ -165,18 +174,29 @@ func TestCloseReasons(t *testing.T) {
 			require.Error(t, tls.Client(dialTCP(t, p.Addr().String()), cfg).Handshake())
 		}},
 		ReasonUnknownSNI: {listen: overTLSByName, run: func(t *testing.T, p *Proxy) {
-			require.Error(t, tls.Client(dialTCP(t, p.Addr().String()), &tls.Config{RootCAs: ca.Pool, ServerName: "broker-x.lockstep.test"}).Handshake())
+			require.Error(t, tls.Client(dialTCP(t, p.Addr().String()), &tls.Config{
+				RootCAs:    ca.Pool,
+				ServerName: "broker-x.lockstep.test",
+			}).Handshake())
 		}},
 		ReasonCertificateRemoved: {
 			limits: func(l *Limits) { l.HandshakeTimeout = 2 * time.Second },
 			listen: func(l *Listener) {
 				l.TLS = func() *tls.Config {
-					return &tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: trusted.Load()}
+					return &tls.Config{
+						Certificates: []tls.Certificate{cert},
+						ClientAuth:   tls.RequireAndVerifyClientCert,
+						ClientCAs:    trusted.Load(),
+					}
 				}
 			},
 			run: func(t *testing.T, p *Proxy) {
 				trusted.Store(ca.Pool)
-				c := tls.Client(dialTCP(t, p.Addr().String()), &tls.Config{RootCAs: ca.Pool, ServerName: "lockstep.test", Certificates: []tls.Certificate{cert}})
+				c := tls.Client(dialTCP(t, p.Addr().String()), &tls.Config{
+					RootCAs:      ca.Pool,
+					ServerName:   "lockstep.test",
+					Certificates: []tls.Certificate{cert},
+				})
 				_, err := c.Write(beat)
 				require.NoError(t, err)
 				_, err = c.Read(make([]byte, 1))
@@ -190,7 +210,10 @@ func TestCloseReasons(t *testing.T) {
 		ReasonLoginTrial: {listen: func(l *Listener) { l.Cutover = "m" }, run: func(t *testing.T, p *Proxy) {
 			p.Front("m").Open(epoch.SideSource, 0)
 			c := dialRaw(t, p)
-			for _, q := range []kmsg.Request{&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"}, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00app\x00pw")}} {
+			for _, q := range []kmsg.Request{
+				&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"},
+				&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00app\x00pw")},
+			} {
 				c.send(request(q.Key(), q.GetVersion(), 0, nil, q.AppendTo(nil)))
 				c.answer()
 			}

@@ -173,7 +173,10 @@ func TestNewRefuses(t *testing.T) {
 // Nothing that isn't reachable is advertised: a broker id without a port is
 // never shown under its own address.
 func TestAdvertise(t *testing.T) {
-	f := &listener{Listener: Listener{AdvertisedHost: "h", FirstPort: 100, LastPort: 102, AdvertisedFirstPort: 500}, p: &Proxy{log: testOptions("").Logger}}
+	f := &listener{
+		Listener: Listener{AdvertisedHost: "h", FirstPort: 100, LastPort: 102, AdvertisedFirstPort: 500},
+		p:        &Proxy{log: testOptions("").Logger},
+	}
 	for id, want := range map[int32]string{
 		0: "h:500", 2: "h:502",
 		// PX-035: never two on one address.

@@ -101,7 +101,9 @@ func (g siege) run(t *testing.T, seed uint64) {
 	if g.brokerTLS {
 		opts.TLS = fixedTLS(&tls.Config{RootCAs: ca.Pool, ServerName: "broker.test"})
 	}
-	opts.handler = &stubHandler{key: protocol.KeyListOffsets, mine: func(f []byte) bool { return f[len(f)-1]%4 != 0 }, do: func(x virtual.Exchange) {
+	opts.handler = &stubHandler{key: protocol.KeyListOffsets, mine: func(f []byte) bool {
+		return f[len(f)-1]%4 != 0
+	}, do: func(x virtual.Exchange) {
 		f := x.Frame()
 		body := f[x.Header().HeaderLen:]
 		if f[len(f)-1]%4 == 1 {
@@ -125,7 +127,10 @@ func (g siege) run(t *testing.T, seed uint64) {
 		})
 	}}
 	limits := []Limits{
-		{Memory: 2 << 20, ClientOutboundMax: 16 << 10}, {Memory: 8 << 20, ClientOutboundMax: 1 << 20}, {Memory: 1 << 20, ClientOutboundMax: 64 << 10},
+		{
+			Memory:            2 << 20,
+			ClientOutboundMax: 16 << 10,
+		}, {Memory: 8 << 20, ClientOutboundMax: 1 << 20}, {Memory: 1 << 20, ClientOutboundMax: 64 << 10},
 	}
 	for i := range limits {
 		limits[i].MaxInFlight, limits[i].DrainTimeout = 20, 2*time.Second

@@ -55,7 +55,9 @@ func TestH10DrainOfWrites(t *testing.T) {
 			r := q.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
 			p := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
 			p.LeaderEpoch, p.EndOffset = 5, 5
-			r.Topics = []kmsg.OffsetForLeaderEpochResponseTopic{{Topic: "m", Partitions: []kmsg.OffsetForLeaderEpochResponseTopicPartition{p}}}
+			r.Topics = []kmsg.OffsetForLeaderEpochResponseTopic{
+				{Topic: "m", Partitions: []kmsg.OffsetForLeaderEpochResponseTopicPartition{p}},
+			}
 			return r.AppendTo(tags)
 		case *kmsg.ProduceRequest:
 			arrived <- struct{}{}
@@ -83,7 +85,8 @@ func TestH10DrainOfWrites(t *testing.T) {
 
 	produce := func(acks int16) *rawClient {
 		c := dialRaw(t, p)
-		c.send(request(protocol.KeyProduce, 9, 3, nil, proxytest.ProduceReq(acks, map[string][]byte{"m": proxytest.Dense(t, 0, 1, 5)}).AppendTo(nil)))
+		c.send(request(protocol.KeyProduce, 9, 3, nil,
+			proxytest.ProduceReq(acks, map[string][]byte{"m": proxytest.Dense(t, 0, 1, 5)}).AppendTo(nil)))
 		return c
 	}
 	code := func(c *rawClient) int16 {

@@ -118,7 +118,12 @@ func (t *taking) Reply(body [][]byte) {
 		x.Reply([][]byte{answer})
 		return
 	}
-	refusal := (&kmsg.InitProducerIDResponse{Version: r.Version, ErrorCode: kerr.CoordinatorNotAvailable.Code, ProducerID: -1, ProducerEpoch: -1}).AppendTo(nil)
+	refusal := (&kmsg.InitProducerIDResponse{
+		Version:       r.Version,
+		ErrorCode:     kerr.CoordinatorNotAvailable.Code,
+		ProducerID:    -1,
+		ProducerEpoch: -1,
+	}).AppendTo(nil)
 	started := x.s.p.background(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, recordLimit)
 		defer cancel()

@@ -13,7 +13,11 @@ import (
 
 func TestAFrontWakesAProducerThatHangsAtItsOffsets(t *testing.T) {
 	addOffsets := func(version int16, corr int32) []byte {
-		return request(protocol.KeyAddOffsetsToTxn, version, corr, nil, (&kmsg.AddOffsetsToTxnRequest{Version: version, TransactionalID: "t", Group: "g"}).AppendTo(nil))
+		return request(protocol.KeyAddOffsetsToTxn, version, corr, nil, (&kmsg.AddOffsetsToTxnRequest{
+			Version:         version,
+			TransactionalID: "t",
+			Group:           "g",
+		}).AppendTo(nil))
 	}
 	bubble.Test(t, func(t *bubble.T) {
 		r, c := openFront(t)

@@ -237,7 +237,13 @@ func New(opts Options) (_ *Proxy, err error) {
 func (p *Proxy) newHandlers(c *cluster, v *ledger.View, w *ledger.Writer, fetchMax int32) *virtual.Handlers {
 	c.seats.View = v
 	return virtual.New(virtual.Options{
-		View: v, Members: c, Logger: p.log, FetchUpstreamMax: fetchMax, Counters: p.m.handlers, PutTrim: p.putTrim(w), Translator: p.translator(c),
+		View:             v,
+		Members:          c,
+		Logger:           p.log,
+		FetchUpstreamMax: fetchMax,
+		Counters:         p.m.handlers,
+		PutTrim:          p.putTrim(w),
+		Translator:       p.translator(c),
 	})
 }
 

@@ -288,7 +288,8 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
 		default:
-			return 0, h, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into for mirror topics", protocol.ErrFrameTooLarge, api.Name, size, most)
+			return 0, h, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into for mirror topics",
+				protocol.ErrFrameTooLarge, api.Name, size, most)
 		}
 		return 0, h, nil
 	}

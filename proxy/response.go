@@ -180,7 +180,8 @@ func (s *session) consumeAnswers(b []byte) {
 		}
 		if kind != respStream && kind != respTail && kind != respToken && int(size) > s.p.limits().MaxFrameBytes {
 			s.deliver(b[run:i])
-			s.close(ReasonFrameTooLarge, fmt.Errorf("answer to key %d has %d bytes, limit %d (limits.max_frame_bytes)", a.key, size, s.p.limits().MaxFrameBytes))
+			s.close(ReasonFrameTooLarge,
+				fmt.Errorf("answer to key %d has %d bytes, limit %d (limits.max_frame_bytes)", a.key, size, s.p.limits().MaxFrameBytes))
 			return
 		}
 		switch kind {

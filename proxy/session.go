@@ -98,7 +98,20 @@ const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
-	s := &session{p: p, l: l, client: client, own: a.own, ip: a.ip, cert: a.cert, certs: a.certs, listener: a.listener, front: a.listener.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
+	s := &session{
+		p:        p,
+		l:        l,
+		client:   client,
+		own:      a.own,
+		ip:       a.ip,
+		cert:     a.cert,
+		certs:    a.certs,
+		listener: a.listener,
+		front:    a.listener.front,
+		brokerID: a.brokerID,
+		started:  time.Now(),
+		ageShare: randomShare(),
+	}
 	s.active, s.visit.wanted, s.swap = s.started, a.brokerID, s.newSwap()
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {

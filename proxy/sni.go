@@ -35,7 +35,8 @@ func newBrokerNames(s SNI) (*brokerNames, error) {
 	before, after, ok := strings.Cut(strings.ToLower(s.BrokerHost), "%d")
 	n := &brokerNames{bootstrap: strings.ToLower(s.BootstrapHost), before: before, after: after}
 	if !ok || strings.Contains(after, "%") || strings.Contains(before, "%") {
-		return nil, fmt.Errorf("sni broker_host %q must hold %%d once, for the broker id: else brokers would share an address", s.BrokerHost)
+		return nil, fmt.Errorf("sni broker_host %q must hold %%d once, for the broker id: else brokers would share an address",
+			s.BrokerHost)
 	}
 	if n.bootstrap == "" {
 		return nil, errors.New("sni needs a bootstrap_host")

@@ -32,7 +32,10 @@ func (w *writeWatch) join(t ledger.Touched) {
 func (p *Proxy) WatchWrites(side epoch.Side) (end func() ledger.Touched) {
 	w := &writeWatch{side: side}
 	everywhere := func(do func(*loop)) {
-		reached, err := p.onLoops(func(l *loop) int { do(l); return 1 })
+		reached, err := p.onLoops(func(l *loop) int {
+			do(l)
+			return 1
+		})
 		w.join(ledger.Touched{All: err != nil || reached == 0})
 	}
 	everywhere(func(l *loop) {

@@ -67,8 +67,17 @@ const (
 	topologyGap     = time.Second            // topology.gap
 )
 
-func newTopology(side epoch.Side, name string, bootstrap []string, opts []kgo.Opt, every time.Duration, log *slog.Logger) (*topology, error) {
-	opts = append([]kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.ClientID(clientid.Proxy), kgo.RequestRetries(2), kgo.MetadataMinAge(topologyBackoff)}, opts...)
+func newTopology(
+	side epoch.Side,
+	name string,
+	bootstrap []string,
+	opts []kgo.Opt,
+	every time.Duration,
+	log *slog.Logger,
+) (*topology, error) {
+	opts = append([]kgo.Opt{
+		kgo.SeedBrokers(bootstrap...), kgo.ClientID(clientid.Proxy), kgo.RequestRetries(2), kgo.MetadataMinAge(topologyBackoff),
+	}, opts...)
 	client, err := kgo.NewClient(opts...)
 	if err != nil {
 		return nil, fmt.Errorf("client of the %s: %w", side, err)
@@ -78,7 +87,15 @@ func newTopology(side epoch.Side, name string, bootstrap []string, opts []kgo.Op
 	} else if name = "the " + side.String(); side == epoch.SideSource {
 		log = log.With("cluster", side.String())
 	}
-	t := &topology{name: name, client: client, log: log, every: every, gap: topologyGap, poked: make(chan struct{}, 1), changed: make(chan struct{})}
+	t := &topology{
+		name:    name,
+		client:  client,
+		log:     log,
+		every:   every,
+		gap:     topologyGap,
+		poked:   make(chan struct{}, 1),
+		changed: make(chan struct{}),
+	}
 	t.snap.Store(&topoSnap{})
 	return t, nil
 }

@@ -17,6 +17,13 @@ func (x *exchange) TurnedAway(what string) { x.s.turnedAway(x.hdr.Key, what) }
 
 func (s *session) turnedAway(key int16, what string) {
 	if c := s.visit.client; c != nil && s.homes() != nil {
-		s.p.strays.Note(waves.Refusal{Wave: s.front.mirror, Client: c.ID, Host: c.Host, API: kmsg.NameForKey(key), What: what, At: s.active.UTC()})
+		s.p.strays.Note(waves.Refusal{
+			Wave:   s.front.mirror,
+			Client: c.ID,
+			Host:   c.Host,
+			API:    kmsg.NameForKey(key),
+			What:   what,
+			At:     s.active.UTC(),
+		})
 	}
 }

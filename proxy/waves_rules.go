@@ -56,7 +56,8 @@ func (f *Front) Settle(ctx context.Context) error {
 		case err != nil || busy == 0:
 			return err
 		case over:
-			return fmt.Errorf("the source has not answered the writes of mirror %q's clients (connections that wait: %d): %w", f.mirror, busy, context.Cause(ctx))
+			return fmt.Errorf("the source has not answered the writes of mirror %q's clients (connections that wait: %d): %w",
+				f.mirror, busy, context.Cause(ctx))
 		}
 	}
 }

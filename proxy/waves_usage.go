@@ -91,7 +91,10 @@ func (s *session) Knows(kind waves.Kind, byID bool, name []byte) bool {
 // noteAllowed returns the edit that notes a request's facts once the broker has allowed them, or nil if none is new. Otherwise
 // anybody could hold up a switch, or close a group on the source, by naming it.
 func (s *session) noteAllowed(key, version int16, facts []waves.Fact) moved.Edit {
-	facts = slices.DeleteFunc(facts, func(f waves.Fact) bool { _, known := s.visit.watch.facts[f]; return known })
+	facts = slices.DeleteFunc(facts, func(f waves.Fact) bool {
+		_, known := s.visit.watch.facts[f]
+		return known
+	})
 	if len(facts) == 0 {
 		return nil
 	}

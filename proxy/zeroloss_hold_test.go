@@ -44,7 +44,10 @@ func heldFront(t testing.TB, limits func(*Limits), record string) (f *Front, gat
 			}}}).AppendTo(nil)
 		}
 		return (&kmsg.FetchResponse{Version: h.Version, Topics: []kmsg.FetchResponseTopic{{
-			Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{{HighWatermark: n + 1, RecordBatches: proxytest.Batch(t, n, 0, proxytest.Record{Value: record})}},
+			Topic: "t",
+			Partitions: []kmsg.FetchResponseTopicPartition{
+				{HighWatermark: n + 1, RecordBatches: proxytest.Batch(t, n, 0, proxytest.Record{Value: record})},
+			},
 		}}}).AppendTo(nil)
 	}))
 	f = testProxy(t, "", func(o *Options) {
@@ -87,7 +90,11 @@ func TestAConnectionIsMutedBehindAWriteThatWaits(t *testing.T) {
 		f, gate, asked := heldFront(t, func(*Limits) {}, "")
 		c, began := dialRaw(t, f.p), time.Now()
 		for n := range int32(3) {
-			c.send(request(protocol.KeyProduce, 3, n, nil, (&kmsg.ProduceRequest{Version: 3, Acks: 1, TimeoutMillis: int32(timeout.Milliseconds())}).AppendTo(nil)))
+			c.send(request(protocol.KeyProduce, 3, n, nil, (&kmsg.ProduceRequest{
+				Version:       3,
+				Acks:          1,
+				TimeoutMillis: int32(timeout.Milliseconds()),
+			}).AppendTo(nil)))
 			time.Sleep(muteAfter * 3 / 4)
 		}
 		require.EqualValues(t, 2, asked.Load(), "the last one came too late to stream")

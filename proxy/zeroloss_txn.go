@@ -115,7 +115,8 @@ func (r *recording) try() {
 func (r *recording) ifOpen(then func([]partkey.Key)) {
 	q := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{r.step.ID}}
 	if _, _, ok := r.x.UpstreamVersion(q.Key()); !ok {
-		r.x.Log().Warn("no transaction can end, because zero_loss.transactions needs brokers of Kafka 3.0 or later", "transactional_id", r.step.ID)
+		r.x.Log().Warn("no transaction can end, because zero_loss.transactions needs brokers of Kafka 3.0 or later",
+			"transactional_id", r.step.ID)
 		r.refuse(kerr.CoordinatorLoadInProgress.Code)
 		return
 	}

@@ -80,7 +80,8 @@ func withTable(name, table string) (string, error) {
 func measuredTable(f cost.Figures) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "| measured on %s, %s | median |\n|---|---|\n", f.Machine, f.Date)
-	fmt.Fprintf(&b, "| a steady %.0f MB/s, mirrored and read once | %.2f cores; p99 %.2f ms |\n", f.Steady.MBs, f.Steady.Cores, f.Steady.P99Ms)
+	fmt.Fprintf(&b, "| a steady %.0f MB/s, mirrored and read once | %.2f cores; p99 %.2f ms |\n",
+		f.Steady.MBs, f.Steady.Cores, f.Steady.P99Ms)
 	fmt.Fprintf(&b, "| catching up, at %.0f MB/s | %.2f CPU s per GB; %.0f MB |\n", f.CatchUpMBs, f.MirrorCPU, f.MirrorMB)
 	fmt.Fprintf(&b, "| serving readers at full speed | %.2f CPU s per GB; %.0f MB |\n", f.ReadCPU, f.ReadMB)
 	fmt.Fprintf(&b, "| each further partition | %s |\n", cost.Size(f.PartitionMB*1e6))

@@ -53,7 +53,11 @@ func TestNewestRunCounts(t *testing.T) {
 		s := &report.Scenario{Name: "latency"}
 		for _, cpu := range []float64{10, 90, 20} {
 			s.Samples = append(s.Samples,
-				report.Sample{Peer: report.Subject, Case: "1000 records/s", Values: map[string]float64{"cpu_pct": cpu + float64(i), "p99_ms": 3}},
+				report.Sample{
+					Peer:   report.Subject,
+					Case:   "1000 records/s",
+					Values: map[string]float64{"cpu_pct": cpu + float64(i), "p99_ms": 3},
+				},
 				report.Sample{Peer: "rival", Case: "1000 records/s", Values: map[string]float64{"cpu_pct": 500, "p99_ms": 50}})
 		}
 		run := report.Run{Started: time.Unix(int64(i), 0), Scenarios: []*report.Scenario{s}}

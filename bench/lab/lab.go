@@ -75,7 +75,16 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Lab{Dir: dir, remove: remove, logs: o.LogRoot, brief: o.Brief, Acks: o.Acks, Scale: o.Scale, ProfileDir: o.ProfileDir, Logf: o.Logf}
+	l := &Lab{
+		Dir:        dir,
+		remove:     remove,
+		logs:       o.LogRoot,
+		brief:      o.Brief,
+		Acks:       o.Acks,
+		Scale:      o.Scale,
+		ProfileDir: o.ProfileDir,
+		Logf:       o.Logf,
+	}
 	defer func() {
 		if err != nil {
 			l.Close()
@@ -133,7 +142,9 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 
 // JVMScript is what Kafka's own kafka-run-class.sh gives every JVM, if nothing
 // else is asked for.
-var JVMScript = []string{"-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent"}
+var JVMScript = []string{
+	"-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent",
+}
 
 // broker is a broker with the compiler, the collector and the heap that Kafka's
 // own scripts start servers with, not those that make tests start quickly: a heap

@@ -48,8 +48,12 @@ func (l *Lab) writeCertificate() error {
 		return err
 	}
 	self := &x509.Certificate{
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(48 * time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1), net.ParseIP(link.There)},
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
+		NotBefore:             time.Now().Add(-time.Hour),
+		NotAfter:              time.Now().Add(48 * time.Hour),
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1), net.ParseIP(link.There)},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
 	}
 	self.Subject.CommonName = "broker"
 	cert, err := x509.CreateCertificate(rand.Reader, self, self, key.Public(), key)
@@ -67,7 +71,13 @@ func (l *Lab) writeCertificate() error {
 
 // secure gives a broker a listener with TLS and SCRAM, which also takes unsigned tokens.
 func (l *Lab) secure(o *testkafka.Options, broker int, at Relayed) {
-	o.Listeners = append(o.Listeners, testkafka.Listener{Name: secureListener, Broker: broker, Protocol: "SASL_SSL", Listen: at.Inner, Advertised: at.Outer})
+	o.Listeners = append(o.Listeners, testkafka.Listener{
+		Name:       secureListener,
+		Broker:     broker,
+		Protocol:   "SASL_SSL",
+		Listen:     at.Inner,
+		Advertised: at.Outer,
+	})
 	maps.Copy(o.Props, map[string]string{
 		"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": l.Keystore(),
 		"listener.name.secure.sasl.enabled.mechanisms":        "SCRAM-SHA-512,OAUTHBEARER",

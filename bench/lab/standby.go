@@ -12,7 +12,14 @@ import (
 func (l *Lab) Standby(ctx context.Context) (_ *Lab, end func(), err error) {
 	props := patientReplicas(3)
 	props["broker.session.timeout.ms"] = "9000"
-	c, err := testkafka.Up(ctx, l.Dir, testkafka.Options{Name: "standby", Brokers: 3, Heap: "512m", LogRoot: l.logs, Logf: l.Logf, Props: props})
+	c, err := testkafka.Up(ctx, l.Dir, testkafka.Options{
+		Name:    "standby",
+		Brokers: 3,
+		Heap:    "512m",
+		LogRoot: l.logs,
+		Logf:    l.Logf,
+		Props:   props,
+	})
 	if err != nil {
 		return nil, nil, fmt.Errorf("start the standby: %w", err)
 	}

@@ -19,8 +19,10 @@ func (l *Lab) FillTransactions(ctx context.Context, s Shape) (Data, error) {
 	all, ctx := errgroup.WithContext(ctx)
 	for n := range producers {
 		all.Go(func() error {
-			cl, err := kgo.NewClient(kgo.SeedBrokers(l.Source.Addr(1)), kgo.TransactionalID(fmt.Sprint(s.Topic, n)), kgo.DefaultProduceTopic(s.Topic),
-				kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(time.Second), kgo.ConcurrentTransactionsBackoff(time.Millisecond))
+			cl, err := kgo.NewClient(kgo.SeedBrokers(l.Source.Addr(1)),
+				kgo.TransactionalID(fmt.Sprint(s.Topic, n)), kgo.DefaultProduceTopic(s.Topic),
+				kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(time.Second),
+				kgo.ConcurrentTransactionsBackoff(time.Millisecond))
 			if err != nil {
 				return err
 			}

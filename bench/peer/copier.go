@@ -27,7 +27,9 @@ func StartCopier(ctx context.Context, l *lab.Lab, o CopierOptions) (*Process, er
 	if err := lab.Create(ctx, l.Dest, o.Dst, o.Partitions, o.Configs); err != nil && !errors.Is(err, kerr.TopicAlreadyExists) {
 		return nil, err
 	}
-	args := []string{"copy", "-from", cmp.Or(o.Source, l.Source.Addr(1)), "-to", cmp.Or(o.Dest, l.Dest.Addr(1)), "-src", o.Topic, "-dst", o.Dst}
+	args := []string{
+		"copy", "-from", cmp.Or(o.Source, l.Source.Addr(1)), "-to", cmp.Or(o.Dest, l.Dest.Addr(1)), "-src", o.Topic, "-dst", o.Dst,
+	}
 	if l.LogsIn {
 		args = append(args, "-ca", l.Certificate(), "-user", lab.User, "-password", lab.Password)
 	}

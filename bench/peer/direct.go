@@ -12,5 +12,6 @@ func StartProduce(ctx context.Context, l *lab.Lab, topic, dst string, partitions
 	if err := lab.Create(ctx, l.Dest, dst, partitions, nil); err != nil {
 		return nil, err
 	}
-	return start(l, "produce", l.Program("worker"), "produce", "-dir", l.Source.LogDir(1), "-src", topic, "-to", l.Dest.Addr(1), "-dst", dst)
+	return start(l, "produce", l.Program("worker"), "produce",
+		"-dir", l.Source.LogDir(1), "-src", topic, "-to", l.Dest.Addr(1), "-dst", dst)
 }

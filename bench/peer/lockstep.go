@@ -74,7 +74,8 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 		if err != nil {
 			return nil, err
 		}
-		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}", l.Certificate(), lab.User, ls.password)
+		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}",
+			l.Certificate(), lab.User, ls.password)
 		if o.Swaps {
 			ls.users, err = tempFile(l, "users-*.yaml", ls.usersText())
 			if err != nil {
@@ -129,10 +130,12 @@ func (ls *Lockstep) file(source, dest string) string {
 	case len(o.Topics) == 0:
 		return text + "clusters: [{name: far, " + dest + "}]\n"
 	case o.OneWay:
-		text += fmt.Sprintf("destination: {%s}\nmirrors:\n  - name: %s\n    source: {%s}\n    topics: {%s}\n", dest, oneWayMirror, source, topics)
+		text += fmt.Sprintf("destination: {%s}\nmirrors:\n  - name: %s\n    source: {%s}\n    topics: {%s}\n",
+			dest, oneWayMirror, source, topics)
 	default:
 		site := map[bool]string{false: "far", true: "near"}[o.Near]
-		text += fmt.Sprintf("clusters: [{name: near, %s}, {name: far, %s}]\ninstance: {site: %s, id: %[3]s-%d}\n", source, dest, site, o.Machine)
+		text += fmt.Sprintf("clusters: [{name: near, %s}, {name: far, %s}]\ninstance: {site: %s, id: %[3]s-%d}\n",
+			source, dest, site, o.Machine)
 		text += fmt.Sprintf("mirrors:\n  - name: %s\n    topics: {%s, on_exclude: hold}\n", pairedMirror, topics)
 	}
 	text += "    acks: " + ls.lab.Acks + "\n"
@@ -254,7 +257,8 @@ func shares(metrics string) int {
 
 // Protects says whether zero_loss protects a topic at this moment.
 func (ls *Lockstep) Protects(ctx context.Context, topic string) bool {
-	return regexp.MustCompile(`(?m)^lockstep_zero_loss_protected\{.*topic="` + regexp.QuoteMeta(topic) + `".*\} 1`).MatchString(ls.get(ctx, "/metrics"))
+	return regexp.MustCompile(`(?m)^lockstep_zero_loss_protected\{.*topic="` +
+		regexp.QuoteMeta(topic) + `".*\} 1`).MatchString(ls.get(ctx, "/metrics"))
 }
 
 // Mirrors says whether this instance is the one that mirrors a topic (of one

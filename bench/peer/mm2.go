@@ -64,7 +64,8 @@ func StartMM2(ctx context.Context, l *lab.Lab, o MM2Options) (*Process, error) {
 	if l.LogsIn {
 		o.Extra = fmt.Sprintf(mm2Login, l.Certificate(), lab.User, lab.Password) + o.Extra
 	}
-	path, err := tempFile(l, "mm2-*.properties", mm2Properties(cmp.Or(o.Source, l.Source.Addr(1)), cmp.Or(o.Dest, l.Dest.Addr(1)), o)+o.Extra)
+	path, err := tempFile(l,
+		"mm2-*.properties", mm2Properties(cmp.Or(o.Source, l.Source.Addr(1)), cmp.Or(o.Dest, l.Dest.Addr(1)), o)+o.Extra)
 	if err != nil {
 		return nil, err
 	}
@@ -90,9 +91,11 @@ func mm2Properties(source, dest string, o MM2Options) string {
 	var b strings.Builder
 	s, d := fmt.Sprintf("s%d", o.N), fmt.Sprintf("d%d", o.N)
 	fmt.Fprintf(&b, "clusters = %s, %s\n%s.bootstrap.servers = %s\n%s.bootstrap.servers = %s\n", s, d, s, source, d, dest)
-	fmt.Fprintf(&b, "%s->%s.enabled = true\n%s->%s.enabled = false\n%s->%s.topics = %s\n%s->%s.groups = none-such\n", s, d, d, s, s, d, o.Topic, s, d)
+	fmt.Fprintf(&b, "%s->%s.enabled = true\n%s->%s.enabled = false\n%s->%s.topics = %s\n%s->%s.groups = none-such\n",
+		s, d, d, s, s, d, o.Topic, s, d)
 	for _, k := range []string{
-		"replication.factor", "checkpoints.topic.replication.factor", "heartbeats.topic.replication.factor", "offset-syncs.topic.replication.factor",
+		"replication.factor", "checkpoints.topic.replication.factor",
+		"heartbeats.topic.replication.factor", "offset-syncs.topic.replication.factor",
 		"offset.storage.replication.factor", "status.storage.replication.factor", "config.storage.replication.factor",
 	} {
 		fmt.Fprintf(&b, "%s = 1\n", k)

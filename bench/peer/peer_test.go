@@ -32,7 +32,13 @@ func TestHAProxyConfig(t *testing.T) {
 // A scenario gets the file of the guides unless it asks for the older form.
 func TestLockstepFile(t *testing.T) {
 	load := func(o LockstepOptions) *config.Config {
-		ls := &Lockstep{Addr: "127.0.0.1:100", Admin: "127.0.0.1:101", ports: &testkafka.Ports{First: 100}, lab: &lab.Lab{Acks: "all"}, options: o}
+		ls := &Lockstep{
+			Addr:    "127.0.0.1:100",
+			Admin:   "127.0.0.1:101",
+			ports:   &testkafka.Ports{First: 100},
+			lab:     &lab.Lab{Acks: "all"},
+			options: o,
+		}
 		c, err := config.Parse([]byte(ls.file(`bootstrap: ["127.0.0.1:1"]`, `bootstrap: ["127.0.0.1:2"]`)))
 		require.NoError(t, err)
 		require.Equal(t, []string{"127.0.0.1:2"}, c.Destination.Bootstrap)

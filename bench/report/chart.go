@@ -126,7 +126,10 @@ func (s *Scenario) bars(p *plot.Plot) (vg.Length, error) {
 		bar.LineStyle.Width = 0
 		bar.Color = s.colour(r.peer)
 		// The value stands behind the bar.
-		label, err := plotter.NewLabels(plotter.XYLabels{XYs: []plotter.XY{{X: sp.Max, Y: float64(at)}}, Labels: []string{number(sp.Median, m.Digits)}})
+		label, err := plotter.NewLabels(plotter.XYLabels{
+			XYs:    []plotter.XY{{X: sp.Max, Y: float64(at)}},
+			Labels: []string{number(sp.Median, m.Digits)},
+		})
 		if err != nil {
 			return 0, err
 		}
@@ -147,7 +150,10 @@ func (s *Scenario) bars(p *plot.Plot) (vg.Length, error) {
 	p.NominalY(names...)
 	p.X.Min = 0
 	p.X.Max *= 1.12
-	p.X.Label.Text = m.Title + " (median; line: min to max; " + map[bool]string{true: "less is better)", false: "more is better)"}[m.Smaller]
+	p.X.Label.Text = m.Title + " (median; line: min to max; " + map[bool]string{
+		true:  "less is better)",
+		false: "more is better)",
+	}[m.Smaller]
 	return vg.Points(106) + vg.Length(n)*vg.Points(22), nil
 }
 

@@ -37,7 +37,9 @@ func (r *Run) Gate(w io.Writer, build string) error {
 			what := strings.TrimSuffix(s.Title+", "+x.Case, ", ") + ": " + m.Title
 			before, now := SpreadOf(s.values(row{other, x.Case}, x.Metric)).Median, SpreadOf(s.values(row{Subject, x.Case}, x.Metric)).Median
 			v := x.verdict(math.Abs(now - before))
-			cells := table.Row{what, number(before, m.Digits), number(now, m.Digits), fmt.Sprintf("%.2f (%.2f–%.2f)", x.Median, x.Min, x.Max), x.N, v}
+			cells := table.Row{
+				what, number(before, m.Digits), number(now, m.Digits), fmt.Sprintf("%.2f (%.2f–%.2f)", x.Median, x.Min, x.Max), x.N, v,
+			}
 			if x.N == 0 {
 				cells = table.Row{what, "–", "–", "–", 0, v}
 			}

@@ -95,7 +95,8 @@ instead: MirrorMaker 2, a plain consumer and producer in Go ("kgo copier"), and 
 such as a relay that only passes bytes on, which no mirror could reach.
 
 Everything ran on one machine, so the absolute figures say little about yours, and the ratios say more.
-[Running the benchmarks](../benchmarking.md) describes the method. ` + "`make bench-docs`" + ` generates this page from the newest results in
+[Running the benchmarks](../benchmarking.md) describes the method. ` +
+		"`make bench-docs`" + ` generates this page from the newest results in
 ` + "`bench/results/`" + `.
 
 - In each round, Lockstep and its peers take turns with the same brokers and the same data. A ratio compares Lockstep with a peer in the same round,
@@ -138,7 +139,8 @@ func (r *Run) warning() string {
 	if len(w) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("Run %q: %s. Take its figures for a check that the bench works, not for a measurement.", r.Mode, strings.Join(w, "; "))
+	return fmt.Sprintf("Run %q: %s. Take its figures for a check that the bench works, not for a measurement.",
+		r.Mode, strings.Join(w, "; "))
 }
 
 // headline has the ratios that the scenarios stand for.
@@ -160,7 +162,10 @@ func headline(b *strings.Builder, list []shown) {
 			if r.Limit {
 				better = "(a limit)"
 			}
-			t.AppendRow(table.Row{what + ": " + m.Title, r.Peer, r.N, fmt.Sprintf("**%s** (%s–%s)", number(r.Median, 2), number(r.Min, 2), number(r.Max, 2)), better})
+			t.AppendRow(table.Row{
+				what + ": " + m.Title, r.Peer, r.N,
+				fmt.Sprintf("**%s** (%s–%s)", number(r.Median, 2), number(r.Min, 2), number(r.Max, 2)), better,
+			})
 			rows++
 		}
 	}
@@ -239,7 +244,8 @@ func oneLine(s string) string {
 
 func (r *Run) describe(b *strings.Builder) {
 	loads := r.loads()
-	fmt.Fprintf(b, "Run %q, %s, %s:\n\n", r.Mode, r.Started.UTC().Format("2006-01-02 15:04 MST"), (time.Duration(r.Seconds) * time.Second).String())
+	fmt.Fprintf(b, "Run %q, %s, %s:\n\n", r.Mode, r.Started.UTC().Format("2006-01-02 15:04 MST"),
+		(time.Duration(r.Seconds) * time.Second).String())
 	fmt.Fprintf(b, "- Machine: %d × %s, %s GB of memory, Linux %s, %s. Everything is on it, over loopback.\n",
 		r.Machine.CPUs, r.Machine.Processor, number(float64(r.Machine.Memory)/1e9, 0), r.Machine.Kernel, r.Machine.Go)
 	fmt.Fprintf(b, "- Load average of the last minute: %s before the start; before single measurements %s to %s (with what ran before them).\n",

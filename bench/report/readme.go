@@ -28,7 +28,8 @@ func Readme(runs []*Run, otherMachines ...*Run) (string, error) {
 	} {
 		r, ok := h.ratio(list, h.peer)
 		if !ok {
-			return "", fmt.Errorf("scenario %s has no ratio of %s in %d rounds for the README: run make bench", h.scenario, h.metric, PublishedRounds)
+			return "", fmt.Errorf("scenario %s has no ratio of %s in %d rounds for the README: run make bench",
+				h.scenario, h.metric, PublishedRounds)
 		}
 		for _, other := range otherMachines {
 			there, measured := h.ratio(newest([]*Run{other}), h.peer)

@@ -21,8 +21,13 @@ func sample(round int, peer string, mbs, cpu float64) Sample {
 
 func scenario() *Scenario {
 	return &Scenario{
-		Name: "x", Title: "X", About: "About it.", Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb"}, Ratios: []string{"mb_s", "cpu_s_gb"}, Chart: "mb_s",
-		Limits: []string{"bare relay"},
+		Name:    "x",
+		Title:   "X",
+		About:   "About it.",
+		Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb"},
+		Ratios:  []string{"mb_s", "cpu_s_gb"},
+		Chart:   "mb_s",
+		Limits:  []string{"bare relay"},
 		Samples: []Sample{
 			sample(1, "kgo copier", 100, 2), sample(1, Subject, 150, 1), sample(1, "bare relay", 900, 0.5),
 			sample(2, Subject, 180, 1.2), sample(2, "kgo copier", 200, 2), sample(2, "bare relay", 900, 0.5),
@@ -100,7 +105,8 @@ func TestSuperlinearBeyondNoise(t *testing.T) {
 	require.Empty(t, at([2]float64{10, 1}, [2]float64{100, 13}), "an exponent of 1.11")
 	require.Len(t, at([2]float64{10, 1}, [2]float64{100, 16}), 1)
 	require.Len(t, at([2]float64{10, 0.01}, [2]float64{100, 0.4}), 1, "the rise counts, not where it began")
-	require.Empty(t, at([2]float64{10, 1}, [2]float64{10, 3}, [2]float64{10, 1}, [2]float64{100, 16}), "up to 16 from 3 is less than tenfold")
+	require.Empty(t, at([2]float64{10, 1}, [2]float64{10, 3}, [2]float64{10, 1}, [2]float64{100, 16}),
+		"up to 16 from 3 is less than tenfold")
 }
 
 // What lasted a moment only is named, and compared with nothing.
@@ -155,7 +161,14 @@ func TestTextNamesWhatIsLeftOut(t *testing.T) {
 }
 
 func results() *Run {
-	r := &Run{Mode: "core", Started: time.Unix(1e9, 0), Scale: 0.5, LoadStart: 3, Versions: map[string]string{"Kafka": "4.3.1"}, Scenarios: []*Scenario{scenario()}}
+	r := &Run{
+		Mode:      "core",
+		Started:   time.Unix(1e9, 0),
+		Scale:     0.5,
+		LoadStart: 3,
+		Versions:  map[string]string{"Kafka": "4.3.1"},
+		Scenarios: []*Scenario{scenario()},
+	}
 	r.Machine.CPUs = 2
 	return r
 }
@@ -228,10 +241,18 @@ func TestSummary(t *testing.T) {
 
 // A row compares with the best rival, and says what it rests on.
 func TestSummaryNamesRoundsAndCommit(t *testing.T) {
-	r := &Run{Scale: 1, Versions: map[string]string{Subject: "commit abc1234"}, Scenarios: []*Scenario{{Name: "catchup", Ratios: []string{"mb_s"}}}}
+	r := &Run{
+		Scale:     1,
+		Versions:  map[string]string{Subject: "commit abc1234"},
+		Scenarios: []*Scenario{{Name: "catchup", Ratios: []string{"mb_s"}}},
+	}
 	add := func(peer string, rounds int, mbs float64) {
 		for round := range rounds {
-			r.Scenarios[0].Samples = append(r.Scenarios[0].Samples, Sample{Round: round, Peer: peer, Values: map[string]float64{"mb_s": mbs}})
+			r.Scenarios[0].Samples = append(r.Scenarios[0].Samples, Sample{
+				Round:  round,
+				Peer:   peer,
+				Values: map[string]float64{"mb_s": mbs},
+			})
 		}
 	}
 	r.Scenarios[0].Limits = []string{"bare relay"}
@@ -246,7 +267,11 @@ func TestSummaryNamesRoundsAndCommit(t *testing.T) {
 	add(TunedMirrorMaker, 4, 80)
 	_, err := Readme([]*Run{r})
 	require.ErrorContains(t, err, "scenario catchup has no ratio of mb_s in 5 rounds")
-	r.Scenarios[0].Samples = append(r.Scenarios[0].Samples, Sample{Round: 4, Peer: TunedMirrorMaker, Values: map[string]float64{"mb_s": 100}})
+	r.Scenarios[0].Samples = append(r.Scenarios[0].Samples, Sample{
+		Round:  4,
+		Peer:   TunedMirrorMaker,
+		Values: map[string]float64{"mb_s": 100},
+	})
 	require.Contains(t, summary(newest([]*Run{r})), "× kgo copier, tuned; 5.00 (4.00–5.00) × MirrorMaker 2, tuned | 5 |")
 }
 

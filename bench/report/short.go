@@ -59,5 +59,6 @@ func (s *Scenario) shortLine() string {
 	if len(list) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("Too short to mean much (less than %.1f s, or five ticks of CPU time), and not compared: %s.", leastSeconds, strings.Join(list, "; "))
+	return fmt.Sprintf("Too short to mean much (less than %.1f s, or five ticks of CPU time), and not compared: %s.",
+		leastSeconds, strings.Join(list, "; "))
 }

@@ -40,17 +40,23 @@ func ZeroLossPrice(runs []*Run) (string, bool) {
 			return "", false
 		}
 		run = list[i].run
-		for _, p := range [][2]string{{Unprotected, "an unprotected topic"}, {Subject, "**a protected topic**"}, {Stretched, "a stretched cluster"}} {
+		for _, p := range [][2]string{
+			{Unprotected, "an unprotected topic"},
+			{Subject, "**a protected topic**"},
+			{Stretched, "a stretched cluster"},
+		} {
 			median := func(kase, metric string) string {
 				found := SpreadOf(list[i].values(row{p[0], kase}, metric))
 				whole = whole && found.N >= PublishedRounds
 				return number(found.Median, 0)
 			}
 			fmt.Fprintf(&b, "| %d ms | %s | %s / %s | %s | %s / %s |\n", ms, p[1],
-				median(one, "ack_p50_ms"), median(one, "ack_p99_ms"), median(one, "produce_mb_s"), median(many, "ack_p50_ms"), median(many, "ack_p99_ms"))
+				median(one, "ack_p50_ms"), median(one, "ack_p99_ms"), median(one, "produce_mb_s"),
+				median(many, "ack_p50_ms"), median(many, "ack_p99_ms"))
 		}
 	}
-	fmt.Fprintf(&b, "\nThese are medians of `%s` on %d × %s, on %s.\n", run.Command(), run.Machine.CPUs, run.Machine.Processor, run.Started.Format(time.DateOnly))
+	fmt.Fprintf(&b, "\nThese are medians of `%s` on %d × %s, on %s.\n",
+		run.Command(), run.Machine.CPUs, run.Machine.Processor, run.Started.Format(time.DateOnly))
 	if note := run.warning(); note != "" {
 		b.WriteString("**" + note + "**\n")
 	}

@@ -14,8 +14,16 @@ func TestThePriceNeedsEveryFigure(t *testing.T) {
 			for i, peer := range []string{Unprotected, Subject, Stretched} {
 				wait := float64(10*i + ms + round)
 				s.Samples = append(s.Samples,
-					Sample{Peer: peer, Case: ProducersCase(1), Values: map[string]float64{"ack_p50_ms": wait, "ack_p99_ms": 2 * wait, "produce_mb_s": 50}},
-					Sample{Peer: peer, Case: ProducersCase(ManyProducers), Values: map[string]float64{"ack_p50_ms": 3 * wait, "ack_p99_ms": 4 * wait}})
+					Sample{
+						Peer:   peer,
+						Case:   ProducersCase(1),
+						Values: map[string]float64{"ack_p50_ms": wait, "ack_p99_ms": 2 * wait, "produce_mb_s": 50},
+					},
+					Sample{
+						Peer:   peer,
+						Case:   ProducersCase(ManyProducers),
+						Values: map[string]float64{"ack_p50_ms": 3 * wait, "ack_p99_ms": 4 * wait},
+					})
 			}
 		}
 		_, ok := ZeroLossPrice([]*Run{run})

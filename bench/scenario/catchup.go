@@ -98,7 +98,12 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 	}
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: k.name, Title: k.title, About: k.about, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb", "source_cpu_s_gb"}, Limits: []string{"bare relay", "direct produce"},
+			Name:    k.name,
+			Title:   k.title,
+			About:   k.about,
+			Chart:   "mb_s",
+			Ratios:  []string{"mb_s", "cpu_s_gb", "source_cpu_s_gb"},
+			Limits:  []string{"bare relay", "direct produce"},
 			Metrics: []string{"mb_s", "cpu_s_gb", "source_cpu_s_gb", "dest_cpu_s_gb", "rss_mb", "startup_s", "startup_cpu_s"},
 		},
 		Rounds: o.rounds(),
@@ -120,17 +125,20 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 		return (&copying{l: l, proc: p, data: data, dst: dst, began: began, start: start, whole: k.whole}).watch(ctx)
 	}
 	add := func(name string, do func(ctx context.Context, round int) (map[string]float64, error)) {
-		s.Runs = append(s.Runs, Run{Peer: name, Warms: name == report.Subject || name == copier, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
-			defer tidy(ctx, l, keepSource)
-			if k.busy {
-				other, err := peer.StartSpin(l)
-				if err != nil {
-					return nil, err
+		s.Runs = append(s.Runs, Run{
+			Peer: name, Warms: name == report.Subject || name == copier,
+			Do: func(ctx context.Context, round int) ([]report.Sample, error) {
+				defer tidy(ctx, l, keepSource)
+				if k.busy {
+					other, err := peer.StartSpin(l)
+					if err != nil {
+						return nil, err
+					}
+					defer other.End()
 				}
-				defer other.End()
-			}
-			return one(do(ctx, round))
-		}})
+				return one(do(ctx, round))
+			},
+		})
 	}
 	add(report.Subject, func(ctx context.Context, _ int) (map[string]float64, error) {
 		began := time.Now()

@@ -35,7 +35,11 @@ func consume(l *lab.Lab, o Options) *Scenario {
 	)
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: "consume", Title: "Consuming a mirrored topic", Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"}, Limits: []string{"direct"},
+			Name:   "consume",
+			Title:  "Consuming a mirrored topic",
+			Chart:  "mb_s",
+			Ratios: []string{"mb_s", "cpu_s_gb"},
+			Limits: []string{"direct"},
 			About: "After `lockstep switch`, two connections read 2 GiB of a mirrored topic, which they go through several times, 1 KiB records in batches of about 128 KiB, and throw it away. Through Lockstep offsets and leader epochs are the source's; " +
 				"direct and through HAProxy the same bytes come with the destination's offsets and the stamps in them. CPU is the proxy's.",
 			Metrics: []string{"mb_s", "cpu_s_gb", "dest_cpu_s_gb", "rss_mb"},
@@ -175,7 +179,11 @@ func through(l *lab.Lab, pid int, work func() (int64, error)) (map[string]float6
 		return nil, err
 	}
 	gb := float64(n) / 1e9
-	v := map[string]float64{"mb_s": gb * 1000 / took.Seconds(), "dest_cpu_s_gb": (b1.CPU - b0.CPU).Seconds() / gb, report.MeasuredSeconds: took.Seconds()}
+	v := map[string]float64{
+		"mb_s":                 gb * 1000 / took.Seconds(),
+		"dest_cpu_s_gb":        (b1.CPU - b0.CPU).Seconds() / gb,
+		report.MeasuredSeconds: took.Seconds(),
+	}
 	if pid != 0 {
 		lasted(v, took, p1.CPU-p0.CPU)
 		v["cpu_s_gb"], v["rss_mb"] = (p1.CPU-p0.CPU).Seconds()/gb, float64(p1.Peak)/1e6

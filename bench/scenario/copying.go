@@ -98,7 +98,8 @@ func (c *copying) watch(ctx context.Context) (map[string]float64, error) {
 			limit = 10 * time.Minute
 		}
 		if time.Since(c.began) > limit+c.start {
-			return nil, fmt.Errorf("%d of %d records arrived in %v\n%s", have, c.data.Records, time.Since(c.began).Round(time.Second), c.proc.Tail())
+			return nil, fmt.Errorf("%d of %d records arrived in %v\n%s",
+				have, c.data.Records, time.Since(c.began).Round(time.Second), c.proc.Tail())
 		}
 		if err := lab.Sleep(ctx, pause); err != nil {
 			return nil, err

@@ -19,7 +19,10 @@ const (
 func failover(l *lab.Lab, o Options) *Scenario {
 	return &Scenario{
 		Scenario: report.Scenario{
-			Name: "failover", Title: "Failover under load", Metrics: []string{"unwritable_s", "stop_s", "missing"}, Ratios: []string{"unwritable_s"},
+			Name:    "failover",
+			Title:   "Failover under load",
+			Metrics: []string{"unwritable_s", "stop_s", "missing"},
+			Ratios:  []string{"unwritable_s"},
 			About: "A producer writes up to 10,000 records of 1 KiB a second to 50 partitions of the source. It ends, `lockstep failover` runs at once, and a new producer writes through the proxy. " +
 				"The time runs from the last acknowledgement on the source until each partition has acknowledged a write on the destination; nobody's time to decide is in it. " +
 				"In the second case, Lockstep loses all connections to the source with that last acknowledgement, and new ones are refused. " +
@@ -56,7 +59,12 @@ func failOver(ctx context.Context, l *lab.Lab, lose bool) (map[string]float64, e
 	}
 	defer link.Close()
 	// With clusters, clients fail over by a switch, which switchAmongQuiet measures.
-	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{failoverTopic}, Source: l.FarSource.Outer, Profile: "failover", OneWay: true})
+	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{
+		Topics:  []string{failoverTopic},
+		Source:  l.FarSource.Outer,
+		Profile: "failover",
+		OneWay:  true,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +110,14 @@ func loadSource(ctx context.Context, l *lab.Lab, p *peer.Lockstep) (written int6
 	}
 	err = write()
 	if err == nil {
-		_, err = (&copying{l: l, proc: p.Process, data: lab.Data{Records: each}, dst: failoverTopic, began: time.Now(), whole: true}).watch(ctx)
+		_, err = (&copying{
+			l:     l,
+			proc:  p.Process,
+			data:  lab.Data{Records: each},
+			dst:   failoverTopic,
+			began: time.Now(),
+			whole: true,
+		}).watch(ctx)
 	}
 	tick := time.NewTicker(every)
 	defer tick.Stop()

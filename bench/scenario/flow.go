@@ -35,8 +35,12 @@ type latencies struct {
 
 func (v *latencies) replication() map[string]float64 {
 	m := map[string]float64{
-		"p50_ms": v.ackToArrival.Quantile(0.5), "p99_ms": v.ackToArrival.Quantile(0.99), "p999_ms": v.ackToArrival.Quantile(0.999), "max_ms": v.ackToArrival.Max(),
-		"due_p50_ms": v.dueToArrival.Quantile(0.5), "due_p99_ms": v.dueToArrival.Quantile(0.99),
+		"p50_ms":     v.ackToArrival.Quantile(0.5),
+		"p99_ms":     v.ackToArrival.Quantile(0.99),
+		"p999_ms":    v.ackToArrival.Quantile(0.999),
+		"max_ms":     v.ackToArrival.Max(),
+		"due_p50_ms": v.dueToArrival.Quantile(0.5),
+		"due_p99_ms": v.dueToArrival.Quantile(0.99),
 	}
 	for k, x := range v.usage {
 		m[k] = x
@@ -163,7 +167,11 @@ func (c *counting) run(ctx context.Context, producer *kgo.Client) (*latencies, e
 				}
 			}
 			r := &c.records[i]
-			producer.Produce(ctx, &kgo.Record{Topic: c.topic, Partition: int32(i % c.partitions), Value: c.value(uint64(i))}, func(_ *kgo.Record, err error) {
+			producer.Produce(ctx, &kgo.Record{
+				Topic:     c.topic,
+				Partition: int32(i % c.partitions),
+				Value:     c.value(uint64(i)),
+			}, func(_ *kgo.Record, err error) {
 				if err != nil {
 					failed.Store(&err)
 					return

@@ -86,7 +86,11 @@ func (g *groups) arrive(ctx context.Context, p *peer.Lockstep) error {
 func manyGroups(ctx context.Context, l *lab.Lab, profile string, n int) (v map[string]float64, err error) {
 	err = withGroups(ctx, l, n, func(g *groups) error {
 		began := time.Now()
-		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{groupTopic}, Profile: profile, Extra: "groups: {interval: 1s}"})
+		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{
+			Topics:  []string{groupTopic},
+			Profile: profile,
+			Extra:   "groups: {interval: 1s}",
+		})
 		if err != nil {
 			return err
 		}

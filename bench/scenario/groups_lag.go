@@ -24,7 +24,9 @@ func groupLag(l *lab.Lab, o Options) *Scenario {
 	n := int(l.Count(10_000, 100))
 	return &Scenario{
 		Scenario: report.Scenario{
-			Name: "groups", Title: plural(n, "consumer group"), Metrics: []string{"p50_ms", "p99_ms", "source_requests_s", "dest_requests_s", "cpu_pct", "rss_mb"},
+			Name:    "groups",
+			Title:   plural(n, "consumer group"),
+			Metrics: []string{"p50_ms", "p99_ms", "source_requests_s", "dest_requests_s", "cpu_pct", "rss_mb"},
 			About: "Each group has offsets in 4 partitions, and all are on the destination. First nobody commits, then 100 groups do so each second. " +
 				"The lag runs from a commit's answer on the source until the destination shows the offset, which is asked every 20 ms. " +
 				"The requests are all that Lockstep sends, with default settings.",
@@ -57,7 +59,12 @@ func (g *groups) follow(ctx context.Context, l *lab.Lab, lasts time.Duration) (o
 		return nil, err
 	}
 	defer dest.Close()
-	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{groupTopic}, Source: l.FarSource.Outer, Dest: l.Near.Outer, Profile: "groups"})
+	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{
+		Topics:  []string{groupTopic},
+		Source:  l.FarSource.Outer,
+		Dest:    l.Near.Outer,
+		Profile: "groups",
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -24,29 +24,55 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 	var out []*Scenario
 	for _, q := range []quantity{
 		{
-			name: "growth-partitions", title: "Growth: partitions", axis: "partitions", chart: "seconds", metrics: []string{"seconds", "cpu_s", "rss_mb"},
-			about: "A topic with so many partitions and one batch of 16 KiB in each, from the start of Lockstep until all is mirrored; making the topic on the destination and the brokers' delay for Lockstep's new group included.",
-			xs:    []int{10, 100, 500, 1000, 2000, 5000}, do: manyPartitions,
+			name:    "growth-partitions",
+			title:   "Growth: partitions",
+			axis:    "partitions",
+			chart:   "seconds",
+			metrics: []string{"seconds", "cpu_s", "rss_mb"},
+			about:   "A topic with so many partitions and one batch of 16 KiB in each, from the start of Lockstep until all is mirrored; making the topic on the destination and the brokers' delay for Lockstep's new group included.",
+			xs:      []int{10, 100, 500, 1000, 2000, 5000},
+			do:      manyPartitions,
 		},
 		{
-			name: "growth-batch", title: "Growth: records in a batch", axis: "records in a batch", chart: "mb_s", metrics: []string{"mb_s", "cpu_s_gb", "rss_mb"},
-			about: "Catch-up of 1 KiB records in batches of so many, 4 partitions.",
-			xs:    []int{1, 4, 16, 64, 256, 1000}, fixed: true, do: batchSize,
+			name:    "growth-batch",
+			title:   "Growth: records in a batch",
+			axis:    "records in a batch",
+			chart:   "mb_s",
+			metrics: []string{"mb_s", "cpu_s_gb", "rss_mb"},
+			about:   "Catch-up of 1 KiB records in batches of so many, 4 partitions.",
+			xs:      []int{1, 4, 16, 64, 256, 1000},
+			fixed:   true,
+			do:      batchSize,
 		},
 		{
-			name: "growth-spans", title: "Growth: spans and generations", axis: "failovers before", chart: "stop_s", metrics: []string{"stop_s", "start_s", "consume_mb_s", "rss_mb"},
-			about: "A topic that was stopped and started so many times, with some records mirrored in between: each time adds a native span and a generation. Then `stop`, `start`, and reading all of it through the proxy. Lockstep has the older file with `destination`.",
-			xs:    failovers, do: spans,
+			name:    "growth-spans",
+			title:   "Growth: spans and generations",
+			axis:    "failovers before",
+			chart:   "stop_s",
+			metrics: []string{"stop_s", "start_s", "consume_mb_s", "rss_mb"},
+			about:   "A topic that was stopped and started so many times, with some records mirrored in between: each time adds a native span and a generation. Then `stop`, `start`, and reading all of it through the proxy. Lockstep has the older file with `destination`.",
+			xs:      failovers,
+			do:      spans,
 		},
 		{
-			name: "growth-connections", title: "Growth: connections", axis: "connections", chart: "idle_rss_mb", metrics: []string{"seconds", "idle_rss_mb", "cpu_s"},
-			about: "So many clients connect through the proxy one after the other, ask for its versions, and stay.",
-			xs:    []int{1, 10, 100, 500, 1000, 2000}, do: connections,
+			name:    "growth-connections",
+			title:   "Growth: connections",
+			axis:    "connections",
+			chart:   "idle_rss_mb",
+			metrics: []string{"seconds", "idle_rss_mb", "cpu_s"},
+			about:   "So many clients connect through the proxy one after the other, ask for its versions, and stay.",
+			xs:      []int{1, 10, 100, 500, 1000, 2000},
+			do:      connections,
 		},
 		{
-			name: "growth-groups", title: "Growth: consumer groups", axis: "groups", chart: "seconds", metrics: []string{"seconds", "cpu_s", "rss_mb"},
-			about: "So many consumer groups with committed offsets in 4 partitions, from the start of Lockstep until all of them are on the destination (`groups.interval` 1 s), the brokers' delay for Lockstep's new group included.",
-			xs:    []int{10, 100, 1000, 10_000}, do: manyGroups,
+			name:    "growth-groups",
+			title:   "Growth: consumer groups",
+			axis:    "groups",
+			chart:   "seconds",
+			metrics: []string{"seconds", "cpu_s", "rss_mb"},
+			about:   "So many consumer groups with committed offsets in 4 partitions, from the start of Lockstep until all of them are on the destination (`groups.interval` 1 s), the brokers' delay for Lockstep's new group included.",
+			xs:      []int{10, 100, 1000, 10_000},
+			do:      manyGroups,
 		},
 	} {
 		out = append(out, grows(l, o, q))
@@ -91,7 +117,14 @@ func grows(l *lab.Lab, o Options, q quantity) *Scenario {
 }
 
 func manyPartitions(ctx context.Context, l *lab.Lab, profile string, n int) (map[string]float64, error) {
-	return caughtUp(ctx, l, profile, true, lab.Shape{Topic: "growth", Partitions: n, Bytes: int64(n) * 16 << 10, Record: 1024, Min: 16, Max: 16})
+	return caughtUp(ctx, l, profile, true, lab.Shape{
+		Topic:      "growth",
+		Partitions: n,
+		Bytes:      int64(n) * 16 << 10,
+		Record:     1024,
+		Min:        16,
+		Max:        16,
+	})
 }
 
 func batchSize(ctx context.Context, l *lab.Lab, profile string, n int) (map[string]float64, error) {
@@ -186,7 +219,11 @@ func connections(ctx context.Context, l *lab.Lab, profile string, n int) (map[st
 	if err != nil {
 		return nil, err
 	}
-	return map[string]float64{"seconds": time.Since(began).Seconds(), "idle_rss_mb": float64(after.RSS) / 1e6, "cpu_s": after.CPU.Seconds()}, nil
+	return map[string]float64{
+		"seconds":     time.Since(began).Seconds(),
+		"idle_rss_mb": float64(after.RSS) / 1e6,
+		"cpu_s":       after.CPU.Seconds(),
+	}, nil
 }
 
 // idle opens connections, and reads a process's usage before and with them.

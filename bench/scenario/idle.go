@@ -32,7 +32,10 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 	}
 	return &Scenario{
 		Scenario: report.Scenario{
-			Name: "idle", Title: fmt.Sprintf("%d idle partitions", n), Metrics: []string{"cpu_pct", "source_cpu_pct", "rss_mb"}, Ratios: []string{"source_cpu_pct"},
+			Name:    "idle",
+			Title:   fmt.Sprintf("%d idle partitions", n),
+			Metrics: []string{"cpu_pct", "source_cpu_pct", "rss_mb"},
+			Ratios:  []string{"source_cpu_pct"},
 			About: "A topic with one record in each partition is mirrored to its end. Then nobody writes or reads. One process of Lockstep runs through all rounds, and its peak RSS includes the first copy. " +
 				"Its CPU is that of at least the last minute, because it looks at all partitions once in that time. So the rounds overlap. " +
 				"The idle consumer lets the broker hold a Fetch for 500 ms, as Java's and librdkafka's do. The broker's CPU is what each of the two adds during its turn. A turn of some seconds mostly lacks those looks.",
@@ -90,7 +93,8 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 				if err != nil {
 					return nil, err
 				}
-				cl, err := kgo.NewClient(kgo.SeedBrokers(l.Source.Addr(1)), kgo.ConsumeTopics(data.Topic), kgo.FetchMaxWait(500*time.Millisecond))
+				cl, err := kgo.NewClient(kgo.SeedBrokers(l.Source.Addr(1)),
+					kgo.ConsumeTopics(data.Topic), kgo.FetchMaxWait(500*time.Millisecond))
 				if err != nil {
 					return nil, err
 				}

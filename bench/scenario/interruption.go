@@ -222,7 +222,8 @@ func stopAndStart(ctx context.Context, l *lab.Lab, o Options, partitions int) (m
 // verb runs a command of lockstep on a topic and waits until it is done.
 func verb(ctx context.Context, l *lab.Lab, p *peer.Lockstep, name, topic string) (seconds float64, err error) {
 	began := time.Now()
-	out, err := exec.CommandContext(ctx, l.Program("lockstep"), name, "--admin", "http://"+p.Admin, "--topic", topic, "--timeout", "10m").CombinedOutput()
+	out, err := exec.CommandContext(ctx, l.Program("lockstep"), name, "--admin", "http://"+
+		p.Admin, "--topic", topic, "--timeout", "10m").CombinedOutput()
 	if err != nil {
 		return 0, errors.Join(fmt.Errorf("lockstep %s: %w\n%s", name, err, out), p.Ended())
 	}

@@ -19,7 +19,11 @@ func latency(l *lab.Lab, o Options) *Scenario {
 	}
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: "latency", Title: "Replication latency", Chart: "p99_ms", Ratios: []string{"p50_ms", "p99_ms", "cpu_pct"}, Limits: []string{"bare pass", "source"},
+			Name:   "latency",
+			Title:  "Replication latency",
+			Chart:  "p99_ms",
+			Ratios: []string{"p50_ms", "p99_ms", "cpu_pct"},
+			Limits: []string{"bare pass", "source"},
 			About: "From the producer's acknowledgement on the source to the arrival at a consumer on the destination (of Lockstep: through its proxy, which takes the older file with `destination`), 1 KiB records, 4 partitions, " +
 				"sent on a fixed schedule whatever the answers. The columns from when a record was due count the producer's own delay too, so that nothing is omitted by a sender that waits. " +
 				"\"bare pass\" reads and writes each batch as it is, one request after the other, and its consumer reads from the broker: what two brokers and this machine take for it. " +
@@ -35,41 +39,44 @@ func latency(l *lab.Lab, o Options) *Scenario {
 	}
 	n := 0
 	add := func(name string, warm time.Duration, start func(ctx context.Context, topic string) (started, error)) {
-		s.Runs = append(s.Runs, Run{Peer: name, Warms: name == report.Subject || name == copier, Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
-			warm, lasts := warm, o.lasts()
-			if o.Mode == Core {
-				lasts = tailLasts
-			}
-			if round < 0 { // the brokers' warm-up; after a shorter one, their compilers slow down whoever goes first
-				warm, lasts = peerWarm, min(lasts, tailLasts)
-			}
-			defer tidy(ctx, l)
-			n++
-			topic := fmt.Sprintf("latency-%d", n)
-			if err := lab.Create(ctx, l.Source, topic, 4, nil); err != nil {
-				return nil, err
-			}
-			st, err := start(ctx, topic)
-			if err != nil {
-				return nil, err
-			}
-			defer st.end()
-			for i, rate := range rates {
-				f := flow{
-					from: l.Source.Addr(1), to: st.to, topic: topic, dst: st.name, partitions: 4, record: 1024,
-					rate: int(l.Count(int64(rate), 100)), warm: warm, lasts: lasts, proc: st.p,
+		s.Runs = append(s.Runs, Run{
+			Peer: name, Warms: name == report.Subject || name == copier,
+			Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
+				warm, lasts := warm, o.lasts()
+				if o.Mode == Core {
+					lasts = tailLasts
 				}
-				if i > 0 {
-					f.warm /= 2
+				if round < 0 { // the brokers' warm-up; after a shorter one, their compilers slow down whoever goes first
+					warm, lasts = peerWarm, min(lasts, tailLasts)
 				}
-				v, err := f.measure(ctx)
+				defer tidy(ctx, l)
+				n++
+				topic := fmt.Sprintf("latency-%d", n)
+				if err := lab.Create(ctx, l.Source, topic, 4, nil); err != nil {
+					return nil, err
+				}
+				st, err := start(ctx, topic)
 				if err != nil {
-					return out, err
+					return nil, err
 				}
-				out = append(out, report.Sample{Case: fmt.Sprintf("%d records/s", f.rate), Values: v.replication()})
-			}
-			return out, nil
-		}})
+				defer st.end()
+				for i, rate := range rates {
+					f := flow{
+						from: l.Source.Addr(1), to: st.to, topic: topic, dst: st.name, partitions: 4, record: 1024,
+						rate: int(l.Count(int64(rate), 100)), warm: warm, lasts: lasts, proc: st.p,
+					}
+					if i > 0 {
+						f.warm /= 2
+					}
+					v, err := f.measure(ctx)
+					if err != nil {
+						return out, err
+					}
+					out = append(out, report.Sample{Case: fmt.Sprintf("%d records/s", f.rate), Values: v.replication()})
+				}
+				return out, nil
+			},
+		})
 	}
 	add(report.Subject, goWarm, func(ctx context.Context, topic string) (started, error) {
 		// With clusters, no listener shows the copy while it is made.

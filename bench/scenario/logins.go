@@ -27,7 +27,15 @@ func logins(l *lab.Lab) *Scenario {
 		if err != nil {
 			return nil, err
 		}
-		shape := lab.Shape{Topic: fmt.Sprint(user, round), Partitions: 4, Bytes: l.Count(384<<20, 4<<20), Record: 1024, Min: 100, Max: 150, Login: login}
+		shape := lab.Shape{
+			Topic:      fmt.Sprint(user, round),
+			Partitions: 4,
+			Bytes:      l.Count(384<<20, 4<<20),
+			Record:     1024,
+			Min:        100,
+			Max:        150,
+			Login:      login,
+		}
 		large, err := loggedIn(ctx, l, front, shape, shape.Bytes)
 		if err != nil {
 			return nil, err
@@ -47,7 +55,11 @@ func logins(l *lab.Lab) *Scenario {
 
 // atBothFronts gives a scenario its two peers, a front that swaps and one that passes. A turn gets the user that can log in there.
 // Each turn starts its own instance. Two that ran side by side would have different duties, and keep them through all rounds.
-func atBothFronts(l *lab.Lab, s *Scenario, turn func(ctx context.Context, front *peer.Lockstep, user string, round int) ([]report.Sample, error)) *Scenario {
+func atBothFronts(
+	l *lab.Lab,
+	s *Scenario,
+	turn func(ctx context.Context, front *peer.Lockstep, user string, round int) ([]report.Sample, error),
+) *Scenario {
 	peers := []struct{ name, user string }{{report.Subject, lab.SwappedUser}, {report.PassedLogins, lab.ClientUser}}
 	s.Prepare = func(ctx context.Context) error {
 		if err := clear(ctx, l); err != nil {

@@ -103,8 +103,12 @@ func (d delayed) scenario(l *lab.Lab, o Options) *Scenario {
 	var data lab.Data
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: d.name, Title: d.title, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb", "startup_s"}, Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
-			About: fmt.Sprintf("%s A relay has no TCP window, so this is a destination with tuned socket buffers. What arrives within %v after the first record counts.", d.about, lasts),
+			Name:    d.name,
+			Title:   d.title,
+			Chart:   "mb_s",
+			Ratios:  []string{"mb_s", "cpu_s_gb", "startup_s"},
+			Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
+			About:   fmt.Sprintf("%s A relay has no TCP window, so this is a destination with tuned socket buffers. What arrives within %v after the first record counts.", d.about, lasts),
 		},
 		Rounds: o.rounds(),
 		Prepare: func(ctx context.Context) (err error) {
@@ -152,7 +156,13 @@ func (d delayed) scenario(l *lab.Lab, o Options) *Scenario {
 	}
 	add(report.Subject, func(ctx context.Context, data lab.Data) (*peer.Process, string, func(), error) {
 		w.Build = l.Build // w may have a lab of its own
-		p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{data.Topic}, Source: w.source, Dest: w.dest, Profile: d.name, OneWay: o.OneWay})
+		p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{
+			Topics:  []string{data.Topic},
+			Source:  w.source,
+			Dest:    w.dest,
+			Profile: d.name,
+			OneWay:  o.OneWay,
+		})
 		if err != nil {
 			return nil, "", nil, err
 		}
@@ -161,7 +171,13 @@ func (d delayed) scenario(l *lab.Lab, o Options) *Scenario {
 	for _, name := range []string{copier, tunedCopier} {
 		add(name, func(ctx context.Context, d lab.Data) (*peer.Process, string, func(), error) {
 			p, err := peer.StartCopier(ctx, w.Lab, peer.CopierOptions{
-				Source: w.source, Dest: w.dest, Topic: d.Topic, Dst: "copied", Partitions: d.Partitions, LZ4: d.LZ4, Tuned: name == tunedCopier,
+				Source:     w.source,
+				Dest:       w.dest,
+				Topic:      d.Topic,
+				Dst:        "copied",
+				Partitions: d.Partitions,
+				LZ4:        d.LZ4,
+				Tuned:      name == tunedCopier,
 			})
 			if err != nil {
 				return nil, "", nil, err

@@ -34,12 +34,15 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "proxy", Title: "The proxy alone", Chart: "consume_cpu_s_gb", Limits: []string{"direct"},
-			Ratios: []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb", "through_p50_ms", "through_p99_ms", "idle_rss_mb"},
+			Ratios: []string{
+				"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb", "through_p50_ms", "through_p99_ms", "idle_rss_mb",
+			},
 			About: "No topic is mirrored: everything passes through. 2 GiB of 1 KiB records in batches of about 128 KiB are produced, and consumed twice, over two connections; " +
 				"1,000 records a second are sent on a fixed schedule and consumed, both through the proxy; 1,000 connections are idle. \"Added\" is the difference to \"direct\" in the same round, from due to consumed. CPU and RSS are the proxy's. " +
 				"Lockstep's file has one cluster, that of the front at two sites has two, and that of the front before a switch has the older key `destination`.",
 			Metrics: []string{
-				"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb", "ack_p50_ms", "ack_p99_ms", "through_p50_ms", "through_p99_ms",
+				"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb",
+				"ack_p50_ms", "ack_p99_ms", "through_p50_ms", "through_p99_ms",
 				"added_p50_ms", "added_p99_ms", "rss_mb", "idle_rss_mb", "idle_kb_connection",
 			},
 		},
@@ -56,7 +59,14 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			}
 			// The front's source is the broker that all other peers lead to. The older form's front is measured beside that of
 			// clusters, to show what a second ledger costs a request.
-			reversed := peer.LockstepOptions{OneWay: true, Front: true, Profile: "front", Topics: []string{"none-such"}, Source: l.Dest.Addr(1), Dest: l.Source.Addr(1)}
+			reversed := peer.LockstepOptions{
+				OneWay:  true,
+				Front:   true,
+				Profile: "front",
+				Topics:  []string{"none-such"},
+				Source:  l.Dest.Addr(1),
+				Dest:    l.Source.Addr(1),
+			}
 			front, err = peer.StartLockstep(ctx, l, reversed)
 			if err != nil {
 				return err
@@ -152,7 +162,15 @@ func (o Other) pid() int {
 }
 
 // proxied measures one proxy (or none, with pid 0).
-func proxied(ctx context.Context, l *lab.Lab, topic, addr string, pid int, bytes int64, lasts time.Duration, connections int) (map[string]float64, error) {
+func proxied(
+	ctx context.Context,
+	l *lab.Lab,
+	topic, addr string,
+	pid int,
+	bytes int64,
+	lasts time.Duration,
+	connections int,
+) (map[string]float64, error) {
 	shape := lab.Shape{Topic: topic, Partitions: 4, Bytes: bytes, Record: 1024, Min: 100, Max: 150}
 	if err := lab.Create(ctx, l.Dest, topic, shape.Partitions, nil); err != nil {
 		return nil, err
@@ -170,7 +188,17 @@ func proxied(ctx context.Context, l *lab.Lab, topic, addr string, pid int, bytes
 		if err := lab.Create(ctx, l.Dest, topic+"-slow", 4, nil); err != nil {
 			return nil, err
 		}
-		f := flow{from: addr, to: addr, topic: topic + "-slow", dst: topic + "-slow", partitions: 4, record: 1024, rate: 1000, warm: 2 * time.Second, lasts: lasts}
+		f := flow{
+			from:       addr,
+			to:         addr,
+			topic:      topic + "-slow",
+			dst:        topic + "-slow",
+			partitions: 4,
+			record:     1024,
+			rate:       1000,
+			warm:       2 * time.Second,
+			lasts:      lasts,
+		}
 		lat, err := f.measure(ctx)
 		if err != nil {
 			return nil, err
@@ -205,7 +233,9 @@ func inAndOut(ctx context.Context, l *lab.Lab, addr string, pid int, shape lab.S
 	}
 	ways := map[string]map[string]float64{"produce_": in}
 	if read > 0 {
-		ways["consume_"], err = through(l, pid, func() (int64, error) { return readTimes(ctx, addr, lab.Data{Shape: shape, Ends: ends}, read) })
+		ways["consume_"], err = through(l, pid, func() (int64, error) {
+			return readTimes(ctx, addr, lab.Data{Shape: shape, Ends: ends}, read)
+		})
 		if err != nil {
 			return nil, fmt.Errorf("consume: %w", err)
 		}

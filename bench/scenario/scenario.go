@@ -129,7 +129,8 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		for _, k := range []kind{ordinary(), lz4(), small(), smallLZ4(), large(), holes(), many(), busy()} {
 			out = append(out, catchUp(l, o, k))
 		}
-		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), sparseWrites(l, o), near(l, o), usual(l, o), interruption(l, o), stopMany(l, o))
+		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o),
+			sparseWrites(l, o), near(l, o), usual(l, o), interruption(l, o), stopMany(l, o))
 		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o), logins(l), loginCrowd(l))
 		out = slices.Concat(out, switches(l), sizes(l), growth(l, o))
 		out = append(out, zeroLoss(l, o)...) // last, because their cluster runs until the end

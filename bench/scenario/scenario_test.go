@@ -67,8 +67,20 @@ func TestFiguresCountFromTheFirstRecords(t *testing.T) {
 	began := time.Unix(1000, 0)
 	c := &copying{began: began, data: lab.Data{Shape: lab.Shape{Record: 1000}}}
 	u := func(cpu time.Duration) measure.Usage { return measure.Usage{CPU: cpu, Peak: 50e6} }
-	first := reading{at: began.Add(20 * time.Second), records: 1_000_000, proc: u(10 * time.Second), source: u(time.Second), broker: u(time.Second)}
-	last := reading{at: began.Add(30 * time.Second), records: 3_000_000, proc: u(14 * time.Second), source: u(2 * time.Second), broker: u(5 * time.Second)}
+	first := reading{
+		at:      began.Add(20 * time.Second),
+		records: 1_000_000,
+		proc:    u(10 * time.Second),
+		source:  u(time.Second),
+		broker:  u(time.Second),
+	}
+	last := reading{
+		at:      began.Add(30 * time.Second),
+		records: 3_000_000,
+		proc:    u(14 * time.Second),
+		source:  u(2 * time.Second),
+		broker:  u(5 * time.Second),
+	}
 	require.Equal(t, map[string]float64{
 		"mb_s": 200, "cpu_s_gb": 2, "source_cpu_s_gb": 0.5, "dest_cpu_s_gb": 2, "rss_mb": 50, "startup_s": 20, "startup_cpu_s": 10,
 		report.MeasuredSeconds: 10, report.MeasuredCPU: 4,

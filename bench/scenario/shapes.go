@@ -22,7 +22,10 @@ const (
 func shapes() crossing {
 	return crossing{
 		Scenario: report.Scenario{
-			Name: "shapes", Title: "Shapes of logs, a stock source 50 ms away", Ratios: []string{"records_s", "startup_s"}, Metrics: []string{"records_s", "twice_pct", "startup_s"},
+			Name:    "shapes",
+			Title:   "Shapes of logs, a stock source 50 ms away",
+			Ratios:  []string{"records_s", "startup_s"},
+			Metrics: []string{"records_s", "twice_pct", "startup_s"},
 			About: fmt.Sprintf("One partition with records of %d B is copied to a near destination with three replicas. ", shapeRecord) +
 				"The small batches have 1 to 10 records, and the transactions 20. The log with leader epochs is on kfake. " +
 				"For the rebuild, a record is written past Lockstep into its finished copy, and the copier makes a first copy.",
@@ -35,14 +38,24 @@ func shapes() crossing {
 func farDestination() crossing {
 	return crossing{
 		Scenario: report.Scenario{
-			Name: "far-destination", Title: "A stock destination 50 ms away", Ratios: []string{"records_s", "startup_s"}, Metrics: []string{"records_s", "startup_s"},
+			Name:    "far-destination",
+			Title:   "A stock destination 50 ms away",
+			Ratios:  []string{"records_s", "startup_s"},
+			Metrics: []string{"records_s", "startup_s"},
 			About: fmt.Sprintf("The peers stand at the source's site, against Lockstep's manual. They copy one partition with records of %d B. ", shapeRecord) +
 				"Lockstep has one request in flight, and the copier up to five.",
 		},
 		roundTrip: 50 * time.Millisecond, lasts: 5 * time.Second, peers: []string{copier},
 		lay: func(ctx context.Context, w *way) ([]backlog, error) {
 			w.dest = w.Near.Outer
-			data, err := w.Fill(ctx, lab.Shape{Topic: "singles", Partitions: 1, Record: shapeRecord, Bytes: w.Count(32<<20, 1<<20), Min: 1, Max: 1})
+			data, err := w.Fill(ctx, lab.Shape{
+				Topic:      "singles",
+				Partitions: 1,
+				Record:     shapeRecord,
+				Bytes:      w.Count(32<<20, 1<<20),
+				Min:        1,
+				Max:        1,
+			})
 			return []backlog{{title: "single records", data: data}}, err
 		},
 	}

@@ -45,7 +45,8 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python) run at 1,000 records/s, in five bursts a second, " +
 				"while `lockstep switch` moves them there and back by turns. Each site has three brokers and one instance, and the clients use the second site's. " +
 				"The brokers let an empty classic group wait for 3 s, as Kafka does by default. " +
-				"The clients' topics have " + plural(replicas, "replica") + ", and the ledger and Kafka's own topics three. `--max-pause` is " + switchPause.String() + ". " +
+				"The clients' topics have " + plural(replicas, "replica") +
+				", and the ledger and Kafka's own topics three. `--max-pause` is " + switchPause.String() + ". " +
 				"Brokers wait up to 2 s for a transaction's markers. Clients have their default timeouts and back-offs, " +
 				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
 				"Java's consumers have an empty rebalance listener. " +
@@ -55,7 +56,8 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 				"Each switch counts with the longest wait of any client for any partition; \"a client's wait\" is the median over all clients and switches instead. " +
 				"A rejoin notice is franz-go's ErrGroupSession, which asks nothing of the application.",
 			Metrics: []string{
-				"switches", "given_up", "records_s", "fenced_p50_s", "client_p50_s", "producer_p50_s", "producer_max_s", "consumer_p50_s", "consumer_max_s",
+				"switches", "given_up", "records_s", "fenced_p50_s", "client_p50_s",
+				"producer_p50_s", "producer_max_s", "consumer_p50_s", "consumer_max_s",
 				"missing", "doubled", "out_of_order", "skipped", "api_errors", "most_aborts", "rejoins", "read_again", "clients_start_s",
 			},
 		},
@@ -72,11 +74,14 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 	}
 	turns := 0
 	add := func(who string, move func(*moving, context.Context) ([]report.Sample, error)) {
-		s.Runs = append(s.Runs, Run{Peer: who, Warms: !rival && who == report.Subject, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
-			turns++
-			m := &moving{l: site, turn: turns, partitions: partitions, times: int(l.Count(times, min(times, 2)))}
-			return m.run(ctx, move)
-		}})
+		s.Runs = append(s.Runs, Run{
+			Peer: who, Warms: !rival && who == report.Subject,
+			Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
+				turns++
+				m := &moving{l: site, turn: turns, partitions: partitions, times: int(l.Count(times, min(times, 2)))}
+				return m.run(ctx, move)
+			},
+		})
 	}
 	add(report.Subject, (*moving).byLockstep)
 	if rival && times >= 2*closingShare {
@@ -181,7 +186,8 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 		}
 		steps.add(r)
 		shut = append(shut, float64(r.PauseMillis)/1000)
-		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s, steps in ms %v; %v", time.Since(m.began).Seconds(), i+1, m.times, shut[i], r.Steps, m.crowd.Latest())
+		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s, steps in ms %v; %v",
+			time.Since(m.began).Seconds(), i+1, m.times, shut[i], r.Steps, m.crowd.Latest())
 		if (i+1)%settleEvery == 0 {
 			if err := m.crowd.Committed(ctx, s.Far.Addr); err != nil {
 				return nil, fmt.Errorf("after switch %d: %w\n%s", i+1, err, s.Tail())

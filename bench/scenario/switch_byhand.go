@@ -39,7 +39,9 @@ func (m *moving) byHand(ctx context.Context) ([]report.Sample, error) {
 		return nil, err
 	}
 	mm2, err := peer.StartMM2(ctx, m.l, peer.MM2Options{
-		Topic: strings.Join(m.crowd.Topics(), ","), N: m.turn, Extra: fmt.Sprintf(mm2Migration, m.turn, strings.Join(m.crowd.Groups(), ",")),
+		Topic: strings.Join(m.crowd.Topics(), ","),
+		N:     m.turn,
+		Extra: fmt.Sprintf(mm2Migration, m.turn, strings.Join(m.crowd.Groups(), ",")),
 	})
 	if err != nil {
 		return nil, err

@@ -28,13 +28,17 @@ func switchAmongQuiet(l *lab.Lab) *Scenario {
 	topics := int(l.Count(quietTopics, 1))
 	return &Scenario{
 		Scenario: report.Scenario{
-			Name: "switch-10000", Title: fmt.Sprintf("The switch, %s, %d of them busy", plural(busyPartitions+topics*quietTopicSize, "partition"), busyPartitions),
+			Name:  "switch-10000",
+			Title: fmt.Sprintf("The switch, %s, %d of them busy", plural(busyPartitions+topics*quietTopicSize, "partition"), busyPartitions),
 			About: "The twenty clients of the other switches write 1,000 records/s to the busy partitions, while `lockstep switch` moves them there and back by turns. " +
-				"The other partitions lie in topics of " + plural(quietTopicSize, "partition") + ". Each has one record, and an offset of a group without members. " +
-				"Each site has one broker and one instance. `--max-pause` is " + switchPause.String() + ", so that a slow switch is measured instead of given up. " +
+				"The other partitions lie in topics of " + plural(quietTopicSize, "partition") +
+				". Each has one record, and an offset of a group without members. " +
+				"Each site has one broker and one instance. `--max-pause` is " + switchPause.String() +
+				", so that a slow switch is measured instead of given up. " +
 				"At the end, one producer writes to the busy partitions, the source's broker and instance are killed, and `--lost` follows.",
 			Metrics: []string{
-				"switches", "given_up", "fenced_p50_s", "fenced_max_s", "producer_p50_s", "consumer_p50_s", "missing", "doubled", "out_of_order", "skipped", "api_errors",
+				"switches", "given_up", "fenced_p50_s", "fenced_max_s", "producer_p50_s",
+				"consumer_p50_s", "missing", "doubled", "out_of_order", "skipped", "api_errors",
 				"lost_first_s", "lost_all_s",
 			},
 		},

@@ -19,8 +19,14 @@ func sizes(l *lab.Lab) []*Scenario {
 	topics := int(l.Count(50, 2))
 	return []*Scenario{
 		sized{
-			name: "switch-written", title: plural(all, "partition") + ", all written to", about: "Each site has one broker and one instance.",
-			topics: 1, each: all, busy: all, times: 4, lay: onBrokers,
+			name:   "switch-written",
+			title:  plural(all, "partition") + ", all written to",
+			about:  "Each site has one broker and one instance.",
+			topics: 1,
+			each:   all,
+			busy:   all,
+			times:  4,
+			lay:    onBrokers,
 		}.scenario(l),
 		sized{
 			name: "switch-protected", title: "with zero_loss and sites 20 ms apart",
@@ -52,7 +58,8 @@ func (z sized) scenario(l *lab.Lab) *Scenario {
 		Scenario: report.Scenario{
 			Name: z.name, Title: "The switch, " + z.title,
 			About: fmt.Sprintf("%s Every partition has records. An idempotent franz-go producer gives each of %s a record, "+
-				"waits for all answers, and pauses for %v. Its wait is the longest such turn, and each offset must follow the one before.", z.about, plural(z.busy, "partition"), writerPause),
+				"waits for all answers, and pauses for %v. Its wait is the longest such turn, and each offset must follow the one before.",
+				z.about, plural(z.busy, "partition"), writerPause),
 			Metrics: []string{"switches", "fenced_p50_s", "fenced_max_s", "producer_p50_s", "producer_max_s", "command_s"},
 		},
 		Rounds: 1,

@@ -37,19 +37,22 @@ func transactions(l *lab.Lab, o Options) *Scenario {
 		Prepare: func(ctx context.Context) error { return clear(ctx, l) },
 	}
 	add := func(name string, start func(ctx context.Context, topic string) (*peer.Process, func(), error)) {
-		s.Runs = append(s.Runs, Run{Peer: name, Warms: name == report.Subject, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
-			defer tidy(ctx, l)
-			x := &txnLoad{l: l, topic: fmt.Sprintf("transactions-%d", time.Now().UnixMilli())}
-			if err := lab.Create(ctx, l.Source, x.topic, txnPartitions, nil); err != nil {
-				return nil, err
-			}
-			p, end, err := start(ctx, x.topic)
-			if err != nil {
-				return nil, err
-			}
-			defer end()
-			return one(x.measure(ctx, p, o.lasts()))
-		}})
+		s.Runs = append(s.Runs, Run{
+			Peer: name, Warms: name == report.Subject,
+			Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
+				defer tidy(ctx, l)
+				x := &txnLoad{l: l, topic: fmt.Sprintf("transactions-%d", time.Now().UnixMilli())}
+				if err := lab.Create(ctx, l.Source, x.topic, txnPartitions, nil); err != nil {
+					return nil, err
+				}
+				p, end, err := start(ctx, x.topic)
+				if err != nil {
+					return nil, err
+				}
+				defer end()
+				return one(x.measure(ctx, p, o.lasts()))
+			},
+		})
 	}
 	add(report.Subject, func(ctx context.Context, topic string) (*peer.Process, func(), error) {
 		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: s.Name, OneWay: o.OneWay})
@@ -144,7 +147,8 @@ func (x *txnLoad) lags(from, to int) *measure.Latency {
 
 // produce ends between two transactions, so that none stays open on the source.
 func (x *txnLoad) produce(ctx context.Context, i int, done <-chan struct{}) error {
-	cl, err := plainProducer(x.l.Source.Addr(1), kgo.TransactionalID(fmt.Sprintf("%s-%d", x.topic, i)), kgo.ProducerLinger(5*time.Millisecond))
+	cl, err := plainProducer(x.l.Source.Addr(1),
+		kgo.TransactionalID(fmt.Sprintf("%s-%d", x.topic, i)), kgo.ProducerLinger(5*time.Millisecond))
 	if err != nil {
 		return err
 	}

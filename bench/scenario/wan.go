@@ -47,8 +47,13 @@ func stockWAN() crossing {
 			Metrics: []string{"mb_s", "twice_pct", "cpu_s_gb", "rss_mb", "startup_s"},
 			About:   "The records have 1 KiB, in batches of about 128 KiB. The peers are tuned for this link, and fetch up to 4 MiB at once. MirrorMaker 2 has 16 tasks.",
 		},
-		roundTrip: 100 * time.Millisecond, settles: 4 * time.Second, lasts: 8 * time.Second, peers: []string{tunedCopier, report.TunedMirrorMaker}, narrow: true, oneTask: true,
-		lay: func(ctx context.Context, w *way) ([]backlog, error) { return fillFar(ctx, w, 640<<20, 1<<30) },
+		roundTrip: 100 * time.Millisecond,
+		settles:   4 * time.Second,
+		lasts:     8 * time.Second,
+		peers:     []string{tunedCopier, report.TunedMirrorMaker},
+		narrow:    true,
+		oneTask:   true,
+		lay:       func(ctx context.Context, w *way) ([]backlog, error) { return fillFar(ctx, w, 640<<20, 1<<30) },
 	}
 }
 
@@ -109,7 +114,8 @@ func (c crossing) scenario(l *lab.Lab, o Options) *Scenario {
 		logs, err = c.lay(ctx, w)
 		return err
 	}}
-	s.About += fmt.Sprintf(" What arrives from %.0f to about %.0f s after the first record counts.", c.settles.Seconds(), (c.settles + c.lasts).Seconds())
+	s.About += fmt.Sprintf(" What arrives from %.0f to about %.0f s after the first record counts.",
+		c.settles.Seconds(), (c.settles + c.lasts).Seconds())
 	if slices.Contains(c.peers, report.TunedMirrorMaker) {
 		s.About += " MirrorMaker 2 gets twice these times, because its tasks start one by one."
 	}
@@ -156,7 +162,14 @@ func (c crossing) turn(ctx context.Context, w way, log backlog, name string) (_ 
 	case report.Subject:
 		return log.mirror(ctx, w, watched)
 	case report.TunedMirrorMaker:
-		o := peer.MM2Options{Topic: d.Topic, Source: w.source, Dest: w.dest, Tuned: true, FarFetch: fetch, N: int(time.Now().UnixMilli() % 1e9)}
+		o := peer.MM2Options{
+			Topic:    d.Topic,
+			Source:   w.source,
+			Dest:     w.dest,
+			Tuned:    true,
+			FarFetch: fetch,
+			N:        int(time.Now().UnixMilli() % 1e9),
+		}
 		defer func() { _ = lab.ForgetMM2(ctx, w.Source) }() // the next turn has other names
 		watched.dst, watched.start = o.Remote(), peer.MM2Start
 		watched.settles, watched.most = 2*c.settles, 2*c.lasts
@@ -177,7 +190,12 @@ func (c crossing) turn(ctx context.Context, w way, log backlog, name string) (_ 
 // mirror is Lockstep's turn. From a distant source it goes on to the log's end, because only then no wanted byte is under way.
 func (b backlog) mirror(ctx context.Context, w way, c *copying) (map[string]float64, error) {
 	before := w.Link.Carried()
-	p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{b.data.Topic}, Source: w.source, Dest: w.dest, Profile: b.data.Topic})
+	p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{
+		Topics:  []string{b.data.Topic},
+		Source:  w.source,
+		Dest:    w.dest,
+		Profile: b.data.Topic,
+	})
 	if err != nil {
 		return nil, err
 	}

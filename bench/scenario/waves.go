@@ -40,8 +40,10 @@ func manyWaves(l *lab.Lab) *Scenario {
 	both := []*waving{{waves: waveCount}, {}}
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: "waves", Title: plural(waveCount, "wave") + " beside none",
-			Metrics: []string{"connections", "idle_cpu_pct", "fenced_p50_s"}, Ratios: []string{"connections", "idle_cpu_pct", "fenced_p50_s"},
+			Name:    "waves",
+			Title:   plural(waveCount, "wave") + " beside none",
+			Metrics: []string{"connections", "idle_cpu_pct", "fenced_p50_s"},
+			Ratios:  []string{"connections", "idle_cpu_pct", "fenced_p50_s"},
 			About: fmt.Sprintf("Two installations run side by side, each with two sites that have one broker and one instance. Both mirror %d topics, ", waveCount) +
 				fmt.Sprintf("each with a record in every partition and a group without members. The first topic has %d partitions, and the others one. ", firstWavePartitions) +
 				fmt.Sprintf("In one installation each topic has a wave. First nobody writes or reads, and each round's CPU is that of both instances for %v. ", wavesWindow) +
@@ -73,7 +75,11 @@ func manyWaves(l *lab.Lab) *Scenario {
 			if err != nil {
 				return nil, fmt.Errorf("%w\n%s", err, w.s.Tail())
 			}
-			return one(map[string]float64{"connections": float64(w.conns), "idle_cpu_pct": w.idle[max(round, 0)], "fenced_p50_s": pause}, nil)
+			return one(map[string]float64{
+				"connections":  float64(w.conns),
+				"idle_cpu_pct": w.idle[max(round, 0)],
+				"fenced_p50_s": pause,
+			}, nil)
 		}})
 	}
 	return s
@@ -118,7 +124,8 @@ func (w *waving) start(ctx context.Context, l *lab.Lab) (err error) {
 		}
 		topics = append(topics, waveTopic(n))
 		records = append(records, spread(waveTopic(n), partitions, partitions, make([]byte, 1<<10))...)
-		entries = append(entries, fmt.Sprintf("{name: wave%d, clients: {ids: [client%[1]d]}, topics: [%s], groups: [of-%[2]s]}", n, waveTopic(n)))
+		entries = append(entries,
+			fmt.Sprintf("{name: wave%d, clients: {ids: [client%[1]d]}, topics: [%s], groups: [of-%[2]s]}", n, waveTopic(n)))
 	}
 	if err := cl.ProduceSync(ctx, records...).FirstErr(); err != nil {
 		return fmt.Errorf("fill the topics: %w", err)
@@ -176,7 +183,8 @@ func (w *waving) rest(ctx context.Context, rounds int) error {
 func (w *waving) thereAndBack(ctx context.Context) (seconds float64, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, switchPatience)
 	defer cancel()
-	writer, err := startWriter(ctx, w.s.Near.Addr, spread(waveTopic(0), firstWavePartitions, firstWavePartitions, nil), kgo.ClientID("client0"))
+	writer, err := startWriter(ctx, w.s.Near.Addr,
+		spread(waveTopic(0), firstWavePartitions, firstWavePartitions, nil), kgo.ClientID("client0"))
 	if err != nil {
 		return 0, err
 	}

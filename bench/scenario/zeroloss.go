@@ -80,7 +80,8 @@ func (a *apart) prepare(ctx context.Context) error {
 	}
 	if err := errors.Join(
 		stretched.Create(ctx, protectedTopic),
-		lab.Create(ctx, a.Source, protectedTopic, lab.StretchedPartitions, nil), lab.Create(ctx, a.Source, unprotectedTopic, lab.StretchedPartitions, nil),
+		lab.Create(ctx, a.Source, protectedTopic, lab.StretchedPartitions, nil),
+		lab.Create(ctx, a.Source, unprotectedTopic, lab.StretchedPartitions, nil),
 	); err != nil {
 		return err
 	}
@@ -90,7 +91,9 @@ func (a *apart) prepare(ctx context.Context) error {
 	}
 	a.writers = map[string]*writers{}
 	for name, to := range map[string][2]string{
-		report.Subject: {front, protectedTopic}, report.Unprotected: {front, unprotectedTopic}, report.Stretched: {stretched.Addr(1), protectedTopic},
+		report.Subject:     {front, protectedTopic},
+		report.Unprotected: {front, unprotectedTopic},
+		report.Stretched:   {stretched.Addr(1), protectedTopic},
 	} {
 		w := &writers{}
 		a.writers[name], a.ends = w, append(a.ends, w.close)
@@ -104,7 +107,10 @@ func (a *apart) prepare(ctx context.Context) error {
 // install starts an instance at each site, and returns the front at the source's when the topic is protected.
 func (a *apart) install(ctx context.Context) (front string, _ error) {
 	var both []*peer.Lockstep
-	for _, o := range []peer.LockstepOptions{{Dest: a.Near.Outer, Near: true, Profile: "zero-loss-front"}, {Source: a.FarSource.Outer, Profile: "zero-loss-owner"}} {
+	for _, o := range []peer.LockstepOptions{
+		{Dest: a.Near.Outer, Near: true, Profile: "zero-loss-front"},
+		{Source: a.FarSource.Outer, Profile: "zero-loss-owner"},
+	} {
 		o.Topics = []string{protectedTopic, unprotectedTopic}
 		o.Extra = "zero_loss: {topics: [" + protectedTopic + "]}"
 		ls, err := peer.StartLockstep(ctx, a.Lab, o)

@@ -37,11 +37,14 @@ func (w *writers) connect(ctx context.Context, addr, topic string) error {
 	w.value = make([]byte, 1024)
 	_, _ = rand.Read(w.value) // it never fails
 	dial := func(more ...kgo.Opt) (*kgo.Client, error) {
-		return kgo.NewClient(append(more, kgo.SeedBrokers(addr), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-			kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ConnIdleTimeout(5*time.Minute), kgo.MetadataMinAge(100*time.Millisecond))...)
+		return kgo.NewClient(append(more, kgo.SeedBrokers(addr),
+			kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+			kgo.ProducerBatchCompression(kgo.NoCompression()),
+			kgo.ConnIdleTimeout(5*time.Minute), kgo.MetadataMinAge(100*time.Millisecond))...)
 	}
 	var err error
-	w.flood, err = dial(kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchMaxBytes(requestBytes/lab.StretchedPartitions), kgo.MaxBufferedRecords(8<<10))
+	w.flood, err = dial(kgo.ProducerLinger(5*time.Millisecond),
+		kgo.ProducerBatchMaxBytes(requestBytes/lab.StretchedPartitions), kgo.MaxBufferedRecords(8<<10))
 	if err != nil {
 		return err
 	}
@@ -97,7 +100,10 @@ func (w *writers) measure(ctx context.Context, lasts time.Duration, bytes int64)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", report.ProducersCase(n), err)
 		}
-		out = append(out, report.Sample{Case: report.ProducersCase(n), Values: map[string]float64{"ack_p50_ms": waits.Quantile(0.5), "ack_p99_ms": waits.Quantile(0.99)}})
+		out = append(out, report.Sample{
+			Case:   report.ProducersCase(n),
+			Values: map[string]float64{"ack_p50_ms": waits.Quantile(0.5), "ack_p99_ms": waits.Quantile(0.99)},
+		})
 	}
 	sent, took, err := w.pour(ctx, bytes)
 	if err != nil {

@@ -38,7 +38,10 @@ func copyTopic(ctx context.Context, args []string) error {
 	}
 	out := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(*to, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.ProducerBatchCompression(map[bool]kgo.CompressionCodec{true: kgo.Lz4Compression(), false: kgo.NoCompression()}[*compression == "lz4"]),
+		kgo.ProducerBatchCompression(map[bool]kgo.CompressionCodec{
+			true:  kgo.Lz4Compression(),
+			false: kgo.NoCompression(),
+		}[*compression == "lz4"]),
 	}
 	if *committed {
 		in = append(in, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
@@ -57,7 +60,9 @@ func copyTopic(ctx context.Context, args []string) error {
 		}
 		trusted := x509.NewCertPool()
 		trusted.AppendCertsFromPEM(text)
-		login := []kgo.Opt{kgo.DialTLSConfig(&tls.Config{RootCAs: trusted}), kgo.SASL(scram.Auth{User: *user, Pass: *password}.AsSha512Mechanism())}
+		login := []kgo.Opt{
+			kgo.DialTLSConfig(&tls.Config{RootCAs: trusted}), kgo.SASL(scram.Auth{User: *user, Pass: *password}.AsSha512Mechanism()),
+		}
 		in, out = append(in, login...), append(out, login...)
 	}
 	consumer, err := kgo.NewClient(in...)
@@ -90,7 +95,14 @@ func copyTopic(ctx context.Context, args []string) error {
 			return err
 		}
 		fs.EachRecord(func(r *kgo.Record) {
-			producer.Produce(ctx, &kgo.Record{Topic: *dst, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Timestamp: r.Timestamp}, done)
+			producer.Produce(ctx, &kgo.Record{
+				Topic:     *dst,
+				Partition: r.Partition,
+				Key:       r.Key,
+				Value:     r.Value,
+				Headers:   r.Headers,
+				Timestamp: r.Timestamp,
+			}, done)
 		})
 	}
 }

@@ -13,7 +13,14 @@ import (
 )
 
 func main() {
-	verbs := map[string]func(context.Context, []string) error{"copy": copyTopic, "relay": relay, "produce": produce, "pass": passBatches, "spin": spin, "crowd": crowd}
+	verbs := map[string]func(context.Context, []string) error{
+		"copy":    copyTopic,
+		"relay":   relay,
+		"produce": produce,
+		"pass":    passBatches,
+		"spin":    spin,
+		"crowd":   crowd,
+	}
 	if len(os.Args) < 2 || verbs[os.Args[1]] == nil {
 		fmt.Fprintln(os.Stderr, "usage: worker copy|relay|produce|pass|spin|crowd [flags]; the bench starts it")
 		os.Exit(2)

@@ -17,7 +17,12 @@ type binary struct {
 }
 
 func (r *release) compileAll(ctx context.Context) ([]*binary, error) {
-	all := []*binary{{os: "linux", arch: "amd64"}, {os: "linux", arch: "arm64"}, {os: "darwin", arch: "amd64"}, {os: "darwin", arch: "arm64"}}
+	all := []*binary{
+		{os: "linux", arch: "amd64"},
+		{os: "linux", arch: "arm64"},
+		{os: "darwin", arch: "amd64"},
+		{os: "darwin", arch: "arm64"},
+	}
 	for _, b := range all {
 		fmt.Printf("Compiling for %s/%s.\n", b.os, b.arch)
 		b.path = filepath.Join(r.work, b.os+"-"+b.arch)

@@ -80,7 +80,10 @@ func (r *release) image(binaries []*binary, shared []file) ([]byte, error) {
 		index.Manifests = append(index.Manifests, manifest)
 	}
 	top := l.blob(oci.MediaTypeImageIndex, l.json(index))
-	top.Annotations = map[string]string{oci.AnnotationRefName: r.version.String(), "io.containerd.image.name": "localhost/lockstep:" + r.version.String()}
+	top.Annotations = map[string]string{
+		oci.AnnotationRefName:      r.version.String(),
+		"io.containerd.image.name": "localhost/lockstep:" + r.version.String(),
+	}
 	index.Manifests = []oci.Descriptor{top}
 	l.add(oci.ImageIndexFile, l.json(index))
 	l.add(oci.ImageLayoutFile, l.json(oci.ImageLayout{Version: oci.ImageLayoutVersion}))

@@ -73,7 +73,11 @@ func (r *release) pack(format, arch string, payload []file) ([]byte, error) {
 		}
 	}
 	for _, dir := range dirs {
-		info.Contents = append(info.Contents, &files.Content{Destination: dir, Type: files.TypeDir, FileInfo: &files.ContentFileInfo{Mode: 0o755, MTime: r.time}})
+		info.Contents = append(info.Contents, &files.Content{
+			Destination: dir,
+			Type:        files.TypeDir,
+			FileInfo:    &files.ContentFileInfo{Mode: 0o755, MTime: r.time},
+		})
 	}
 	for _, f := range payload {
 		c := &files.Content{Destination: f.installed, FileInfo: &files.ContentFileInfo{Mode: f.mode, MTime: r.time}}

@@ -139,7 +139,8 @@ func (c *Config) checkClusters(bad report) bool {
 		x := c.Clusters[0] // a migration has left it
 		x.check("clusters[0]", bad)
 		if x.ReadOnly {
-			bad("clusters[0].read_only", "is for the first of two clusters: keep the cluster that the clients have moved to, and remove the other one")
+			bad("clusters[0].read_only",
+				"is for the first of two clusters: keep the cluster that the clients have moved to, and remove the other one")
 		}
 		c.Clusters = nil
 		c.Destination = x.destination()
@@ -148,7 +149,8 @@ func (c *Config) checkClusters(bad report) bool {
 		}
 		return true
 	case len(c.Clusters) != 2:
-		bad("clusters", "has %d entries: name two, first the one that has the clients; one alone needs a file without mirrors", len(c.Clusters))
+		bad("clusters", "has %d entries: name two, first the one that has the clients; one alone needs a file without mirrors",
+			len(c.Clusters))
 		return false
 	case len(c.Mirrors) != 1:
 		bad("mirrors", "has %d entries: with clusters, one mirror says what is copied between them", len(c.Mirrors))
@@ -184,7 +186,8 @@ func (c *Config) checkClusters(bad report) bool {
 		bad("clusters[1].bootstrap", "%s is a broker of %s too: the two must be different clusters", second.Bootstrap[i], first.Name)
 	}
 	if second.ReadOnly {
-		bad("clusters[1].read_only", "Lockstep writes the copy into the second cluster: remove the key, or put the cluster that it only reads first")
+		bad("clusters[1].read_only",
+			"Lockstep writes the copy into the second cluster: remove the key, or put the cluster that it only reads first")
 	}
 	*c = *c.Into(1)
 	if !first.ReadOnly {

@@ -157,11 +157,17 @@ func TestMistakesWithReadOnly(t *testing.T) {
 		{"name: new,", "name: new, read_only: true,", "line 5: clusters[1].read_only: Lockstep writes the copy into the second"},
 		{readOnly[strings.Index(readOnly, "  - {name: new"):], "", "line 4: clusters[0].read_only: is for the first of two"},
 		{"name: old,", "name: old, ledger_replication_factor: 1,", "clusters[0].ledger_replication_factor: is for a cluster with a ledger"},
-		{"name: new,", "name: new, client_logins: swap,", "clusters[1].client_logins: swap needs a ledger on both clusters, but cluster old is read_only"},
+		{
+			"name: new,", "name: new, client_logins: swap,",
+			"clusters[1].client_logins: swap needs a ledger on both clusters, but cluster old is read_only",
+		},
 		{"9103}", "9103, at: {old: {port: 9094}}}", "listeners[0].at: needs a ledger on both"},
 		{"    topics:", "    zero_loss: {topics: [a]}\n    topics:", "mirrors[0].zero_loss: needs a ledger on both"},
 		{"    topics:", "    source_admin: {address: 'c:9644'}\n    topics:", "remove read_only too"},
-		{"mirrors:", "instance: {site: old}\nmirrors:", "instance.site: cluster old is read_only, so it has no ledger and no copy: write new"},
+		{
+			"mirrors:", "instance: {site: old}\nmirrors:",
+			"instance.site: cluster old is read_only, so it has no ledger and no copy: write new",
+		},
 		{"mirrors:", "instance: {site: dr}\nmirrors:", `there is no cluster "dr": write new`},
 	} {
 		_, err := Parse([]byte(strings.Replace(readOnly, c.from, c.to, 1)))

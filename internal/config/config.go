@@ -263,7 +263,13 @@ func Default() Config {
 // DefaultMirror has the defaults of one entry of mirrors.
 func DefaultMirror() Mirror {
 	return Mirror{
-		Topics:                 Topics{Exclude: []string{"__.*"}, OnExclude: OnExcludeFailover, SourceIDs: SourceIDsNew, BeginAt: BeginAtStart, BeginFor: []string{".*"}},
+		Topics: Topics{
+			Exclude:   []string{"__.*"},
+			OnExclude: OnExcludeFailover,
+			SourceIDs: SourceIDsNew,
+			BeginAt:   BeginAtStart,
+			BeginFor:  []string{".*"},
+		},
 		Configs:                Configs{Include: []string{".*"}},
 		ACLs:                   ACLs{Include: []string{"topic:.*", "group:.*", "transactional_id:.*"}, Exclude: []string{"topic:__.*"}},
 		CopyQuotas:             CopyQuotasWithACLs,

@@ -259,7 +259,10 @@ func fieldFor(t reflect.Type, key string) (reflect.StructField, bool) {
 // unknownKey names the key that was probably meant. It never repeats the value,
 // which may be a secret.
 func unknownKey(e entry, t reflect.Type) error {
-	has := func(key string) bool { _, ok := fieldFor(t, key); return ok }
+	has := func(key string) bool {
+		_, ok := fieldFor(t, key)
+		return ok
+	}
 	if key, _, glued := strings.Cut(e.key, ":"); glued {
 		e.key = key
 		return e.bad("put a space after the colon")

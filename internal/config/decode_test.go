@@ -45,7 +45,8 @@ func TestTextStaysAsTyped(t *testing.T) {
 	walk(reflect.TypeFor[Config](), "@", func(c *Config) reflect.Value { return reflect.ValueOf(*c) })
 	require.Greater(t, keys, 50)
 
-	c := mustParse(t, strings.Replace(good, `["orders.*"]`, `[0123, 2024.10, null, 'it''s', "a\\.b", !!str 010]`, 1)+"instance:\n  id: 0012 # host\n")
+	c := mustParse(t, strings.Replace(good, `["orders.*"]`, `[0123, 2024.10, null, 'it''s', "a\\.b", !!str 010]`, 1)+
+		"instance:\n  id: 0012 # host\n")
 	require.Equal(t, []string{"0123", "2024.10", "null", "it's", `a\.b`, "010"}, c.Mirrors[0].Topics.Include)
 	require.Equal(t, "0012", c.Instance.ID)
 	require.Equal(t, "007", mustParse(t, good+"instance:\n  id: >-\n    007\n").Instance.ID)
@@ -118,7 +119,10 @@ func TestMistakesAreNamedInWords(t *testing.T) {
 		{last, "  on_exclude: keep", `line 12: on_exclude: "keep" is none of [failover hold]`},
 		{last, "groups: &g {<<: *g}", "this merge includes itself"},
 		{"mirrors:", "---\nmirrors:", "line 7: a second YAML document"},
-		{"mirrors:", "  sasl: {password: hunter2}\nmirrors:", "line 6: password: unknown key: secrets do not belong in this file: name a file that holds it with password_file"},
+		{
+			"mirrors:", "  sasl: {password: hunter2}\nmirrors:",
+			"line 6: password: unknown key: secrets do not belong in this file: name a file that holds it with password_file",
+		},
 		{"mirrors:", "  password: hunter2\nmirrors:", "password_file, below sasl"},
 		{"mirrors:", "  sasl: {oauth: {client_secret: hunter2}}\nmirrors:", "client_secret_file"},
 		{"mirrors:", "admin: {token: hunter2}\nmirrors:", "token_file"},
@@ -139,7 +143,9 @@ func TestMistakesAreNamedInWords(t *testing.T) {
 
 // Any file gives either a valid configuration or an error without Go's type names.
 func FuzzParse(f *testing.F) {
-	for _, seed := range []string{good, goodTwo, "log: &a {<<: [*a], ? level : !!str x}", "mirrors:\n-\n- name: |\n   x\n", "\xff\xfea\x00"} {
+	for _, seed := range []string{
+		good, goodTwo, "log: &a {<<: [*a], ? level : !!str x}", "mirrors:\n-\n- name: |\n   x\n", "\xff\xfea\x00",
+	} {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -15,7 +15,8 @@ import (
 // addressKey reports whether ${NAME} stands for an environment variable in a key. No host's name can contain that, but a
 // path, a user name or an expression can, so all other keys keep it as text.
 func addressKey(key string) bool {
-	return oneOf(key, "bootstrap", "address", "health_address", "advertised_host", "bootstrap_host", "broker_host", "server_name", "token_url", "networks")
+	return oneOf(key, "bootstrap", "address", "health_address", "advertised_host",
+		"bootstrap_host", "broker_host", "server_name", "token_url", "networks")
 }
 
 var (

@@ -43,7 +43,8 @@ func (l *Listener) check(key string, bad report) {
 		l.AdvertisedHost = host
 	}
 	if ip := net.ParseIP(l.AdvertisedHost); l.AdvertisedHost == "" || ip != nil && ip.IsUnspecified() {
-		bad(key+".advertised_host", "clients can't connect to %q: give the name or address under which they reach this machine", l.AdvertisedHost)
+		bad(key+".advertised_host", "clients can't connect to %q: give the name or address under which they reach this machine",
+			l.AdvertisedHost)
 	}
 	if l.BrokerPorts.First == 0 {
 		bad(key+".broker_ports", "is missing: give FIRST-LAST, one port for each broker id from 0 up (or sni, a name for each)")
@@ -68,13 +69,16 @@ func (l *Listener) checkSNI(key string, bad report) {
 	before, after, ok := strings.Cut(l.SNI.BrokerHost, "%d")
 	switch {
 	case !ok || strings.Contains(before+after, "%"):
-		bad(key+".sni.broker_host", "%q must hold %%d once, for the broker id, as in broker-%%d.kafka.example: two brokers must not share an address", l.SNI.BrokerHost)
+		bad(key+".sni.broker_host",
+			"%q must hold %%d once, for the broker id, as in broker-%%d.kafka.example: two brokers must not share an address",
+			l.SNI.BrokerHost)
 	case !hostName(before + "0" + after):
 		bad(key+".sni.broker_host", "%q is no host name: letters, digits, dots and dashes", l.SNI.BrokerHost)
 	}
 	switch name := strings.ToLower(l.SNI.BootstrapHost); {
 	case !hostName(name):
-		bad(key+".sni.bootstrap_host", "%q is no host name: letters, digits, dots and dashes; clients can't ask for an address by SNI", name)
+		bad(key+".sni.bootstrap_host", "%q is no host name: letters, digits, dots and dashes; clients can't ask for an address by SNI",
+			name)
 	case ok:
 		id, ok1 := strings.CutPrefix(name, strings.ToLower(before))
 		id, ok2 := strings.CutSuffix(id, strings.ToLower(after))
@@ -157,7 +161,8 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 	a := l.shown()
 	b := o.shown()
 	if strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost) && (a.First != b.First || l.Cutover != o.Cutover) && a.meets(b) {
-		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only", other, l.AdvertisedHost, a, b)
+		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only",
+			other, l.AdvertisedHost, a, b)
 	}
 	if l.SNI != (SNI{}) && strings.EqualFold(l.SNI.BootstrapHost, o.SNI.BootstrapHost) && !strings.EqualFold(l.SNI.BrokerHost, o.SNI.BrokerHost) {
 		bad(key+".sni", "has the bootstrap_host of %s, and other names for the brokers: give it another", other)

@@ -376,7 +376,8 @@ func (l *Limits) check(bad report) {
 		}
 	}
 	if l.MaxConnectionAge != 0 && l.MaxConnectionAge < minConnectionAge {
-		bad("limits.max_connection_age", "%s is below %s: clients would do little but connect; 0 is no limit", l.MaxConnectionAge, minConnectionAge)
+		bad("limits.max_connection_age", "%s is below %s: clients would do little but connect; 0 is no limit",
+			l.MaxConnectionAge, minConnectionAge)
 	}
 	for key, v := range map[string]Bytes{
 		"max_frame_bytes": l.MaxFrameBytes, "client_outbound_max": l.ClientOutboundMax, "fetch_upstream_max_bytes": l.FetchUpstreamMaxBytes,

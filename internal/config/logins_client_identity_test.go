@@ -16,10 +16,17 @@ func TestClientIdentityIsChecked(t *testing.T) {
 		{verifies + "client_identity: {ca_cert_file: c, ca_key_file: k, exclude: ['CN=admin,O=x']}", "true", ""},
 		{verifies + "client_identity: {exclude: [admin]}", "true", "needs ca_cert_file and ca_key_file"},
 		{verifies + "client_identity: {ca_cert_file: c, ca_key_file: k}", "false", "is for brokers with TLS"},
-		{verifies + "client_identity: {ca_cert_file: c, ca_key_file: k, exclude: [/CN=admin]}", "true", "client_identity.exclude[0]: \"/CN=admin\" is no subject"},
-		{"tls: {enabled: true, cert_file: c, key_file: k}, client_identity: {ca_cert_file: c, ca_key_file: k}", "true", "is for clients with verified certificates"},
+		{
+			verifies + "client_identity: {ca_cert_file: c, ca_key_file: k, exclude: [/CN=admin]}",
+			"true", "client_identity.exclude[0]: \"/CN=admin\" is no subject",
+		},
+		{
+			"tls: {enabled: true, cert_file: c, key_file: k}, client_identity: {ca_cert_file: c, ca_key_file: k}",
+			"true", "is for clients with verified certificates",
+		},
 	} {
-		_, err := Parse([]byte("listeners: [{address: 'h:1', broker_ports: 10-20, " + x.listener + "}]\ndestination: {bootstrap: ['b:1'], tls: {enabled: " + x.tls + "}}"))
+		_, err := Parse([]byte("listeners: [{address: 'h:1', broker_ports: 10-20, " +
+			x.listener + "}]\ndestination: {bootstrap: ['b:1'], tls: {enabled: " + x.tls + "}}"))
 		if x.want == "" {
 			require.NoError(t, err)
 		} else {

@@ -39,7 +39,9 @@ func TestSwapOutlastsTheOldCluster(t *testing.T) {
 		c, err := Parse([]byte(text))
 		require.NoError(t, err)
 		sides := c.Take(c).Sides()
-		require.Equal(t, []bool{false, true, false}, []bool{c.Listeners[0].Swaps(sides[0]), c.Listeners[0].Swaps(sides[1]), c.Listeners[1].Swaps(sides[1])})
+		require.Equal(t, []bool{false, true, false}, []bool{
+			c.Listeners[0].Swaps(sides[0]), c.Listeners[0].Swaps(sides[1]), c.Listeners[1].Swaps(sides[1]),
+		})
 		_, err = c.ParseUsers([]byte("users: [{client: {subject: CN=a}, at: {old: {principal: 'User:a'}, new: {}}}]"), "")
 		require.NoError(t, err)
 

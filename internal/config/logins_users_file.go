@@ -116,7 +116,8 @@ func (c *Config) checkUser(u *User, dir string, bad report) {
 	for _, x := range sides {
 		switch a, has := u.At[x.Name]; {
 		case logsIn && !has && x.ClientLogins == LoginsSwap:
-			bad("at", "lacks %s, where Lockstep logs in for this user: add its sasl, or write %s: {} if those brokers ask for no login", x.Name, x.Name)
+			bad("at", "lacks %s, where Lockstep logs in for this user: add its sasl, or write %s: {} if those brokers ask for no login",
+				x.Name, x.Name)
 		case !logsIn && x.Name != "" && a.Principal == "":
 			bad("client", "is missing: give username and password_file, or subject; or else a principal at each cluster")
 		}

@@ -27,7 +27,8 @@ func checkPasted(tokens token.Tokens) error {
 		badHeader := strings.HasPrefix(value.Error, "invalid header option")
 		secondColon := value.Position.Line == key.Position.Line && value.NextType() == token.MappingValueType
 		if badHeader || secondColon {
-			return fmt.Errorf("line %d: %s: it takes a name, in quotes if that has a colon or begins with | or >", key.Position.Line, key.Value)
+			return fmt.Errorf("line %d: %s: it takes a name, in quotes if that has a colon or begins with | or >",
+				key.Position.Line, key.Value)
 		}
 	}
 	return nil

@@ -31,7 +31,14 @@ func (m *Mirror) Whole() string { return cmp.Or(m.of, m.Name) }
 func (m *Mirror) Selection() (*waves.Selection, error) {
 	all := make([]waves.Wave, len(m.Waves))
 	for i, w := range m.Waves {
-		all[i] = waves.Wave{Name: w.Name, Topics: w.Topics, Groups: w.Groups, IDs: w.Clients.IDs, Subjects: w.Clients.Subjects, Networks: w.Clients.Networks}
+		all[i] = waves.Wave{
+			Name:     w.Name,
+			Topics:   w.Topics,
+			Groups:   w.Groups,
+			IDs:      w.Clients.IDs,
+			Subjects: w.Clients.Subjects,
+			Networks: w.Clients.Networks,
+		}
 	}
 	return waves.Select(m.Whole(), all...)
 }
@@ -90,7 +97,12 @@ func (w *Wave) check(key string, bad report) {
 	if c := w.Clients; len(c.IDs)+len(c.Subjects)+len(c.Networks) == 0 {
 		bad(key+".clients", "is missing: no client would move; give ids, subjects or networks")
 	}
-	for name, list := range map[string][]string{"topics": w.Topics, "groups": w.Groups, "clients.ids": w.Clients.IDs, "clients.subjects": w.Clients.Subjects} {
+	for name, list := range map[string][]string{
+		"topics":           w.Topics,
+		"groups":           w.Groups,
+		"clients.ids":      w.Clients.IDs,
+		"clients.subjects": w.Clients.Subjects,
+	} {
 		for i, x := range list {
 			if _, err := regexp.Compile(x); err != nil {
 				bad(fmt.Sprintf("%s.%s[%d]", key, name, i), "%v", err)

@@ -10,8 +10,10 @@ import (
 func TestZeroLossIsRefusedWhereItCannotHold(t *testing.T) {
 	const (
 		listeners = `listeners: [{address: "127.0.0.1:19092", broker_ports: 19100-19149}]` + "\n"
-		pair      = listeners + "clusters: [{name: a, bootstrap: [\"a:1\"]}, {name: b, bootstrap: [\"b:1\"]}]\nmirrors: [{name: m, topics: {include: [t]}, %s}]"
-		oneWay    = listeners + "destination: {bootstrap: [\"b:1\"]}\nmirrors: [{name: m, source: {bootstrap: [\"a:1\"]}, topics: {include: [t]}, %s}]"
+		pair      = listeners +
+			"clusters: [{name: a, bootstrap: [\"a:1\"]}, {name: b, bootstrap: [\"b:1\"]}]\nmirrors: [{name: m, topics: {include: [t]}, %s}]"
+		oneWay = listeners +
+			"destination: {bootstrap: [\"b:1\"]}\nmirrors: [{name: m, source: {bootstrap: [\"a:1\"]}, topics: {include: [t]}, %s}]"
 	)
 	for _, c := range [][3]string{
 		{oneWay, "zero_loss: {topics: [t]}", "needs the key clusters"},

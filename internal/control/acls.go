@@ -45,7 +45,11 @@ func (s *Service) ACLs(ctx context.Context, mirror string) (*ACLs, error) {
 	defer cancel()
 	a, err := s.o.ACLs(ctx, mirror)
 	if err != nil {
-		return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ACLs can't be compared: %v", err), Remedy: "see docs/reference/rights.md for the rights it takes"}
+		return nil, &Error{
+			Kind:   Unavailable,
+			Cause:  fmt.Sprintf("the ACLs can't be compared: %v", err),
+			Remedy: "see docs/reference/rights.md for the rights it takes",
+		}
 	}
 	return a, nil
 }

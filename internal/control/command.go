@@ -86,7 +86,11 @@ const MaxWait = 25 * time.Second
 // request stores the rest.
 func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	if _, ok := goals[r.Verb]; !ok {
-		return nil, &Error{Kind: BadRequest, Cause: fmt.Sprintf("unknown verb %q", r.Verb), Remedy: "verbs are start, stop, pause, resume, recover, delete"}
+		return nil, &Error{
+			Kind:   BadRequest,
+			Cause:  fmt.Sprintf("unknown verb %q", r.Verb),
+			Remedy: "verbs are start, stop, pause, resume, recover, delete",
+		}
 	}
 	if r.DiscardLocal && r.Verb != Start && r.Verb != Recover {
 		return nil, &Error{Kind: BadRequest, Cause: "discard_local goes with start and recover only", Remedy: "leave it out"}
@@ -144,7 +148,11 @@ func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledge
 		}
 		n, err := s.o.PartitionCount(ctx, topic)
 		if err != nil {
-			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("topic %s can't be looked up on the destination: %v", topic, err), Remedy: "run it again"}
+			return nil, &Error{
+				Kind:   Unavailable,
+				Cause:  fmt.Sprintf("topic %s can't be looked up on the destination: %v", topic, err),
+				Remedy: "run it again",
+			}
 		}
 		// The note of a deletion counts only while the topic is absent. A later topic of that name may have other partitions.
 		if n == 0 && !r.DiscardLocal {
@@ -205,7 +213,8 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	switch r.Verb {
 	case Start:
 		fits = func(st ledger.State) bool { return epoch.CanStart(st) }
-		remedy = problem.Say("a failback needs every selected partition STOPPED: select less, or run %s first; PAUSED ones go on with %s", r.Command("failover"), r.Command("resume"))
+		remedy = problem.Say("a failback needs every selected partition STOPPED: select less, or run %s first; PAUSED ones go on with %s",
+			r.Command("failover"), r.Command("resume"))
 	case Pause:
 		fits = func(st ledger.State) bool { return epoch.CanPause(st) }
 		remedy = problem.Say("pause needs every selected partition MIRRORING: ask %s about those on the way, run %s for FAILED ones, or select less",
@@ -231,7 +240,14 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 		}
 	}
 	if len(bad) > aside || aside > 0 && aside == len(found) {
-		return &Error{Kind: Refused, Cause: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it", r.Verb.Name(), len(found), len(bad)), Remedy: remedy.Words, Named: remedy.Commands, Where: bad}
+		return &Error{
+			Kind: Refused,
+			Cause: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it",
+				r.Verb.Name(), len(found), len(bad)),
+			Remedy: remedy.Words,
+			Named:  remedy.Commands,
+			Where:  bad,
+		}
 	}
 	return nil
 }
@@ -288,7 +304,11 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 		cs = append(cs, c)
 	}
 	if err := s.store(ctx, cs); err != nil {
-		return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("not all commands could be stored in the ledger: %v", err), Remedy: "run it again: it goes on with the others"}
+		return nil, &Error{
+			Kind:   Unavailable,
+			Cause:  fmt.Sprintf("not all commands could be stored in the ledger: %v", err),
+			Remedy: "run it again: it goes on with the others",
+		}
 	}
 	return seqs, nil
 }
@@ -422,7 +442,11 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 		}
 	}
 	if len(bad) > 0 {
-		return nil, Error{Kind: Refused, Cause: fmt.Sprintf("mirror %s has %s not STOPPED", r.Mirror, plural.Of(len(bad), "partition")), Where: bad}.Advise(
+		return nil, Error{
+			Kind:  Refused,
+			Cause: fmt.Sprintf("mirror %s has %s not STOPPED", r.Mirror, plural.Of(len(bad), "partition")),
+			Where: bad,
+		}.Advise(
 			"%s first", problem.Run("failover --mirror", r.Mirror, "--all"))
 	}
 	for _, p := range s.o.View.All() { // its waves end with it
@@ -431,7 +455,11 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 			continue
 		}
 		if !epoch.CanDelete(stateOf(p)) {
-			return nil, Error{Kind: Refused, Cause: fmt.Sprintf("wave %s of mirror %s has partitions that are not STOPPED", wave, r.Mirror), Where: []string{name(p) + " " + string(stateOf(p))}}.Advise(
+			return nil, Error{
+				Kind:  Refused,
+				Cause: fmt.Sprintf("wave %s of mirror %s has partitions that are not STOPPED", wave, r.Mirror),
+				Where: []string{name(p) + " " + string(stateOf(p))},
+			}.Advise(
 				"switch it first; %s shows where each wave is", problem.Run("status"))
 		}
 		found = append(found, p)
@@ -461,7 +489,11 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	for m := range mirrors {
 		if old := s.o.View.MirrorSettings(m); old != nil && old.Deleted {
 			if !slices.ContainsFunc(s.Declared(), func(x Mirror) bool { return x.Name == m }) {
-				return &Error{Kind: Refused, Cause: fmt.Sprintf("mirror %s was deleted, and this instance's configuration does not declare it", m), Remedy: "declare it under mirrors and restart, then run this again"}
+				return &Error{
+					Kind:   Refused,
+					Cause:  fmt.Sprintf("mirror %s was deleted, and this instance's configuration does not declare it", m),
+					Remedy: "declare it under mirrors and restart, then run this again",
+				}
 			}
 			if err := s.change(ctx, m, r.By, func(x *ledger.MirrorSettings) { x.Deleted = false }); err != nil {
 				return err

@@ -80,8 +80,15 @@ func (s *stand) partition(topic string, p int32, state ledger.State, more ...fun
 	s.t.Helper()
 	require.NoError(s.t, s.writer.Acquire(s.t.Context(), ledger.PartitionOf(topic, p)))
 	r := &ledger.Record{
-		Mirror: "dc1", Topic: topic, Partition: p, State: state, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "l",
-		SourceCluster: "S", Log: epoch.Log{MaxEpoch: -1, Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 3, VStart: 5, PEpoch: 1, PEnd: -1}}},
+		Mirror:        "dc1",
+		Topic:         topic,
+		Partition:     p,
+		State:         state,
+		Desired:       epoch.StateMirroring,
+		StateEpoch:    1,
+		Lineage:       "l",
+		SourceCluster: "S",
+		Log:           epoch.Log{MaxEpoch: -1, Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 3, VStart: 5, PEpoch: 1, PEnd: -1}}},
 	}
 	for _, f := range more {
 		f(r)
@@ -333,7 +340,9 @@ func TestDeleteKeepsRecords(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.owner = obey
-		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) { r.Pairs = []ledger.Pair{{Cluster: "S", Lineage: "x", LME: 1, LMO: 2}} })
+		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) {
+			r.Pairs = []ledger.Pair{{Cluster: "S", Lineage: "x", LME: 1, LMO: 2}}
+		})
 		res, err := s.do(Request{Verb: Delete, Selection: Selection{Mirror: "dc1"}})
 		require.NoError(t, err)
 		require.True(t, res.Done)
@@ -360,7 +369,12 @@ func TestDescribe(t *testing.T) {
 		})
 		s.partition("orders", 1, epoch.StateLogAlignment)
 		s.partition("zoo", 0, epoch.StateFailed, func(r *ledger.Record) { r.Error, r.Retries = "why", 3 })
-		require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: "other", Started: now, Lease: now.Add(time.Minute), Mirrors: map[string]map[string]string{"dc1": {"acks": "1", "bump_step": "3"}}}))
+		require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{
+			ID:      "other",
+			Started: now,
+			Lease:   now.Add(time.Minute),
+			Mirrors: map[string]map[string]string{"dc1": {"acks": "1", "bump_step": "3"}},
+		}))
 		require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, 10*time.Millisecond)
 		live := s.view.Partition("orders", 0).Live
 		live.Publish(ledger.Tail{VEnd: 20, Position: 21, PEpoch: 1})
@@ -409,7 +423,10 @@ func TestDescribeLocalEnd(t *testing.T) {
 		s := newStand(t)
 		for i, state := range []ledger.State{epoch.StateStopped, epoch.StateLogAlignment, epoch.StateFailed} {
 			s.partition("orders", int32(i), state, func(r *ledger.Record) {
-				r.Log.Spans = []epoch.Span{{Kind: epoch.Mirrored, Gen: 3, VStart: 5, PEpoch: 1, PEnd: 40}, {Kind: epoch.Native, VStart: 20, PStart: 40, PEpoch: 1, PEnd: -1}}
+				r.Log.Spans = []epoch.Span{
+					{Kind: epoch.Mirrored, Gen: 3, VStart: 5, PEpoch: 1, PEnd: 40},
+					{Kind: epoch.Native, VStart: 20, PStart: 40, PEpoch: 1, PEnd: -1},
+				}
 			})
 			live := s.view.Partition("orders", int32(i)).Live
 			live.Publish(ledger.Tail{VEnd: 20, Position: 20, PEpoch: 1})
@@ -457,7 +474,9 @@ func TestLeaveToDiscardForAnAlignmentThatNobodyHasAskedFor(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.svc.o.PartitionCount = func(context.Context, string) (int32, error) { return 2, nil }
-		s.partition("failed", 0, epoch.StateFailed, func(r *ledger.Record) { r.Previous, r.Error = epoch.StateLogAlignment, epoch.OwnRecords })
+		s.partition("failed", 0, epoch.StateFailed, func(r *ledger.Record) {
+			r.Previous, r.Error = epoch.StateLogAlignment, epoch.OwnRecords
+		})
 		s.partition("announced", 1, epoch.StateLogAlignment, func(r *ledger.Record) { r.TopicID, r.Log = ledger.ID{}, epoch.Log{} })
 		for topic, partitions := range map[string]int32{"failed": 1, "announced": 2} {
 			r := Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{topic}}}
@@ -517,7 +536,11 @@ func TestForget(t *testing.T) {
 		s.partition("orders", 0, epoch.StateLogAlignment)
 		s.partition("orders", 1, epoch.StateULERecovery)
 		s.partition("zoo", 0, epoch.StateMirroring)
-		for id, lease := range map[string]time.Time{"gone": now.Add(-time.Minute), "late": now.Add(-timing.LateWrite / 2), "here": now.Add(time.Minute)} {
+		for id, lease := range map[string]time.Time{
+			"gone": now.Add(-time.Minute),
+			"late": now.Add(-timing.LateWrite / 2),
+			"here": now.Add(time.Minute),
+		} {
 			require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: id, Started: now, Lease: lease, ServesUntil: lease}))
 		}
 		require.Eventually(t, func() bool { return len(s.svc.Instances()) == 3 }, time.Minute, 10*time.Millisecond)
@@ -614,7 +637,9 @@ func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) { r.Desired, r.CommandSeq = epoch.StateStopped, 1 })
-		require.NoError(t, s.svc.store(t.Context(), []ledger.Command{{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, By: ledger.Marked(3)}}))
+		require.NoError(t, s.svc.store(t.Context(), []ledger.Command{
+			{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, By: ledger.Marked(3)},
+		}))
 		s.owner = func(r *ledger.Record, _ *ledger.Command) {
 			r.Desired, r.Error = epoch.StateStopped, "the source has another topic"
 		}

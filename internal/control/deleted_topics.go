@@ -105,11 +105,19 @@ func notDeleted(r Request, found []*deletenote.Fate) error {
 	const remedy = "to end mirroring of a topic, fail it over and exclude it in the configuration; a STOPPED topic is deleted with Kafka's own tools"
 	for _, topic := range r.Topics {
 		if !slices.ContainsFunc(found, func(f *deletenote.Fate) bool { return f.Topic == topic }) {
-			return &Error{Kind: BadRequest, Cause: fmt.Sprintf("delete is for a mirror as a whole, or for mirrored topics that the source has deleted, and %s is not known to be one", problem.Quote(topic)), Remedy: remedy}
+			return &Error{
+				Kind:   BadRequest,
+				Cause:  fmt.Sprintf("delete is for a mirror as a whole, or for mirrored topics that the source has deleted, and %s is not known to be one", problem.Quote(topic)),
+				Remedy: remedy,
+			}
 		}
 	}
 	if len(found) == 0 {
-		return &Error{Kind: BadRequest, Cause: "delete is for a mirror as a whole, or for mirrored topics that the source has deleted, and none of those is selected", Remedy: remedy}
+		return &Error{
+			Kind:   BadRequest,
+			Cause:  "delete is for a mirror as a whole, or for mirrored topics that the source has deleted, and none of those is selected",
+			Remedy: remedy,
+		}
 	}
 	return nil
 }
@@ -134,7 +142,9 @@ func (s *Service) awaitEndings(ctx context.Context, r Request) {
 	ctx, cancel := context.WithTimeout(ctx, MaxWait/5)
 	defer cancel()
 	s.o.View.Until(ctx, func() bool {
-		return r.Verb != Start || !slices.ContainsFunc(s.fates(r.Selection), func(f *deletenote.Fate) bool { return f.Step == deletenote.Ending })
+		return r.Verb != Start || !slices.ContainsFunc(s.fates(r.Selection), func(f *deletenote.Fate) bool {
+			return f.Step == deletenote.Ending
+		})
 	})
 }
 

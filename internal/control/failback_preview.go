@@ -62,7 +62,9 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 	case len(out.Cuts) == 0 && refused == 0:
 		out.Effects = append(out.Effects, "A failback here cuts nothing, because the source has all that is here.")
 	case offsets > 0 && err != nil:
-		out.Effects = append(out.Effects, fmt.Sprintf("A failback here cuts up to %s that clients have written. The source can't say which of them it has: %v.", amount, err))
+		out.Effects = append(out.Effects,
+			fmt.Sprintf("A failback here cuts up to %s that clients have written. The source can't say which of them it has: %v.",
+				amount, err))
 	case offsets > 0:
 		out.Effects = append(out.Effects, "A failback here cuts "+amount+" that the source does not have.")
 	}
@@ -70,15 +72,20 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 		out.Effects = append(out.Effects, "It is not known how much a failback cuts from "+plural.Of(unknown, "partition")+".")
 	}
 	if refused > 0 {
-		out.Effects = append(out.Effects, "A failback is refused for "+plural.Of(refused, "partition")+", because the source mirrors from here or is read past its proxy.")
+		out.Effects = append(out.Effects,
+			"A failback is refused for "+plural.Of(refused, "partition")+
+				", because the source mirrors from here or is read past its proxy.")
 	}
-	out.Effects = append(out.Effects, "Lockstep then mirrors "+which+" again. The copy is read-only, and the source goes on taking the clients' writes.")
+	out.Effects = append(out.Effects,
+		"Lockstep then mirrors "+which+" again. The copy is read-only, and the source goes on taking the clients' writes.")
 	if len(out.Cuts) > 0 && s.o.Left != nil {
-		out.Effects = append(out.Effects, out.Commands.Sprintf("The clients stay on the source. Afterwards, %s saves what was cut.", problem.Run("diverged export --all --output cut.jsonl")))
+		out.Effects = append(out.Effects, out.Commands.Sprintf("The clients stay on the source. Afterwards, %s saves what was cut.",
+			problem.Run("diverged export --all --output cut.jsonl")))
 	} else if len(out.Cuts) > 0 {
 		out.Elsewhere = sel.Command("failover")
-		out.Effects = append(out.Effects, "If clients are to take these records back to the source, change nothing here. Let a Lockstep in front of the source "+
-			"mirror from here (docs/how-to/two-parts.md). When it has caught up, run this there:", out.Elsewhere.String())
+		out.Effects = append(out.Effects,
+			"If clients are to take these records back to the source, change nothing here. Let a Lockstep in front of the source "+
+				"mirror from here (docs/how-to/two-parts.md). When it has caught up, run this there:", out.Elsewhere.String())
 	}
 }
 

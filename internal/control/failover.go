@@ -111,7 +111,9 @@ func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 		if !set[m] || wavenote.Deleted(s.o.View, m) || sel.Mirror != "" && sel.Mirror != m {
 			return true
 		}
-		return len(sel.Topics) > 0 && found != nil && !slices.ContainsFunc(found, func(p *ledger.Partition) bool { return mirrorOf(p) == m })
+		return len(sel.Topics) > 0 && found != nil && !slices.ContainsFunc(found, func(p *ledger.Partition) bool {
+			return mirrorOf(p) == m
+		})
 	})
 }
 
@@ -178,7 +180,10 @@ func (s *Service) lookAtSources(ctx context.Context, r Request) error {
 // takeOutNewcomers removes the partitions that were first mirrored after the
 // stop had its list: they have no command, so waiting for them would never end.
 // whole is false while this instance's view lacks a partition that an order found.
-func (rep *StopReport) takeOutNewcomers(found []*ledger.Partition, answers map[string]ledger.StopTopics) (kept []*ledger.Partition, whole bool) {
+func (rep *StopReport) takeOutNewcomers(
+	found []*ledger.Partition,
+	answers map[string]ledger.StopTopics,
+) (kept []*ledger.Partition, whole bool) {
 	count := map[string]int32{}
 	var newcomers []*ledger.Partition
 	for _, p := range found {

@@ -66,7 +66,11 @@ func TestStopDuringAnUpgrade(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateMirroring)
-		require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: "old", Lease: time.Now().Add(time.Hour), Mirrors: map[string]map[string]string{"dc1": {}}}))
+		require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{
+			ID:      "old",
+			Lease:   time.Now().Add(time.Hour),
+			Mirrors: map[string]map[string]string{"dc1": {}},
+		}))
 		require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, time.Millisecond)
 		res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}})
 		require.NoError(t, err)

@@ -39,7 +39,11 @@ func (s *Service) Groups(sel GroupSelection) ([]Group, error) {
 		return nil, err
 	}
 	if len(sel.Groups) > 0 && sel.GroupRegex != "" {
-		return nil, &Error{Kind: BadRequest, Cause: "groups are selected in more than one way", Remedy: "give --group (repeated) or --group-regex"}
+		return nil, &Error{
+			Kind:   BadRequest,
+			Cause:  "groups are selected in more than one way",
+			Remedy: "give --group (repeated) or --group-regex",
+		}
 	}
 	names := map[string]bool{}
 	for _, g := range sel.Groups {
@@ -47,7 +51,11 @@ func (s *Service) Groups(sel GroupSelection) ([]Group, error) {
 	}
 	re, err := regexp.Compile(`\A(?s:` + sel.GroupRegex + `)\z`)
 	if err != nil {
-		return nil, &Error{Kind: BadRequest, Cause: fmt.Sprintf("group expression %q: %v", sel.GroupRegex, err), Remedy: "write an RE2 expression for whole group names"}
+		return nil, &Error{
+			Kind:   BadRequest,
+			Cause:  fmt.Sprintf("group expression %q: %v", sel.GroupRegex, err),
+			Remedy: "write an RE2 expression for whole group names",
+		}
 	}
 	all := len(sel.Topics) == 0 && sel.Regex == ""
 	rows := s.o.Groups(func(mirror, group, topic string) bool {

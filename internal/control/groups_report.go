@@ -106,10 +106,18 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 		return s.o.View.Detachment(p.Topic).Step != "" || s.o.View.Rewritten(p.Topic, p.Partition)
 	})
 	if len(parts) == 0 {
-		return nil, &Error{Kind: Refused, Cause: "the selected topics were detached or rewritten, so their groups no longer follow the source", Remedy: "set their offsets with Kafka's own tools"}
+		return nil, &Error{
+			Kind:   Refused,
+			Cause:  "the selected topics were detached or rewritten, so their groups no longer follow the source",
+			Remedy: "set their offsets with Kafka's own tools",
+		}
 	}
 	if !slices.ContainsFunc(parts, s.syncsGroups) {
-		return nil, &Error{Kind: Refused, Cause: "the mirror of the selected topics does not sync groups", Remedy: "set its groups.enabled to true and reload the configuration"}
+		return nil, &Error{
+			Kind:   Refused,
+			Cause:  "the mirror of the selected topics does not sync groups",
+			Remedy: "set its groups.enabled to true and reload the configuration",
+		}
 	}
 	res := &GroupSyncResult{Seq: r.Seq}
 	if res.Seq == 0 {
@@ -119,7 +127,9 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 		}
 	}
 	pollFor(ctx, min(time.Duration(r.WaitMillis)*time.Millisecond, MaxWait), func() bool {
-		res.Groups, res.Done = s.groupReport(parts, r.Groups, func(_ *ledger.Partition, r *groupreport.Report) bool { return r.Request >= res.Seq })
+		res.Groups, res.Done = s.groupReport(parts, r.Groups, func(_ *ledger.Partition, r *groupreport.Report) bool {
+			return r.Request >= res.Seq
+		})
 		return res.Done
 	})
 	return res, nil
@@ -127,7 +137,13 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 
 func (s *Service) requestGroups(ctx context.Context, parts []*ledger.Partition, r GroupSyncRequest) (seq int64, err error) {
 	now := s.o.Now()
-	req := groupreport.Request{Seq: now.UnixMilli(), Until: now.Add(groupRequestLife).UTC(), Groups: r.Groups, Force: r.Force, Rewind: r.Rewind}
+	req := groupreport.Request{
+		Seq:    now.UnixMilli(),
+		Until:  now.Add(groupRequestLife).UTC(),
+		Groups: r.Groups,
+		Force:  r.Force,
+		Rewind: r.Rewind,
+	}
 	topics := map[string]bool{}
 	for _, p := range parts {
 		topics[p.Topic] = true
@@ -158,7 +174,12 @@ func (s *Service) syncsGroups(p *ledger.Partition) bool {
 
 // groupReport sums up the partitions' current reports, for some groups or all. It
 // also reports whether each partition has a current one.
-func (s *Service) groupReport(parts []*ledger.Partition, only []string, current func(*ledger.Partition, *groupreport.Report) bool, inStep ...*groupreport.Report) (out *GroupReport, all bool) {
+func (s *Service) groupReport(
+	parts []*ledger.Partition,
+	only []string,
+	current func(*ledger.Partition, *groupreport.Report) bool,
+	inStep ...*groupreport.Report,
+) (out *GroupReport, all bool) {
 	out = &GroupReport{Asked: true, Offsets: []GroupOffset{}}
 	all = true
 	known := groupreport.Set{}
@@ -210,7 +231,8 @@ func (s *Service) groupReport(parts []*ledger.Partition, only []string, current 
 			if known.Has(g) {
 				named.Add(g)
 			} else {
-				out.Warnings = append(out.Warnings, fmt.Sprintf("no offsets of group %s are known for the selected topics", problem.Quoted(g)))
+				out.Warnings = append(out.Warnings,
+					fmt.Sprintf("no offsets of group %s are known for the selected topics", problem.Quoted(g)))
 			}
 		}
 		known = named

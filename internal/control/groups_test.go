@@ -43,7 +43,11 @@ func TestGroupsSelection(t *testing.T) {
 	got, err = s.Groups(GroupSelection{Groups: []string{"none"}})
 	require.NoError(t, err)
 	require.NotNil(t, got, "an empty list in JSON, not null")
-	for _, bad := range []GroupSelection{{GroupRegex: "("}, {Groups: []string{"g"}, GroupRegex: "g"}, {Selection: Selection{Topics: []string{"t"}, Regex: "t"}}} {
+	for _, bad := range []GroupSelection{
+		{GroupRegex: "("},
+		{Groups: []string{"g"}, GroupRegex: "g"},
+		{Selection: Selection{Topics: []string{"t"}, Regex: "t"}},
+	} {
 		_, err := s.Groups(bad)
 		var ce *Error
 		require.ErrorAs(t, err, &ce)

@@ -82,12 +82,20 @@ func (s *Service) Forget(ctx context.Context, r ForgetRequest) (*Instance, error
 			continue
 		}
 		if over := i.Lease.Add(timing.LateWrite); s.o.Now().Before(over) {
-			return nil, &Error{Kind: Refused, Cause: fmt.Sprintf("instance %s may still serve clients: its lease and their last writes are over at %s", i.ID, over.UTC().Format(time.RFC3339)), Remedy: "end its process, then run it again after that time"}
+			return nil, &Error{
+				Kind: Refused,
+				Cause: fmt.Sprintf("instance %s may still serve clients: its lease and their last writes are over at %s",
+					i.ID, over.UTC().Format(time.RFC3339)),
+				Remedy: "end its process, then run it again after that time",
+			}
 		}
 		if err := s.o.Writer.DeleteInstance(ctx, i.ID); err != nil {
 			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
 		}
 		return &i, nil
 	}
-	return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("there is no instance %q", r.Instance)}.Advise("%s lists them", problem.Run("instances"))
+	return nil, Error{
+		Kind:  NotFound,
+		Cause: fmt.Sprintf("there is no instance %q", r.Instance),
+	}.Advise("%s lists them", problem.Run("instances"))
 }

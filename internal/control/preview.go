@@ -24,7 +24,11 @@ type Preview struct {
 // Preview describes a pause, resume, stop or start, and changes nothing. It fails if the verb would be refused.
 func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 	if r.Verb != Pause && r.Verb != Resume && r.Verb != Stop && r.Verb != Start {
-		return nil, &Error{Kind: BadRequest, Cause: fmt.Sprintf("verb %q has no preview", r.Verb), Remedy: "give pause, resume, stop or start"}
+		return nil, &Error{
+			Kind:   BadRequest,
+			Cause:  fmt.Sprintf("verb %q has no preview", r.Verb),
+			Remedy: "give pause, resume, stop or start",
+		}
 	}
 	r = s.named(r)
 	found, err := s.selected(ctx, r)
@@ -50,7 +54,9 @@ func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 		return out, nil
 	}
 	out.Effects = map[Verb][]string{
-		Pause:  {"Lockstep stops copying " + which + ". Clients can still read what is here.", "The loss at a failover grows until you resume."},
+		Pause: {
+			"Lockstep stops copying " + which + ". Clients can still read what is here.", "The loss at a failover grows until you resume.",
+		},
 		Resume: {"Lockstep goes on copying " + which + " from where it paused."},
 		Stop: {
 			"Mirroring ends for " + which + ", and clients may then write here.",

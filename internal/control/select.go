@@ -56,11 +56,19 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	}
 	switch {
 	case n > 1:
-		return nil, &Error{Kind: BadRequest, Cause: "topics are selected in more than one way", Remedy: "give one of --topic (repeated), --regex, --all"}
+		return nil, &Error{
+			Kind:   BadRequest,
+			Cause:  "topics are selected in more than one way",
+			Remedy: "give one of --topic (repeated), --regex, --all",
+		}
 	case n == 0 && change:
 		return nil, &Error{Kind: BadRequest, Cause: "no topics are selected", Remedy: "give --topic (repeated), --regex or --all"}
 	case len(s.Topics) > maxTopics:
-		return nil, &Error{Kind: BadRequest, Cause: fmt.Sprintf("%d topics are too many in one request", len(s.Topics)), Remedy: "use --regex or --all"}
+		return nil, &Error{
+			Kind:   BadRequest,
+			Cause:  fmt.Sprintf("%d topics are too many in one request", len(s.Topics)),
+			Remedy: "use --regex or --all",
+		}
 	case s.Regex != "":
 		re, err := regexp.Compile("^(?:" + s.Regex + ")$")
 		if err != nil {
@@ -95,14 +103,22 @@ func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition,
 	defer cancel()
 	left, err := s.o.Left(reading)
 	if err != nil {
-		return nil, &Error{Kind: Unavailable, Cause: "the source can't tell which topics have failed over to it, because " + err.Error(), Remedy: "mend the link between the sites, and run it again"}
+		return nil, &Error{
+			Kind:   Unavailable,
+			Cause:  "the source can't tell which topics have failed over to it, because " + err.Error(),
+			Remedy: "mend the link between the sites, and run it again",
+		}
 	}
 	return s.find(r.Selection, true, unknown, left...)
 }
 
 // withUnannounced adds the partitions that the ledger lacks of topics whose copies have not begun. An instance that dies
 // while it takes a topic over leaves only some records, and its successor needs leave to discard for all.
-func (s *Service) withUnannounced(found []*ledger.Partition, topics []string, unknown func(string) ([]*ledger.Partition, error)) ([]*ledger.Partition, error) {
+func (s *Service) withUnannounced(
+	found []*ledger.Partition,
+	topics []string,
+	unknown func(string) ([]*ledger.Partition, error),
+) ([]*ledger.Partition, error) {
 	for _, topic := range topics {
 		if c := deletenote.CopyOf(s.o.View, topic); c.Records == 0 || c.Begun {
 			continue
@@ -111,14 +127,21 @@ func (s *Service) withUnannounced(found []*ledger.Partition, topics []string, un
 		if err != nil {
 			return nil, err
 		}
-		found = append(found, slices.DeleteFunc(all, func(p *ledger.Partition) bool { return s.o.View.Partition(topic, p.Partition) != nil })...)
+		found = append(found, slices.DeleteFunc(all, func(p *ledger.Partition) bool {
+			return s.o.View.Partition(topic, p.Partition) != nil
+		})...)
 	}
 	return found, nil
 }
 
 // find returns the selected partitions, sorted. If unknown is not nil, find asks it for the partitions of the topics that
 // the ledger lacks, among the named ones and the further ones.
-func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([]*ledger.Partition, error), further ...string) ([]*ledger.Partition, error) {
+func (s *Service) find(
+	sel Selection,
+	change bool,
+	unknown func(topic string) ([]*ledger.Partition, error),
+	further ...string,
+) ([]*ledger.Partition, error) {
 	match, err := sel.matcher(change)
 	if err != nil {
 		return nil, err
@@ -138,7 +161,10 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		seen[p.Topic] = true
 	}
 	if sel.Mirror != "" && !s.known(sel.Mirror) {
-		return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror)}.Advise("%s shows the mirrors", problem.Run("list"))
+		return nil, Error{
+			Kind:  NotFound,
+			Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror),
+		}.Advise("%s shows the mirrors", problem.Run("list"))
 	}
 	for _, t := range slices.DeleteFunc(further, func(t string) bool { return seen[t] || !match(t) }) {
 		ps, err := unknown(t)
@@ -161,7 +187,10 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		}
 	}
 	if len(out) == 0 && change {
-		return nil, Error{Kind: NotFound, Cause: "no mirrored topic is selected"}.Advise("%s shows the mirrored topics", problem.Run("describe"))
+		return nil, Error{
+			Kind:  NotFound,
+			Cause: "no mirrored topic is selected",
+		}.Advise("%s shows the mirrored topics", problem.Run("describe"))
 	}
 	return out, nil
 }
@@ -260,14 +289,30 @@ func (s *Service) stale() error {
 		return Error{Kind: Unavailable, Cause: "the ledger was deleted"}.Advise(
 			"keep this instance running, and save its copy with %s", problem.Run("ledger export --output ledger.json"))
 	}
-	bringBack := problem.Say("bring it back, and run this again; if it is running, %s tests this instance's way there", problem.Run("check"))
+	bringBack := problem.Say("bring it back, and run this again; if it is running, %s tests this instance's way there",
+		problem.Run("check"))
 	read := s.o.View.FreshAt()
 	silence := time.Since(read)
 	switch {
 	case read.IsZero():
-		return &Error{Kind: Unavailable, Cause: "the destination has not answered since this instance started, and this needs its ledger", Remedy: bringBack.Words, Named: bringBack.Commands}
+		return &Error{
+			Kind:   Unavailable,
+			Cause:  "the destination has not answered since this instance started, and this needs its ledger",
+			Remedy: bringBack.Words,
+			Named:  bringBack.Commands,
+		}
 	case silence > timing.ReportLife:
-		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the destination is down or cut off: it has not answered for %v, and this needs its ledger", silence.Round(time.Second)), Remedy: bringBack.Words, Named: bringBack.Commands}
+		return &Error{
+			Kind: Unavailable,
+			Cause: fmt.Sprintf("the destination is down or cut off: it has not answered for %v, and this needs its ledger",
+				silence.Round(time.Second)),
+			Remedy: bringBack.Words,
+			Named:  bringBack.Commands,
+		}
 	}
-	return &Error{Kind: Unavailable, Cause: "this instance has not read the ledger to its end within the last seconds, so its answer could be out of date", Remedy: "look at /readyz, then run it again, or ask another instance"}
+	return &Error{
+		Kind:   Unavailable,
+		Cause:  "this instance has not read the ledger to its end within the last seconds, so its answer could be out of date",
+		Remedy: "look at /readyz, then run it again, or ask another instance",
+	}
 }

@@ -42,7 +42,10 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 		return nil, err
 	}
 	if !s.known(r.Mirror) {
-		return nil, Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", r.Mirror)}.Advise("%s shows the mirrors", problem.Run("list"))
+		return nil, Error{
+			Kind:  NotFound,
+			Cause: fmt.Sprintf("there is no mirror %q", r.Mirror),
+		}.Advise("%s shows the mirrors", problem.Run("list"))
 	}
 	if len(r.Topics) > maxTopics {
 		return nil, &Error{Kind: BadRequest, Cause: "too many topics", Remedy: "switch the mirror as a whole"}
@@ -76,7 +79,11 @@ func (r SettingsRequest) limit() (*int64, error) {
 	case r.MaxBytesPerSecond == "" || r.MaxBytesPerSecond == "config":
 		return nil, nil
 	case size.Set(r.MaxBytesPerSecond) != nil:
-		return nil, &Error{Kind: BadRequest, Cause: fmt.Sprintf("max_bytes_per_second can't be %q", r.MaxBytesPerSecond), Remedy: "write a size such as 50MiB, 0 for no limit, or config"}
+		return nil, &Error{
+			Kind:   BadRequest,
+			Cause:  fmt.Sprintf("max_bytes_per_second can't be %q", r.MaxBytesPerSecond),
+			Remedy: "write a size such as 50MiB, 0 for no limit, or config",
+		}
 	}
 	return new(int64(size)), nil
 }
@@ -89,7 +96,11 @@ func (s *Service) setUnclean(ctx context.Context, r SettingsRequest) error {
 		on = &v
 	case "config":
 	default:
-		return &Error{Kind: BadRequest, Cause: fmt.Sprintf("unclean_leader_election can't be %q", r.UncleanLeaderElection), Remedy: "write true, false or config"}
+		return &Error{
+			Kind:   BadRequest,
+			Cause:  fmt.Sprintf("unclean_leader_election can't be %q", r.UncleanLeaderElection),
+			Remedy: "write true, false or config",
+		}
 	}
 	return s.change(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) {
 		if len(r.Topics) == 0 {

@@ -18,10 +18,17 @@ func TestSitesMayReachTheSourceAtOtherAddresses(t *testing.T) {
 			"me": {"primary", "1", "1"}, "near": {"primary", "2", "1"}, "far": {"standby", "2", "1"}, "odd": {"standby", "2", "2"},
 		} {
 			mirrors := ledger.AtSite(map[string]map[string]string{"dc1": {"source.bootstrap": c.bootstrap, "acks": c.acks}}, c.site)
-			require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: id, Lease: time.Now().Add(time.Hour), Mirrors: mirrors}))
+			require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{
+				ID:      id,
+				Lease:   time.Now().Add(time.Hour),
+				Mirrors: mirrors,
+			}))
 		}
 		require.Eventually(t, func() bool { return len(s.view.Instances()) == 4 }, time.Minute, time.Millisecond)
-		require.Equal(t, map[string][]string{"near": {"source.bootstrap"}, "odd": {"acks"}}, s.svc.differing(Mirror{Name: "dc1", Fingerprint: own}))
+		require.Equal(t, map[string][]string{
+			"near": {"source.bootstrap"},
+			"odd":  {"acks"},
+		}, s.svc.differing(Mirror{Name: "dc1", Fingerprint: own}))
 	})
 }
 

@@ -38,15 +38,20 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 			}.Advise("wait for its end; if the source is lost, run %s", problem.Run("switch --mirror", mirror, "--source-lost"))
 		case r.Verb == Start && clients.Here:
 			return Error{
-				Kind: Refused, Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
+				Kind:  Refused,
+				Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
 			}.Advise("%s moves them to the source, and mirrors that again", problem.Run("switch --mirror", mirror, "--back"))
 		case r.Verb == Stop && r.All && !clients.Here && s.hasFront(mirror):
 			return Error{
-				Kind: Refused, Cause: fmt.Sprintf("failover is refused: the clients of mirror %s would go on writing to the source", mirror),
-			}.Advise("run %s, or %s if the source is lost", problem.Run("switch --mirror", mirror), problem.Run("switch --mirror", mirror, "--source-lost"))
+				Kind:  Refused,
+				Cause: fmt.Sprintf("failover is refused: the clients of mirror %s would go on writing to the source", mirror),
+			}.Advise("run %s, or %s if the source is lost",
+				problem.Run("switch --mirror", mirror), problem.Run("switch --mirror", mirror, "--source-lost"))
 		case r.Verb == Stop && s.o.View.Held(p):
 			return Error{
-				Kind: Refused, Cause: fmt.Sprintf("%s is STOPPED already, but takes no writes while the clients of mirror %s are on the source", name(p), mirror),
+				Kind: Refused,
+				Cause: fmt.Sprintf("%s is STOPPED already, but takes no writes while the clients of mirror %s are on the source",
+					name(p), mirror),
 			}.Advise("%s mirrors the source again, so that a switch can bring them here", problem.Run("failback --mirror", mirror, "--all"))
 		}
 	}

@@ -37,7 +37,11 @@ func (s *Service) notMirrored(topic, mirror string) *Error {
 	rows, _ := s.o.Topics()
 	for _, t := range rows {
 		if t.Topic == topic && (mirror == "" || mirror == t.Mirror) {
-			return &Error{Kind: NotFound, Cause: fmt.Sprintf("topic %s is not mirrored%s: it is %s", topic, by(t.Mirror), t.State), Remedy: t.Text}
+			return &Error{
+				Kind:   NotFound,
+				Cause:  fmt.Sprintf("topic %s is not mirrored%s: it is %s", topic, by(t.Mirror), t.State),
+				Remedy: t.Text,
+			}
 		}
 	}
 	return &Error{

@@ -279,7 +279,8 @@ func (s *Session) checkInstances(r *Report) {
 func (r *Report) checkMembers(groups []group) {
 	for _, g := range groups {
 		if g.active() {
-			r.object("group %s has members: stop its consumers; one that doesn't leave stays a member for its session timeout", problem.Quoted(g.Group))
+			r.object("group %s has members: stop its consumers; one that doesn't leave stays a member for its session timeout",
+				problem.Quoted(g.Group))
 		}
 	}
 }
@@ -297,21 +298,24 @@ func (s *Session) checkOffsets(r *Report) {
 					problem.Quoted(m.Group), o.Old, o.Partition, end)
 			case epochEnd >= 0 && o.Old > epochEnd && !s.o.IgnoreEpochs:
 				r.object("group %s stands at %d in partition %d, but its leader epoch %d ends at %d, so it may have read records that were cut: "+
-					"let it read and commit through Lockstep, or add --ignore-epochs if its client commits outdated epochs", problem.Quoted(m.Group), o.Old, o.Partition, o.OldEpoch, epochEnd)
+					"let it read and commit through Lockstep, or add --ignore-epochs if its client commits outdated epochs",
+					problem.Quoted(m.Group), o.Old, o.Partition, o.OldEpoch, epochEnd)
 			}
 		}
 	}
 	for _, l := range r.surveys {
 		report, err := groupreport.ReportNote.Get(s.view, l.Key())
 		if err != nil {
-			r.object("it is not known whether all groups have their offsets in partition %d (%v): run %s", l.Partition, err, problem.Run("groups sync --topic", l.Topic))
+			r.object("it is not known whether all groups have their offsets in partition %d (%v): run %s",
+				l.Partition, err, problem.Run("groups sync --topic", l.Topic))
 		}
 		if !report.Describes(&l.Log) {
 			continue
 		}
 		for _, o := range report.Behind {
 			if o.Owed && !slices.Contains(s.o.SkipGroups, o.Group) {
-				r.object("group %s still lacks its offset from the source in partition %d: run %s", problem.Quoted(o.Group), l.Partition, problem.Run("groups sync --topic", l.Topic))
+				r.object("group %s still lacks its offset from the source in partition %d: run %s",
+					problem.Quoted(o.Group), l.Partition, problem.Run("groups sync --topic", l.Topic))
 			}
 		}
 	}
@@ -320,7 +324,8 @@ func (s *Session) checkOffsets(r *Report) {
 func (s *Session) checkRewrite(r *Report, groups []group) {
 	for _, g := range groups {
 		if g.share() {
-			r.object("share group %s would get every record again after a rewrite: name it in --skip-group, and reset it afterwards", problem.Quoted(g.Group))
+			r.object("share group %s would get every record again after a rewrite: name it in --skip-group, and reset it afterwards",
+				problem.Quoted(g.Group))
 		}
 	}
 	if !s.o.DiscardHidden && slices.ContainsFunc(r.Differences, func(d Difference) bool { return d.Kind == Cut }) {
@@ -338,13 +343,15 @@ func (r *Report) checkReaders(conf configs, groups []group) {
 	}
 	for _, m := range r.unstored {
 		if i := slices.IndexFunc(m.Offsets, func(o *Offset) bool { return r.surveys[o.Partition].differsFrom(o.New) }); i >= 0 {
-			r.object("group %s has not passed the differences in partition %d: let it read on through Lockstep, or %s", problem.Quoted(m.Group), m.Offsets[i].Partition, remedy)
+			r.object("group %s has not passed the differences in partition %d: let it read on through Lockstep, or %s",
+				problem.Quoted(m.Group), m.Offsets[i].Partition, remedy)
 		}
 	}
 	for _, g := range groups {
 		for p, found := range r.surveys {
 			if start, ok := g.starts[int32(p)]; ok && found.differsFrom(start.At) {
-				r.object("share group %s has not passed the differences in partition %d: let it read on through Lockstep, or add --as-is to accept them", problem.Quoted(g.Group), p)
+				r.object("share group %s has not passed the differences in partition %d: let it read on through Lockstep, or add --as-is to accept them",
+					problem.Quoted(g.Group), p)
 				break
 			}
 		}

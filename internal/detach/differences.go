@@ -74,7 +74,13 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 		}
 		first := max(b.P, l.start)
 		note := func(kind Kind, offsets int64) {
-			out.note(Difference{Kind: kind, Records: min(offsets, int64(b.NumRecords())), First: first, Last: first + offsets - 1, newest: newest})
+			out.note(Difference{
+				Kind:    kind,
+				Records: min(offsets, int64(b.NumRecords())),
+				First:   first,
+				Last:    first + offsets - 1,
+				newest:  newest,
+			})
 		}
 		if !b.live() {
 			note(l.hiddenKind(b), b.PEnd-first)

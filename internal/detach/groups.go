@@ -153,7 +153,13 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 				return &offsetError{t.Topic, p.Partition, err}
 			}
 			if p.Offset >= 0 {
-				into.Add(kadm.Offset{Topic: t.Topic, Partition: p.Partition, At: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: *cmp.Or(p.Metadata, new(""))})
+				into.Add(kadm.Offset{
+					Topic:       t.Topic,
+					Partition:   p.Partition,
+					At:          p.Offset,
+					LeaderEpoch: p.LeaderEpoch,
+					Metadata:    *cmp.Or(p.Metadata, new("")),
+				})
 			}
 		}
 	}
@@ -214,7 +220,8 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) e
 				due.Add(want)
 			default:
 				return fmt.Errorf("group %s has committed %d in %s-%d meanwhile, which is neither its old offset %d nor its new one, %d: "+
-					"set it to one of them at the brokers, or name it in --skip-group to leave it as it is", problem.Quoted(m.Group), now.At, topic, o.Partition, o.Old, o.New)
+					"set it to one of them at the brokers, or name it in --skip-group to leave it as it is",
+					problem.Quoted(m.Group), now.At, topic, o.Partition, o.Old, o.New)
 			}
 		}
 		if len(due) == 0 {

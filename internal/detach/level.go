@@ -58,7 +58,9 @@ func (s *Session) levelAll(ctx context.Context, reports []*Report) error {
 func (s *Session) level(ctx context.Context, reports []*Report) error {
 	var ahead []*ledger.Partition
 	for _, r := range without(reports, ledger.Detached) {
-		ahead = append(ahead, slices.DeleteFunc(s.partitionsOf(r.Topic), func(p *ledger.Partition) bool { return stopped(p) && p.Log.Lead() == 0 })...)
+		ahead = append(ahead, slices.DeleteFunc(s.partitionsOf(r.Topic), func(p *ledger.Partition) bool {
+			return stopped(p) && p.Log.Lead() == 0
+		})...)
 	}
 	s.say("letting the clients of %s wait", plural.Of(len(reports), "topic"))
 	return s.holding(ctx, reports, len(ahead) > 0, func(ctx context.Context, h *hold) error {

@@ -112,7 +112,9 @@ func (l *log) writtenSince(ctx context.Context, from int64) (bool, error) {
 	if l.start > from {
 		return true, nil
 	}
-	err := logread.Each(from, l.stable, func(at int64) (logread.Chunk, error) { return l.read(ctx, at, l.stable, true) }, func(b protocol.Batch, aborted bool) error {
+	err := logread.Each(from, l.stable, func(at int64) (logread.Chunk, error) {
+		return l.read(ctx, at, l.stable, true)
+	}, func(b protocol.Batch, aborted bool) error {
 		if aborted || b.IsControl() || b.NumRecords() == 0 {
 			return nil
 		}

@@ -178,7 +178,12 @@ func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits
 			return err
 		}
 		err = retry(ctx, func() error {
-			add := &kmsg.AddOffsetsToTxnRequest{TransactionalID: id, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Group: c.group.Group}
+			add := &kmsg.AddOffsetsToTxnRequest{
+				TransactionalID: id,
+				ProducerID:      producer.ProducerID,
+				ProducerEpoch:   producer.ProducerEpoch,
+				Group:           c.group.Group,
+			}
 			added, err := add.RequestWith(ctx, cl)
 			if err != nil {
 				return err
@@ -193,7 +198,12 @@ func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits
 		return err
 	}
 	return retry(ctx, func() error {
-		end := &kmsg.EndTxnRequest{TransactionalID: id, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Commit: true}
+		end := &kmsg.EndTxnRequest{
+			TransactionalID: id,
+			ProducerID:      producer.ProducerID,
+			ProducerEpoch:   producer.ProducerEpoch,
+			Commit:          true,
+		}
 		ended, err := end.RequestWith(ctx, cl)
 		if err != nil {
 			return err
@@ -211,7 +221,12 @@ func (c pendingCommit) commitAs(ctx context.Context, cl *kgo.Client, txn *kmsg.A
 	for topic, offsets := range c.offsets {
 		t := kmsg.TxnOffsetCommitRequestTopic{Topic: topic}
 		for _, o := range offsets {
-			t.Partitions = append(t.Partitions, kmsg.TxnOffsetCommitRequestTopicPartition{Partition: o.Partition, Offset: o.At, LeaderEpoch: -1, Metadata: &o.Metadata})
+			t.Partitions = append(t.Partitions, kmsg.TxnOffsetCommitRequestTopicPartition{
+				Partition:   o.Partition,
+				Offset:      o.At,
+				LeaderEpoch: -1,
+				Metadata:    &o.Metadata,
+			})
 		}
 		req.Topics = append(req.Topics, t)
 	}

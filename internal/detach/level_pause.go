@@ -13,7 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-var errHoldOver = fmt.Errorf("clients may wait for %v, and that was not enough: run the command again, on a machine near the brokers", ledger.HoldFor/2)
+var errHoldOver = fmt.Errorf("clients may wait for %v, and that was not enough: run the command again, on a machine near the brokers",
+	ledger.HoldFor/2)
 
 // hold is a short time in which the proxies let some topics' clients wait. It ends by itself (ledger.HoldFor).
 type hold struct {
@@ -133,7 +134,8 @@ func (h *hold) awaitInstances(ctx context.Context) error {
 			if len(behind) == 0 {
 				return errors.Join(errStale, context.Cause(ctx))
 			}
-			return problem.Errorf("these instances have not seen the change: %s; look at %s", strings.Join(behind, ", "), problem.Run("instances"))
+			return problem.Errorf("these instances have not seen the change: %s; look at %s",
+				strings.Join(behind, ", "), problem.Run("instances"))
 		}
 	}
 }

@@ -58,7 +58,8 @@ func (s *Session) open(ctx context.Context, topic string, partition int32) (*log
 		if err := l.findLeader(ctx); err != nil {
 			return err
 		}
-		err := errors.Join(l.listOffset(ctx, logread.Start, &l.start), l.listOffset(ctx, logread.HighWatermark, &l.end), l.listOffset(ctx, logread.Stable, &l.stable))
+		err := errors.Join(l.listOffset(ctx, logread.Start, &l.start),
+			l.listOffset(ctx, logread.HighWatermark, &l.end), l.listOffset(ctx, logread.Stable, &l.stable))
 		if err != nil {
 			return err
 		}

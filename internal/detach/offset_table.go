@@ -126,7 +126,8 @@ func (s *Session) Translate(ctx context.Context, topic string, partition int32, 
 // openDetached refuses other topics, because a rewrite may still change their new offsets.
 func (s *Session) openDetached(ctx context.Context, topic string, partition int32) (*log, error) {
 	if s.view.Detachment(topic).Step != ledger.Detached {
-		return nil, problem.Errorf("topic %s is not detached, so its new offsets are not final: run %s first", topic, problem.Run("detach --topic", topic))
+		return nil, problem.Errorf("topic %s is not detached, so its new offsets are not final: run %s first",
+			topic, problem.Run("detach --topic", topic))
 	}
 	return s.open(ctx, topic, partition)
 }

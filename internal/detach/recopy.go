@@ -146,7 +146,8 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 		case stopping || r.State == epoch.StateStopped:
 			return nil, errors.New("it is failed over, so the source may lack its records: fail back first")
 		case r.State != epoch.StateMirroring || p.Log.Open() == nil:
-			return nil, problem.Errorf("partition %d is in %s, and only MIRRORING shows that the source has its records: look at %s", p.Partition, r.State, problem.Run("describe --topic", topic))
+			return nil, problem.Errorf("partition %d is in %s, and only MIRRORING shows that the source has its records: look at %s",
+				p.Partition, r.State, problem.Run("describe --topic", topic))
 		case s.view.Clients(r.Mirror).Moving:
 			return nil, problem.Errorf("a switch is not decided yet: look at %s", problem.Run("status"))
 		}
@@ -167,7 +168,8 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 		return starts, fmt.Errorf("the source doesn't show the topic, so the copy may be the only one: %w", err)
 	}
 	if id := ledger.ID(md.Topic(r.Topic).ID); md.Cluster != r.SourceCluster || !r.SourceTopicID.IsZero() && id != r.SourceTopicID {
-		return starts, problem.Errorf("the source has another topic of that name, so the copy may be the only one: look at %s", problem.Run("status"))
+		return starts, problem.Errorf("the source has another topic of that name, so the copy may be the only one: look at %s",
+			problem.Run("status"))
 	}
 	for _, p := range parts {
 		reached := p.Log.Open().VStart
@@ -175,7 +177,8 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 			reached = max(reached, cp.V)
 		}
 		if end := ends.Of(p.Topic, p.Partition); end.Err != nil || end.Offset < reached {
-			return starts, problem.Errorf("the source has lost the end of partition %d, so the copy may be the only one: look at %s", p.Partition, problem.Run("status"))
+			return starts, problem.Errorf("the source has lost the end of partition %d, so the copy may be the only one: look at %s",
+				p.Partition, problem.Run("status"))
 		}
 	}
 	return starts, nil
@@ -198,7 +201,10 @@ func (s *Session) olderHere(ctx context.Context, topic string, starts ask.Listed
 		}
 		n := parts[i].Partition
 		if !backoff.Sleep(ctx, 100*time.Millisecond) {
-			return []string{fmt.Sprintf("only the copy still has the records of partition %d below offset %d: save them, and add --discard-local", n, starts.Of(topic, n).Offset)}
+			return []string{
+				fmt.Sprintf("only the copy still has the records of partition %d below offset %d: save them, and add --discard-local",
+					n, starts.Of(topic, n).Offset),
+			}
 		}
 	}
 }
@@ -238,7 +244,8 @@ func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Par
 		return nil, err
 	}
 	return []string{r.Commands.Sprintf("only the copy has %s, cut or written past Lockstep: save what was cut with %s "+
-		"and the rest at the brokers, then add --discard-local", plural.Of(all, "hidden record"), problem.Run("diverged export --topic", topic))}, err
+		"and the rest at the brokers, then add --discard-local",
+		plural.Of(all, "hidden record"), problem.Run("diverged export --topic", topic))}, err
 }
 
 // readersHere objects to groups whose offsets would not come back, because they read the copy and not the source.
@@ -249,7 +256,9 @@ func readersHere(ctx context.Context, source *kadm.Client, topic string, groups 
 			return obstacles, fmt.Errorf("read the source's offsets of group %s: %w", problem.Quoted(g.Group), err)
 		}
 		if g.State != "Empty" && g.State != "Dead" || !there {
-			obstacles = append(obstacles, fmt.Sprintf("group %s reads the copy, and would lose its offsets: note them, and add --discard-local", problem.Quoted(g.Group)))
+			obstacles = append(obstacles,
+				fmt.Sprintf("group %s reads the copy, and would lose its offsets: note them, and add --discard-local",
+					problem.Quoted(g.Group)))
 		}
 	}
 	return obstacles, nil

@@ -49,7 +49,8 @@ func (h sentHook) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ tim
 // appending calls f with an appender, and returns when all that f has added is confirmed or has failed.
 func (l *log) appending(ctx context.Context, f func(*appender) error) (err error) {
 	a := &appender{log: l, sent: make(sentHook, 1)}
-	a.cl, err = kgo.NewClient(append(slices.Clone(l.s.o.Destination), kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.WithHooks(a.sent))...)
+	a.cl, err = kgo.NewClient(append(slices.Clone(l.s.o.Destination),
+		kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.WithHooks(a.sent))...)
 	if err != nil {
 		return err
 	}
@@ -134,7 +135,9 @@ func (a *appender) produce(ctx context.Context, leader *kgo.Broker, b protocol.B
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = -1
 	req.TimeoutMillis = 30_000
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: a.Topic, TopicID: a.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: a.Partition, Records: b}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: a.Topic, TopicID: a.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: a.Partition, Records: b}}},
+	}
 	resp, err := req.RequestWith(ctx, leader)
 	if err != nil {
 		return fmt.Errorf("%w: write to %s: %w", errDisturbed, a, err)

@@ -49,9 +49,15 @@ func (s *Session) configs(ctx context.Context, topic string) (configs, error) {
 func heldConfigs() map[string]string {
 	const never = "9223372036854775807"
 	return map[string]string{
-		"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1", "message.timestamp.type": "CreateTime", "compression.type": "producer",
-		"message.timestamp.before.max.ms": never, "message.timestamp.after.max.ms": never, "message.timestamp.difference.max.ms": never,
-		"segment.bytes": strconv.Itoa(smallSegment), // only until the partitions are padded
+		"cleanup.policy":                      "delete",
+		"retention.ms":                        "-1",
+		"retention.bytes":                     "-1",
+		"message.timestamp.type":              "CreateTime",
+		"compression.type":                    "producer",
+		"message.timestamp.before.max.ms":     never,
+		"message.timestamp.after.max.ms":      never,
+		"message.timestamp.difference.max.ms": never,
+		"segment.bytes":                       strconv.Itoa(smallSegment), // only until the partitions are padded
 	}
 }
 
@@ -91,7 +97,8 @@ func (s *Session) originals(ctx context.Context, topic string, now configs) (map
 			alter(ctx, s.adm.ValidateAlterTopicConfigs, topic, changesTo(held, own)))
 	})
 	if err != nil {
-		return nil, fmt.Errorf("a rewrite has to change %s of topic %s and to restore that: %w", strings.Join(slices.Sorted(maps.Keys(needed)), ", "), topic, err)
+		return nil, fmt.Errorf("a rewrite has to change %s of topic %s and to restore that: %w",
+			strings.Join(slices.Sorted(maps.Keys(needed)), ", "), topic, err)
 	}
 	for key := range granted {
 		granted[key] = own[key]
@@ -138,13 +145,17 @@ func (s *Session) keepHeld(ctx context.Context, topic string, original map[strin
 			if err != nil || len(keys) == 0 || s.inCharge(ctx, topic) != nil {
 				continue
 			}
-			s.say("%s: something has set %s back, so it is changed again; pause whatever manages the topic's configs", topic, strings.Join(keys, ", "))
+			s.say("%s: something has set %s back, so it is changed again; pause whatever manages the topic's configs",
+				topic, strings.Join(keys, ", "))
 			held := heldConfigs()
 			maps.DeleteFunc(held, func(key, _ string) bool { return !slices.Contains(keys, key) })
 			_ = alter(ctx, s.adm.AlterTopicConfigs, topic, changesTo(held, held)) // the next look tries again
 		}
 	})
-	return func() { close(done); wg.Wait() }
+	return func() {
+		close(done)
+		wg.Wait()
+	}
 }
 
 // changesTo gives the keys their values. "" removes the topic's own value.
@@ -205,7 +216,8 @@ func (s *Session) restore(ctx context.Context, topic string, original map[string
 	for _, key := range slices.Sorted(maps.Keys(original)) {
 		own = append(own, key+"="+strings.TrimSpace(cmp.Or(original[key], "(the default)")))
 	}
-	return fmt.Errorf("%w; producers wait until the topic has %s again: set that at the brokers, and run the command again", err, strings.Join(own, ", "))
+	return fmt.Errorf("%w; producers wait until the topic has %s again: set that at the brokers, and run the command again",
+		err, strings.Join(own, ", "))
 }
 
 // policyAfter returns the cleanup policy that a topic gets back from a rewrite, or "" if that is unchanged or unknown.

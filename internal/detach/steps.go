@@ -93,9 +93,13 @@ func (s *Session) conclude(reports []*Report) {
 	for _, r := range unhindered(reports) {
 		for _, m := range r.Groups {
 			if topic, ok := behind[m.Group]; ok && r.Keeps {
-				r.Warnings = append(r.Warnings, fmt.Sprintf("group %s also reads topic %s, which is not done: move its consumers only after that", problem.Quoted(m.Group), topic))
+				r.Warnings = append(r.Warnings,
+					fmt.Sprintf("group %s also reads topic %s, which is not done: move its consumers only after that",
+						problem.Quoted(m.Group), topic))
 			} else if ok {
-				r.Warnings = append(r.Warnings, fmt.Sprintf("group %s also reads topic %s, which is not done: start its consumers only after that", problem.Quoted(m.Group), topic))
+				r.Warnings = append(r.Warnings,
+					fmt.Sprintf("group %s also reads topic %s, which is not done: start its consumers only after that",
+						problem.Quoted(m.Group), topic))
 			}
 		}
 	}
@@ -276,7 +280,10 @@ func (s *Session) awaitInstances(ctx context.Context) error {
 			}
 		}
 		if len(behind) > 0 {
-			return passingError{problem.Errorf("these instances have not seen the change: %s; look at %s", strings.Join(behind, ", "), problem.Run("instances"))}
+			return passingError{
+				problem.Errorf("these instances have not seen the change: %s; look at %s",
+					strings.Join(behind, ", "), problem.Run("instances")),
+			}
 		}
 		return nil
 	})

@@ -88,18 +88,46 @@ func decodeCheckpoint(k Key, value []byte) (*Checkpoint, error) {
 		return nil, fmt.Errorf("the value is about %s", CheckpointKey(j.Topic, j.Partition))
 	}
 	return &Checkpoint{
-		Topic: j.Topic, Partition: j.Partition, Lineage: j.Lineage, Gen: j.Gen,
-		V: j.VEnd, ChainEnd: j.ChainEnd, P: j.P, Position: j.Position, LastEpoch: j.LastEpoch, EndShown: j.EndShown, SourceEnd: j.SourceEnd, Open: j.Open, Under: j.Under,
-		StateEpoch: j.StateEpoch, CaughtUp: j.CaughtUp, At: j.At, Released: j.Released,
+		Topic:      j.Topic,
+		Partition:  j.Partition,
+		Lineage:    j.Lineage,
+		Gen:        j.Gen,
+		V:          j.VEnd,
+		ChainEnd:   j.ChainEnd,
+		P:          j.P,
+		Position:   j.Position,
+		LastEpoch:  j.LastEpoch,
+		EndShown:   j.EndShown,
+		SourceEnd:  j.SourceEnd,
+		Open:       j.Open,
+		Under:      j.Under,
+		StateEpoch: j.StateEpoch,
+		CaughtUp:   j.CaughtUp,
+		At:         j.At,
+		Released:   j.Released,
 	}, nil
 }
 
 // Encode writes a value in the oldest format that holds it.
 func (c *Checkpoint) Encode() ([]byte, error) {
 	return marshal(KindCheckpoint, c.Key(), &checkpointJSON{
-		Topic: c.Topic, Partition: c.Partition, Lineage: c.Lineage, Gen: c.Gen,
-		VEnd: c.V, ChainEnd: c.ChainEnd, P: c.P, Position: c.Position, LastEpoch: c.LastEpoch, EndShown: c.EndShown, SourceEnd: c.SourceEnd, Open: c.Open, Under: c.Under,
-		StateEpoch: c.StateEpoch, CaughtUp: c.CaughtUp, At: c.At, Released: c.Released,
+		Topic:      c.Topic,
+		Partition:  c.Partition,
+		Lineage:    c.Lineage,
+		Gen:        c.Gen,
+		VEnd:       c.V,
+		ChainEnd:   c.ChainEnd,
+		P:          c.P,
+		Position:   c.Position,
+		LastEpoch:  c.LastEpoch,
+		EndShown:   c.EndShown,
+		SourceEnd:  c.SourceEnd,
+		Open:       c.Open,
+		Under:      c.Under,
+		StateEpoch: c.StateEpoch,
+		CaughtUp:   c.CaughtUp,
+		At:         c.At,
+		Released:   c.Released,
 	})
 }
 

@@ -125,13 +125,38 @@ func decodeRecord(k Key, value []byte) (*Record, error) {
 		return nil, fmt.Errorf("the value is about %s", RecordKey(j.Topic, j.Partition))
 	}
 	r := &Record{
-		V: j.V, Mirror: j.Mirror, Topic: j.Topic, Partition: j.Partition,
-		State: j.State, Desired: j.Desired, Previous: j.Previous, StateEpoch: j.StateEpoch, Error: j.Error, Retries: j.Retries,
-		Log: j.Log, Shadow: j.Shadow, Lacks: j.Lacks, Cleaner: j.Cleaner, CopyFrom: j.CopyFrom, Plain: j.Plain,
-		Lineage: j.Lineage, TopicID: j.TopicID, SourceTopicID: j.SourceTopicID, SourceCluster: j.SourceCluster,
-		Path: j.Path, Pairs: j.Pairs, DiscardLocal: j.DiscardLocal,
-		CommandSeq: j.CommandSeq, Past: j.Past, SourceLineage: j.SourceLineage, SourcePast: j.SourcePast, Left: j.Left, Cut: j.Cut, Checked: j.Checked, CutAt: j.CutAt,
-		Causes: decodeCauses(j.Error, j.Left),
+		V:             j.V,
+		Mirror:        j.Mirror,
+		Topic:         j.Topic,
+		Partition:     j.Partition,
+		State:         j.State,
+		Desired:       j.Desired,
+		Previous:      j.Previous,
+		StateEpoch:    j.StateEpoch,
+		Error:         j.Error,
+		Retries:       j.Retries,
+		Log:           j.Log,
+		Shadow:        j.Shadow,
+		Lacks:         j.Lacks,
+		Cleaner:       j.Cleaner,
+		CopyFrom:      j.CopyFrom,
+		Plain:         j.Plain,
+		Lineage:       j.Lineage,
+		TopicID:       j.TopicID,
+		SourceTopicID: j.SourceTopicID,
+		SourceCluster: j.SourceCluster,
+		Path:          j.Path,
+		Pairs:         j.Pairs,
+		DiscardLocal:  j.DiscardLocal,
+		CommandSeq:    j.CommandSeq,
+		Past:          j.Past,
+		SourceLineage: j.SourceLineage,
+		SourcePast:    j.SourcePast,
+		Left:          j.Left,
+		Cut:           j.Cut,
+		Checked:       j.Checked,
+		CutAt:         j.CutAt,
+		Causes:        decodeCauses(j.Error, j.Left),
 	}
 	if err := r.validate(); err != nil {
 		return nil, err
@@ -207,7 +232,8 @@ func unmarshal(value []byte, kind Kind, into any) error {
 	case format < 1:
 		return fmt.Errorf("garbled: format %d", format)
 	case format < kind.baseFormat():
-		return fmt.Errorf("format %d is older than any release: see \"The ledger topic is lost or unreadable\" in docs/troubleshooting.md", format)
+		return fmt.Errorf("format %d is older than any release: see \"The ledger topic is lost or unreadable\" in docs/troubleshooting.md",
+			format)
 	}
 	d := json.NewDecoder(bytes.NewReader(value))
 	d.DisallowUnknownFields()
@@ -253,12 +279,36 @@ func (r *Record) Encode() ([]byte, error) {
 		return nil, fmt.Errorf("not written: ledger entry %q: %w", key, err)
 	}
 	return marshal(KindRecord, key, &recordJSON{
-		Mirror: r.Mirror, Topic: r.Topic, Partition: r.Partition,
-		State: r.State, Desired: r.Desired, Previous: r.Previous, StateEpoch: r.StateEpoch, Error: r.Error, Retries: r.Retries,
-		Log: r.Log, Shadow: r.Shadow, Lacks: r.Lacks, Cleaner: r.Cleaner, CopyFrom: r.CopyFrom, Plain: r.Plain,
-		Lineage: r.Lineage, TopicID: r.TopicID, SourceTopicID: r.SourceTopicID, SourceCluster: r.SourceCluster,
-		Path: r.Path, Pairs: r.Pairs, DiscardLocal: r.DiscardLocal,
-		CommandSeq: r.CommandSeq, Past: r.Past, SourceLineage: r.SourceLineage, SourcePast: r.SourcePast, Left: r.Left, Cut: r.Cut, Checked: r.Checked, CutAt: r.CutAt,
+		Mirror:        r.Mirror,
+		Topic:         r.Topic,
+		Partition:     r.Partition,
+		State:         r.State,
+		Desired:       r.Desired,
+		Previous:      r.Previous,
+		StateEpoch:    r.StateEpoch,
+		Error:         r.Error,
+		Retries:       r.Retries,
+		Log:           r.Log,
+		Shadow:        r.Shadow,
+		Lacks:         r.Lacks,
+		Cleaner:       r.Cleaner,
+		CopyFrom:      r.CopyFrom,
+		Plain:         r.Plain,
+		Lineage:       r.Lineage,
+		TopicID:       r.TopicID,
+		SourceTopicID: r.SourceTopicID,
+		SourceCluster: r.SourceCluster,
+		Path:          r.Path,
+		Pairs:         r.Pairs,
+		DiscardLocal:  r.DiscardLocal,
+		CommandSeq:    r.CommandSeq,
+		Past:          r.Past,
+		SourceLineage: r.SourceLineage,
+		SourcePast:    r.SourcePast,
+		Left:          r.Left,
+		Cut:           r.Cut,
+		Checked:       r.Checked,
+		CutAt:         r.CutAt,
 	})
 }
 

@@ -20,8 +20,16 @@ import (
 
 func sampleRecord() *Record {
 	return &Record{
-		V: KindRecord.baseFormat(), Mirror: "dc1", Topic: "orders", Partition: 3,
-		State: epoch.StateFailed, Desired: epoch.StateMirroring, Previous: epoch.StateMirroring, StateEpoch: 7, Error: "source: TLS", Retries: 2,
+		V:          KindRecord.baseFormat(),
+		Mirror:     "dc1",
+		Topic:      "orders",
+		Partition:  3,
+		State:      epoch.StateFailed,
+		Desired:    epoch.StateMirroring,
+		Previous:   epoch.StateMirroring,
+		StateEpoch: 7,
+		Error:      "source: TLS",
+		Retries:    2,
 		Log: epoch.Log{
 			Start: 5,
 			Spans: []epoch.Span{
@@ -44,27 +52,62 @@ func sampleRecord() *Record {
 			},
 			Target: 45, Local: true, Anew: true,
 		},
-		Lacks:   true,
-		Lineage: "l1", TopicID: ID{1, 2, 3}, SourceTopicID: ID{15: 9}, SourceCluster: "srcCluster", Path: []string{"a", "srcCluster"},
-		Pairs:        []Pair{{Cluster: "a", TopicID: ID{9}, Lineage: "x", LME: -1, LMO: -1}},
-		DiscardLocal: true,
-		CommandSeq:   5, Past: []epoch.Past{{Lineage: "l0", Below: 9}}, SourceLineage: "sl", SourcePast: []epoch.Past{{Lineage: "sl0", Below: 3}},
-		Cut:  &Cut{From: 50, End: 58},
-		Left: &Left{Offset: 60, Epoch: 4, Timestamp: 1700000000000, SourceEnd: 70, At: time.Unix(3, 0).UTC()}, Checked: 3, CutAt: 6,
-		Cleaner: map[string]string{"min.cleanable.dirty.ratio": "0.5"}, CopyFrom: time.Date(2026, 5, 1, 8, 0, 0, 0, time.UTC), Plain: true,
+		Lacks:         true,
+		Lineage:       "l1",
+		TopicID:       ID{1, 2, 3},
+		SourceTopicID: ID{15: 9},
+		SourceCluster: "srcCluster",
+		Path:          []string{"a", "srcCluster"},
+		Pairs:         []Pair{{Cluster: "a", TopicID: ID{9}, Lineage: "x", LME: -1, LMO: -1}},
+		DiscardLocal:  true,
+		CommandSeq:    5,
+		Past:          []epoch.Past{{Lineage: "l0", Below: 9}},
+		SourceLineage: "sl",
+		SourcePast:    []epoch.Past{{Lineage: "sl0", Below: 3}},
+		Cut:           &Cut{From: 50, End: 58},
+		Left:          &Left{Offset: 60, Epoch: 4, Timestamp: 1700000000000, SourceEnd: 70, At: time.Unix(3, 0).UTC()},
+		Checked:       3,
+		CutAt:         6,
+		Cleaner:       map[string]string{"min.cleanable.dirty.ratio": "0.5"},
+		CopyFrom:      time.Date(2026, 5, 1, 8, 0, 0, 0, time.UTC),
+		Plain:         true,
 	}
 }
 
 func sampleCheckpoint() *Checkpoint {
 	return &Checkpoint{
-		Topic: "orders", Partition: 3, Lineage: "l1", Gen: 2, Under: 3, V: 60, ChainEnd: 59, P: 80, Position: 61, LastEpoch: 4, EndShown: 60, SourceEnd: 66,
-		StateEpoch: 7, CaughtUp: time.Date(2026, 5, 1, 9, 0, 0, 0, time.UTC),
-		Open: true, At: time.Date(2026, 5, 1, 10, 0, 0, 5, time.UTC), Released: true,
+		Topic:      "orders",
+		Partition:  3,
+		Lineage:    "l1",
+		Gen:        2,
+		Under:      3,
+		V:          60,
+		ChainEnd:   59,
+		P:          80,
+		Position:   61,
+		LastEpoch:  4,
+		EndShown:   60,
+		SourceEnd:  66,
+		StateEpoch: 7,
+		CaughtUp:   time.Date(2026, 5, 1, 9, 0, 0, 0, time.UTC),
+		Open:       true,
+		At:         time.Date(2026, 5, 1, 10, 0, 0, 5, time.UTC),
+		Released:   true,
 	}
 }
 
 func sampleInstance() *Instance {
-	return &Instance{ID: "a", Version: "1", release: "1", Address: "x:1", Started: time.Unix(1, 0).UTC(), Lease: time.Unix(2, 0).UTC(), ServesUntil: time.Unix(2, 0).UTC(), Applied: slices.Repeat([]int64{7}, Partitions), Mirrors: map[string]map[string]string{"dc1": {"acks": "0a"}}}
+	return &Instance{
+		ID:          "a",
+		Version:     "1",
+		release:     "1",
+		Address:     "x:1",
+		Started:     time.Unix(1, 0).UTC(),
+		Lease:       time.Unix(2, 0).UTC(),
+		ServesUntil: time.Unix(2, 0).UTC(),
+		Applied:     slices.Repeat([]int64{7}, Partitions),
+		Mirrors:     map[string]map[string]string{"dc1": {"acks": "0a"}},
+	}
 }
 
 func sampleCommand() *Command {
@@ -76,7 +119,14 @@ func sampleCommand() *Command {
 
 func sampleSettings() *MirrorSettings {
 	on := true
-	return &MirrorSettings{Name: "dc1", Deleted: true, UncleanElections: &on, TopicUncleanElections: map[string]bool{"orders": false}, By: "me", At: time.Unix(5, 0).UTC()}
+	return &MirrorSettings{
+		Name:                  "dc1",
+		Deleted:               true,
+		UncleanElections:      &on,
+		TopicUncleanElections: map[string]bool{"orders": false},
+		By:                    "me",
+		At:                    time.Unix(5, 0).UTC(),
+	}
 }
 
 func sampleConfigs() *TopicConfigs {
@@ -85,7 +135,15 @@ func sampleConfigs() *TopicConfigs {
 
 func sampleACLs() *ACLs {
 	return &ACLs{Mirror: "dc1", Shard: 7, Rules: []ACL{{
-		Resource: "TOPIC", Name: "orders", Pattern: "PREFIXED", Principal: "User:a", Host: "*", Operation: "READ", Permission: "ALLOW", Wanted: true, Added: true,
+		Resource:   "TOPIC",
+		Name:       "orders",
+		Pattern:    "PREFIXED",
+		Principal:  "User:a",
+		Host:       "*",
+		Operation:  "READ",
+		Permission: "ALLOW",
+		Wanted:     true,
+		Added:      true,
 	}}}
 }
 
@@ -209,10 +267,14 @@ func TestNewerFormatsAreRefused(t *testing.T) {
 func TestEveryFieldIsStored(t *testing.T) {
 	record, command := sampleRecord(), sampleCommand()
 	record.Causes.OwnRecords, command.CatchUp = true, true // the golden files have neither, so codec_texts_test.go stores them
-	for _, v := range []any{*record, *sampleCheckpoint(), *sampleInstance(), *command, *sampleSettings(), *sampleConfigs(), *sampleACLs(), sampleACLs().Rules[0]} {
+	for _, v := range []any{
+		*record, *sampleCheckpoint(), *sampleInstance(), *command, *sampleSettings(),
+		*sampleConfigs(), *sampleACLs(), sampleACLs().Rules[0],
+	} {
 		rv := reflect.ValueOf(v)
 		for i := range rv.NumField() {
-			require.False(t, rv.Field(i).IsZero() && rv.Type().Field(i).IsExported() && sinceOf(rv.Type().Field(i)) == 0, "%T.%s has no value in the sample", v, rv.Type().Field(i).Name)
+			require.False(t, rv.Field(i).IsZero() && rv.Type().Field(i).IsExported() && sinceOf(rv.Type().Field(i)) == 0,
+				"%T.%s has no value in the sample", v, rv.Type().Field(i).Name)
 		}
 	}
 }
@@ -229,13 +291,15 @@ func TestDecodeRefuses(t *testing.T) {
 		return string(b)
 	}
 	for name, c := range map[string]struct{ value, want string }{
-		"empty":           {"", "garbled"},
-		"cut":             {string(good[:len(good)-10]), "garbled"},
-		"trailing":        {string(good) + "{}", "garbled"},
-		"no object":       {"[1]", "garbled"},
-		"no format":       {edit(func(m map[string]any) { delete(m, "v") }), "no format number"},
-		"format 0":        {edit(func(m map[string]any) { m["v"] = 0 }), "format 0"},
-		"newer":           {edit(func(m map[string]any) { m["v"] = KindRecord.Format() + 1; m["state"] = map[string]any{} }), "newer format"},
+		"empty":     {"", "garbled"},
+		"cut":       {string(good[:len(good)-10]), "garbled"},
+		"trailing":  {string(good) + "{}", "garbled"},
+		"no object": {"[1]", "garbled"},
+		"no format": {edit(func(m map[string]any) { delete(m, "v") }), "no format number"},
+		"format 0":  {edit(func(m map[string]any) { m["v"] = 0 }), "format 0"},
+		"newer": {
+			edit(func(m map[string]any) { m["v"] = KindRecord.Format() + 1; m["state"] = map[string]any{} }), "newer format",
+		},
 		"unknown field":   {edit(func(m map[string]any) { m["shade"] = 1 }), "shade"},
 		"unknown state":   {edit(func(m map[string]any) { m["state"] = "RESTING" }), "RESTING"},
 		"other key":       {edit(func(m map[string]any) { m["partition"] = 4 }), "orders/4"},
@@ -279,8 +343,13 @@ func TestNextSharesNothing(t *testing.T) {
 
 func FuzzDecode(f *testing.F) {
 	for key, enc := range map[string]func() ([]byte, error){
-		"orders/3": sampleRecord().Encode, "c/orders/3": sampleCheckpoint().Encode, "i//a": sampleInstance().Encode, "d/orders/3": sampleCommand().Encode,
-		"m//dc1": sampleSettings().Encode, "t//orders": sampleConfigs().Encode, "a//dc1/7": sampleACLs().Encode,
+		"orders/3":   sampleRecord().Encode,
+		"c/orders/3": sampleCheckpoint().Encode,
+		"i//a":       sampleInstance().Encode,
+		"d/orders/3": sampleCommand().Encode,
+		"m//dc1":     sampleSettings().Encode,
+		"t//orders":  sampleConfigs().Encode,
+		"a//dc1/7":   sampleACLs().Encode,
 	} {
 		b, err := enc()
 		if err != nil {

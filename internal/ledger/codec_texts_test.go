@@ -57,7 +57,8 @@ func keepsItsText(t *testing.T, text string) Origin {
 		require.NoError(t, err)
 		by = `"by":` + string(quoted) + ","
 	}
-	stored := `{"v":3,"mirror":"m","topic":"t","partition":0,"desired":"STOPPED","seq":9,` + by + `"at":"2026-05-01T08:00:00Z","catchUp":true}`
+	stored := `{"v":3,"mirror":"m","topic":"t","partition":0,"desired":"STOPPED","seq":9,` +
+		by + `"at":"2026-05-01T08:00:00Z","catchUp":true}`
 	read, err := Decode([]byte("d/t/0"), []byte(stored))
 	require.NoError(t, err)
 	c := read.(*Command)
@@ -101,7 +102,8 @@ func TestTheReleasesTextsAreOrigins(t *testing.T) {
 // randomText joins the pieces of which the texts are made, and some that come close.
 func randomText(r *rand.Rand) (text string) {
 	pieces := []string{
-		"switch", "switch #", "switch prepared", " prepared", " --lost", " under switch #", " under switch", "under ", "fence", "stop", "by ", "ann@host",
+		"switch", "switch #", "switch prepared", " prepared", " --lost", " under switch #",
+		" under switch", "under ", "fence", "stop", "by ", "ann@host",
 		" ", " ", "\t", "#", "0", "7", "07", "+", "-", "99999999999999999999", "ü", `"<`,
 	}
 	for range r.IntN(7) {
@@ -118,7 +120,9 @@ func TestAnyTextIsReadAndWrittenAsByTheReleases(t *testing.T) {
 }
 
 func FuzzOrigin(f *testing.F) {
-	for _, text := range []string{"switch #0", "switch prepared --lost under switch #7", "stop a under switch #7 under switch #3", "fence x"} {
+	for _, text := range []string{
+		"switch #0", "switch prepared --lost under switch #7", "stop a under switch #7 under switch #3", "fence x",
+	} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
@@ -193,7 +197,12 @@ func TestARecordsCausesComeFromItsTexts(t *testing.T) {
 func TestAnInstancesTextsAreDecoded(t *testing.T) {
 	now := time.Now()
 	for seats, want := range map[string]bool{"": false, "classic": false, "classic consumer": true} {
-		i := &Instance{ID: "a", Version: "lockstep 0.5 (go1.26, linux/amd64)+prepared+moves", Lease: now, Mirrors: map[string]map[string]string{"@site": {"seats": seats}}}
+		i := &Instance{
+			ID:      "a",
+			Version: "lockstep 0.5 (go1.26, linux/amd64)+prepared+moves",
+			Lease:   now,
+			Mirrors: map[string]map[string]string{"@site": {"seats": seats}},
+		}
 		stored, err := i.Encode()
 		require.NoError(t, err)
 		read, err := Decode([]byte(i.Key()), stored)

@@ -220,7 +220,9 @@ func (v *View) named() []Key {
 
 // ACLShard returns the shard that stores the rule.
 func (a *ACL) ACLShard() int {
-	return int(murmur2(strings.Join([]string{a.Resource, a.Name, a.Pattern, a.Principal, a.Host, a.Operation, a.Permission}, "\x00")) % ACLShards)
+	return int(murmur2(strings.Join([]string{
+		a.Resource, a.Name, a.Pattern, a.Principal, a.Host, a.Operation, a.Permission,
+	}, "\x00")) % ACLShards)
 }
 
 // String is the rule in one line.

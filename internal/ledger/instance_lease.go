@@ -70,7 +70,18 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 	if o.Drain == nil {
 		o.Drain = func(context.Context) error { return nil }
 	}
-	return &Registrar{o: o, self: Instance{ID: o.ID, Version: o.Version, Address: o.Address, Mirrors: o.Mirrors, Started: time.Now().UTC(), moves: true, prepares: true}}
+	return &Registrar{
+		o: o,
+		self: Instance{
+			ID:       o.ID,
+			Version:  o.Version,
+			Address:  o.Address,
+			Mirrors:  o.Mirrors,
+			Started:  time.Now().UTC(),
+			moves:    true,
+			prepares: true,
+		},
+	}
 }
 
 // Run registers the instance when the view is ready, renews its lease, and acknowledges the records that owners wait
@@ -84,7 +95,8 @@ func (r *Registrar) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		wait, least := every, minRenew
 		if err := r.renew(ctx); err != nil && ctx.Err() == nil {
-			r.o.Logger.Warn("this instance's record in the ledger is not renewed: mirror topics are refused when its lease ends", "instance", r.o.ID, "err", err)
+			r.o.Logger.Warn("this instance's record in the ledger is not renewed: mirror topics are refused when its lease ends",
+				"instance", r.o.ID, "err", err)
 			wait = min(every, time.Second)
 			least = 200 * time.Millisecond
 		}
@@ -163,6 +175,7 @@ func (r *Registrar) deregister(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
 	if err := r.o.Writer.DeleteInstance(ctx, r.o.ID); err != nil {
-		r.o.Logger.Warn("this instance's record is left in the ledger: other instances will wait for its lease to end", "instance", r.o.ID, "err", err)
+		r.o.Logger.Warn("this instance's record is left in the ledger: other instances will wait for its lease to end",
+			"instance", r.o.ID, "err", err)
 	}
 }

@@ -117,7 +117,13 @@ func TestCommandsGoTogether(t *testing.T) {
 			cs = append(cs, Command{Mirror: "m", Topic: "orders", Partition: p, Desired: epoch.StateStopped, Seq: 1})
 		}
 		for range 3 { // of one ledger partition, and with no room for two in a batch
-			cs = append(cs, Command{Mirror: "m", Topic: "large", Desired: epoch.StateStopped, Seq: int64(len(cs)), By: Origin{Verb: "stop", Who: strings.Repeat("x", groupBytes*2/3)}})
+			cs = append(cs, Command{
+				Mirror:  "m",
+				Topic:   "large",
+				Desired: epoch.StateStopped,
+				Seq:     int64(len(cs)),
+				By:      Origin{Verb: "stop", Who: strings.Repeat("x", groupBytes*2/3)},
+			})
 		}
 		var requests, largest atomic.Int32
 		c.fake.ControlKey(int16(kmsg.Produce), func(req kmsg.Request) (kmsg.Response, error, bool) {

@@ -26,7 +26,8 @@ func TestNotes(t *testing.T) {
 		gone, err := s.Get(v, "x")
 		require.True(t, gone == nil && err == nil)
 		require.ErrorContains(t, w.PutNotes(ctx, s.New("x", strings.Repeat("x", MaxNoteBytes))), "at most")
-		require.ErrorContains(t, w.PutNotes(ctx, Declare[float64]("s", PerMirror, "").New(a.ID, math.NaN())), "NaN", "it must not delete the note")
+		require.ErrorContains(t, w.PutNotes(ctx, Declare[float64]("s", PerMirror, "").New(a.ID, math.NaN())),
+			"NaN", "it must not delete the note")
 
 		// A note lies with the record of its id. One that can't be read is an error, never an absence.
 		n := PartitionOf("orders", 3)

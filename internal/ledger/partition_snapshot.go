@@ -137,7 +137,15 @@ func (s *slot) publish() {
 		s.cur.Store(nil)
 		return
 	}
-	p := &Partition{Topic: s.topic, Partition: s.partition, Live: s.live, Checkpoint: s.checkpoint, Command: s.command, RecordOffset: s.recordAt, Home: s.home}
+	p := &Partition{
+		Topic:        s.topic,
+		Partition:    s.partition,
+		Live:         s.live,
+		Checkpoint:   s.checkpoint,
+		Command:      s.command,
+		RecordOffset: s.recordAt,
+		Home:         s.home,
+	}
 	switch {
 	case s.recordErr != nil:
 		p.Err = s.recordErr

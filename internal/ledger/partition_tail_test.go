@@ -30,5 +30,8 @@ func TestTailIsOfTheOpenGeneration(t *testing.T) {
 	p.Live.Publish(Tail{VEnd: 5, Gen: 1, Newest: 4})
 	require.False(t, p.Tail().Known)
 	require.True(t, (&Partition{Log: first.WithEpoch(4, 3), Live: p.Live}).Tail().Known)
-	require.True(t, (&Partition{Log: first.WithEpoch(4, 3).WithEpoch(6, 5), Live: p.Live}).Tail().Known, "the epoch comes first, then its records")
+	require.True(t, (&Partition{
+		Log:  first.WithEpoch(4, 3).WithEpoch(6, 5),
+		Live: p.Live,
+	}).Tail().Known, "the epoch comes first, then its records")
 }

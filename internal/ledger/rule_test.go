@@ -38,17 +38,22 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 		places  []string // files, or folders
 	}{
 		"wait with View.Sync or View.Since; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
-			"cmd/internal/app/status.go", "internal/status/monitor/facts.go", "internal/zeroloss/keeper", "internal/ledger/rescue/rename.go",
+			"cmd/internal/app/status.go", "internal/status/monitor/facts.go",
+			"internal/zeroloss/keeper", "internal/ledger/rescue/rename.go",
 			"internal/control/select.go", "mirror/status_uncopied_topics.go",
 		}},
 		"compare times with View.Since": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
 		"ask View.Role or View.Clients, and add a column to the table in internal/switchover/sites if need be": {`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
-			"internal/status/monitor", "internal/zeroloss/keeper", "internal/ledger", "internal/waves/wavenote", "internal/switchover", "mirror",
+			"internal/status/monitor", "internal/zeroloss/keeper",
+			"internal/ledger", "internal/waves/wavenote", "internal/switchover", "mirror",
 		}},
 		"ask the attempt's otherSide, which attempt.New has chosen for the installation's shape": {`\.Paired\(\)`, []string{
-			"cmd/internal/app", "cmd/internal/cli", "cmd/internal/verbs/check", "cmd/internal/clients/parity", "cmd/internal/verbs/peer", "internal/config",
+			"cmd/internal/app", "cmd/internal/cli", "cmd/internal/verbs/check",
+			"cmd/internal/clients/parity", "cmd/internal/verbs/peer", "internal/config",
 		}},
-		"only the one driver opens and shuts fronts": {`\.Fence\(ctx\)|\.HoldTransactions\(|[fF]ront(\(.*\))?\.Open\(`, []string{"internal/switchover/front/driver.go"}},
+		"only the one driver opens and shuts fronts": {
+			`\.Fence\(ctx\)|\.HoldTransactions\(|[fF]ront(\(.*\))?\.Open\(`, []string{"internal/switchover/front/driver.go"},
+		},
 	} {
 		pattern, unused := regexp.MustCompile(rule.pattern), slices.Clone(rule.places)
 		eachSource(t, func(file, text string) {

@@ -268,7 +268,9 @@ func (v *View) memberships(instance string) (es []entry) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for mirror, members := range v.switches.members {
-		for _, n := range []*Note{touchedNote.With(url.PathEscape(instance)).Find(v, mirror), heardNote.With(url.PathEscape(instance)).Find(v, mirror)} {
+		for _, n := range []*Note{
+			touchedNote.With(url.PathEscape(instance)).Find(v, mirror), heardNote.With(url.PathEscape(instance)).Find(v, mirror),
+		} {
 			if n != nil {
 				es = append(es, entry{key: n.Key()})
 			}

@@ -43,7 +43,8 @@ func TestW8FirstProposalWins(t *testing.T) {
 			}
 			require.LessOrEqual(t, len(fresh.switches.proposals), 2*len(writers), "old proposals are deleted")
 		}
-		require.ErrorIs(t, writers[0].Propose(ctx, "m", Switch{Switch: epoch.Switch{}.Next()}), ErrOvertaken, "its rivals are deleted, but its time is over")
+		require.ErrorIs(t, writers[0].Propose(ctx, "m", Switch{Switch: epoch.Switch{}.Next()}),
+			ErrOvertaken, "its rivals are deleted, but its time is over")
 	})
 }
 
@@ -56,8 +57,17 @@ func TestStoredSwitch(t *testing.T) {
 		put := func(key, value string) {
 			require.NoError(t, v.WaitFor(ctx, home, c.put(home, key, []byte(`{"v":1,"value":`+value+`}`))+1))
 		}
-		put("n//switch.4.A/m", `{"seq":4,"attempt":1,"side":1,"step":0,"raise":7,"keep":2,"leader":"B","leaderSeq":9,"token":"t","instance":"i","by":"b","at":"2026-01-01T00:00:00Z","limitMs":1,"peer":true,"why":"w"}`)
-		require.Equal(t, epoch.Switch{Seq: 4, Attempt: 1, Side: epoch.SideDestination, Raise: 7, Keep: 2, Leader: "B", LeaderSeq: 9}, v.Switch("m").Switch)
+		put("n//switch.4.A/m",
+			`{"seq":4,"attempt":1,"side":1,"step":0,"raise":7,"keep":2,"leader":"B","leaderSeq":9,"token":"t","instance":"i","by":"b","at":"2026-01-01T00:00:00Z","limitMs":1,"peer":true,"why":"w"}`)
+		require.Equal(t, epoch.Switch{
+			Seq:       4,
+			Attempt:   1,
+			Side:      epoch.SideDestination,
+			Raise:     7,
+			Keep:      2,
+			Leader:    "B",
+			LeaderSeq: 9,
+		}, v.Switch("m").Switch)
 
 		put("n//switch.5.B/m", `{"seq":5,"fromANewerRelease":true}`)
 		require.False(t, v.Switch("m").Passes(true))

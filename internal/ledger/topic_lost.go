@@ -99,7 +99,8 @@ func (v *View) sawTopic(id *ID, replaced bool) {
 	}
 	if !v.gone.Swap(gone) && gone && !v.twice.Load() {
 		v.log.Error("the ledger's topic is gone, so mirror topics are refused. If it was deleted, this instance may hold its last copy: "+
-			"before you end the instance, save that with this command", "command", problem.Run("ledger export --output ledger.json"), "topic", v.name)
+			"before you end the instance, save that with this command",
+			"command", problem.Run("ledger export --output ledger.json"), "topic", v.name)
 	}
 	if !gone {
 		v.twice.Store(false)

@@ -24,9 +24,16 @@ import (
 func namedCluster(t testing.TB, topics map[string]int32, rights ...string) (*kfake.Cluster, []kgo.Opt, *kgo.Client) {
 	var acls []kfake.ACL
 	for _, name := range rights {
-		acls = append(acls, kfake.ACL{Resource: kmsg.ACLResourceTypeTopic, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationAll, Allow: true})
+		acls = append(acls, kfake.ACL{
+			Resource:  kmsg.ACLResourceTypeTopic,
+			Name:      name,
+			Pattern:   kmsg.ACLResourcePatternTypeLiteral,
+			Operation: kmsg.ACLOperationAll,
+			Allow:     true,
+		})
 	}
-	fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("PLAIN", "admin", "admin"), kfake.User("PLAIN", "u", "p", acls...))
+	fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(),
+		kfake.Superuser("PLAIN", "admin", "admin"), kfake.User("PLAIN", "u", "p", acls...))
 	for name, n := range topics {
 		configs := map[string]string{"cleanup.policy": "compact"}
 		if n < 0 {

@@ -83,12 +83,25 @@ func NewView(o ViewOptions) *View {
 	o.Lease = cmp.Or(o.Lease, timing.Lease)
 	o.FetchWait = cmp.Or(o.FetchWait, 500*time.Millisecond)
 	v := &View{
-		opts: o, log: o.Logger,
-		index: newIndex(), wanted: make(chan struct{}, 1), located: make(chan struct{}), ready: make(chan struct{}), changed: make(chan struct{}), moved: make(chan struct{}),
-		instances: map[string]*Instance{}, settings: map[string]*MirrorSettings{},
-		configs: map[string]*TopicConfigs{}, acls: map[string]*ACLs{}, broken: map[string]error{}, feeds: map[*Feed]bool{},
+		opts:      o,
+		log:       o.Logger,
+		index:     newIndex(),
+		wanted:    make(chan struct{}, 1),
+		located:   make(chan struct{}),
+		ready:     make(chan struct{}),
+		changed:   make(chan struct{}),
+		moved:     make(chan struct{}),
+		instances: map[string]*Instance{},
+		settings:  map[string]*MirrorSettings{},
+		configs:   map[string]*TopicConfigs{},
+		acls:      map[string]*ACLs{},
+		broken:    map[string]error{},
+		feeds:     map[*Feed]bool{},
 		switches: switches{
-			proposals: map[noteKey]int64{}, members: map[string]map[string]Member{}, frontLeft: map[string]time.Time{}, changed: make(chan struct{}),
+			proposals: map[noteKey]int64{},
+			members:   map[string]map[string]Member{},
+			frontLeft: map[string]time.Time{},
+			changed:   make(chan struct{}),
 		},
 	}
 	for i := range v.parts {
@@ -111,7 +124,10 @@ func Follow(ctx context.Context, o ViewOptions) (v *View, end func(), err error)
 	if errors.As(err, new(*TopicError)) {
 		err = context.Cause(ctx)
 	}
-	return v, func() { stop(); wg.Wait() }, err
+	return v, func() {
+		stop()
+		wg.Wait()
+	}, err
 }
 
 // ReadOnce reads the ledger to its end and returns a view that is no longer updated.
@@ -330,7 +346,8 @@ func (v *View) WaitFor(ctx context.Context, ledgerPartition int32, offset int64)
 		case <-moved:
 		case <-ctx.Done():
 			return fmt.Errorf("ledger: partition %d is read to %d, waiting for %d "+
-				"(a transaction of another producer left open there would hold it up): %w", ledgerPartition, pos, offset, context.Cause(ctx))
+				"(a transaction of another producer left open there would hold it up): %w",
+				ledgerPartition, pos, offset, context.Cause(ctx))
 		}
 	}
 }

@@ -156,7 +156,9 @@ func triesUnsaid(err error, loading bool) int {
 	if loading && kerr.IsRetriable(err) {
 		return int(30 * time.Second / retryPause)
 	}
-	for _, moving := range []error{kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.UnknownTopicOrPartition, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch} {
+	for _, moving := range []error{
+		kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.UnknownTopicOrPartition, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch,
+	} {
 		if errors.Is(err, moving) {
 			return movingTries
 		}
@@ -284,7 +286,8 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	// The lease counts from before the request, because the answer may be that old.
 	sent := time.Now()
 	// A broker that hangs is given up well within the lease.
-	ctx, cancel := transit.WithTimeoutCause(transit.Observe(ctx, r.v.reading.Moved), r.v.opts.FetchWait+max(r.v.opts.Lease/4, time.Second), errHangs)
+	ctx, cancel := transit.WithTimeoutCause(transit.Observe(ctx, r.v.reading.Moved),
+		r.v.opts.FetchWait+max(r.v.opts.Lease/4, time.Second), errHangs)
 	defer cancel()
 	kresp, err := transit.Broker(r.cl, broker).Request(ctx, req)
 	if err != nil {
@@ -362,7 +365,14 @@ func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchRespons
 	if end > next { // batches with no records left in them
 		next = end
 	}
-	s := &stretch{partition: rp.Partition, from: off, next: next, stable: rp.LastStableOffset, epoch: epoch, changes: make([]change, 0, len(fp.Records))}
+	s := &stretch{
+		partition: rp.Partition,
+		from:      off,
+		next:      next,
+		stable:    rp.LastStableOffset,
+		epoch:     epoch,
+		changes:   make([]change, 0, len(fp.Records)),
+	}
 	for _, rec := range fp.Records {
 		c, err := readEntry(rp.Partition, rec.Key, rec.Value, rec.Offset)
 		if err != nil && rec.Value == nil {

@@ -182,7 +182,8 @@ func (b *broker) open(joined loggedIn) (*kgo.Client, error) {
 	case len(b.all) >= maxLanes:
 		return nil, nil
 	}
-	cl, err := transit.NewClient(append(slices.Clone(b.of.opts), kgo.SeedBrokers(b.addr), kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour), kgo.WithHooks(joined))...)
+	cl, err := transit.NewClient(append(slices.Clone(b.of.opts), kgo.SeedBrokers(b.addr),
+		kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour), kgo.WithHooks(joined))...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the broker at %s: %w", b.addr, err)
 	}

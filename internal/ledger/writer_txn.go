@@ -272,7 +272,12 @@ func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, erro
 }
 
 // send sends one Produce request to the leader of ledger partition n, with a batch for each of some that it leads.
-func (w *Writer) send(ctx context.Context, n int32, txn *string, batches map[int32][]byte) (map[int32]kmsg.ProduceResponseTopicPartition, error) {
+func (w *Writer) send(
+	ctx context.Context,
+	n int32,
+	txn *string,
+	batches map[int32][]byte,
+) (map[int32]kmsg.ProduceResponseTopicPartition, error) {
 	if err := w.view.halted(); err != nil { // the write must not land in a new ledger, or in one that is being copied
 		return nil, err
 	}

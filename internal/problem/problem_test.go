@@ -13,7 +13,10 @@ import (
 )
 
 func oddNames() []string {
-	return []string{"orders", "", "a b", "it's", "''", `"`, `\`, `\'`, "$'\\x41'", "$(echo x);*", "a`lockstep delete --all`", "\n\x1b[2J`'", "grüße\u202e", "\xff"}
+	return []string{
+		"orders", "", "a b", "it's", "''", `"`, `\`, `\'`, "$'\\x41'", "$(echo x);*", "a`lockstep delete --all`",
+		"\n\x1b[2J`'", "grüße\u202e", "\xff",
+	}
 }
 
 func TestNamesReachTheProgramAsTheyAre(t *testing.T) {

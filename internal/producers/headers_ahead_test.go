@@ -10,7 +10,14 @@ import (
 )
 
 func oneRecord(offset, producer int64, sequence int32) protocol.Batch {
-	return (&kmsg.RecordBatch{FirstOffset: offset, Length: 49, Magic: 2, ProducerID: producer, FirstSequence: sequence, NumRecords: 1}).AppendTo(nil)
+	return (&kmsg.RecordBatch{
+		FirstOffset:   offset,
+		Length:        49,
+		Magic:         2,
+		ProducerID:    producer,
+		FirstSequence: sequence,
+		NumRecords:    1,
+	}).AppendTo(nil)
 }
 
 func TestW3NoBatchGoesBeforeItsHeader(t *testing.T) {

@@ -36,7 +36,9 @@ func TestM24IDsNeverMeet(t *testing.T) {
 		s := table.Stop(here, 1)
 		s.Generation, s.Producers = generation, nil
 		require.Equal(t, here.Mark(7), s.IDFor(here.Mark(7)))
-		for _, id := range []int64{s.IDFor(7), s.IDFor(there.Mark(7)), s.IDFor(here.Mark(8)), Again(7, generation), Again(here.Mark(7), generation)} {
+		for _, id := range []int64{
+			s.IDFor(7), s.IDFor(there.Mark(7)), s.IDFor(here.Mark(8)), Again(7, generation), Again(here.Mark(7), generation),
+		} {
 			require.Positive(t, id)
 			require.False(t, seen[id])
 			seen[id] = true

@@ -44,7 +44,13 @@ type Batch struct {
 }
 
 func batchOf(b protocol.Batch) Batch {
-	h := Batch{Offset: b.BaseOffset(), Time: b.BaseTimestamp(), Sequence: b.BaseSequence(), Count: b.LastOffsetDelta() + 1, Epoch: b.ProducerEpoch()}
+	h := Batch{
+		Offset:   b.BaseOffset(),
+		Time:     b.BaseTimestamp(),
+		Sequence: b.BaseSequence(),
+		Count:    b.LastOffsetDelta() + 1,
+		Epoch:    b.ProducerEpoch(),
+	}
 	switch {
 	case b.IsCommitMarker():
 		h.Kind = Commit

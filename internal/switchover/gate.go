@@ -89,7 +89,8 @@ func Unproven(unknowns []string) []Gate {
 	if len(unknowns) == 0 {
 		return nil
 	}
-	g := Warn("clients", problem.NotKnown(unknowns), problem.Say("look at %s after the switch, which names the clients that are refused", problem.Run("status")))
+	g := Warn("clients", problem.NotKnown(unknowns),
+		problem.Say("look at %s after the switch, which names the clients that are refused", problem.Run("status")))
 	g.Unknowns = unknowns
 	return []Gate{g}
 }

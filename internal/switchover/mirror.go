@@ -144,7 +144,10 @@ func (s *Half) Mirror(name string) (_ *Mirror, err error) {
 		}
 		return m, err
 	}
-	return nil, control.Error{Kind: control.NotFound, Cause: fmt.Sprintf("this instance has no mirror %q", name)}.Advise("%s names the mirrors", problem.Run("list"))
+	return nil, control.Error{
+		Kind:  control.NotFound,
+		Cause: fmt.Sprintf("this instance has no mirror %q", name),
+	}.Advise("%s names the mirrors", problem.Run("list"))
 }
 
 // LeadsToPeer fails unless this instance reaches the mirror's source through a Lockstep.

@@ -34,7 +34,8 @@ func (s *Half) PartitionsOf(mirror string, topics iter.Seq[string]) (out []*ledg
 func (s *Half) Concerns(m *Mirror) func(topic string, internal bool) bool {
 	return func(topic string, internal bool) bool {
 		return !internal && m.Topic(topic) ||
-			slices.ContainsFunc(s.PartitionsOf(m.Mirror, slices.Values([]string{topic})), func(p *ledger.Partition) bool { return Moves(m, p) })
+			slices.ContainsFunc(s.PartitionsOf(m.Mirror, slices.Values([]string{topic})),
+				func(p *ledger.Partition) bool { return Moves(m, p) })
 	}
 }
 

@@ -55,7 +55,10 @@ func (o *Once[T]) Get(ctx context.Context, ask func() (T, error)) (value T, _ er
 
 // Do is Get for work without a result. It returns early if ctx ends while another call is at work.
 func (o *Once[T]) Do(ctx context.Context, work func()) {
-	_, _ = o.Get(ctx, func() (none T, _ error) { work(); return none, nil })
+	_, _ = o.Get(ctx, func() (none T, _ error) {
+		work()
+		return none, nil
+	})
 }
 
 // Wake leaves a wake-up in a channel with room for one, unless it has one. It never blocks.

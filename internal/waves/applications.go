@@ -65,7 +65,9 @@ func Literal(name string) string {
 
 // stock reports whether a client library makes up ids with this stem.
 func stock(stem string) bool {
-	return slices.Contains([]string{"", "producer", "consumer", "adminclient", "rdkafka", "sarama", "kgo", "kafkajs", "console-producer", "console-consumer"}, stem) ||
+	return slices.Contains([]string{
+		"", "producer", "consumer", "adminclient", "rdkafka", "sarama", "kgo", "kafkajs", "console-producer", "console-consumer",
+	}, stem) ||
 		strings.HasPrefix(stem, "kafka-python") || strings.HasPrefix(stem, "aiokafka")
 }
 

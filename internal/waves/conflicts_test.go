@@ -34,7 +34,11 @@ func TestConflictsAreExactlyWhatASwitchWouldBreak(t *testing.T) {
 	for seed := range uint64(2000) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		pick := func() string { return mirrors[rnd.IntN(len(mirrors))] }
-		e := &waves.Estate{Topics: map[string]string{}, Moved: map[string]bool{}, MirrorOf: func(c clients.Client) string { return c.Front }}
+		e := &waves.Estate{
+			Topics:   map[string]string{},
+			Moved:    map[string]bool{},
+			MirrorOf: func(c clients.Client) string { return c.Front },
+		}
 		for _, m := range mirrors {
 			e.Topics[m], e.Moved[m] = m, false
 		}
@@ -61,13 +65,19 @@ func TestWhatGoesAlong(t *testing.T) {
 	use := func(front, id string, kind waves.Kind, name string, ago time.Duration) waves.Use {
 		return waves.Use{Client: clients.Client{Front: front, ID: id}, Kind: kind, Name: name, Last: now.Add(-ago)}
 	}
-	e := &waves.Estate{Topics: map[string]string{"a": "a", "b": "b", "b2": "b", "c": "c"}, Moved: map[string]bool{"a": false, "b": false, "c": true}, MirrorOf: func(c clients.Client) string { return c.Front }}
+	e := &waves.Estate{
+		Topics:   map[string]string{"a": "a", "b": "b", "b2": "b", "c": "c"},
+		Moved:    map[string]bool{"a": false, "b": false, "c": true},
+		MirrorOf: func(c clients.Client) string { return c.Front },
+	}
 	e.Uses = waves.Merge([]waves.Use{
 		use("a", "x", waves.Joins, "own", 0), use("a", "x", waves.Joins, "split", 0), use("b", "y", waves.Joins, "split", time.Minute),
 		use("a", "x", waves.Joins, "came over", 0), use("b", "former", waves.Joins, "came over", time.Hour),
 		use("a", "x", waves.Writes, "a", 0), use("b", "x", waves.Writes, "a", time.Hour),
-		use("a", "x", waves.ReadsCommitted, "b", 0), use("a", "x", waves.Reads, "b2", 0), use("a", "x", waves.Reads, "a", 0), use("a", "x", waves.Reads, "c", 0),
-		use("b", "y", waves.Transacts, "theirs", 0), use("a", "x", waves.Transacts, "ours", 0), use("elsewhere", "z", waves.Joins, "own", 0),
+		use("a", "x", waves.ReadsCommitted, "b", 0), use("a", "x", waves.Reads, "b2", 0),
+		use("a", "x", waves.Reads, "a", 0), use("a", "x", waves.Reads, "c", 0),
+		use("b", "y", waves.Transacts, "theirs", 0), use("a", "x", waves.Transacts, "ours", 0),
+		use("elsewhere", "z", waves.Joins, "own", 0),
 	})
 	require.Equal(t, []string{"came over", "own"}, e.Groups("a"))
 	require.Equal(t, map[string]bool{"b": false, "b2": true}, e.Inputs("a"))
@@ -118,7 +128,8 @@ func TestWhenATopicIsClosed(t *testing.T) {
 	}
 	require.Equal(t, []string{
 		"FREE false false false 0", "ARMED false false false 0", "FENCED true false true 0", "HELD true false true 0",
-		"POINTED true true false 1", "ARMED true true true 1", "FENCED true true true 1", "HELD true true true 1", "FREE false false false 0",
+		"POINTED true true false 1", "ARMED true true true 1", "FENCED true true true 1",
+		"HELD true true true 1", "FREE false false false 0",
 	}, got)
 }
 

@@ -13,7 +13,12 @@ import (
 )
 
 func whole(uses ...waves.Use) *waves.Estate {
-	e := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{"dc1": false}, MirrorOf: func(c clients.Client) string { return c.Front }}
+	e := &waves.Estate{
+		Uses:     uses,
+		Topics:   map[string]string{},
+		Moved:    map[string]bool{"dc1": false},
+		MirrorOf: func(c clients.Client) string { return c.Front },
+	}
 	for _, u := range uses {
 		if u.Kind.OfTopic() {
 			e.Topics[u.Name] = "dc1"
@@ -69,7 +74,8 @@ func TestProposedWavesPassTheirChecksThereAndBack(t *testing.T) {
 		planned = append(planned, waves.Planned{Name: "dc1"})
 		for _, p := range planned {
 			if p.Step > 1 {
-				require.NotEmpty(t, cut(t, before, planned[:len(planned)-1]).Conflicts(p.Name), "seed %d: %s could move first", seed, p.Name)
+				require.NotEmpty(t, cut(t, before, planned[:len(planned)-1]).Conflicts(p.Name), "seed %d: %s could move first",
+					seed, p.Name)
 			}
 			require.Empty(t, e.Conflicts(p.Name), "seed %d", seed)
 			e.Moved[p.Name] = true
@@ -84,7 +90,8 @@ func TestProposedWavesPassTheirChecksThereAndBack(t *testing.T) {
 func TestAPlan(t *testing.T) {
 	uses := []waves.Use{
 		does("shop-7d9f8b6c5-x2k4j", waves.Writes, "orders"), does("shop-7d9f8b6c5-b3c9z", waves.Reads, "prices"),
-		does("sums-0a1b2c3d-4e5f-4a6b-StreamThread-1-consumer", waves.Reads, "orders"), does("sums-0a1b2c3d-4e5f-4a6b-StreamThread-1-producer", waves.Writes, "totals"),
+		does("sums-0a1b2c3d-4e5f-4a6b-StreamThread-1-consumer", waves.Reads, "orders"),
+		does("sums-0a1b2c3d-4e5f-4a6b-StreamThread-1-producer", waves.Writes, "totals"),
 		does("producer-1", waves.Writes, "audit"),
 		{Client: clients.Client{Front: "dc1", ID: "producer-2", Host: "10.0.0.2"}, Name: "audit"},
 	}
@@ -122,7 +129,8 @@ func TestAConnectClusterIsOneApplication(t *testing.T) {
 	elsewhere := does("connector-consumer-other-0", waves.Reads, "out")
 	elsewhere.Host = "10.0.0.2"
 	planned := whole(
-		does("", waves.Joins, "sink"), does("sink-configs", waves.Reads, "sink-config"), does("sink-configs-leader", waves.Writes, "sink-config"),
+		does("", waves.Joins, "sink"), does("sink-configs", waves.Reads, "sink-config"),
+		does("sink-configs-leader", waves.Writes, "sink-config"),
 		does("sink-statuses", waves.Writes, "sink-status"), does("connector-consumer-file-0", waves.Reads, "out"),
 		does("connector-producer-source-0", waves.Writes, "copied"), does("billing", waves.Reads, "out"), elsewhere,
 	).Propose([]string{"dc1"}, nil, nil).Waves

@@ -50,7 +50,12 @@ func Select(mirror string, waves ...Wave) (*Selection, error) {
 	s := &Selection{mirror: mirror}
 	for _, w := range waves {
 		c := compiled{name: w.Name}
-		for into, list := range map[**regexp.Regexp][]string{&c.topics: w.Topics, &c.groups: w.Groups, &c.ids: w.IDs, &c.subjects: w.Subjects} {
+		for into, list := range map[**regexp.Regexp][]string{
+			&c.topics:   w.Topics,
+			&c.groups:   w.Groups,
+			&c.ids:      w.IDs,
+			&c.subjects: w.Subjects,
+		} {
 			var err error
 			if len(list) > 0 {
 				*into, err = regexp.Compile(`\A(?s:(?:` + strings.Join(list, `)|(?:`) + `))\z`)

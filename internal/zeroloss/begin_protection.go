@@ -64,7 +64,13 @@ func (u Upkeep) Due() *Promise {
 // Begin returns the entry that is due, or nil. If clients use the source, the caller must fill in Behind.
 func (u Upkeep) Begin() *Begin {
 	s := u.Journal
-	b := &Begin{After: s.Begun, Terms: u.terms(), Lift: u.lifts(), Anew: u.lifts().After(s.Ended), Fronts: slices.Sorted(maps.Keys(u.Registered))}
+	b := &Begin{
+		After:  s.Begun,
+		Terms:  u.terms(),
+		Lift:   u.lifts(),
+		Anew:   u.lifts().After(s.Ended),
+		Fronts: slices.Sorted(maps.Keys(u.Registered)),
+	}
 	if u.Agreed == nil && s.Terms.None() && u.Promise != nil && len(u.Promise.Terms) > 0 { // the journal was lost
 		b.Terms = u.Promise.Terms[0]
 	}

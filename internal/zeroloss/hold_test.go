@@ -22,7 +22,15 @@ func marked() *State {
 
 func TestTermsCoverOnlyWhatIsMirrored(t *testing.T) {
 	s := Select(Terms{Topics: []string{"pay.*", "_.*"}, Include: []string{".*s"}, Exclude: []string{"paypals"}})
-	for topic, covered := range map[string]bool{"payments": true, "_schemas": true, "payment": false, "paypals": false, "orders": false, "repays": false, "__consumer_offsets": false} {
+	for topic, covered := range map[string]bool{
+		"payments":           true,
+		"_schemas":           true,
+		"payment":            false,
+		"paypals":            false,
+		"orders":             false,
+		"repays":             false,
+		"__consumer_offsets": false,
+	} {
 		require.Equal(t, covered, s.Covers(topic), topic)
 	}
 }

@@ -85,7 +85,10 @@ func (m *model) send(e Entry) {
 
 func (m *model) restart(f *modelFront) {
 	m.made++
-	*f = modelFront{Front: Front{ID: f.ID, Process: fmt.Sprint(m.made), Journal: &State{}, Promise: m.promise, Lift: m.lift}, released: Offsets{}}
+	*f = modelFront{
+		Front:    Front{ID: f.ID, Process: fmt.Sprint(m.made), Journal: &State{}, Promise: m.promise, Lift: m.lift},
+		released: Offsets{},
+	}
 	if m.without == "the promise" {
 		f.Promise = nil
 	}
@@ -254,7 +257,9 @@ func (m *model) lose() (r *Report, err error) {
 		}
 	}
 	m.append(Entry{Close: true})
-	r = m.journal.Report(Others{Lift: heard, Registered: m.registered()}, claim, func(k partkey.Key) *Kept { return &Kept{End: m.copied[k]} })
+	r = m.journal.Report(Others{Lift: heard, Registered: m.registered()}, claim, func(k partkey.Key) *Kept {
+		return &Kept{End: m.copied[k]}
+	})
 	unheard := m.ordered.After(heard.Join(m.journal.Heard).Join(m.journal.Ended))
 	for _, topic := range r.Whole {
 		if k := partkey.Of(topic, 0); m.told[k] > m.copied[k] && (!r.Conditional || !unheard) {
@@ -292,7 +297,10 @@ func TestStatusAndReportAreNeverFalse(t *testing.T) {
 		}
 	}
 	t.Log(said)
-	for _, what := range []string{"lost", "whole, conditional: true", "whole, conditional: false", string(Lifted), string(Behind), string(Unconfirmed), string(MayGoOn)} {
+	for _, what := range []string{
+		"lost", "whole, conditional: true", "whole, conditional: false",
+		string(Lifted), string(Behind), string(Unconfirmed), string(MayGoOn),
+	} {
 		require.Positive(t, said[what], what)
 	}
 }

@@ -46,7 +46,10 @@ func TestTheWeakestFrontCounts(t *testing.T) {
 
 func TestWhatAWeakFrontHasAnsweredMustArriveAfterItsEnd(t *testing.T) {
 	for process, weak := range map[string]bool{"p": true, "p" + HoldsAcks1: false} {
-		for _, end := range []Entry{{Gone: &Word{Front: "f", Process: process}}, {Word: &Word{Front: "f", Process: "q" + HoldsAcks1, Seen: 4}}} {
+		for _, end := range []Entry{
+			{Gone: &Word{Front: "f", Process: process}},
+			{Word: &Word{Front: "f", Process: "q" + HoldsAcks1, Seen: 4}},
+		} {
 			s := answered(process)
 			s.Apply(5, end)
 			require.Equal(t, weak, len(s.Report(Others{}, 7, keptAll).Whole) == 0)
@@ -67,6 +70,8 @@ func TestTheReportNamesWhatTheJournalDoesNotKnow(t *testing.T) {
 	require.Equal(t, []Topic{{Name: "a", Cause: NotBegun}}, unknown(&State{}, Others{Listed: map[string]int32{"a": 1}}))
 	require.Equal(t, []Topic{{Name: "a", Cause: Garbled}}, unknown(marked(), Others{Garbled: true}))
 	s := marked()
-	s.Apply(3, Entry{Claim: &Claim{Topic: "a", Partition: 2, Token: 1}}, Entry{Marks: []Mark{{Topic: "a", Partition: 2, Token: 1, Upto: 2}}})
+	s.Apply(3, Entry{Claim: &Claim{Topic: "a", Partition: 2, Token: 1}}, Entry{
+		Marks: []Mark{{Topic: "a", Partition: 2, Token: 1, Upto: 2}},
+	})
 	require.Equal(t, []Topic{{Name: "a", Cause: Behind}}, unknown(s, Others{Listed: map[string]int32{"a": 3}}), "partition 1")
 }

@@ -162,7 +162,10 @@ func (s *State) Has(st *Step, at int64) bool {
 	case st.Intent:
 		return t.Intent > 0
 	}
-	return !slices.ContainsFunc(st.Offsets, func(o Offset) bool { o.TopicID = [16]byte{}; return !slices.Contains(t.Offsets, o) })
+	return !slices.ContainsFunc(st.Offsets, func(o Offset) bool {
+		o.TopicID = [16]byte{}
+		return !slices.Contains(t.Offsets, o)
+	})
 }
 
 // WentOn reports whether a step's producer has begun to end a transaction since the source was asked.
@@ -193,7 +196,9 @@ func (s *State) step(st *Step) {
 	if st.Intent {
 		s.intend(t, st.Partitions)
 		// The coordinator has shown that no other transaction of this id is open.
-		p.Txns = slices.DeleteFunc(p.Txns, func(o Txn) bool { return (o.Identity != st.Identity || o.Outcome != Undecided) && !s.awaited(&o) })
+		p.Txns = slices.DeleteFunc(p.Txns, func(o Txn) bool {
+			return (o.Identity != st.Identity || o.Outcome != Undecided) && !s.awaited(&o)
+		})
 	}
 }
 

@@ -99,7 +99,13 @@ type syncRound struct {
 }
 
 func newTxnModel(seed uint64, without string) *txnModel {
-	m := &txnModel{Rand: rand.New(rand.NewPCG(seed, 1)), without: without, ownEpoch: seed%2 == 0, journal: &State{}, logs: map[partkey.Key]*modelLog{}}
+	m := &txnModel{
+		Rand:     rand.New(rand.NewPCG(seed, 1)),
+		without:  without,
+		ownEpoch: seed%2 == 0,
+		journal:  &State{},
+		logs:     map[partkey.Key]*modelLog{},
+	}
 	m.append(Entry{Begin: &Begin{Terms: Terms{Topics: []string{".*"}, Include: []string{".*"}, Transactions: true}}})
 	for _, k := range slices.Concat(middle, output) {
 		m.logs[k] = &modelLog{}
@@ -436,7 +442,9 @@ func (m *txnModel) fault() {
 	case 4:
 		idle := m.journal.Idle(m.journal.At - 100)
 		idle = slices.DeleteFunc(idle, func(id string) bool {
-			return slices.ContainsFunc(m.coordinators, func(c *coordinator) bool { return c.id == id && (c.ongoing() || len(c.markers) > 0) })
+			return slices.ContainsFunc(m.coordinators, func(c *coordinator) bool {
+				return c.id == id && (c.ongoing() || len(c.markers) > 0)
+			})
 		})
 		m.flying = append(m.flying, Entry{Forget: &Forget{Producers: idle, Since: m.journal.At - 100}})
 	default:
@@ -445,7 +453,12 @@ func (m *txnModel) fault() {
 }
 
 // kept returns the values that a failover keeps of a partition below an offset. It notes which transactions are there or not.
-func (m *txnModel) kept(k partkey.Key, below int64, there, absent map[*modelTxn]bool, leftOut map[Identity]map[partkey.Key][]int64) (values []int) {
+func (m *txnModel) kept(
+	k partkey.Key,
+	below int64,
+	there, absent map[*modelTxn]bool,
+	leftOut map[Identity]map[partkey.Key][]int64,
+) (values []int) {
 	l, index, keeps := m.logs[k], m.journal.Index(), map[*modelTxn]bool{}
 	for _, r := range l.runs {
 		if r.Marker >= l.fetched {
@@ -559,8 +572,14 @@ func TestTransactionsAreExactAfterAnyLoss(t *testing.T) {
 // The search for each rule begins at a seed that has shown it, because some need hundreds of histories.
 func TestEachRuleForTransactionsIsNeeded(t *testing.T) {
 	for rule, seed := range map[string]uint64{
-		"wait for the output": 0, "wait for the input": 122, "wait for earlier commits": 723, "wait in the groups' sync": 5, "the intent": 0,
-		"the outcome": 0, "release after the outcome": 5, "no late steps": 39,
+		"wait for the output":       0,
+		"wait for the input":        122,
+		"wait for earlier commits":  723,
+		"wait in the groups' sync":  5,
+		"the intent":                0,
+		"the outcome":               0,
+		"release after the outcome": 5,
+		"no late steps":             39,
 	} {
 		_, err := playTxns(seed, rule)
 		for err == nil && seed < 3000 {

@@ -17,7 +17,9 @@ func inFlight() (*txnModel, Step) {
 	for _, k := range middle {
 		m.append(Entry{Marks: []Mark{{Topic: k.Topic, Partition: k.Partition, Token: 1, Safe: 5}}})
 	}
-	m.append(Entry{Step: &Step{ID: st.ID, Identity: st.Identity, Since: m.journal.At, Offsets: []Offset{{Group: "g", Topic: "out", Offset: 3}}}})
+	m.append(Entry{
+		Step: &Step{ID: st.ID, Identity: st.Identity, Since: m.journal.At, Offsets: []Offset{{Group: "g", Topic: "out", Offset: 3}}},
+	})
 	m.append(Entry{Step: &Step{ID: st.ID, Identity: st.Identity, Since: m.journal.At, Intent: true, Partitions: middle}})
 	st.Since, st.Outcome = m.journal.At, Committed
 	return m, st

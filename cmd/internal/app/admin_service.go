@@ -16,13 +16,23 @@ import (
 func newControl(c *config.Config, h *half) *control.Service {
 	m := h.mirrors.manager // a reload replaces it
 	o := control.Options{
-		View: h.view, Writer: h.writer, ID: h.id, RunsMirrors: true, UncleanElections: h.uncleanElections, MaxBytesPerSecond: h.switches.maxBytesPerSecond,
-		Ends: h.ends, PartitionCount: h.partitionCount, Topics: h.topics, ACLs: h.acls, Groups: h.groups, Warnings: h.warnings,
-		SourceAway: func(name string) (time.Time, string) { return m().SourceAway(name) },
-		Unselected: func(r *ledger.Record) bool { return m().Unselected(r) },
-		SourceEnd:  func(r *ledger.Record) (end int64, current, here bool) { return m().SourceEnd(r) },
-		Shared:     func(ctx context.Context, recs []*ledger.Record) ([]int64, error) { return m().Shared(ctx, recs) },
-		GroupHooks: control.GroupHooks{Off: func(name string) bool { return m().LeavesGroups(name) }},
+		View:              h.view,
+		Writer:            h.writer,
+		ID:                h.id,
+		RunsMirrors:       true,
+		UncleanElections:  h.uncleanElections,
+		MaxBytesPerSecond: h.switches.maxBytesPerSecond,
+		Ends:              h.ends,
+		PartitionCount:    h.partitionCount,
+		Topics:            h.topics,
+		ACLs:              h.acls,
+		Groups:            h.groups,
+		Warnings:          h.warnings,
+		SourceAway:        func(name string) (time.Time, string) { return m().SourceAway(name) },
+		Unselected:        func(r *ledger.Record) bool { return m().Unselected(r) },
+		SourceEnd:         func(r *ledger.Record) (end int64, current, here bool) { return m().SourceEnd(r) },
+		Shared:            func(ctx context.Context, recs []*ledger.Record) ([]int64, error) { return m().Shared(ctx, recs) },
+		GroupHooks:        control.GroupHooks{Off: func(name string) bool { return m().LeavesGroups(name) }},
 	}
 	o.Mirrors = declared(c)
 	if c.Paired() {
@@ -35,7 +45,12 @@ func newControl(c *config.Config, h *half) *control.Service {
 
 func declared(c *config.Config) (out []control.Mirror) {
 	for _, m := range c.MirrorsAndWaves() {
-		out = append(out, control.Mirror{Name: m.Name, Whole: m.Whole(), Source: strings.Join(m.Source.Bootstrap, ","), Fingerprint: m.Fingerprint()})
+		out = append(out, control.Mirror{
+			Name:        m.Name,
+			Whole:       m.Whole(),
+			Source:      strings.Join(m.Source.Bootstrap, ","),
+			Fingerprint: m.Fingerprint(),
+		})
 	}
 	return out
 }

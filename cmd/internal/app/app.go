@@ -148,8 +148,14 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	a.newSwitch(c)
 	if c.Admin.Address != "" {
 		a.admin, err = admin.New(admin.Options{
-			Address: c.Admin.Address, HealthAddress: c.Admin.HealthAddress, TokenFile: c.Admin.TokenFile, ReadTokenFile: c.Admin.ReadTokenFile,
-			Gatherer: prometheus.GathererFunc(a.gather), Ready: a.ready, Routes: a.routes(c), Listen: p.listen,
+			Address:       c.Admin.Address,
+			HealthAddress: c.Admin.HealthAddress,
+			TokenFile:     c.Admin.TokenFile,
+			ReadTokenFile: c.Admin.ReadTokenFile,
+			Gatherer:      prometheus.GathererFunc(a.gather),
+			Ready:         a.ready,
+			Routes:        a.routes(c),
+			Listen:        p.listen,
 		})
 		if err != nil {
 			return nil, err
@@ -174,10 +180,19 @@ func (a *app) discard() {
 
 func proxyLimits(l *config.Limits) proxy.Limits {
 	p := proxy.Limits{
-		MaxFrameBytes: int(l.MaxFrameBytes), MaxConnections: l.MaxConnections, MaxConnectionsPerIP: l.MaxConnectionsPerIP, MaxInFlight: l.MaxInFlight,
-		Memory: int64(l.ProxyMemory), ClientOutboundMax: int(l.ClientOutboundMax), IdleTimeout: l.IdleTimeout.Std(), HandshakeTimeout: l.HandshakeTimeout.Std(),
-		FetchUpstreamMax: int32(l.FetchUpstreamMaxBytes), StalledFrameTimeout: l.StalledFrameTimeout.Std(), DrainTimeout: l.DrainTimeout.Std(), DrainDelay: l.DrainDelay.Std(),
-		MaxAge: l.MaxConnectionAge.Std(),
+		MaxFrameBytes:       int(l.MaxFrameBytes),
+		MaxConnections:      l.MaxConnections,
+		MaxConnectionsPerIP: l.MaxConnectionsPerIP,
+		MaxInFlight:         l.MaxInFlight,
+		Memory:              int64(l.ProxyMemory),
+		ClientOutboundMax:   int(l.ClientOutboundMax),
+		IdleTimeout:         l.IdleTimeout.Std(),
+		HandshakeTimeout:    l.HandshakeTimeout.Std(),
+		FetchUpstreamMax:    int32(l.FetchUpstreamMaxBytes),
+		StalledFrameTimeout: l.StalledFrameTimeout.Std(),
+		DrainTimeout:        l.DrainTimeout.Std(),
+		DrainDelay:          l.DrainDelay.Std(),
+		MaxAge:              l.MaxConnectionAge.Std(),
 	}
 	if p.DrainTimeout == 0 {
 		p.DrainTimeout = -1

@@ -74,7 +74,8 @@ func TestMirrorStatusAndMetrics(t *testing.T) {
 		r := configure(t, dst, "", everything(src, ", metadata_refresh: 1s")).start()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		rd := fakekafka.ClientAt(t, []string{r.bootstrap}, kgo.ConsumeTopics("orders"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MetadataMinAge(50*time.Millisecond))
+		rd := fakekafka.ClientAt(t, []string{r.bootstrap}, kgo.ConsumeTopics("orders"),
+			kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MetadataMinAge(50*time.Millisecond))
 		var got []string
 		for len(got) < 6 {
 			fs := rd.PollFetches(ctx)

@@ -37,7 +37,11 @@ func Look(ctx context.Context, d config.Destination, patience time.Duration) (op
 	var wg sync.WaitGroup
 	wg.Go(func() { fail(view.Run(life)) })
 	wg.Go(func() { _ = p.Run(life) }) // it fails only when it can't start
-	end = func() { p.Hurry(); cancel(); wg.Wait() }
+	end = func() {
+		p.Hurry()
+		cancel()
+		wg.Wait()
+	}
 	ctx, stop := transit.WithTimeout(ctx, patience)
 	defer stop()
 	err = view.WaitReady(ctx)

@@ -47,7 +47,9 @@ func TestFrontStartsWithoutTheDestination(t *testing.T) {
 		}
 		await := func(cluster string) {
 			t.Helper()
-			require.Eventually(t, func() bool { return shows(r.front) == cluster }, time.Minute, 20*time.Millisecond, "the front shows %s", cluster)
+			require.Eventually(t, func() bool {
+				return shows(r.front) == cluster
+			}, time.Minute, 20*time.Millisecond, "the front shows %s", cluster)
 		}
 		api, err := admin.NewClient(t.Host, r.admin, "")
 		require.NoError(t, err)

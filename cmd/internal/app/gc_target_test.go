@@ -34,7 +34,12 @@ func TestALargeMirrorHasATightHeapUnlessItObeysCommands(t *testing.T) {
 		) {
 			value, err := entry.Encode()
 			require.NoError(t, err)
-			cl.Produce(t.Context(), &kgo.Record{Topic: ledger.Topic, Partition: ledger.PartitionOf("t", partition), Key: []byte(entry.Key()), Value: value}, nil)
+			cl.Produce(t.Context(), &kgo.Record{
+				Topic:     ledger.Topic,
+				Partition: ledger.PartitionOf("t", partition),
+				Key:       []byte(entry.Key()),
+				Value:     value,
+			}, nil)
 		}
 		after := func(d time.Duration) int64 {
 			require.NoError(t, cl.Flush(t.Context()))
@@ -45,7 +50,14 @@ func TestALargeMirrorHasATightHeapUnlessItObeysCommands(t *testing.T) {
 			if n == tightFrom-1 {
 				require.Zero(t, after(2*time.Second), "a small mirror sets nothing")
 			}
-			write(n, &ledger.Record{Mirror: "m", Topic: "t", Partition: n, State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1})
+			write(n, &ledger.Record{
+				Mirror:     "m",
+				Topic:      "t",
+				Partition:  n,
+				State:      epoch.StateLogAlignment,
+				Desired:    epoch.StateMirroring,
+				StateEpoch: 1,
+			})
 		}
 		require.EqualValues(t, tightGCPercent, after(2*time.Second))
 		write(0, &ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateStopped, Seq: 1, At: time.Now()})

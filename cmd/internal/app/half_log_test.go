@@ -16,8 +16,10 @@ func TestTheLogOfAHalfNamesItsClusters(t *testing.T) {
 	var out strings.Builder
 	log := halfLog(slog.New(quiet(slog.NewTextHandler(&out, nil))), "old", "new").With("mirror", "m")
 	for range 2 {
-		log.Warn("the ledger was lost", "command", problem.Run("ledger rebuild"), "err", fmt.Errorf("correct source.bootstrap: %w", kconn.ErrRefused))
+		log.Warn("the ledger was lost", "command", problem.Run("ledger rebuild"),
+			"err", fmt.Errorf("correct source.bootstrap: %w", kconn.ErrRefused))
 	}
-	require.Contains(t, out.String(), "source=old destination=new mirror=m command=\"lockstep ledger rebuild --cluster new\" err=\"correct cluster old's bootstrap")
+	require.Contains(t, out.String(),
+		"source=old destination=new mirror=m command=\"lockstep ledger rebuild --cluster new\" err=\"correct cluster old's bootstrap")
 	require.Equal(t, 1, strings.Count(out.String(), "\n"), "a lasting cause is still logged once")
 }

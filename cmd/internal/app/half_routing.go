@@ -50,7 +50,9 @@ func (a *app) routes(c *config.Config) admin.Routes {
 	maps.Copy(routes, a.attempts.Routes())
 	if c.Paired() {
 		routes["POST /v1/instances/forget"] = admin.Action(a.forget)
-		routes["GET "+switchover.PathClusters] = admin.Query(func(context.Context, url.Values) (switchover.Sites, error) { return a.fronts.Sites(), nil })
+		routes["GET "+switchover.PathClusters] = admin.Query(func(context.Context, url.Values) (switchover.Sites, error) {
+			return a.fronts.Sites(), nil
+		})
 	}
 	return routes
 }
@@ -128,7 +130,9 @@ func (h *half) left(ctx context.Context) (topics []string, _ error) {
 		return nil, err
 	}
 	h.view.UntilSwitch(ctx, func() bool { // if it never does, the verb refuses to cut
-		return !slices.ContainsFunc(h.other().view.Switched(), func(name string) bool { return h.fronts.Lags(name, sites.Cluster(h.index)) })
+		return !slices.ContainsFunc(h.other().view.Switched(), func(name string) bool {
+			return h.fronts.Lags(name, sites.Cluster(h.index))
+		})
 	})
 	there.Each(func(p *ledger.Partition) {
 		if p.Partition == 0 && p.Record != nil && p.Record.State == epoch.StateStopped {

@@ -54,6 +54,10 @@ func (h *half) ledgerRoutes() admin.Routes {
 		if entries := h.remembered(); entries != nil {
 			return entries, nil
 		}
-		return nil, &control.Error{Kind: control.NotFound, Cause: "this instance remembers no lost ledger", Remedy: "ask one that was running when the ledger was deleted, with --admin"}
+		return nil, &control.Error{
+			Kind:   control.NotFound,
+			Cause:  "this instance remembers no lost ledger",
+			Remedy: "ask one that was running when the ledger was deleted, with --admin",
+		}
 	})}
 }

@@ -66,7 +66,8 @@ func (h *half) tendPolicy(ctx context.Context) *wrongPolicy {
 	if w.err == nil {
 		h.log.Warn("the ledger's topic had configs under which it loses entries, and Lockstep has set them back", "had", w.has)
 	} else if before == nil || before.err == nil {
-		h.log.Error("the ledger's topic has configs under which it loses entries, and they were not set back", "has", w.has, "needs", w.needs, "err", w.err)
+		h.log.Error("the ledger's topic has configs under which it loses entries, and they were not set back",
+			"has", w.has, "needs", w.needs, "err", w.err)
 	}
 	return w
 }

@@ -20,7 +20,8 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	h := a.destination()
 	// Clients' connections never carry Lockstep's own certificate: a broker that
 	// takes it for a principal would give every client Lockstep's rights.
-	bare, err := brokerlogin.NewSecurity("destination, for clients", c.Destination.TLS.WithCertificate(config.BrokerCertificate{}), config.SASL{})
+	bare, err := brokerlogin.NewSecurity("destination, for clients",
+		c.Destination.TLS.WithCertificate(config.BrokerCertificate{}), config.SASL{})
 	if err != nil {
 		return nil, err
 	}
@@ -48,10 +49,22 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 		sources[c.Mirrors[0].Name] = s
 	}
 	return proxy.New(proxy.Options{
-		Listeners: listeners, Net: a.process.net, Listen: a.process.listen, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: h.opts,
-		Sources: sources, View: h.view, Writer: h.writer, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
-		Limits: proxyLimits(&c.Limits), Needs: &a.needs, Users: a.users,
-		Logger: a.log, Registerer: a.reg, Names: c.Names(),
+		Listeners:             listeners,
+		Net:                   a.process.net,
+		Listen:                a.process.listen,
+		Bootstrap:             c.Destination.Bootstrap,
+		TLS:                   bare.TLSFor(),
+		ClientOptions:         h.opts,
+		Sources:               sources,
+		View:                  h.view,
+		Writer:                h.writer,
+		FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
+		Limits:                proxyLimits(&c.Limits),
+		Needs:                 &a.needs,
+		Users:                 a.users,
+		Logger:                a.log,
+		Registerer:            a.reg,
+		Names:                 c.Names(),
 	})
 }
 

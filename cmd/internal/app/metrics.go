@@ -14,7 +14,10 @@ func (a *app) gather() ([]*dto.MetricFamily, error) {
 	if len(a.halves) == 1 {
 		return prometheus.Gatherers{a.reg, h.reg, h.mirrors}.Gather()
 	}
-	both := bothHalves{[2]prometheus.Gatherer{a.halves[0].mirrors, a.halves[1].mirrors}, func(wave string) int { return a.idle(wave).index }}
+	both := bothHalves{
+		[2]prometheus.Gatherer{a.halves[0].mirrors, a.halves[1].mirrors},
+		func(wave string) int { return a.idle(wave).index },
+	}
 	return prometheus.Gatherers{a.reg, h.reg, both}.Gather()
 }
 

@@ -252,13 +252,25 @@ func (h *half) renaming(c *config.Config) mirror.Renaming {
 // mirrorOptions translates all of a mirror's configuration but the way to its source.
 func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, error) {
 	o := mirror.MirrorOptions{
-		Name: m.Name, UncleanElections: m.UncleanLeaderElection, DeleteAfter: m.Topics.DeleteAfter.Std(), WatchAfterStop: m.WatchAfterStop.Std(),
-		ReplicationFactor: m.ReplicationFactor, MinCompactionLag: m.MinCompactionLag.Std(), Refresh: m.MetadataRefresh.Std(),
+		Name:              m.Name,
+		UncleanElections:  m.UncleanLeaderElection,
+		DeleteAfter:       m.Topics.DeleteAfter.Std(),
+		WatchAfterStop:    m.WatchAfterStop.Std(),
+		ReplicationFactor: m.ReplicationFactor,
+		MinCompactionLag:  m.MinCompactionLag.Std(),
+		Refresh:           m.MetadataRefresh.Std(),
 		Tuning: mirror.Tuning{
-			Acks: -1, FetchMaxBytes: int32(m.FetchMaxBytes), FetchPartitionMaxBytes: int32(m.FetchPartitionMaxBytes),
-			FetchWaitMax: m.FetchWaitMax.Std(), RetryMin: m.RetryBackoffMin.Std(), RetryMax: m.RetryBackoffMax.Std(), RetryAttempts: m.RetryAttempts,
-			BumpStep: m.BumpStep, KeepBatches: !m.MergeSmallBatches, SpoolMaxBytes: int64(m.SpoolMaxBytes),
-			Fronted: slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == m.Whole() }),
+			Acks:                   -1,
+			FetchMaxBytes:          int32(m.FetchMaxBytes),
+			FetchPartitionMaxBytes: int32(m.FetchPartitionMaxBytes),
+			FetchWaitMax:           m.FetchWaitMax.Std(),
+			RetryMin:               m.RetryBackoffMin.Std(),
+			RetryMax:               m.RetryBackoffMax.Std(),
+			RetryAttempts:          m.RetryAttempts,
+			BumpStep:               m.BumpStep,
+			KeepBatches:            !m.MergeSmallBatches,
+			SpoolMaxBytes:          int64(m.SpoolMaxBytes),
+			Fronted:                slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == m.Whole() }),
 		},
 	}
 	if m.Acks == config.AcksLeader {
@@ -295,7 +307,13 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 
 // newDialer returns one for Lockstep's own connections. pool may be nil.
 func newDialer(c *config.Config, on network.Net, s brokerlogin.Security, pool *kconn.Pool) *kconn.Dialer {
-	d := &kconn.Dialer{TLS: s.TLSFor(), ClientID: clientid.Main, MaxFrame: int32(c.Limits.MaxFrameBytes), Pool: pool, DialFunc: on.DialContext}
+	d := &kconn.Dialer{
+		TLS:      s.TLSFor(),
+		ClientID: clientid.Main,
+		MaxFrame: int32(c.Limits.MaxFrameBytes),
+		Pool:     pool,
+		DialFunc: on.DialContext,
+	}
 	if s.SASL != nil {
 		d.SASL = []sasl.Mechanism{s.SASL}
 	}

@@ -26,9 +26,11 @@ func TestM18NewTopicBothWays(t *testing.T) {
 		a, b := cluster(t, "A"), cluster(t, "B")
 		atA := serve(t, a, "")
 		atB := serve(t, b, fmt.Sprintf("mirrors: [{name: a, source: {bootstrap: [%q]}, topics: {include: [\".*\"]}, metadata_refresh: 200ms}]\n", atA.bootstrap))
-		atA.change(fmt.Sprintf("mirrors: [{name: b, source: {bootstrap: [%q]}, topics: {include: [\".*\"]}, metadata_refresh: 200ms}]\n", atB.bootstrap), "the mirrors run with their new settings")
+		atA.change(fmt.Sprintf("mirrors: [{name: b, source: {bootstrap: [%q]}, topics: {include: [\".*\"]}, metadata_refresh: 200ms}]\n",
+			atB.bootstrap), "the mirrors run with their new settings")
 
-		cl := fakekafka.ClientAt(t, []string{atA.bootstrap}, kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		cl := fakekafka.ClientAt(t, []string{atA.bootstrap},
+			kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		_, err := kadm.NewClient(cl).CreateTopic(t.Context(), 2, 1, nil, "new")
 		require.NoError(t, err)
 		require.Eventually(t, func() bool {

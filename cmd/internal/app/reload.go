@@ -126,7 +126,8 @@ func (a *app) take(running, next *config.Config) *config.Config {
 	a.refused.Store(nil)
 	if ofMirrors {
 		if err := a.replaceMirrors(now); err != nil {
-			a.log.Error("nothing of the changed configuration is taken, as its mirrors can't be set up: everything stays as it was", "keys", taken, "err", err)
+			a.log.Error("nothing of the changed configuration is taken, as its mirrors can't be set up: everything stays as it was",
+				"keys", taken, "err", err)
 			a.refused.Store(&err)
 			return running
 		}

@@ -18,7 +18,8 @@ import (
 )
 
 func mirrorLine(name string, src string, more string) string {
-	return fmt.Sprintf("  - {name: %s, source: {bootstrap: [%q]}, topics: {include: [\"%s-.*\"]}, metadata_refresh: 200ms%s}\n", name, src, name, more)
+	return fmt.Sprintf("  - {name: %s, source: {bootstrap: [%q]}, topics: {include: [\"%s-.*\"]}, metadata_refresh: 200ms%s}\n",
+		name, src, name, more)
 }
 
 // A changed file is taken while everything runs: sources that move (FO-11), new
@@ -39,7 +40,8 @@ func TestReload(t *testing.T) {
 		r.mirrored("a-1", 3)
 
 		// A mirror more, a limit, a level; a bad source beside it stops nobody.
-		all := "mirrors:\n" + mirrorLine("a", one.ListenAddrs()[0], "") + mirrorLine("z", dead, "") + mirrorLine("b", two.ListenAddrs()[0], "")
+		all := "mirrors:\n" + mirrorLine("a", one.ListenAddrs()[0], "") +
+			mirrorLine("z", dead, "") + mirrorLine("b", two.ListenAddrs()[0], "")
 		said := r.change(all+"limits: {max_connections: 77}\n", "configuration reloaded")
 		require.Contains(t, said, `changed="[limits.max_connections mirrors[b]]"`)
 		require.NotContains(t, said, "restart")
@@ -57,13 +59,15 @@ func TestReload(t *testing.T) {
 		r.mirrored("b-1", 5)
 
 		// Keys that need a restart are named, and only these; the rest is taken.
-		said = r.changeTo(strings.Replace(r.head, "admin: {", "instance: {id: other}\nadmin: {token_file: "+r.path+", ", 1)+all+"log: {level: debug}\n", "configuration reloaded")
+		said = r.changeTo(strings.Replace(r.head, "admin: {", "instance: {id: other}\nadmin: {token_file: "+r.path+", ", 1)+
+			all+"log: {level: debug}\n", "configuration reloaded")
 		require.Contains(t, said, `keys="[admin.token_file instance.id]"`)
 		require.Contains(t, said, "log.level")
 
 		// Which topics: what is excluded is not followed any more, what is new is.
 		produce(t, one, "other", 2)
-		r.change("mirrors:\n"+strings.Replace(mirrorLine("a", one.ListenAddrs()[0], ""), `"a-.*"`, `"a-.*", "other"`, 1), "mirrors[a].topics.include")
+		r.change("mirrors:\n"+strings.Replace(mirrorLine("a", one.ListenAddrs()[0], ""), `"a-.*"`, `"a-.*", "other"`, 1),
+			"mirrors[a].topics.include")
 		r.mirrored("other", 2)
 
 		// One that is selected no more is told from those that are mirrored.
@@ -75,7 +79,8 @@ func TestReload(t *testing.T) {
 			}
 		}
 		require.Eventually(t, shows("/v1/mirrors", `"UNSELECTED": 1`, `"MIRRORING": 1`), time.Minute, 50*time.Millisecond)
-		require.Eventually(t, shows("/v1/partitions?topic=other", `"unselected": true`, `"lag": -1`, `"state": "MIRRORING"`), time.Minute, 50*time.Millisecond)
+		require.Eventually(t, shows("/v1/partitions?topic=other", `"unselected": true`, `"lag": -1`, `"state": "MIRRORING"`),
+			time.Minute, 50*time.Millisecond)
 		require.NoError(t, r.stop())
 	})
 }
@@ -101,7 +106,9 @@ func reloads(t *testing.T, n int) {
 		from := len(r.log.String())
 		r.write(r.head + line(i%2))
 		r.hup <- syscall.SIGHUP
-		require.Eventually(t, func() bool { return strings.Contains(r.log.String()[from:], "run with their new settings") }, 2*time.Minute, 2*time.Millisecond)
+		require.Eventually(t, func() bool {
+			return strings.Contains(r.log.String()[from:], "run with their new settings")
+		}, 2*time.Minute, 2*time.Millisecond)
 		if i == settle {
 			// All of it runs: a record goes through, and nothing new comes up any more.
 			produce(t, src, "a-1", 1)
@@ -146,7 +153,9 @@ func TestQuickReloads(t *testing.T) {
 				from := len(r.log.String())
 				r.write(r.head + line(10*round+i+1))
 				r.hup <- syscall.SIGHUP
-				require.Eventually(t, func() bool { return strings.Contains(r.log.String()[from:], "configuration reloaded") }, time.Minute, time.Millisecond)
+				require.Eventually(t, func() bool {
+					return strings.Contains(r.log.String()[from:], "configuration reloaded")
+				}, time.Minute, time.Millisecond)
 			}
 			produce(t, src, "a-1", 1)
 			r.mirrored("a-1", 2+round)

@@ -161,7 +161,8 @@ func serve(t testing.TB, dst *kfake.Cluster, rest string) *running {
 
 // everything is the rest of a file whose mirror m selects all topics. more are further keys of the mirror.
 func everything(src *kfake.Cluster, more string) string {
-	return fmt.Sprintf("mirrors: [{name: m, source: {bootstrap: [%q]}, topics: {include: [\".*\"]}%s}]\nlimits: {drain_timeout: 100ms}\n", src.ListenAddrs()[0], more)
+	return fmt.Sprintf("mirrors: [{name: m, source: {bootstrap: [%q]}, topics: {include: [\".*\"]}%s}]\nlimits: {drain_timeout: 100ms}\n",
+		src.ListenAddrs()[0], more)
 }
 
 func (r *running) write(s string) {
@@ -179,7 +180,9 @@ func (r *running) changeTo(file, what string) string {
 	r.t.Helper()
 	from := len(r.log.String())
 	r.write(file)
-	require.Eventually(r.t, func() bool { return strings.Contains(r.log.String()[from:], what) }, time.Minute, 5*time.Millisecond, "%s", what)
+	require.Eventually(r.t, func() bool {
+		return strings.Contains(r.log.String()[from:], what)
+	}, time.Minute, 5*time.Millisecond, "%s", what)
 	return r.log.String()[from:]
 }
 

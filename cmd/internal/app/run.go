@@ -134,7 +134,12 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	defer cancel(nil)
 	var first error
 	var once sync.Once
-	fail := func(err error) { once.Do(func() { first = err; cancel(err) }) }
+	fail := func(err error) {
+		once.Do(func() {
+			first = err
+			cancel(err)
+		})
+	}
 	// The stages end in this order, because each depends on the later ones.
 	watchers := newStage(ctx, fail)
 	mirrors := newStage(ctx, fail)
@@ -154,9 +159,15 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	if a.relievePredecessor(ctx, c.Admin.Address) {
 		a.startBase(base, c)
 		if r := a.process.reload; r != nil {
-			base.run(func(ctx context.Context) error { inEffect = a.reload(ctx, c, *r); return nil })
+			base.run(func(ctx context.Context) error {
+				inEffect = a.reload(ctx, c, *r)
+				return nil
+			})
 		}
-		switching.run(func(ctx context.Context) error { a.attempts.Run(ctx); return nil })
+		switching.run(func(ctx context.Context) error {
+			a.attempts.Run(ctx)
+			return nil
+		})
 		a.startWatchers(watchers)
 	} else { // the two below only release what they hold
 		mirrors.cancel()
@@ -224,11 +235,20 @@ func (a *app) startBase(base *stage, c *config.Config) {
 		if h.keeper != nil {
 			base.run(h.keeper.Run)
 		}
-		base.run(func(ctx context.Context) error { h.compareConfigs(ctx); return nil })
+		base.run(func(ctx context.Context) error {
+			h.compareConfigs(ctx)
+			return nil
+		})
 	}
-	base.run(func(ctx context.Context) error { tlsconf.Watch(ctx, lookEvery, a.log, a.tls...); return nil })
+	base.run(func(ctx context.Context) error {
+		tlsconf.Watch(ctx, lookEvery, a.log, a.tls...)
+		return nil
+	})
 	if a.users != nil {
-		base.run(func(ctx context.Context) error { a.users.Follow(ctx, lookEvery, a.log); return nil })
+		base.run(func(ctx context.Context) error {
+			a.users.Follow(ctx, lookEvery, a.log)
+			return nil
+		})
 	}
 }
 
@@ -248,7 +268,10 @@ func (a *app) startWatchers(watchers *stage) {
 		return nil
 	})
 	if tell := a.process.tellReady; tell != nil {
-		watchers.run(func(ctx context.Context) error { a.tellReady(ctx, tell); return nil })
+		watchers.run(func(ctx context.Context) error {
+			a.tellReady(ctx, tell)
+			return nil
+		})
 	}
 }
 
@@ -263,7 +286,10 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	_, replaced := errors.AsType[*replacedError](why)
 	// A static member that stays in the group gets its partitions back at once. An
 	// empty group would make it wait for group.initial.rebalance.delay.ms (3 s).
-	last := a.alone(func(i *ledger.Instance) bool { site, _ := i.Site(); return site == c.Instance.Site })
+	last := a.alone(func(i *ledger.Instance) bool {
+		site, _ := i.Site()
+		return site == c.Instance.Site
+	})
 	for _, h := range a.halves {
 		if m := h.mirrors.running(); m != nil && (relieved && relief.by == a.id || !relieved && last || replaced) {
 			m.Stay()

@@ -202,7 +202,8 @@ func TestLostRecordsWaitForTheOperator(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newLossRig(t, "0s", "a", "b", "c")
 		r.empty(r.there, "a", "b", "c")
-		require.Equal(t, "lockstep switch --mirror m --force", r.says("3 partitions with records that the source has lost").Command.String())
+		require.Equal(t, "lockstep switch --mirror m --force",
+			r.says("3 partitions with records that the source has lost").Command.String())
 		r.command(control.Request{Verb: control.Recover, DiscardLocal: true, Selection: control.Selection{Topics: []string{"a"}}})
 		r.shows("a", 4, 4)
 		r.says("2 partitions with records")
@@ -217,10 +218,14 @@ func TestAFailbackDoesNotHideLostRecords(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newLossRigWith(t, "", "0s", "a", "b")
 		r.empty(r.there, "a", "b")
-		require.Equal(t, "lockstep failover --mirror m --all", r.says("2 partitions with records that the source has lost").Command.String())
+		require.Equal(t, "lockstep failover --mirror m --all",
+			r.says("2 partitions with records that the source has lost").Command.String())
 		r.command(control.Request{Verb: control.Stop})
 		r.says("Failed over")
-		r.call("/v1/commands", control.Request{Verb: control.Start, Selection: control.Selection{Mirror: "m", All: true}}, new(control.Result))
+		r.call("/v1/commands", control.Request{
+			Verb:      control.Start,
+			Selection: control.Selection{Mirror: "m", All: true},
+		}, new(control.Result))
 		r.says("2 partitions with records that the source has lost")
 		r.shows("a", 0, 4)
 		r.shows("b", 0, 4)
@@ -298,7 +303,9 @@ func TestNoGreenBesideATopicThatIsNotMirrored(t *testing.T) {
 		r.command(control.Request{Verb: control.Stop, Selection: only})
 		r.remove(r.through, "t")
 		r.until(func(c *assert.CollectT) {
-			assert.True(c, slices.ContainsFunc(r.says("").Troubles, func(t verdict.Trouble) bool { return t.Title == "1 topic not mirrored since its deletion here" }))
+			assert.True(c, slices.ContainsFunc(r.says("").Troubles, func(t verdict.Trouble) bool {
+				return t.Title == "1 topic not mirrored since its deletion here"
+			}))
 		})
 	})
 }

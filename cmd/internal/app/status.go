@@ -31,7 +31,15 @@ func (h *half) status() any {
 		if ledger.DrillTopic(p.Topic) {
 			continue
 		}
-		r := partitionStatus{Topic: p.Topic, Partition: p.Partition, SourceStart: -1, SourceEnd: -1, Position: -1, LeaderEpoch: -1, Generation: -1}
+		r := partitionStatus{
+			Topic:       p.Topic,
+			Partition:   p.Partition,
+			SourceStart: -1,
+			SourceEnd:   -1,
+			Position:    -1,
+			LeaderEpoch: -1,
+			Generation:  -1,
+		}
 		if p.Err != nil {
 			r.Error = p.Err.Error()
 		}

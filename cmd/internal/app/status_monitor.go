@@ -45,22 +45,39 @@ func (a *app) newProver(c *config.Config) (err error) {
 func (h *half) newMonitor(c *config.Config) {
 	h.self = &selfCheck{h: h, started: c}
 	h.clients = clientcheck.New(clientcheck.Options{
-		ID: h.id, Side: h.cluster().Side(), View: h.view, Writer: h.writer, Table: &h.needs, Prover: h.prover, Census: h.proxy.Census, TryLogins: h.proxy.TryLogins, Logger: h.log,
-		Fronts:  slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
-		Mirrors: func() map[string]*switchover.Mirror { return h.waves.Mirrors() },
+		ID:        h.id,
+		Side:      h.cluster().Side(),
+		View:      h.view,
+		Writer:    h.writer,
+		Table:     &h.needs,
+		Prover:    h.prover,
+		Census:    h.proxy.Census,
+		TryLogins: h.proxy.TryLogins,
+		Logger:    h.log,
+		Fronts:    slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
+		Mirrors:   func() map[string]*switchover.Mirror { return h.waves.Mirrors() },
 	})
 	m := monitor.New(monitor.Options{
-		ID: h.id, Destination: strings.Join(c.Destination.Bootstrap, ","), View: h.view, Writer: h.writer, Control: h.control, Logger: h.log,
+		ID:          h.id,
+		Destination: strings.Join(c.Destination.Bootstrap, ","),
+		View:        h.view,
+		Writer:      h.writer,
+		Control:     h.control,
+		Logger:      h.log,
 		Mirrors: func() monitor.Mirrors {
 			if m := h.mirrors.running(); m != nil {
 				return m
 			}
 			return nil
 		},
-		Checks: func() []switchover.Check { return h.attempts.Checks(h.cluster()) }, Own: h.ownFindings,
-		Refusals: h.proxy.Refusals, Clients: h.clients.Troubles, Unknowns: h.clients.Unknowns,
-		First: h.cluster() == sites.First, Way: func() sites.Way { return h.waves.Way() },
-		Swapped: slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
+		Checks:   func() []switchover.Check { return h.attempts.Checks(h.cluster()) },
+		Own:      h.ownFindings,
+		Refusals: h.proxy.Refusals,
+		Clients:  h.clients.Troubles,
+		Unknowns: h.clients.Unknowns,
+		First:    h.cluster() == sites.First,
+		Way:      func() sites.Way { return h.waves.Way() },
+		Swapped:  slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
 	})
 	h.reg.MustRegister(m.Collector())
 	h.monitor = m
@@ -72,7 +89,10 @@ func (h *half) startMonitor(in *stage) {
 	in.run(h.monitor.Run)
 	in.run(h.clients.Run)
 	if set := h.process.setGCPercent; set != nil {
-		in.run(func(ctx context.Context) error { fitHeap(ctx, h.view, set); return nil })
+		in.run(func(ctx context.Context) error {
+			fitHeap(ctx, h.view, set)
+			return nil
+		})
 	}
 	in.run(func(ctx context.Context) error {
 		clientnote.Publish(ctx, h.view, h.writer, h.id, h.proxy.Census, h.log)

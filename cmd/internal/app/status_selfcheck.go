@@ -36,7 +36,10 @@ const (
 
 func (s *selfCheck) start(in *stage) {
 	if r := s.h.process.reload; r != nil {
-		in.run(func(ctx context.Context) error { s.followFile(ctx, r); return nil })
+		in.run(func(ctx context.Context) error {
+			s.followFile(ctx, r)
+			return nil
+		})
 	}
 	in.run(func(ctx context.Context) error {
 		for s.h.waitView(ctx) {
@@ -107,8 +110,11 @@ func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
 		path = abs
 	}
 	t := &verdict.Trouble{
-		Kind: verdict.KindConfig, Blocks: true, Title: "with a broken configuration", Command: problem.Run("check --offline --config", path),
-		Remedy: "It goes on with its earlier settings, but would not start again. Correct the file, and test it on that machine.",
+		Kind:    verdict.KindConfig,
+		Blocks:  true,
+		Title:   "with a broken configuration",
+		Command: problem.Run("check --offline --config", path),
+		Remedy:  "It goes on with its earlier settings, but would not start again. Correct the file, and test it on that machine.",
 	}
 	next, err := config.Load(path)
 	if err != nil {

@@ -29,10 +29,21 @@ func (a *app) newSwitch(c *config.Config) {
 	pair := &switchover.Pair{ID: a.id, Site: c.Instance.Site, Names: c.Names()}
 	for _, h := range a.halves {
 		pair.Halves[h.cluster()] = &switchover.Half{
-			Pair: pair, Cluster: h.cluster(), View: h.view, Writer: h.urgent, Control: h.control, Logger: h.log, Drain: h.drain(h.config(c)),
-			Copier: func() switchover.Copier { return h.mirrors.manager() }, Progress: h.monitor.Progress, ProgressSince: h.monitor.ProgressSince,
-			Client: h.client, Dialer: newDialer(c, h.process.net, h.sec, nil),
-			Sole: func() error { return h.onlyOne(c.Admin.Address) },
+			Pair:    pair,
+			Cluster: h.cluster(),
+			View:    h.view,
+			Writer:  h.urgent,
+			Control: h.control,
+			Logger:  h.log,
+			Drain:   h.drain(h.config(c)),
+			Copier: func() switchover.Copier {
+				return h.mirrors.manager()
+			},
+			Progress:      h.monitor.Progress,
+			ProgressSince: h.monitor.ProgressSince,
+			Client:        h.client,
+			Dialer:        newDialer(c, h.process.net, h.sec, nil),
+			Sole:          func() error { return h.onlyOne(c.Admin.Address) },
 		}
 	}
 	second := a.destination()
@@ -47,13 +58,16 @@ func (a *app) newSwitch(c *config.Config) {
 			pair.Whole = m.Name
 		}
 	}
-	halves := routing.New(pair, routing.Options{Fronts: fronts, Uses: a.proxy.Uses(), Adopted: &a.adopted, Split: func(s *waves.Selection) map[string]switchover.Front {
-		fronts := map[string]switchover.Front{}
-		for name, f := range a.proxy.Front(s.Mirror()).SetWaves(s) {
-			fronts[name] = switchedFront{f}
-		}
-		return fronts
-	}})
+	halves := routing.New(pair, routing.Options{
+		Fronts: fronts, Uses: a.proxy.Uses(),
+		Adopted: &a.adopted, Split: func(s *waves.Selection) map[string]switchover.Front {
+			fronts := map[string]switchover.Front{}
+			for name, f := range a.proxy.Front(s.Mirror()).SetWaves(s) {
+				fronts[name] = switchedFront{f}
+			}
+			return fronts
+		},
+	})
 	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":") // systemd's name, which may hold a list
 	a.attempts = attempt.New(halves, front.Options{
 		Logger: a.log, Dir: dir, StayRegistered: second.registrar.Stay, WatchWrites: a.proxy.WatchWrites, Passed: a.proxy.Passed,
@@ -65,7 +79,12 @@ func (a *app) newSwitch(c *config.Config) {
 		a.closes = append(a.closes, func() { h.waves.SetMirrors(nil) })
 		h.waves.SetMirrors(h.mirrors.now.switchable)
 		if c.Paired() {
-			h.monitor.Join(monitor.Pair{Other: h.other().monitor, Sites: a.fronts.Sites, ZeroLoss: h.keeper.Status, Migration: c.Mirrors[0].SameOffsets.Enabled})
+			h.monitor.Join(monitor.Pair{
+				Other:     h.other().monitor,
+				Sites:     a.fronts.Sites,
+				ZeroLoss:  h.keeper.Status,
+				Migration: c.Mirrors[0].SameOffsets.Enabled,
+			})
 		}
 	}
 }
@@ -77,15 +96,29 @@ type switchedFront struct{ *proxy.Front }
 
 func (f switchedFront) Clients() switchover.Clients {
 	seen := f.Seen()
-	return switchover.Clients{Connections: seen.Connections, Moved: seen.Moved, Unread: seen.Unread, LongestWaitMillis: seen.LongestWait.Milliseconds()}
+	return switchover.Clients{
+		Connections:       seen.Connections,
+		Moved:             seen.Moved,
+		Unread:            seen.Unread,
+		LongestWaitMillis: seen.LongestWait.Milliseconds(),
+	}
 }
 
 // switchable describes a mirror for its switch.
 func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *switchover.Mirror {
 	out := &switchover.Mirror{
-		Clusters:      switchover.Clusters{Mirror: m.Name, Destination: h.client, Topic: o.Filter.Within(h.view, o.Waves, m.Name).Match, Whole: o.Filter.Match},
+		Clusters: switchover.Clusters{
+			Mirror:      m.Name,
+			Destination: h.client,
+			Topic:       o.Filter.Within(h.view, o.Waves, m.Name).Match,
+			Whole:       o.Filter.Match,
+		},
 		Waves:         o.Waves,
-		SourceOptions: o.Source.Client, Bootstrap: m.Source.Bootstrap, Watch: o.WatchAfterStop, DeleteAfter: o.DeleteAfter, BumpStep: m.BumpStep,
+		SourceOptions: o.Source.Client,
+		Bootstrap:     m.Source.Bootstrap,
+		Watch:         o.WatchAfterStop,
+		DeleteAfter:   o.DeleteAfter,
+		BumpStep:      m.BumpStep,
 		Gates: func(ctx context.Context, both switchover.Clusters) []switchover.Gate {
 			return h.switchGates(ctx, c, both)
 		},
@@ -107,7 +140,12 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 		out.Group = o.Groups.Filter.Match
 	}
 	if peer := m.SourceAdmin; peer.Address != "" {
-		out.Peer = &switchover.Peer{Net: h.process.net, Address: peer.Address, TokenFile: peer.TokenFile, Mirror: cmp.Or(peer.Mirror, m.Name)}
+		out.Peer = &switchover.Peer{
+			Net:       h.process.net,
+			Address:   peer.Address,
+			TokenFile: peer.TokenFile,
+			Mirror:    cmp.Or(peer.Mirror, m.Name),
+		}
 	}
 	return out
 }

@@ -23,10 +23,21 @@ func (h *half) newKeeper(c *config.Config) {
 	front := h.proxy.Front(name)
 	cluster := sites.Cluster(from.index)
 	h.keeper = keeper.New(keeper.Options{
-		ID: h.id, Mirror: name, Cluster: cluster, Way: sites.Way{From: from.name, To: h.name},
-		States: func(yield func(sites.States) bool) { h.fronts.EachStates(yield) }, Source: from.view, Destination: h.view, Writer: from.urgent, Client: from.client,
-		GroupsCarried: func() time.Time { return h.monitor.GroupsCarried() }, DestinationClient: h.client,
-		JournalClient: h.opts, Replicas: h.rf, Recheck: front.Recheck, Logger: h.log,
+		ID:                h.id,
+		Mirror:            name,
+		Cluster:           cluster,
+		Way:               sites.Way{From: from.name, To: h.name},
+		States:            func(yield func(sites.States) bool) { h.fronts.EachStates(yield) },
+		Source:            from.view,
+		Destination:       h.view,
+		Writer:            from.urgent,
+		Client:            from.client,
+		GroupsCarried:     func() time.Time { return h.monitor.GroupsCarried() },
+		DestinationClient: h.client,
+		JournalClient:     h.opts,
+		Replicas:          h.rf,
+		Recheck:           front.Recheck,
+		Logger:            h.log,
 	})
 	front.Protect(cluster.Side(), h.keeper)
 	h.setTerms(c)

@@ -52,7 +52,8 @@ while acls.enabled is false.
 			if len(rows) == 0 {
 				result = "The destination has the ACLs that the mirror selects"
 			}
-			a := newAnswer(cmd, "%s: %d to add, %d to remove, %d held back, %d in step.", result, len(got.Add), len(got.Remove), len(got.HeldBack), got.InStep)
+			a := newAnswer(cmd, "%s: %d to add, %d to remove, %d held back, %d in step.",
+				result, len(got.Add), len(got.Remove), len(got.HeldBack), got.InStep)
 			a.table(table.Row{"", "rule"}, rows, 2)
 			switch {
 			case !got.Enabled:

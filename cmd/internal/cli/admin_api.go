@@ -122,7 +122,8 @@ func (t *target) adminKeys(cmd *cobra.Command) (config.Admin, error) {
 	if !ok {
 		return a, err
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "%s Lockstep would not start with this file, but its key admin leads to the running instance: %v\n", markWarning, err)
+	fmt.Fprintf(cmd.ErrOrStderr(), "%s Lockstep would not start with this file, but its key admin leads to the running instance: %v\n",
+		markWarning, err)
 	return a, nil
 }
 

@@ -21,26 +21,34 @@ func TestASwitchNamesWhatHoldsTheBacklogUp(t *testing.T) {
 		check, givenUp string
 		hinder         func(s *site, on *atomic.Bool)
 	}{
-		"a quota": {"the source throttles Lockstep", "has not caught up.* because the source throttles Lockstep.*consumer_byte_rate", func(s *site, on *atomic.Bool) {
-			s.src.ControlKey(int16(kmsg.Fetch), func(r kmsg.Request) (kmsg.Response, error, bool) {
-				s.src.KeepControl()
-				resp := r.ResponseKind().(*kmsg.FetchResponse)
-				resp.ThrottleMillis = 200
-				return resp, nil, on.Load()
-			})
-		}},
-		"a full disk": {"gets nowhere on partition t-a-0: .*KAFKA_STORAGE_ERROR", "has not caught up.* because .*KAFKA_STORAGE_ERROR", func(s *site, on *atomic.Bool) {
-			id := s.dst.TopicInfo("t-a").TopicID
-			s.dst.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
-				s.dst.KeepControl()
-				resp := r.ResponseKind().(*kmsg.ProduceResponse)
-				topic := r.(*kmsg.ProduceRequest).Topics[0]
-				resp.Topics = []kmsg.ProduceResponseTopic{{
-					Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.KafkaStorageError.Code}},
-				}}
-				return resp, nil, on.Load() && (topic.TopicID == id || topic.Topic == "t-a")
-			})
-		}},
+		"a quota": {
+			"the source throttles Lockstep",
+			"has not caught up.* because the source throttles Lockstep.*consumer_byte_rate", func(s *site, on *atomic.Bool) {
+				s.src.ControlKey(int16(kmsg.Fetch), func(r kmsg.Request) (kmsg.Response, error, bool) {
+					s.src.KeepControl()
+					resp := r.ResponseKind().(*kmsg.FetchResponse)
+					resp.ThrottleMillis = 200
+					return resp, nil, on.Load()
+				})
+			},
+		},
+		"a full disk": {
+			"gets nowhere on partition t-a-0: .*KAFKA_STORAGE_ERROR",
+			"has not caught up.* because .*KAFKA_STORAGE_ERROR", func(s *site, on *atomic.Bool) {
+				id := s.dst.TopicInfo("t-a").TopicID
+				s.dst.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
+					s.dst.KeepControl()
+					resp := r.ResponseKind().(*kmsg.ProduceResponse)
+					topic := r.(*kmsg.ProduceRequest).Topics[0]
+					resp.Topics = []kmsg.ProduceResponseTopic{{
+						Topic:      topic.Topic,
+						TopicID:    topic.TopicID,
+						Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.KafkaStorageError.Code}},
+					}}
+					return resp, nil, on.Load() && (topic.TopicID == id || topic.Topic == "t-a")
+				})
+			},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onSite(t, func(t *world.World, s *site) {

@@ -16,7 +16,11 @@ func TestAVerbWaitsForTheOthersAfterAFailure(t *testing.T) {
 	with := func(outcome string) *control.Result {
 		r := result(false, true)
 		r.Partitions[0].Outcome = outcome
-		r.Partitions = append(r.Partitions, control.Outcome{Partition: control.Partition{Topic: "bad", State: "FAILED"}, Outcome: control.OutcomeFailed, Text: "no way"})
+		r.Partitions = append(r.Partitions, control.Outcome{
+			Partition: control.Partition{Topic: "bad", State: "FAILED"},
+			Outcome:   control.OutcomeFailed,
+			Text:      "no way",
+		})
 		return r
 	}
 	url, got := answers(t, with(control.OutcomeWaiting), with(control.OutcomeWaiting), with(control.OutcomeDone))
@@ -35,7 +39,8 @@ func TestStartAndVerifyBesideADeletedTopic(t *testing.T) {
 		s.says("stop --all", 0, "Nothing is missing")
 		_, err := s.src.adm.DeleteTopic(t.Context(), "t-gone")
 		require.NoError(t, err)
-		s.says("start --all --wide", exitFailed, `done for 1 of 2 partitions, but not for topic t-gone\..*t-plain +│ +0 │ MIRRORING +│ done`)
+		s.says("start --all --wide", exitFailed,
+			`done for 1 of 2 partitions, but not for topic t-gone\..*t-plain +│ +0 │ MIRRORING +│ done`)
 		s.says("stop --topic t-gone", 0, "Failed over: clients can write to 1 partition")
 		s.says("verify --topic t-gone --topic t-plain --wide", exitNotCompared, `t-gone .*the source: .*t-plain +│ 0 +│ equal`)
 	})
@@ -70,7 +75,9 @@ func TestSwitchBesideABadTopic(t *testing.T) {
 			topic := r.(*kmsg.ProduceRequest).Topics[0]
 			resp := r.ResponseKind().(*kmsg.ProduceResponse)
 			resp.Topics = []kmsg.ProduceResponseTopic{{
-				Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.InvalidRecord.Code}},
+				Topic:      topic.Topic,
+				TopicID:    topic.TopicID,
+				Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.InvalidRecord.Code}},
 			}}
 			return resp, nil, topic.Topic == "t-bad" || topic.TopicID == bad
 		})

@@ -47,7 +47,8 @@ func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) e
 // withDefault makes a group of commands that does the first one when none is named.
 func withDefault(first func() *cobra.Command, name, short string, more ...*cobra.Command) *cobra.Command {
 	cmd := first()
-	cmd.Use, cmd.Short, cmd.Long = name, short, fmt.Sprintf("%s. Without a subcommand it does the same as lockstep %s %s.", short, name, cmd.Use)
+	cmd.Use, cmd.Short, cmd.Long = name, short, fmt.Sprintf("%s. Without a subcommand it does the same as lockstep %s %s.",
+		short, name, cmd.Use)
 	cmd.AddCommand(append(more, first())...)
 	return cmd
 }
@@ -135,7 +136,8 @@ func (d *partitionFlags) choose(all []*ledger.Partition) (out []*ledger.Partitio
 // exporting makes cmd write JSON lines to standard output or to a file.
 func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Context, *json.Encoder) error) *cobra.Command {
 	d.flags(cmd)
-	output := cmd.Flags().StringP("output", "o", "", "file to write; an earlier export there is kept under a name with its time (default: standard output)")
+	output := cmd.Flags().StringP("output", "o", "",
+		"file to write; an earlier export there is kept under a name with its time (default: standard output)")
 	cmd.Args = cobra.NoArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if !d.named() {

@@ -133,7 +133,10 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 			opts, _, err := brokerlogin.Destination(network.Of(ctx), c.Into(i).Destination)
 			var v *ledger.View
 			if err == nil {
-				v, err = ledger.ReadOnce(transit.Observe(ctx, reading.Moved), ledger.ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)})
+				v, err = ledger.ReadOnce(transit.Observe(ctx, reading.Moved), ledger.ViewOptions{
+					Client: opts,
+					Logger: slog.New(slog.DiscardHandler),
+				})
 			}
 			errs[i] = err
 			if err == nil {
@@ -141,7 +144,11 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 				oneRead.Do(func() {
 					late, end := transit.WithTimeout(ctx, secondLedgerWait)
 					wait := reading.Await(late)
-					context.AfterFunc(late, func() { wait.End(); end(); cancel() })
+					context.AfterFunc(late, func() {
+						wait.End()
+						end()
+						cancel()
+					})
 				})
 			}
 		})
@@ -153,7 +160,8 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 	case errs[0] != nil && errs[1] != nil:
 		return 0, views, fmt.Errorf("neither cluster's ledger can be read: %w", errors.Join(errs[:]...))
 	case !ok:
-		return 0, views, problem.Errorf("both clusters take writes: %s says how to end that, and --cluster names the one to act on", problem.Run("status"))
+		return 0, views, problem.Errorf("both clusters take writes: %s says how to end that, and --cluster names the one to act on",
+			problem.Run("status"))
 	}
 	return states.Says(later), views, nil
 }

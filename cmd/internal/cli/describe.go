@@ -136,13 +136,15 @@ func partitionsDescribed(ps []control.Partition) (t problem.Text) {
 		s = fmt.Sprintf("%s are %s.", partitionsOf(topics), ps[0].State)
 	}
 	if idle > 0 { // the state alone would pass for good news
-		s = t.Commands.Sprintf("%s, but nothing is heard from the source for %s; %s says why.", strings.TrimSuffix(s, "."), plural.Of(idle, "partition"), problem.Run("status"))
+		s = t.Commands.Sprintf("%s, but nothing is heard from the source for %s; %s says why.",
+			strings.TrimSuffix(s, "."), plural.Of(idle, "partition"), problem.Run("status"))
 	}
 	switch {
 	case known == 0 && unmeasured > 0:
 		s += " This instance does not know the lag."
 	case unmeasured > 0:
-		s += fmt.Sprintf(" The lag is at least %s; this instance does not know that of %s.", plural.Of(lag, "offset"), plural.Of(unmeasured, "partition"))
+		s += fmt.Sprintf(" The lag is at least %s; this instance does not know that of %s.",
+			plural.Of(lag, "offset"), plural.Of(unmeasured, "partition"))
 	case known > 0:
 		s += " The lag is " + plural.Of(lag, "offset") + "."
 	}
@@ -224,12 +226,16 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 		ps = slices.DeleteFunc(slices.Clone(ps), func(p control.Partition) bool { return rank(p) <= 0 })
 		slices.SortStableFunc(ps, func(a, b control.Partition) int { return cmp.Compare(rank(b), rank(a)) })
 	}
-	header := table.Row{"mirror", "topic", "partition", "source offset", "offset here", "lag", "state", "failover epoch", "failover offset", "epochs", "notes"}
+	header := table.Row{
+		"mirror", "topic", "partition", "source offset", "offset here", "lag",
+		"state", "failover epoch", "failover offset", "epochs", "notes",
+	}
 	rows := make([]table.Row, 0, len(ps))
 	for _, p := range ps {
 		rows = append(rows, table.Row{
 			p.Mirror, p.Topic, p.Partition, num(p.SourceOffset), num(p.DestinationOffset), lagOf(p), p.State,
-			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch), a.commands.Keep(notes(p)),
+			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch),
+			a.commands.Keep(notes(p)),
 		})
 	}
 	short := []int{1, 2, 3, 4, 5, 6}
@@ -273,12 +279,14 @@ func notesWith(p control.Partition, showCut problem.Command) problem.Text {
 		out = append(out, commands.Sprintf("its failback cut %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showCut))
 	}
 	if isLate(p) {
-		out = append(out, commands.Sprintf("the source has %s beyond the failover: %s", plural.Of(p.Late.Offsets, "late offset"), problem.Run("late list --topic", p.Topic)))
+		out = append(out, commands.Sprintf("the source has %s beyond the failover: %s",
+			plural.Of(p.Late.Offsets, "late offset"), problem.Run("late list --topic", p.Topic)))
 	}
 	if p.Detach == ledger.Detached {
 		out = append(out, "detached: clients use the brokers")
 	} else if p.Detach != "" {
-		out = append(out, commands.Sprintf("%s: if that was interrupted, run %s again, or with --undo", p.Detach, problem.Run("detach --topic", p.Topic)))
+		out = append(out, commands.Sprintf("%s: if that was interrupted, run %s again, or with --undo",
+			p.Detach, problem.Run("detach --topic", p.Topic)))
 	}
 	if p.Lacks {
 		out = append(out, "values of keys may be missing until it has been mirrored once more, which a failback does")
@@ -333,7 +341,8 @@ func heldNotes(h *ledger.Held) string {
 		}
 		txns = append(txns, fmt.Sprintf("%s from offset %d", who, t.FirstOffset))
 	}
-	s := fmt.Sprintf("held back for %s at the source's offset %d by an open transaction, with %s after it", time.Since(h.Since).Round(time.Second), h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
+	s := fmt.Sprintf("held back for %s at the source's offset %d by an open transaction, with %s after it",
+		time.Since(h.Since).Round(time.Second), h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
 	if len(txns) > 0 {
 		s += ": " + strings.Join(txns, ", ")
 	}

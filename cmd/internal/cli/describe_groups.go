@@ -57,7 +57,8 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 	for i := range got.Groups {
 		if r := &got.Groups[i]; named || outOfStep(r) {
 			rows = append(rows, table.Row{
-				r.Mirror, r.Group, r.Topic, num(r.Partition), num(r.SourceOffset), num(r.DestinationOffset), num(r.Epoch), num(r.Lag), r.State, age(r.AgeSeconds), r.Error,
+				r.Mirror, r.Group, r.Topic, num(r.Partition), num(r.SourceOffset),
+				num(r.DestinationOffset), num(r.Epoch), num(r.Lag), r.State, age(r.AgeSeconds), r.Error,
 			})
 			failures.add("group "+problem.Quoted(r.Group), r.Error)
 		}
@@ -109,7 +110,8 @@ func groupsDescribed(offsets []control.Group, sourceAway bool) string {
 	case len(mirrored) == 0:
 		return "The topics are failed over, so the offsets of " + plural.Of(len(all), "group") + " no longer follow the source."
 	case sourceAway:
-		return fmt.Sprintf("When the source was last heard, %d of %s had offsets that were in step with it.", len(mirrored)-len(out), plural.Of(len(mirrored), "group"))
+		return fmt.Sprintf("When the source was last heard, %d of %s had offsets that were in step with it.",
+			len(mirrored)-len(out), plural.Of(len(mirrored), "group"))
 	}
 	return inStep(len(mirrored)-len(out), len(out)) + ", in the partitions that this instance mirrors."
 }
@@ -125,9 +127,10 @@ func sourcesAway(cmd *cobra.Command, c *admin.Client, name string) (warnings []s
 	}
 	for i := range got.Mirrors {
 		if m := &got.Mirrors[i]; m.SourceAway != nil && (name == "" || name == m.Name) {
-			warnings = append(warnings, fmt.Sprintf("The source of mirror %s has been unreachable since %s. Groups that this instance had not read by then are not "+
-				"counted. Their earlier offsets are still committed here: `kafka-consumer-groups.sh --bootstrap-server LOCKSTEP --describe --all-groups` shows them",
-				m.Name, utc(*m.SourceAway)))
+			warnings = append(warnings,
+				fmt.Sprintf("The source of mirror %s has been unreachable since %s. Groups that this instance had not read by then are not "+
+					"counted. Their earlier offsets are still committed here: `kafka-consumer-groups.sh --bootstrap-server LOCKSTEP --describe --all-groups` shows them",
+					m.Name, utc(*m.SourceAway)))
 		}
 	}
 	return warnings, nil

@@ -75,10 +75,14 @@ func detachCommand() *cobra.Command {
 	f := cmd.Flags()
 	f.BoolVar(&d.check, "check", false, "change nothing: say what is in the way, and after a detach what clients must wait for")
 	f.BoolVar(&d.undo, "undo", false, "restore the old offsets and serve the topics again; possible until a group commits at the brokers")
-	f.BoolVar(&d.options.Translate, "translate", false, "give the brokers' offsets even to topics that were mirrored with same_offsets; their consumers must stop")
-	f.BoolVar(&d.options.Rewrite, "rewrite", false, "first write each topic once more, without what Lockstep hides; implies --translate, and producers wait meanwhile")
-	f.BoolVar(&d.options.DiscardHidden, "discard-hidden", false, "delete hidden records of which there is no copy: with --rewrite all, and with the same offsets those that the source has deleted")
-	f.BoolVar(&d.options.AsIs, "as-is", false, "accept that readers get what Lockstep has hidden; an unfinished rewrite then accepts a copy that lacks records")
+	f.BoolVar(&d.options.Translate, "translate", false,
+		"give the brokers' offsets even to topics that were mirrored with same_offsets; their consumers must stop")
+	f.BoolVar(&d.options.Rewrite, "rewrite", false,
+		"first write each topic once more, without what Lockstep hides; implies --translate, and producers wait meanwhile")
+	f.BoolVar(&d.options.DiscardHidden, "discard-hidden", false,
+		"delete hidden records of which there is no copy: with --rewrite all, and with the same offsets those that the source has deleted")
+	f.BoolVar(&d.options.AsIs, "as-is", false,
+		"accept that readers get what Lockstep has hidden; an unfinished rewrite then accepts a copy that lacks records")
 	f.BoolVar(&d.options.IgnoreEpochs, "ignore-epochs", false, "translate offsets that don't fit the leader epoch committed with them")
 	f.StringArrayVar(&d.options.SkipGroups, "skip-group", nil, "leave this group's offsets as they are; repeat it for several")
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
@@ -89,7 +93,10 @@ func detachCommand() *cobra.Command {
 }
 
 // session calls f with the selected partitions.
-func (d *detachFlags) session(cmd *cobra.Command, f func(context.Context, *cobra.Command, *detach.Session, []*ledger.Partition) error) (err error) {
+func (d *detachFlags) session(
+	cmd *cobra.Command,
+	f func(context.Context, *cobra.Command, *detach.Session, []*ledger.Partition) error,
+) (err error) {
 	d.role = inUse
 	var c *config.Config
 	c, d.options.Destination, err = d.load(cmd.Context())
@@ -149,7 +156,8 @@ func (d *detachFlags) unfinished() problem.Text {
 	if d.undo {
 		return problem.Say("The undo is not finished, so move no consumers. Run %s again.", d.suggest("detach --undo"))
 	}
-	return problem.Say("The detach is not finished, so start no consumers at the brokers. Run it again, or take it back with %s.", d.suggest("detach --undo"))
+	return problem.Say("The detach is not finished, so start no consumers at the brokers. Run it again, or take it back with %s.",
+		d.suggest("detach --undo"))
 }
 
 func detachTableCommand() *cobra.Command {

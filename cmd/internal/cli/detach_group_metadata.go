@@ -34,10 +34,12 @@ func (d *detachFlags) addGroupWaits(a *answer, reports []*detach.Report) {
 				problem.Counted("partition", numbers(w.Partitions), mostEntries))
 		case r.State == ledger.Detached:
 			a.say("  Don't start its consumers yet. Run %s, let them finish their records through Lockstep, and detach again. "+
-				"Or remove the metadata, so that they repeat what they had finished beyond their offsets:", problem.Run("detach --undo --topic", r.Topic))
+				"Or remove the metadata, so that they repeat what they had finished beyond their offsets:",
+				problem.Run("detach --undo --topic", r.Topic))
 			// The partitions are named, because the tool would move one without a commit to its end.
 			where := r.Topic + ":" + strings.Join(numbers(w.Partitions), ",")
-			a.command(problem.Tool("kafka-consumer-groups.sh --bootstrap-server", d.brokers, "--group="+w.Group, "--topic="+where, "--reset-offsets", "--to-current", "--execute"))
+			a.command(problem.Tool("kafka-consumer-groups.sh --bootstrap-server",
+				d.brokers, "--group="+w.Group, "--topic="+where, "--reset-offsets", "--to-current", "--execute"))
 		default:
 			a.say("  Let its consumers finish their records through Lockstep, so that they commit without metadata. Otherwise the detach says how to remove the metadata.")
 		}

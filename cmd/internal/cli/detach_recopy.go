@@ -55,7 +55,8 @@ func recopyCommand() *cobra.Command {
 	f := cmd.Flags()
 	f.BoolVar(&d.shifted, "shifted", false, "only topics that have lost the source's offsets at the brokers")
 	f.BoolVar(&d.options.Check, "check", false, "change nothing: name the topics, and say what is in the way")
-	f.BoolVar(&d.options.DiscardLocal, "discard-local", false, "delete a copy even if it has older or hidden records, or groups' offsets, that the source lacks")
+	f.BoolVar(&d.options.DiscardLocal, "discard-local", false,
+		"delete a copy even if it has older or hidden records, or groups' offsets, that the source lacks")
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
 	return cmd
 }

@@ -122,7 +122,8 @@ func (d *detachFlags) result(s detachSummary) string {
 	}
 	switch {
 	case len(s.left) > 0 && !d.check && done > 0:
-		return fmt.Sprintf("The %s is done for %s, and not for %s. Remove what is in the way, and run the command again.", verb, plural.Of(done, "topic"), someOf(s.left))
+		return fmt.Sprintf("The %s is done for %s, and not for %s. Remove what is in the way, and run the command again.",
+			verb, plural.Of(done, "topic"), someOf(s.left))
 	case len(s.left) > 0:
 		return "Ready to " + verb + ": no."
 	case d.undo && d.check:
@@ -132,7 +133,8 @@ func (d *detachFlags) result(s detachSummary) string {
 	case s.detached && len(s.translated) > 0:
 		return "Detached: " + plural.Of(done, "topic") + "."
 	case s.detached && s.waits > 0:
-		return fmt.Sprintf("Detached: %s. %s Offsets that are stored outside of groups may not hold yet in %s.", plural.Of(done, "topic"), s.offsets(), plural.Of(s.waits, "partition"))
+		return fmt.Sprintf("Detached: %s. %s Offsets that are stored outside of groups may not hold yet in %s.",
+			plural.Of(done, "topic"), s.offsets(), plural.Of(s.waits, "partition"))
 	case s.detached:
 		return "Detached: " + plural.Of(done, "topic") + ". " + s.offsets()
 	case len(s.translated) == 0:
@@ -165,7 +167,8 @@ func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
 		return
 	}
 	a.say("The offsets of %s have changed. Start %s at the brokers' address. "+
-		"Before that, delete the state directories of Kafka Streams, and translate offsets that are stored outside of groups:", someOf(s.translated), consumers)
+		"Before that, delete the state directories of Kafka Streams, and translate offsets that are stored outside of groups:",
+		someOf(s.translated), consumers)
 	a.command(d.suggest("detach table"))
 	if d.options.Rewrite && !d.check {
 		a.say("Look-ups by time find nothing until the brokers have removed the old segments, by default within 5 minutes.")
@@ -183,7 +186,8 @@ func waitText(a *answer, w detach.Wait) string {
 	case w.Record:
 		return "it needs a new record, because none has been written since the detach; write one if no producer will"
 	}
-	return a.commands.Sprintf("instance %s has not told who reads through it; if %s shows it as gone, start it or forget it", someOf(w.Instances), problem.Run("instances"))
+	return a.commands.Sprintf("instance %s has not told who reads through it; if %s shows it as gone, start it or forget it",
+		someOf(w.Instances), problem.Run("instances"))
 }
 
 func meaningOf(kind detach.Kind) string {
@@ -248,6 +252,7 @@ func printDifferences(a *answer, r *detach.Report) {
 	a.say("Readers at the brokers get more than Lockstep shows:")
 	a.table(table.Row{"partition", "kind", "what", "records", "brokers' offsets", "until about"}, rows)
 	if r.State == detach.Attached {
-		a.say("%s removes that now, and copies up to %d MiB.", problem.Run("detach --rewrite --topic", r.Topic), (r.RewriteBytes+1<<20-1)>>20)
+		a.say("%s removes that now, and copies up to %d MiB.",
+			problem.Run("detach --rewrite --topic", r.Topic), (r.RewriteBytes+1<<20-1)>>20)
 	}
 }

@@ -57,7 +57,8 @@ Exit codes: 0 passed, 1 failed, 2 wrong usage.`,
 	f.IntVar(&d.opts.MaxPartitions, "max-partitions", 200, "most partitions of all stand-ins together")
 	f.Int64Var(&d.opts.Newest, "compare", 1000, "how many of the newest offsets of each named partition to compare; 0: all")
 	f.DurationVar(&d.opts.StepTimeout, "timeout", 2*time.Minute, "how long each step may take")
-	f.DurationVar(&d.opts.Silence, "undo-after", 30*time.Second, "how long the instances wait for a silent drill before they remove its topics")
+	f.DurationVar(&d.opts.Silence, "undo-after", 30*time.Second,
+		"how long the instances wait for a silent drill before they remove its topics")
 	jsonFlag(cmd, &d.json)
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
 	return cmd
@@ -90,8 +91,10 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	o.By, o.Command, o.Troubles = whoAmI(), drillVerbs(api), troublesOf(api, o.Mirror)
 	o.Progress = func(s ledger.DrillStep, commands problem.Commands) {
 		if !d.json {
-			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed], control.Verb(s.Name).Name(), s.Seconds)
-			fmt.Fprintln(verbatim(cmd.ErrOrStderr()), wrap(head, forPerson(cmd, printable(s.Text), 0, commands...), terminalWidth(cmd.ErrOrStderr())))
+			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed],
+				control.Verb(s.Name).Name(), s.Seconds)
+			fmt.Fprintln(verbatim(cmd.ErrOrStderr()),
+				wrap(head, forPerson(cmd, printable(s.Text), 0, commands...), terminalWidth(cmd.ErrOrStderr())))
 		}
 	}
 	var res *ledger.DrillResult
@@ -178,7 +181,9 @@ func troublesOf(api *admin.Client, mirror string) func(context.Context) ([]probl
 		var res verdict.Result
 		err := api.Get(ctx, monitor.PathOverview, nil, &monitor.Overview{Verdict: &res})
 		return slices.DeleteFunc(res.Troubles, func(t problem.Problem) bool {
-			return t.Mirror != mirror && !slices.ContainsFunc(res.Mirrors, func(m verdict.Mirror) bool { return m.Name == t.Mirror && m.WaveOf == mirror })
+			return t.Mirror != mirror && !slices.ContainsFunc(res.Mirrors, func(m verdict.Mirror) bool {
+				return m.Name == t.Mirror && m.WaveOf == mirror
+			})
 		}), err
 	}
 }

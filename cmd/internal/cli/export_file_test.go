@@ -67,12 +67,13 @@ func TestLedgerExportIsRepeated(t *testing.T) {
 func TestRecordsAreNeverExportedOverOthers(t *testing.T) {
 	dir := t.TempDir()
 	export := func(topic string, err error) error {
-		cmd := (&partitionFlags{}).exporting(&cobra.Command{SilenceErrors: true, SilenceUsage: true}, func(_ context.Context, e *json.Encoder) error {
-			if topic != "" {
-				require.NoError(t, e.Encode(diverged.Line{Topic: topic}))
-			}
-			return err
-		})
+		cmd := (&partitionFlags{}).exporting(&cobra.Command{SilenceErrors: true, SilenceUsage: true},
+			func(_ context.Context, e *json.Encoder) error {
+				if topic != "" {
+					require.NoError(t, e.Encode(diverged.Line{Topic: topic}))
+				}
+				return err
+			})
 		cmd.SetOut(t.Output())
 		cmd.SetArgs([]string{"--all", "--output", filepath.Join(dir, "cut.jsonl")})
 		return cmd.ExecuteContext(t.Context())

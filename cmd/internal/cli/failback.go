@@ -13,7 +13,10 @@ import (
 )
 
 func startCommand() *cobra.Command {
-	v := &verb{done: "Mirroring again: Lockstep copies %s from the source, which goes on taking the clients' writes. The copy is read-only.", details: addCut}
+	v := &verb{
+		done:    "Mirroring again: Lockstep copies %s from the source, which goes on taking the clients' writes. The copy is read-only.",
+		details: addCut,
+	}
 	cmd := v.command(control.Start, "Mirror from the source again, and cut what it lacks",
 		`Make this cluster follow its source again. Run it on the side that is to follow, not on the side where clients write.
 
@@ -34,7 +37,8 @@ that mirror already or are PAUSED.`)
 		return v.run(cmd)
 	}
 	cmd.Aliases = []string{"start"}
-	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false, "cut all records of a topic that has nothing in common with the source")
+	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false,
+		"cut all records of a topic that has nothing in common with the source")
 	return cmd
 }
 
@@ -78,7 +82,8 @@ func addCut(a *answer, r *control.Result) {
 			problem.Run("diverged export --all --output cut.jsonl"))
 	}
 	if untold > 0 {
-		a.entry(markWarning, a.commands.Sprintf("An older release did this for %s, and did not note whether it cut records: %s shows that", plural.Of(untold, "partition"), problem.Run("diverged list")))
+		a.entry(markWarning, a.commands.Sprintf("An older release did this for %s, and did not note whether it cut records: %s shows that",
+			plural.Of(untold, "partition"), problem.Run("diverged list")))
 	}
 }
 

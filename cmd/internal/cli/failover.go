@@ -75,7 +75,8 @@ func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control
 	}
 	if catching > 0 && !p.hinted {
 		p.hinted = true
-		advice := problem.Say("Mirroring up to the source's end first. To fail over at once instead, run %s.", req.Command("failover").With("--now"))
+		advice := problem.Say("Mirroring up to the source's end first. To fail over at once instead, run %s.",
+			req.Command("failover").With("--now"))
 		fmt.Fprintln(w, withFlags(cmd, advice))
 	}
 	for _, topic := range slices.Sorted(maps.Keys(r.Writers)) {
@@ -84,7 +85,8 @@ func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control
 			fmt.Fprintf(w, "Topic %s is still being written to on the source, %s.\n", topic, writing(r.Writers[topic]))
 		}
 	}
-	line := fmt.Sprintf("%d of %s failed over; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(cmd, r, done, catching, filling), trouble)
+	line := fmt.Sprintf("%d of %s failed over; %s%s",
+		done, plural.Of(len(r.Partitions), "partition"), stopActivity(cmd, r, done, catching, filling), trouble)
 	if line != p.last || time.Since(p.at) >= repeatProgress {
 		p.last = line
 		p.at = time.Now()
@@ -101,7 +103,8 @@ func stopActivity(cmd *cobra.Command, r *control.Result, done, catching, filling
 	case catching == 0:
 		return "finishing"
 	case filling > 0:
-		return withFlags(cmd, problem.Say("waiting for the fill of %s, whose time to go %s shows", plural.Of(filling, "partition"), problem.Run("status")))
+		return withFlags(cmd, problem.Say("waiting for the fill of %s, whose time to go %s shows",
+			plural.Of(filling, "partition"), problem.Run("status")))
 	case r.Behind < 0:
 		return "waiting for the source's answer"
 	case r.Behind > 0:

@@ -31,7 +31,9 @@ func addLeft(a *answer, sel control.Selection, r *control.Result) {
 			}
 		}
 	}
-	header := table.Row{"mirror", "topic", "partition", "state", "mirrored up to", "epoch", "timestamp", "source's end", "as of", "left behind"}
+	header := table.Row{
+		"mirror", "topic", "partition", "state", "mirrored up to", "epoch", "timestamp", "source's end", "as of", "left behind",
+	}
 	if a.wide {
 		a.table(header, all)
 	} else {
@@ -115,7 +117,13 @@ type stopSum struct {
 }
 
 func sumUp(r *control.Result) stopSum {
-	s := stopSum{StopReport: cmp.Or(r.StopReport, &control.StopReport{}), groups: r.Groups, reasons: map[string][]string{}, txns: map[int64]bool{}, commands: suggested{}}
+	s := stopSum{
+		StopReport: cmp.Or(r.StopReport, &control.StopReport{}),
+		groups:     r.Groups,
+		reasons:    map[string][]string{},
+		txns:       map[int64]bool{},
+		commands:   suggested{},
+	}
 	count := func(n *int, when bool) {
 		if when {
 			*n++
@@ -172,7 +180,9 @@ func (s stopSum) addDetails(a *answer, sel control.Selection) {
 		reasons = append(reasons, fmt.Sprintf("%s could not catch up, because %s", someOf(s.reasons[why]), why))
 	}
 	if s.OlderRelease {
-		reasons = append(reasons, a.commands.Sprintf("A failover can't catch up with the source while an instance of an older release runs: %s shows them", problem.Run("instances")))
+		reasons = append(reasons,
+			a.commands.Sprintf("A failover can't catch up with the source while an instance of an older release runs: %s shows them",
+				problem.Run("instances")))
 	}
 	for _, t := range slices.Sorted(maps.Keys(s.LeftOut)) {
 		leftOut = append(leftOut, a.commands.Sprintf("Topic %s was left out: %s", t, aboutFailure(s.LeftOut[t], s.mirror, t)))
@@ -183,7 +193,8 @@ func (s stopSum) addDetails(a *answer, sel control.Selection) {
 		}
 	}
 	for _, t := range slices.Sorted(maps.Keys(s.Writers)) {
-		writers = append(writers, fmt.Sprintf("Topic %s was still being written to on the source, %s. Move its producers here", t, writing(s.Writers[t])))
+		writers = append(writers,
+			fmt.Sprintf("Topic %s was still being written to on the source, %s. Move its producers here", t, writing(s.Writers[t])))
 	}
 	for _, texts := range [][]string{leftOut, reasons, writers, s.Configs} {
 		a.list(markWarning, texts)
@@ -211,7 +222,8 @@ func (s stopSum) verdict() string {
 	case s.Complete && g != nil && (g.NotInStep > 0 || g.Unknown > 0):
 		return fmt.Sprintf("No record is missing: the source was asked at %s. Some groups may read records again: see below.", utc(s.heard))
 	case s.Complete && len(s.Configs) > 0:
-		return fmt.Sprintf("No record is missing: the source was asked at %s. Some configs or ACLs differ from the source's: see below.", utc(s.heard))
+		return fmt.Sprintf("No record is missing: the source was asked at %s. Some configs or ACLs differ from the source's: see below.",
+			utc(s.heard))
 	case s.Complete:
 		return fmt.Sprintf("Nothing is missing: the source was asked at %s, and all that it had is here.", utc(s.heard))
 	}

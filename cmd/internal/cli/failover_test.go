@@ -17,11 +17,15 @@ import (
 // Whatever keeps a partition from being complete is named in the verdict.
 func TestLeftBehind(t *testing.T) {
 	for want, change := range map[string]func(*control.Partition){
-		"Nothing is missing: the source was asked at 2023-11-14T22:13:20Z":             func(*control.Partition) {},
-		"Not here: at least 2 offsets of the source.":                                  func(p *control.Partition) { p.Left.SourceEnd = 9 },
-		"Not here: at least 5 offsets of the source.":                                  func(p *control.Partition) { p.Late = &latenote.Count{Offsets: 5} },
-		"Not here: old records that the destination's retention has deleted":           func(p *control.Partition) { p.Left.Trimmed = true },
-		"Not here: 1 open transaction.":                                                func(p *control.Partition) { p.Left.Open = []epoch.Txn{{}} },
+		"Nothing is missing: the source was asked at 2023-11-14T22:13:20Z": func(*control.Partition) {},
+		"Not here: at least 2 offsets of the source.":                      func(p *control.Partition) { p.Left.SourceEnd = 9 },
+		"Not here: at least 5 offsets of the source.": func(p *control.Partition) {
+			p.Late = &latenote.Count{Offsets: 5}
+		},
+		"Not here: old records that the destination's retention has deleted": func(p *control.Partition) { p.Left.Trimmed = true },
+		"Not here: 1 open transaction.": func(p *control.Partition) {
+			p.Left.Open = []epoch.Txn{{}}
+		},
 		"This may be missing: what the source acknowledged after 2023-11-14T22:13:20Z": func(p *control.Partition) { p.Left.Asked = false },
 		"This may be missing: parts of the last transactions in 1 partition.":          func(p *control.Partition) { p.Left.Part = true },
 		"This may be missing: values of keys in 1 compacted partition.":                func(p *control.Partition) { p.Lacks = true },
@@ -44,7 +48,8 @@ func TestLeftBehindWithoutATime(t *testing.T) {
 	r := result(true, false)
 	r.Partitions[0].Left = &ledger.Left{Offset: 7, SourceEnd: 9, Asked: true}
 	r.StopReport = &control.StopReport{Writers: map[string]ledger.Writing{"orders": {}}}
-	require.Equal(t, "Not here: at least 2 offsets of the source; what was written to orders on the source after the failover.", sumUp(r).verdict())
+	require.Equal(t, "Not here: at least 2 offsets of the source; what was written to orders on the source after the failover.",
+		sumUp(r).verdict())
 }
 
 func TestStopShowsProgress(t *testing.T) {

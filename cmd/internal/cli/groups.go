@@ -51,8 +51,10 @@ The command fails if a group remains behind the source or would skip records, or
 	g.sel.flags(cmd, true)
 	f := cmd.Flags()
 	f.StringArrayVarP(&g.req.Groups, "group", "g", nil, "only this group; repeat it for several")
-	f.BoolVar(&g.req.Force, "force", false, "also move groups forward that are output_behind or moved_here; output that is missing here is then not produced again")
-	f.BoolVar(&g.req.Rewind, "rewind", false, "set groups that would skip records back to the source's offset, unless they have members here")
+	f.BoolVar(&g.req.Force, "force", false,
+		"also move groups forward that are output_behind or moved_here; output that is missing here is then not produced again")
+	f.BoolVar(&g.req.Rewind, "rewind", false,
+		"set groups that would skip records back to the source's offset, unless they have members here")
 	f.DurationVar(&g.timeout, "timeout", 2*time.Minute, "how long to wait")
 	jsonFlag(cmd, &g.json)
 	wideFlag(cmd)
@@ -92,7 +94,8 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	case err != nil:
 		return err
 	case !res.Done:
-		fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: not done after %s: no instance runs some of the partitions, or they are neither MIRRORING nor STOPPED.\n", g.timeout)
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"lockstep: not done after %s: no instance runs some of the partitions, or they are neither MIRRORING nor STOPPED.\n", g.timeout)
 		return &saidError{code: exitTimedOut}
 	case res.Groups.Unknown > 0 || res.Groups.Unlisted > 0 || slices.ContainsFunc(res.Groups.Offsets, failed):
 		return &saidError{code: exitFailed}
@@ -119,7 +122,8 @@ func groupsStanding(r *control.GroupReport) string {
 	case r == nil, !r.Asked && r.Heard.IsZero():
 		return ""
 	case !r.Asked:
-		return fmt.Sprintf("%s as of %s. Consumers read again what they committed there later.", inStep(r.InStep, r.NotInStep), utc(r.Heard))
+		return fmt.Sprintf("%s as of %s. Consumers read again what they committed there later.",
+			inStep(r.InStep, r.NotInStep), utc(r.Heard))
 	case r.InStep+r.NotInStep == 0:
 		return "No group with offsets was found on the source."
 	}
@@ -156,7 +160,8 @@ func addGroups(a *answer, r *control.GroupReport) {
 	a.list(markWarning, advice)
 	a.listAlike(markWarning, failures)
 	if r.Unlisted > 0 {
-		a.entry(markWarning, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts", plural.Of(r.Unlisted, "further offset")))
+		a.entry(markWarning, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts",
+			plural.Of(r.Unlisted, "further offset")))
 	}
 	if r.Unknown > 0 {
 		a.entry(markWarning, a.commands.Sprintf("It is not known whether the groups of %s are in step. They keep the offsets that were synced before. When the source answers, run %s",
@@ -192,7 +197,8 @@ func groupAdvice(a *answer, o control.GroupOffset, waiting bool) string {
 	if problem.Quote(group) != group {
 		group = "GROUP" // a group's name can hold anything, even control characters
 	}
-	force := a.commands.Sprintf("%s moves it forward all the same.", problem.Run("groups sync --topic", o.Topic, "--group", group, "--force"))
+	force := a.commands.Sprintf("%s moves it forward all the same.",
+		problem.Run("groups sync --topic", o.Topic, "--group", group, "--force"))
 	switch {
 	case o.Skips > 0:
 		return ""

@@ -22,7 +22,11 @@ func tasks() []task {
 		{"The verbs of the guides:", []string{"init", "check", "serve", "status", "switch", "failback", "diverged", "detach"}},
 		{"Try and rehearse:", []string{"demo", "drill", "waves", "verify"}},
 		{"Look closer:", []string{"list", "describe", "acls", "instances", "version"}},
-		{"Steer and repair:", []string{"pause", "resume", "lift", "recover", "recopy", "set", "forget", "ledger", "groups", "failover", "late", "delete", "peer"}},
+		{
+			"Steer and repair:", []string{
+				"pause", "resume", "lift", "recover", "recopy", "set", "forget", "ledger", "groups", "failover", "late", "delete", "peer",
+			},
+		},
 	}
 }
 

@@ -69,14 +69,21 @@ carry over. It changes nothing on the clusters, and replaces no file without --f
 	f.StringArrayVar(&o.Destination, "destination", nil, "the cluster to mirror into: host:port, or a client's file")
 	f.StringVar(&o.MirrorMaker, "mm2", "", "the properties of MirrorMaker 2, or a MirrorSourceConnector's as properties or JSON")
 	f.BoolVar(&o.Standby, "standby", false, "write the file for disaster recovery, and ask for the rights of a drill too")
-	f.BoolVar(&o.OneWay, "one-way", false, "only read the source, which then needs fewer rights and may be older than Kafka 2.8; nothing is mirrored back")
-	f.StringArrayVar(&o.Hosts, "hosts", nil, "the machines that will run Lockstep, as a,b; at two sites, repeat it as CLUSTER=a,b for those next to each cluster")
-	f.StringArrayVar(&o.Topics, "topics", nil, "a regular expression for the topics to mirror; may be repeated (default: all, or those of --mm2)")
-	f.StringArrayVar(&o.ZeroLoss, "zero-loss", nil, "a regular expression for topics whose clients wait for both clusters, so that a lost site takes no acknowledged record along; may be repeated")
-	f.BoolVar(&o.ZeroLossTransactions, "zero-loss-transactions", false, "protect all topics in that way, and keep each transaction whole with its offsets, so that exactly-once applications stay exact")
-	f.StringVar(&o.Address, "address", "127.0.0.1:19092", "host:port under which clients will reach Lockstep; ports above it are used too, on all interfaces unless it is loopback")
+	f.BoolVar(&o.OneWay, "one-way", false,
+		"only read the source, which then needs fewer rights and may be older than Kafka 2.8; nothing is mirrored back")
+	f.StringArrayVar(&o.Hosts, "hosts", nil,
+		"the machines that will run Lockstep, as a,b; at two sites, repeat it as CLUSTER=a,b for those next to each cluster")
+	f.StringArrayVar(&o.Topics, "topics", nil,
+		"a regular expression for the topics to mirror; may be repeated (default: all, or those of --mm2)")
+	f.StringArrayVar(&o.ZeroLoss, "zero-loss", nil,
+		"a regular expression for topics whose clients wait for both clusters, so that a lost site takes no acknowledged record along; may be repeated")
+	f.BoolVar(&o.ZeroLossTransactions, "zero-loss-transactions", false,
+		"protect all topics in that way, and keep each transaction whole with its offsets, so that exactly-once applications stay exact")
+	f.StringVar(&o.Address, "address", "127.0.0.1:19092",
+		"host:port under which clients will reach Lockstep; ports above it are used too, on all interfaces unless it is loopback")
 	f.StringVar(&o.Admin, "admin-address", config.Default().Admin.Address, "host:port of the status page and the admin API")
-	f.StringVar(&o.CertFile, "cert-file", "", "PEM certificate for Lockstep's listeners (default: a self-signed one, if a cluster uses TLS)")
+	f.StringVar(&o.CertFile, "cert-file", "",
+		"PEM certificate for Lockstep's listeners (default: a self-signed one, if a cluster uses TLS)")
 	f.StringVar(&o.KeyFile, "key-file", "", "its key, unless that is in the same file")
 	f.BoolVar(&o.Offline, "offline", false, "connect to no cluster, and print the commands for all rights")
 	f.BoolVar(&o.Force, "force", false, "replace the configuration and the files beside it")

@@ -44,7 +44,8 @@ func TestInitIgnoresNoFlag(t *testing.T) {
 		return path
 	}
 	flows := write("mm2.properties", "clusters=a,b\na.bootstrap.servers=a:1\nb.bootstrap.servers=b:1\na->b.enabled=true\ntopics=theirs")
-	connector := write("mm2.json", `{"source.cluster.bootstrap.servers": "a:1", "target.cluster.bootstrap.servers": "b:1", "topics": "theirs"}`)
+	connector := write("mm2.json",
+		`{"source.cluster.bootstrap.servers": "a:1", "target.cluster.bootstrap.servers": "b:1", "topics": "theirs"}`)
 	// Each has further arguments, and the text that shows its effect.
 	flags := map[string][]string{
 		"source":                 {"--source", "given:1", "given:1"},
@@ -92,7 +93,8 @@ func TestInitIgnoresNoFlag(t *testing.T) {
 		require.Zero(t, code, out)
 		require.Contains(t, strings.Join(strings.Fields(out), " "), want)
 	}
-	out, _, _ := initSays(t, "--mm2", connector, "--source", "source", "--topics", `a{1,3}`, "--topics", "_.*", "--topics", "try.heartbeats", "--topics", "__debezium-heartbeat.shop")
+	out, _, _ := initSays(t, "--mm2", connector, "--source", "source", "--topics", `a{1,3}`,
+		"--topics", "_.*", "--topics", "try.heartbeats", "--topics", "__debezium-heartbeat.shop")
 	require.NotRegexp(t, "comma|selects|ignored", out)
 	_, file, _ := initSays(t, "--source", "127.0.0.1:1", "--destination", "127.0.0.1:2")
 	require.Contains(t, file, systopic.Expression())

@@ -36,7 +36,8 @@ func instancesCommand() *cobra.Command {
 					gone++
 				}
 			}
-			a := newAnswer(cmd, "Lockstep has %s: %d live, %d gone.", plural.Of(len(got.Instances), "instance"), len(got.Instances)-gone, gone)
+			a := newAnswer(cmd, "Lockstep has %s: %d live, %d gone.",
+				plural.Of(len(got.Instances), "instance"), len(got.Instances)-gone, gone)
 			addInstances(a, got.Instances)
 			return a.print()
 		}),

@@ -60,7 +60,8 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 		},
 	}
 	t.flags(cmd)
-	cmd.Flags().StringVarP(&output, "output", "o", "", "file to write; it replaces an earlier export if it has all that one's partitions (default: standard output)")
+	cmd.Flags().StringVarP(&output, "output", "o", "",
+		"file to write; it replaces an earlier export if it has all that one's partitions (default: standard output)")
 	return cmd
 }
 
@@ -179,10 +180,15 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 				for _, p := range s.View.All() {
 					named := func(o rescue.Outcome) bool { return o.Topic == p.Topic && o.Partition == p.Partition }
 					if p.Lost() != nil && !slices.ContainsFunc(outcomes, named) {
-						outcomes = append(outcomes, rescue.Outcome{Topic: p.Topic, Partition: p.Partition, Problem: "the export has no record of it"})
+						outcomes = append(outcomes, rescue.Outcome{
+							Topic:     p.Topic,
+							Partition: p.Partition,
+							Problem:   "the export has no record of it",
+						})
 					}
 				}
-				return printRescued(cmd, asJSON, outcomes, nil, problem.Say("Keep their topics. %s tries to bring them back from their logs.", problem.Run("ledger rebuild")))
+				return printRescued(cmd, asJSON, outcomes, nil,
+					problem.Say("Keep their topics. %s tries to bring them back from their logs.", problem.Run("ledger rebuild")))
 			})
 		},
 	}

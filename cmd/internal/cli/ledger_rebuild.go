@@ -66,16 +66,19 @@ func ledgerRebuildCommand() *cobra.Command {
 			if asIs {
 				done = []string{"Their clients now get the brokers' offsets"}
 			}
-			return printRescued(cmd, asJSON, result.Outcomes, done, problem.Say("Keep their topics, which may hold the only copy. Import an export if there is one. "+
-				"Otherwise --as-is serves them with the brokers' offsets, and their consumers must be set anew."))
+			return printRescued(cmd, asJSON, result.Outcomes, done,
+				problem.Say("Keep their topics, which may hold the only copy. Import an export if there is one. "+
+					"Otherwise --as-is serves them with the brokers' offsets, and their consumers must be set anew."))
 		})
 	}
 	configFlag(cmd, &d.config)
 	d.sel.flags(cmd, true)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
-	cmd.Flags().BoolVar(&asIs, "as-is", false, "read nothing, and serve the lost partitions with the brokers' offsets; right for topics that were detached")
-	cmd.Flags().StringVar(&clientsOn, "clients-on", "", "source or destination: the cluster that the fronts showed; needed if a mirror with a front may have been switched")
+	cmd.Flags().BoolVar(&asIs, "as-is", false,
+		"read nothing, and serve the lost partitions with the brokers' offsets; right for topics that were detached")
+	cmd.Flags().StringVar(&clientsOn, "clients-on", "",
+		"source or destination: the cluster that the fronts showed; needed if a mirror with a front may have been switched")
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
 	return cmd
 }

@@ -41,8 +41,11 @@ func TestNothingOutlivesItsTopic(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			for subject, about := range map[string]string{
-				"rewrite-first": "t-gone/0", "late-gained": "t-gone/1/" + id, "written-back": "t-gone/0/0/0", "detached-group": id + "/readers",
-				"switch-report": "t-gone", // of a mirror with the topic's name
+				"rewrite-first":  "t-gone/0",
+				"late-gained":    "t-gone/1/" + id,
+				"written-back":   "t-gone/0/0/0",
+				"detached-group": id + "/readers",
+				"switch-report":  "t-gone", // of a mirror with the topic's name
 			} {
 				require.NoError(t, w.PutNotes(ctx, &ledger.Note{Subject: subject, ID: about, Value: []byte("{}")}))
 			}

@@ -177,7 +177,9 @@ func aBadDay(t *world.World, s *site, n int) {
 		for _, topic := range r.(*kmsg.ProduceRequest).Topics {
 			mirrored = ids[topic.TopicID] || strings.HasPrefix(topic.Topic, "t-")
 			resp.Topics = append(resp.Topics, kmsg.ProduceResponseTopic{
-				Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.InvalidRecord.Code}},
+				Topic:      topic.Topic,
+				TopicID:    topic.TopicID,
+				Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.InvalidRecord.Code}},
 			})
 		}
 		return resp, nil, mirrored
@@ -195,7 +197,8 @@ func aBadDay(t *world.World, s *site, n int) {
 	s.comesTo("status --check", exitSourceGone, "^Source unreachable")
 	s.shows("status", 0, linesInTrouble, "Source unreachable")
 	out, _ := s.run("status")
-	require.Contains(t, out, "compare the destination topic's configs", "a partition has the same advice when it is FAILED and when it is tried again")
+	require.Contains(t, out, "compare the destination topic's configs",
+		"a partition has the same advice when it is FAILED and when it is tried again")
 	s.shows("describe --groups", 0, linesInTrouble, `When the source was last heard, \d+ .*in step`)
 	s.shows("check", exitFailed, linesInTrouble, "Not ready to serve")
 	s.dst.ControlKey(int16(kmsg.OffsetForLeaderEpoch), func(r kmsg.Request) (kmsg.Response, error, bool) { // a failover writes nothing, but it asks
@@ -203,7 +206,8 @@ func aBadDay(t *world.World, s *site, n int) {
 		resp := r.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
 		for _, topic := range r.(*kmsg.OffsetForLeaderEpochRequest).Topics {
 			resp.Topics = append(resp.Topics, kmsg.OffsetForLeaderEpochResponseTopic{
-				Topic: topic.Topic, Partitions: []kmsg.OffsetForLeaderEpochResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
+				Topic:      topic.Topic,
+				Partitions: []kmsg.OffsetForLeaderEpochResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
 			})
 		}
 		return resp, nil, true

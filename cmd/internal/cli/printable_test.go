@@ -24,22 +24,31 @@ func TestNamesStayText(t *testing.T) {
 		own := problem.Say("group %s is refused: run %s", name, problem.Run("describe --groups")) // the quotes are forgotten
 		about := own.Words
 		stopped := result(true, false)
-		stopped.Groups = &control.GroupReport{Warnings: []string{about}, Offsets: []control.GroupOffset{{Group: name, Topic: "t", Error: about}}}
+		stopped.Groups = &control.GroupReport{
+			Warnings: []string{about},
+			Offsets:  []control.GroupOffset{{Group: name, Topic: "t", Error: about}},
+		}
 		groups := map[string]any{"groups": []control.Group{{Group: name, Topic: "t", Error: about}}}
 		overview := overviewOf(verdict.NotNow, verdict.Trouble{Cause: about})
 		overview.Verdict.Commands = own.Commands
 		for args, answer := range map[string]any{
 			"describe --groups --wide": groups,
 			"stop --all":               stopped,
-			"start --all":              &control.Error{Kind: control.Refused, Cause: printable(about), Remedy: "the broker says \x1b[2J", Named: own.Commands},
-			"status --check":           overview,
+			"start --all": &control.Error{
+				Kind:   control.Refused,
+				Cause:  printable(about),
+				Remedy: "the broker says \x1b[2J",
+				Named:  own.Commands,
+			},
+			"status --check": overview,
 		} {
 			url, _ := answers(t, answer)
 			out, _ := runCLI(t, strings.Fields(args+" --admin "+url)...)
 			require.NotContains(t, out, "a\nb", args)
 			require.NotRegexp(t, "(?m)(^  lockstep (status|start|failback)|(marker|local|all) --admin)", out, args)
 			sent := args == "start --all" || args == "status --check"
-			require.Equal(t, sent, strings.Contains(out, "lockstep describe --groups --admin "+url), "%s completes only what came as a value: %s", args, out)
+			require.Equal(t, sent, strings.Contains(out, "lockstep describe --groups --admin "+url),
+				"%s completes only what came as a value: %s", args, out)
 			require.Negative(t, strings.IndexFunc(out, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }), "%s: %q", args, out)
 		}
 		url, _ := answers(t, groups)

@@ -15,7 +15,8 @@ import (
 )
 
 func divergedCommand() *cobra.Command {
-	return withDefault(divergedListCommand, "diverged", "List, export or import the records that were cut", divergedExportCommand(), divergedImportCommand())
+	return withDefault(divergedListCommand, "diverged", "List, export or import the records that were cut",
+		divergedExportCommand(), divergedImportCommand())
 }
 
 const divergedLong = `A failback cuts the records that the other side never had, and an unclean election on the source cuts those that the source
@@ -70,7 +71,8 @@ func divergedListCommand() *cobra.Command {
 			if len(rows) == 0 && foreign == 0 {
 				a := newAnswer(cmd, "No cut has left records behind.")
 				if s := sittingOf(cmd.Context()); s.twoLedgers {
-					a.say("That holds for cluster %s. %s looks at the other.", s.way.To, d.suggest("diverged list").With("--cluster", s.way.From))
+					a.say("That holds for cluster %s. %s looks at the other.",
+						s.way.To, d.suggest("diverged list").With("--cluster", s.way.From))
 				}
 				return a.print()
 			}
@@ -79,7 +81,9 @@ func divergedListCommand() *cobra.Command {
 			var records int64
 			for _, r := range rows {
 				records += r.Records
-				trs = append(trs, table.Row{r.Topic, r.Partition, r.First, r.Last, r.Epoch, r.Records, r.Origin, timestamp(r.MinTime), timestamp(r.MaxTime)})
+				trs = append(trs, table.Row{
+					r.Topic, r.Partition, r.First, r.Last, r.Epoch, r.Records, r.Origin, timestamp(r.MinTime), timestamp(r.MaxTime),
+				})
 			}
 			a := newAnswer(cmd, "Lockstep hides %s from clients.", plural.Of(records, "diverged record"))
 			short := []int{0, 1, 2, 3, 5, 6}

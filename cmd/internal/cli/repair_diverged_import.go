@@ -59,14 +59,17 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	f.StringVarP(&d.input, "input", "i", "", "the file that lockstep diverged export has written")
 	f.StringArrayVar(&d.keys, "key", nil, "only records with this key; repeat it for several")
 	f.StringArrayVar(&d.encodedKeys, "key-base64", nil, "like --key, for a key as it stands in the file")
-	f.TimeVar(&d.since, "since", time.Time{}, []string{time.RFC3339}, "only records with this timestamp or a later one, such as 2026-03-01T02:30:00Z")
+	f.TimeVar(&d.since, "since", time.Time{}, []string{time.RFC3339},
+		"only records with this timestamp or a later one, such as 2026-03-01T02:30:00Z")
 	f.TimeVar(&d.until, "until", time.Time{}, []string{time.RFC3339}, "only records with this timestamp or an earlier one")
 	f.Int64Var(&d.first, "from-offset", 0, "only records that had this offset or a higher one")
 	f.Int64Var(&d.last, "to-offset", -1, "only records that had this offset or a lower one; -1: no bound")
 	f.BoolVar(&d.im.Compacted, "compacted", false, "write to compacted topics too, where an old record replaces a newer one with its key")
-	f.BoolVar(&d.im.SkipTransactions, "skip-transactions", false, "leave out the records of transactions, which exactly-once applications have repeated")
+	f.BoolVar(&d.im.SkipTransactions, "skip-transactions", false,
+		"leave out the records of transactions, which exactly-once applications have repeated")
 	f.BoolVar(&d.im.DryRun, "dry-run", false, "count the records, and write nothing")
-	f.BoolVar(&d.withoutSource, "without-source", false, "don't ask the mirror's source which records were written back or sent again there")
+	f.BoolVar(&d.withoutSource, "without-source", false,
+		"don't ask the mirror's source which records were written back or sent again there")
 	jsonFlag(cmd, &d.json)
 	return cmd
 }
@@ -78,7 +81,8 @@ this cluster, but no longer than two minutes after the failover or after that pr
 func retryWait(cmd *cobra.Command) writeback.Wait {
 	return writeback.Wait{Began: time.Now(), Tell: func(until time.Time) {
 		if isTerminal(cmd.ErrOrStderr()) {
-			fmt.Fprintf(cmd.ErrOrStderr(), "Waiting up to %v for producers that may still send some of these records again.\n", time.Until(until).Round(time.Second))
+			fmt.Fprintf(cmd.ErrOrStderr(), "Waiting up to %v for producers that may still send some of these records again.\n",
+				time.Until(until).Round(time.Second))
 		}
 	}}
 }
@@ -146,7 +150,8 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 			s, err = importSource(ctx, conf, mirror)
 		}
 		if err != nil {
-			err = fmt.Errorf("mirror %s: %w\nIf nobody has imported or appended these records on that side, add --without-source", mirror, err)
+			err = fmt.Errorf("mirror %s: %w\nIf nobody has imported or appended these records on that side, add --without-source",
+				mirror, err)
 		}
 		return s, err
 	}
@@ -161,7 +166,8 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	})
 	switch {
 	case err != nil && n.Records > 0:
-		return fmt.Errorf("%w\nImported %s before that. Run the command again: it goes on without repeating a record", err, plural.Of(n.Records, "record"))
+		return fmt.Errorf("%w\nImported %s before that. Run the command again: it goes on without repeating a record",
+			err, plural.Of(n.Records, "record"))
 	case err != nil:
 		return err
 	case d.json:
@@ -209,10 +215,12 @@ func printImported(cmd *cobra.Command, n diverged.Imported, im *diverged.Import)
 			plural.Of(n.Compacted, "record"), someOf(n.CompactedTopics)))
 	}
 	if n.BesideCompacted > 0 {
-		a.entry(markWarning, fmt.Sprintf("Skipped %s of transactions that have written to a compacted topic too. --compacted imports those whole", plural.Of(n.BesideCompacted, "record")))
+		a.entry(markWarning, fmt.Sprintf("Skipped %s of transactions that have written to a compacted topic too. --compacted imports those whole",
+			plural.Of(n.BesideCompacted, "record")))
 	}
 	if n.Split > 0 {
-		a.entry(markWarning, fmt.Sprintf("Skipped %s of transactions that the flags choose only in part. Widen the choice to import those whole", plural.Of(n.Split, "record")))
+		a.entry(markWarning, fmt.Sprintf("Skipped %s of transactions that the flags choose only in part. Widen the choice to import those whole",
+			plural.Of(n.Split, "record")))
 	}
 	return a.print()
 }

@@ -123,7 +123,12 @@ func (d *partitionFlags) uncut(v *ledger.View) (keys []partkey.Key) {
 
 // originals returns the selected partitions that clients have left in a planned switch, and that the mirror back has yet to enter
 // into the ledger here. Only the other cluster's ledger knows them. there may be nil.
-func (d *partitionFlags) originals(ctx context.Context, cl *kgo.Client, conf *config.Config, here, there *ledger.View) ([]partkey.Key, error) {
+func (d *partitionFlags) originals(
+	ctx context.Context,
+	cl *kgo.Client,
+	conf *config.Config,
+	here, there *ledger.View,
+) ([]partkey.Key, error) {
 	if there == nil {
 		return nil, nil
 	}

@@ -122,7 +122,10 @@ func (l *lateRun) source(ctx context.Context, name string) (*late.Source, error)
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	return &late.Source{
 		Mirror: name, Client: opts, Destination: l.dest, Self: l.self, View: l.view, Topic: l.takesTopic, Partition: l.takesPartition,
-		Mirrors: func(topic string, internal bool) bool { ok, _ := filter.Select(topic, internal); return ok },
+		Mirrors: func(topic string, internal bool) bool {
+			ok, _ := filter.Select(topic, internal)
+			return ok
+		},
 	}, err
 }
 
@@ -135,13 +138,15 @@ func (l *lateRun) failure() error {
 	if len(l.troubles) == 0 {
 		for _, t := range l.sel.Topics {
 			if !l.view.Topic(t) && !slices.ContainsFunc(l.rows, func(r lateRow) bool { return r.Topic == t }) {
-				l.troubles = append(l.troubles, problem.Errorf("the ledger has no topic %s: %s shows those that are mirrored", t, problem.Run("describe")))
+				l.troubles = append(l.troubles,
+					problem.Errorf("the ledger has no topic %s: %s shows those that are mirrored", t, problem.Run("describe")))
 			}
 		}
 	}
 	switch n := len(l.troubles); {
 	case n == 0 && len(l.rows) == 0:
-		return problem.Errorf("no selected partition is failed over, so none has late records: %s shows their states", problem.Run("describe"))
+		return problem.Errorf("no selected partition is failed over, so none has late records: %s shows their states",
+			problem.Run("describe"))
 	case n > most:
 		return errors.Join(append(l.troubles[:most], fmt.Errorf("and %d more; --topic shows those of one topic", n-most))...)
 	}
@@ -309,7 +314,8 @@ func lateExportCommand() *cobra.Command {
 	var d partitionFlags
 	cmd := &cobra.Command{
 		Use: "export", Short: "Export the late records as JSON lines",
-		Long: lateLong + "\n\nThe lines are those of lockstep diverged export, with the source's offsets and the origin \"late\".\n\n" + exitCodes,
+		Long: lateLong +
+			"\n\nThe lines are those of lockstep diverged export, with the source's offsets and the origin \"late\".\n\n" + exitCodes,
 	}
 	return d.exporting(cmd, func(ctx context.Context, to *json.Encoder) error {
 		rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
@@ -346,10 +352,13 @@ none. Consumers with read_uncommitted also see a transaction that was aborted.
 				return &usageError{errors.New("name what to append: --topic, --regex or --all")}
 			}
 			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
-				return src.Append(cmd.Context(), late.Appender{Compacted: compacted, Named: d.sel.Topics, Wait: retryWait(cmd), Done: func(g late.Range, n int64) {
-					l.rows = append(l.rows, lateRowOf(g))
-					l.rows[len(l.rows)-1].Records = n
-				}})
+				return src.Append(cmd.Context(), late.Appender{
+					Compacted: compacted,
+					Named:     d.sel.Topics, Wait: retryWait(cmd), Done: func(g late.Range, n int64) {
+						l.rows = append(l.rows, lateRowOf(g))
+						l.rows[len(l.rows)-1].Records = n
+					},
+				})
 			})
 			if len(rows) == 0 {
 				return err
@@ -366,7 +375,8 @@ none. Consumers with read_uncommitted also see a transaction that was aborted.
 		},
 	}
 	d.flags(cmd)
-	cmd.Flags().BoolVar(&compacted, "compacted", false, "append to compacted topics too, where a late record replaces a newer one with its key")
+	cmd.Flags().BoolVar(&compacted, "compacted", false,
+		"append to compacted topics too, where a late record replaces a newer one with its key")
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd

@@ -35,13 +35,15 @@ func TestLateBesideTopicsThatChange(t *testing.T) {
 		s.src.write("t-wide", 1, 9)
 		s.src.create("t-new", 5)
 		s.src.create("unselected", 100)
-		s.says("late list", 0, `has 21 records.*t-new +│ +0 │ +5 .*t-plain +│ +0 │ +7 .*t-wide +│ +1 │ +9 .*t-gone-0: the topic was deleted on the source`)
+		s.says("late list", 0,
+			`has 21 records.*t-new +│ +0 │ +5 .*t-plain +│ +0 │ +7 .*t-wide +│ +1 │ +9 .*t-gone-0: the topic was deleted on the source`)
 		s.says("late list --topic t-new", 0, "has 5 records")
 		s.says("late list --topic t-wide --partition 1", 0, "has 9 records")
 		s.says("late list --topic t-typo", 1, "^the ledger has no topic t-typo")
 		require.Equal(t, 21, strings.Count(s.says("late export --all", 0, ""), `"origin":"late"`))
 
-		out := s.says("late append --all", 1, `Appended 7 records.*t-new-0: [^\n]*--create --topic t-new --partitions 1.*t-wide-1: [^\n]*--alter --topic t-wide --partitions 2`)
+		out := s.says("late append --all", 1,
+			`Appended 7 records.*t-new-0: [^\n]*--create --topic t-new --partitions 1.*t-wide-1: [^\n]*--alter --topic t-wide --partitions 2`)
 		s.dst.grow("t-wide")
 		s.dst.create("t-new", 0)
 		s.says("late append --all", 1, `Appended 9 records.*t-new-0: the topic was never mirrored`)
@@ -78,11 +80,14 @@ func TestLateAppendBesideBadTopics(t *testing.T) {
 			topic := r.(*kmsg.ProduceRequest).Topics[0]
 			resp := r.ResponseKind().(*kmsg.ProduceResponse)
 			resp.Topics = []kmsg.ProduceResponseTopic{{
-				Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
+				Topic:      topic.Topic,
+				TopicID:    topic.TopicID,
+				Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
 			}}
 			return resp, nil, topic.Topic == "t-denied" || topic.TopicID == denied
 		})
-		out := s.says("late append --all", 1, "Appended 4 records.*t-compacted-0: the topic is compacted.*t-denied-0: [^\n]*TOPIC_AUTHORIZATION_FAILED")
+		out := s.says("late append --all", 1,
+			"Appended 4 records.*t-compacted-0: the topic is compacted.*t-denied-0: [^\n]*TOPIC_AUTHORIZATION_FAILED")
 		s.says(s.advice(out, "t-compacted-0"), 0, "Appended 4 records")
 		s.says("late append --all", 0, "Appended 4 records")
 	})

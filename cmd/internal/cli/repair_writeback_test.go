@@ -29,7 +29,9 @@ func (c *side) send(topic string, producer int64, sequence int32, n int) {
 	}
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks, req.TimeoutMillis = -1, 10_000
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: topic, TopicID: c.TopicInfo(topic).TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: topic, TopicID: c.TopicInfo(topic).TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}},
+	}
 	resp, err := req.RequestWith(c.t.Context(), c.cl)
 	require.NoError(c.t, err)
 	require.NoError(c.t, kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode))
@@ -77,7 +79,9 @@ func (c *side) deny(name string) *atomic.Bool {
 		for _, topic := range r.(*kmsg.ProduceRequest).Topics {
 			named = named || topic.Topic == name || topic.TopicID == id
 			resp.Topics = append(resp.Topics, kmsg.ProduceResponseTopic{
-				Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
+				Topic:      topic.Topic,
+				TopicID:    topic.TopicID,
+				Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
 			})
 		}
 		return resp, nil, named && denied.Load()
@@ -161,12 +165,14 @@ func writtenWhole(t *testing.T, verb string, many int) {
 		s.src.transact("hangs", 1, "t-a")
 		require.NoError(t, s.src.transact("app", many, "t-a", "t-c").EndTransaction(t.Context(), kgo.TryCommit))
 		s.src.write("t-b", 0, 2)
-		s.says("late list", 0, fmt.Sprintf("has %d records.*t-a-0: a transaction that is open on the source holds back 1 more offset", 2*many+2))
+		s.says("late list", 0,
+			fmt.Sprintf("has %d records.*t-a-0: a transaction that is open on the source holds back 1 more offset", 2*many+2))
 		line := verb + " --all"
 		failure := "Appended 2 records.*t-a-0: it shares transactions with t-c-0.*t-c-0: [^\n]*TOPIC_AUTHORIZATION_FAILED"
 		if verb == "diverged import" {
 			line, failure = line+" -i "+s.asCut(), "TOPIC_AUTHORIZATION_FAILED"
-			s.says(line+" --dry-run --key 1", 0, "^Would import 1 record.*Skipped 2 records of transactions that the flags choose only in part")
+			s.says(line+" --dry-run --key 1", 0,
+				"^Would import 1 record.*Skipped 2 records of transactions that the flags choose only in part")
 		}
 		denied := s.dst.deny("t-c")
 		s.says(line, 1, failure)
@@ -210,8 +216,13 @@ func TestAnImportWritesOnlyWhatIsSafeUnlessAsked(t *testing.T) {
 			flags, says string
 			log, table  int
 		}{
-			{" --skip-transactions", `^Imported 1 record.\nSkipped 10 records that transactions.*Skipped 1 record of compacted topics \(t-table\)`, 2, 1},
-			{"", "^Imported 2 records.*Transactions had written 2 of them.*Skipped 5 records of compacted.*add --compacted.*Skipped 4 records of transactions", 4, 1},
+			{
+				" --skip-transactions",
+				`^Imported 1 record.\nSkipped 10 records that transactions.*Skipped 1 record of compacted topics \(t-table\)`, 2, 1,
+			},
+			{
+				"", "^Imported 2 records.*Transactions had written 2 of them.*Skipped 5 records of compacted.*add --compacted.*Skipped 4 records of transactions", 4, 1,
+			},
 			{" --compacted", "^Imported 9 records", 8, 6},
 			{"", "^Imported 0 records.\nSkipped 12 records that an import[^!]*$", 8, 6},
 		} {

@@ -36,7 +36,8 @@ func TestStartATopicAnew(t *testing.T) {
 		shown := func() map[int32][]string {
 			s.start()
 			defer s.end()
-			cl := fakekafka.ClientAt(t, []string{siteListener}, kgo.ConsumeTopics(topic), kgo.MetadataMinAge(50*time.Millisecond), kgo.MetadataMaxAge(time.Second))
+			cl := fakekafka.ClientAt(t, []string{siteListener}, kgo.ConsumeTopics(topic),
+				kgo.MetadataMinAge(50*time.Millisecond), kgo.MetadataMaxAge(time.Second))
 			defer cl.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()

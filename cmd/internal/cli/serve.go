@@ -47,8 +47,10 @@ func serveCommand() *cobra.Command {
 	}
 	configFlag(cmd, &path)
 	cmd.Flags().StringVar(&profile, "cpuprofile", "", "write a CPU profile to this file")
-	cmd.Flags().StringVar(&o.Sockets.Handover, "handover", "", "path of a Unix socket: take the ports over from the process that runs with the same path, and pass them on to the next")
-	cmd.Flags().BoolVar(&o.StayAfterHandover, "stay-after-handover", false, "after passing the ports on, wait for SIGTERM instead of exiting; for supervisors that restart a process that exits")
+	cmd.Flags().StringVar(&o.Sockets.Handover, "handover", "",
+		"path of a Unix socket: take the ports over from the process that runs with the same path, and pass them on to the next")
+	cmd.Flags().BoolVar(&o.StayAfterHandover, "stay-after-handover", false,
+		"after passing the ports on, wait for SIGTERM instead of exiting; for supervisors that restart a process that exits")
 	return cmd
 }
 

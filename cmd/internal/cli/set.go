@@ -62,7 +62,8 @@ you set it to config. If a partition is FAILED because the support was off, run 
 	f := cmd.Flags()
 	f.StringVarP(&req.Mirror, "mirror", "m", "", "the mirror")
 	f.StringArrayVarP(&req.Topics, "topic", "t", nil, "only this topic; repeat it for several")
-	f.StringVar(&req.UncleanLeaderElection, "unclean-leader-election", "", "true, false, or config; with config, a mirror follows the configuration and a topic follows its mirror")
+	f.StringVar(&req.UncleanLeaderElection, "unclean-leader-election",
+		"", "true, false, or config; with config, a mirror follows the configuration and a topic follows its mirror")
 	f.StringVar(&req.MaxBytesPerSecond, "max-bytes-per-second", "", "a size such as 50MiB, 0 for no limit, or config")
 	_ = cmd.MarkFlagRequired("mirror")
 	cmd.MarkFlagsOneRequired("unclean-leader-election", "max-bytes-per-second")

@@ -79,11 +79,21 @@ func onSite(t *testing.T, f func(*world.World, *site)) {
 	t.Parallel()
 	world.Run(t, world.Options{}, func(t *world.World) {
 		dir := t.TempDir()
-		s := &site{t: t, src: newSide(t, "S"), dst: newSide(t, "D"), path: filepath.Join(dir, "lockstep.yaml"), log: filepath.Join(dir, "log")}
+		s := &site{
+			t:    t,
+			src:  newSide(t, "S"),
+			dst:  newSide(t, "D"),
+			path: filepath.Join(dir, "lockstep.yaml"),
+			log:  filepath.Join(dir, "log"),
+		}
 		s.file = world.File{
-			ID: "one", Admin: siteAdmin, At: 1, Bootstrap: [2][]string{s.src.ListenAddrs(), s.dst.ListenAddrs()},
-			Plain:   world.Listener{Address: siteListener, BrokerPort: 9100, Brokers: 1},
-			Mirrors: []world.Mirror{{Name: "dc1", Keys: `topics: {include: ["t-.*"]}, metadata_refresh: 200ms`}}, Lines: []string{"limits: {drain_timeout: 0s}"},
+			ID:        "one",
+			Admin:     siteAdmin,
+			At:        1,
+			Bootstrap: [2][]string{s.src.ListenAddrs(), s.dst.ListenAddrs()},
+			Plain:     world.Listener{Address: siteListener, BrokerPort: 9100, Brokers: 1},
+			Mirrors:   []world.Mirror{{Name: "dc1", Keys: `topics: {include: ["t-.*"]}, metadata_refresh: 200ms`}},
+			Lines:     []string{"limits: {drain_timeout: 0s}"},
 		}
 		s.save()
 		require.NoError(t, os.WriteFile(s.log, nil, 0o600))

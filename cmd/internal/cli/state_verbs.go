@@ -130,7 +130,10 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			}
 			if shows && why != told {
 				told = why
-				fmt.Fprintln(cmd.ErrOrStderr(), "Trying again:", withFlags(cmd, problem.Text{Words: why, Commands: problem.CommandsOf(err)}))
+				fmt.Fprintln(cmd.ErrOrStderr(), "Trying again:", withFlags(cmd, problem.Text{
+					Words:    why,
+					Commands: problem.CommandsOf(err),
+				}))
 			}
 			if !backoff.Sleep(ctx, 500*time.Millisecond) {
 				return nil, ctx.Err()

@@ -69,7 +69,8 @@ func TestExitCodes(t *testing.T) {
 	for _, want := range []string{"41", "7", "2023-11-14T22:13:20.000Z", "44", "3"} {
 		require.Contains(t, out, want, "what was left behind")
 	}
-	require.Contains(t, out, "Failed over: clients can write to 1 partition of 1 topic through Lockstep.\nNot here: at least 3 offsets of the source.")
+	require.Contains(t, out,
+		"Failed over: clients can write to 1 partition of 1 topic through Lockstep.\nNot here: at least 3 offsets of the source.")
 	require.Len(t, *got, 3)
 	require.Equal(t, []bool{false, true, true}, []bool{(*got)[0].Poll, (*got)[1].Poll, (*got)[2].Poll})
 	require.Equal(t, []string{"orders"}, (*got)[0].Topics)
@@ -86,7 +87,12 @@ func TestExitCodes(t *testing.T) {
 	_, code = runCLI(t, "stop", "--all", "--no-wait", "--admin", url)
 	require.Zero(t, code)
 
-	url, _ = answers(t, &control.Error{Kind: control.Refused, Cause: "start is refused", Remedy: "stop it first", Where: []string{"a-0 MIRRORING"}})
+	url, _ = answers(t, &control.Error{
+		Kind:   control.Refused,
+		Cause:  "start is refused",
+		Remedy: "stop it first",
+		Where:  []string{"a-0 MIRRORING"},
+	})
 	out, code = runCLI(t, "start", "--all", "--admin", url)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, out, "a-0 MIRRORING")
@@ -149,7 +155,8 @@ func TestStartSaysWhatWasCut(t *testing.T) {
 		r := &control.Result{Verb: control.Start, Done: true}
 		for i, c := range cuts {
 			r.Partitions = append(r.Partitions, control.Outcome{
-				Partition: control.Partition{Mirror: "dc1", Topic: "t" + string(rune('a'+i)), State: "MIRRORING", Cut: c}, Outcome: control.OutcomeDone,
+				Partition: control.Partition{Mirror: "dc1", Topic: "t" + string(rune('a'+i)), State: "MIRRORING", Cut: c},
+				Outcome:   control.OutcomeDone,
 			})
 		}
 		return r
@@ -187,7 +194,9 @@ func TestDescribeGroupsWhileTheSourceIsAway(t *testing.T) {
 		case "/v1/groups":
 			_ = json.NewEncoder(w).Encode(map[string]any{"groups": groups})
 		case "/v1/mirrors":
-			_ = json.NewEncoder(w).Encode(map[string]any{"mirrors": []control.MirrorStatus{{Name: "dc1", SourceAway: &since}, {Name: "dc2"}}})
+			_ = json.NewEncoder(w).Encode(map[string]any{
+				"mirrors": []control.MirrorStatus{{Name: "dc1", SourceAway: &since}, {Name: "dc2"}},
+			})
 		}
 	}))
 	t.Cleanup(srv.Close)

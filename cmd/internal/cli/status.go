@@ -105,7 +105,14 @@ func needsAttention(p control.Partition) bool {
 }
 
 func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, asJSON bool) error {
-	got := fullStatus{Verdict: o.Verdict, Switches: o.Switches, Drills: o.Drills, Clusters: o.Clusters, Waves: o.Waves, Partitions: []control.Partition{}}
+	got := fullStatus{
+		Verdict:    o.Verdict,
+		Switches:   o.Switches,
+		Drills:     o.Drills,
+		Clusters:   o.Clusters,
+		Waves:      o.Waves,
+		Partitions: []control.Partition{},
+	}
 	for _, path := range []string{"/v1/topics", "/v1/instances", "/v1/mirrors", "/v1/partitions"} {
 		if err := c.Get(cmd.Context(), path, nil, &got); err != nil {
 			return err
@@ -150,7 +157,8 @@ func allWell(topics, partitions int) problem.Text {
 	case partitions == 1:
 		return problem.Say("The partition needs no attention.")
 	case partitions == 0:
-		return problem.Say("No partition is mirrored: %s shows the topics that are left out, and %s what topics.include matches.", problem.Run("describe"), problem.Run("check"))
+		return problem.Say("No partition is mirrored: %s shows the topics that are left out, and %s what topics.include matches.",
+			problem.Run("describe"), problem.Run("check"))
 	}
 	return problem.Say("None of the %d partitions needs attention.", partitions)
 }

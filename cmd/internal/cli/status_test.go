@@ -21,7 +21,14 @@ func overviewOf(s verdict.State, troubles ...verdict.Trouble) *monitor.Overview 
 }
 
 func TestStatusExitCodes(t *testing.T) {
-	for state, want := range map[verdict.State]int{verdict.Ready: 0, verdict.NotNow: 4, verdict.SourceGone: 5, verdict.FailedOver: 6, verdict.Unknown: 7, "newer": 7} {
+	for state, want := range map[verdict.State]int{
+		verdict.Ready:      0,
+		verdict.NotNow:     4,
+		verdict.SourceGone: 5,
+		verdict.FailedOver: 6,
+		verdict.Unknown:    7,
+		"newer":            7,
+	} {
 		url, _ := answers(t, overviewOf(state))
 		for flags, want := range map[string]int{"": 0, "--json": 0, "--check": want, "--check --json": want} {
 			out, code := runCLI(t, strings.Fields("status --admin "+url+" "+flags)...)
@@ -50,10 +57,16 @@ func TestStatusOfAnOlderRelease(t *testing.T) {
 
 func TestStatusNamesCauseAndCommand(t *testing.T) {
 	url, _ := answers(t, overviewOf(verdict.NotNow, verdict.Trouble{
-		Blocks: true, Title: "2 partitions FAILED", Count: 2, Where: []string{"a-0"}, Cause: "no\x1b[2J\nway", Command: problem.Run("recover --all"),
+		Blocks:  true,
+		Title:   "2 partitions FAILED",
+		Count:   2,
+		Where:   []string{"a-0"},
+		Cause:   "no\x1b[2J\nway",
+		Command: problem.Run("recover --all"),
 	}))
 	out, _ := runCLI(t, "status", "--check", "--admin", url)
-	require.Contains(t, out, "the verdict\n\n✗ 2 partitions FAILED (a-0, …)\n  Cause: no [2J way\n  $ lockstep recover --all --admin "+url+"\n")
+	require.Contains(t, out,
+		"the verdict\n\n✗ 2 partitions FAILED (a-0, …)\n  Cause: no [2J way\n  $ lockstep recover --all --admin "+url+"\n")
 }
 
 func TestWatchOutlastsAnOutage(t *testing.T) {
@@ -83,7 +96,18 @@ func TestWatchOutlastsAnOutage(t *testing.T) {
 func TestAWavesLineClaimsOnlyWhatIsKnown(t *testing.T) {
 	o := overviewOf(verdict.Ready)
 	o.Waves = []monitor.Wave{
-		{Name: "far", Mirror: "dc1", On: "old", To: "new", Copy: monitor.Copied, LossSeconds: 42, LossRecords: 7, AtLeast: true, CanMove: monitor.No, Why: "it\nlags"},
+		{
+			Name:        "far",
+			Mirror:      "dc1",
+			On:          "old",
+			To:          "new",
+			Copy:        monitor.Copied,
+			LossSeconds: 42,
+			LossRecords: 7,
+			AtLeast:     true,
+			CanMove:     monitor.No,
+			Why:         "it\nlags",
+		},
 		{Name: "dc1", Mirror: "dc1", Copy: monitor.Copied, LossSeconds: -1, LossRecords: -1, CanMove: monitor.NotKnown},
 	}
 	url, _ := answers(t, o)

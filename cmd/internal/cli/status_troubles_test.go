@@ -61,11 +61,14 @@ func TestLedgerPolicyIsSetBack(t *testing.T) {
 		s.dst.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(r kmsg.Request) (kmsg.Response, error, bool) {
 			s.dst.KeepControl()
 			resp := r.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-			resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: ledger.Topic, ErrorCode: kerr.TopicAuthorizationFailed.Code}}
+			resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{
+				{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: ledger.Topic, ErrorCode: kerr.TopicAuthorizationFailed.Code},
+			}
 			return resp, nil, denied.Load()
 		})
 		s.start()
-		s.comesTo("status --check", exitNotNow, `^Not ready to fail over: ledger may lose entries;.*--alter --add-config cleanup.policy=compact\n`)
+		s.comesTo("status --check", exitNotNow,
+			`^Not ready to fail over: ledger may lose entries;.*--alter --add-config cleanup.policy=compact\n`)
 		denied.Store(false)
 		s.comesTo("status --check", 0, "has set that back")
 		require.Equal(t, "compact", s.dst.ledgerPolicy())
@@ -110,7 +113,8 @@ func TestVerdictNamesAMisspeltInclude(t *testing.T) {
 		s.startWithOneTopic()
 		s.src.create("payments-eu", 3)
 		s.save(`"t-.*"`, `"t-.*", "paymnets-.*"`)
-		out := s.comesTo("status --check", exitNotNow, `^Not ready to fail over: 1 expression of topics.include that may be misspelt;.*topic payments-eu is not mirrored`)
+		out := s.comesTo("status --check", exitNotNow,
+			`^Not ready to fail over: 1 expression of topics.include that may be misspelt;.*topic payments-eu is not mirrored`)
 		require.Contains(t, s.advice(out, "Cause"), "check")
 		checked, _ := s.run("check --json")
 		require.Contains(t, checked, `\"paymnets-.*\" of topics.include matches no topic`)

@@ -38,9 +38,13 @@ func addWaves(a *answer, all []monitor.Wave) {
 			name += " (the rest)"
 		}
 		could := printable(couldMove(w))
-		rows = append(rows, []string{printable(name), printable(cmp.Or(w.On, unknown)), waveLag(w), whoWasRefused(w.Refused), forPerson(a.cmd, could, 0, a.commands.In(could)...)})
+		rows = append(rows, []string{
+			printable(name), printable(cmp.Or(w.On, unknown)), waveLag(w),
+			whoWasRefused(w.Refused), forPerson(a.cmd, could, 0, a.commands.In(could)...),
+		})
 		for _, r := range w.Refused {
-			refused = append(refused, fmt.Sprintf("Client %s at %s was refused %s (%s) at %s.", problem.Name(r.Client, 100), r.Host, r.What, r.API, utc(r.At)))
+			refused = append(refused,
+				fmt.Sprintf("Client %s at %s was refused %s (%s) at %s.", problem.Name(r.Client, 100), r.Host, r.What, r.API, utc(r.At)))
 		}
 	}
 	widths := make([]int, len(rows[0]))

@@ -69,13 +69,18 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 	f.BoolVar(&v.lost, "lost", false, "the other cluster is gone: go on without it, and without the records that were not mirrored")
 	f.StringVarP(&v.req.Mirror, "mirror", "m", "", "move only the clients of this wave or mirror")
 	f.BoolVar(&v.check, "check", false, "only say whether the switch would work now")
-	f.BoolVar(&v.tryLogins, "try-logins", false, "with --check: close one connection of each user and library, and try its next login at the other cluster")
+	f.BoolVar(&v.tryLogins, "try-logins", false,
+		"with --check: close one connection of each user and library, and try its next login at the other cluster")
 	f.BoolVar(&v.req.Back, "back", false, "the same as --to source")
 	f.BoolVar(&v.req.SourceLost, "source-lost", false, "the same as --to destination --lost")
-	f.BoolVar(&v.req.DestinationLost, "destination-lost", false, "the same as --to source --lost; without clusters, it opens the front of one instance that has started while the destination is down")
-	f.BoolVar(&v.req.Force, "force", false, "go on despite writers past the front, groups that are not in step, and most checks that say no")
-	f.BoolVar(&v.req.AbortTransactions, "abort-transactions", false, "go on without the transactions that are still open after 5 s, or after a shorter --max-pause")
-	f.BoolVar(&v.req.DiscardLocal, "discard-local", false, "go back to a read_only cluster without the records that were written on the other one")
+	f.BoolVar(&v.req.DestinationLost, "destination-lost", false,
+		"the same as --to source --lost; without clusters, it opens the front of one instance that has started while the destination is down")
+	f.BoolVar(&v.req.Force, "force", false,
+		"go on despite writers past the front, groups that are not in step, and most checks that say no")
+	f.BoolVar(&v.req.AbortTransactions, "abort-transactions", false,
+		"go on without the transactions that are still open after 5 s, or after a shorter --max-pause")
+	f.BoolVar(&v.req.DiscardLocal, "discard-local", false,
+		"go back to a read_only cluster without the records that were written on the other one")
 	f.DurationVar(&v.maxPause, "max-pause", switchover.DefaultMaxPause, "give up when clients have waited this long; --lost ignores it")
 	f.DurationVar(&v.timeout, "timeout", 10*time.Minute, "how long to wait for the outcome; the attempt goes on afterwards")
 	jsonFlag(cmd, &v.json)
@@ -261,7 +266,9 @@ func (a *switchAttempt) follow(ctx context.Context) error {
 
 // lookAtClients renews the report while logins have yet to come to the new side, or a no about the clients was overruled.
 func (a *switchAttempt) lookAtClients(ctx context.Context) {
-	doubted := a.report.Check != nil && slices.ContainsFunc(a.report.Check.Gates, func(g switchover.Gate) bool { return g.Level == switchover.No && needs.IsGate(g.Name) })
+	doubted := a.report.Check != nil && slices.ContainsFunc(a.report.Check.Gates, func(g switchover.Gate) bool {
+		return g.Level == switchover.No && needs.IsGate(g.Name)
+	})
 	ctx, cancel := context.WithTimeout(ctx, switchArrival)
 	defer cancel()
 	for r := &a.report; r.Outcome == switchover.Switched && (r.Awaited > 0 || doubted) && backoff.Sleep(a.cmd.Context(), 4*switchPoll); {
@@ -280,7 +287,12 @@ func (a *switchAttempt) ask(ctx context.Context) (r switchover.Report, err error
 	ctx, cancel := context.WithTimeout(ctx, switchSilence)
 	defer cancel()
 	if a.cmd.Context().Err() != nil && !a.cancelled {
-		err = a.client.Post(ctx, switchover.PathCancel, switchover.Cancel{Mirror: a.report.Mirror, Attempt: a.report.Attempt, To: a.report.To, By: a.req.By}, &r)
+		err = a.client.Post(ctx, switchover.PathCancel, switchover.Cancel{
+			Mirror:  a.report.Mirror,
+			Attempt: a.report.Attempt,
+			To:      a.report.To,
+			By:      a.req.By,
+		}, &r)
 		a.cancelled = err == nil
 		if a.cancelled {
 			return r, nil
@@ -309,7 +321,8 @@ func (a *switchAttempt) show(line string) {
 }
 
 func (a *switchAttempt) unknown(why error) error {
-	text := problem.Say("lockstep: the outcome of the switch is not known: %v. %s at any instance tells where the clients are.", why, problem.Run("status"))
+	text := problem.Say("lockstep: the outcome of the switch is not known: %v. %s at any instance tells where the clients are.",
+		why, problem.Run("status"))
 	fmt.Fprintln(a.cmd.ErrOrStderr(), printable(withFlags(a.cmd, text)))
 	return &saidError{code: exitTimedOut}
 }

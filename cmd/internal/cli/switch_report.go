@@ -57,7 +57,10 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 		a.list(markBad, []string{a.commands.Sprintf("%s: %s", p.Cause, p.ToDo())})
 	}
 	if r.Awaited > 0 {
-		a.list(markWarning, []string{a.commands.Sprintf("the destination has yet to see %s of the clients; %s names any that it refuses", plural.Of(r.Awaited, "login"), problem.Run("status"))})
+		a.list(markWarning, []string{
+			a.commands.Sprintf("the destination has yet to see %s of the clients; %s names any that it refuses",
+				plural.Of(r.Awaited, "login"), problem.Run("status")),
+		})
 	}
 	if lost && r.Outcome == switchover.Switched {
 		addFailover(a, r)
@@ -150,12 +153,14 @@ func whatClientsSaw(r *switchover.Report) (s string) {
 	case c == nil:
 		return s + "The number of connections that moved is not known, because an instance did not report it."
 	}
-	s += fmt.Sprintf("%d of %s moved, and the longest wait was %s.", c.Moved, plural.Of(c.Connections, "connection"), inMillis(c.LongestWaitMillis))
+	s += fmt.Sprintf("%d of %s moved, and the longest wait was %s.",
+		c.Moved, plural.Of(c.Connections, "connection"), inMillis(c.LongestWaitMillis))
 	if c.Moved < c.Connections {
 		s += " The rest had not reached a broker yet, so they did not have to move."
 	}
 	if c.Unread > 0 {
-		s += fmt.Sprintf(" Clients did not read %s, so a producer that is not idempotent may write those records twice.", plural.Of(c.Unread, "answer"))
+		s += fmt.Sprintf(" Clients did not read %s, so a producer that is not idempotent may write those records twice.",
+			plural.Of(c.Unread, "answer"))
 	}
 	return s
 }

@@ -62,7 +62,13 @@ func attemptIn(state string, outcome switchover.Outcome, why string) switchover.
 func TestSwitchCheck(t *testing.T) {
 	check := switchover.Check{Verdict: "Ready to switch: no, because it is paused.", Gates: []switchover.Gate{
 		{Name: "source", Level: switchover.OK, Text: "it\x1b\nanswers"},
-		{Name: "partitions", Level: switchover.No, Text: "it is paused", Remedy: "run `lockstep resume --all`", Commands: problem.Commands{problem.Run("resume --all")}},
+		{
+			Name:     "partitions",
+			Level:    switchover.No,
+			Text:     "it is paused",
+			Remedy:   "run `lockstep resume --all`",
+			Commands: problem.Commands{problem.Run("resume --all")},
+		},
 	}}
 	r := runSwitch(t, "--check --back --discard-local", false, check)
 	require.Equal(t, exitFailed, r.code)
@@ -112,7 +118,12 @@ func TestSwitchOutcomes(t *testing.T) {
 	}{
 		{"", []any{done}, 0, "because an instance did not report it"},
 		{"", []any{attemptIn("FREE", switchover.Refused, "it lags")}, exitFailed, "Refused: it lags. Nothing was changed."},
-		{"", []any{running, writer}, exitFailed, "Given up: somebody writes. The clients of dc1 stay on the source.\n✗ Topic orders grew by 3 offsets (30.0 a second) past the front."},
+		{
+			"",
+			[]any{running, writer},
+			exitFailed,
+			"Given up: somebody writes. The clients of dc1 stay on the source.\n✗ Topic orders grew by 3 offsets (30.0 a second) past the front.",
+		},
 		{"", []any{nil}, exitTimedOut, "not known"},
 		{"", []any{running, later}, exitTimedOut, "another attempt has begun"},
 		{"--timeout 200ms", []any{running}, exitTimedOut, "not known"},

@@ -26,7 +26,10 @@ func TestTablesFitTheTerminal(t *testing.T) {
 			}
 			return r
 		}, s))
-		for _, w := range []string{"MIRROR", "DESTINATION", "OFFSET", "orders", "payments-of-the-last-year", "1234567890123", "168", "FAILED", "LOG_ALIGNMENT", "refused:", "127.0.0.1:10102:"} {
+		for _, w := range []string{
+			"MIRROR", "DESTINATION", "OFFSET", "orders", "payments-of-the-last-year",
+			"1234567890123", "168", "FAILED", "LOG_ALIGNMENT", "refused:", "127.0.0.1:10102:",
+		} {
 			require.Contains(t, words, w, "width %d:\n%s", width, s)
 		}
 	}

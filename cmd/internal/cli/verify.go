@@ -81,7 +81,8 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 	f.IntVar(&v.opts.Parallel, "parallel", 4, "partitions compared at a time")
 	f.StringVar(&v.opts.Resume, "resume", "", "file that records the progress; it is created if it doesn't exist")
 	f.BoolVar(&v.opts.CaughtUp, "caught-up", false, "compare up to the source's end: a destination that lags is different")
-	f.IntVar(&v.opts.MaxKeys, "max-keys", 1_000_000, "most keys of a compacted partition in memory; if there are more, it is read several times")
+	f.IntVar(&v.opts.MaxKeys, "max-keys", 1_000_000,
+		"most keys of a compacted partition in memory; if there are more, it is read several times")
 	f.DurationVar(&v.opts.Patience, "patience", 30*time.Second, "how long to retry a partition that can't be read")
 	f.BoolVarP(&v.quiet, "quiet", "q", false, "no progress bar; it is only shown on a terminal")
 	jsonFlag(cmd, &v.json)
@@ -93,9 +94,11 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 // proxyFlags adds the flags that say how to reach the proxy as a client.
 func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 	f := cmd.Flags()
-	f.StringArrayVar(&w.Bootstrap, "destination", nil, "host:port of the destination's proxy; repeat it for several; default: the first listener that is no front, or else a proxy within this command")
+	f.StringArrayVar(&w.Bootstrap, "destination", nil,
+		"host:port of the destination's proxy; repeat it for several; default: the first listener that is no front, or else a proxy within this command")
 	f.BoolVar(&w.TLS, "destination-tls", false, "use TLS to --destination; for the configuration's listener, its own setting applies")
-	f.StringVar(&w.CAFile, "destination-ca", "", "PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")
+	f.StringVar(&w.CAFile, "destination-ca", "",
+		"PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")
 	f.StringVar(&w.CertFile, "destination-cert", "", "PEM file with a client certificate; needs --destination-key")
 	f.StringVar(&w.KeyFile, "destination-key", "", "PEM file with its key")
 	f.StringVar(&w.Name, "destination-name", "", "name to verify in the certificate; default: the host dialled")
@@ -185,7 +188,8 @@ type verifyBar struct {
 func (b *verifyBar) tell(p verify.Progress) {
 	if b.bar == nil {
 		b.bar = progressbar.NewOptions64(max(p.Total, 1), progressbar.OptionSetWriter(b.to), progressbar.OptionSetDescription("comparing"),
-			progressbar.OptionSetWidth(10), progressbar.OptionShowCount(), progressbar.OptionShowIts(), progressbar.OptionSetItsString("offsets"),
+			progressbar.OptionSetWidth(10), progressbar.OptionShowCount(),
+			progressbar.OptionShowIts(), progressbar.OptionSetItsString("offsets"),
 			progressbar.OptionThrottle(200*time.Millisecond), progressbar.OptionClearOnFinish())
 	}
 	b.bar.Describe(fmt.Sprintf("%d MiB", p.Bytes>>20))
@@ -239,7 +243,8 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 			notes = append(notes, fmt.Sprintf("compacted: compared by last value per key, %s on one side only", plural.Of(p.OneSided, "record")))
 		}
 		rows = append(rows, table.Row{
-			p.Topic, partitionNumber(p.Partition), p.Outcome, p.From, p.To, p.Records, fmt.Sprintf("%d / %d", p.ByBatch, p.ByRecord), p.Epochs, strings.Join(notes, "; "),
+			p.Topic, partitionNumber(p.Partition), p.Outcome, p.From, p.To, p.Records,
+			fmt.Sprintf("%d / %d", p.ByBatch, p.ByRecord), p.Epochs, strings.Join(notes, "; "),
 		})
 	}
 	result := "Not everything could be compared"
@@ -249,7 +254,8 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 	case verify.Different:
 		result = "The two sides differ in " + someOf(different)
 	}
-	a := newAnswer(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.", result, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)
+	a := newAnswer(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.",
+		result, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)
 	a.commands.Add(commands...)
 	a.some(len(differences), mostDifferences, func(i int) {
 		for line := range strings.SplitSeq(markBad+" "+differences[i].String(), "\n") {
@@ -257,7 +263,9 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 		}
 	})
 	if a.wide {
-		a.table(table.Row{"topic", "partition", "outcome", "from", "to", "records", "batches whole / by records", "epochs", "notes"}, rows, 9)
+		a.table(table.Row{
+			"topic", "partition", "outcome", "from", "to", "records", "batches whole / by records", "epochs", "notes",
+		}, rows, 9)
 	} else {
 		a.listAlike(markBad, failures)
 		a.listAlike(markWarning, remarks)

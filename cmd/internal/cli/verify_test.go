@@ -62,7 +62,14 @@ mirrors: [{name: dc1, source: {bootstrap: [%q]}, topics: {include: [".*"]}}]
 		require.NoError(t, json.NewDecoder(strings.NewReader(out)).Decode(&r))
 		require.Equal(t, verify.KindValue, r.Partitions[0].Difference.Kind)
 
-		for _, bad := range [][]string{{"--topic", "none"}, {"--mirror", "dc2"}, {"--regex", "("}, {"--rate", "fast"}, {"--parallel", "-1"}, {"--regex", "none"}} {
+		for _, bad := range [][]string{
+			{"--topic", "none"},
+			{"--mirror", "dc2"},
+			{"--regex", "("},
+			{"--rate", "fast"},
+			{"--parallel", "-1"},
+			{"--regex", "none"},
+		} {
 			out, code = runCLI(t, append(args, bad...)...)
 			require.Equal(t, 2, code, out)
 		}

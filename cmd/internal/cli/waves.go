@@ -52,7 +52,8 @@ The proposal rests on what the fronts have seen. They watch from --watch on, and
 	}
 	to.flags(cmd)
 	cmd.Flags().StringVarP(&watch.Mirror, "mirror", "m", "", "only this mirror")
-	cmd.Flags().BoolVar(&watch.On, "watch", false, "let the fronts begin to note what their clients write and read; --watch=false ends that, and forgets it")
+	cmd.Flags().BoolVar(&watch.On, "watch", false,
+		"let the fronts begin to note what their clients write and read; --watch=false ends that, and forgets it")
 	jsonFlag(cmd, &asJSON)
 	return cmd
 }
@@ -62,9 +63,11 @@ func printProposals(cmd *cobra.Command, all []switchover.Proposal) (err error) {
 		switch {
 		case err != nil:
 		case !p.Watching:
-			err = newAnswer(cmd, "The fronts of mirror %s don't note what their clients do; %s begins that.", p.Mirror, problem.Run("waves --watch")).print()
+			err = newAnswer(cmd, "The fronts of mirror %s don't note what their clients do; %s begins that.",
+				p.Mirror, problem.Run("waves --watch")).print()
 		case cmd.Flags().Changed("watch"):
-			err = newAnswer(cmd, "The fronts of mirror %s are watching. When every job has run once, %s proposes the waves.", p.Mirror, problem.Run("waves")).print()
+			err = newAnswer(cmd, "The fronts of mirror %s are watching. When every job has run once, %s proposes the waves.",
+				p.Mirror, problem.Run("waves")).print()
 		default:
 			_, err = io.WriteString(verbatim(cmd.OutOrStdout()), proposalText(cmd, &p))
 		}
@@ -125,14 +128,16 @@ func remarksOn(w *waves.Planned) (all []string) {
 		if h.Topic != "" {
 			holder = "topic " + h.Topic
 		}
-		all = append(all, fmt.Sprintf("These %d applications must move together. Without %s, the largest part would have %d.", len(w.Applications), holder, h.Largest))
+		all = append(all, fmt.Sprintf("These %d applications must move together. Without %s, the largest part would have %d.",
+			len(w.Applications), holder, h.Largest))
 	}
 	for _, a := range w.Applications {
 		for _, id := range a.Vague {
 			all = append(all, fmt.Sprintf("The clients called %s on several hosts can't be told apart: give them ids, or select them by subjects or networks.", problem.Quoted(id)))
 		}
 		if a.Asleep {
-			all = append(all, fmt.Sprintf("No front has seen group %s, so its client id is a guess. Leave it out if it no longer runs.", problem.Quoted(a.Groups[0])))
+			all = append(all, fmt.Sprintf("No front has seen group %s, so its client id is a guess. Leave it out if it no longer runs.",
+				problem.Quoted(a.Groups[0])))
 		}
 	}
 	return all

@@ -43,7 +43,8 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 			var r keeper.LiftReport
 			switch err := c.Post(cmd.Context(), keeper.PathLift, req, &r); {
 			case errors.Is(err, admin.ErrNoRoute):
-				return problem.Errorf("that instance runs an earlier release: name another with --admin, or run the command that %s gives (%w)", problem.Run("status"), err)
+				return problem.Errorf("that instance runs an earlier release: name another with --admin, or run the command that %s gives (%w)",
+					problem.Run("status"), err)
 			case err != nil:
 				return err
 			case asJSON:
@@ -65,7 +66,8 @@ func liftAnswer(cmd *cobra.Command, r *keeper.LiftReport, ended bool) *answer {
 	for _, c := range r.Clusters {
 		switch {
 		case ended && c.Lifted:
-			a.say("Ending: the topics on %s are protected again when %s has caught up. %s says when that is.", c.Name, c.Other, problem.Run("status"))
+			a.say("Ending: the topics on %s are protected again when %s has caught up. %s says when that is.",
+				c.Name, c.Other, problem.Run("status"))
 		case ended:
 			a.say("The hold on %s is not lifted.", c.Name)
 		default:
@@ -80,7 +82,8 @@ func sayLifted(a *answer, c keeper.LiftedCluster) {
 	a.say("Lifted: the clients on %s go on without %s. If %[1]s is lost now, it can take acknowledged records along.", c.Name, c.Other)
 	switch {
 	case !c.Until.IsZero():
-		a.say("Protection returns after %s, when %s has caught up. %s brings it back earlier.", utc(c.Until), c.Other, problem.Run("lift --end"))
+		a.say("Protection returns after %s, when %s has caught up. %s brings it back earlier.",
+			utc(c.Until), c.Other, problem.Run("lift --end"))
 	case c.OtherAnswers:
 		a.entry(markWarning, a.commands.Sprintf("Cluster %s answers, so the lift ends within seconds for each partition whose copy goes on. Before maintenance, run %s",
 			c.Other, problem.Run("lift --for 2h")))
@@ -88,6 +91,7 @@ func sayLifted(a *answer, c keeper.LiftedCluster) {
 		a.say("Protection returns by itself when %s has caught up.", c.Other)
 	}
 	if !c.OtherAnswers {
-		a.entry(markWarning, keeper.MayHaveFailedOver(sites.Way{From: c.Name, To: c.Other})+" In that case, take this site out of the clients' address")
+		a.entry(markWarning, keeper.MayHaveFailedOver(sites.Way{From: c.Name, To: c.Other})+
+			" In that case, take this site out of the clients' address")
 	}
 }

@@ -84,14 +84,17 @@ func (s *Service) Case(mirror string) needs.Case {
 // caseOf needs mu.
 func (s *Service) caseOf(mirror string, all needs.Seen, now time.Time) needs.Case {
 	mirrors := s.o.Mirrors()
-	c := needs.Case{Now: now, Mirror: mirror, To: s.o.Side, Silent: s.o.View.SilentAt(), Offers: s.offers[mirror], Copied: func(topic string) bool {
-		for _, m := range mirrors {
-			if m.Whole(topic) {
-				return true
+	c := needs.Case{
+		Now: now, Mirror: mirror, To: s.o.Side, Silent: s.o.View.SilentAt(),
+		Offers: s.offers[mirror], Copied: func(topic string) bool {
+			for _, m := range mirrors {
+				if m.Whole(topic) {
+					return true
+				}
 			}
-		}
-		return false
-	}}
+			return false
+		},
+	}
 	if m := mirrors[mirror]; m != nil {
 		c.Seen = all.Of(mirror, m.Waves)
 	}

@@ -83,9 +83,13 @@ func (s *Service) followTrials(ctx context.Context) {
 }
 
 func (s *Service) beginTrial(ctx context.Context, mirror string) (end func()) {
-	s.o.Logger.Info("an operator has the clients' logins tried at the other cluster, which closes one connection of each user and library", "mirror", mirror)
+	s.o.Logger.Info("an operator has the clients' logins tried at the other cluster, which closes one connection of each user and library",
+		"mirror", mirror)
 	ctx, cancel := context.WithTimeout(ctx, trialLimit)
 	var wg sync.WaitGroup
 	wg.Go(func() { s.o.TryLogins(ctx, mirror) })
-	return func() { cancel(); wg.Wait() }
+	return func() {
+		cancel()
+		wg.Wait()
+	}
 }

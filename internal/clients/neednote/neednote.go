@@ -122,5 +122,7 @@ func Read(v *ledger.View, self string, now time.Time) needs.Seen {
 // Has reports whether the ledger has a note of an instance's newest process.
 func Has(v *ledger.View, instance string) bool {
 	s, _ := note.Shared(v, instance) // one that can't be read is replaced
-	return s != nil && !slices.ContainsFunc(v.Instances(), func(i *ledger.Instance) bool { return i.ID == instance && s.At.Before(i.Started) })
+	return s != nil && !slices.ContainsFunc(v.Instances(), func(i *ledger.Instance) bool {
+		return i.ID == instance && s.At.Before(i.Started)
+	})
 }

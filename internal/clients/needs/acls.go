@@ -149,7 +149,9 @@ func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
 
 // rights names each use that no ACL of the destination allows.
 func (j *judge) rights() {
-	uses := where(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool { return !strings.HasPrefix(r.Name, ByID) })
+	uses := where(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool {
+		return !strings.HasPrefix(r.Name, ByID)
+	})
 	to := j.Destination.Rights
 	if to == nil {
 		j.unreadRights(where(uses, j.current))
@@ -165,7 +167,8 @@ func (j *judge) rights() {
 		why, grant := "the ACLs there don't give "+j.lacking(rows), j.grant(rows[0])
 		switch a {
 		case notCopied:
-			j.unmet(GateRights, what, rows, why, "Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
+			j.unmet(GateRights, what, rows, why,
+				"Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
 		case wasOpen:
 			j.unmet(GateRights, what, rows, why+", which only the source allows without an ACL ("+AllowEveryone+")", grantEach, grant)
 		case wasOutside:
@@ -187,7 +190,8 @@ func (j *judge) rights() {
 
 func (j *judge) unreadRights(rows []Row) {
 	if len(rows) > 0 {
-		j.notKnown(GateRights, UnknownRights, "the destination may refuse "+who(rows)+", because its ACLs could not be read", "Make sure that they cover every client.", nil)
+		j.notKnown(GateRights, UnknownRights, "the destination may refuse "+who(rows)+", because its ACLs could not be read",
+			"Make sure that they cover every client.", nil)
 	}
 }
 

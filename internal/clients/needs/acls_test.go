@@ -18,7 +18,12 @@ func TestAUseThatNoACLOfTheDestinationAllowsIsNeverProven(t *testing.T) {
 	}
 	allowing := func(principal string) *Rights {
 		return &Rights{true, []kadm.DescribedACL{{
-			Principal: principal, Host: "*", Type: kmsg.ACLResourceTypeTopic, Name: "orders", Operation: kadm.OpAll, Permission: kmsg.ACLPermissionTypeAllow,
+			Principal:  principal,
+			Host:       "*",
+			Type:       kmsg.ACLResourceTypeTopic,
+			Name:       "orders",
+			Operation:  kadm.OpAll,
+			Permission: kmsg.ACLPermissionTypeAllow,
 		}}}
 	}
 	listed := []string{""} // Kafka hides the value
@@ -32,24 +37,26 @@ func TestAUseThatNoACLOfTheDestinationAllowsIsNeverProven(t *testing.T) {
 		from, to cluster
 		want     string
 	}{
-		"only the source is open":            {app, open, closed, no},
-		"whoever the client is":              {kerberos, open, closed, no},
-		"the destination shows a false":      {app, open, cluster{rights: closed.rights, everyone: []string{"false"}}, no},
-		"another's ACL closes the topic":     {app, open, openToOthers, no},
-		"that ACL may be the client's":       {kerberos, open, openToOthers, unknown},
-		"both may be open":                   {app, open, open, unknown},
-		"the destination hides its configs":  {app, open, cluster{rights: closed.rights, hidden: true}, unknown},
-		"a super user":                       {app, closed, closed, unknown},
-		"one beside an open source":          {app, openToOthers, closed, unknown},
-		"the source's ACLs can't be read":    {app, cluster{}, closed, unknown},
-		"the destination's can't":            {app, open, cluster{}, unknown},
-		"no authorizer at the source":        {app, cluster{rights: &Rights{}}, closed, no},
-		"that, and an open destination":      {app, cluster{rights: &Rights{}}, open, unknown},
-		"that, and another's ACL":            {app, cluster{rights: &Rights{}}, openToOthers, no},
-		"a principal that no front can tell": {kerberos, cluster{rights: allowing("User:app")}, cluster{rights: allowing("User:app")}, unknown},
-		"the right was granted":              {app, open, cluster{rights: allowing("User:app")}, proven},
-		"it was granted to all":              {kerberos, open, cluster{rights: allowing("User:*")}, proven},
-		"the destination checks no rights":   {app, closed, cluster{rights: &Rights{}}, proven},
+		"only the source is open":           {app, open, closed, no},
+		"whoever the client is":             {kerberos, open, closed, no},
+		"the destination shows a false":     {app, open, cluster{rights: closed.rights, everyone: []string{"false"}}, no},
+		"another's ACL closes the topic":    {app, open, openToOthers, no},
+		"that ACL may be the client's":      {kerberos, open, openToOthers, unknown},
+		"both may be open":                  {app, open, open, unknown},
+		"the destination hides its configs": {app, open, cluster{rights: closed.rights, hidden: true}, unknown},
+		"a super user":                      {app, closed, closed, unknown},
+		"one beside an open source":         {app, openToOthers, closed, unknown},
+		"the source's ACLs can't be read":   {app, cluster{}, closed, unknown},
+		"the destination's can't":           {app, open, cluster{}, unknown},
+		"no authorizer at the source":       {app, cluster{rights: &Rights{}}, closed, no},
+		"that, and an open destination":     {app, cluster{rights: &Rights{}}, open, unknown},
+		"that, and another's ACL":           {app, cluster{rights: &Rights{}}, openToOthers, no},
+		"a principal that no front can tell": {
+			kerberos, cluster{rights: allowing("User:app")}, cluster{rights: allowing("User:app")}, unknown,
+		},
+		"the right was granted":            {app, open, cluster{rights: allowing("User:app")}, proven},
+		"it was granted to all":            {kerberos, open, cluster{rights: allowing("User:*")}, proven},
+		"the destination checks no rights": {app, closed, cluster{rights: &Rights{}}, proven},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene()
@@ -87,9 +94,12 @@ func TestUnknowns(t *testing.T) {
 		want []string
 		play func(*scene)
 	}{
-		"an untried login":          {[]string{UnknownLogins}, func(s *scene) { s.logsIn(login) }},
-		"a tried one":               {nil, func(s *scene) { s.logsIn(login); s.tried(login, "") }},
-		"one that can't be tried":   {[]string{UnknownLogins}, func(s *scene) { s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: "GSSAPI"}}) }},
+		"an untried login": {[]string{UnknownLogins}, func(s *scene) { s.logsIn(login) }},
+		"a tried one":      {nil, func(s *scene) { s.logsIn(login); s.tried(login, "") }},
+		"one that can't be tried": {
+			[]string{UnknownLogins},
+			func(s *scene) { s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: "GSSAPI"}}) },
+		},
 		"a login and a right":       {[]string{UnknownLogins, UnknownRights}, func(s *scene) { s.logsIn(login); superUser(s) }},
 		"a right of last week":      {nil, func(s *scene) { superUser(s); s.pass(100 * time.Hour) }},
 		"a hidden limit":            {[]string{unknownLimits}, func(s *scene) { s.uses(Need{Kind: TransactionTimeout, Value: 3600000}) }},

@@ -34,7 +34,8 @@ func (j *judge) protocols() {
 		to := &j.Destination
 		switch {
 		case !to.Has(p.heartbeat):
-			j.unmet(GateMembers, what, rows, "the brokers there lack the "+p.name+" protocol", "Upgrade them, or give those consumers group.protocol=classic, which share groups lack.", nil)
+			j.unmet(GateMembers, what, rows, "the brokers there lack the "+p.name+" protocol",
+				"Upgrade them, or give those consumers group.protocol=classic, which share groups lack.", nil)
 		case to.LacksFeature(p.feature):
 			j.unmet(GateMembers, what, rows, off, "Switch it on.", to.Tool("kafka-features.sh", "upgrade", "--feature", p.feature+"=1"))
 		case p.name != "share" && slices.ContainsFunc(to.Settings[key].Values, func(v string) bool { return v != "" && !lists(v, p.name) }):
@@ -78,10 +79,14 @@ func (j *judge) versions() {
 			young = append(young, r)
 		}
 	}
-	j.unmet(GateVersions, what, old, "the brokers there no longer have "+versionsOf(old), "Upgrade the library, or raise the version of Kafka that it is configured for.", nil)
-	j.unmet(GateVersions, what, young, "the library sends "+versionsOf(young)+" without asking, and the brokers there have only older versions", "Configure the library for the destination's version of Kafka, or upgrade the brokers.", nil)
+	j.unmet(GateVersions, what, old, "the brokers there no longer have "+versionsOf(old),
+		"Upgrade the library, or raise the version of Kafka that it is configured for.", nil)
+	j.unmet(GateVersions, what, young,
+		"the library sends "+versionsOf(young)+" without asking, and the brokers there have only older versions",
+		"Configure the library for the destination's version of Kafka, or upgrade the brokers.", nil)
 	if len(lacking) > 0 { // every cluster that Lockstep runs on has what producers and consumers need, so these are administrators
-		j.warn(GateVersions, "the destination lacks "+versionsOf(lacking)+", as used by "+who(lacking), "Upgrade its brokers if that is needed.", nil)
+		j.warn(GateVersions, "the destination lacks "+versionsOf(lacking)+", as used by "+who(lacking),
+			"Upgrade its brokers if that is needed.", nil)
 	}
 	if len(old)+len(young) > 0 {
 		return

@@ -107,7 +107,9 @@ func (j *judge) settings() {
 		there, shown := to.worst(r)
 		if !shown {
 			if rows, does, _ := j.refusedBy(r, r.usual); len(rows) > 0 {
-				j.notKnown(GateSettings, unknownLimits, "it is not known whether the destination allows "+does+", as used by "+who(rows)+", because its brokers hide "+r.key, "Ask whoever runs it.", nil)
+				j.notKnown(GateSettings, unknownLimits,
+					"it is not known whether the destination allows "+does+", as used by "+who(rows)+", because its brokers hide "+r.key,
+					"Ask whoever runs it.", nil)
 			} else if known && to.Settings != nil {
 				hidden = append(hidden, r.key)
 			}
@@ -118,21 +120,25 @@ func (j *judge) settings() {
 			command := problem.Command(nil)
 			if to.Settings[r.key].Dynamic {
 				remedy = "Change the clients, or the setting."
-				command = to.Tool("kafka-configs.sh", "--alter", "--entity-type", "brokers", "--entity-default", "--add-config", r.key+"=["+wanted+"]")
+				command = to.Tool("kafka-configs.sh", "--alter", "--entity-type",
+					"brokers", "--entity-default", "--add-config", r.key+"=["+wanted+"]")
 			}
-			j.unmet(GateSettings, "clients because of "+r.key, rows, "the brokers there have "+r.key+"="+show(there)+", which rules out "+does, remedy, command)
+			j.unmet(GateSettings, "clients because of "+r.key, rows,
+				"the brokers there have "+r.key+"="+show(there)+", which rules out "+does, remedy, command)
 		} else if known && r.worse(there, here) {
 			differences[r.gate] = append(differences[r.gate], r.key+" is "+show(there)+" in place of "+show(here))
 		}
 	}
 	if d := differences[""]; len(d) > 0 {
-		j.warn(GateSettings, "no client was seen to depend on these settings of the destination: "+listed(d), "Give its brokers the source's values if you are not sure.", nil)
+		j.warn(GateSettings, "no client was seen to depend on these settings of the destination: "+listed(d),
+			"Give its brokers the source's values if you are not sure.", nil)
 	}
 	if d := differences[GateSafety]; len(d) > 0 {
 		j.warn(GateSafety, "the destination's brokers keep data less safely, because "+listed(d), "Give them the source's values.", nil)
 	}
 	if len(hidden) > 0 {
-		j.warn(GateSettings, "it is not known how the destination compares in "+some("setting", hidden)+", which it hides or lacks", "Ask whoever runs it.", nil)
+		j.warn(GateSettings, "it is not known how the destination compares in "+some("setting", hidden)+", which it hides or lacks",
+			"Ask whoever runs it.", nil)
 	}
 }
 
@@ -140,13 +146,15 @@ func (j *judge) settings() {
 func (j *judge) topics() {
 	to := &j.Destination
 	wide := where(j.needs[Replicas], func(r Row) bool { return int(r.Value) > to.Brokers })
-	j.unmet(GateSettings, "new topics", wide, "new topics are to have more replicas than the "+plural.Of(to.Brokers, "broker")+" there can hold",
+	j.unmet(GateSettings, "new topics", wide,
+		"new topics are to have more replicas than the "+plural.Of(to.Brokers, "broker")+" there can hold",
 		"Add brokers, or lower the clients' replication factor.", nil)
 	left := where(slices.Concat(j.needs[Writes], j.needs[Reads]), func(r Row) bool {
 		_, here := j.Source.Topics[r.Name]
 		_, there := to.Topics[r.Name]
 		return here && !there && !j.Copied(r.Name)
 	})
-	j.unmet(GateTopics, "clients whose topics it lacks", left, "the brokers there lack "+some("topic", namesOf(left))+", which no mirror selects",
+	j.unmet(GateTopics, "clients whose topics it lacks",
+		left, "the brokers there lack "+some("topic", namesOf(left))+", which no mirror selects",
 		"Select each with topics.include and topics.exclude, or create it there if it may begin empty.", nil)
 }

@@ -35,7 +35,13 @@ const autoCreate = "auto.create.topics.enable"
 func rules() []rule {
 	const noLimit = "2147483647"
 	return slices.Concat([]rule{
-		{key: "transaction.max.timeout.ms", worse: lower, need: TransactionTimeout, usual: "900000", does: "a transaction.timeout.ms of %s"},
+		{
+			key:   "transaction.max.timeout.ms",
+			worse: lower,
+			need:  TransactionTimeout,
+			usual: "900000",
+			does:  "a transaction.timeout.ms of %s",
+		},
 		{key: "group.max.session.timeout.ms", worse: lower, need: SessionTimeout, usual: "1800000", does: "a session.timeout.ms of %s"},
 		{key: "group.min.session.timeout.ms", worse: higher, need: SessionTimeout, usual: "6000", does: "a session.timeout.ms of %s"},
 		{key: "group.consumer.assignors", worse: fewer, need: Assignor, usual: "uniform,range", does: "the assignor %s"},
@@ -44,7 +50,13 @@ func rules() []rule {
 		{key: "group.streams.max.size", worse: lower, need: Members, api: kmsg.StreamsGroupHeartbeat, usual: noLimit, does: "%s members"},
 		{key: "group.share.max.size", worse: lower, need: Members, api: kmsg.ShareGroupHeartbeat, usual: "200", does: "%s members"},
 		{key: "socket.request.max.bytes", worse: lower, need: RequestBytes, usual: "104857600", does: "requests of %s bytes or more"},
-		{key: "offset.metadata.max.bytes", worse: lower, need: CommitBytes, usual: "4096", does: "commits with %s bytes of metadata or more"},
+		{
+			key:   "offset.metadata.max.bytes",
+			worse: lower,
+			need:  CommitBytes,
+			usual: "4096",
+			does:  "commits with %s bytes of metadata or more",
+		},
 		{key: "delete.topic.enable", worse: off, need: Deletes, usual: "true", does: "the deletion of topics"},
 		// Managed clusters that hide this key mostly have it off.
 		{key: autoCreate, worse: off, need: Creates, usual: "false", does: "topics that are created on demand, such as %s"},
@@ -67,7 +79,8 @@ func rules() []rule {
 		alike("", narrower, "group.consumer.migration.policy"),
 		alike("", off, "log.cleaner.enable transaction.two.phase.commit.enable"),
 
-		alike(GateSafety, lower, `default.replication.factor log.cleaner.delete.retention.ms log.cleaner.min.compaction.lag.ms log.retention.bytes
+		alike(GateSafety, lower,
+			`default.replication.factor log.cleaner.delete.retention.ms log.cleaner.min.compaction.lag.ms log.retention.bytes
 			log.retention.ms min.insync.replicas offsets.retention.minutes offsets.topic.replication.factor share.coordinator.state.topic.min.isr
 			share.coordinator.state.topic.replication.factor transaction.state.log.min.isr transaction.state.log.replication.factor`),
 		alike(GateSafety, higher, "log.flush.interval.messages log.flush.interval.ms log.flush.scheduler.interval.ms"),

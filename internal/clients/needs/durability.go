@@ -44,10 +44,12 @@ func (j *judge) safety() {
 	from, to := &j.Source, &j.Destination
 	bared := func(both [2]Way) bool { return both[j.To.Other()].TLS && !both[j.To].TLS }
 	if len(j.Ways) == 0 && from.TLS && !to.TLS || slices.ContainsFunc(j.Ways, bared) {
-		j.warn(GateSafety, "the clients' records and logins would reach the destination without TLS", "Give Lockstep a listener of the destination that has TLS.", nil)
+		j.warn(GateSafety, "the clients' records and logins would reach the destination without TLS",
+			"Give Lockstep a listener of the destination that has TLS.", nil)
 	}
 	if from.Racks > 1 && to.Racks < min(from.Racks, 3) {
-		j.warn(GateSafety, fmt.Sprintf("the source spreads its replicas over %d racks, and the destination over %s", from.Racks, plural.Of(max(to.Racks, 1), "rack")),
+		j.warn(GateSafety, fmt.Sprintf("the source spreads its replicas over %d racks, and the destination over %s",
+			from.Racks, plural.Of(max(to.Racks, 1), "rack")),
 			"Set broker.rack on its brokers, and reassign the partitions.", nil)
 	}
 	if from.Keeping == nil || to.Keeping == nil {
@@ -58,7 +60,8 @@ func (j *judge) safety() {
 		return to.Topics[t].Replicas == 0 || to.Topics[t].Replicas >= from.Topics[t].Replicas
 	})
 	if len(thin) > 0 {
-		j.warn(GateSafety, fmt.Sprintf("the destination has fewer replicas of %s, such as %d in place of %d", some("topic", thin), to.Topics[thin[0]].Replicas, from.Topics[thin[0]].Replicas),
+		j.warn(GateSafety, fmt.Sprintf("the destination has fewer replicas of %s, such as %d in place of %d",
+			some("topic", thin), to.Topics[thin[0]].Replicas, from.Topics[thin[0]].Replicas),
 			"Add replicas with kafka-reassign-partitions.sh.", nil)
 	}
 	for _, r := range keeping() {
@@ -71,12 +74,14 @@ func (j *judge) safety() {
 			continue
 		}
 		t := weak[0]
-		cause := fmt.Sprintf("the destination keeps %s less safely, with %s=%s in place of %s", some("topic", weak), r.key, show(to.inForce(t, r.key)), show(from.inForce(t, r.key)))
+		cause := fmt.Sprintf("the destination keeps %s less safely, with %s=%s in place of %s",
+			some("topic", weak), r.key, show(to.inForce(t, r.key)), show(from.inForce(t, r.key)))
 		if r.key == "min.insync.replicas" && slices.Contains(thin, t) { // the source's value could stop all writes
 			j.warn(GateSafety, cause, "Raise it once the replicas are there.", nil)
 			continue
 		}
 		j.warn(GateSafety, cause, "Give each topic the source's value.",
-			to.Tool("kafka-configs.sh", "--alter", "--entity-type", "topics", "--entity-name", t, "--add-config", r.key+"="+from.inForce(t, r.key)))
+			to.Tool("kafka-configs.sh", "--alter", "--entity-type", "topics",
+				"--entity-name", t, "--add-config", r.key+"="+from.inForce(t, r.key)))
 	}
 }

@@ -152,7 +152,10 @@ func (j *judge) unmet(gate, what string, rows []Row, why, remedy string, command
 	if len(rows) == 0 {
 		return
 	}
-	f := Finding{Gate: gate, Problem: problem.Problem{Kind: KindUnmet, Title: "the destination would refuse " + what, Remedy: remedy, Command: command}}
+	f := Finding{
+		Gate:    gate,
+		Problem: problem.Problem{Kind: KindUnmet, Title: "the destination would refuse " + what, Remedy: remedy, Command: command},
+	}
 	if now := where(rows, j.current); len(now) > 0 {
 		rows, f.Blocks, f.Last = now, true, lastOf(now)
 	}
@@ -170,16 +173,23 @@ func (j *judge) warn(gate, cause, remedy string, command problem.Command) {
 
 // notKnown is warn for something that could not be found out, and that could stop clients.
 func (j *judge) notKnown(gate, unknown, cause, remedy string, command problem.Command) {
-	j.found = append(j.found, Finding{Gate: gate, Problem: problem.Problem{Unknown: unknown, Cause: cause, Remedy: remedy, Command: command}})
+	j.found = append(j.found, Finding{
+		Gate:    gate,
+		Problem: problem.Problem{Unknown: unknown, Cause: cause, Remedy: remedy, Command: command},
+	})
 }
 
 // gaps says what the fronts have not told.
 func (j *judge) gaps() {
 	if len(j.Seen.Silent) > 0 {
-		j.notKnown(GateSettings, unknownNeeds, "it is not known what the clients of "+some("instance", j.Seen.Silent)+" rely on", "Run the newest release on all instances.", nil)
+		j.notKnown(GateSettings, unknownNeeds, "it is not known what the clients of "+some("instance", j.Seen.Silent)+" rely on",
+			"Run the newest release on all instances.", nil)
 	}
 	if j.Now.Sub(j.Seen.Missed) <= waves.Recent {
-		p := problem.Problem{Unknown: unknownNeeds, Cause: "the clients use more topics, groups or logins than an instance notes, so only some were compared"}
+		p := problem.Problem{
+			Unknown: unknownNeeds,
+			Cause:   "the clients use more topics, groups or logins than an instance notes, so only some were compared",
+		}
 		p.Advise("Look at %s right after the switch.", problem.Run("status"))
 		j.found = append(j.found, Finding{Gate: GateSettings, Problem: p})
 	}

@@ -29,12 +29,23 @@ func newScene() *scene {
 			apis.ApiKeys = append(apis.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MaxVersion: newest})
 		})
 		return Offer{
-			Bootstrap: []string{name + ":9092"}, Brokers: 3, APIs: []*kmsg.ApiVersionsResponse{apis}, Settings: map[string]Setting{}, Rights: &Rights{},
-			Topics: map[string]Topic{"orders": {Replicas: 3}}, Keeping: &Keeping{Topics: map[string]map[string]string{"orders": {"cleanup.policy": "delete"}}},
+			Bootstrap: []string{name + ":9092"},
+			Brokers:   3,
+			APIs:      []*kmsg.ApiVersionsResponse{apis},
+			Settings:  map[string]Setting{},
+			Rights:    &Rights{},
+			Topics:    map[string]Topic{"orders": {Replicas: 3}},
+			Keeping: &Keeping{
+				Topics: map[string]map[string]string{"orders": {"cleanup.policy": "delete"}},
+			},
 		}
 	}
 	return &scene{id: "shop", Case: Case{
-		Now: time.Unix(1e9, 0), Mirror: "m", To: epoch.SideDestination, Offers: Offers{Source: offer("old"), Destination: offer("new")}, Copied: func(t string) bool { return t == "orders" },
+		Now:    time.Unix(1e9, 0),
+		Mirror: "m",
+		To:     epoch.SideDestination,
+		Offers: Offers{Source: offer("old"), Destination: offer("new")},
+		Copied: func(t string) bool { return t == "orders" },
 	}}
 }
 
@@ -96,7 +107,15 @@ func TestJudge(t *testing.T) {
 	nonce := Need{Kind: LogsIn, Login: app, Library: "librdkafka 2.6.0", Value: WrongNonce}
 	stricter := func(s *scene) { s.set(timeoutKey, "3600000", "3600000", "900000") }
 	acl := func(name string, p kmsg.ACLPermissionType) kadm.DescribedACL {
-		return kadm.DescribedACL{Principal: "User:app", Host: "*", Type: kmsg.ACLResourceTypeTopic, Name: name, Pattern: kadm.ACLPatternPrefixed, Operation: kadm.OpAll, Permission: p}
+		return kadm.DescribedACL{
+			Principal:  "User:app",
+			Host:       "*",
+			Type:       kmsg.ACLResourceTypeTopic,
+			Name:       name,
+			Pattern:    kadm.ACLPatternPrefixed,
+			Operation:  kadm.OpAll,
+			Permission: p,
+		}
 	}
 	allow := acl("ord", kmsg.ACLPermissionTypeAllow)
 	checked := func(acls ...kadm.DescribedACL) *Rights { return &Rights{true, acls} }
@@ -105,16 +124,30 @@ func TestJudge(t *testing.T) {
 		want string
 		play func(*scene)
 	}{
-		"equal clusters":         {nothing, func(s *scene) { s.set(timeoutKey, "3600000", "3600000"); s.uses(hour); s.uses(writes) }},
-		"a laxer one":            {nothing, func(s *scene) { s.set(timeoutKey, "900000", "3600000") }},
-		"one broker is stricter": {`^no: .*client "shop" at 10.0.0.1, .*=900000, .* of 3600000: set transaction.max.timeout.ms=3600000 `, func(s *scene) { stricter(s); s.uses(hour) }},
-		"nobody depends on it":   {`^warning: .*is 900000 in place of 3600000`, func(s *scene) { stricter(s); s.uses(Need{Kind: TransactionTimeout, Value: 900000}) }},
-		"a nightly job":          {`^no: .*last seen`, func(s *scene) { stricter(s); s.used(hour); s.pass(23 * time.Hour) }},
-		"a weekly job":           {`^warning: .*would refuse`, func(s *scene) { stricter(s); s.used(hour); s.pass(100 * time.Hour) }},
-		"the client was changed": {`^warning: `, func(s *scene) { stricter(s); s.used(hour); s.uses(Need{Kind: TransactionTimeout, Value: 1}) }},
-		"two share a client id":  {`^no: `, func(s *scene) { stricter(s); s.uses(hour); s.uses(Need{Kind: TransactionTimeout, Value: 1}) }},
-		"a hidden limit":         {`^warning: it is not known whether the destination allows .* by client "shop"`, func(s *scene) { s.uses(hour) }},
-		"a hidden setting":       {`^warning: it is not known .*num.partitions`, func(s *scene) { s.set("num.partitions", "3") }},
+		"equal clusters": {nothing, func(s *scene) { s.set(timeoutKey, "3600000", "3600000"); s.uses(hour); s.uses(writes) }},
+		"a laxer one":    {nothing, func(s *scene) { s.set(timeoutKey, "900000", "3600000") }},
+		"one broker is stricter": {
+			`^no: .*client "shop" at 10.0.0.1, .*=900000, .* of 3600000: set transaction.max.timeout.ms=3600000 `, func(s *scene) {
+				stricter(s)
+				s.uses(hour)
+			},
+		},
+		"nobody depends on it": {
+			`^warning: .*is 900000 in place of 3600000`, func(s *scene) {
+				stricter(s)
+				s.uses(Need{Kind: TransactionTimeout, Value: 900000})
+			},
+		},
+		"a nightly job": {`^no: .*last seen`, func(s *scene) { stricter(s); s.used(hour); s.pass(23 * time.Hour) }},
+		"a weekly job":  {`^warning: .*would refuse`, func(s *scene) { stricter(s); s.used(hour); s.pass(100 * time.Hour) }},
+		"the client was changed": {
+			`^warning: `, func(s *scene) { stricter(s); s.used(hour); s.uses(Need{Kind: TransactionTimeout, Value: 1}) },
+		},
+		"two share a client id": {`^no: `, func(s *scene) { stricter(s); s.uses(hour); s.uses(Need{Kind: TransactionTimeout, Value: 1}) }},
+		"a hidden limit": {
+			`^warning: it is not known whether the destination allows .* by client "shop"`, func(s *scene) { s.uses(hour) },
+		},
+		"a hidden setting": {`^warning: it is not known .*num.partitions`, func(s *scene) { s.set("num.partitions", "3") }},
 		"a short session": {`^no: .*session.timeout.ms of 3000`, func(s *scene) {
 			s.set("group.min.session.timeout.ms", "1000", "6000")
 			s.uses(Need{Kind: SessionTimeout, Value: 3000})
@@ -123,27 +156,50 @@ func TestJudge(t *testing.T) {
 			s.set("group.max.size", "100", "10")
 			s.Source.Groups = []Need{{Kind: Members, API: kmsg.Heartbeat.Int16(), Name: "g", Value: 11}}
 		}},
-		"assignors by class": {nothing, func(s *scene) { s.set("group.consumer.assignors", "org.apache.UniformAssignor", "uniform,range") }},
-		"topics on demand":   {`^no: .*such as orders: .*auto.create.topics.enable=true`, func(s *scene) { s.set(autoCreate, "true", "false"); s.uses(Need{Kind: Creates, Name: "orders"}) }},
-		"neither creates":    {nothing, func(s *scene) { s.set(autoCreate, "false", "false"); s.uses(Need{Kind: Creates, Name: "orders"}) }},
-		"too few brokers":    {`^no: .*more replicas`, func(s *scene) { s.uses(Need{Kind: Replicas, Value: 4}) }},
+		"assignors by class": {
+			nothing, func(s *scene) { s.set("group.consumer.assignors", "org.apache.UniformAssignor", "uniform,range") },
+		},
+		"topics on demand": {
+			`^no: .*such as orders: .*auto.create.topics.enable=true`, func(s *scene) {
+				s.set(autoCreate, "true", "false")
+				s.uses(Need{Kind: Creates, Name: "orders"})
+			},
+		},
+		"neither creates": {
+			nothing, func(s *scene) { s.set(autoCreate, "false", "false"); s.uses(Need{Kind: Creates, Name: "orders"}) },
+		},
+		"too few brokers": {`^no: .*more replicas`, func(s *scene) { s.uses(Need{Kind: Replicas, Value: 4}) }},
 		"a topic stays behind": {`^no: .*lack topic "audit"`, func(s *scene) {
 			s.Source.Topics["audit"] = Topic{ID: [16]byte{15: 1}}
 			s.uses(Need{Kind: Reads, Name: ByID + strings.Repeat("0", 31) + "1"})
 		}},
 
-		"a dropped version":    {`^no: .*no longer have Produce v2`, func(s *scene) { s.upgrade(); s.uses(Need{Kind: Speaks, Value: 2}) }},
-		"a negotiated version": {`^warning: only the source has Fetch after v12`, func(s *scene) { older(s); s.uses(Need{Kind: Speaks, API: 1, Value: 15}) }},
-		"a fixed version":      {`^no: .*Fetch v15 without asking`, func(s *scene) { older(s); s.uses(Need{Kind: Assumes, API: 1, Value: 15}) }},
-		"an old Fetch":         {`^warning: the front closes .*"shop".*Fetch v2`, func(s *scene) { s.uses(Need{Kind: Unserved, API: 1, Value: 2}) }},
+		"a dropped version": {`^no: .*no longer have Produce v2`, func(s *scene) { s.upgrade(); s.uses(Need{Kind: Speaks, Value: 2}) }},
+		"a negotiated version": {
+			`^warning: only the source has Fetch after v12`, func(s *scene) { older(s); s.uses(Need{Kind: Speaks, API: 1, Value: 15}) },
+		},
+		"a fixed version": {
+			`^no: .*Fetch v15 without asking`, func(s *scene) { older(s); s.uses(Need{Kind: Assumes, API: 1, Value: 15}) },
+		},
+		"an old Fetch": {
+			`^warning: the front closes .*"shop".*Fetch v2`, func(s *scene) { s.uses(Need{Kind: Unserved, API: 1, Value: 2}) },
+		},
 
-		"only one asks for a login": {`^no: .*demand a SASL login`, func(s *scene) { s.Destination.SASL = true; s.uses(Need{Kind: Connects}) }},
-		"another mechanism":         {`^no: [^\n]*with UNSUPPORTED[^\n]*$`, func(s *scene) { s.logsIn(login); s.tried(app.Entrance(), "UNSUPPORTED") }},
-		"no trial yet":              {`^warning: .*user "app" with SCRAM-SHA-512.*--try-logins`, func(s *scene) { s.logsIn(login) }},
-		"no trial is safe":          {`^warning: .*only to brokers whose certificate`, func(s *scene) { s.logsIn(login); s.tried(login, Withheld) }},
-		"a changed password":        {`^no: .*refused the login of user "app"`, func(s *scene) { s.logsIn(login); s.tried(login, ""); s.tried(login, failed) }},
-		"a mended password":         {nothing, func(s *scene) { s.logsIn(login); s.tried(login, failed); s.tried(login, "") }},
-		"a fragile library":         {`^warning: .*yourself`, func(s *scene) { s.logsIn(Need{Kind: LogsIn, Login: app, Value: Fragile}) }},
+		"only one asks for a login": {
+			`^no: .*demand a SASL login`, func(s *scene) { s.Destination.SASL = true; s.uses(Need{Kind: Connects}) },
+		},
+		"another mechanism": {
+			`^no: [^\n]*with UNSUPPORTED[^\n]*$`, func(s *scene) { s.logsIn(login); s.tried(app.Entrance(), "UNSUPPORTED") },
+		},
+		"no trial yet": {`^warning: .*user "app" with SCRAM-SHA-512.*--try-logins`, func(s *scene) { s.logsIn(login) }},
+		"no trial is safe": {
+			`^warning: .*only to brokers whose certificate`, func(s *scene) { s.logsIn(login); s.tried(login, Withheld) },
+		},
+		"a changed password": {
+			`^no: .*refused the login of user "app"`, func(s *scene) { s.logsIn(login); s.tried(login, ""); s.tried(login, failed) },
+		},
+		"a mended password": {nothing, func(s *scene) { s.logsIn(login); s.tried(login, failed); s.tried(login, "") }},
+		"a fragile library": {`^warning: .*yourself`, func(s *scene) { s.logsIn(Need{Kind: LogsIn, Login: app, Value: Fragile}) }},
 		"another library": {nothing, func(s *scene) {
 			s.logsIn(Need{Kind: LogsIn, Login: app, Library: "x", Value: Fragile})
 			s.tried(login, "")
@@ -156,20 +212,44 @@ func TestJudge(t *testing.T) {
 			s.logsIn(login)
 		}},
 
-		"equal ACLs":           {nothing, func(s *scene) { s.Source.Rights, s.Destination.Rights = checked(allow), checked(allow); s.uses(writes) }},
-		"a super user":         {`^warning: the destination may refuse .*"User:app" Write.*super user`, func(s *scene) { s.Source.Rights, s.Destination.Rights = checked(), checked(); s.uses(writes) }},
-		"hidden ways to allow": {`^warning: the destination may refuse`, func(s *scene) { s.Destination.Rights = checked(); s.uses(writes) }},
+		"equal ACLs": {
+			nothing, func(s *scene) { s.Source.Rights, s.Destination.Rights = checked(allow), checked(allow); s.uses(writes) },
+		},
+		"a super user": {
+			`^warning: the destination may refuse .*"User:app" Write.*super user`, func(s *scene) {
+				s.Source.Rights, s.Destination.Rights = checked(), checked()
+				s.uses(writes)
+			},
+		},
+		"hidden ways to allow": {
+			`^warning: the destination may refuse`, func(s *scene) { s.Destination.Rights = checked(); s.uses(writes) },
+		},
 		"a further DENY": {`^no: .*"User:app" Write on topic "orders"`, func(s *scene) {
 			s.Source.Rights, s.Destination.Rights = checked(allow), checked(allow, acl("o", kmsg.ACLPermissionTypeDeny))
 			s.uses(writes)
 		}},
 
-		"fewer replicas":     {`^warning: .*topic orders, such as 2 in place of 3`, func(s *scene) { s.Destination.Topics["orders"] = Topic{Replicas: 2} }},
-		"fewer in sync":      {`^warning: .*--entity-name orders --add-config min.insync.replicas=2`, func(s *scene) { s.keeps("min.insync.replicas", "2", "1") }},
-		"unclean elections":  {`^warning: .*unclean.leader.election.enable=true`, func(s *scene) { s.keeps("unclean.leader.election.enable", "false", "true") }},
-		"endless retention":  {nothing, func(s *scene) { s.keeps("retention.ms", "1000", "-1") }},
-		"retention in hours": {`log.retention.ms is 3600000 in place of 7200000`, func(s *scene) { s.set("log.retention.ms", "7200000", ""); s.set("log.retention.hours", "168", "1") }},
-		"no TLS":             {`^warning: .*without TLS`, func(s *scene) { s.Source.TLS = true }},
+		"fewer replicas": {
+			`^warning: .*topic orders, such as 2 in place of 3`, func(s *scene) { s.Destination.Topics["orders"] = Topic{Replicas: 2} },
+		},
+		"fewer in sync": {
+			`^warning: .*--entity-name orders --add-config min.insync.replicas=2`, func(s *scene) {
+				s.keeps("min.insync.replicas", "2", "1")
+			},
+		},
+		"unclean elections": {
+			`^warning: .*unclean.leader.election.enable=true`, func(s *scene) {
+				s.keeps("unclean.leader.election.enable", "false", "true")
+			},
+		},
+		"endless retention": {nothing, func(s *scene) { s.keeps("retention.ms", "1000", "-1") }},
+		"retention in hours": {
+			`log.retention.ms is 3600000 in place of 7200000`, func(s *scene) {
+				s.set("log.retention.ms", "7200000", "")
+				s.set("log.retention.hours", "168", "1")
+			},
+		},
+		"no TLS": {`^warning: .*without TLS`, func(s *scene) { s.Source.TLS = true }},
 
 		"a name stays text": {`client "\\x60x\\n"`, func(s *scene) { stricter(s); s.id = "`x\n"; s.uses(hour) }},
 	} {
@@ -203,8 +283,12 @@ func TestArrived(t *testing.T) {
 		want string
 		play func(*scene)
 	}{
-		"a refused login":         {`^no: .*client "shop".* with FAILED, for user "app".*--back`, func(s *scene) { s.there(login, "FAILED") }},
-		"a stranger":              {nothing, func(s *scene) { s.there(Need{Kind: LogsIn, Login: Login{Mechanism: "PLAIN", User: "x"}}, "FAILED") }},
+		"a refused login": {
+			`^no: .*client "shop".* with FAILED, for user "app".*--back`, func(s *scene) { s.there(login, "FAILED") },
+		},
+		"a stranger": {
+			nothing, func(s *scene) { s.there(Need{Kind: LogsIn, Login: Login{Mechanism: "PLAIN", User: "x"}}, "FAILED") },
+		},
 		"a guess beside the user": {nothing, func(s *scene) { s.there(login, ""); s.there(login, "FAILED") }},
 		"a shared client id": {"FAILED", func(s *scene) {
 			s.there(login, "FAILED")
@@ -236,7 +320,9 @@ func TestArrived(t *testing.T) {
 				s.there(login, Closed)
 			}
 		}},
-		"no topic on demand": {autoCreate + `.*"logs"`, func(s *scene) { s.set(autoCreate, "true", "false"); s.there(Need{Kind: Creates, Name: "logs"}, "") }},
+		"no topic on demand": {
+			autoCreate + `.*"logs"`, func(s *scene) { s.set(autoCreate, "true", "false"); s.there(Need{Kind: Creates, Name: "logs"}, "") },
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene()

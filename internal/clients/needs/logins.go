@@ -138,14 +138,18 @@ func (j *judge) logins() {
 	try := j.try()
 	each(j.needs[Connects], j.barred, func(why string, rows []Row) {
 		if r := rows[0]; r.Subject != "" && strings.Contains(why, Alert) {
-			j.unmet(GateUsers, what, rows, why, "Add the issuer of the certificate "+quoted(r.Subject)+" to the truststore of those brokers, and try again.", try)
+			j.unmet(GateUsers, what, rows, why,
+				"Add the issuer of the certificate "+quoted(r.Subject)+" to the truststore of those brokers, and try again.", try)
 			return
 		}
 		if len(j.Ways) > 0 {
-			j.unmet(GateUsers, what, rows, why, fmt.Sprintf("Put a port of the destination that takes this kind of login into listeners[%d].at.", j.Ways.Index(rows[0].Login)), nil)
+			j.unmet(GateUsers, what, rows, why,
+				fmt.Sprintf("Put a port of the destination that takes this kind of login into listeners[%d].at.",
+					j.Ways.Index(rows[0].Login)), nil)
 			return
 		}
-		j.unmet(GateUsers, what, rows, why, "Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
+		j.unmet(GateUsers, what, rows, why,
+			"Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
 	withoutSASL := where(j.needs[Connects], func(r Row) bool {
 		way := j.way(r.Login, j.To)
@@ -155,14 +159,18 @@ func (j *judge) logins() {
 		first := rows[0]
 		switch s {
 		case delegated:
-			j.unmet(GateUsers, what, rows, "delegation tokens are valid only on the source", "Give those clients a login of their own, or end them for the switch.", nil)
+			j.unmet(GateUsers, what, rows, "delegation tokens are valid only on the source",
+				"Give those clients a login of their own, or end them for the switch.", nil)
 		case absent:
 			j.unmet(GateUsers, what, rows, "the brokers there lack "+usersOf(rows), "Create each user there with the same password.",
-				j.Destination.Tool("kafka-configs.sh", "--alter", "--entity-type", "users", "--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
+				j.Destination.Tool("kafka-configs.sh", "--alter", "--entity-type", "users",
+					"--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
 		case strictNonce:
-			j.unmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts", "Upgrade the library, in the case of librdkafka to 2.6.1 or later.", nil)
+			j.unmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts",
+				"Upgrade the library, in the case of librdkafka to 2.6.1 or later.", nil)
 		case rejected:
-			j.unmet(GateUsers, what, rows, "the brokers there have refused the login of "+usersOf(rows), "Give each user the same credentials there, and try again.", try)
+			j.unmet(GateUsers, what, rows, "the brokers there have refused the login of "+usersOf(rows),
+				"Give each user the same credentials there, and try again.", try)
 		default:
 			j.unproven(where(rows, j.current), s == untried, try)
 		}
@@ -174,8 +182,11 @@ func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
 		return
 	}
 	f := Finding{Gate: GateUsers, Problem: problem.Problem{
-		Kind: KindUnproven, Unknown: UnknownLogins, Title: "logins not proven on the destination", Remedy: "Try each login on the destination yourself.",
-		Cause: "it is not known whether the destination accepts the login of " + usersOf(rows) + ", as used by " + who(rows),
+		Kind:    KindUnproven,
+		Unknown: UnknownLogins,
+		Title:   "logins not proven on the destination",
+		Remedy:  "Try each login on the destination yourself.",
+		Cause:   "it is not known whether the destination accepts the login of " + usersOf(rows) + ", as used by " + who(rows),
 	}}
 	if slices.ContainsFunc(rows, func(r Row) bool { return j.there.withheld[r.Gist()] }) {
 		f.Remedy = "Try each login yourself, because Lockstep sends a login that came with TLS only to brokers whose certificate it verifies."

@@ -253,11 +253,13 @@ func (r Result) explain(users, cluster string) (cause, remedy string) {
 	case r.State == Failed && r.Swap:
 		return what + " fails at " + cluster + aside(r.Why), "Correct each user's sasl in the users file, or its account at that cluster."
 	case r.State == Failed:
-		return what + " fails at " + cluster + aside(r.Why), "Give both client.password_file and that cluster the password that the clients have."
+		return what + " fails at " + cluster + aside(r.Why),
+			"Give both client.password_file and that cluster the password that the clients have."
 	case r.State == Partly:
 		return cluster + " accepts only one of the two passwords that the users file has for " + users, finishChange
 	case r.State == Unsafe:
-		return what + " is not tried at " + cluster, "Try it yourself, because Lockstep sends it only to brokers whose certificate it verifies."
+		return what + " is not tried at " + cluster,
+			"Try it yourself, because Lockstep sends it only to brokers whose certificate it verifies."
 	}
 	return what + " is not proven at " + cluster + " yet" + aside(r.Why), awaitTrial().Words
 }
@@ -273,7 +275,8 @@ func awaitTrial() problem.Text {
 func (p Port) Explain(cluster string) (cause, remedy string) {
 	what := fmt.Sprintf("port %d of %s, to which listeners[%d] leads,", p.Number, cluster, p.Listener)
 	if p.State == Failed {
-		return what + " can't be used" + aside(p.Why), fmt.Sprintf("Correct listeners[%d].at, or let each broker listen at that port, on a host of its own.", p.Listener)
+		return what + " can't be used" + aside(p.Why),
+			fmt.Sprintf("Correct listeners[%d].at, or let each broker listen at that port, on a host of its own.", p.Listener)
 	}
 	return what + " is not proven yet", awaitTrial().Words
 }

@@ -129,14 +129,23 @@ func (j *judge) lacks(p problem.Problem, passing bool) {
 }
 
 func (j *judge) awaits(d shared[doubt]) {
-	p := problem.Problem{Kind: KindUnproven, Unknown: UnknownLogins, Blocks: true, Title: "logins not proven yet", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}
+	p := problem.Problem{
+		Kind:    KindUnproven,
+		Unknown: UnknownLogins,
+		Blocks:  true,
+		Title:   "logins not proven yet",
+		Cause:   d.on() + d.what.cause,
+		Remedy:  d.what.remedy,
+	}
 	p.Named = awaitTrial().Commands.In(p.Remedy)
 	j.lacks(p, true)
 }
 
 // swapped judges the clients that the users file must know.
 func (j *judge) swapped() {
-	rows := where(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool { return !j.passes(r) && (r.Kind == LogsIn || r.Mechanism == "") })
+	rows := where(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool {
+		return !j.passes(r) && (r.Kind == LogsIn || r.Mechanism == "")
+	})
 	j.unverifiable(where(rows, func(r Row) bool { return j.way(r.Login, j.To).Swap }))
 	rows = where(rows, func(r Row) bool { return r.verifiable() && j.barred(r) == "" })
 	// A password that the source accepts is the one that its clients have, and that Lockstep will ask them for.
@@ -150,7 +159,12 @@ func (j *judge) swapped() {
 			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, w.remedy, nil)
 		case !slices.ContainsFunc(d.rows, j.current):
 		case w.State == Partly:
-			j.lacks(problem.Problem{Kind: KindConfig, Title: "a change of password is not finished", Cause: d.on() + w.cause, Remedy: w.remedy}, false)
+			j.lacks(problem.Problem{
+				Kind:   KindConfig,
+				Title:  "a change of password is not finished",
+				Cause:  d.on() + w.cause,
+				Remedy: w.remedy,
+			}, false)
 		case w.State == Missing, w.State == Unsafe:
 			j.notKnown(GateUsers, UnknownLogins, d.on()+w.cause, w.remedy, nil)
 		default:
@@ -180,7 +194,11 @@ func (j *judge) prepared() {
 			continue
 		}
 		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
-			Kind: KindUnmet, Blocks: true, Title: "clients would not reach the destination", Cause: d.on() + d.what.cause, Remedy: d.what.remedy,
+			Kind:   KindUnmet,
+			Blocks: true,
+			Title:  "clients would not reach the destination",
+			Cause:  d.on() + d.what.cause,
+			Remedy: d.what.remedy,
 		}})
 	}
 	j.files()
@@ -189,7 +207,13 @@ func (j *judge) prepared() {
 
 // failing names entries that no client needs right now.
 func (j *judge) failing(d shared[doubt], blocks bool) {
-	p := problem.Problem{Kind: KindConfig, Blocks: blocks, Title: "logins of the users file fail", Cause: d.on() + d.what.cause, Remedy: d.what.remedy}
+	p := problem.Problem{
+		Kind:   KindConfig,
+		Blocks: blocks,
+		Title:  "logins of the users file fail",
+		Cause:  d.on() + d.what.cause,
+		Remedy: d.what.remedy,
+	}
 	if j.Mirror != "" {
 		p.Remedy = andTry(p.Remedy)
 		p.Command = j.try()
@@ -202,7 +226,10 @@ func andTry(remedy string) string { return strings.TrimSuffix(remedy, ".") + ", 
 // unverifiable names the clients that no entry could help.
 func (j *judge) unverifiable(rows []Row) {
 	const because = "Lockstep verifies the logins for that cluster, and "
-	each(rows, func(r Row) string { why, _ := r.beyondEntries(); return why }, func(why string, rows []Row) {
+	each(rows, func(r Row) string {
+		why, _ := r.beyondEntries()
+		return why
+	}, func(why string, rows []Row) {
 		_, remedy := rows[0].beyondEntries()
 		j.unmet(GateUsers, "logins", rows, because+why, remedy, nil)
 	})
@@ -213,7 +240,8 @@ func (n Need) beyondEntries() (why, remedy string) {
 	const other = "Give those clients a password or a certificate that the users file has, or a listener with client_logins: pass."
 	switch {
 	case n.Value == WrongNonce:
-		return "the library sends a wrong nonce in its SCRAM login", "Upgrade the library, in the case of librdkafka to 2.6.1 or later, or use PLAIN."
+		return "the library sends a wrong nonce in its SCRAM login",
+			"Upgrade the library, in the case of librdkafka to 2.6.1 or later, or use PLAIN."
 	case n.Value == Delegated:
 		return "it can't verify delegation tokens", "Give those clients a login of their own."
 	case n.Mechanism+n.Subject == "":
@@ -234,7 +262,10 @@ func (j *judge) files() {
 	}
 	for _, b := range broken {
 		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
-			Kind: KindConfig, Blocks: true, Title: "a users file is broken", Cause: b.on() + "the users may not be those that the files list (" + b.what + ")",
+			Kind:   KindConfig,
+			Blocks: true,
+			Title:  "a users file is broken",
+			Cause:  b.on() + "the users may not be those that the files list (" + b.what + ")",
 			Remedy: "Mend the file. Until then, a user that was removed from it may still log in, and Lockstep can't start.",
 		}})
 	}
@@ -270,11 +301,13 @@ func (j *judge) alike() {
 	if len(plain) > 0 {
 		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
 			Kind: KindUnmet, Blocks: true, Title: "the instances treat logins differently",
-			Cause:  "logins are swapped, or go to another port, on " + some("instance", sorted(keyed)) + " but not on " + some("instance", sorted(plain)),
+			Cause: "logins are swapped, or go to another port, on " +
+				some("instance", sorted(keyed)) + " but not on " + some("instance", sorted(plain)),
 			Remedy: "Give all instances the same client_logins and the same listeners in the same order, and restart those that you change.",
 		}})
 	} else if len(behind) > 0 { // only `lockstep check` has a file with which no instance runs
-		j.warn(GateUsers, "logins are swapped, or go to another port, in this file but not on "+some("instance", sorted(behind)), "Restart each instance with this file.", nil)
+		j.warn(GateUsers, "logins are swapped, or go to another port, in this file but not on "+some("instance", sorted(behind)),
+			"Restart each instance with this file.", nil)
 	}
 	if len(digests) > 1 && j.Now.Sub(changed) > rollout {
 		var groups []string
@@ -282,7 +315,9 @@ func (j *judge) alike() {
 			groups = append(groups, some("instance", sorted(d.instances)))
 		}
 		j.lacks(problem.Problem{
-			Kind: KindConfig, Title: "the instances have different users", Cause: "the users or their principals differ between " + strings.Join(sorted(groups), " and "),
+			Kind:   KindConfig,
+			Title:  "the instances have different users",
+			Cause:  "the users or their principals differ between " + strings.Join(sorted(groups), " and "),
 			Remedy: "Give all instances the same users file.",
 		}, false)
 	}
@@ -306,7 +341,11 @@ func (j *judge) shutOut() map[Login]bool {
 	named := map[Login]bool{}
 	refuses := func(d shared[doubt], clients string) {
 		j.found = append(j.found, Finding{Last: j.Now, Problem: problem.Problem{
-			Kind: KindRefused, Blocks: true, Title: "clients can't use the destination", Cause: d.on() + d.what.cause + clients, Remedy: d.what.remedy,
+			Kind:   KindRefused,
+			Blocks: true,
+			Title:  "clients can't use the destination",
+			Cause:  d.on() + d.what.cause + clients,
+			Remedy: d.what.remedy,
 		}})
 	}
 	for _, d := range j.doubts(j.working(j.To), j.To) {

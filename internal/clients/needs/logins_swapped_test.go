@@ -72,7 +72,17 @@ func TestJudgeWithWays(t *testing.T) {
 	port := func(s *swapScene) { s.leads(Way{}, Way{Port: 9500}); s.Destination.SASL = true }
 	writes := func(s *swapScene, there string) {
 		of := func(principal string) *Rights {
-			return &Rights{true, []kadm.DescribedACL{{Principal: principal, Type: kmsg.ACLResourceTypeTopic, Name: "orders", Operation: kadm.OpAll, Permission: kmsg.ACLPermissionTypeAllow}}}
+			return &Rights{
+				true, []kadm.DescribedACL{
+					{
+						Principal:  principal,
+						Type:       kmsg.ACLResourceTypeTopic,
+						Name:       "orders",
+						Operation:  kadm.OpAll,
+						Permission: kmsg.ACLPermissionTypeAllow,
+					},
+				},
+			}
 		}
 		s.Source.Rights, s.Destination.Rights = of("User:app"), of(there)
 		s.uses(Need{Kind: Writes, Login: app, Name: "orders"})
@@ -94,34 +104,62 @@ func TestJudgeWithWays(t *testing.T) {
 			s.tried(login, "refused before the swap")
 			s.proves(login, Accepted, Accepted)
 		}},
-		"a refused account":     {no, `instance b, the login .* "app" fails at the destination`, func(s *swapScene) { s.proves(login, Accepted, Failed) }},
-		"that of a nightly job": {forbids, `last seen`, func(s *swapScene) { s.table.Release(s.proves(login, Accepted, Failed), s.Now); s.pass(time.Hour) }},
+		"a refused account": {
+			no, `instance b, the login .* "app" fails at the destination`, func(s *swapScene) { s.proves(login, Accepted, Failed) },
+		},
+		"that of a nightly job": {
+			forbids, `last seen`, func(s *swapScene) { s.table.Release(s.proves(login, Accepted, Failed), s.Now); s.pass(time.Hour) },
+		},
 		"that of a client from before the last switch": {warns, `instance b, .* fails`, func(s *swapScene) {
 			s.there(login, "")
 			s.tells(&s.b, app, Result{Side: to, State: Failed, Seen: true})
 		}},
-		"another password":               {no, `instance b, the password .* fails at the source`, func(s *swapScene) { s.proves(login, Failed, Accepted) }},
-		"one of two passwords":           {warns, `the source accepts only one .*: finish the change`, func(s *swapScene) { s.proves(login, Partly, Accepted) }},
-		"that on the way back":           {warns, `only one of the two .*: finish the change`, func(s *swapScene) { back(s); s.proves(login, Accepted, Partly) }},
-		"refused on the way back":        {no, `the password .* fails at the destination`, func(s *swapScene) { back(s); s.proves(login, Accepted, Failed) }},
+		"another password": {
+			no, `instance b, the password .* fails at the source`, func(s *swapScene) { s.proves(login, Failed, Accepted) },
+		},
+		"one of two passwords": {
+			warns, `the source accepts only one .*: finish the change`, func(s *swapScene) { s.proves(login, Partly, Accepted) },
+		},
+		"that on the way back": {
+			warns, `only one of the two .*: finish the change`, func(s *swapScene) { back(s); s.proves(login, Accepted, Partly) },
+		},
+		"refused on the way back": {
+			no, `the password .* fails at the destination`, func(s *swapScene) { back(s); s.proves(login, Accepted, Failed) },
+		},
 		"leaving a cluster that refuses": {"", "", func(s *swapScene) { back(s); s.proves(login, Failed, Accepted) }},
-		"no entry":                       {no, `instance b, .* no entry for user "app"`, func(s *swapScene) { s.proves(login, Missing, Missing) }},
-		"none for a certificate":         {no, `no entry for user "CN=app"`, func(s *swapScene) { s.proves(cert, Missing, Missing) }},
-		"a proven certificate":           {"", "", func(s *swapScene) { s.Destination.SASL = true; s.proves(cert, Pending, Accepted) }},
-		"not heard of yet":               {waits, `2 instances .* not proven`, func(s *swapScene) { s.uses(cert) }},
-		"a silent source":                {waits, `not proven at the source`, func(s *swapScene) { s.proves(login, Pending, Accepted) }},
-		"a password that stays here":     {hints, `not tried at the source`, func(s *swapScene) { s.proves(login, Unsafe, Accepted) }},
-		"no login":                       {no, `without a login`, func(s *swapScene) { s.uses(nobody) }},
-		"Kerberos":                       {no, `can't verify GSSAPI`, func(s *swapScene) { s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: "GSSAPI"}}) }},
-		"OAuth with an entry's name":     {no, `can't verify OAUTH`, func(s *swapScene) { s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: "OAUTHBEARER", User: "app"}}) }},
+		"no entry": {
+			no, `instance b, .* no entry for user "app"`, func(s *swapScene) { s.proves(login, Missing, Missing) },
+		},
+		"none for a certificate":     {no, `no entry for user "CN=app"`, func(s *swapScene) { s.proves(cert, Missing, Missing) }},
+		"a proven certificate":       {"", "", func(s *swapScene) { s.Destination.SASL = true; s.proves(cert, Pending, Accepted) }},
+		"not heard of yet":           {waits, `2 instances .* not proven`, func(s *swapScene) { s.uses(cert) }},
+		"a silent source":            {waits, `not proven at the source`, func(s *swapScene) { s.proves(login, Pending, Accepted) }},
+		"a password that stays here": {hints, `not tried at the source`, func(s *swapScene) { s.proves(login, Unsafe, Accepted) }},
+		"no login":                   {no, `without a login`, func(s *swapScene) { s.uses(nobody) }},
+		"Kerberos": {
+			no, `can't verify GSSAPI`, func(s *swapScene) { s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: "GSSAPI"}}) },
+		},
+		"OAuth with an entry's name": {
+			no, `can't verify OAUTH`, func(s *swapScene) {
+				s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: "OAUTHBEARER", User: "app"}})
+			},
+		},
 		"a delegation token": {no, `delegation`, func(s *swapScene) {
 			s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: app.Mechanism}, Value: Delegated})
 		}},
-		"a wrong nonce":              {no, `2.6.1`, func(s *swapScene) { s.proves(Need{Kind: LogsIn, Login: app, Value: WrongNonce}, Accepted, Accepted) }},
-		"a listener that passes":     {"", "", func(s *swapScene) { s.Ways = append(s.Ways, [2]Way{}); s.uses(Login{Listener: 1}.Entrance()) }},
-		"an unseen account fails":    {forbids, `instance b, .*"app" fails`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: to, State: Failed}) }},
-		"it awaits its trial":        {waits, `not proven`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: to, State: Pending}) }},
-		"an unseen password fails":   {hints, `fails at the source`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: from, State: Failed}) }},
+		"a wrong nonce": {
+			no, `2.6.1`, func(s *swapScene) { s.proves(Need{Kind: LogsIn, Login: app, Value: WrongNonce}, Accepted, Accepted) },
+		},
+		"a listener that passes": {
+			"", "", func(s *swapScene) { s.Ways = append(s.Ways, [2]Way{}); s.uses(Login{Listener: 1}.Entrance()) },
+		},
+		"an unseen account fails": {
+			forbids, `instance b, .*"app" fails`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: to, State: Failed}) },
+		},
+		"it awaits its trial": {waits, `not proven`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: to, State: Pending}) }},
+		"an unseen password fails": {
+			hints, `fails at the source`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: from, State: Failed}) },
+		},
 		"a new instance":             {waits, `instance b, nothing`, func(s *swapScene) { s.b = Proof{Instance: "b", Untold: true} }},
 		"one that does not swap":     {no, `not on instance b`, func(s *swapScene) { s.proves(login, Pending, Pending); s.b.Ways = nil }},
 		"a file that none has taken": {hints, `in this file but not on 2 instances`, func(s *swapScene) { s.a.Ways, s.b.Ways = nil, nil }},
@@ -133,11 +171,18 @@ func TestJudgeWithWays(t *testing.T) {
 		"a port without SASL":        {"", "", func(s *swapScene) { port(s); s.uses(nobody); s.tried(nobody, "") }},
 		"before its trial":           {hints, `not known .* ANONYMOUS`, func(s *swapScene) { port(s); s.uses(nobody) }},
 		"a port with SASL":           {no, `listeners\[0\].at`, func(s *swapScene) { port(s); s.uses(nobody); s.tried(nobody, "a no") }},
-		"a closed port":              {no, `instance b, port 9500`, func(s *swapScene) { port(s); s.b.Ports = []Port{{Side: to, Number: 9500, State: Failed}} }},
-		"other mechanisms":           {"", "", func(s *swapScene) { s.set("sasl.enabled.mechanisms", "SCRAM-SHA-512", "PLAIN") }},
-		"those without a swap":       {hints, `sasl.enabled.mechanisms is PLAIN`, func(s *swapScene) { port(s); s.set("sasl.enabled.mechanisms", "SCRAM-SHA-512", "PLAIN") }},
-		"another limit":              {hints, `max.connections is 1 `, func(s *swapScene) { s.set("max.connections", "2", "1") }},
-		"a port without TLS":         {hints, `without TLS`, func(s *swapScene) { s.leads(Way{TLS: true}, Way{Port: 9500}) }},
+		"a closed port": {
+			no, `instance b, port 9500`, func(s *swapScene) { port(s); s.b.Ports = []Port{{Side: to, Number: 9500, State: Failed}} },
+		},
+		"other mechanisms": {"", "", func(s *swapScene) { s.set("sasl.enabled.mechanisms", "SCRAM-SHA-512", "PLAIN") }},
+		"those without a swap": {
+			hints, `sasl.enabled.mechanisms is PLAIN`, func(s *swapScene) {
+				port(s)
+				s.set("sasl.enabled.mechanisms", "SCRAM-SHA-512", "PLAIN")
+			},
+		},
+		"another limit":      {hints, `max.connections is 1 `, func(s *swapScene) { s.set("max.connections", "2", "1") }},
+		"a port without TLS": {hints, `without TLS`, func(s *swapScene) { s.leads(Way{TLS: true}, Way{Port: 9500}) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSwapScene()

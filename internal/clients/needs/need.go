@@ -127,7 +127,8 @@ type Key struct {
 
 func (k Key) compare(o Key) int {
 	return cmp.Or(cmp.Compare(k.Kind, o.Kind), cmp.Compare(k.User, o.User), cmp.Compare(k.Name, o.Name), cmp.Compare(k.API, o.API),
-		cmp.Compare(k.Value, o.Value), cmp.Compare(k.Mechanism, o.Mechanism), cmp.Compare(k.Subject, o.Subject), cmp.Compare(k.Library, o.Library),
+		cmp.Compare(k.Value, o.Value), cmp.Compare(k.Mechanism, o.Mechanism),
+		cmp.Compare(k.Subject, o.Subject), cmp.Compare(k.Library, o.Library),
 		cmp.Compare(k.Front, o.Front), cmp.Compare(k.Side, o.Side), cmp.Compare(k.Refusal, o.Refusal), cmp.Compare(k.Listener, o.Listener))
 }
 
@@ -243,7 +244,9 @@ func (s Seen) Storable(all Seen) Seen {
 // Thinned leaves out a quarter of the rows: first the uses, which are many, and of each kind the oldest.
 func (s Seen) Thinned() Seen {
 	rank := map[bool]int{true: 1}
-	rows := slices.SortedStableFunc(slices.Values(s.Rows), func(a, b Row) int { return cmp.Or(rank[a.Kind.use()]-rank[b.Kind.use()], b.Last.Compare(a.Last)) })
+	rows := slices.SortedStableFunc(slices.Values(s.Rows), func(a, b Row) int {
+		return cmp.Or(rank[a.Kind.use()]-rank[b.Kind.use()], b.Last.Compare(a.Last))
+	})
 	keep := len(rows) * 3 / 4
 	s.Rows, s.Missed = rows[:keep], later(s.Missed, lastOf(rows[keep:]))
 	return s

@@ -123,7 +123,9 @@ func kafka4(r *kmsg.ApiVersionsResponse) bool {
 // governed a protocol.
 func (o *Offer) LacksFeature(name string) bool {
 	return slices.ContainsFunc(o.APIs, func(r *kmsg.ApiVersionsResponse) bool {
-		on := slices.ContainsFunc(r.FinalizedFeatures, func(x kmsg.ApiVersionsResponseFinalizedFeature) bool { return x.Name == name && x.MaxVersionLevel > 0 })
+		on := slices.ContainsFunc(r.FinalizedFeatures, func(x kmsg.ApiVersionsResponseFinalizedFeature) bool {
+			return x.Name == name && x.MaxVersionLevel > 0
+		})
 		return kafka4(r) && r.FinalizedFeaturesEpoch >= 0 && !on
 	})
 }

@@ -97,8 +97,12 @@ func Arrived(c Case, moved time.Time) []Finding {
 			cause += " (asked for " + problem.Some(sorted(namesOf(named)), examples) + ")"
 		}
 		j.found = append(j.found, Finding{Last: c.Now, Problem: problem.Problem{
-			Kind: KindRefused, Blocks: true, Title: "the destination refuses clients", Cause: cause,
-			Remedy: "Mend that there and restart the clients that have ended, or move them all back.", Command: problem.Run("switch --mirror", c.Mirror, "--back"),
+			Kind:    KindRefused,
+			Blocks:  true,
+			Title:   "the destination refuses clients",
+			Cause:   cause,
+			Remedy:  "Mend that there and restart the clients that have ended, or move them all back.",
+			Command: problem.Run("switch --mirror", c.Mirror, "--back"),
 		}})
 	})
 	j.unserved()
@@ -108,15 +112,22 @@ func Arrived(c Case, moved time.Time) []Finding {
 // unverified names the clients that Lockstep itself has refused in the destination's place.
 func (j *judge) unverified(rows []Row) {
 	const unlisted = "the users file lacks the entry or the password"
-	each(rows, func(r Row) string { why, _ := r.beyondEntries(); return cmp.Or(why, unlisted) }, func(why string, rows []Row) {
+	each(rows, func(r Row) string {
+		why, _ := r.beyondEntries()
+		return cmp.Or(why, unlisted)
+	}, func(why string, rows []Row) {
 		_, remedy := rows[0].beyondEntries()
 		if why == unlisted {
 			why = why + " of " + usersOf(rows)
 			remedy = "Correct the users file."
 		}
 		j.found = append(j.found, Finding{Last: j.Now, Problem: problem.Problem{
-			Kind: KindRefused, Blocks: true, Title: "Lockstep refuses clients", Cause: "since the switch, Lockstep refuses " + who(rows) + ", because " + why,
-			Remedy: remedy + " Then restart the clients that have ended, or move them all back.", Command: problem.Run("switch --mirror", j.Mirror, "--back"),
+			Kind:    KindRefused,
+			Blocks:  true,
+			Title:   "Lockstep refuses clients",
+			Cause:   "since the switch, Lockstep refuses " + who(rows) + ", because " + why,
+			Remedy:  remedy + " Then restart the clients that have ended, or move them all back.",
+			Command: problem.Run("switch --mirror", j.Mirror, "--back"),
 		}})
 	})
 }

@@ -19,13 +19,22 @@ import (
 )
 
 // describe asks only for some keys, because a broker has hundreds.
-func describe(ctx context.Context, cl *kgo.Client, kind kmsg.ConfigResourceType, names, keys []string) ([]kmsg.DescribeConfigsResponseResource, error) {
+func describe(
+	ctx context.Context,
+	cl *kgo.Client,
+	kind kmsg.ConfigResourceType,
+	names, keys []string,
+) ([]kmsg.DescribeConfigsResponseResource, error) {
 	if len(names) == 0 {
 		return nil, nil
 	}
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, name := range names {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name, ConfigNames: keys})
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kind,
+			ResourceName: name,
+			ConfigNames:  keys,
+		})
 	}
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
@@ -87,7 +96,8 @@ func Keeping(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails, sele
 
 // Rights reads a cluster's ACLs.
 func Rights(ctx context.Context, cl *kgo.Client) (*needs.Rights, error) {
-	described, err := kadm.NewClient(cl).DescribeACLs(ctx, kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
+	described, err := kadm.NewClient(cl).DescribeACLs(ctx,
+		kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
 	r := &needs.Rights{Checked: true}
 	for _, d := range described {
 		err = cmp.Or(err, d.Err)

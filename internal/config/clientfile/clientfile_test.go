@@ -58,7 +58,10 @@ func TestJAAS(t *testing.T) {
 		require.NoError(t, err, text)
 		require.Equal(t, jaas{"m.M", map[string]string{"password": want}}, j)
 	}
-	for _, text := range []string{``, `m.M password="a";`, `m.M required password="a"`, `m.M required password=a//b;`, `m.M required password="a;`, `m.M required p=;;`, `a required; b required;`} {
+	for _, text := range []string{
+		``, `m.M password="a";`, `m.M required password="a"`, `m.M required password=a//b;`,
+		`m.M required password="a;`, `m.M required p=;;`, `a required; b required;`,
+	} {
 		_, err := parseJAAS(text)
 		require.Error(t, err, text)
 	}
@@ -132,13 +135,22 @@ func TestOtherLogins(t *testing.T) {
 	plain := config.SASL{Mechanism: "PLAIN", Username: "u", PasswordFile: "password"}
 	kerberos := config.SASL{Mechanism: "GSSAPI", Username: "m@R", Kerberos: config.Kerberos{KeytabFile: "/k", Service: "broker"}}
 	endpoint := config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{
-		TokenURL: "https://idp/t", ClientID: "id", ClientSecretFile: "client-secret", Scope: "kafka", Extensions: map[string]string{"pool": "p-1"},
+		TokenURL:         "https://idp/t",
+		ClientID:         "id",
+		ClientSecretFile: "client-secret",
+		Scope:            "kafka",
+		Extensions:       map[string]string{"pool": "p-1"},
 	}}
 	for name, x := range map[string]struct {
 		files []string
 		want  config.SASL
 	}{
-		"kcat": {[]string{"metadata.broker.list=a:1\nsecurity.protocol=sasl_ssl\nsasl.mechanisms=PLAIN\nsasl.username=u\nsasl.password=c4nary\n"}, plain},
+		"kcat": {
+			[]string{
+				"metadata.broker.list=a:1\nsecurity.protocol=sasl_ssl\nsasl.mechanisms=PLAIN\nsasl.username=u\nsasl.password=c4nary\n",
+			},
+			plain,
+		},
 		"JAAS file": {[]string{secure + "sasl.mechanism=PLAIN", `Client { z.Z required password="no"; };
 KafkaClient {
   // the mirror
@@ -147,19 +159,37 @@ KafkaClient {
 };`}, plain},
 		"file provider": {[]string{secure + "sasl.mechanism=PLAIN\nconfig.providers=f\nconfig.providers.f.class=org.apache.kafka.common.config.provider.FileConfigProvider\n" +
 			`sasl.jaas.config=M required username="${f:` + provided + `:user}" password="${f:` + provided + `:password}";`}, plain},
-		"environment": {[]string{secure + "sasl.mechanism=PLAIN\nconfig.providers=env\n" + `sasl.jaas.config=M required username="u" password="${env:PW}";`}, config.SASL{Mechanism: "PLAIN", Username: "u", PasswordEnv: "PW"}},
+		"environment": {
+			[]string{
+				secure + "sasl.mechanism=PLAIN\nconfig.providers=env\n" + `sasl.jaas.config=M required username="u" password="${env:PW}";`,
+			},
+			config.SASL{Mechanism: "PLAIN", Username: "u", PasswordEnv: "PW"},
+		},
 		"OAuth": {[]string{oauth + "sasl.oauthbearer.token.endpoint.url=https://idp/t\n" +
 			`sasl.jaas.config=M required clientId="id" clientSecret="c4nary" scope="kafka" extension_pool="p-1";`}, endpoint},
 		"OAuth of Strimzi": {[]string{oauth + `sasl.jaas.config=M required oauth.token.endpoint.uri="https://idp/t" oauth.client.id="id" ` +
 			`oauth.client.secret="c4nary" oauth.scope="kafka" oauth.sasl.extension.pool="p-1";`}, endpoint},
-		"OAuth of kcat": {[]string{oauth + "sasl.oauthbearer.method=oidc\nsasl.oauthbearer.token.endpoint.url=https://idp/t\nsasl.oauthbearer.client.id=id\n" +
+		"OAuth of kcat": {[]string{oauth +
+			"sasl.oauthbearer.method=oidc\nsasl.oauthbearer.token.endpoint.url=https://idp/t\nsasl.oauthbearer.client.id=id\n" +
 			"sasl.oauthbearer.client.secret=c4nary\nsasl.oauthbearer.scope=kafka\nsasl.oauthbearer.extensions=pool=p-1"}, endpoint},
 		"Kerberos": {[]string{secure + `sasl.jaas.config=com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="/k" principal="m@R";` +
 			"\nsasl.kerberos.service.name=broker"}, kerberos},
-		"Kerberos of kcat": {[]string{secure + "sasl.kerberos.principal=m@R\nsasl.kerberos.keytab=/k\nsasl.kerberos.service.name=broker"}, kerberos},
-		"an AWS profile":   {[]string{secure + "sasl.mechanism=AWS_MSK_IAM\n" + `sasl.jaas.config=M required awsProfileName="p";`}, config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{Profile: "p"}}},
-		"a token's file":   {[]string{oauth + "sasl.oauthbearer.token.endpoint.url=file:/run/token"}, config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{TokenFile: "/run/token"}}},
-		"MSK":              {[]string{oauth + "sasl.login.callback.handler.class=software.amazon.msk.auth.iam.IAMOAuthBearerLoginCallbackHandler"}, config.SASL{Mechanism: "AWS_MSK_IAM"}},
+		"Kerberos of kcat": {
+			[]string{secure + "sasl.kerberos.principal=m@R\nsasl.kerberos.keytab=/k\nsasl.kerberos.service.name=broker"},
+			kerberos,
+		},
+		"an AWS profile": {
+			[]string{secure + "sasl.mechanism=AWS_MSK_IAM\n" + `sasl.jaas.config=M required awsProfileName="p";`},
+			config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{Profile: "p"}},
+		},
+		"a token's file": {
+			[]string{oauth + "sasl.oauthbearer.token.endpoint.url=file:/run/token"},
+			config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{TokenFile: "/run/token"}},
+		},
+		"MSK": {
+			[]string{oauth + "sasl.login.callback.handler.class=software.amazon.msk.auth.iam.IAMOAuthBearerLoginCallbackHandler"},
+			config.SASL{Mechanism: "AWS_MSK_IAM"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var paths []string
@@ -181,8 +211,11 @@ func TestPEMInAProperty(t *testing.T) {
 	ca := tlstest.NewCA(t)
 	cert, key := ca.Issue(t, "mirror")
 	continued := func(b []byte) string { return strings.ReplaceAll(strings.TrimSpace(string(b)), "\n", " \\\n  ") + "\n" }
-	c, err := Read([]string{"a:1", write(t, "file", "security.protocol=SSL\nssl.truststore.certificates="+continued(append(ca.PEM, cert...))+
-		"ssl.keystore.certificate.chain="+continued(cert)+"ssl.keystore.key="+continued(key))})
+	c, err := Read([]string{
+		"a:1",
+		write(t, "file", "security.protocol=SSL\nssl.truststore.certificates="+continued(append(ca.PEM, cert...))+
+			"ssl.keystore.certificate.chain="+continued(cert)+"ssl.keystore.key="+continued(key)),
+	})
 	require.NoError(t, err)
 	dir := t.TempDir() + "/"
 	for name, content := range c.Secrets {
@@ -253,16 +286,22 @@ func TestMirrorMaker(t *testing.T) {
 	f, err := ReadMirrorMaker(write(t, "mm2.properties", mirrorMaker), "", "")
 	require.NoError(t, err)
 	require.Equal(t, []string{"e:1", "all", "w:1", "west"},
-		[]string{f.Source.Login.Bootstrap[0], f.Source.Login.SASL.Username, f.Destination.Login.Bootstrap[0], f.Destination.Login.SASL.Username})
+		[]string{
+			f.Source.Login.Bootstrap[0], f.Source.Login.SASL.Username, f.Destination.Login.Bootstrap[0], f.Destination.Login.SASL.Username,
+		})
 	want := config.NewMirror()
 	want.Name = "east"
 	want.ReplicationFactor = 2
 	want.Groups.Exclude = []string{"test-.*"}
 	want.Topics.Include = []string{`orders\..*`, "audit"}
-	want.Topics.Exclude = []string{want.Topics.Exclude[0], `mm2-.*\.internal`, `.*\.checkpoints\.internal`, `((east|third|west)\.)*heartbeats`, `west\..*`, `.*\.tmp`, "__.*"}
+	want.Topics.Exclude = []string{
+		want.Topics.Exclude[0], `mm2-.*\.internal`, `.*\.checkpoints\.internal`,
+		`((east|third|west)\.)*heartbeats`, `west\..*`, `.*\.tmp`, "__.*",
+	}
 	require.Equal(t, want, f.Mirror)
 	require.True(t, f.NoACLs)
-	require.Regexp(t, `^"\(\?!tmp\).\*" of east->west.topics is not carried over.*\n.*prefix "east."\ntopics.exclude also.*\n.*not carried over: tasks.max$`, strings.Join(f.Notes, "\n"))
+	require.Regexp(t, `^"\(\?!tmp\).\*" of east->west.topics is not carried over.*\n.*prefix "east."\ntopics.exclude also.*\n.*not carried over: tasks.max$`,
+		strings.Join(f.Notes, "\n"))
 
 	both := write(t, "mm2.properties", mirrorMaker+"west->east.enabled=true")
 	_, err = ReadMirrorMaker(both, "", "")
@@ -284,13 +323,18 @@ func TestConnector(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, config.Source{Bootstrap: []string{"o:1"}}, f.Source.Login)
 	require.Equal(t, config.Source{Bootstrap: []string{"n:1"}, TLS: config.TLS{Enabled: true}}, f.Destination.Login)
-	require.Equal(t, []any{"old", 3, []string{"a", "b"}, false}, []any{f.Mirror.Name, f.Mirror.ReplicationFactor, f.Mirror.Topics.Include, f.Mirror.Groups.Enabled})
-	require.Regexp(t, `^No group is selected.*\n.*has filled.*\ntopics.exclude also.*\nUnlike MirrorMaker.*".replica"$`, strings.Join(f.Notes, "\n"))
+	require.Equal(t, []any{"old", 3, []string{"a", "b"}, false}, []any{
+		f.Mirror.Name, f.Mirror.ReplicationFactor, f.Mirror.Topics.Include, f.Mirror.Groups.Enabled,
+	})
+	require.Regexp(t, `^No group is selected.*\n.*has filled.*\ntopics.exclude also.*\nUnlike MirrorMaker.*".replica"$`,
+		strings.Join(f.Notes, "\n"))
 }
 
 // No file makes a parser panic, and no login's password ends up anywhere but among the secrets.
 func FuzzFiles(f *testing.F) {
-	for _, seed := range []string{scram, mirrorMaker, connector, "sasl.username=u\nmetadata.broker.list=a", "KafkaClient { M required a='\\101'; };"} {
+	for _, seed := range []string{
+		scram, mirrorMaker, connector, "sasl.username=u\nmetadata.broker.list=a", "KafkaClient { M required a='\\101'; };",
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

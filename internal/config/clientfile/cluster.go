@@ -100,7 +100,9 @@ func Read(arguments []string) (*Cluster, error) {
 
 // isFile also recognises the name of a file that is missing, so that nobody looks that up as a host.
 func isFile(argument string) bool {
-	named := strings.Contains(argument, "/") || slices.Contains([]string{".properties", ".props", ".conf", ".config", ".cfg", ".json", ".txt"}, filepath.Ext(argument))
+	named := strings.Contains(argument, "/") || slices.Contains([]string{
+		".properties", ".props", ".conf", ".config", ".cfg", ".json", ".txt",
+	}, filepath.Ext(argument))
 	return named && !strings.Contains(argument, "://") || exists(argument)
 }
 

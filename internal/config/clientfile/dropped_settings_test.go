@@ -20,24 +20,31 @@ const (
 
 func clientSettings() []string {
 	return []string{
-		"bootstrap.servers=b:1", "bootstrap.servers=PLAINTEXT://a:1", "metadata.broker.list=b:1", "security.protocol=SSL", "client.dns.lookup=use_all_dns_ips",
+		"bootstrap.servers=b:1", "bootstrap.servers=PLAINTEXT://a:1", "metadata.broker.list=b:1",
+		"security.protocol=SSL", "client.dns.lookup=use_all_dns_ips",
 		"sasl.mechanism=SCRAM-SHA-256", "sasl.mechanisms=SCRAM-SHA-256", "sasl.kerberos.service.name=k",
-		"sasl.client.callback.handler.class=com.example.Vault", "sasl.login.callback.handler.class=com.example.Vault", "sasl.login.class=com.example.Login",
+		"sasl.client.callback.handler.class=com.example.Vault",
+		"sasl.login.callback.handler.class=com.example.Vault", "sasl.login.class=com.example.Login",
 		"ssl.truststore.location=/u.jks", "ssl.ca.location=/u.pem", "ssl.truststore.password=x", "ssl.keystore.location=/k.jks",
 		"ssl.truststore.type=PKCS12" + alike, "ssl.truststore.type=Windows-ROOT", "ssl.keystore.type=PKCS11",
 		"ssl.protocol=TLSv1.3" + alike, "ssl.protocol=TLSv1.1", "ssl.enabled.protocols=TLSv1.3", "ssl.enabled.protocols=TLSv1.2",
-		"ssl.enabled.protocols=TLSv1.2,TLSv1.3" + alike, "ssl.cipher.suites=TLS_AES_256_GCM_SHA384", "ssl.endpoint.identification.algorithm=",
-		"ssl.endpoint.identification.algorithm=https" + alike, "enable.ssl.certificate.verification=false", "enable.ssl.certificate.verification=0",
+		"ssl.enabled.protocols=TLSv1.2,TLSv1.3" + alike, "ssl.cipher.suites=TLS_AES_256_GCM_SHA384",
+		"ssl.endpoint.identification.algorithm=",
+		"ssl.endpoint.identification.algorithm=https" + alike, "enable.ssl.certificate.verification=false",
+		"enable.ssl.certificate.verification=0",
 	}
 }
 
 func flowSettings() []string {
 	return []string{
 		"topics=a", "topics=(?!a).*", "topics=[a-c[x-z]]", "topics.exclude=a", "topics.blacklist=a", "topics.exclude=a\ntopics.blacklist=b",
-		"groups=a", "groups=", "groups.exclude=a", "groups.exclude=a\ngroups.blacklist=b", "config.properties.exclude=a", "topic.filter.class=com.example.F",
+		"groups=a", "groups=", "groups.exclude=a", "groups.exclude=a\ngroups.blacklist=b",
+		"config.properties.exclude=a", "topic.filter.class=com.example.F",
 		"replication.factor=2", "replication.factor=many", "replication.policy.separator=_", "replication.policy.class=com.example.P",
-		"sync.topic.acls.enabled=false", "sync.topic.acls.enabled=no", "sync.topic.configs.enabled=false", "sync.group.offsets.enabled=false",
-		"sync.group.offsets.enabled=true" + alike, "groups=\nsync.group.offsets.enabled=true", "transforms=drop", "consumer.isolation.level=read_uncommitted",
+		"sync.topic.acls.enabled=false", "sync.topic.acls.enabled=no",
+		"sync.topic.configs.enabled=false", "sync.group.offsets.enabled=false",
+		"sync.group.offsets.enabled=true" + alike, "groups=\nsync.group.offsets.enabled=true",
+		"transforms=drop", "consumer.isolation.level=read_uncommitted",
 	}
 }
 
@@ -101,7 +108,12 @@ func TestOnlyMirrorMakersHeartbeatsAreLeftOut(t *testing.T) {
 	f, err := ReadMirrorMaker(write(t, "mm2.properties", mirrorMaker), "", "")
 	require.NoError(t, err)
 	excluded := regexp.MustCompile("^(?:" + strings.Join(f.Mirror.Topics.Exclude, "|") + ")$")
-	for topic, want := range map[string]bool{"heartbeats": true, "third.heartbeats": true, "third.west.heartbeats": true, "devices.heartbeats": false} {
+	for topic, want := range map[string]bool{
+		"heartbeats":            true,
+		"third.heartbeats":      true,
+		"third.west.heartbeats": true,
+		"devices.heartbeats":    false,
+	} {
 		require.Equal(t, want, excluded.MatchString(topic), topic)
 	}
 }
@@ -109,18 +121,27 @@ func TestOnlyMirrorMakersHeartbeatsAreLeftOut(t *testing.T) {
 // Connectors for Amazon MSK commonly have the key clusters, values that begin with a space, and dozens of tuning keys.
 func TestConnectorWithClusters(t *testing.T) {
 	settings := map[string]string{
-		"connector.class": "org.apache.kafka.connect.mirror.MirrorSourceConnector", "clusters": "old,new", "topics": `^orders[\w]*`,
-		"source.cluster.alias": "old", "source.cluster.bootstrap.servers": "o:9096", "source.cluster.security.protocol": "SASL_SSL",
-		"source.cluster.sasl.mechanism":   "SCRAM-SHA-512",
-		"source.cluster.sasl.jaas.config": ` org.apache.kafka.common.security.scram.ScramLoginModule required username="u" password="p" ; `,
-		"target.cluster.alias":            "new", "target.cluster.bootstrap.servers": "n:9098", "target.cluster.security.protocol": "SASL_SSL",
-		"target.cluster.sasl.mechanism": "AWS_MSK_IAM", "target.cluster.sasl.jaas.config": "software.amazon.msk.auth.iam.IAMLoginModule required;",
+		"connector.class":                                   "org.apache.kafka.connect.mirror.MirrorSourceConnector",
+		"clusters":                                          "old,new",
+		"topics":                                            `^orders[\w]*`,
+		"source.cluster.alias":                              "old",
+		"source.cluster.bootstrap.servers":                  "o:9096",
+		"source.cluster.security.protocol":                  "SASL_SSL",
+		"source.cluster.sasl.mechanism":                     "SCRAM-SHA-512",
+		"source.cluster.sasl.jaas.config":                   ` org.apache.kafka.common.security.scram.ScramLoginModule required username="u" password="p" ; `,
+		"target.cluster.alias":                              "new",
+		"target.cluster.bootstrap.servers":                  "n:9098",
+		"target.cluster.security.protocol":                  "SASL_SSL",
+		"target.cluster.sasl.mechanism":                     "AWS_MSK_IAM",
+		"target.cluster.sasl.jaas.config":                   "software.amazon.msk.auth.iam.IAMLoginModule required;",
 		"target.cluster.sasl.client.callback.handler.class": "software.amazon.msk.auth.iam.IAMClientCallbackHandler",
 	}
 	for i := range 60 {
 		settings[fmt.Sprint("tuning.", i)] = "1"
 	}
-	for _, content := range []any{settings, map[string]any{"config": settings}, map[string]any{"connectorName": "mm", "connectorConfiguration": settings}} {
+	for _, content := range []any{
+		settings, map[string]any{"config": settings}, map[string]any{"connectorName": "mm", "connectorConfiguration": settings},
+	} {
 		text, err := json.Marshal(content)
 		require.NoError(t, err)
 		path := write(t, "mm.json", string(text))
@@ -128,7 +149,8 @@ func TestConnectorWithClusters(t *testing.T) {
 			f, err := ReadMirrorMaker(path, aliases[0], aliases[1])
 			require.NoError(t, err)
 			require.Equal(t, []string{"old", `^orders[\w]*`, "u", "n:9098", "AWS_MSK_IAM"}, []string{
-				f.Mirror.Name, f.Mirror.Topics.Include[0], f.Source.Login.SASL.Username, f.Destination.Login.Bootstrap[0], f.Destination.Login.SASL.Mechanism,
+				f.Mirror.Name, f.Mirror.Topics.Include[0], f.Source.Login.SASL.Username,
+				f.Destination.Login.Bootstrap[0], f.Destination.Login.SASL.Mechanism,
 			})
 			require.Regexp(t, `^These settings are not carried over: (tuning\.\d+(, |$)){60}$`, f.Notes[len(f.Notes)-1])
 		}

@@ -23,7 +23,8 @@ type jaas struct {
 // The tokens are those of java.io.StreamTokenizer, as Kafka's JaasConfig and Java's ConfigFile set it up. Any other
 // character is a token of its own. Java refuses a comment that begins with #, but its meaning is plain.
 var (
-	jaasToken    = regexp.MustCompile(`^(?:[\x00- ]+|(?://|#)[^\n\r]*|(?s:/\*.*?(?:\*/|$))|("(?:[^"\\\n\r]|\\.)*"|'(?:[^'\\\n\r]|\\.)*'|` + jaasWord + `|.))`)
+	jaasToken = regexp.MustCompile(`^(?:[\x00- ]+|(?://|#)[^\n\r]*|(?s:/\*.*?(?:\*/|$))|("(?:[^"\\\n\r]|\\.)*"|'(?:[^'\\\n\r]|\\.)*'|` +
+		jaasWord + `|.))`)
 	jaasValue    = regexp.MustCompile(`^(?:["'].|` + jaasWord + `)`)
 	jaasEscape   = regexp.MustCompile(`\\(?:[0-3][0-7]{0,2}|[4-7][0-7]?|.)`)
 	jaasProperty = regexp.MustCompile(`\$\{([^{}:]+)\}`) // with a colon, it is a config provider's variable

@@ -26,11 +26,16 @@ func TestKerberosEntries(t *testing.T) {
 	t.Setenv("KRB5CCNAME", "FILE:"+cache)
 	client := write(t, "client", "bootstrap.servers=a:1\nsecurity.protocol=SASL_PLAINTEXT\n")
 	read := func(options string) (*Cluster, error) {
-		return Read([]string{client, write(t, "jaas", `KafkaClient { a.PlainLoginModule optional username="u"; b.Krb5LoginModule required `+options+"; };")})
+		return Read([]string{
+			client, write(t, "jaas", `KafkaClient { a.PlainLoginModule optional username="u"; b.Krb5LoginModule required `+options+"; };"),
+		})
 	}
 	for options, want := range map[string]config.SASL{
-		`useKeyTab=true keyTab="file:/k" principal="m@R"`:                 {Username: "m@R", Kerberos: config.Kerberos{KeytabFile: "/k"}},
-		`useKeyTab=false keyTab="/k" useTicketCache=true principal="m@R"`: {Username: "m@R", Kerberos: config.Kerberos{TicketCacheFile: cache}},
+		`useKeyTab=true keyTab="file:/k" principal="m@R"`: {Username: "m@R", Kerberos: config.Kerberos{KeytabFile: "/k"}},
+		`useKeyTab=false keyTab="/k" useTicketCache=true principal="m@R"`: {
+			Username: "m@R",
+			Kerberos: config.Kerberos{TicketCacheFile: cache},
+		},
 		`useTicketCache=true`: {Username: "held@R", Kerberos: config.Kerberos{TicketCacheFile: cache}},
 	} {
 		c, err := read(options)
@@ -43,7 +48,10 @@ func TestKerberosEntries(t *testing.T) {
 }
 
 func TestWhatALoginLeavesOutIsNamed(t *testing.T) {
-	c, err := Read([]string{write(t, "client", scram+"ssl.keystore.type=PKCS11"), write(t, "jaas", `KafkaClient { M required username="u" password="c4nary"; };`)})
+	c, err := Read([]string{
+		write(t, "client", scram+"ssl.keystore.type=PKCS11"),
+		write(t, "jaas", `KafkaClient { M required username="u" password="c4nary"; };`),
+	})
 	require.NoError(t, err)
 	require.Equal(t, "mirror", c.Login.SASL.Username)
 	require.Regexp(t, `not carried over: KafkaClient, acks, ssl.keystore.type$`, strings.Join(c.Notes, "\n"))

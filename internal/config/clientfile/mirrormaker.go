@@ -102,11 +102,13 @@ func (f *Flow) connector(s settings, path, source, target string) (_, _ string, 
 	from := cmp.Or(r.get("source.cluster.alias"), "source")
 	to := cmp.Or(r.get("target.cluster.alias"), "target")
 	if r.err == nil && (cmp.Or(source, from) != from || cmp.Or(target, to) != to) {
-		return "", "", fmt.Errorf("%s is a connector from %q to %q, and has no other flow: leave --source and --destination out", path, from, to)
+		return "", "", fmt.Errorf("%s is a connector from %q to %q, and has no other flow: leave --source and --destination out",
+			path, from, to)
 	}
 	s.find("name")
 	if class := r.get("connector.class"); class != "" && !strings.Contains(class, "MirrorSource") {
-		f.note("%s is a %q, which copies no topic. Give the file of the MirrorSourceConnector, or check the selection before you start", path, class)
+		f.note("%s is a %q, which copies no topic. Give the file of the MirrorSourceConnector, or check the selection before you start",
+			path, class)
 	}
 	return from, to, r.err
 }

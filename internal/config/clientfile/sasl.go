@@ -117,7 +117,8 @@ func (c *Cluster) sasl(r *reader, protocol *property) {
 		s.Username = from.text("username", "sasl.username")
 		s.PasswordFile, s.PasswordEnv = c.secret(from, "password", "password", "sasl.password")
 		if s.Username == "" || s.PasswordFile+s.PasswordEnv == "" {
-			r.fail(protocol.bad("%s needs a user and a password: add sasl.jaas.config, or give the flag once more, with your JAAS file", s.Mechanism))
+			r.fail(protocol.bad("%s needs a user and a password: add sasl.jaas.config, or give the flag once more, with your JAAS file",
+				s.Mechanism))
 		}
 		if strings.EqualFold(from.text("tokenauth"), "true") {
 			r.fail(from.entry.bad("Lockstep can't log in with a delegation token, which would also expire: give it a user"))
@@ -158,7 +159,8 @@ func (c *Cluster) oauth(from *credentials, protocol *property) {
 		from.fail(protocol.bad("OAUTHBEARER needs %stoken.endpoint.url, because Lockstep can't run a Java class that makes tokens: name an endpoint, or a token's file as file:PATH", own))
 	}
 	o.ClientID = from.text(own+"client.credentials.client.id", "clientId", "oauth.client.id", own+"client.id")
-	o.ClientSecretFile, o.ClientSecretEnv = c.secret(from, "client-secret", own+"client.credentials.client.secret", "clientSecret", "oauth.client.secret", own+"client.secret")
+	o.ClientSecretFile, o.ClientSecretEnv = c.secret(from, "client-secret", own+"client.credentials.client.secret",
+		"clientSecret", "oauth.client.secret", own+"client.secret")
 	o.Scope = from.text(own+"scope", "scope", "oauth.scope")
 	o.Audience = from.text("oauth.audience")
 	o.CAFile = c.endpointAuthorities(from)

@@ -21,13 +21,15 @@ func (c *Cluster) tls(r *reader) {
 	if p := r.find("ssl.ca.location"); p != nil && p.value == "probe" {
 		p.value = "" // the system's authorities
 	}
-	t.CAFile = cmp.Or(r.path("ssl.truststore.location", "ssl.ca.location"), c.inlinePEM(r, "ca.pem", "ssl.truststore.certificates", "ssl.ca.pem"))
+	t.CAFile = cmp.Or(r.path("ssl.truststore.location", "ssl.ca.location"),
+		c.inlinePEM(r, "ca.pem", "ssl.truststore.certificates", "ssl.ca.pem"))
 	if info, err := os.Stat(t.CAFile); err == nil && info.IsDir() {
 		c.note("%s is a folder, so the system's authorities are trusted instead. If they don't know the brokers, set tls.ca_file", t.CAFile)
 		t.CAFile = ""
 	}
 	keystore := r.path("ssl.keystore.location")
-	t.CertFile = cmp.Or(keystore, r.path("ssl.certificate.location"), c.inlinePEM(r, "certificate.pem", "ssl.keystore.certificate.chain", "ssl.certificate.pem"))
+	t.CertFile = cmp.Or(keystore, r.path("ssl.certificate.location"),
+		c.inlinePEM(r, "certificate.pem", "ssl.keystore.certificate.chain", "ssl.certificate.pem"))
 	t.KeyFile = cmp.Or(keystore, r.path("ssl.key.location"), c.inlinePEM(r, "key.pem", "ssl.keystore.key", "ssl.key.pem"), t.CertFile)
 
 	passwords := []string{r.get("ssl.truststore.password"), r.get("ssl.keystore.password"), r.get("ssl.key.password")}

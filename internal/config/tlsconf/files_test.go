@@ -44,7 +44,11 @@ func newTwoAuthorities(t *testing.T) twoAuthorities {
 }
 
 func (l twoAuthorities) admits(t *testing.T, ca *tlstest.CA) bool {
-	_, _, err := handshake(t, l.Config(), &tls.Config{RootCAs: l.first.Pool, ServerName: "a.test", Certificates: []tls.Certificate{ca.Certificate(t, "client")}})
+	_, _, err := handshake(t, l.Config(), &tls.Config{
+		RootCAs:      l.first.Pool,
+		ServerName:   "a.test",
+		Certificates: []tls.Certificate{ca.Certificate(t, "client")},
+	})
 	return err == nil
 }
 
@@ -84,7 +88,11 @@ func TestTheLastAuthorityCanBeRemoved(t *testing.T) {
 		return b
 	}
 	for name, content := range map[string][]byte{
-		"deleted": nil, "emptied": {}, "a comment": []byte("\ufeff# none at present\r\n"), "JKS": stored("emptied.jks"), "PKCS12": stored("emptied.p12"),
+		"deleted":   nil,
+		"emptied":   {},
+		"a comment": []byte("\ufeff# none at present\r\n"),
+		"JKS":       stored("emptied.jks"),
+		"PKCS12":    stored("emptied.p12"),
 	} {
 		l := newTwoAuthorities(t)
 		tlstest.Write(t, l.caFile, content)

@@ -41,7 +41,11 @@ func issuedBy(t *testing.T, i *Issuer, ca *tlstest.CA, client *x509.Certificate)
 	require.NoError(t, err)
 	cert, err := x509.ParseCertificate(got.Certificate[0])
 	require.NoError(t, err)
-	_, err = cert.Verify(x509.VerifyOptions{Roots: ca.Pool, CurrentTime: i.now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	_, err = cert.Verify(x509.VerifyOptions{
+		Roots:       ca.Pool,
+		CurrentTime: i.now(),
+		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	})
 	require.NoError(t, err)
 	return cert
 }
@@ -102,7 +106,8 @@ func TestIssuerKeepsABoundedNumber(t *testing.T) {
 
 func TestRefusedNames(t *testing.T) {
 	dir, ca := t.TempDir(), tlstest.NewCA(t)
-	i := testIssuer(t, ca, dir, "User:CN=admin", "o = io.strimzi", `CN=ops\, night,OU="a+b"`, "root", "2.5.4.11=#0c03766970", `CN=J\C3\BCrgen`)
+	i := testIssuer(t, ca, dir, "User:CN=admin", "o = io.strimzi", `CN=ops\, night,OU="a+b"`,
+		"root", "2.5.4.11=#0c03766970", `CN=J\C3\BCrgen`)
 	own := ClientOptions{}
 	own.CertFile, own.KeyFile = ca.Files(t, dir, "own", "lockstep")
 	files, err := NewClient("own", own)

@@ -52,7 +52,9 @@ func TestFilesInTheWrongPlace(t *testing.T) {
 // Lockstep may log in with any key of its store, so no client gets the name of one.
 func TestEachKeyOfAStoreIsOwn(t *testing.T) {
 	load := func(cert, key string) *Client {
-		c, err := NewClient("test", ClientOptions{Common: Common{CertFile: "testdata/" + cert, KeyFile: "testdata/" + key, PasswordFile: passwordFile(t)}})
+		c, err := NewClient("test", ClientOptions{
+			Common: Common{CertFile: "testdata/" + cert, KeyFile: "testdata/" + key, PasswordFile: passwordFile(t)},
+		})
 		require.NoError(t, err)
 		return c
 	}
@@ -66,7 +68,11 @@ func TestEachKeyOfAStoreIsOwn(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []bool{want, want}, []bool{own.has(subject), two.hasSubjectOf(one.current.Load().Certificates)}, name)
 	}
-	_, err := NewIssuer("test", IssuerOptions{CertFile: "testdata/two-issuers.p12", KeyFile: "testdata/two-issuers.p12", PasswordFile: passwordFile(t)})
+	_, err := NewIssuer("test", IssuerOptions{
+		CertFile:     "testdata/two-issuers.p12",
+		KeyFile:      "testdata/two-issuers.p12",
+		PasswordFile: passwordFile(t),
+	})
 	require.ErrorContains(t, err, "has 2 keys, and must have one")
 }
 

@@ -29,9 +29,25 @@ const commonName = "2.5.4.3"
 
 // keywords are the attributes' names in RFC 4514, in Java and in OpenSSL.
 var keywords = map[string]string{
-	"CN": commonName, "SN": "2.5.4.4", "SURNAME": "2.5.4.4", "SERIALNUMBER": "2.5.4.5", "C": "2.5.4.6", "L": "2.5.4.7", "ST": "2.5.4.8", "S": "2.5.4.8",
-	"STREET": "2.5.4.9", "O": "2.5.4.10", "OU": "2.5.4.11", "T": "2.5.4.12", "TITLE": "2.5.4.12", "GN": "2.5.4.42", "GIVENNAME": "2.5.4.42",
-	"UID": "0.9.2342.19200300.100.1.1", "DC": "0.9.2342.19200300.100.1.25", "E": "1.2.840.113549.1.9.1", "EMAILADDRESS": "1.2.840.113549.1.9.1",
+	"CN":           commonName,
+	"SN":           "2.5.4.4",
+	"SURNAME":      "2.5.4.4",
+	"SERIALNUMBER": "2.5.4.5",
+	"C":            "2.5.4.6",
+	"L":            "2.5.4.7",
+	"ST":           "2.5.4.8",
+	"S":            "2.5.4.8",
+	"STREET":       "2.5.4.9",
+	"O":            "2.5.4.10",
+	"OU":           "2.5.4.11",
+	"T":            "2.5.4.12",
+	"TITLE":        "2.5.4.12",
+	"GN":           "2.5.4.42",
+	"GIVENNAME":    "2.5.4.42",
+	"UID":          "0.9.2342.19200300.100.1.1",
+	"DC":           "0.9.2342.19200300.100.1.25",
+	"E":            "1.2.840.113549.1.9.1",
+	"EMAILADDRESS": "1.2.840.113549.1.9.1",
 }
 
 // fold returns the form in which values are compared.

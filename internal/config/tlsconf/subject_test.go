@@ -35,7 +35,14 @@ func FuzzSubject(f *testing.F) {
 			return // no certificate has these
 		}
 		seen := map[string]bool{}
-		for _, pairs := range [][]any{{"CN", a}, {"O", b, "CN", a}, {"CN", a, "O", b}, {"CN", b, "CN", a}, {"CN", a + ",O=" + b}, {"CN", a + " "}} {
+		for _, pairs := range [][]any{
+			{"CN", a},
+			{"O", b, "CN", a},
+			{"CN", a, "O", b},
+			{"CN", b, "CN", a},
+			{"CN", a + ",O=" + b},
+			{"CN", a + " "},
+		} {
 			text := Subject(&x509.Certificate{RawSubject: tlstest.Subject(t, pairs...)})
 			require.False(t, seen[text], text)
 			seen[text] = true

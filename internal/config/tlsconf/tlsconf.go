@@ -210,7 +210,12 @@ func NewServer(what string, o ServerOptions) (*Server, error) {
 		base.ClientAuth = tls.RequireAndVerifyClientCert
 	}
 	certificate := &part{files: o.certificateFiles(), load: o.loadCertificate}
-	authorities := &part{files: []file{{"client_ca_file", o.CAFile}}, passwords: o.PasswordFile, load: o.loadAuthorities, emptied: trustNobody}
+	authorities := &part{
+		files:     []file{{"client_ca_file", o.CAFile}},
+		passwords: o.PasswordFile,
+		load:      o.loadAuthorities,
+		emptied:   trustNobody,
+	}
 	f, err := newFiles(what, base, certificate, authorities)
 	if err != nil {
 		return nil, fmt.Errorf("TLS of %s: %w", what, err)

@@ -70,7 +70,9 @@ func TestReload(t *testing.T) {
 		Common: tlsconf.Common{CAFile: caFile, CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.RequireClientCert,
 	})
 	require.NoError(t, err)
-	client, err := tlsconf.NewClient("destination", tlsconf.ClientOptions{Common: tlsconf.Common{CAFile: caFile, CertFile: clientCert, KeyFile: clientKey}})
+	client, err := tlsconf.NewClient("destination", tlsconf.ClientOptions{
+		Common: tlsconf.Common{CAFile: caFile, CertFile: clientCert, KeyFile: clientKey},
+	})
 	require.NoError(t, err)
 	names := func() (serverName, clientName string) {
 		s, c, err := handshake(t, server.Config(), client.Config("a.test:9092"))

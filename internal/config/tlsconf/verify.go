@@ -91,7 +91,8 @@ func verifyClient(issuer *Issuer) func(tls.ConnectionState) error {
 		leaf := s.VerifiedChains[0][0]
 		trusted := len(s.VerifiedChains[0]) == 1
 		if !trusted && leaf.KeyUsage != 0 && leaf.KeyUsage&x509.KeyUsageDigitalSignature == 0 {
-			return fmt.Errorf("the client %q is refused: its certificate lacks the key usage digitalSignature, which Kafka demands too", leaf.Subject.String())
+			return fmt.Errorf("the client %q is refused: its certificate lacks the key usage digitalSignature, which Kafka demands too",
+				leaf.Subject.String())
 		}
 		if issuer == nil {
 			return nil

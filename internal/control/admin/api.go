@@ -106,7 +106,8 @@ func read(w http.ResponseWriter, r *http.Request, into any) error {
 		return badRequest("the request's content type is not application/json", "send Content-Type: application/json")
 	}
 	if r.Header.Get("Authorization") == "" && !localName(r.Host) {
-		return badRequest(fmt.Sprintf("a command without token came for host %q", r.Host), "use the address of admin.address, or set admin.token_file")
+		return badRequest(fmt.Sprintf("a command without token came for host %q", r.Host),
+			"use the address of admin.address, or set admin.token_file")
 	}
 	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBody))
 	d.DisallowUnknownFields()
@@ -115,7 +116,8 @@ func read(w http.ResponseWriter, r *http.Request, into any) error {
 		if errors.As(err, &large) {
 			return badRequest(fmt.Sprintf("the request's body is larger than %d bytes", maxBody), "select topics by a regular expression")
 		}
-		return badRequest(fmt.Sprintf("the request's body can't be read: %v", err), "send one JSON object with the documented fields (docs/reference/admin-api.md)")
+		return badRequest(fmt.Sprintf("the request's body can't be read: %v", err),
+			"send one JSON object with the documented fields (docs/reference/admin-api.md)")
 	}
 	if d.More() {
 		return badRequest("something follows the request's JSON object", "send one JSON object")

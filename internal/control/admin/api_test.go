@@ -139,7 +139,10 @@ func TestTokenAndClient(t *testing.T) {
 	require.NoError(t, c.Get(t.Context(), "/v1/partitions", url.Values{"topic": {"orders"}}, &got))
 	require.Equal(t, epoch.StateMirroring, got.Partitions[0].State)
 	var ce *control.Error
-	require.ErrorAs(t, c.Post(t.Context(), "/v1/commands", control.Request{Verb: control.Resume, Selection: control.Selection{All: true}}, &struct{}{}), &ce)
+	require.ErrorAs(t, c.Post(t.Context(), "/v1/commands", control.Request{
+		Verb:      control.Resume,
+		Selection: control.Selection{All: true},
+	}, &struct{}{}), &ce)
 	require.Equal(t, control.Refused, ce.Kind)
 	require.Equal(t, []string{"orders-0 MIRRORING"}, ce.Where)
 	bare, err := NewClient(network.OS{}, strings.TrimPrefix(base, "http://"), "")

@@ -62,7 +62,11 @@ func (c *Client) send(req *http.Request) (*http.Response, error) {
 	}
 	resp, err := c.http.Do(req)
 	if err == nil && c.way != nil && resp.Header.Get(destinationHeader) != "" {
-		*c.way = sites.Way{From: resp.Header.Get(sourceHeader), To: resp.Header.Get(destinationHeader), Whole: resp.Header.Get(mirrorHeader)}
+		*c.way = sites.Way{
+			From:  resp.Header.Get(sourceHeader),
+			To:    resp.Header.Get(destinationHeader),
+			Whole: resp.Header.Get(mirrorHeader),
+		}
 	}
 	return resp, err
 }

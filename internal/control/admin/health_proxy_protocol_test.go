@@ -29,7 +29,9 @@ func TestOnlyTheHealthAddressTakesAProxyHeader(t *testing.T) {
 		return resp.StatusCode
 	}
 	const v1, v2 = "PROXY TCP4 127.0.0.2 127.0.0.1 1 2\r\n", "\r\n\r\n\x00\r\nQUIT\n"
-	for _, header := range []string{"", v1, v2 + "\x20\x00\x00\x00", v2 + "\x21\x11\x00\x0c\x7f\x00\x00\x02\x7f\x00\x00\x01\x00\x01\x00\x02"} {
+	for _, header := range []string{
+		"", v1, v2 + "\x20\x00\x00\x00", v2 + "\x21\x11\x00\x0c\x7f\x00\x00\x02\x7f\x00\x00\x01\x00\x01\x00\x02",
+	} {
 		require.Equal(t, http.StatusOK, ask(s.health.Addr(), header), "%q", header)
 	}
 	require.Equal(t, http.StatusBadRequest, ask(s.Addr(), v1))

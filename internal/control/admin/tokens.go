@@ -83,7 +83,8 @@ func (f tokenFiles) guard(h http.Handler) http.Handler {
 		switch {
 		case !may.look && may.unusable:
 			// Anybody may read this, so it has no detail.
-			http.Error(w, "a bearer token is needed, and a token's file on this instance is unusable: the instance's log says why", http.StatusUnauthorized)
+			http.Error(w, "a bearer token is needed, and a token's file on this instance is unusable: the instance's log says why",
+				http.StatusUnauthorized)
 		case !may.look:
 			http.Error(w, "a bearer token is needed (admin.token_file)", http.StatusUnauthorized)
 		case acts && !may.act:
@@ -92,9 +93,11 @@ func (f tokenFiles) guard(h http.Handler) http.Handler {
 			forbid(w, "the request comes from another site's page", "use Lockstep's own page or the command line")
 		case f.act == "" && acts && r.Header.Get("Origin") != "" && !localName(r.Host):
 			// A site can point its own name at this address. Its page is then of the same origin, and may send any header.
-			forbid(w, fmt.Sprintf("a page of host %q may not act while no token is configured", r.Host), "use the address of admin.address, or set admin.token_file")
+			forbid(w, fmt.Sprintf("a page of host %q may not act while no token is configured", r.Host),
+				"use the address of admin.address, or set admin.token_file")
 		case f.act == "" && !acts && !privateName(r.Host):
-			forbid(w, fmt.Sprintf("a request for host %q is not answered while no token is configured", r.Host), "use the address of admin.address, or set admin.token_file")
+			forbid(w, fmt.Sprintf("a request for host %q is not answered while no token is configured", r.Host),
+				"use the address of admin.address, or set admin.token_file")
 		default:
 			h.ServeHTTP(w, r)
 		}

@@ -215,7 +215,9 @@ func (l leader) append(ctx context.Context, raw []byte, at int64) error {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = -1
 	req.TimeoutMillis = int32(timeout.Milliseconds())
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: l.Topic, TopicID: l.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: l.Partition, Records: raw}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: l.Topic, TopicID: l.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: l.Partition, Records: raw}}},
+	}
 	resp, err := req.RequestWith(ctx, l.Requestor)
 	if err != nil {
 		return err
@@ -238,7 +240,9 @@ func (l leader) append(ctx context.Context, raw []byte, at int64) error {
 func (l leader) delete(ctx context.Context, below int64, wait time.Duration) error {
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	req.TimeoutMillis = int32(wait.Milliseconds())
-	req.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: l.Topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: l.Partition, Offset: below}}}}
+	req.Topics = []kmsg.DeleteRecordsRequestTopic{
+		{Topic: l.Topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: l.Partition, Offset: below}}},
+	}
 	resp, err := req.RequestWith(ctx, l.Requestor)
 	switch {
 	case err != nil:

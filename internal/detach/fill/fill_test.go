@@ -167,7 +167,9 @@ func TestHolesAndFirst(t *testing.T) {
 func (r *rig) refuseDeletion(with *kerr.Error) {
 	r.ControlKey(int16(kmsg.DeleteRecords), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		resp := req.ResponseKind().(*kmsg.DeleteRecordsResponse)
-		resp.Topics = []kmsg.DeleteRecordsResponseTopic{{Topic: "t", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: with.Code}}}}
+		resp.Topics = []kmsg.DeleteRecordsResponseTopic{
+			{Topic: "t", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: with.Code}}},
+		}
 		return resp, nil, true
 	})
 }

@@ -32,7 +32,10 @@ func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 		return nil
 	}
 	answers, err := kadm.NewClient(cl).ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{
-		{Name: "cleanup.policy", Value: new("delete,compact")}, {Name: "retention.ms", Value: new("-1")}, {Name: "retention.bytes", Value: new("-1")},
+		{
+			Name:  "cleanup.policy",
+			Value: new("delete,compact"),
+		}, {Name: "retention.ms", Value: new("-1")}, {Name: "retention.bytes", Value: new("-1")},
 	}, topic)
 	for _, a := range answers {
 		err = cmp.Or(err, trial.Explained(a.Err, a.ErrMessage))
@@ -48,7 +51,10 @@ func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 func Undeletable(ctx context.Context, broker kmsg.Requestor, topics []string) (denied []string, _ error) {
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	for _, topic := range topics {
-		req.Topics = append(req.Topics, kmsg.DeleteRecordsRequestTopic{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: math.MaxInt32}}})
+		req.Topics = append(req.Topics, kmsg.DeleteRecordsRequestTopic{
+			Topic:      topic,
+			Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: math.MaxInt32}},
+		})
 	}
 	resp, err := req.RequestWith(ctx, broker)
 	if err != nil {

@@ -65,7 +65,8 @@ func TestValuesArePinned(t *testing.T) {
 	var now []string
 	for _, s := range all {
 		dir := path.Dir(s.file)
-		line := fmt.Sprintf("%s %s %s %s\n", s.name, s.scope, s.since, x.of(dir, x.files(dir)[path.Base(s.file)], s.call.Fun.(*ast.IndexExpr).Index))
+		line := fmt.Sprintf("%s %s %s %s\n", s.name, s.scope, s.since,
+			x.of(dir, x.files(dir)[path.Base(s.file)], s.call.Fun.(*ast.IndexExpr).Index))
 		now = append(now, line)
 		if os.Getenv("UPDATE_GOLDEN") != "" && !slices.ContainsFunc(lines, func(l string) bool { return strings.HasPrefix(l, s.name+" ") }) {
 			lines = append(lines, line)

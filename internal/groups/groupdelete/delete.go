@@ -17,7 +17,14 @@ import (
 //
 // Deleting takes the right Delete on the group, and no member may subscribe to the topic. Otherwise Offsets commits -1, which
 // consumers take for no offset. The group then stays listed until that commit expires.
-func Offsets(ctx context.Context, cl *kgo.Client, group string, partitions kadm.TopicsSet, whole bool, commit func(kadm.Offsets) error) error {
+func Offsets(
+	ctx context.Context,
+	cl *kgo.Client,
+	group string,
+	partitions kadm.TopicsSet,
+	whole bool,
+	commit func(kadm.Offsets) error,
+) error {
 	adm := kadm.NewClient(cl)
 	deleted, err := adm.DeleteOffsets(ctx, group, partitions)
 	if errors.Is(err, kerr.GroupIDNotFound) {

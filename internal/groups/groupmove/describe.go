@@ -17,7 +17,9 @@ import (
 func describe(ctx context.Context, cl *kgo.Client, kind Kind, names []string) (out []Group, _ error) {
 	switch kind {
 	case Consumer:
-		return sharded(ctx, cl, &kmsg.ConsumerGroupDescribeRequest{Groups: names}, func(a *kmsg.ConsumerGroupDescribeResponse) []Group { return each(a.Groups, consumers) })
+		return sharded(ctx, cl, &kmsg.ConsumerGroupDescribeRequest{Groups: names}, func(a *kmsg.ConsumerGroupDescribeResponse) []Group {
+			return each(a.Groups, consumers)
+		})
 	case Share:
 		described, err := kadm.NewClient(cl).DescribeShareGroups(ctx, names...)
 		for name, d := range described {
@@ -36,7 +38,9 @@ func describeClassic(ctx context.Context, cl *kgo.Client, names []string) ([]Gro
 	if len(names) == 0 {
 		return nil, nil
 	}
-	return sharded(ctx, cl, &kmsg.DescribeGroupsRequest{Groups: names}, func(a *kmsg.DescribeGroupsResponse) []Group { return each(a.Groups, classic) })
+	return sharded(ctx, cl, &kmsg.DescribeGroupsRequest{Groups: names}, func(a *kmsg.DescribeGroupsResponse) []Group {
+		return each(a.Groups, classic)
+	})
 }
 
 // sharded asks the groups' coordinators, and returns the groups of those that have answered.

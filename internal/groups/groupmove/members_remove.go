@@ -98,7 +98,10 @@ func (g Group) leave(ctx context.Context, cl *kgo.Client, members []string) (cod
 	req.Group = g.Name
 	req.MemberID = members[0]
 	for _, id := range members {
-		req.Members = append(req.Members, kmsg.LeaveGroupRequestMember{MemberID: id, Reason: new("Lockstep has moved the client to another cluster")})
+		req.Members = append(req.Members, kmsg.LeaveGroupRequestMember{
+			MemberID: id,
+			Reason:   new("Lockstep has moved the client to another cluster"),
+		})
 	}
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {

@@ -80,10 +80,19 @@ func CarryBack(ctx context.Context, w Way) (Offsets, error) {
 	return ours, errors.Join(err, failed)
 }
 
-func (w Way) read(ctx context.Context, of func(context.Context, *kgo.Client, func(string) bool, func(string) bool) (Offsets, error)) (ours, theirs Offsets, _ error) {
+func (w Way) read(
+	ctx context.Context,
+	of func(context.Context, *kgo.Client, func(string) bool, func(string) bool) (Offsets, error),
+) (ours, theirs Offsets, _ error) {
 	var read errgroup.Group
-	read.Go(func() (err error) { ours, err = of(ctx, w.From, w.Group, w.Topic); return err })
-	read.Go(func() (err error) { theirs, err = of(ctx, w.To, w.Group, w.Topic); return err })
+	read.Go(func() (err error) {
+		ours, err = of(ctx, w.From, w.Group, w.Topic)
+		return err
+	})
+	read.Go(func() (err error) {
+		theirs, err = of(ctx, w.To, w.Group, w.Topic)
+		return err
+	})
 	err := read.Wait()
 	return ours, theirs, err
 }

@@ -45,7 +45,13 @@ func TestCarryBack(t *testing.T) {
 	commit(from, "reset", "orders", 2, 0)
 	selected := func(name string) bool { return name != "other" }
 	all := func(string) bool { return true }
-	_, err := CarryBack(t.Context(), Way{From: from, To: to, Group: selected, Topic: selected, AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) }})
+	_, err := CarryBack(t.Context(), Way{
+		From:   from,
+		To:     to,
+		Group:  selected,
+		Topic:  selected,
+		AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) },
+	})
 	require.NoError(t, err)
 
 	committed, err := Committed(t.Context(), to, all, all)
@@ -75,7 +81,15 @@ func TestCarryShareGroupsBack(t *testing.T) {
 	for group, at := range map[string]int64{"moved": 3, "stayed": 8, "reset": 6, "deleted": 6, "no start here": 4} {
 		set(to, group, at)
 	}
-	for group, at := range map[string]int64{"moved": 9, "done": 10, "stayed": 6, "reset": 5, "beyond": 20, "no start": -1, "no start here": -1} {
+	for group, at := range map[string]int64{
+		"moved":         9,
+		"done":          10,
+		"stayed":        6,
+		"reset":         5,
+		"beyond":        20,
+		"no start":      -1,
+		"no start here": -1,
+	} {
 		set(from, group, at)
 	}
 	atStop := map[string]int64{"moved": 3, "stayed": 3, "reset": 6, "deleted": 6, "no start here": 4}
@@ -93,7 +107,15 @@ func TestCarryShareGroupsBack(t *testing.T) {
 	for group, o := range starts {
 		got[group] = o["orders"][0].At
 	}
-	require.Equal(t, map[string]int64{"moved": 6, "done": 10, "stayed": 8, "reset": 2, "beyond": 10, "no start": 10, "no start here": 4}, got)
+	require.Equal(t, map[string]int64{
+		"moved":         6,
+		"done":          10,
+		"stayed":        8,
+		"reset":         2,
+		"beyond":        10,
+		"no start":      10,
+		"no start here": 4,
+	}, got)
 }
 
 func TestFindPutsShareGroupsThatWouldBeginAtTheEndThere(t *testing.T) {

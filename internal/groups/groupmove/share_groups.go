@@ -82,7 +82,12 @@ func (o Offsets) Translate(ctx context.Context, cl *kgo.Client, logs Logs) error
 }
 
 // translated returns a copy with other starts in mirror partitions. It leaves out those that it can't translate.
-func (o Offsets) translated(ctx context.Context, cl *kgo.Client, logs Logs, by func(translate.Partition, context.Context, int64) (int64, error)) (Offsets, error) {
+func (o Offsets) translated(
+	ctx context.Context,
+	cl *kgo.Client,
+	logs Logs,
+	by func(translate.Partition, context.Context, int64) (int64, error),
+) (Offsets, error) {
 	var all errgroup.Group
 	var mu sync.Mutex
 	all.SetLimit(groupsAtOnce)

@@ -9,7 +9,13 @@ import (
 )
 
 func TestSkipsComeFromTheStoredError(t *testing.T) {
-	for text, want := range map[string]int64{"": 0, "would skip 1 record": 1, "would skip 980 records": 980, "would miss 5 records": 0, "would skip many": 0} {
+	for text, want := range map[string]int64{
+		"":                       0,
+		"would skip 1 record":    1,
+		"would skip 980 records": 980,
+		"would miss 5 records":   0,
+		"would skip many":        0,
+	} {
 		stored := ReportNote.New("t/0", Report{Behind: []Offset{{Group: "g", Error: text}}})
 		read, err := ReportNote.Read(stored)
 		require.NoError(t, err)

@@ -109,7 +109,10 @@ func untilAway(ctx context.Context, cl *kgo.Client) (_ context.Context, done fun
 			}
 		}
 	})
-	return ctx, func() { cancel(nil); watching.Wait() }
+	return ctx, func() {
+		cancel(nil)
+		watching.Wait()
+	}
 }
 
 // Any returns the cluster's id and brokers from whichever broker answers first. It tries each of them once, so one that

@@ -40,10 +40,16 @@ func TestHiddenNeedsEveryLogDirectory(t *testing.T) {
 	}{
 		"created after the list": {spoil: func(*rig, kadm.TopicDetails) {}},
 		"denied":                 {spoil: deny, hidden: []string{"b"}},
-		"without the right":      {spoil: answer(kmsg.DescribeLogDirsResponse{ErrorCode: kerr.ClusterAuthorizationFailed.Code}), err: "CLUSTER_AUTHORIZATION_FAILED"},
-		"a broken disk":          {spoil: answer(kmsg.DescribeLogDirsResponse{Dirs: []kmsg.DescribeLogDirsResponseDir{{ErrorCode: kerr.KafkaStorageError.Code}}}), err: "STORAGE"},
-		"no disks":               {spoil: answer(kmsg.DescribeLogDirsResponse{}), err: "don't name the cluster's topics"},
-		"a broker is down":       {spoil: brokerDown, err: "broker 7 is down"},
+		"without the right": {
+			spoil: answer(kmsg.DescribeLogDirsResponse{ErrorCode: kerr.ClusterAuthorizationFailed.Code}),
+			err:   "CLUSTER_AUTHORIZATION_FAILED",
+		},
+		"a broken disk": {
+			spoil: answer(kmsg.DescribeLogDirsResponse{Dirs: []kmsg.DescribeLogDirsResponseDir{{ErrorCode: kerr.KafkaStorageError.Code}}}),
+			err:   "STORAGE",
+		},
+		"no disks":         {spoil: answer(kmsg.DescribeLogDirsResponse{}), err: "don't name the cluster's topics"},
+		"a broker is down": {spoil: brokerDown, err: "broker 7 is down"},
 	} {
 		bubble.Sub(t, name, func(t *bubble.T) {
 			r := newRig(t)

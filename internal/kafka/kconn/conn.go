@@ -56,10 +56,16 @@ func (c *Conn) Addr() string { return c.addr }
 func (c *Conn) Features() map[string]Range { return c.features }
 
 // IsLockstep reports whether the other side is a Lockstep proxy.
-func (c *Conn) IsLockstep() bool { _, ok := c.features[LockstepFeature]; return ok }
+func (c *Conn) IsLockstep() bool {
+	_, ok := c.features[LockstepFeature]
+	return ok
+}
 
 // Versions returns the versions of an API that the broker supports.
-func (c *Conn) Versions(key int16) (Range, bool) { r, ok := c.versions[key]; return r, ok }
+func (c *Conn) Versions(key int16) (Range, bool) {
+	r, ok := c.versions[key]
+	return r, ok
+}
 
 // Version is the highest version of API key in [lo, hi] that the broker
 // speaks.
@@ -70,7 +76,8 @@ func (c *Conn) Version(key, lo, hi int16) (int16, error) {
 	}
 	v := min(r.Max, hi)
 	if v < lo || v < r.Min {
-		return 0, fmt.Errorf("%w: %s: broker %s has versions %d-%d, needed is one of %d-%d", ErrVersion, kmsg.NameForKey(key), c.addr, r.Min, r.Max, lo, hi)
+		return 0, fmt.Errorf("%w: %s: broker %s has versions %d-%d, needed is one of %d-%d",
+			ErrVersion, kmsg.NameForKey(key), c.addr, r.Min, r.Max, lo, hi)
 	}
 	return v, nil
 }
@@ -169,7 +176,13 @@ func (c *Conn) roundTrip(ctx context.Context, key, version int16, body net.Buffe
 	return nil, err
 }
 
-func (c *Conn) exchange(ctx context.Context, key, version int16, flexible bool, body net.Buffers, wait time.Duration) (_ *Buffer, sent bool, _ error) {
+func (c *Conn) exchange(
+	ctx context.Context,
+	key, version int16,
+	flexible bool,
+	body net.Buffers,
+	wait time.Duration,
+) (_ *Buffer, sent bool, _ error) {
 	if c.Closed() {
 		return nil, false, net.ErrClosed
 	}

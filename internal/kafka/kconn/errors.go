@@ -71,7 +71,9 @@ func name(err error) string {
 
 // IsConnection reports whether err is a failure to connect, to log in or to stay connected, rather than an answer.
 func IsConnection(err error) bool {
-	for _, e := range []error{ErrRefused, ErrUnreachable, ErrTimeout, ErrClosed, ErrTLSMismatch, ErrCertificate, ErrCredentials, ErrMechanism} {
+	for _, e := range []error{
+		ErrRefused, ErrUnreachable, ErrTimeout, ErrClosed, ErrTLSMismatch, ErrCertificate, ErrCredentials, ErrMechanism,
+	} {
 		if errors.Is(err, e) {
 			return true
 		}
@@ -131,7 +133,8 @@ func OfClient(cl *kgo.Client, err error) error {
 	by := strings.Join(seeds, ", ")
 	switch {
 	case errors.Is(err, errInHandshake):
-		return fmt.Errorf("%w %w, by %s: that port speaks no TLS, so set tls.enabled to false or name a port with TLS, or %s: %w", ErrClosed, errInHandshake, by, away, io.EOF)
+		return fmt.Errorf("%w %w, by %s: that port speaks no TLS, so set tls.enabled to false or name a port with TLS, or %s: %w",
+			ErrClosed, errInHandshake, by, away, io.EOF)
 	case err != nil && strings.Contains(err.Error(), "tls alert record"): // kgo has no type for it
 		return fmt.Errorf("%w: the port of %s wants TLS, so set tls.enabled to true or name a port without TLS", ErrTLSMismatch, by)
 	case closed && !toldVersions(early):

@@ -80,7 +80,8 @@ func (c *Conn) WaitThrottle(ctx context.Context) error {
 		return nil
 	}
 	if !backoff.Sleep(ctx, time.Until(c.mutedUntil)) {
-		return fmt.Errorf("%w: broker %s throttles client id %q, which is over its quota: %w", ErrNotSent, c.addr, c.d.ClientID, context.Cause(ctx))
+		return fmt.Errorf("%w: broker %s throttles client id %q, which is over its quota: %w",
+			ErrNotSent, c.addr, c.d.ClientID, context.Cause(ctx))
 	}
 	c.mutedUntil = time.Time{}
 	return nil

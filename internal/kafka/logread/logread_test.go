@@ -36,7 +36,10 @@ type tieredLog struct {
 func (l *tieredLog) answer(req kmsg.Request) kmsg.Response {
 	q, ok := req.(*kmsg.FetchRequest)
 	if !ok {
-		return &kmsg.ListOffsetsResponse{Version: 8, Topics: []kmsg.ListOffsetsResponseTopic{{Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: l.local}}}}}
+		return &kmsg.ListOffsetsResponse{
+			Version: 8,
+			Topics:  []kmsg.ListOffsetsResponseTopic{{Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: l.local}}}},
+		}
 	}
 	l.throttled--
 	if l.throttled >= 0 {
@@ -133,7 +136,13 @@ func TestOnlyAProvenEndEndsARead(t *testing.T) {
 		"an open transaction is read":   {leader: oldLeader{all, 50, 20, nil}, to: 50, want: all},
 		"a high watermark that lags":    {leader: oldLeader{all, 30, 30, nil}, to: 50, want: all[:3], err: kerr.OffsetNotAvailable},
 		"it lags behind a cleaned tail": {leader: oldLeader{all[:1], 30, 30, nil}, to: 50, want: all[:1], err: kerr.OffsetNotAvailable},
-		"a stable offset that lags":     {leader: oldLeader{all, 50, 20, nil}, committed: true, to: 50, want: all[:2], err: kerr.OffsetNotAvailable},
+		"a stable offset that lags": {
+			leader:    oldLeader{all, 50, 20, nil},
+			committed: true,
+			to:        50,
+			want:      all[:2],
+			err:       kerr.OffsetNotAvailable,
+		},
 		"records are held back": {
 			leader: oldLeader{all, 50, 50, at20(func([]byte) []byte { return nil })}, to: 50, want: all[:2], err: ErrWithheld,
 		},

@@ -171,18 +171,19 @@ func (r reader) read(ctx context.Context, from, to int64) (runs []Run, next int6
 		if err != nil {
 			return nil, 0, err
 		}
-		err = logread.Each(next, min(c.Next, to), func(int64) (logread.Chunk, error) { return c, nil }, func(b protocol.Batch, _ bool) error {
-			h := logread.Header(b)
-			switch at, verdict := r.log.Classify(h); verdict {
-			case epoch.Invalid:
-				return errors.New("this version can't read a batch's stamp")
-			case epoch.Live:
-				more, err := Runs(r.recoder, b, at, h.Flags)
-				runs = append(runs, more...)
-				return err
-			}
-			return nil
-		})
+		err = logread.Each(next, min(c.Next, to),
+			func(int64) (logread.Chunk, error) { return c, nil }, func(b protocol.Batch, _ bool) error {
+				h := logread.Header(b)
+				switch at, verdict := r.log.Classify(h); verdict {
+				case epoch.Invalid:
+					return errors.New("this version can't read a batch's stamp")
+				case epoch.Live:
+					more, err := Runs(r.recoder, b, at, h.Flags)
+					runs = append(runs, more...)
+					return err
+				}
+				return nil
+			})
 		if err != nil {
 			return nil, 0, err
 		}

@@ -26,7 +26,10 @@ var ErrDispensable = errors.New("the copy does without a config that the destina
 // keys of those that they refuse. validate must change nothing. It is called once if nothing is refused.
 //
 // A policy names its reason only in free text, so each wanted config is tried by itself.
-func Configs(needed, wanted map[string]string, validate func(map[string]string) error) (granted map[string]string, refused []string, err error) {
+func Configs(
+	needed, wanted map[string]string,
+	validate func(map[string]string) error,
+) (granted map[string]string, refused []string, err error) {
 	all := with(needed, wanted)
 	if err := validate(all); !Refused(err) || len(wanted) == 0 {
 		return all, nil, err

@@ -14,9 +14,11 @@ func TestConfigs(t *testing.T) {
 		granted set
 		refused []string
 	}{
-		"no policy":        {func(set) bool { return false }, set{"needed": "1", "a": "2", "b": "3", "c": "4"}, nil},
-		"one is refused":   {func(c set) bool { return c["b"] != "" }, set{"needed": "1", "a": "2", "c": "4"}, []string{"b"}},
-		"one is demanded":  {func(c set) bool { return c["b"] != "" || c["c"] == "" }, set{"needed": "1", "a": "2", "c": "4"}, []string{"b"}},
+		"no policy":      {func(set) bool { return false }, set{"needed": "1", "a": "2", "b": "3", "c": "4"}, nil},
+		"one is refused": {func(c set) bool { return c["b"] != "" }, set{"needed": "1", "a": "2", "c": "4"}, []string{"b"}},
+		"one is demanded": {
+			func(c set) bool { return c["b"] != "" || c["c"] == "" }, set{"needed": "1", "a": "2", "c": "4"}, []string{"b"},
+		},
 		"needed is denied": {func(c set) bool { return c["needed"] != "" }, nil, nil},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -44,7 +44,9 @@ func GroupConfigs(ctx context.Context, broker kmsg.Requestor, group string, alte
 		req.ValidateOnly = true
 		req.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
 			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
-			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "consumer.session.timeout.ms", Op: kmsg.IncrementalAlterConfigOpDelete}},
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{
+				{Name: "consumer.session.timeout.ms", Op: kmsg.IncrementalAlterConfigOpDelete},
+			},
 		}}
 		resp, err := req.RequestWith(ctx, broker)
 		if err != nil || len(resp.Resources) == 0 {

@@ -65,10 +65,11 @@ func (x *Export) Covers(earlier *Export) bool {
 	for _, e := range x.Entries {
 		has[e.Key] = true
 	}
-	return earlier.Format == x.Format && earlier.Cluster == x.Cluster && !x.Remembered && !slices.ContainsFunc(earlier.Entries, func(e ledger.Entry) bool {
-		k, _ := ledger.ParseKey([]byte(e.Key))
-		return k.Kind == ledger.KindRecord && !has[e.Key]
-	})
+	return earlier.Format == x.Format && earlier.Cluster == x.Cluster && !x.Remembered && !slices.ContainsFunc(earlier.Entries,
+		func(e ledger.Entry) bool {
+			k, _ := ledger.ParseKey([]byte(e.Key))
+			return k.Kind == ledger.KindRecord && !has[e.Key]
+		})
 }
 
 // imported is a record of an export that the ledger lacks.
@@ -88,7 +89,8 @@ func (s Site) Import(ctx context.Context, x *Export, trust bool) ([]Outcome, err
 	case err != nil:
 		return nil, err
 	case x.Format != exportFormat:
-		return nil, fmt.Errorf("the file is no export of a ledger that this release can read: its format is %d, not %d", x.Format, exportFormat)
+		return nil, fmt.Errorf("the file is no export of a ledger that this release can read: its format is %d, not %d",
+			x.Format, exportFormat)
 	case x.Cluster != md.Cluster:
 		return nil, fmt.Errorf("the file holds the ledger of cluster %q, and the destination is cluster %q", x.Cluster, md.Cluster)
 	}

@@ -44,7 +44,8 @@ func (s *Stop) key() string {
 
 // compare orders the stops of a partition by age. A log loses offsets only with a new leader epoch.
 func compare(a, b *Stop) int {
-	return cmp.Or(cmp.Compare(a.Leader, b.Leader), cmp.Compare(a.Span.PStart, b.Span.PStart), cmp.Compare(a.Span.Bump, b.Span.Bump), cmp.Compare(a.Span.VStart, b.Span.VStart))
+	return cmp.Or(cmp.Compare(a.Leader, b.Leader), cmp.Compare(a.Span.PStart, b.Span.PStart),
+		cmp.Compare(a.Span.Bump, b.Span.Bump), cmp.Compare(a.Span.VStart, b.Span.VStart))
 }
 
 // opens reports whether the span is the log's open one.
@@ -130,7 +131,10 @@ func (all Stops) follow(r *ledger.Record, due changes) {
 	if open == nil || r.TopicID.IsZero() || ledger.DrillTopic(r.Topic) {
 		return
 	}
-	note := func(s Stop) { all.put(&s); due[s.key()] = &s }
+	note := func(s Stop) {
+		all.put(&s)
+		due[s.key()] = &s
+	}
 	for _, s := range all.Of(r.TopicID, r.Partition) {
 		if s.opens(l) {
 			described = true
@@ -148,7 +152,17 @@ func (all Stops) follow(r *ledger.Record, due changes) {
 		}
 	}
 	if !described && open.Kind == epoch.Native && open.Bump > 0 { // without a bump, the brokers' offsets are the right ones
-		note(Stop{Format: stopFormat, Topic: r.Topic, TopicID: r.TopicID, Partition: r.Partition, Span: *open, Leader: l.NativeEpoch(), End: -1, Log: *l, Lineage: r.Lineage})
+		note(Stop{
+			Format:    stopFormat,
+			Topic:     r.Topic,
+			TopicID:   r.TopicID,
+			Partition: r.Partition,
+			Span:      *open,
+			Leader:    l.NativeEpoch(),
+			End:       -1,
+			Log:       *l,
+			Lineage:   r.Lineage,
+		})
 	}
 }
 

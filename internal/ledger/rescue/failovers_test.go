@@ -45,14 +45,24 @@ func TestH3ReplayFromADescription(t *testing.T) {
 		write       func(d *described)
 		shown, fail string
 	}{
-		"stopped":                  {write: func(d *described) { stopped(d); d.client() }, shown: "0>500 10>510, native"},
-		"no stamp is left":         {write: func(d *described) { stopped(d); d.batches = nil; d.removed(); d.client() }, shown: "20>520, native"},
-		"nothing was mirrored":     {write: func(d *described) { d.start(1, 0, 500); d.stopAt(500); d.client() }, shown: "0>500, native"},
-		"a late write":             {write: func(d *described) { stopped(d); d.mirror(1, 0, 510); d.client() }, shown: "0>500 20>520, native"},
+		"stopped": {write: func(d *described) { stopped(d); d.client() }, shown: "0>500 10>510, native"},
+		"no stamp is left": {
+			write: func(d *described) { stopped(d); d.batches = nil; d.removed(); d.client() },
+			shown: "20>520, native",
+		},
+		"nothing was mirrored": {write: func(d *described) { d.start(1, 0, 500); d.stopAt(500); d.client() }, shown: "0>500, native"},
+		"a late write": {
+			write: func(d *described) { stopped(d); d.mirror(1, 0, 510); d.client() },
+			shown: "0>500 20>520, native",
+		},
 		"a cut that wrote nothing": {write: func(d *described) { stopped(d); d.client(); d.start(2, 1, 510) }, shown: "0>500, mirrored"},
-		"a cut, and mirrored on":   {write: func(d *described) { stopped(d); d.client(); d.start(2, 1, 510, 510) }, shown: "0>500 20>510, mirrored"},
+		"a cut, and mirrored on": {
+			write: func(d *described) { stopped(d); d.client(); d.start(2, 1, 510, 510) },
+			shown: "0>500 20>510, mirrored",
+		},
 		"stopped twice in a row": {
-			write: func(d *described) { stopped(d); d.client(); d.start(2, 1, 510); d.stopAt(510); d.client() }, shown: "0>500 20>510, native",
+			write: func(d *described) { stopped(d); d.client(); d.start(2, 1, 510); d.stopAt(510); d.client() },
+			shown: "0>500 20>510, native",
 		},
 		"levelled": {write: func(d *described) {
 			d.p = 1000
@@ -62,21 +72,32 @@ func TestH3ReplayFromADescription(t *testing.T) {
 			d.client()
 		}, shown: "1000>500 1010>510 1020>1020, native"},
 		"levelled at once": {
-			write: func(d *described) { d.p = 1000; stopped(d); d.take(d.record.Log.Level(d.p, nil)); d.client() }, shown: "1000>500 1010>1010, native",
+			write: func(d *described) { d.p = 1000; stopped(d); d.take(d.record.Log.Level(d.p, nil)); d.client() },
+			shown: "1000>500 1010>1010, native",
 		},
 		"then an earlier release": {
-			write: func(d *described) { stopped(d); d.mirror(2, 1, 510); d.stop(2, 520, 0, 500, 1, 510); d.client() }, shown: "0>500 10>510 21>520, native",
+			write: func(d *described) { stopped(d); d.mirror(2, 1, 510); d.stop(2, 520, 0, 500, 1, 510); d.client() },
+			shown: "0>500 10>510 21>520, native",
 		},
 		"the second is not described": {
 			write: func(d *described) { stopped(d); d.client(); d.start(2, 1, 510); d.client() }, fail: "description of the",
 		},
-		"all since the start is gone": {write: func(d *described) { stopped(d); d.start(2, 1, 510); d.removed() }, fail: "removed all its batches"},
+		"all since the start is gone": {
+			write: func(d *described) { stopped(d); d.start(2, 1, 510); d.removed() },
+			fail:  "removed all its batches",
+		},
 		"rewritten behind its back": {
-			write: func(d *described) { stopped(d); d.client(); d.batches = nil; d.mirror(1, 0, 500); d.client() }, fail: "description of the",
+			write: func(d *described) { stopped(d); d.client(); d.batches = nil; d.mirror(1, 0, 500); d.client() },
+			fail:  "description of the",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := &described{history: history{stops: map[int64]*epoch.Opening{}}, t: t, record: ledger.Record{TopicID: ledger.ID{1}}, all: Stops{}}
+			d := &described{
+				history: history{stops: map[int64]*epoch.Opening{}},
+				t:       t,
+				record:  ledger.Record{TopicID: ledger.ID{1}},
+				all:     Stops{},
+			}
 			tc.write(d)
 			of := d.all.Of(ledger.ID{1}, 0)
 			d.last = of[len(of)-1]

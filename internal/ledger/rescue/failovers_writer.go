@@ -69,7 +69,8 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 			wait := pauses.Next()
 			pause = time.After(wait)
 			if wait > time.Second && len(k.due) > 0 {
-				log.Warn("failovers are not described outside the ledger yet, so their topics could not be rebuilt if it were lost", "err", err, "retry_in", wait)
+				log.Warn("failovers are not described outside the ledger yet, so their topics could not be rebuilt if it were lost",
+					"err", err, "retry_in", wait)
 			}
 		case <-ctx.Done():
 			if working != nil {
@@ -89,7 +90,10 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 
 // createAhead creates the topic when a switch to this cluster begins, so that the brokers need not do it while producers wait.
 func (s Site) createAhead(ctx context.Context, rf int) {
-	coming := func(mirror string) bool { c := s.View.Clients(mirror); return c.Moving && !c.Here && !c.Lost }
+	coming := func(mirror string) bool {
+		c := s.View.Clients(mirror)
+		return c.Moving && !c.Here && !c.Lost
+	}
 	if s.View.UntilSwitch(ctx, func() bool { return slices.ContainsFunc(s.View.Switched(), coming) }) {
 		ctx, cancel := context.WithTimeout(ctx, keepWait)
 		defer cancel()

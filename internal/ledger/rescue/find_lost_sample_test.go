@@ -36,7 +36,8 @@ func TestSurveyFillsADistantLink(t *testing.T) {
 			for n := range records {
 				records[n] = &kgo.Record{Topic: "a-plain", Partition: int32(n), Value: make([]byte, batch)}
 			}
-			near := fakekafka.Client(t, fake, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+			near := fakekafka.Client(t, fake, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+				kgo.ProducerBatchCompression(kgo.NoCompression()))
 			require.NoError(t, near.ProduceSync(t.Context(), records...).FirstErr())
 			stamped := protocol.Batch(content.Batch(1, "key", "value"))
 			require.NoError(t, stamped.WriteStamp(protocol.Stamp{V: 7}))

@@ -131,8 +131,15 @@ func TestImportGoesByScope(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, s.Writer.PutEntries(ctx, e))
 		for key, imported := range map[string]bool{
-			"n//trim/aged/0": false, "n//trim/other/0": true, "n//txn-adoption.1.ab.first/aged/0": false, "n//later/aged": false, "n//later/other": true,
-			"n//rate-limit/aged": true, "n//txn-stay.source/aged": true, "n//move/ledger": false, "n//survey/ledger": false,
+			"n//trim/aged/0":                    false,
+			"n//trim/other/0":                   true,
+			"n//txn-adoption.1.ab.first/aged/0": false,
+			"n//later/aged":                     false,
+			"n//later/other":                    true,
+			"n//rate-limit/aged":                true,
+			"n//txn-stay.source/aged":           true,
+			"n//move/ledger":                    false,
+			"n//survey/ledger":                  false,
 		} {
 			_, others, _, err := s.lacking(&Export{Entries: []ledger.Entry{{Key: key, Value: []byte(`{"v":1,"value":{}}`)}}})
 			require.NoError(t, err)

@@ -146,7 +146,8 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 	own := version.Release(m.Release)
 	for _, i := range running(m.from) {
 		if i.Release() != own {
-			return fmt.Errorf("instance %q runs another release (%s) than this command (%s): upgrade or end it first", i.ID, i.Release(), own)
+			return fmt.Errorf("instance %q runs another release (%s) than this command (%s): upgrade or end it first",
+				i.ID, i.Release(), own)
 		}
 	}
 	waiting, cancel := context.WithTimeout(ctx, m.Patience)
@@ -221,7 +222,9 @@ func (m *Mover) catchUp(ctx context.Context) (same bool, _ error) {
 	err = inParallel(ctx, want, func(ctx context.Context, n int, entries []ledger.Entry) error {
 		entries, err := carried(entries, int32(n), deleted)
 		there := slices.DeleteFunc(have[n], func(e ledger.Entry) bool { return e.Key == note })
-		differs[n] = !slices.EqualFunc(entries, there, func(a, b ledger.Entry) bool { return a.Key == b.Key && bytes.Equal(a.Value, b.Value) })
+		differs[n] = !slices.EqualFunc(entries, there, func(a, b ledger.Entry) bool {
+			return a.Key == b.Key && bytes.Equal(a.Value, b.Value)
+		})
 		if err != nil || !differs[n] {
 			return err
 		}

@@ -33,7 +33,12 @@ func TestMoveLedger(t *testing.T) {
 		write := func(key string, value []byte) {
 			k, err := ledger.ParseKey([]byte(key))
 			require.NoError(t, err)
-			require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: ledger.FormerTopic, Partition: k.LedgerPartition(), Key: []byte(key), Value: value}).FirstErr())
+			require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{
+				Topic:     ledger.FormerTopic,
+				Partition: k.LedgerPartition(),
+				Key:       []byte(key),
+				Value:     value,
+			}).FirstErr())
 		}
 		put := func(c ledger.Content) {
 			e, err := ledger.EntryOf(c)
@@ -50,13 +55,24 @@ func TestMoveLedger(t *testing.T) {
 			}}).Move(ctx)
 		}
 		record := func(topic string) *ledger.Record {
-			return &ledger.Record{Mirror: "m", Topic: topic, State: epoch.StateStopped, StateEpoch: 9, Log: *epoch.Opening{LMO: 700, Bump: 1000}.Log(1, 0)}
+			return &ledger.Record{
+				Mirror:     "m",
+				Topic:      topic,
+				State:      epoch.StateStopped,
+				StateEpoch: 9,
+				Log:        *epoch.Opening{LMO: 700, Bump: 1000}.Log(1, 0),
+			}
 		}
 		put(record("kept"))
 		put(record("deleted"))
 		write("newer/0", []byte(`{"v":99}`))
 		put(surveyNote.New(surveyID, survey{Marks: [ledger.Partitions]int64{1000}}))
-		instance := &ledger.Instance{ID: "a", Version: "old (here)", Lease: time.Now().Add(time.Hour), Applied: make([]int64, ledger.Partitions)}
+		instance := &ledger.Instance{
+			ID:      "a",
+			Version: "old (here)",
+			Lease:   time.Now().Add(time.Hour),
+			Applied: make([]int64, ledger.Partitions),
+		}
 		put(instance)
 
 		_, err = move("")

@@ -179,7 +179,8 @@ func (r *replay) generation(b epoch.Batch) error {
 // stopped takes a stop's description, and holds all live records against its chain.
 func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 	if r.deadAt >= 0 && r.deadAt < o.LMO && r.end() < o.LMO {
-		return fmt.Errorf("its failover at offset %d covers the batch at offset %d, which does not fit the batches around it", o.LMO, r.deadAt)
+		return fmt.Errorf("its failover at offset %d covers the batch at offset %d, which does not fit the batches around it",
+			o.LMO, r.deadAt)
 	}
 	if err := r.begin(o.Log(b.PEnd(), b.PEpoch).Spans[0]); err != nil {
 		return err

@@ -82,13 +82,20 @@ func TestReplay(t *testing.T) {
 		"mirroring":       {write: func(h *history) { h.mirror(1, 0, 500, 510) }, shown: "0>500 10>510, mirrored"},
 		"never written":   {write: func(*history) {}, shown: "the brokers' offsets"},
 		"only by clients": {write: func(h *history) { h.client() }, shown: "the brokers' offsets"},
-		"stopped":         {write: func(h *history) { h.mirror(1, 0, 500); h.stop(1, 510, 0, 500); h.client() }, shown: "0>500 11>510, native"},
-		"only the stop":   {write: func(h *history) { h.removed(); h.stop(1, 510, 0, 500); h.removed(); h.client() }, shown: "21>520, native"},
+		"stopped": {
+			write: func(h *history) { h.mirror(1, 0, 500); h.stop(1, 510, 0, 500); h.client() },
+			shown: "0>500 11>510, native",
+		},
+		"only the stop": {
+			write: func(h *history) { h.removed(); h.stop(1, 510, 0, 500); h.removed(); h.client() },
+			shown: "21>520, native",
+		},
 		"stop tried twice": {
 			write: func(h *history) { h.mirror(1, 0, 0); h.stop(1, 10, 0, 0); h.stop(1, 10, 0, 0); h.client() }, shown: "0>0 12>10, native",
 		},
 		"repeated and late writes": {
-			write: func(h *history) { h.mirror(1, 0, 0, 10); h.mirror(3, 0, 10); h.mirror(1, 0, 20); h.mirror(3, 0, 20) }, shown: "0>0 20>10 40>20, mirrored",
+			write: func(h *history) { h.mirror(1, 0, 0, 10); h.mirror(3, 0, 10); h.mirror(1, 0, 20); h.mirror(3, 0, 20) },
+			shown: "0>0 20>10 40>20, mirrored",
 		},
 		"a batch was lost": {write: func(h *history) { h.mirror(1, 0, 0, 20); h.mirror(2, 0, 10, 20) }, shown: "0>0 20>10 30>20, mirrored"},
 		"compacted":        {write: func(h *history) { h.mirror(1, 0, 0); h.removed(); h.mirror(1, 0, 20) }, shown: "0>0 20>20, mirrored"},
@@ -112,16 +119,31 @@ func TestReplay(t *testing.T) {
 			}, shown: "10>10 30>20, native",
 		},
 
-		"all is gone":             {write: func(h *history) { h.removed() }, fail: "removed all its batches"},
-		"the stop is gone":        {write: func(h *history) { h.removed(); h.client() }, fail: "description of the failover"},
-		"that, then a failback":   {write: func(h *history) { h.removed(); h.client(); h.mirror(2, 1, 520); h.stop(2, 530, 0, 0, 1, 520) }, fail: "description of the failover"},
-		"rewritten":               {write: func(h *history) { h.removed(); h.mirror(1, 0, 0); h.client() }, fail: "description of the failover"},
-		"a cut without a stop":    {write: func(h *history) { h.mirror(1, 0, 0, 10); h.mirror(2, 1, 10) }, fail: "no later failover"},
-		"a cut that wrote little": {write: func(h *history) { h.mirror(1, 0, 0, 10); h.stop(2, 20, 0, 0, 1, 10) }, fail: "another leader epoch"},
+		"all is gone":      {write: func(h *history) { h.removed() }, fail: "removed all its batches"},
+		"the stop is gone": {write: func(h *history) { h.removed(); h.client() }, fail: "description of the failover"},
+		"that, then a failback": {
+			write: func(h *history) { h.removed(); h.client(); h.mirror(2, 1, 520); h.stop(2, 530, 0, 0, 1, 520) },
+			fail:  "description of the failover",
+		},
+		"rewritten": {
+			write: func(h *history) { h.removed(); h.mirror(1, 0, 0); h.client() },
+			fail:  "description of the failover",
+		},
+		"a cut without a stop": {write: func(h *history) { h.mirror(1, 0, 0, 10); h.mirror(2, 1, 10) }, fail: "no later failover"},
+		"a cut that wrote little": {
+			write: func(h *history) { h.mirror(1, 0, 0, 10); h.stop(2, 20, 0, 0, 1, 10) },
+			fail:  "another leader epoch",
+		},
 		"another topic's records": {write: func(h *history) { h.mirror(1, 5, 0); h.mirror(2, 0, 10) }, fail: "epochs fall"},
 		"an unfinished copy":      {write: func(h *history) { h.mirror(1, 0, 0, 10, 20); h.mirror(3, 0, 0) }, fail: "offset 10 of 30"},
-		"a copy without its head": {write: func(h *history) { h.mirror(1, 0, 0, 10); h.removed(); h.mirror(3, 0, 10) }, fail: "written again"},
-		"a stop over dead ones":   {write: func(h *history) { h.mirror(1, 0, 0, 20); h.stop(1, 30, 0, 0) }, fail: "does not fit the batches around it"},
+		"a copy without its head": {
+			write: func(h *history) { h.mirror(1, 0, 0, 10); h.removed(); h.mirror(3, 0, 10) },
+			fail:  "written again",
+		},
+		"a stop over dead ones": {
+			write: func(h *history) { h.mirror(1, 0, 0, 20); h.stop(1, 30, 0, 0) },
+			fail:  "does not fit the batches around it",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := &history{stops: map[int64]*epoch.Opening{}}

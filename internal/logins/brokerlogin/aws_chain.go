@@ -63,14 +63,20 @@ func (c *awsChain) try() error {
 
 // load builds the chain. STS is asked in the given region if the SDK's settings name none.
 func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) {
-	client := sdkhttp.NewBuildableClient().WithTimeout(endpointTimeout).WithTransportOptions(func(t *http.Transport) { t.DisableKeepAlives = true })
+	client := sdkhttp.NewBuildableClient().WithTimeout(endpointTimeout).WithTransportOptions(func(t *http.Transport) {
+		t.DisableKeepAlives = true
+	})
 	cfg, err := sdkconfig.LoadDefaultConfig(ctx,
 		sdkconfig.WithSharedConfigProfile(c.profile), sdkconfig.WithDefaultRegion(region),
 		sdkconfig.WithHTTPClient(client), sdkconfig.WithLogger(logging.Nop{}),
 		sdkconfig.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = client }),
 		// The SDK would name each session of a role anew, and a broker takes that for another principal at a renewal.
-		sdkconfig.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main) }),
-		sdkconfig.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main) }),
+		sdkconfig.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
+			o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main)
+		}),
+		sdkconfig.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) {
+			o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main)
+		}),
 		// The mode "auto" would ask the instance metadata service here.
 		sdkconfig.WithDefaultsMode(sdk.DefaultsModeStandard),
 		// renewed repeats and renews, so it must see each failure and the true expiry.

@@ -39,7 +39,8 @@ func awsKeys(c config.AWS) (a aws.Auth, err error) {
 		}
 	}
 	if a.AccessKey == "" || a.SecretKey == "" {
-		return aws.Auth{}, fmt.Errorf("sasl.aws.credentials_file: section [%s] of %s has no aws_access_key_id and aws_secret_access_key", profile, c.CredentialsFile)
+		return aws.Auth{}, fmt.Errorf("sasl.aws.credentials_file: section [%s] of %s has no aws_access_key_id and aws_secret_access_key",
+			profile, c.CredentialsFile)
 	}
 	return a, nil
 }

@@ -93,7 +93,10 @@ func detached(ctx context.Context, ask func() (ticket, error)) (ticket, time.Tim
 	done := make(chan result, 1)
 	go func() {
 		var r result
-		r.err = guarded("the KDC's answer", func() (err error) { r.ticket, err = ask(); return err })
+		r.err = guarded("the KDC's answer", func() (err error) {
+			r.ticket, err = ask()
+			return err
+		})
 		done <- r
 	}()
 	select {
@@ -115,7 +118,10 @@ func (t ticket) firstToken() ([]byte, error) {
 		return nil, err
 	}
 	// The checksum holds the length of the empty channel bindings, and the flags.
-	auth.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: []byte{0: 16, 20: gssapi.ContextFlagInteg | gssapi.ContextFlagConf, 23: 0}}
+	auth.Cksum = types.Checksum{
+		CksumType: chksumtype.GSSAPI,
+		Checksum:  []byte{0: 16, 20: gssapi.ContextFlagInteg | gssapi.ContextFlagConf, 23: 0},
+	}
 	req, err := messages.NewAPReq(t.Ticket, t.key, auth)
 	if err != nil {
 		return nil, err

@@ -75,7 +75,8 @@ func (k kdc) settings() (conf *krb5conf.Config, me ticket, err error) {
 	case me.realm == "":
 		err = fmt.Errorf("sasl.username has no realm, and %s has no default_realm: write %s@REALM", path, k.principal)
 	case len(conf.KDCs(me.realm)) == 0 && !conf.LibDefaults.DNSLookupKDC:
-		err = fmt.Errorf("sasl.kerberos.config_file: %s names no kdc of the realm %s: add one, or set dns_lookup_kdc = true", path, me.realm)
+		err = fmt.Errorf("sasl.kerberos.config_file: %s names no kdc of the realm %s: add one, or set dns_lookup_kdc = true",
+			path, me.realm)
 	}
 	return conf, me, withUnread(conf, err)
 }
@@ -147,7 +148,8 @@ func (k kdc) logIn() (ticket, error) {
 	if k.KeytabFile == "" {
 		me, err = k.cached(me)
 		if err == nil && time.Now().After(me.ends) {
-			err = fmt.Errorf("sasl.kerberos.ticket_cache_file: the ticket in %s has expired: get a new one with kinit, or use a keytab", k.TicketCacheFile)
+			err = fmt.Errorf("sasl.kerberos.ticket_cache_file: the ticket in %s has expired: get a new one with kinit, or use a keytab",
+				k.TicketCacheFile)
 		}
 		return me, err
 	}
@@ -163,7 +165,8 @@ func (k kdc) logIn() (ticket, error) {
 	}
 	rep, err := newKDCClient(me, keys, conf.Config).ASExchange(me.realm, req, 0)
 	if err != nil {
-		return me, fmt.Errorf("the KDC gave %s no ticket (is it reachable, is the keytab current, do the clocks agree?): %w", me.holder(), withUnread(conf, err))
+		return me, fmt.Errorf("the KDC gave %s no ticket (is it reachable, is the keytab current, do the clocks agree?): %w",
+			me.holder(), withUnread(conf, err))
 	}
 	return me.with(rep.KDCRepFields), nil
 }
@@ -195,7 +198,8 @@ func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 	exchange := func(name types.PrincipalName, at string) error {
 		_, rep, err := cl.TGSREQGenerateAndExchange(name, at, t.Ticket, t.key, false)
 		if err != nil {
-			return fmt.Errorf("the KDC gave no ticket for %s@%s (if the brokers have another principal, set sasl.kerberos.service): %w", name.PrincipalNameString(), at, err)
+			return fmt.Errorf("the KDC gave no ticket for %s@%s (if the brokers have another principal, set sasl.kerberos.service): %w",
+				name.PrincipalNameString(), at, err)
 		}
 		t = t.with(rep.KDCRepFields)
 		return nil

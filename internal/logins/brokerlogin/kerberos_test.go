@@ -74,7 +74,11 @@ func TestASilentKDCHoldsNoLogin(t *testing.T) {
 }
 
 func TestServicePrincipals(t *testing.T) {
-	for service, want := range map[string]string{"": "kafka/b1.example", "events": "events/b1.example", "kafka/all.example@R": "kafka/all.example@R"} {
+	for service, want := range map[string]string{
+		"":                    "kafka/b1.example",
+		"events":              "events/b1.example",
+		"kafka/all.example@R": "kafka/all.example@R",
+	} {
 		require.Equal(t, want, newKerberos(config.SASL{Kerberos: config.Kerberos{Service: service}}).serviceAt("B1.example.:9092"))
 	}
 }

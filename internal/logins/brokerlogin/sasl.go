@@ -32,7 +32,10 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 			p, err := password()
 			return plain.Auth{User: s.Username, Pass: p}, err
 		})
-		try = func() error { _, err := password(); return err }
+		try = func() error {
+			_, err := password()
+			return err
+		}
 	case "SCRAM-SHA-256", "SCRAM-SHA-512":
 		login := func(context.Context) (scram.Auth, error) {
 			p, err := password()
@@ -42,10 +45,16 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 		if s.Mechanism == "SCRAM-SHA-512" {
 			m = scram.Sha512(login)
 		}
-		try = func() error { _, err := password(); return err }
+		try = func() error {
+			_, err := password()
+			return err
+		}
 	case "OAUTHBEARER":
 		token := func(context.Context) (string, error) { return tokenFile(s.OAuth.TokenFile) }
-		try = func() error { _, err := token(context.Background()); return err }
+		try = func() error {
+			_, err := token(context.Background())
+			return err
+		}
 		if s.OAuth.TokenURL != "" {
 			e := newEndpoint(s.OAuth)
 			token, try = e.token, e.try
@@ -61,7 +70,10 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 			break
 		}
 		m = aws.ManagedStreamingIAM(func(context.Context) (aws.Auth, error) { return awsKeys(s.AWS) })
-		try = func() error { _, err := awsKeys(s.AWS); return err }
+		try = func() error {
+			_, err := awsKeys(s.AWS)
+			return err
+		}
 	case "GSSAPI":
 		k := newKerberos(s)
 		m, try = k, k.try

@@ -266,7 +266,11 @@ func TestEndpointRefuses(t *testing.T) {
 			w.WriteHeader(http.StatusUnauthorized)
 			_, _ = fmt.Fprintf(w, `{"error": "invalid_client", "error_description": "secret %s is wrong"}`, canary)
 		}, "HTTP status 401: invalid_client: check client_id and the client secret"},
-		{"echo", func(w http.ResponseWriter, r *http.Request, _ int) { http.Error(w, canary, http.StatusTeapot) }, "HTTP status 418: the answer is not that of a token endpoint"},
+		{
+			"echo", func(w http.ResponseWriter, r *http.Request, _ int) {
+				http.Error(w, canary, http.StatusTeapot)
+			}, "HTTP status 418: the answer is not that of a token endpoint",
+		},
 		{"a page", func(w http.ResponseWriter, _ *http.Request, _ int) { _, _ = io.WriteString(w, "<html>"+canary) }, "token endpoint"},
 		{"no token", func(w http.ResponseWriter, _ *http.Request, _ int) { grant(w, "", 100) }, "token endpoint"},
 		{"not a token", func(w http.ResponseWriter, _ *http.Request, _ int) { grant(w, canary+" user=x", 100) }, "is no token"},
@@ -388,13 +392,17 @@ func serve(c net.Conn, mechanism string, check func([]byte) error) error {
 // Both kinds of own connections log in by AWS_MSK_IAM and by OAUTHBEARER, with what the brokers of these expect.
 func TestMechanismsOnTheWire(t *testing.T) {
 	t.Setenv("AWS_REGION", "eu-central-1") // the broker's name doesn't tell
-	keys := write(t, "keys", "[lockstep]\naws_access_key_id=AKIDEXAMPLE\naws_secret_access_key="+canary+"\naws_session_token=session/token==\n")
+	keys := write(t, "keys", "[lockstep]\naws_access_key_id=AKIDEXAMPLE\naws_secret_access_key="+
+		canary+"\naws_session_token=session/token==\n")
 	for _, x := range []struct {
 		sasl  config.SASL
 		check func(token []byte) error
 	}{
 		{config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{CredentialsFile: keys, Profile: "lockstep"}}, checkAWS},
-		{config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{TokenFile: write(t, "token", "a.b.c"), Extensions: map[string]string{"x": "y"}}}, func(token []byte) error {
+		{config.SASL{
+			Mechanism: "OAUTHBEARER",
+			OAuth:     config.OAuth{TokenFile: write(t, "token", "a.b.c"), Extensions: map[string]string{"x": "y"}},
+		}, func(token []byte) error {
 			if string(token) != "n,,\x01auth=Bearer a.b.c\x01x=y\x01\x01" {
 				return fmt.Errorf("%q", token)
 			}

@@ -115,7 +115,8 @@ func (s *Server) handshake(version int16, body []byte) (kmsg.Response, error) {
 	s.proof = s.Users.NewProof(q.Mechanism, s.From)
 	if s.proof == nil {
 		answer.ErrorCode = kerr.UnsupportedSaslMechanism.Code
-		return answer, fmt.Errorf("only brokers can verify the mechanism %.20q: give such clients a listener with client_logins: pass", q.Mechanism)
+		return answer, fmt.Errorf("only brokers can verify the mechanism %.20q: give such clients a listener with client_logins: pass",
+			q.Mechanism)
 	}
 	s.bare = version == 0
 	return answer, nil
@@ -142,6 +143,8 @@ func OutOfTurn(key, version int16) kmsg.Response {
 		return &kmsg.SASLHandshakeResponse{Version: version, ErrorCode: kerr.IllegalSaslState.Code}
 	}
 	return &kmsg.SASLAuthenticateResponse{
-		Version: version, ErrorCode: kerr.IllegalSaslState.Code, ErrorMessage: new("SaslAuthenticate request received after successful authentication"),
+		Version:      version,
+		ErrorCode:    kerr.IllegalSaslState.Code,
+		ErrorMessage: new("SaslAuthenticate request received after successful authentication"),
 	}
 }

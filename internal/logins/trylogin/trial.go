@@ -60,7 +60,8 @@ func (t Trial) enter(ctx context.Context) (c *kconn.Conn, err error) {
 	}
 	r, err := c.Request(ctx, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: t.Key.Mechanism})
 	if shake, ok := r.(*kmsg.SASLHandshakeResponse); err == nil && ok && shake.ErrorCode != 0 {
-		err = refusedError(kerr.TypedErrorForCode(shake.ErrorCode).Message + " for " + t.Key.Mechanism + ", and offers " + problem.Name(strings.Join(shake.SupportedMechanisms, ","), 100))
+		err = refusedError(kerr.TypedErrorForCode(shake.ErrorCode).Message + " for " + t.Key.Mechanism +
+			", and offers " + problem.Name(strings.Join(shake.SupportedMechanisms, ","), 100))
 	}
 	if err != nil {
 		c.Close()

@@ -135,7 +135,8 @@ func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 }
 
 func compareLogins(a, b needs.Login) int {
-	return cmp.Or(cmp.Compare(a.User, b.User), cmp.Compare(a.Subject, b.Subject), cmp.Compare(a.Mechanism, b.Mechanism), a.Listener-b.Listener)
+	return cmp.Or(cmp.Compare(a.User, b.User), cmp.Compare(a.Subject, b.Subject),
+		cmp.Compare(a.Mechanism, b.Mechanism), a.Listener-b.Listener)
 }
 
 // guesses returns how the clients of an unseen user might enter a side. They may never take a way that is less protected than

@@ -278,7 +278,14 @@ func (r *run) results() (ports []needs.Port, _ []needs.Outcome) {
 	for _, t := range r.tasks {
 		w := t.way()
 		is := r.standing(t)
-		got := needs.Result{Side: w.side, Swap: w.Swap, State: is.state, Why: is.why, Seen: len(t.claims) > 0, Felt: t.state == needs.Failed && !t.felt.IsZero()}
+		got := needs.Result{
+			Side:  w.side,
+			Swap:  w.Swap,
+			State: is.state,
+			Why:   is.why,
+			Seen:  len(t.claims) > 0,
+			Felt:  t.state == needs.Failed && !t.felt.IsZero(),
+		}
 		switch {
 		case t.user == nil:
 			ports = append(ports, needs.Port{Side: w.side, Listener: w.listener, Number: w.Port, State: is.state, Why: is.why})

@@ -226,7 +226,8 @@ func TestAnEntryWithOnlyPrincipalsOutlastsAMistake(t *testing.T) {
 
 func TestANameStaysWithTheEntryThatHasIt(t *testing.T) {
 	follow(t, func(t *testing.T, d *followed) {
-		d.write("a.yaml", "users:\n"+entry(named("bob"), withKey("KEY3"))+entry(named("cy"), withKey("KEY2"))+entry(named("di"), withKey("KEY4")))
+		d.write("a.yaml", "users:\n"+entry(named("bob"), withKey("KEY3"))+
+			entry(named("cy"), withKey("KEY2"))+entry(named("di"), withKey("KEY4")))
 		require.Len(t, d.after(2).All(), 3)
 		require.ErrorContains(t, d.Broken(), `a.yaml: line 2: client: "bob" has an entry already`)
 		require.True(t, d.takes("bob", "hush-bob"))
@@ -290,7 +291,8 @@ func TestAFileThatCannotBeReadKeepsItsUsers(t *testing.T) {
 func TestEditorsFilesAreSkipped(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{
-		"a/users.yaml", "a/.users.yaml", "a/.users.yaml.swp", "a/#users.yaml#", "a/users.yaml~", "a/users.yaml.~1~", "a/users.yaml.bak", "a/users.yaml.rpmsave",
+		"a/users.yaml", "a/.users.yaml", "a/.users.yaml.swp", "a/#users.yaml#",
+		"a/users.yaml~", "a/users.yaml.~1~", "a/users.yaml.bak", "a/users.yaml.rpmsave",
 		".b/users.yaml", "..2027_01_05/users.yaml",
 	} {
 		require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700))

@@ -320,7 +320,8 @@ func (r *reader) claimLogin(u *User, side int, own identity) error {
 	case who == own:
 		return errOwn
 	case r.logins[side][who] != nil:
-		return fmt.Errorf("another user has the same login (%s), so each would have the other's rights: give each its own", r.logins[side][who].Place)
+		return fmt.Errorf("another user has the same login (%s), so each would have the other's rights: give each its own",
+			r.logins[side][who].Place)
 	default:
 		r.logins[side][who] = u
 	}
@@ -336,7 +337,8 @@ func (r *reader) claimPrincipal(u *User, side int, name string) error {
 	case r.own[side].HasUser(name), r.own[side].HasUser(strings.TrimPrefix(p, "User:")):
 		return errOwn
 	case r.byPrincipal[side][p] != nil:
-		return fmt.Errorf("another user has the principal %q (%s), so their ACLs would be mixed: give each its own", p, r.byPrincipal[side][p].Place)
+		return fmt.Errorf("another user has the principal %q (%s), so their ACLs would be mixed: give each its own",
+			p, r.byPrincipal[side][p].Place)
 	default:
 		r.byPrincipal[side][p] = u
 	}

@@ -133,7 +133,8 @@ func TestSecretInPlaceOfTheUsersIsNotQuoted(t *testing.T) {
 }
 
 func TestRename(t *testing.T) {
-	table := newFolder(t, entry(named("KEY1"), withKey("ann"))+entry("subject: 'cn=c, O=x'", withKey("KEY3"))+entry(named("open"), "new: {}")+
+	table := newFolder(t, entry(named("KEY1"), withKey("ann"))+
+		entry("subject: 'cn=c, O=x'", withKey("KEY3"))+entry(named("open"), "new: {}")+
 		entry("", "old: {principal: 'Group:ops'}, new: {principal: 'User:sa-1'}")).open().Table()
 	for old, want := range map[string]string{
 		"User:ann": "User:KEY1", "User:KEY1": "User:ann", "User:CN=c,O=x": "User:KEY3", "Group:ops": "User:sa-1", Everybody: Everybody,
@@ -151,7 +152,10 @@ func TestRename(t *testing.T) {
 }
 
 func TestFilesAsEditorsSaveThem(t *testing.T) {
-	for _, save := range []func(string) string{utf16, func(s string) string { return "\ufeff" + s }, strings.NewReplacer("\n", " \r\n\r\n").Replace, strings.NewReplacer("\n", "\r").Replace} {
+	for _, save := range []func(string) string{
+		utf16, func(s string) string { return "\ufeff" + s },
+		strings.NewReplacer("\n", " \r\n\r\n").Replace, strings.NewReplacer("\n", "\r").Replace,
+	} {
 		d := newFolder(t, "")
 		d.write("users.yaml", save("users:\n- client:\n    username: 007\n    password_file: password\n  at:\n    new:\n"))
 		d.write("password", save("hush old\nhush\u00e4\n"))

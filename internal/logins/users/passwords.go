@@ -86,7 +86,8 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 	case lines == 0:
 		note(errors.New("has only comments, and no password"))
 	case hashed > 0 && (lines > 1 || commentedOut(all[0], known)):
-		note(fmt.Errorf(`has a # at the start of line %d: put a blank behind it if that is a comment, or write \# if it is a password`, hashed))
+		note(fmt.Errorf(`has a # at the start of line %d: put a blank behind it if that is a comment, or write \# if it is a password`,
+			hashed))
 	case lines > 2:
 		note(errTooMany)
 	}

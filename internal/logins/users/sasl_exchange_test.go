@@ -38,7 +38,9 @@ func converse(t testing.TB, f *Files, m sasl.Mechanism) (sent []string, u *Clien
 
 func client(mechanism string, a scram.Auth) sasl.Mechanism {
 	return map[string]sasl.Mechanism{
-		"PLAIN": plain.Auth{Zid: a.Zid, User: a.User, Pass: a.Pass}.AsMechanism(), "SCRAM-SHA-256": a.AsSha256Mechanism(), "SCRAM-SHA-512": a.AsSha512Mechanism(),
+		"PLAIN":         plain.Auth{Zid: a.Zid, User: a.User, Pass: a.Pass}.AsMechanism(),
+		"SCRAM-SHA-256": a.AsSha256Mechanism(),
+		"SCRAM-SHA-512": a.AsSha512Mechanism(),
 	}[mechanism]
 }
 
@@ -59,7 +61,15 @@ func TestOnlyTheRightPasswordSelectsAUserW14(t *testing.T) {
 			for _, right := range [][2]string{{"ann", "hush"}, {"b,o=b", "hush-old"}, {"b,o=b", "hush-new"}} {
 				require.NoError(t, logIn(t, f, m, right[0], right[1]))
 			}
-			for _, wrong := range [][2]string{{"ann", "hush-old"}, {"ann", "hush "}, {"Ann", "hush"}, {"ann ", "hush"}, {"hush", "ann"}, {"KEY1", "hush-key"}, {"CN=c", "hush"}} {
+			for _, wrong := range [][2]string{
+				{"ann", "hush-old"},
+				{"ann", "hush "},
+				{"Ann", "hush"},
+				{"ann ", "hush"},
+				{"hush", "ann"},
+				{"KEY1", "hush-key"},
+				{"CN=c", "hush"},
+			} {
 				began := time.Now()
 				require.Error(t, logIn(t, f, m, wrong[0], wrong[1]))
 				require.Equal(t, RefusalDelay, time.Since(began))

@@ -39,7 +39,10 @@ func (c Cluster) Clear(ctx context.Context) (err error) {
 func (c Cluster) clear(ctx context.Context, a seatnote.Attempt) error {
 	var over []*ledger.Note
 	if c.Book.Untaken(a) {
-		own := func(name string) bool { g := c.Book.Group(name); return g != nil && g.Attempt == a }
+		own := func(name string) bool {
+			g := c.Book.Group(name)
+			return g != nil && g.Attempt == a
+		}
 		groups, unlisted := groupmove.Running(ctx, c.Client, own)
 		// The members were described first. If the ledger still calls them vacant afterwards, none of them is a client, or the seat of a
 		// later attempt.

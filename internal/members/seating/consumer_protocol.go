@@ -115,13 +115,14 @@ func (c *coordinators) heartbeat(ctx context.Context, client string, q *kmsg.Con
 
 // describeUpgraded returns no members for a group that doesn't have the consumer protocol.
 func (c *coordinators) describeUpgraded(ctx context.Context, group string) (g seats.ConsumerGroup, _ error) {
-	_, err := request(ctx, c, group, clientid.Main, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{group}}, func(a *kmsg.ConsumerGroupDescribeResponse) int16 {
-		if len(a.Groups) != 1 {
-			return kerr.UnknownServerError.Code
-		}
-		g = a.Groups[0]
-		return g.ErrorCode
-	})
+	_, err := request(ctx, c, group, clientid.Main, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{group}},
+		func(a *kmsg.ConsumerGroupDescribeResponse) int16 {
+			if len(a.Groups) != 1 {
+				return kerr.UnknownServerError.Code
+			}
+			g = a.Groups[0]
+			return g.ErrorCode
+		})
 	if errors.Is(err, kerr.GroupIDNotFound) {
 		err = nil
 	}

@@ -66,7 +66,13 @@ func (c *coordinators) connect(ctx context.Context, group string) (*kconn.Conn, 
 }
 
 // request sends a request once, under a client id. The error includes the answer's code.
-func request[A kmsg.Response](ctx context.Context, c *coordinators, group, client string, q kmsg.Request, code func(A) int16) (answer A, _ error) {
+func request[A kmsg.Response](
+	ctx context.Context,
+	c *coordinators,
+	group, client string,
+	q kmsg.Request,
+	code func(A) int16,
+) (answer A, _ error) {
 	conn, err := c.connect(ctx, group)
 	if err == nil {
 		var a kmsg.Response

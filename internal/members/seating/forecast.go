@@ -34,7 +34,9 @@ func (s Source) matters(g groupmove.Group) bool {
 // occupied reports whether a group on the other cluster has members of its own. Those that have moved here may still be listed there.
 func (s Source) occupied(there groupmove.Group, seated []string) bool {
 	came := s.Book.Chart(there.Name)
-	return there.Denied() || slices.ContainsFunc(there.Members, func(id string) bool { return !came.Replaces(id) && !slices.Contains(seated, id) })
+	return there.Denied() || slices.ContainsFunc(there.Members, func(id string) bool {
+		return !came.Replaces(id) && !slices.Contains(seated, id)
+	})
 }
 
 // seatable reports whether a group is of a kind that can get seats.
@@ -125,7 +127,11 @@ func (s Source) Forecast(ctx context.Context, to Cluster, moves func(group strin
 
 // Evictions returns the groups of a look whose members will join again. Those of which no front has heard are apart, because their members
 // have ended or use the brokers' own address.
-func (m *Move) Evictions(ctx context.Context, l *Look, moves func(group string) bool) (evicted []seats.Eviction, unheard []string, _ error) {
+func (m *Move) Evictions(
+	ctx context.Context,
+	l *Look,
+	moves func(group string) bool,
+) (evicted []seats.Eviction, unheard []string, _ error) {
 	var groups []groupmove.Group
 	for _, g := range l.from {
 		e := seats.Eviction{Group: g.Name, Why: m.From.why(g)}

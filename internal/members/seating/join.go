@@ -38,7 +38,10 @@ func (c *coordinators) seat(ctx context.Context, p *seats.Plan, old []string, co
 	}
 	all, round := errgroup.WithContext(ctx)
 	for i := 1; i < len(p.Members); i++ {
-		all.Go(func() error { _, err := c.join(round, s, i, 0); return err })
+		all.Go(func() error {
+			_, err := c.join(round, s, i, 0)
+			return err
+		})
 	}
 	all.Go(func() error { // the round lasts until the leader has joined again
 		if n := len(p.Members); n > 1 {
@@ -54,7 +57,8 @@ func (c *coordinators) seat(ctx context.Context, p *seats.Plan, old []string, co
 	all, round = errgroup.WithContext(ctx)
 	for i, m := range p.Members { // a coordinator removes a member that doesn't ask for its assignment
 		all.Go(func() error {
-			_, err := request(round, c, p.Group, m.Client, p.Sync(i, s.ids, s.generation), func(a *kmsg.SyncGroupResponse) int16 { return a.ErrorCode })
+			_, err := request(round, c, p.Group, m.Client, p.Sync(i, s.ids, s.generation),
+				func(a *kmsg.SyncGroupResponse) int16 { return a.ErrorCode })
 			return err
 		})
 	}

@@ -80,7 +80,12 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 	for topic, partitions := range offsets {
 		t := kmsg.OffsetCommitRequestTopic{Topic: topic}
 		for _, o := range partitions {
-			t.Partitions = append(t.Partitions, kmsg.OffsetCommitRequestTopicPartition{Partition: o.Partition, Offset: o.At, LeaderEpoch: o.LeaderEpoch, Metadata: &o.Metadata})
+			t.Partitions = append(t.Partitions, kmsg.OffsetCommitRequestTopicPartition{
+				Partition:   o.Partition,
+				Offset:      o.At,
+				LeaderEpoch: o.LeaderEpoch,
+				Metadata:    &o.Metadata,
+			})
 		}
 		q.Topics = append(q.Topics, t)
 	}
@@ -105,7 +110,10 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 func (m *Move) mayCommitLate(ctx context.Context) bool {
 	var reading errgroup.Group
 	var now ledger.Current
-	reading.Go(func() (err error) { now, err = m.To.Book.View.Sync(ctx, time.Now()); return err })
+	reading.Go(func() (err error) {
+		now, err = m.To.Book.View.Sync(ctx, time.Now())
+		return err
+	})
 	owners, err := m.readOwners(ctx)
 	return cmp.Or(reading.Wait(), err) != nil || m.doubt.Load() || !maps.Equal(owners, m.owners) || seatnote.DoubtNote.Find(now, m.Attempt.ID()) != nil
 }

@@ -240,7 +240,12 @@ func (p *Plan) Last(ids []string, size func(topic string) int) (all []*kmsg.Cons
 			held[of.Topic]++
 		}
 		if m.epoch == awayEpoch {
-			all = append(all, &kmsg.ConsumerGroupHeartbeatRequest{Group: p.Group, MemberID: ids[i], MemberEpoch: awayEpoch, InstanceID: p.Members[i].Instance})
+			all = append(all, &kmsg.ConsumerGroupHeartbeatRequest{
+				Group:       p.Group,
+				MemberID:    ids[i],
+				MemberEpoch: awayEpoch,
+				InstanceID:  p.Members[i].Instance,
+			})
 		}
 	}
 	if !p.Upgrade.settled || slices.ContainsFunc(p.Upgrade.Topics(), func(topic string) bool { return held[topic] < size(topic) }) {

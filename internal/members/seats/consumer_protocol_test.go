@@ -19,7 +19,14 @@ func consumerOf(id string, epoch int32, has, target string) consumer {
 		}
 		return kmsg.Assignment{TopicPartitions: []kmsg.AssignmentTopicPartition{t}}
 	}
-	return consumer{MemberID: id, MemberType: 1, MemberEpoch: epoch, SubscribedTopics: []string{"t"}, Assignment: assignment(has), TargetAssignment: assignment(target)}
+	return consumer{
+		MemberID:         id,
+		MemberType:       1,
+		MemberEpoch:      epoch,
+		SubscribedTopics: []string{"t"},
+		Assignment:       assignment(has),
+		TargetAssignment: assignment(target),
+	}
 }
 
 func groupAt(state string, epoch int32, members ...consumer) ConsumerGroup {
@@ -137,7 +144,9 @@ func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
 
 func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
 	c := &Chart{Generation: 2, Base: 7, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
-	assigned := &kmsg.ConsumerGroupHeartbeatResponseAssignment{Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{{Partitions: []int32{1}}}}
+	assigned := &kmsg.ConsumerGroupHeartbeatResponseAssignment{
+		Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{{Partitions: []int32{1}}},
+	}
 	accepted := kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 9, Assignment: assigned}
 	again := kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.NotCoordinator.Code, ErrorMessage: &kerr.NotCoordinator.Description}
 	for _, x := range []struct {

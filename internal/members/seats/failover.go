@@ -141,7 +141,12 @@ func (e Evicted) syncAnswer(body []byte) kmsg.Response {
 		return &kmsg.SyncGroupResponse{Version: sync.Version, ErrorCode: kerr.RebalanceInProgress.Code}
 	}
 	nothing := new(kmsg.ConsumerMemberAssignment).AppendTo(nil)
-	return &kmsg.SyncGroupResponse{Version: sync.Version, ProtocolType: sync.ProtocolType, Protocol: sync.Protocol, MemberAssignment: nothing}
+	return &kmsg.SyncGroupResponse{
+		Version:          sync.Version,
+		ProtocolType:     sync.ProtocolType,
+		Protocol:         sync.Protocol,
+		MemberAssignment: nothing,
+	}
 }
 
 // Answer takes the result of [Request.Answer], and returns the body that the client gets. dropped says that it acknowledges a commit

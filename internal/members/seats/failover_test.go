@@ -72,7 +72,11 @@ func TestFranzGoIsKnownWhenItHasFallenBackToApiVersionsWithoutAName(t *testing.T
 func TestAnEvictedMembersHeartbeatMakesItJoinAgain(t *testing.T) {
 	beat := requestsOf(Name{"old", 7})[0]
 	eachVersion(beat, func(int16) {
-		for library, want := range map[Library]*kerr.Error{Java: kerr.RebalanceInProgress, Streams: kerr.UnknownMemberID, Unnamed: kerr.UnknownMemberID} {
+		for library, want := range map[Library]*kerr.Error{
+			Java:    kerr.RebalanceInProgress,
+			Streams: kerr.UnknownMemberID,
+			Unnamed: kerr.UnknownMemberID,
+		} {
 			answer := &kmsg.HeartbeatResponse{ErrorCode: kerr.UnknownMemberID.Code}
 			(&evictedClient{t: t, library: library}).send(beat, answer)
 			require.Equal(t, want.Code, answer.ErrorCode)
@@ -82,8 +86,14 @@ func TestAnEvictedMembersHeartbeatMakesItJoinAgain(t *testing.T) {
 
 func TestAnEvictedMembersCommitIsDroppedOnlyIfItIsAuthorised(t *testing.T) {
 	for refusal, dropped := range map[*kerr.Error]bool{
-		kerr.UnknownMemberID: true, kerr.IllegalGeneration: true, kerr.GroupIDNotFound: true, kerr.StaleMemberEpoch: true,
-		kerr.GroupAuthorizationFailed: false, kerr.TopicAuthorizationFailed: false, kerr.NotCoordinator: false, kerr.FencedInstanceID: false,
+		kerr.UnknownMemberID:          true,
+		kerr.IllegalGeneration:        true,
+		kerr.GroupIDNotFound:          true,
+		kerr.StaleMemberEpoch:         true,
+		kerr.GroupAuthorizationFailed: false,
+		kerr.TopicAuthorizationFailed: false,
+		kerr.NotCoordinator:           false,
+		kerr.FencedInstanceID:         false,
 	} {
 		for _, library := range []Library{Java, Unnamed, Streams, Other} {
 			_, code := (&evictedClient{t: t, library: library}).commit(Name{"old", 7}, refusal.Code)
@@ -111,7 +121,10 @@ func TestACommitWithoutAGenerationIsStoredOnlyIfItIsNotAnEvictedMembers(t *testi
 }
 
 func TestAnEvictedMemberLosesItsPositionsBeforeItJoinsAgain(t *testing.T) {
-	owner := kmsg.ConsumerMemberMetadata{Version: 1, OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "t", Partitions: []int32{0}}}}
+	owner := kmsg.ConsumerMemberMetadata{
+		Version:         1,
+		OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "t", Partitions: []int32{0}}},
+	}
 	var none kmsg.ConsumerMemberMetadata
 	for _, x := range []struct {
 		library          Library
@@ -178,7 +191,11 @@ func TestAMemberOfTheConsumerProtocolIsRefusedOnlyWhenItOwnsNothing(t *testing.T
 }
 
 func TestAnEvictedMemberCanReadItsOffsets(t *testing.T) {
-	fetch := &kmsg.OffsetFetchRequest{Version: 9, RequireStable: true, Groups: []kmsg.OffsetFetchRequestGroup{{Group: "g", MemberID: new("m"), MemberEpoch: 7}}}
+	fetch := &kmsg.OffsetFetchRequest{
+		Version:       9,
+		RequireStable: true,
+		Groups:        []kmsg.OffsetFetchRequestGroup{{Group: "g", MemberID: new("m"), MemberEpoch: 7}},
+	}
 	(&evictedClient{t: t, library: Java}).send(fetch, &kmsg.OffsetFetchResponse{})
 	require.Nil(t, fetch.Groups[0].MemberID)
 	require.EqualValues(t, -1, fetch.Groups[0].MemberEpoch)

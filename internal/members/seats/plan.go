@@ -52,7 +52,9 @@ const marker = "lockstep-"
 // came has the seats that the group has got on its present cluster, and earlier is its previous plan. Both may be nil.
 func NewPlan(g Group, heard Heard, stored Timeouts, came *Chart, earlier *Plan) (*Plan, error) {
 	p := &Plan{Group: g.Group, Type: g.ProtocolType, Protocol: g.Protocol, Rebalancing: !Stable(g)}
-	members := slices.SortedFunc(slices.Values(g.Members), func(a, b kmsg.DescribeGroupsResponseGroupMember) int { return cmp.Compare(a.MemberID, b.MemberID) })
+	members := slices.SortedFunc(slices.Values(g.Members), func(a, b kmsg.DescribeGroupsResponseGroupMember) int {
+		return cmp.Compare(a.MemberID, b.MemberID)
+	})
 	leaders := map[string]int32{} // the newest generation that each is known to have led
 	if came != nil && len(came.Seats) > 0 && !came.Leaderless {
 		leaders[came.Seats[0].ID] = came.Generation
@@ -189,9 +191,18 @@ func (p *Plan) Join(member int, id string, round int32) *kmsg.JoinGroupRequest {
 
 // Sync returns the SyncGroup for a member's seat. ids has those of all seats.
 func (p *Plan) Sync(member int, ids []string, generation int32) *kmsg.SyncGroupRequest {
-	q := &kmsg.SyncGroupRequest{Version: 3, Group: p.Group, Generation: generation, MemberID: ids[member], InstanceID: p.Members[member].Instance}
+	q := &kmsg.SyncGroupRequest{
+		Version:    3,
+		Group:      p.Group,
+		Generation: generation,
+		MemberID:   ids[member],
+		InstanceID: p.Members[member].Instance,
+	}
 	for i := 0; member == 0 && i < len(ids); i++ {
-		q.GroupAssignment = append(q.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: ids[i], MemberAssignment: p.Members[i].Assignment})
+		q.GroupAssignment = append(q.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{
+			MemberID:         ids[i],
+			MemberAssignment: p.Members[i].Assignment,
+		})
 	}
 	return q
 }

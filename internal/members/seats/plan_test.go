@@ -34,13 +34,27 @@ func heardOf(all ...Sighting) Heard {
 
 func TestSeatsAreLikeTheirMembers(t *testing.T) {
 	terms := Terms{10_000, 60_000, []string{"range", "sticky"}}
-	heard := heardOf(Sighting{Name: Name{"a", 6}}, Sighting{Name: Name{"a", 5}, Terms: terms, Leader: "b"}, Sighting{Name: Name{"gone", 90}})
+	heard := heardOf(Sighting{Name: Name{"a", 6}}, Sighting{
+		Name:   Name{"a", 5},
+		Terms:  terms,
+		Leader: "b",
+	}, Sighting{Name: Name{"gone", 90}})
 	p, err := NewPlan(groupOf("Stable", "a", "b"), heard, Timeouts{}, nil, nil)
 	require.NoError(t, err)
-	require.Equal(t, Chart{Generation: 3, Seats: []Seat{{"B", []Name{{"b", 6}}, terms}, {"A", []Name{{"a", 6}}, terms}}}, p.Chart([]string{"B", "A"}, 3))
+	require.Equal(t, Chart{
+		Generation: 3,
+		Seats:      []Seat{{"B", []Name{{"b", 6}}, terms}, {"A", []Name{{"a", 6}}, terms}},
+	}, p.Chart([]string{"B", "A"}, 3))
 	wish := []byte("wish of a")
-	require.Equal(t, []kmsg.JoinGroupRequestProtocol{{Name: "sticky", Metadata: wish}, {Name: "range", Metadata: wish}, {Name: "lockstep-0"}}, p.Join(1, "", 0).Protocols)
-	require.Equal(t, kmsg.SyncGroupRequestGroupAssignment{MemberID: "A", MemberAssignment: []byte("lot of a")}, p.Sync(0, []string{"B", "A"}, 3).GroupAssignment[1])
+	require.Equal(t, []kmsg.JoinGroupRequestProtocol{
+		{Name: "sticky", Metadata: wish},
+		{Name: "range", Metadata: wish},
+		{Name: "lockstep-0"},
+	}, p.Join(1, "", 0).Protocols)
+	require.Equal(t, kmsg.SyncGroupRequestGroupAssignment{
+		MemberID:         "A",
+		MemberAssignment: []byte("lot of a"),
+	}, p.Sync(0, []string{"B", "A"}, 3).GroupAssignment[1])
 	again, err := NewPlan(groupOf("Stable", "b", "a"), heard, Timeouts{}, nil, p)
 	require.NoError(t, err)
 	require.True(t, p.Equal(again))

@@ -18,8 +18,18 @@ func someChart() *Chart {
 func requestsOf(n Name) []kmsg.Request {
 	return []kmsg.Request{
 		&kmsg.HeartbeatRequest{Group: "g", MemberID: n.ID, Generation: n.Generation, InstanceID: new("i")},
-		&kmsg.SyncGroupRequest{Group: "g", MemberID: n.ID, Generation: n.Generation, GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: "x"}}},
-		&kmsg.OffsetCommitRequest{Group: "g", MemberID: n.ID, Generation: n.Generation, Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "t"}}},
+		&kmsg.SyncGroupRequest{
+			Group:           "g",
+			MemberID:        n.ID,
+			Generation:      n.Generation,
+			GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: "x"}},
+		},
+		&kmsg.OffsetCommitRequest{
+			Group:      "g",
+			MemberID:   n.ID,
+			Generation: n.Generation,
+			Topics:     []kmsg.OffsetCommitRequestTopic{{Topic: "t"}},
+		},
 		&kmsg.TxnOffsetCommitRequest{TransactionalID: "txn", Group: "g", ProducerID: 9, MemberID: n.ID, Generation: n.Generation},
 		&kmsg.LeaveGroupRequest{Group: "g", MemberID: n.ID, Members: []kmsg.LeaveGroupRequestMember{{MemberID: "x"}, {MemberID: n.ID}}},
 		joinOf(n.ID),
@@ -74,9 +84,21 @@ func TestAnAcceptedMemberIsSighted(t *testing.T) {
 	join := joinOf("old")
 	eachVersion(join, func(v int16) {
 		q, _ := pass(someChart(), join)
-		a := kmsg.JoinGroupResponse{Version: v, Generation: 5, ProtocolType: new("consumer"), Protocol: new("range"), LeaderID: "boss", MemberID: "the-seat"}
+		a := kmsg.JoinGroupResponse{
+			Version:      v,
+			Generation:   5,
+			ProtocolType: new("consumer"),
+			Protocol:     new("range"),
+			LeaderID:     "boss",
+			MemberID:     "the-seat",
+		}
 		_, s := q.Answer(a.AppendTo(nil), false)
-		require.Equal(t, &Sighting{Group: "g", Name: Name{"the-seat", 5}, Leader: "boss", Terms: Terms{6000, 6000, []string{"range", "sticky"}}}, s, v)
+		require.Equal(t, &Sighting{
+			Group:  "g",
+			Name:   Name{"the-seat", 5},
+			Leader: "boss",
+			Terms:  Terms{6000, 6000, []string{"range", "sticky"}},
+		}, s, v)
 		a.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		_, s = q.Answer(a.AppendTo(nil), false)
 		require.Nil(t, s)
@@ -129,7 +151,10 @@ func TestALeaderlessGroupRebalancesWhenAStaticMemberRestarts(t *testing.T) {
 
 func TestAMemberThatLeavesGetsItsOwnIDBack(t *testing.T) {
 	answer := func(id string) []byte {
-		return (&kmsg.LeaveGroupResponse{Version: 5, Members: []kmsg.LeaveGroupResponseMember{{MemberID: "x"}, {MemberID: id}}}).AppendTo(nil)
+		return (&kmsg.LeaveGroupResponse{
+			Version: 5,
+			Members: []kmsg.LeaveGroupResponseMember{{MemberID: "x"}, {MemberID: id}},
+		}).AppendTo(nil)
 	}
 	leave := requestsOf(Name{ID: "old"})[4]
 	leave.SetVersion(5)

@@ -199,7 +199,12 @@ func (e *end) Close() error {
 	return nil
 }
 
-func (e *end) Reset() { e.change(func() { e.reset = true; e.close() }) }
+func (e *end) Reset() {
+	e.change(func() {
+		e.reset = true
+		e.close()
+	})
+}
 
 func (e *end) close() {
 	e.shut = true
@@ -213,7 +218,12 @@ func (e *end) Poll() network.Events {
 	defer e.mu.Unlock()
 	gone := e.closed || e.peer.closed
 	hungUp := e.closed || e.peer.shut
-	return network.Events{Read: e.unread.Len() > 0 || hungUp, Write: e.peer.unread.Len() < BufferBytes || gone, HungUp: hungUp, Failed: gone}
+	return network.Events{
+		Read:   e.unread.Len() > 0 || hungUp,
+		Write:  e.peer.unread.Len() < BufferBytes || gone,
+		HungUp: hungUp,
+		Failed: gone,
+	}
 }
 
 func (e *end) Notify(f func()) {

@@ -46,5 +46,6 @@ func (w Window) String() string {
 
 // Remedy is a whole sentence.
 func (w Window) Remedy() string {
-	return fmt.Sprintf("To let it carry up to %s, set %s=-1 on the source's brokers and restart them.", Window{Tuned, w.RoundTrip}.rate(), Setting)
+	return fmt.Sprintf("To let it carry up to %s, set %s=-1 on the source's brokers and restart them.",
+		Window{Tuned, w.RoundTrip}.rate(), Setting)
 }

@@ -23,9 +23,15 @@ func TestTheSystemTellsWhenBytesLeave(t *testing.T) {
 	go func() { _, _ = near.Write(make([]byte, size)) }()
 
 	out := outflowOf(near)
-	require.Eventually(t, func() bool { last, more := out(); return more && time.Since(last) > 500*time.Millisecond }, time.Minute, 10*time.Millisecond, "the peer reads nothing")
+	require.Eventually(t, func() bool {
+		last, more := out()
+		return more && time.Since(last) > 500*time.Millisecond
+	}, time.Minute, 10*time.Millisecond, "the peer reads nothing")
 	stood, _ := out()
 	_, err = io.CopyN(io.Discard, far, size)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { last, more := out(); return !more && last.Sub(stood) > 250*time.Millisecond }, time.Minute, 10*time.Millisecond, "the peer has read all")
+	require.Eventually(t, func() bool {
+		last, more := out()
+		return !more && last.Sub(stood) > 250*time.Millisecond
+	}, time.Minute, 10*time.Millisecond, "the peer has read all")
 }

@@ -23,7 +23,10 @@ func TestOneProducerOverThreeSwitchesW5(t *testing.T) {
 	require.Equal(t, &client, first.Client)
 
 	back := Leaving{
-		Holder: done(0, 0, 200), Written: Sequences{"t": {0: math.MaxInt32}}, Before: first, Adoption: &Adoption{Client: client, Broker: Identity{0, 0}},
+		Holder:   done(0, 0, 200),
+		Written:  Sequences{"t": {0: math.MaxInt32}},
+		Before:   first,
+		Adoption: &Adoption{Client: client, Broker: Identity{0, 0}},
 	}.Arrive(done(7, 3, 100))
 	require.Equal(t, &client, back.Client)
 	require.Equal(t, Sequences{"t": {0: 9, 1: 5}}, back.Next)
@@ -32,7 +35,11 @@ func TestOneProducerOverThreeSwitchesW5(t *testing.T) {
 	require.Equal(t, &client, asleep.Client)
 	require.Equal(t, back.Next, asleep.Next)
 
-	successor := Leaving{Holder: done(7, 5, 300), Before: back, Adoption: &Adoption{Client: client, Broker: Identity{7, 4}}}.Arrive(done(0, 0, 200))
+	successor := Leaving{
+		Holder:   done(7, 5, 300),
+		Before:   back,
+		Adoption: &Adoption{Client: client, Broker: Identity{7, 4}},
+	}.Arrive(done(0, 0, 200))
 	require.Equal(t, &Identity{7, 5}, successor.Client)
 	require.Empty(t, successor.Next)
 	require.True(t, successor.Outdated(client))
@@ -72,7 +79,9 @@ func TestTrimKeepsTheIDThatASinkUsesNext(t *testing.T) {
 	taken := func(id int64) Passage {
 		return Passage{There: &producers.Holder{ProducerID: id, State: "Empty", StartMillis: -1}}
 	}
-	s := Stay{IDs: map[string]Passage{"s-0-1": {There: done(1, 1, 100)}, "s-0-2": taken(2), "s-0-3": {There: done(3, 1, 200)}, "s-0-4": taken(4)}}
+	s := Stay{
+		IDs: map[string]Passage{"s-0-1": {There: done(1, 1, 100)}, "s-0-2": taken(2), "s-0-3": {There: done(3, 1, 200)}, "s-0-4": taken(4)},
+	}
 	_, err := s.trim(250)
 	require.NoError(t, err)
 	require.ElementsMatch(t, []string{"s-0-3", "s-0-4"}, slices.Collect(maps.Keys(s.IDs)))
@@ -94,7 +103,13 @@ func TestLearnedSequencesGoOnToTheNextClusterW5(t *testing.T) {
 func TestNotesArePinned(t *testing.T) {
 	text, err := json.Marshal([]any{
 		Stay{Attempt: 2, At: time.Unix(0, 0).UTC(), Blind: true, IDs: map[string]Passage{"x": {
-			Here: done(1, 2, 3), There: done(4, 5, 6), Client: &Identity{7, 8}, Next: Sequences{"t": {0: 9}}, Partial: true, Broken: true, Replaced: true,
+			Here:     done(1, 2, 3),
+			There:    done(4, 5, 6),
+			Client:   &Identity{7, 8},
+			Next:     Sequences{"t": {0: 9}},
+			Partial:  true,
+			Broken:   true,
+			Replaced: true,
 		}}},
 		Adoption{Identity{1, 2}, Identity{3, 4}, true},
 		first{"t", 1, 2},

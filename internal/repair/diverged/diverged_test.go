@@ -170,7 +170,10 @@ func TestCutOfWholeNative(t *testing.T) {
 	x.mirrored(3, 2, 2, 20, "s2")
 	x.native(3, "direct") // past the proxy
 	recs, _, unknown := x.list(&epoch.Log{
-		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}, {Kind: epoch.Mirrored, Gen: 2, VStart: 2, PStart: 7, PEpoch: 3, PEnd: -1}},
+		Spans: []epoch.Span{
+			{Kind: epoch.Mirrored, Gen: 1, PEnd: -1},
+			{Kind: epoch.Mirrored, Gen: 2, VStart: 2, PStart: 7, PEpoch: 3, PEnd: -1},
+		},
 		Chain: epoch.Chain{{Epoch: 0, Start: 0}, {Epoch: 20, Start: 2}}, MaxEpoch: 20, Bump: 11, LastGen: 2,
 	})
 	require.Equal(t, []string{"2(10) n2 native", "4(13) n4 native", "8(-1) direct direct"}, recs)
@@ -187,7 +190,10 @@ func TestWritesPastTheProxy(t *testing.T) {
 	x.add(0, 1<<4, 9, nil, nil, "undecided")
 	x.mirrored(0, 51, 1, 0, "a51")
 	recs, ranges, unknown := x.list(&epoch.Log{
-		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, VStart: 50, PEnd: -1}}, Chain: epoch.Chain{{Epoch: 0, Start: 50}}, LastGen: 1, Start: 50,
+		Spans:   []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, VStart: 50, PEnd: -1}},
+		Chain:   epoch.Chain{{Epoch: 0, Start: 50}},
+		LastGen: 1,
+		Start:   50,
 	})
 	require.Equal(t, []string{"0(-1) early direct", "2(-1) x direct", "3(-1) y direct"}, recs)
 	require.Equal(t, []Range{{First: 0, Last: 3, Epoch: -1, Origin: Direct, Records: 3, MinTime: 1000, MaxTime: 1002}}, ranges)

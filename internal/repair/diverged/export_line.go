@@ -71,7 +71,15 @@ func parseLine(text []byte) (*Line, error) {
 
 // record returns the record as a consumer would have read it.
 func (l *Line) record() writeback.Record {
-	r := &kgo.Record{Topic: l.Topic, Partition: l.Partition, Offset: l.Offset, LeaderEpoch: l.Epoch, Timestamp: time.UnixMilli(l.Timestamp), Key: l.Key, Value: l.Value}
+	r := &kgo.Record{
+		Topic:       l.Topic,
+		Partition:   l.Partition,
+		Offset:      l.Offset,
+		LeaderEpoch: l.Epoch,
+		Timestamp:   time.UnixMilli(l.Timestamp),
+		Key:         l.Key,
+		Value:       l.Value,
+	}
 	for _, h := range l.Headers {
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(h.Key), Value: h.Value})
 	}

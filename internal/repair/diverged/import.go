@@ -262,7 +262,11 @@ func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger
 }
 
 // each calls f for the chosen records. stop is their partition, unless they are skipped.
-func (im *Import) each(ctx context.Context, here *writeback.Written, f func(stop *ledger.Record, _ writeback.Record, _ fate) error) (n Imported, _ error) {
+func (im *Import) each(
+	ctx context.Context,
+	here *writeback.Written,
+	f func(stop *ledger.Record, _ writeback.Record, _ fate) error,
+) (n Imported, _ error) {
 	err := im.lines(ctx, func(l *Line) error {
 		if !im.Selected(l) || !im.Chosen(l) {
 			n.NotChosen++
@@ -284,7 +288,13 @@ func (im *Import) each(ctx context.Context, here *writeback.Written, f func(stop
 
 // unwritten returns a record's partition, or nil if either side has written the record back. For a record that is not
 // chosen, it doesn't fail over the partition's state or over the source.
-func (im *Import) unwritten(ctx context.Context, here *writeback.Written, r writeback.Record, chosen bool, n *Imported) (*ledger.Record, error) {
+func (im *Import) unwritten(
+	ctx context.Context,
+	here *writeback.Written,
+	r writeback.Record,
+	chosen bool,
+	n *Imported,
+) (*ledger.Record, error) {
 	if has, err := here.Has(r.Record); has || err != nil {
 		n.Before++
 		return nil, err
@@ -371,11 +381,13 @@ func (im *Import) stopped(r writeback.Record) (*ledger.Record, error) {
 	p := im.View.Partition(r.Topic, r.Partition)
 	switch {
 	case p == nil:
-		return nil, fmt.Errorf("partition %d of %q was never mirrored to this cluster: choose other records with --topic and --partition", r.Partition, r.Topic)
+		return nil, fmt.Errorf("partition %d of %q was never mirrored to this cluster: choose other records with --topic and --partition",
+			r.Partition, r.Topic)
 	case p.Err != nil:
 		return nil, p.Err
 	case !p.Record.State.Writable():
-		return nil, fmt.Errorf("%s is %s, and takes no writes: import with the configuration of the side where clients write, or move them here first", partkey.Of(r.Topic, r.Partition), p.Record.State)
+		return nil, fmt.Errorf("%s is %s, and takes no writes: import with the configuration of the side where clients write, or move them here first",
+			partkey.Of(r.Topic, r.Partition), p.Record.State)
 	}
 	return p.Record, nil
 }

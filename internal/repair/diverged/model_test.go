@@ -318,7 +318,11 @@ func (w *world) failback(lmo int64) {
 			if txn.committed || txn.marker < 0 {
 				t = min(t, e.v)
 			}
-			w.history[i] = &entry{v: e.v, epoch: e.epoch, Batch: memlog.Batch{Records: slices.Repeat([]memlog.Record{{Removed: true}}, len(e.Records))}}
+			w.history[i] = &entry{
+				v:     e.v,
+				epoch: e.epoch,
+				Batch: memlog.Batch{Records: slices.Repeat([]memlog.Record{{Removed: true}}, len(e.Records))},
+			}
 		}
 	}
 	w.keep(lmo)
@@ -452,7 +456,8 @@ func (w *world) check() {
 			case !is:
 				require.True(w.t, deleted[r.Value], "record %s at %d(%d) is neither visible nor listed", r.Value, e.v+int64(i), e.epoch)
 			case r.Key != "direct":
-				require.Equal(w.t, []int64{e.v + int64(i), int64(e.epoch)}, []int64{got.Offset, int64(got.Epoch)}, "the place of record %s", r.Value)
+				require.Equal(w.t, []int64{e.v + int64(i), int64(e.epoch)}, []int64{got.Offset, int64(got.Epoch)}, "the place of record %s",
+					r.Value)
 			}
 		}
 	}

@@ -63,7 +63,11 @@ func (w *world) act(t *rapid.T) {
 		{"rebuild", mirroring && w.compacted, func() { w.cutTo(w.position); w.rebuild() }},
 		{"trim the source", mirroring, func() { w.trimSource(boundary(w.start)) }},
 		{"trim", !rebuilding, w.trim},
-		{"clean", !rebuilding && w.compacted && len(w.phys.All) > 0, func() { w.clean(rapid.IntRange(0, len(w.phys.All)-1).Draw(t, "batch")) }},
+		{
+			"clean", !rebuilding && w.compacted && len(w.phys.All) > 0, func() {
+				w.clean(rapid.IntRange(0, len(w.phys.All)-1).Draw(t, "batch"))
+			},
+		},
 		{"bypass", !stopped, w.bypass},
 		{"discard", stopped, w.discard},
 	} {

@@ -168,7 +168,11 @@ func (s *scan) begins() int64 {
 func (s *scan) described(p int64) {
 	for i, d := range slices.Backward(s.stops) {
 		if d.Span.PStart <= p {
-			s.zone = &zone{start: d.Span.PStart, end: max(d.End, 0), o: epoch.Opening{LMO: d.Span.VStart, Bump: d.Span.Bump, Gen: d.Log.LastGen}}
+			s.zone = &zone{
+				start: d.Span.PStart,
+				end:   max(d.End, 0),
+				o:     epoch.Opening{LMO: d.Span.VStart, Bump: d.Span.Bump, Gen: d.Log.LastGen},
+			}
 			s.stops = s.stops[i+1:]
 			return
 		}
@@ -246,7 +250,10 @@ func (s *scan) marker(b protocol.Batch, at place) {
 func (s *scan) run(ctx context.Context, physical writeback.Log) (*found, error) {
 	start, end, err := physical.Ends(ctx)
 	if err == nil {
-		err = physical.Batches(ctx, start, end, func(b protocol.Batch) error { s.take(b); return nil })
+		err = physical.Batches(ctx, start, end, func(b protocol.Batch) error {
+			s.take(b)
+			return nil
+		})
 	}
 	switch {
 	case err != nil:

@@ -46,7 +46,10 @@ func (s *Source) Append(ctx context.Context, a Appender) (bad []Range, _ error) 
 	var units writeback.Units
 	bad, err = s.walk(ctx, c, func(g *Range) (err error) {
 		if g.found != nil && len(g.found.markers) > 0 {
-			err = g.eachMissing(ctx, s.View, func(r writeback.Record) error { units.Add(r); return nil })
+			err = g.eachMissing(ctx, s.View, func(r writeback.Record) error {
+				units.Add(r)
+				return nil
+			})
 		}
 		if err == nil {
 			ranges = append(ranges, g)
@@ -160,7 +163,8 @@ func (a *Appender) refuses(g *Range, t target) error {
 	case t.err != nil:
 		return fmt.Errorf("the topic's configs can't be read on the destination: %w", t.err)
 	case int(g.Partition) >= t.partitions:
-		return problem.Errorf("the topic has no such partition here: add it with "+tool+", and run %s", "alter", g.Topic, g.partitions, again)
+		return problem.Errorf("the topic has no such partition here: add it with "+tool+", and run %s",
+			"alter", g.Topic, g.partitions, again)
 	case g.here == nil && !slices.Contains(a.Named, g.Topic):
 		return problem.Errorf("the topic was never mirrored, so the one here may be unrelated. To append to it all the same, run %s", again)
 	case t.compacted && !a.Compacted:

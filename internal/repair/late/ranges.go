@@ -83,7 +83,12 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 }
 
 // choose returns the topics to look at, and the stopped partitions that have a leader on the source.
-func (s *Source) choose(ctx context.Context, cl *kgo.Client, l *look, stopped map[string][]*ledger.Record) (topics []string, led []*ledger.Record) {
+func (s *Source) choose(
+	ctx context.Context,
+	cl *kgo.Client,
+	l *look,
+	stopped map[string][]*ledger.Record,
+) (topics []string, led []*ledger.Record) {
 	topics = slices.Collect(maps.Keys(stopped))
 	for name, t := range l.meta.Topics {
 		// The records of a topic that clients have deleted here are not late.

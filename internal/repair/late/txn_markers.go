@@ -37,7 +37,9 @@ func (g *Range) has(b protocol.Batch) bool {
 }
 
 func (g *Range) leftOut(b protocol.Batch) bool {
-	return b.IsTransactional() && slices.ContainsFunc(g.open, func(t epoch.Txn) bool { return t.Producer == b.ProducerID() && t.First < b.NextOffset() })
+	return b.IsTransactional() && slices.ContainsFunc(g.open, func(t epoch.Txn) bool {
+		return t.Producer == b.ProducerID() && t.First < b.NextOffset()
+	})
 }
 
 // records calls f for a batch's records that lie in the range and were not written back.

@@ -53,7 +53,14 @@ type failedOver struct {
 }
 
 func (w *failedOver) write(producer int64, n int) {
-	b := &sent{Batch: memlog.Batch{Records: slices.Repeat([]memlog.Record{{Key: "k", Value: "v"}}, n), Time: 1000, Producer: producer, Sequence: w.sequences[producer]}}
+	b := &sent{
+		Batch: memlog.Batch{
+			Records:  slices.Repeat([]memlog.Record{{Key: "k", Value: "v"}}, n),
+			Time:     1000,
+			Producer: producer,
+			Sequence: w.sequences[producer],
+		},
+	}
 	b.Idempotent, b.Transactional = producer == 1 || producer == 2, producer > 2
 	b.offset = w.source.Append(b.Bytes())
 	w.sequences[producer] += int32(n)
@@ -96,7 +103,13 @@ func (w *failedOver) move(producer int64, repeats int) {
 			own = append(own, b)
 		}
 	}
-	next := memlog.Batch{Records: []memlog.Record{{Key: "k", Value: "v"}}, Time: 1000, Idempotent: true, Producer: producer, Sequence: w.sequences[producer]}
+	next := memlog.Batch{
+		Records:    []memlog.Record{{Key: "k", Value: "v"}},
+		Time:       1000,
+		Idempotent: true,
+		Producer:   producer,
+		Sequence:   w.sequences[producer],
+	}
 	visitor := func(b memlog.Batch) protocol.Batch {
 		b.Producer = (&producers.Stop{}).Visitor(producer)
 		return b.Bytes()

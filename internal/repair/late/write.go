@@ -60,7 +60,8 @@ func (a *appending) bundle(ctx context.Context, all []*Range) error {
 	for _, g := range all {
 		if g.Err == nil {
 			g.Err = problem.Errorf("it shares transactions with %s, which failed. To append their records here without the others, run %s",
-				partkey.Of(all[culprit].Topic, all[culprit].Partition), problem.Run("late append --topic", g.Topic, "--partition", strconv.Itoa(int(g.Partition))))
+				partkey.Of(all[culprit].Topic, all[culprit].Partition),
+				problem.Run("late append --topic", g.Topic, "--partition", strconv.Itoa(int(g.Partition))))
 		}
 	}
 	return ctx.Err()

@@ -56,7 +56,12 @@ func Records(b protocol.Batch, commit int64, f func(Record) error) error {
 			Timestamp: time.UnixMilli(b.Timestamp(v)), Key: v.Key, Value: v.Value,
 		}}
 		if b.ProducerID() >= 0 && b.BaseSequence() >= 0 {
-			r.Producer = &Producer{ID: producers.Sender(b.ProducerID()), Epoch: b.ProducerEpoch(), Sequence: sequenceAt(b, v.OffsetDelta), Commit: commit}
+			r.Producer = &Producer{
+				ID:       producers.Sender(b.ProducerID()),
+				Epoch:    b.ProducerEpoch(),
+				Sequence: sequenceAt(b, v.OffsetDelta),
+				Commit:   commit,
+			}
 		}
 		unread = v.EachHeader(func(key, value []byte) bool {
 			r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(key), Value: value})

@@ -65,7 +65,13 @@ func (x *Retries) Want(r Record) {
 		return
 	}
 	if x.wanted == nil {
-		*x = Retries{wanted: map[sender]sequences{}, epoch: math.MaxInt32, found: map[try][]Retry{}, resumed: map[sender]bool{}, epochs: map[int64][]int16{}}
+		*x = Retries{
+			wanted:  map[sender]sequences{},
+			epoch:   math.MaxInt32,
+			found:   map[try][]Retry{},
+			resumed: map[sender]bool{},
+			epochs:  map[int64][]int16{},
+		}
 	}
 	who := sender{r.Producer.ID, r.Producer.Epoch}
 	n := r.Producer.Sequence

@@ -14,7 +14,13 @@ import (
 )
 
 func TestH19OnlyARetryIsARetry(t *testing.T) {
-	first := memlog.Batch{Records: []memlog.Record{{Key: "k", Value: "v"}, {Key: "k", Value: "v"}}, Time: 1000, Idempotent: true, Producer: 7, Sequence: math.MaxInt32}
+	first := memlog.Batch{
+		Records:    []memlog.Record{{Key: "k", Value: "v"}, {Key: "k", Value: "v"}},
+		Time:       1000,
+		Idempotent: true,
+		Producer:   7,
+		Sequence:   math.MaxInt32,
+	}
 	visitor := (&producers.Stop{}).Visitor
 	for name, c := range map[string]struct {
 		change func(*memlog.Batch)
@@ -28,9 +34,11 @@ func TestH19OnlyARetryIsARetry(t *testing.T) {
 		"another producer":                     {change: func(b *memlog.Batch) { b.Producer = visitor(8) }},
 		"another producer epoch":               {change: func(b *memlog.Batch) { b.Epoch = 1 }},
 		"another time":                         {change: func(b *memlog.Batch) { b.Time++ }},
-		"other values":                         {change: func(b *memlog.Batch) { b.Records = []memlog.Record{{Key: "kv"}, {Key: "k", Value: "w"}} }},
-		"no producer id":                       {change: func(b *memlog.Batch) { b.Idempotent = false }},
-		"a transaction":                        {change: func(b *memlog.Batch) { b.Transactional = true }},
+		"other values": {
+			change: func(b *memlog.Batch) { b.Records = []memlog.Record{{Key: "kv"}, {Key: "k", Value: "w"}} },
+		},
+		"no producer id": {change: func(b *memlog.Batch) { b.Idempotent = false }},
+		"a transaction":  {change: func(b *memlog.Batch) { b.Transactional = true }},
 		"this cluster's producer 7": {change: func(b *memlog.Batch) {
 			b.Producer = 7
 			b.AppendTime = true

@@ -85,7 +85,14 @@ var ErrFenced = errors.New("another append or import has taken over, or the dest
 func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool, units *Units) (_ *Writer, err error) {
 	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
-	w := &Writer{view: view, patience: patience, limits: map[string]int32{}, Written: NewWritten(view), stops: map[*ledger.Record]bool{}, plain: map[string]bool{}}
+	w := &Writer{
+		view:     view,
+		patience: patience,
+		limits:   map[string]int32{},
+		Written:  NewWritten(view),
+		stops:    map[*ledger.Record]bool{},
+		plain:    map[string]bool{},
+	}
 	if err := w.readConfigs(ctx, dest, topics, compacted); err != nil {
 		return nil, err
 	}
@@ -316,7 +323,8 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 				partkey.Of(was.Topic, was.Partition), problem.Run("status"))
 		}
 		if view.Detachment(was.Topic).Step == ledger.Levelling {
-			return fmt.Errorf("topic %s takes no writes past the proxy while a detach levels it: run the command again afterwards", was.Topic)
+			return fmt.Errorf("topic %s takes no writes past the proxy while a detach levels it: run the command again afterwards",
+				was.Topic)
 		}
 		if view.Detachment(was.Topic).Step == ledger.Rewriting {
 			return fmt.Errorf("topic %s takes no writes while a detach rewrites it: run the command again afterwards", was.Topic)

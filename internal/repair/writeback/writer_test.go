@@ -57,7 +57,11 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		ctx := t.Context()
 		c, w := newWriter(t)
-		to, err := ledger.NewWriter(ledger.WriterOptions{Client: fakekafka.Options(t, c.ListenAddrs()), View: w.view, Logger: slog.New(slog.DiscardHandler)})
+		to, err := ledger.NewWriter(ledger.WriterOptions{
+			Client: fakekafka.Options(t, c.ListenAddrs()),
+			View:   w.view,
+			Logger: slog.New(slog.DiscardHandler),
+		})
 		require.NoError(t, err)
 		defer to.Close()
 		stop := &ledger.Record{Mirror: "dc1", Topic: "orders", Partition: 1, State: epoch.StateStopped, StateEpoch: 1, CommandSeq: 1}
@@ -71,7 +75,10 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 		}
 		command := func(seq int64, by ledger.Origin) {
 			require.NoError(t, to.PutCommands(ctx, ledger.Command{Mirror: "dc1", Topic: "orders", Partition: 1, Seq: seq, By: by}))
-			require.Eventually(t, func() bool { c := w.view.Partition("orders", 1).Command; return c != nil && c.Seq == seq }, time.Minute, 10*time.Millisecond)
+			require.Eventually(t, func() bool {
+				c := w.view.Partition("orders", 1).Command
+				return c != nil && c.Seq == seq
+			}, time.Minute, 10*time.Millisecond)
 		}
 
 		require.NoError(t, to.PutNotes(ctx, ledger.DetachedNote.New("orders", ledger.Detachment{Step: ledger.Rewriting})))

@@ -61,7 +61,8 @@ func TestWrittenIsTheUnionOfAllRuns(t *testing.T) {
 func TestWrittenTellsHistoriesApart(t *testing.T) {
 	stored := notes{}
 	stored.run(t, at(9, 100), at(10, 101))
-	require.JSONEq(t, `[{"offsets":"AAY=","minTime":100,"maxTime":101}]`, string(stored["orders/1/7/0"].Value), "stored ledgers must stay readable")
+	require.JSONEq(t, `[{"offsets":"AAY=","minTime":100,"maxTime":101}]`,
+		string(stored["orders/1/7/0"].Value), "stored ledgers must stay readable")
 	stored.run(t, at(8, 900))
 	w := NewWritten(stored)
 	require.True(t, has(t, w, at(9, 100)))

@@ -21,7 +21,13 @@ import (
 
 // facts gathers what the verdict rests on, and adds the reports to l. mu is held.
 func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
-	f := &verdict.Facts{Now: l.now, LedgerRead: m.o.View.FreshAt(), LedgerFresh: m.o.View.Fresh(), LedgerGone: m.o.View.Gone(), Swapped: m.o.Swapped}
+	f := &verdict.Facts{
+		Now:         l.now,
+		LedgerRead:  m.o.View.FreshAt(),
+		LedgerFresh: m.o.View.Fresh(),
+		LedgerGone:  m.o.View.Gone(),
+		Swapped:     m.o.Swapped,
+	}
 	m.opened.CompareAndSwap(false, f.LedgerFresh)
 	f.Young = m.young(l.now)
 	f.Opening = !m.opened.Load()
@@ -39,7 +45,8 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 		if !l.now.Before(i.Lease) && i.ID != m.o.ID {
 			f.Findings.Add("instance", i.ID, verdict.Trouble{
 				Kind: verdict.KindInstanceGone, Title: "gone",
-				Cause:  "it has sent no heartbeat, and counts as gone since " + i.Lease.UTC().Format(time.RFC3339) + ": it was killed, or can't reach the destination",
+				Cause: "it has sent no heartbeat, and counts as gone since " +
+					i.Lease.UTC().Format(time.RFC3339) + ": it was killed, or can't reach the destination",
 				Remedy: "Start it again, or forget it if it is gone for good.", Command: problem.Run("forget", i.ID),
 			})
 		}
@@ -105,7 +112,10 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		}
 		if p.Lost() != nil {
 			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
-				Kind: verdict.KindLedger, Blocks: true, Title: "lost with the ledger", Cause: "the ledger was deleted, and only it knew their offsets, so clients are refused",
+				Kind:    verdict.KindLedger,
+				Blocks:  true,
+				Title:   "lost with the ledger",
+				Cause:   "the ledger was deleted, and only it knew their offsets, so clients are refused",
 				Remedy:  "Keep the topics, which may hold the only copy. Import an export of the ledger if there is one. Otherwise rebuild it.",
 				Command: problem.Run("ledger rebuild"),
 			})
@@ -113,8 +123,12 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		}
 		if r == nil {
 			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
-				Kind: verdict.KindFailed, Blocks: true, Title: "with an unreadable ledger entry", Cause: fmt.Sprint(p.Err),
-				Remedy: `See "The ledger topic is lost or unreadable" in docs/troubleshooting.md.`, Command: problem.Run("describe --topic", p.Topic),
+				Kind:    verdict.KindFailed,
+				Blocks:  true,
+				Title:   "with an unreadable ledger entry",
+				Cause:   fmt.Sprint(p.Err),
+				Remedy:  `See "The ledger topic is lost or unreadable" in docs/troubleshooting.md.`,
+				Command: problem.Run("describe --topic", p.Topic),
 			})
 			continue
 		}
@@ -133,8 +147,11 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			unselected = mirrors != nil && mirrors.Unselected(r)
 			if unselected {
 				c.Findings.Add("topic", topic, verdict.Trouble{
-					Kind: verdict.KindConfig, Title: "no longer selected", Cause: "topics.include or topics.exclude leaves it out, so it is neither mirrored nor writable",
-					Remedy: "The verdict doesn't cover it. Select it again, or fail it over.", Command: problem.Run("failover --topic", topic),
+					Kind:    verdict.KindConfig,
+					Title:   "no longer selected",
+					Cause:   "topics.include or topics.exclude leaves it out, so it is neither mirrored nor writable",
+					Remedy:  "The verdict doesn't cover it. Select it again, or fail it over.",
+					Command: problem.Run("failover --topic", topic),
 				})
 			}
 		}
@@ -197,7 +214,12 @@ func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdi
 }
 
 func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Census {
-	c := &verdict.Census{Name: name, Paired: m.pair != nil, Deleted: wavenote.Deleted(m.o.View, name), WaveOf: control.WaveOf(m.o.View, declared, name)}
+	c := &verdict.Census{
+		Name:    name,
+		Paired:  m.pair != nil,
+		Deleted: wavenote.Deleted(m.o.View, name),
+		WaveOf:  control.WaveOf(m.o.View, declared, name),
+	}
 	c.Retired = len(declared) == 0 && m.o.View.Clients(name).Here
 	for _, member := range m.o.View.Members(name) {
 		c.Front = c.Front || member.Front && !m.o.View.Clients(name).Here
@@ -205,8 +227,11 @@ func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Cen
 	differing := m.o.Control.Differing()[name]
 	for _, id := range slices.Sorted(maps.Keys(differing)) {
 		c.Findings.Add("instance", id, verdict.Trouble{
-			Kind: verdict.KindConfig, Title: "configured differently", Cause: "these keys differ from this instance's: " + strings.Join(differing[id], ", "),
-			Remedy: "Give all instances the same mirrors.", Command: problem.Run("list"),
+			Kind:    verdict.KindConfig,
+			Title:   "configured differently",
+			Cause:   "these keys differ from this instance's: " + strings.Join(differing[id], ", "),
+			Remedy:  "Give all instances the same mirrors.",
+			Command: problem.Run("list"),
 		})
 	}
 	for _, t := range m.o.Clients(name) {

@@ -65,7 +65,8 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 	var notes []*ledger.Note
 	add := func(n *ledger.Note) (size int) {
 		if _, err := n.Encode(); err != nil || len(n.Value) > ledger.MaxNoteBytes {
-			m.o.Logger.Warn("a note for the other instances is too large, so they show its figures as unknown", "note", n.Subject, "err", err)
+			m.o.Logger.Warn("a note for the other instances is too large, so they show its figures as unknown",
+				"note", n.Subject, "err", err)
 			notes = append(notes, n.Tombstone())
 			return ledger.MaxNoteBytes
 		}

@@ -32,17 +32,22 @@ func (m *Monitor) Collector() prometheus.Collector {
 		groups:        desc("lockstep_failover_groups_back_seconds", "All that groups committed longer ago is here. NaN if unknown."),
 		sourceUnheard: desc("lockstep_failover_source_unheard_seconds", "Time since any instance last heard the source. NaN if unknown."),
 		troubles:      desc("lockstep_failover_troubles", "Entries that need attention.", "kind", "severity"),
-		protected:     desc("lockstep_zero_loss_protected", "1 while a lost cluster would take no acknowledged record of a topic that zero_loss names, and otherwise 0.", "topic"),
-		drilled:       desc("lockstep_drill_last_timestamp_seconds", "When the latest drill began."),
-		drillOK:       desc("lockstep_drill_last_ok", "1 if the latest drill passed."),
+		protected: desc("lockstep_zero_loss_protected",
+			"1 while a lost cluster would take no acknowledged record of a topic that zero_loss names, and otherwise 0.", "topic"),
+		drilled: desc("lockstep_drill_last_timestamp_seconds", "When the latest drill began."),
+		drillOK: desc("lockstep_drill_last_ok", "1 if the latest drill passed."),
 		inUse: prometheus.NewDesc("lockstep_cluster_in_use",
-			"1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.", []string{"cluster"}, nil),
+			"1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.",
+			[]string{"cluster"}, nil),
 		readable: prometheus.NewDesc("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", []string{"cluster"}, nil),
 	}
 }
 
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records, c.bytes, c.groups, c.sourceUnheard, c.protected, c.inUse, c.readable} {
+	for _, d := range []*prometheus.Desc{
+		c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records,
+		c.bytes, c.groups, c.sourceUnheard, c.protected, c.inUse, c.readable,
+	} {
 		ch <- d
 	}
 }

@@ -79,8 +79,14 @@ type Monitor struct {
 // New returns a monitor. It starts no goroutine.
 func New(o Options) *Monitor {
 	return &Monitor{
-		o: o, born: time.Now(), first: standstills{}, history: history{}, underWay: standstills{}, bare: standstills{}, unopened: standstills{},
-		fills: map[string]*verdict.FillWatch{},
+		o:        o,
+		born:     time.Now(),
+		first:    standstills{},
+		history:  history{},
+		underWay: standstills{},
+		bare:     standstills{},
+		unopened: standstills{},
+		fills:    map[string]*verdict.FillWatch{},
 	}
 }
 
@@ -246,7 +252,14 @@ func (m *Monitor) Run(ctx context.Context) error {
 		if l == nil {
 			l = m.look()
 			changed = false
-			whole = &look{Result: l.Result, now: l.now, entries: l.entries, instances: l.instances, own: l.own, otherAnswers: l.otherAnswers}
+			whole = &look{
+				Result:       l.Result,
+				now:          l.now,
+				entries:      l.entries,
+				instances:    l.instances,
+				own:          l.own,
+				otherAnswers: l.otherAnswers,
+			}
 		}
 		last = l.now
 		if l.current() {

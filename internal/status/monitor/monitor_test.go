@@ -27,7 +27,14 @@ func TestHistoryKeepsTheWorstOfAnHour(t *testing.T) {
 
 func TestMetricsAreTheVerdictsNumbers(t *testing.T) {
 	c := New(Options{View: ledger.NewView(ledger.ViewOptions{})}).Collector().(*collector)
-	v := verdict.Verdict{State: verdict.NotNow, LossSeconds: 0.4, LossRecords: 12, LossBytes: 3000, GroupsBackSeconds: -1, UnheardSeconds: 0.1}
+	v := verdict.Verdict{
+		State:             verdict.NotNow,
+		LossSeconds:       0.4,
+		LossRecords:       12,
+		LossBytes:         3000,
+		GroupsBackSeconds: -1,
+		UnheardSeconds:    0.1,
+	}
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
 		c.collect(ch, &verdict.Result{Mirrors: []verdict.Mirror{{Verdict: v}}, Troubles: make([]verdict.Trouble, 2)})
@@ -47,11 +54,20 @@ func TestMetricsAreTheVerdictsNumbers(t *testing.T) {
 }
 
 func TestEventsOfAPartition(t *testing.T) {
-	s := &seen{record: &ledger.Record{State: epoch.StateMirroring, Log: epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored}}, Chain: epoch.Chain{{Epoch: 1}}}}}
+	s := &seen{
+		record: &ledger.Record{
+			State: epoch.StateMirroring,
+			Log:   epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored}}, Chain: epoch.Chain{{Epoch: 1}}},
+		},
+	}
 	step := func(change func(*ledger.Record), want ...string) {
 		t.Helper()
 		var j journal
-		p := &ledger.Partition{Topic: "t", Record: s.record.Next(), Command: &ledger.Command{By: ledger.Origin{Verb: "verb", Who: "ann@host"}}}
+		p := &ledger.Partition{
+			Topic:   "t",
+			Record:  s.record.Next(),
+			Command: &ledger.Command{By: ledger.Origin{Verb: "verb", Who: "ann@host"}},
+		}
 		change(p.Record)
 		j.changed(s, p, time.Now())
 		s.record = p.Record

@@ -35,7 +35,9 @@ func (m *Monitor) ownDetails(l *look) *details {
 			if d.Partitions[r.Entry.Topic] == nil {
 				d.Partitions[r.Entry.Topic] = map[int32][4]float64{}
 			}
-			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [4]float64{verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.number(marked.of(r.Entry)))}
+			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [4]float64{
+				verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.number(marked.of(r.Entry))),
+			}
 		}
 		if mirrors := m.o.Mirrors(); mirrors != nil {
 			d.Groups[s.Mirror] = mirrors.GroupSums(s.Mirror)
@@ -163,7 +165,10 @@ func Both[Row any](apart []string, own, other []Row, wave func(Row) string) []Ro
 
 func (m *Monitor) ownTables() *Tables {
 	l := m.look()
-	t, all := &Tables{Partitions: make([]PartitionRow, 0, len(l.entries)), Groups: []GroupRow{}}, map[string]*details{m.o.ID: m.ownDetails(l)}
+	t, all := &Tables{
+		Partitions: make([]PartitionRow, 0, len(l.entries)),
+		Groups:     []GroupRow{},
+	}, map[string]*details{m.o.ID: m.ownDetails(l)}
 	for _, r := range l.others {
 		// Without details that can be read, an instance's figures show as unknown.
 		if d, _ := detailsNote.Shared(m.o.View, r.Instance); d != nil && l.now.Sub(r.At) <= timing.ReportLife {
@@ -184,7 +189,14 @@ func (m *Monitor) ownTables() *Tables {
 		if ledger.DrillTopic(p.Topic) {
 			continue
 		}
-		row := PartitionRow{Topic: p.Topic, Partition: p.Partition, State: "UNREADABLE", LossSeconds: -1, LossRecords: -1, BytesPerSecond: -1}
+		row := PartitionRow{
+			Topic:          p.Topic,
+			Partition:      p.Partition,
+			State:          "UNREADABLE",
+			LossSeconds:    -1,
+			LossRecords:    -1,
+			BytesPerSecond: -1,
+		}
 		if r := p.Record; r != nil {
 			row.Mirror, row.State = r.Mirror, verdict.Label(r.State, m.o.View.Detachment(p.Topic).Step)
 		}
@@ -222,7 +234,13 @@ func (m *Monitor) uncopiedRows(l *look) (rows []PartitionRow) {
 			for p := range partitions {
 				if m.o.View.Partition(topic, p) == nil {
 					rows = append(rows, PartitionRow{
-						Mirror: s.Mirror, Topic: topic, Partition: p, State: "NOT_COPIED", LossSeconds: -1, LossRecords: -1, BytesPerSecond: -1,
+						Mirror:         s.Mirror,
+						Topic:          topic,
+						Partition:      p,
+						State:          "NOT_COPIED",
+						LossSeconds:    -1,
+						LossRecords:    -1,
+						BytesPerSecond: -1,
 					})
 				}
 			}

@@ -85,10 +85,20 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	res := l.Result
 	all := p.follows(s) && len(s.Apart) == 0
 	at := &verdict.Sites{
-		From: other.Name, To: own.Name, Follows: p.follows(s), Apart: len(s.Apart) > 0, Disputed: s.Disputed,
-		Migration: p.Migration, Moved: all && m.o.First, FailedOver: own.Unfenced || all && other.FailedOver, Read: l.current(), Unfenced: own.Unfenced,
-		FromReadable: other.Readable, FromEmptied: other.Emptied, FromSilent: p.Other.silent(l.now),
-		Troubles: p.disagreements(s),
+		From:         other.Name,
+		To:           own.Name,
+		Follows:      p.follows(s),
+		Apart:        len(s.Apart) > 0,
+		Disputed:     s.Disputed,
+		Migration:    p.Migration,
+		Moved:        all && m.o.First,
+		FailedOver:   own.Unfenced || all && other.FailedOver,
+		Read:         l.current(),
+		Unfenced:     own.Unfenced,
+		FromReadable: other.Readable,
+		FromEmptied:  other.Emptied,
+		FromSilent:   p.Other.silent(l.now),
+		Troubles:     p.disagreements(s),
 	}
 	for _, x := range res.Mirrors {
 		at.Lately = at.Lately || l.now.Sub(p.Other.o.View.Switch(x.Name).At) < verdict.StillAfter
@@ -128,7 +138,10 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 	for _, c := range s.Clusters {
 		if len(c.Silent) > 0 {
 			found = append(found, verdict.Trouble{
-				Kind: verdict.KindFront, Title: plural.Of(len(c.Silent), "instance") + " without word of the failover to " + c.Name, Count: len(c.Silent), Where: c.Silent[:min(len(c.Silent), 3)],
+				Kind:   verdict.KindFront,
+				Title:  plural.Of(len(c.Silent), "instance") + " without word of the failover to " + c.Name,
+				Count:  len(c.Silent),
+				Where:  c.Silent[:min(len(c.Silent), 3)],
 				Cause:  "an instance that is only cut off still passes its clients' writes to the other cluster, so both may take writes",
 				Remedy: "Take it out of the clients' address until the link is back. It then follows by itself.",
 			})
@@ -145,7 +158,12 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 	switch listed := slices.Contains(liveIDs(l.instances, l.now), m.o.ID); {
 	case !l.current() || slices.ContainsFunc(l.instances, owns):
 	case !listed && m.young(l.now): // this may be the one
-		at.Starting = append(at.Starting, verdict.Trouble{Kind: verdict.KindSite, Blocks: true, Title: "instance " + m.o.ID + " is not registered yet", Cause: verdict.JustStarted})
+		at.Starting = append(at.Starting, verdict.Trouble{
+			Kind:   verdict.KindSite,
+			Blocks: true,
+			Title:  "instance " + m.o.ID + " is not registered yet",
+			Cause:  verdict.JustStarted,
+		})
 	default:
 		at.Troubles = append(at.Troubles, verdict.Trouble{
 			Kind: verdict.KindSite, Blocks: true, Title: "no instance runs at the site of " + p.way().To,
@@ -184,7 +202,8 @@ func toOpen(s switchover.Sites) (string, problem.Command) {
 	case !used.Readable, s.Shut == string(sites.Unlisted):
 		return "It opens when this instance can use the cluster with the clients. Test connections and rights.", problem.Run("check")
 	}
-	return "Mend the link to the other site. If you know that the clients belong on " + s.InUse + ", and the other cluster is lost, say so.",
+	return "Mend the link to the other site. If you know that the clients belong on " +
+			s.InUse + ", and the other cluster is lost, say so.",
 		problem.Run("switch --to", s.InUse, "--lost")
 }
 
@@ -211,7 +230,8 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 			t.Blocks = true
 			t.Command = problem.Run("failback --all")
 			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.way().To + " wrote them afterwards"
-			t.Advise("A failback cuts these records, and lets %s follow. %s then saves them.", p.way().To, problem.Run("diverged export --all --output cut.jsonl"))
+			t.Advise("A failback cuts these records, and lets %s follow. %s then saves them.",
+				p.way().To, problem.Run("diverged export --all --output cut.jsonl"))
 		}
 		found = append(found, t)
 	}
@@ -233,6 +253,8 @@ func (p *Pair) stand(o *Overview) {
 	s := p.Sites()
 	o.Clusters = &s
 	if len(s.Apart) > 0 {
-		o.Switches = slices.DeleteFunc(append(o.Switches, p.Other.o.Checks()...), func(c switchover.Check) bool { return s.On(c.Mirror) != c.From })
+		o.Switches = slices.DeleteFunc(append(o.Switches, p.Other.o.Checks()...), func(c switchover.Check) bool {
+			return s.On(c.Mirror) != c.From
+		})
 	}
 }

@@ -60,7 +60,9 @@ const checkLife = time.Minute
 // parts returns the waves of each mirror that has any in the order of the file, and then that mirror.
 func parts(declared []control.Mirror) (all []control.Mirror) {
 	for _, whole := range declared {
-		own := slices.DeleteFunc(slices.Clone(declared), func(d control.Mirror) bool { return d.Whole != whole.Name || d.Name == whole.Name })
+		own := slices.DeleteFunc(slices.Clone(declared), func(d control.Mirror) bool {
+			return d.Whole != whole.Name || d.Name == whole.Name
+		})
 		if len(own) > 0 {
 			all = append(append(all, own...), whole)
 		}
@@ -78,7 +80,9 @@ func (m *Monitor) addWaves(o *Overview) {
 			continue
 		}
 		w := Wave{Name: d.Name, Mirror: d.Whole, Copy: Copied, LossSeconds: -1, LossRecords: -1, CanMove: NotKnown}
-		w.Refused = append([]waves.Refusal{}, slices.DeleteFunc(slices.Clone(refused), func(r waves.Refusal) bool { return r.Wave != d.Name })...)
+		w.Refused = append([]waves.Refusal{}, slices.DeleteFunc(slices.Clone(refused), func(r waves.Refusal) bool {
+			return r.Wave != d.Name
+		})...)
 		switch s := o.Clusters; {
 		case s != nil && !s.Disputed:
 			w.place([2]string{s.Clusters[0].Name, s.Clusters[1].Name}, s.On(d.Name) == s.Clusters[1].Name)

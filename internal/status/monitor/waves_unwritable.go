@@ -16,7 +16,10 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 	if p.Partition != 0 || m.o.First || e.Orphaned || e.Unselected || !p.Record.Begun() || p.Mark() != 0 || p.Desired() == epoch.StateStopped {
 		return
 	}
-	arrived := func(name string) bool { at := view.Clients(name); return at.Here && !at.Moving }
+	arrived := func(name string) bool {
+		at := view.Clients(name)
+		return at.Here && !at.Moving
+	}
 	if !arrived(c.Name) {
 		return
 	}

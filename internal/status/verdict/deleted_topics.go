@@ -63,7 +63,10 @@ func Displaced(topic string) Trouble {
 // Retired describes a topic of the source whose copy was deleted after its failover.
 func Retired(mirror, topic string) Trouble {
 	return Trouble{
-		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored since its deletion here", Cause: "it was deleted on the destination after its failover, but the source still has it",
+		Kind:    KindTopicDeleted,
+		Blocks:  true,
+		Title:   "not mirrored since its deletion here",
+		Cause:   "it was deleted on the destination after its failover, but the source still has it",
 		Remedy:  "List it in topics.exclude, or mirror it again.",
 		Command: problem.Run("failback --mirror", mirror, "--topic", topic),
 	}
@@ -112,7 +115,11 @@ func (c *Census) toCopy() problem.Command {
 // Lost describes a topic whose copy was deleted on the destination while it was mirrored.
 func Lost(f *deletenote.Fate) Trouble {
 	return Trouble{
-		Kind: KindTopicDeleted, Blocks: true, Title: "deleted on the destination", Cause: "somebody has deleted the copy at the destination's brokers",
-		Remedy: "Lockstep copies it again as soon as the source answers. If the source is gone for good, give the topic up.", Command: problem.Run("delete --topic", f.Topic),
+		Kind:    KindTopicDeleted,
+		Blocks:  true,
+		Title:   "deleted on the destination",
+		Cause:   "somebody has deleted the copy at the destination's brokers",
+		Remedy:  "Lockstep copies it again as soon as the source answers. If the source is gone for good, give the topic up.",
+		Command: problem.Run("delete --topic", f.Topic),
 	}
 }

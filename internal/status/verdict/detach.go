@@ -38,7 +38,8 @@ func (c *Census) countRoom(e Entry) {
 		}
 	case known && e.Fill.Tight(lead) && Measured(e.Partition):
 		t.Title = "with little room for holes left"
-		t.Cause = "there is room for " + plural.Of(lead, "more transaction marker") + "; after that a detach would have to change the offsets"
+		t.Cause = "there is room for " + plural.Of(lead, "more transaction marker") +
+			"; after that a detach would have to change the offsets"
 		t.Advise("Switch soon, or give the topic new room with %s.", problem.Run("recopy --topic", e.Topic))
 	default:
 		return
@@ -79,8 +80,13 @@ func (res *Result) leave(f *Facts) {
 	case len(c.Clients) > 0:
 		say("Lockstep still has "+plural.Of(len(c.Clients), "client"), "Move the clients below to the brokers.")
 		res.Troubles = append(res.Troubles, Trouble{
-			Kind: KindClients, Title: plural.Of(len(c.Clients), "client") + " still here", Cause: clientList(c.Clients), Count: len(c.Clients),
-			Remedy: "Restart them with the brokers' address" + login + ". First see which of them must wait:", Command: problem.Run("detach --check"),
+			Kind:  KindClients,
+			Title: plural.Of(len(c.Clients), "client") + " still here",
+			Cause: clientList(c.Clients),
+			Count: len(c.Clients),
+			Remedy: "Restart them with the brokers' address" + login +
+				". First see which of them must wait:",
+			Command: problem.Run("detach --check"),
 		})
 	case len(c.Silent) > 0 || c.Left.IsZero():
 		say("it is not known yet who comes through Lockstep", "Look again when all instances are running.")

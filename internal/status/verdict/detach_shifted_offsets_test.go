@@ -23,6 +23,7 @@ func TestAShiftIsNamedUntilTheDetach(t *testing.T) {
 		return ""
 	}
 	require.Contains(t, advice(epoch.StateMirroring, epoch.Span{Kind: epoch.Mirrored, Gen: 2, VStart: 10, PStart: 12}), "recopy")
-	require.Equal(t, "lockstep detach --check --topic t", advice(epoch.StateStopped, epoch.Span{Kind: epoch.Native, VStart: 10, PStart: 12}))
+	require.Equal(t, "lockstep detach --check --topic t",
+		advice(epoch.StateStopped, epoch.Span{Kind: epoch.Native, VStart: 10, PStart: 12}))
 	require.Empty(t, advice(epoch.StateStopped, epoch.Span{Kind: epoch.Native, VStart: 10, PStart: 10}))
 }

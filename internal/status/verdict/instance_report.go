@@ -156,7 +156,16 @@ func (r *Report) Arrived(now time.Time) {
 // Sum sums the sample up. What this process has not measured yet, it takes from earlier
 // reports. So the loss stays known if an instance dies together with the source.
 func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
-	sh := Share{Safe: now, Stored: now, Away: s.Away, Alive: s.Alive, Groups: s.Groups, Findings: s.Findings, Empty: s.Empty, Coverage: s.Coverage}
+	sh := Share{
+		Safe:     now,
+		Stored:   now,
+		Away:     s.Away,
+		Alive:    s.Alive,
+		Groups:   s.Groups,
+		Findings: s.Findings,
+		Empty:    s.Empty,
+		Coverage: s.Coverage,
+	}
 	if sh.Coverage.Listed.IsZero() {
 		sh.Coverage = newestCoverage(earlier, s.Mirror)
 	}

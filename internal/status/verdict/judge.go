@@ -96,9 +96,12 @@ func withoutLedger(res *Result, f *Facts) *Result {
 	}
 	res.Verdict = NotKnown(title + "; this instance can't fail over")
 	res.Troubles = []Trouble{{
-		Kind: KindLedger, Blocks: true, Title: title,
-		Cause:  "the ledger can't be read or written: brokers of the destination are down or cut off, a disk is full, or a right is missing",
-		Remedy: "Bring the destination back if it is down. Otherwise test this instance's connections and rights.", Command: problem.Run("check"),
+		Kind:    KindLedger,
+		Blocks:  true,
+		Title:   title,
+		Cause:   "the ledger can't be read or written: brokers of the destination are down or cut off, a disk is full, or a right is missing",
+		Remedy:  "Bring the destination back if it is down. Otherwise test this instance's connections and rights.",
+		Command: problem.Run("check"),
 	}}
 	t := &res.Troubles[0]
 	if f.LedgerGone {
@@ -173,14 +176,19 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 		return
 	}
 	j.heard = latest(j.heard, s.Heard)
-	j.groups = Groups{Off: j.groups.Off || s.Groups.Off, Safe: earliest(j.groups.Safe, s.Groups.Safe), Why: cmp.Or(j.groups.Why, s.Groups.Why)}
+	j.groups = Groups{
+		Off:  j.groups.Off || s.Groups.Off,
+		Safe: earliest(j.groups.Safe, s.Groups.Safe),
+		Why:  cmp.Or(j.groups.Why, s.Groups.Why),
+	}
 	if now.Sub(r.At) > timing.ReportLife {
 		j.safe = earliest(j.safe, s.Stored)
 		j.AtLeast = true
 		j.BytesPerSecond = -1
 		j.findings.Add("", "", Trouble{
 			Kind: KindInstanceGone, Blocks: true, Title: fmt.Sprintf("instance %s silent for %s", r.Instance, Duration(Age(r.At, now))),
-			Cause:  "it mirrored " + plural.Of(owns, "partition") + " and no longer reports: it has ended, can't write to the ledger, or its clock is behind",
+			Cause: "it mirrored " + plural.Of(owns, "partition") +
+				" and no longer reports: it has ended, can't write to the ledger, or its clock is behind",
 			Remedy: "Start it again. Other instances take over after instance.session_timeout.", Command: problem.Run("instances"),
 		})
 		return
@@ -256,8 +264,12 @@ func (j *joined) addBehind(now time.Time) {
 		})
 	case now.Sub(c.Listed) > MaxLoss:
 		j.findings.Add("", "", Trouble{
-			Kind: KindSource, Blocks: true, Title: "new topics are not seen", Command: problem.Run("check"),
-			Cause: "the source has not listed its topics within the last " + Duration(MaxLoss.Seconds()), Remedy: "Test connections and rights.",
+			Kind:    KindSource,
+			Blocks:  true,
+			Title:   "new topics are not seen",
+			Command: problem.Run("check"),
+			Cause:   "the source has not listed its topics within the last " + Duration(MaxLoss.Seconds()),
+			Remedy:  "Test connections and rights.",
 		})
 	case now.Sub(c.Until()) > MaxLoss:
 		j.findings.Add("", "", Trouble{

@@ -221,8 +221,11 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Command = c.Run("switch --check")
 	case r.State == epoch.StateStopped:
 		t = Trouble{
-			Kind: KindLate, Title: "with late records on the source", Cause: "the failover left them behind, or somebody still writes to the source",
-			Remedy: "Move any such producer to the destination. Then export or append the records.", Command: c.Run("late list"),
+			Kind:    KindLate,
+			Title:   "with late records on the source",
+			Cause:   "the failover left them behind, or somebody still writes to the source",
+			Remedy:  "Move any such producer to the destination. Then export or append the records.",
+			Command: c.Run("late list"),
 		}
 	case r.State == epoch.StateFailed && r.Causes.LostRecords:
 		t = lostRecords(r.Error, c.Name)

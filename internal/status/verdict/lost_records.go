@@ -25,7 +25,9 @@ func (fs *Findings) addIncidents(r *Reading, now time.Time) {
 	}
 	if now.Sub(r.Removed) < IncidentLife {
 		fs.Add("partition", nameOf(r.Entry), Trouble{
-			Kind: KindRemoved, Title: "with records that were never mirrored", Cause: "the source deleted them before Lockstep had fetched them",
+			Kind:  KindRemoved,
+			Title: "with records that were never mirrored",
+			Cause: "the source deleted them before Lockstep had fetched them",
 			Remedy: "Nothing is missing if their reader has deleted them, as Kafka Streams does in its repartition topics. " +
 				"Otherwise raise the source's retention, or find out why the mirror was behind.",
 			Command: problem.Run("describe --topic", r.Entry.Topic),

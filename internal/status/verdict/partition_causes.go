@@ -21,9 +21,12 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 	switch {
 	case r.Unlisted:
 		return Trouble{
-			Kind: KindTopicFailed, Blocks: true, Title: "missing on the source",
-			Cause:  "the source topic is gone: it was deleted, or Lockstep's user may no longer describe it",
-			Remedy: "Give the right back. If the topic was deleted, fail it over, which keeps the copy and opens it for writes.", Command: problem.Run("failover --topic", r.Entry.Topic),
+			Kind:    KindTopicFailed,
+			Blocks:  true,
+			Title:   "missing on the source",
+			Cause:   "the source topic is gone: it was deleted, or Lockstep's user may no longer describe it",
+			Remedy:  "Give the right back. If the topic was deleted, fail it over, which keeps the copy and opens it for writes.",
+			Command: problem.Run("failover --topic", r.Entry.Topic),
 		}
 	case r.DestinationError != "" && (loss > s.Quiet || !fetches):
 		return Trouble{
@@ -38,9 +41,12 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 		}
 	case now.Sub(r.Heard) > s.Quiet && !s.SourceQuota, r.SourceError != "" && !fetches:
 		return Trouble{
-			Kind: KindSource, Blocks: true, Title: "can't be read from the source",
-			Cause:  cmp.Or(r.SourceError, s.Away, "their leader doesn't answer"),
-			Remedy: "Look at their leaders on the source, and test connections and rights on instance " + instance + ".", Command: problem.Run("check"),
+			Kind:    KindSource,
+			Blocks:  true,
+			Title:   "can't be read from the source",
+			Cause:   cmp.Or(r.SourceError, s.Away, "their leader doesn't answer"),
+			Remedy:  "Look at their leaders on the source, and test connections and rights on instance " + instance + ".",
+			Command: problem.Run("check"),
 		}
 	case loss > s.Quiet && r.Records != 0:
 		return s.behind(r, loss)
@@ -90,10 +96,12 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 		t.Cause, t.Command = "the destination throttles Lockstep, which is over its quota there", quotas("DESTINATION:9092")
 		t.Remedy = "Raise producer_byte_rate or request_percentage for Lockstep's user or client id."
 	case r.Singly != "" && stood == "":
-		t.Cause = "Lockstep takes a round trip to the destination for each small batch of a partition, and can't merge them because " + r.Singly
+		t.Cause = "Lockstep takes a round trip to the destination for each small batch of a partition, and can't merge them because " +
+			r.Singly
 		t.Remedy = "Let the producers send larger batches, with a higher linger.ms, or spread them over more partitions."
 	case r.TCPWindow.Bytes > 0 && stood == "":
-		t.Cause, t.Remedy = "the source's TCP window is the limit, although Lockstep uses many connections: "+r.TCPWindow.String(), r.TCPWindow.Remedy()
+		t.Cause, t.Remedy = "the source's TCP window is the limit, although Lockstep uses many connections: "+
+			r.TCPWindow.String(), r.TCPWindow.Remedy()
 		if catchesUp {
 			t.Remedy = "The lag shrinks, so you can wait. " + t.Remedy
 		}
@@ -142,7 +150,8 @@ func held(r *Reading, now time.Time) Trouble {
 			who += fmt.Sprintf(" (%s)", problem.Name(x.TransactionalID, 100))
 		}
 	}
-	t.Cause = fmt.Sprintf("%s has left it open on the source at offset %d, and readers wait for %s", who, h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
+	t.Cause = fmt.Sprintf("%s has left it open on the source at offset %d, and readers wait for %s",
+		who, h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
 	if hangs {
 		t.Title = "held by a hanging transaction"
 		t.Remedy = "A failover leaves that transaction out and keeps the rest. No coordinator lists it: make sure that its producer is gone, then abort it."

@@ -26,9 +26,11 @@ func TestBacklog(t *testing.T) {
 		cause   string
 		change  func(*world, *Reading)
 	}{
-		"keeping up":  {0, "", func(*world, *Reading) {}},
-		"a quota":     {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); w.a.SourceQuota = true }},
-		"a young one": {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); r.Safe, w.a.SourceQuota = ago(2), true }},
+		"keeping up": {0, "", func(*world, *Reading) {}},
+		"a quota":    {185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); w.a.SourceQuota = true }},
+		"a young one": {
+			185, "the source throttles", func(w *world, r *Reading) { lagging(r, 200e3); r.Safe, w.a.SourceQuota = ago(2), true },
+		},
 		"no rate yet": {-1, "the destination throttles", func(w *world, r *Reading) { lagging(r, 0); w.a.DestinationQuota = true }},
 		"a burst":     {1.85, "", func(_ *world, r *Reading) { lagging(r, 0); r.Safe = ago(1) }},
 		"just after a switch": {0, "", func(_ *world, r *Reading) {
@@ -42,7 +44,12 @@ func TestBacklog(t *testing.T) {
 			lagging(r, 1e6)
 			r.Queued, r.Singly = true, "each has its own LogAppendTime"
 		}},
-		"a long way":  {37, "one batch of a partition in each round trip", func(_ *world, r *Reading) { lagging(r, 1e6); r.Queued, r.Distant = true, true }},
+		"a long way": {
+			37, "one batch of a partition in each round trip", func(_ *world, r *Reading) {
+				lagging(r, 1e6)
+				r.Queued, r.Distant = true, true
+			},
+		},
 		"a slow disk": {37, "wait for the destination", func(_ *world, r *Reading) { lagging(r, 1e6); r.Queued = true }},
 		"a slow link": {37, "the link", func(_ *world, r *Reading) { lagging(r, 1e6) }},
 		"a small window": {37, "one connection carries about 1.31 MB/s at a round trip of 100 ms", func(_ *world, r *Reading) {
@@ -122,7 +129,10 @@ func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 	fill := &ledger.Fill{Target: 100}
 	require.Regexp(t, patient, between(epoch.StateLogAlignment, nil, time.Second).Remedy)
 	require.NotContains(t, between(epoch.StateLogAlignment, fill, time.Hour, time.Second).Cause, "nothing has moved", "fills take turns")
-	for _, got := range []Trouble{between(epoch.StateLogAlignment, nil, time.Minute), between(epoch.StateStopping, nil, time.Minute), between(epoch.StateLogAlignment, fill, time.Hour, time.Minute)} {
+	for _, got := range []Trouble{
+		between(epoch.StateLogAlignment, nil, time.Minute), between(epoch.StateStopping, nil, time.Minute),
+		between(epoch.StateLogAlignment, fill, time.Hour, time.Minute),
+	} {
 		require.NotRegexp(t, patient, got.Remedy)
 		require.Contains(t, got.Cause, "nothing has moved for 60 s")
 	}

@@ -119,7 +119,8 @@ func (j *joined) decide(findings Findings, young bool) {
 	lost, others := split(blockers, KindSourceLoss)
 	if len(lost) > 0 && (j.State == NotNow || j.State == Unknown) && (c.measured > 0 || c.stopping == 0) {
 		j.State = NotNow
-		j.say(IsNotReady, "The source has lost data that is kept here", titles(lost)+also(others), j.advise("Unless that was meant, bring the clients to the copy:", c.toCopy()))
+		j.say(IsNotReady, "The source has lost data that is kept here",
+			titles(lost)+also(others), j.advise("Unless that was meant, bring the clients to the copy:", c.toCopy()))
 	}
 }
 
@@ -200,7 +201,9 @@ type Sites struct {
 func (res *Result) Place(s *Sites) {
 	res.Troubles = slices.Insert(res.Troubles, 0, slices.Concat(s.Troubles, s.Starting)...) // an empty list must not become null
 	order := func(t Trouble) int {
-		return slices.Index([]bool{t.Kind == KindSourceGone, t.Blocks && t.Kind == needs.KindRefused, t.Blocks && !s.explains(t), t.Blocks, true}, true)
+		return slices.Index([]bool{
+			t.Kind == KindSourceGone, t.Blocks && t.Kind == needs.KindRefused, t.Blocks && !s.explains(t), t.Blocks, true,
+		}, true)
 	}
 	slices.SortStableFunc(res.Troubles, func(a, b Trouble) int { return order(a) - order(b) })
 	for i := range res.Mirrors {
@@ -231,12 +234,16 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 	}
 	switch unread, _ := split(own, KindSource); {
 	case s.Disputed:
-		v.say(IsNotReady, "Both clusters take writes", "no client moves until you choose one", Step{Text: "Choose the cluster that is to keep the clients, as shown below."})
+		v.say(IsNotReady, "Both clusters take writes", "no client moves until you choose one", Step{
+			Text: "Choose the cluster that is to keep the clients, as shown below.",
+		})
 		v.general = true
 	case v.State == SourceGone:
 	case s.Follows && s.FromSilent && !s.FromEmptied && v.unheard && len(unread) > 0:
 		// The mirror takes longer to be sure, but "not ready" would read as "don't" meanwhile.
-		v.say(IsGone, "Cluster "+s.From+" silent for "+Duration(v.UnheardSeconds), v.costAtLeast(), Step{ifDown, problem.Run("switch --to", s.To, "--lost")})
+		v.say(IsGone, "Cluster "+s.From+" silent for "+Duration(v.UnheardSeconds), v.costAtLeast(), Step{
+			ifDown, problem.Run("switch --to", s.To, "--lost"),
+		})
 	case v.Situation == IsStarting && !s.Read:
 	case s.Read && s.Unfenced, s.FailedOver && (uncopied || s.Read && v.Partitions == 0):
 		v.failedOver(s, all)
@@ -262,7 +269,9 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 		v.general = true
 	case v.State == Ready && s.Migration:
 		const headline = "The copy is ready"
-		v.say(IsReady, headline, v.cost(headline), Step{"When all clients use Lockstep's address, see whether they can move:", v.Command.With("--check")})
+		v.say(IsReady, headline, v.cost(headline), Step{
+			"When all clients use Lockstep's address, see whether they can move:", v.Command.With("--check"),
+		})
 	}
 	v.despite(v.serious)
 	if v.State == NotNow && s.Read && s.Unfenced && !s.Disputed && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
@@ -275,7 +284,10 @@ func (v *Verdict) refused(s *Sites, copyReady bool) {
 	_, others := split(v.serious, needs.KindRefused)
 	next := Step{Text: mendFirst}
 	if copyReady && len(others) == 0 && !s.Apart {
-		next = Step{"Mend the first problem below, or see whether the clients would work on " + s.To + ":", problem.Run("switch --to", s.To, "--check")}
+		next = Step{
+			"Mend the first problem below, or see whether the clients would work on " + s.To + ":",
+			problem.Run("switch --to", s.To, "--check"),
+		}
 	}
 	v.say(IsNotReady, "Clients are refused", "some can't use cluster "+s.From+", which is in use"+also(others), next)
 	v.general = len(others) == 0
@@ -295,7 +307,8 @@ func (v *Verdict) restate(s *Sites, blocked bool) {
 		v.Command = nil
 	case s.Read && s.Unfenced && v.State != SourceGone:
 		v.State = NotNow
-		v.advise("Let "+s.To+" follow again. This cuts what only "+s.To+" has, which can be exported afterwards:", problem.Run("failback --all"))
+		v.advise("Let "+s.To+" follow again. This cuts what only "+s.To+" has, which can be exported afterwards:",
+			problem.Run("failback --all"))
 	case !s.Read && s.Follows && s.FromReadable:
 		v.State = NotNow
 		if s.Apart && v.Situation != IsStarting {
@@ -317,7 +330,9 @@ func (v *Verdict) failedOver(s *Sites, all []Trouble) {
 	if !s.Read || !s.Unfenced {
 		detail = "nothing is copied until " + s.To + " is back"
 	}
-	v.say(IsFailedOver, "Failed over to "+s.From, detail, Step{Text: "Bring " + s.To + " back as it was. The clients stay on " + s.From + "."})
+	v.say(IsFailedOver, "Failed over to "+s.From, detail, Step{
+		Text: "Bring " + s.To + " back as it was. The clients stay on " + s.From + ".",
+	})
 	v.general = true
 }
 

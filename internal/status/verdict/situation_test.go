@@ -69,7 +69,14 @@ func TestRefusedClientsAreNotSentToABrokenCopy(t *testing.T) {
 	w := newWorld()
 	w.a.Partitions[0].Direct = ago(1)
 	got := Judge(w.facts())
-	got.Place(&Sites{From: "a", To: "b", Follows: true, Read: true, FromReadable: true, Troubles: []Trouble{{Kind: needs.KindRefused, Blocks: true}}})
+	got.Place(&Sites{
+		From:         "a",
+		To:           "b",
+		Follows:      true,
+		Read:         true,
+		FromReadable: true,
+		Troubles:     []Trouble{{Kind: needs.KindRefused, Blocks: true}},
+	})
 	require.Regexp(t, "^Clients are refused: .*; also 1 partition written to past the proxy$", got.Text)
 	require.Equal(t, Step{Text: mendFirst}, got.Next)
 }

@@ -100,7 +100,10 @@ func LeftOnSource(topic string) Trouble {
 // HiddenTopic describes a selected topic that only the source's log directories name.
 func HiddenTopic() Trouble {
 	return Trouble{
-		Kind: KindSelection, Blocks: true, Title: "hidden from Lockstep", Cause: "Lockstep's user may not describe them on the source, so nothing copies them",
+		Kind:   KindSelection,
+		Blocks: true,
+		Title:  "hidden from Lockstep",
+		Cause:  "Lockstep's user may not describe them on the source, so nothing copies them",
 		Remedy: "Grant that user Describe, DescribeConfigs and Read on them, or list them in topics.exclude.",
 	}
 }

@@ -50,7 +50,9 @@ const (
 
 // OfClusterInUse reports whether a trouble matters in the half whose cluster has the clients. That its mirror stands still does not.
 func OfClusterInUse(t Trouble) bool {
-	return slices.Contains([]string{KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused}, t.Kind)
+	return slices.Contains([]string{
+		KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused,
+	}, t.Kind)
 }
 
 // AwaitsFailback reports whether a trouble is about topics that are mirrored only after a failback.
@@ -64,7 +66,8 @@ type Trouble = problem.Problem
 // rank puts what blocks first, and causes before their effects.
 func rank(t *Trouble) int {
 	order := []string{
-		KindLedger, KindSourceGone, needs.KindRefused, KindSourceLoss, KindDestination, KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
+		KindLedger, KindSourceGone, needs.KindRefused, KindSourceLoss, KindDestination,
+		KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
 		KindPaused, KindWaiting, KindTransaction, KindBehind, KindLate, KindRetention, KindGroups, t.Kind,
 	}
 	if t.Blocks {

@@ -106,7 +106,8 @@ func TestWords(t *testing.T) {
 	}
 	check("well", Ready, well+"go back at most 0.9 s", func(*world) {})
 	check("groups off", Ready, well+"are not mirrored", func(w *world) { w.a.Groups, w.b.Groups = Groups{Off: true}, Groups{Off: true} })
-	check("groups unknown", NotNow, "Not ready to fail over: group offsets not in step"+cost+"0.4 s of writes", func(w *world) { w.b.Groups = Groups{} })
+	check("groups unknown", NotNow, "Not ready to fail over: group offsets not in step"+cost+"0.4 s of writes",
+		func(w *world) { w.b.Groups = Groups{} })
 	check("failed", NotNow, "Not ready to fail over: 4 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
 		w.each(func(r *Reading) {
 			r.Entry.Record.State = epoch.StateFailed
@@ -118,30 +119,42 @@ func TestWords(t *testing.T) {
 			w.a.Partitions[i].Entry.Record.State, w.a.Partitions[i].Entry.Record.Error = epoch.StateFailed, cause
 		}
 	})
-	check("a writer past the proxy", NotNow, "Not ready to fail over: 1 partition written to past the proxy"+cost+"0.4 s of writes", func(w *world) { w.b.Partitions[0].Direct = ago(9) })
+	check("a writer past the proxy", NotNow, "Not ready to fail over: 1 partition written to past the proxy"+cost+"0.4 s of writes",
+		func(w *world) { w.b.Partitions[0].Direct = ago(9) })
 	check("one that has ended", Ready, well+"go back at most 0.9 s; see 1 warning", func(w *world) { w.b.Partitions[0].Direct = ago(301) })
 	check("one of long ago", Ready, well+"go back at most 0.9 s", func(w *world) { w.b.Partitions[0].Direct = ago(3601) })
-	check("the source's retention was faster", Ready, well+"go back at most 0.9 s; see 1 warning", func(w *world) { w.b.Partitions[0].Removed = ago(9) })
-	check("another instance's own trouble", NotNow, "Not ready to fail over: 1 instance with a broken file"+cost+"0.4 s of writes", func(w *world) {
-		w.after = func(f *Facts) {
-			f.Reports[1].Findings.Add("instance", "b", Trouble{Blocks: true, Title: "with a broken file"})
-		}
+	check("the source's retention was faster", Ready, well+"go back at most 0.9 s; see 1 warning", func(w *world) {
+		w.b.Partitions[0].Removed = ago(9)
 	})
-	check("far behind", NotNow, "Not ready to fail over: 1 partition behind"+cost+"31 s of writes", func(w *world) { w.b.Partitions[1].Safe = ago(30.1) })
-	check("first copy", NotNow, "Not ready to fail over: 1 partition behind; a failover would lose at least 12 records (3 KB)", func(w *world) {
-		w.b.Partitions[1].Safe = time.Time{}
+	check("another instance's own trouble",
+		NotNow, "Not ready to fail over: 1 instance with a broken file"+cost+"0.4 s of writes", func(w *world) {
+			w.after = func(f *Facts) {
+				f.Reports[1].Findings.Add("instance", "b", Trouble{Blocks: true, Title: "with a broken file"})
+			}
+		})
+	check("far behind", NotNow, "Not ready to fail over: 1 partition behind"+cost+"31 s of writes", func(w *world) {
+		w.b.Partitions[1].Safe = ago(30.1)
 	})
-	check("full disk", NotNow, "Not ready to fail over: 1 partition can't be written to the destination"+cost+"5.0 s of writes", func(w *world) {
-		w.b.Partitions[0].Safe, w.b.Partitions[0].DestinationError = ago(5), "KAFKA_STORAGE_ERROR"
+	check("first copy", NotNow, "Not ready to fail over: 1 partition behind; a failover would lose at least 12 records (3 KB)",
+		func(w *world) {
+			w.b.Partitions[1].Safe = time.Time{}
+		})
+	check("full disk", NotNow,
+		"Not ready to fail over: 1 partition can't be written to the destination"+cost+"5.0 s of writes", func(w *world) {
+			w.b.Partitions[0].Safe, w.b.Partitions[0].DestinationError = ago(5), "KAFKA_STORAGE_ERROR"
+		})
+	check("deleted", NotNow, "Not ready to fail over: 1 partition missing on the source"+cost+"0.4 s of writes", func(w *world) {
+		w.b.Partitions[0].Unlisted = true
 	})
-	check("deleted", NotNow, "Not ready to fail over: 1 partition missing on the source"+cost+"0.4 s of writes", func(w *world) { w.b.Partitions[0].Unlisted = true })
-	check("an older release", NotNow, "Not ready to fail over: 2 partitions not measured; a failover would lose at least 6 records (1.5 KB)", func(w *world) {
-		w.after = func(f *Facts) { f.Reports = f.Reports[:1] }
-	})
-	check("a silent instance", NotNow, "Not ready to fail over: instance b silent for 6.0 s; a failover would lose at least 6 records (1.5 KB), and at most the last 9.0 s of writes", func(w *world) {
-		w.b.Partitions[0].Stored = ago(9)
-		w.after = func(f *Facts) { f.Reports[1].At = ago(6) }
-	})
+	check("an older release", NotNow,
+		"Not ready to fail over: 2 partitions not measured; a failover would lose at least 6 records (1.5 KB)", func(w *world) {
+			w.after = func(f *Facts) { f.Reports = f.Reports[:1] }
+		})
+	check("a silent instance", NotNow,
+		"Not ready to fail over: instance b silent for 6.0 s; a failover would lose at least 6 records (1.5 KB), and at most the last 9.0 s of writes", func(w *world) {
+			w.b.Partitions[0].Stored = ago(9)
+			w.after = func(f *Facts) { f.Reports[1].At = ago(6) }
+		})
 	for stored, loss := range map[float64]string{4: "4.0 s", 600: "7.0 s"} {
 		check("an instance that may be dead", Ready, strings.Replace(well, "0.4 s", loss, 1)+"go back at most "+loss, func(w *world) {
 			w.b.Partitions[0].Safe, w.b.Partitions[0].Stored = ago(1), ago(stored)
@@ -153,16 +166,23 @@ func TestWords(t *testing.T) {
 			f.Reports = append(f.Reports, &Report{Instance: "old", At: ago(9), Shares: f.Reports[0].Shares})
 		}
 	})
-	check("one instance is cut off", NotNow, "Not ready to fail over: 2 partitions can't be read from the source; a failover would lose at least 6 records (1.5 KB), and at most the last 13 s of writes",
+	check("one instance is cut off",
+		NotNow, "Not ready to fail over: 2 partitions can't be read from the source; a failover would lose at least 6 records (1.5 KB), and at most the last 13 s of writes",
 		func(w *world) { silence(&w.a) })
-	check("source gone", SourceGone, fmt.Sprintf(gone, fmt.Sprintf(slow, "0.4 s"), fmt.Sprintf(back, "1.0 s")), func(w *world) { silence(&w.a, &w.b) })
-	check("wrong password", NotNow, "Not ready to fail over: source can't be used; a failover would lose at most the last 13 s of writes", func(w *world) { silence(&w.a, &w.b); w.a.Alive = true })
+	check("source gone", SourceGone, fmt.Sprintf(gone, fmt.Sprintf(slow, "0.4 s"), fmt.Sprintf(back, "1.0 s")),
+		func(w *world) { silence(&w.a, &w.b) })
+	check("wrong password", NotNow, "Not ready to fail over: source can't be used; a failover would lose at most the last 13 s of writes",
+		func(w *world) { silence(&w.a, &w.b); w.a.Alive = true })
 	check("restarted", SourceGone, fmt.Sprintf(gone, fmt.Sprintf(slow, "2.0 s"), fmt.Sprintf(back, "2.0 s")), (*world).restart)
-	check("a new partition inherits nothing", SourceGone, fmt.Sprintf(gone, "it is not known how far the slowest of 2 topics was behind", "how far groups go back is unknown"), func(w *world) {
-		w.restart()
-		w.a.Partitions[1].Entry.Checkpoint = nil
+	check("a new partition inherits nothing",
+		SourceGone, fmt.Sprintf(gone, "it is not known how far the slowest of 2 topics was behind", "how far groups go back is unknown"),
+		func(w *world) {
+			w.restart()
+			w.a.Partitions[1].Entry.Checkpoint = nil
+		})
+	check("stopping", NotNow, "Failing over: 4 partitions STOPPING", func(w *world) {
+		w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopping })
 	})
-	check("stopping", NotNow, "Failing over: 4 partitions STOPPING", func(w *world) { w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopping }) })
 	check("stopped", FailedOver, "Failed over: clients can write to 2 topics here", func(w *world) {
 		w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopped })
 	})
@@ -171,11 +191,14 @@ func TestWords(t *testing.T) {
 		w.b.Partitions = nil
 		w.b.Empty = true
 	})
-	check("a first start", NotNow, "Starting: the mirror is looking for the source's topics and setting them up", func(w *world) { w.a.Partitions, w.b.Partitions = nil, nil })
-	check("one that hangs", Unknown, "Not known: no partition is mirrored; the mirror is starting, but nothing has moved for 45 s", func(w *world) {
+	check("a first start", NotNow, "Starting: the mirror is looking for the source's topics and setting them up", func(w *world) {
 		w.a.Partitions, w.b.Partitions = nil, nil
-		w.after = func(f *Facts) { f.Mirrors[0].Bare = 45 * time.Second }
 	})
+	check("one that hangs", Unknown, "Not known: no partition is mirrored; the mirror is starting, but nothing has moved for 45 s",
+		func(w *world) {
+			w.a.Partitions, w.b.Partitions = nil, nil
+			w.after = func(f *Facts) { f.Mirrors[0].Bare = 45 * time.Second }
+		})
 	check("one without a source", Unknown, "Not known: no partition is mirrored; source unreachable", func(w *world) {
 		w.a.Partitions = nil
 		w.b.Partitions = nil

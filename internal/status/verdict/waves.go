@@ -27,7 +27,9 @@ func (res *Result) Join(other *Result) {
 		}
 	}
 	sortTroubles(res.Troubles)
-	res.Mirrors = slices.SortedFunc(slices.Values(slices.Concat(res.Mirrors, other.Mirrors)), func(a, b Mirror) int { return strings.Compare(a.Name, b.Name) })
+	res.Mirrors = slices.SortedFunc(slices.Values(slices.Concat(res.Mirrors, other.Mirrors)), func(a, b Mirror) int {
+		return strings.Compare(a.Name, b.Name)
+	})
 	res.sumUp()
 	if i := slices.IndexFunc(res.Troubles, func(t Trouble) bool { return t.Blocks }); i >= 0 && res.State == Ready {
 		res.State = NotNow
@@ -43,7 +45,11 @@ func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 	if z == nil || other == nil {
 		return cmp.Or(z, other)
 	}
-	all := &ZeroLoss{Text: strings.TrimSpace(z.Text + " " + other.Text), Topics: append(z.Topics, other.Topics...), Transactions: z.Transactions}
+	all := &ZeroLoss{
+		Text:         strings.TrimSpace(z.Text + " " + other.Text),
+		Topics:       append(z.Topics, other.Topics...),
+		Transactions: z.Transactions,
+	}
 	slices.SortFunc(all.Topics, func(a, b zeroloss.Topic) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(b.Cause, a.Cause))
 	})

@@ -76,7 +76,8 @@ func (v *Verdict) groupsBack(seconds float64, format string) string {
 
 // cost words the figures of a ready mirror, to follow a headline.
 func (v *Verdict) cost(headline string) string {
-	s := fmt.Sprintf("loses at most %s%s of %s; %s", Duration(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
+	s := fmt.Sprintf("loses at most %s%s of %s; %s",
+		Duration(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
 	if headline != headReady {
 		return "a failover now " + s
 	}

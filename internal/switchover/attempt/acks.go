@@ -65,7 +65,8 @@ func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Swit
 		case holdup != "":
 			err = fmt.Errorf("%s; %s", holdup, holdupRemedy)
 		default:
-			err = fmt.Errorf("instance %s could not hold its clients back: it is cut off, or a broker has not answered its clients", switchover.Some(silent))
+			err = fmt.Errorf("instance %s could not hold its clients back: it is cut off, or a broker has not answered its clients",
+				switchover.Some(silent))
 		}
 		return err == nil
 	})
@@ -90,7 +91,9 @@ func (a *attempt) callFronts(ctx context.Context, st ledger.Switch) {
 	var silent []string
 	a.s.View.UntilSwitch(ctx, func() bool {
 		acks := a.s.View.Members(a.m.Mirror)
-		silent = slices.DeleteFunc(a.s.FrontIDs(a.m.Mirror), func(id string) bool { return acks[id].Seq >= st.Seq && (acks[id].Error == "" || st.Settled()) })
+		silent = slices.DeleteFunc(a.s.FrontIDs(a.m.Mirror), func(id string) bool {
+			return acks[id].Seq >= st.Seq && (acks[id].Error == "" || st.Settled())
+		})
 		return !slices.ContainsFunc(silent, func(id string) bool { return !slices.Contains(a.silent, id) })
 	})
 	a.silent = silent
@@ -99,10 +102,12 @@ func (a *attempt) callFronts(ctx context.Context, st ledger.Switch) {
 // silentWarning says what instances that have not answered may still be doing.
 func silentWarning(ids []string) string {
 	if len(ids) == 1 {
-		return "instance " + ids[0] + " did not answer. If it still runs, its clients go on writing to the source until it can read the decision: " +
+		return "instance " + ids[0] +
+			" did not answer. If it still runs, its clients go on writing to the source until it can read the decision: " +
 			"end it, or take it out of the clients' address"
 	}
-	return "the instances " + switchover.Some(ids) + " did not answer. If they still run, their clients go on writing to the source until they can read the decision: " +
+	return "the instances " + switchover.Some(ids) +
+		" did not answer. If they still run, their clients go on writing to the source until they can read the decision: " +
 		"end them, or take them out of the clients' address"
 }
 
@@ -141,18 +146,22 @@ func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 	}
 	switch ids := slices.Sorted(maps.Keys(silent)); {
 	case len(ids) > 0 && lost:
-		return switchover.Warn(name, "instance "+switchover.Some(ids)+" is silent, and may go on passing writes to the source", "end it, or take it out of the clients' address")
+		return switchover.Warn(name, "instance "+switchover.Some(ids)+" is silent, and may go on passing writes to the source",
+			"end it, or take it out of the clients' address")
 	case len(ids) > 0:
-		return switchover.Never(name, "instance "+switchover.Some(ids)+" is silent, and may still pass writes on", problem.Say("start it again, or make sure that it has ended and run %s", problem.Run("forget", ids[0])))
+		return switchover.Never(name, "instance "+switchover.Some(ids)+" is silent, and may still pass writes on",
+			problem.Say("start it again, or make sure that it has ended and run %s", problem.Run("forget", ids[0])))
 	case lost:
 	case !ledger.AllServeMoves(s.View.Instances(), time.Now()):
-		return switchover.Never(name, "an instance runs a release that can't switch", problem.Say("upgrade it; %s shows the releases", problem.Run("instances")))
+		return switchover.Never(name, "an instance runs a release that can't switch",
+			problem.Say("upgrade it; %s shows the releases", problem.Run("instances")))
 	case holdupOf(all, s.State(mirror)) != "":
 		g := switchover.Object(name, holdupOf(all, s.State(mirror)), holdupRemedy)
 		g.Passing = true
 		return g
 	case len(builds) > 1:
-		return switchover.Warn(name, "the instances run different releases, and an older one may refuse a partition that a newer one has failed over",
+		return switchover.Warn(name,
+			"the instances run different releases, and an older one may refuse a partition that a newer one has failed over",
 			problem.Say("finish the upgrade first; %s shows the releases", problem.Run("instances")))
 	}
 	return switchover.Gate{Name: name, Level: switchover.OK, Text: fmt.Sprintf("%d of %d are alive", len(all), len(all))}

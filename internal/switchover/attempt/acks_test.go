@@ -72,7 +72,13 @@ func TestInstancesOfTwoReleasesAreNamed(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			_ = ledger.NewRegistrar(ledger.RegistrarOptions{ID: "older", Version: "lockstep 0.3", View: r.other.View, Writer: r.other.Writer, Logger: r.other.Logger}).Run(ctx)
+			_ = ledger.NewRegistrar(ledger.RegistrarOptions{
+				ID:      "older",
+				Version: "lockstep 0.3",
+				View:    r.other.View,
+				Writer:  r.other.Writer,
+				Logger:  r.other.Logger,
+			}).Run(ctx)
 		}()
 		defer func() { cancel(); <-ended }()
 		r.eventually("it is known", func() bool { return r.owner.View.Instance("older") != nil })

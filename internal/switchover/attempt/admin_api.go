@@ -69,7 +69,12 @@ func (s *Service) checkRoute(ctx context.Context, q url.Values) (*switchover.Che
 		return nil, badRequest("max_pause_ms is no whole number", "give milliseconds, or leave it out")
 	}
 	l, r, err := s.leaderOf(switchover.Request{
-		Mirror: q.Get("mirror"), To: q.Get("to"), MaxPauseMillis: pause, Back: set("back"), SourceLost: set("source_lost"), DiscardLocal: set("discard_local"),
+		Mirror:         q.Get("mirror"),
+		To:             q.Get("to"),
+		MaxPauseMillis: pause,
+		Back:           set("back"),
+		SourceLost:     set("source_lost"),
+		DiscardLocal:   set("discard_local"),
 	})
 	if err != nil {
 		return nil, err
@@ -104,7 +109,8 @@ func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
 	l := s.leaders[r.To]
 	switch arrives := r.To == l.Cluster; {
 	case asked.To != "" && asked.To != s.Name(r.To):
-		return nil, r, badRequest("there is no cluster "+switchover.Quote(asked.To), "write --to "+s.Name(sites.First)+" or --to "+s.Name(sites.Second))
+		return nil, r, badRequest("there is no cluster "+switchover.Quote(asked.To),
+			"write --to "+s.Name(sites.First)+" or --to "+s.Name(sites.Second))
 	case asked.To == "" && asked.SourceLost && !arrives:
 		return nil, r, badRequest("clients can't go back to a source that is lost", "leave out --source-lost")
 	case r.DiscardLocal && arrives:

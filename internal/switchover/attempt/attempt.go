@@ -80,11 +80,27 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	if err != nil {
 		return nil, err
 	}
-	a := &attempt{s: s, m: p.m, req: r, other: p.other, from: side{p.other, epoch.SideSource, p.m.Source}, to: side{own{}, epoch.SideDestination, p.m.Destination}}
+	a := &attempt{
+		s:     s,
+		m:     p.m,
+		req:   r,
+		other: p.other,
+		from:  side{p.other, epoch.SideSource, p.m.Source},
+		to:    side{own{}, epoch.SideDestination, p.m.Destination},
+	}
 	if r.To != s.Cluster {
 		a.from, a.to = a.to, a.from
 	}
-	a.report = switchover.Report{Mirror: r.Mirror, Attempt: p.st.Attempt, State: p.st.State(), Back: p.check.Back, Way: s.Way(), By: r.By, At: time.Now().UTC(), Check: p.check}
+	a.report = switchover.Report{
+		Mirror:  r.Mirror,
+		Attempt: p.st.Attempt,
+		State:   p.st.State(),
+		Back:    p.check.Back,
+		Way:     s.Way(),
+		By:      r.By,
+		At:      time.Now().UTC(),
+		Check:   p.check,
+	}
 	if g := switchover.Obstacle(p.check.Gates, r.Force); g != nil {
 		a.report.Outcome = switchover.Refused
 		a.report.Why = g.Text
@@ -181,7 +197,9 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	a.loseWaves(ctx)
 	if !a.st.Settled() {
-		a.s.While(ctx, a.m.Mirror, func(st ledger.Switch) bool { return st.Attempt == number && !st.Settled() && st.Leader == "" }, func(ctx context.Context) {
+		a.s.While(ctx, a.m.Mirror, func(st ledger.Switch) bool {
+			return st.Attempt == number && !st.Settled() && st.Leader == ""
+		}, func(ctx context.Context) {
 			err = a.drive(ctx)
 		})
 	}
@@ -235,10 +253,22 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 	final := a.s.finalEnds(a.m, a.from.client, a.orders.Without)
 	final.goOnFrom(a.survey, a.orders.Touched, a.s.View)
 	all, shared := errgroup.WithContext(ctx)
-	all.Go(func() (err error) { got, err = a.to.arrive(shared, a, final); return err })
-	all.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
-	all.Go(func() (err error) { a.along, err = a.escort.bringAlong(shared); return err })
-	all.Go(func() (err error) { look, err = a.lookAtMembers(shared); return err })
+	all.Go(func() (err error) {
+		got, err = a.to.arrive(shared, a, final)
+		return err
+	})
+	all.Go(func() (err error) {
+		a.handover, err = a.handOver(shared, final)
+		return err
+	})
+	all.Go(func() (err error) {
+		a.along, err = a.escort.bringAlong(shared)
+		return err
+	})
+	all.Go(func() (err error) {
+		look, err = a.lookAtMembers(shared)
+		return err
+	})
 	err = all.Wait()
 	if a.seats != nil {
 		step("members", func(ctx context.Context) error { return a.finishSeats(ctx, look, got) })
@@ -323,7 +353,9 @@ func (a *attempt) giveUp(ctx context.Context, cause error) {
 func (a *attempt) conclude(ctx context.Context) {
 	if st := a.s.State(a.m.Mirror); st.Attempt == a.st.Attempt && st.Leader == "" && outcome(st) == switchover.Switched {
 		a.st = st
-		a.s.While(ctx, a.m.Mirror, func(now ledger.Switch) bool { return now.Attempt == st.Attempt && now.Side == st.Side }, func(ctx context.Context) {
+		a.s.While(ctx, a.m.Mirror, func(now ledger.Switch) bool {
+			return now.Attempt == st.Attempt && now.Side == st.Side
+		}, func(ctx context.Context) {
 			a.to.conclude(ctx, a)
 		})
 	}

@@ -72,16 +72,20 @@ func TestBackKeepsWhatWasWritten(t *testing.T) {
 		r.settled(epoch.SideDestination)
 		dst := r.client(r.dst)
 		r.other.onFence(func(context.Context) error { r.write(dst); return nil }) // after the gates
-		require.Contains(t, r.other.switches(switchover.Request{Back: true, Force: true}, switchover.GivenUp).Why, "orders has been written here")
+		require.Contains(t, r.other.switches(switchover.Request{Back: true, Force: true}, switchover.GivenUp).Why,
+			"orders has been written here")
 		r.other.onFence(nil)
 		r.settled(epoch.SideDestination)
-		require.Contains(t, r.other.switches(switchover.Request{Back: true, Force: true}, switchover.Refused).Why, "nothing keeps the source in step")
+		require.Contains(t, r.other.switches(switchover.Request{Back: true, Force: true}, switchover.Refused).Why,
+			"nothing keeps the source in step")
 
 		m, err := r.owner.Mirror(testMirror)
 		require.NoError(t, err)
-		require.ErrorContains(t, r.owner.leave(t.Context(), m, 1, []string{"another"}), "orders has records that the other cluster does not mirror")
+		require.ErrorContains(t, r.owner.leave(t.Context(), m, 1, []string{"another"}),
+			"orders has records that the other cluster does not mirror")
 
-		require.Contains(t, r.other.switches(switchover.Request{Back: true, DiscardLocal: true}, switchover.Switched).Data, "lockstep diverged list --topic orders")
+		require.Contains(t, r.other.switches(switchover.Request{Back: true, DiscardLocal: true}, switchover.Switched).Data,
+			"lockstep diverged list --topic orders")
 		r.settled(epoch.SideSource)
 	})
 }
@@ -305,7 +309,10 @@ func TestW13SourceChangesBehindTheFence(t *testing.T) {
 				said := fmt.Sprint(report.Why, report.Data, report.Warnings)
 				require.Contains(t, said, c.says)
 				require.Equal(t, name == "election", strings.Contains(said, "Nothing is missing"), said)
-				r.settled(map[switchover.Outcome]epoch.Side{switchover.Switched: epoch.SideDestination, switchover.GivenUp: epoch.SideSource}[c.want])
+				r.settled(map[switchover.Outcome]epoch.Side{
+					switchover.Switched: epoch.SideDestination,
+					switchover.GivenUp:  epoch.SideSource,
+				}[c.want])
 			})
 		})
 	}
@@ -325,7 +332,8 @@ func TestGrowth(t *testing.T) {
 		"a transaction hangs":   {ends.End{Log: 9, High: 9, Stable: 4}, ends.End{Log: 9, High: 9, Stable: 4}, 0, true, false},
 		"writer past the front": {ends.End{Log: 9, High: 9, Stable: 9}, ends.End{Log: 12, High: 11, Stable: 11}, 3, false, false},
 	} {
-		grown, markers, unreplicated := growth(ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.before}}, ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.after}})
+		grown, markers, unreplicated := growth(ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.before}},
+			ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.after}})
 		require.Equal(t, []any{c.grown, c.markers, c.unreplicated}, []any{grown[k], markers, len(unreplicated) > 0}, name)
 	}
 }

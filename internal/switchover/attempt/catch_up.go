@@ -80,8 +80,24 @@ type arrival struct {
 }
 
 // arrive mirrors up to the source's ends and no further. The partitions take no writes until the switch is pointed.
-func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Switch, o order, first *finalEnds, p *progress) (*arrival, error) {
-	a := &arrival{s: s, m: m, st: st, force: o.Force || st.Lost, foretold: o.Foretold, first: first, without: first.without, given: map[partkey.Key]ledger.ID{}}
+func (s *leader) arrive(
+	ctx context.Context,
+	m *switchover.Mirror,
+	st ledger.Switch,
+	o order,
+	first *finalEnds,
+	p *progress,
+) (*arrival, error) {
+	a := &arrival{
+		s:        s,
+		m:        m,
+		st:       st,
+		force:    o.Force || st.Lost,
+		foretold: o.Foretold,
+		first:    first,
+		without:  first.without,
+		given:    map[partkey.Key]ledger.ID{},
+	}
 	a.oldest = s.Copier().Oldest(m.Mirror)
 	for _, x := range []struct {
 		name        string
@@ -217,7 +233,9 @@ func (a *arrival) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return a.await(ctx, "has not caught up", func() *ledger.Partition { return nil }, func(p *ledger.Partition, obeyed bool) bool { return obeyed || a.reached(p) })
+	return a.await(ctx, "has not caught up", func() *ledger.Partition { return nil }, func(p *ledger.Partition, obeyed bool) bool {
+		return obeyed || a.reached(p)
+	})
 }
 
 // reached reports whether a partition is known to have all that the source has. A clean one obeys only with the end of its stop.
@@ -272,7 +290,12 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 }
 
 // await waits until each partition is complete or done, and other names none. obeyed says that its record has acknowledged the command.
-func (a *arrival) await(ctx context.Context, what string, other func() *ledger.Partition, done func(p *ledger.Partition, obeyed bool) bool) error {
+func (a *arrival) await(
+	ctx context.Context,
+	what string,
+	other func() *ledger.Partition,
+	done func(p *ledger.Partition, obeyed bool) bool,
+) error {
 	view := a.s.View
 	passed := 0
 	anew := false
@@ -344,11 +367,13 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 		a.Warnings = append(a.Warnings, a.Commands.Keep(skipWarning(a.m.Mirror, a.s.Way().To, skips)))
 	}
 	if len(apart) > 0 {
-		a.Warnings = append(a.Warnings, "the offsets of group "+switchover.Some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
+		a.Warnings = append(a.Warnings,
+			"the offsets of group "+switchover.Some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
 	}
 	switch {
 	case len(behind) > 0:
-		return a.unlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows", switchover.Some(slices.Sorted(maps.Keys(behind))), problem.Run("describe --groups")))
+		return a.unlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows",
+			switchover.Some(slices.Sorted(maps.Keys(behind))), problem.Run("describe --groups")))
 	case !a.st.Lost && (!a.groups.Asked || a.groups.Unlisted > 0):
 		return a.unlessForced(a.force, problem.Say("the last offsets of some groups are not known"))
 	}

@@ -32,7 +32,10 @@ func TestW34ANoteWithoutItsCheckpointProvesNothing(t *testing.T) {
 		Topic: testTopic, Record: &ledger.Record{State: epoch.StateMirroring}, Checkpoint: &ledger.Checkpoint{Position: 6},
 		Command: &ledger.Command{Seq: 1, Desired: epoch.StateStopped, By: ledger.Preparing(2, false)},
 	}
-	a := &arrival{still: ends.Cluster{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}}, answers: completenote.Answers{{Homes: []int32{p.Home}}}}
+	a := &arrival{
+		still:   ends.Cluster{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}},
+		answers: completenote.Answers{{Homes: []int32{p.Home}}},
+	}
 	a.st.Seq = 2
 	require.False(t, a.isComplete(p))
 	p.Checkpoint.Position = 7

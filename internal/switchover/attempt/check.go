@@ -76,7 +76,8 @@ func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *pla
 	gates := []switchover.Gate{s.stateGate(r)}
 	if left := s.WavesLeft(r.Move); r.unnamed && len(left) > 0 {
 		cause, remedy := s.Remain(left)
-		gates[0] = switchover.Never("waves", cause, problem.Say("%s; %s moves only the clients of no wave", remedy, s.Towards(r.Mirror, r.To)))
+		gates[0] = switchover.Never("waves", cause,
+			problem.Say("%s; %s moves only the clients of no wave", remedy, s.Towards(r.Mirror, r.To)))
 	}
 	switch {
 	case gates[0].Level == switchover.No:
@@ -136,8 +137,9 @@ func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates 
 	e := s.estimate(m, gates)
 	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, switchover.Yes(s.called(r.To), gates)+" "+e.String()
 	if e.pause > r.MaxPause && !r.Lost {
-		c.Gates = append(c.Gates, switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.shut(), r.MaxPause),
-			cmp.Or(longerPause(e.pause), "make the backlog or the mirror smaller, because no pause may be that long")))
+		c.Gates = append(c.Gates,
+			switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.shut(), r.MaxPause),
+				cmp.Or(longerPause(e.pause), "make the backlog or the mirror smaller, because no pause may be that long")))
 	}
 	return c
 }
@@ -185,30 +187,42 @@ func (s *leader) stateGate(r request) switchover.Gate {
 	lost := problem.Run("switch --to", s.Name(r.To), "--lost")
 	switch {
 	case !s.View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster), problem.Say("look at %s", problem.Run("status")))
+		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster),
+			problem.Say("look at %s", problem.Run("status")))
 	case here.Err != nil || there.Err != nil && !r.Lost:
-		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(), problem.Say("run the release that wrote it; %s shows the releases", problem.Run("instances")))
+		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(),
+			problem.Say("run the release that wrote it; %s shows the releases", problem.Run("instances")))
 	case r.Lost && (here.Leader != "" || other.claims(r.Mirror)):
 		return switchover.Gate{Name: name, Level: switchover.OK, Text: s.called(r.To) + " answers"}
 	case !ordered:
-		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed), problem.Say("if %s is to keep the clients, run %s", s.Name(r.To), lost))
+		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed),
+			problem.Say("if %s is to keep the clients, run %s", s.Name(r.To), lost))
 	case states.Says(later) == r.To && here.Settled():
-		return switchover.Never(name, "the clients are on "+s.called(r.To)+" already", problem.Say("%s moves them", s.Towards(r.Mirror, r.To.Other())))
+		return switchover.Never(name, "the clients are on "+s.called(r.To)+" already",
+			problem.Say("%s moves them", s.Towards(r.Mirror, r.To.Other())))
 	case !s.obeyed().View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()), problem.Say("if that cluster is lost, run %s", lost))
+		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()),
+			problem.Say("if that cluster is lost, run %s", lost))
 	case !here.Settled() && !s.Foreign(here) || !there.Settled():
-		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)), "wait for its end, which its --max-pause bounds")
+		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
+			"wait for its end, which its --max-pause bounds")
 	}
-	return *cmp.Or(other.obstacle(r.Mirror), &switchover.Gate{Name: name, Level: switchover.OK, Text: "the clients are on " + s.called(r.To.Other())})
+	return *cmp.Or(other.obstacle(r.Mirror), &switchover.Gate{
+		Name:  name,
+		Level: switchover.OK,
+		Text:  "the clients are on " + s.called(r.To.Other()),
+	})
 }
 
 func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
 	if n := len(s.Fronts(r.Mirror)); n > 0 {
 		return switchover.Gate{Name: "front", Level: switchover.OK, Text: "the front runs on " + plural.Of(n, "instance")}
 	}
-	g := switchover.Object("front", "no listener is a front of this mirror, so no client would move", "add a listener with `switch: "+r.Mirror+"`, and give clients its address")
+	g := switchover.Object("front", "no listener is a front of this mirror, so no client would move",
+		"add a listener with `switch: "+r.Mirror+"`, and give clients its address")
 	if s.Front(r.Mirror) != nil {
-		g = switchover.Object("front", "this instance's front is not registered in the ledger yet", problem.Say("wait a few seconds; if that lasts, look at %s", problem.Run("status")))
+		g = switchover.Object("front", "this instance's front is not registered in the ledger yet",
+			problem.Say("wait a few seconds; if that lasts, look at %s", problem.Run("status")))
 		g.Passing = true
 	}
 	if r.Lost || st.Side == epoch.SideDestination {

@@ -18,7 +18,9 @@ func TestOnlyAMeasuredBacklogOutlastsThePause(t *testing.T) {
 	defer source.Close()
 	m := &switchover.Mirror{Clusters: switchover.Clusters{Source: source}}
 	judge := func(maxPauseMillis int64, measures switchover.Measures) *switchover.Check {
-		return s.judge(request{Move: switchover.Move{To: sites.Second, MaxPause: millis(maxPauseMillis)}}, m, ledger.Switch{}, []switchover.Gate{{Level: switchover.Warning, Text: "a quota", Remedy: "raise it", Measures: measures}})
+		return s.judge(request{
+			Move: switchover.Move{To: sites.Second, MaxPause: millis(maxPauseMillis)},
+		}, m, ledger.Switch{}, []switchover.Gate{{Level: switchover.Warning, Text: "a quota", Remedy: "raise it", Measures: measures}})
 	}
 	slow := switchover.Measures{CatchUpMillis: 185_000, BytesPerSecond: 200_000}
 	c := judge(5000, slow)
@@ -44,7 +46,12 @@ func TestOnlyAMeasuredBacklogOutlastsThePause(t *testing.T) {
 
 func TestAnAttemptRemembersTheLimitThatItHasLifted(t *testing.T) {
 	a := &attempt{}
-	a.report = switchover.Report{Doing: "catch up", Check: &switchover.Check{Gates: []switchover.Gate{{Text: "it is at its limit", Measures: switchover.Measures{CatchUpMillis: 1, Limited: true}}}}}
+	a.report = switchover.Report{
+		Doing: "catch up",
+		Check: &switchover.Check{
+			Gates: []switchover.Gate{{Text: "it is at its limit", Measures: switchover.Measures{CatchUpMillis: 1, Limited: true}}},
+		},
+	}
 	require.Equal(t, ". Before the switch, it is at its limit", a.backlogBefore())
 	a.report.Doing = "groups"
 	require.Empty(t, a.backlogBefore())

@@ -103,7 +103,8 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 		case f.Kind == completeness.Differs:
 			return a.differs(a.found.Of(f.Kind)[0], c)
 		case f.Kind.Blocks() && !a.force:
-			return problem.Errorf("%s: %s, or leave those records behind with --force", f.Cause, problem.Text{Words: f.Before, Commands: f.Commands})
+			return problem.Errorf("%s: %s, or leave those records behind with --force",
+				f.Cause, problem.Text{Words: f.Before, Commands: f.Commands})
 		}
 	}
 	return nil
@@ -242,7 +243,10 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	c.echoes, _ = a.echoes(ctx, c.all) // without them, those topics are named as not mirrored
 	reading.Wait()
 	maps.Insert(offsets, others.Known())
-	c.end = func(k partkey.Key) (int64, bool) { end, known := offsets[k]; return end, known }
+	c.end = func(k partkey.Key) (int64, bool) {
+		end, known := offsets[k]
+		return end, known
+	}
 	return c
 }
 

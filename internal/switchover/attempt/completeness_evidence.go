@@ -112,7 +112,8 @@ func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.T
 		return
 	}
 	doubtful := func() []string {
-		return completeness.Judge(completeness.Evidence{Topics: moved}).Topics(completeness.Unread, completeness.Late, completeness.Stranded)
+		return completeness.Judge(completeness.Evidence{Topics: moved}).Topics(completeness.Unread,
+			completeness.Late, completeness.Stranded)
 	}
 	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // whatever stays in doubt gets a second look
 	starts, ends, _ := ask.Bounds(ctx, m.Source, logread.LogEnd, doubtful()...) // each partition has its own error
@@ -141,7 +142,13 @@ func eachPartition(topics []completeness.Topic, f func(topic string, n int32, p 
 }
 
 // findCopies notes how much this cluster has of each partition, by both ledgers. The error is that of the source's.
-func (s *leader) findCopies(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []completeness.Topic, since time.Time) error {
+func (s *leader) findCopies(
+	ctx context.Context,
+	m *switchover.Mirror,
+	all kadm.TopicDetails,
+	topics []completeness.Topic,
+	since time.Time,
+) error {
 	echoed, err := s.Copier().EchoedUpTo(ctx, m.Mirror, since)
 	eachPartition(topics, func(topic string, n int32, p *completeness.Partition) {
 		if here := s.View.Partition(topic, n); here != nil && here.Record != nil && copies(here.Record, all[topic]) {

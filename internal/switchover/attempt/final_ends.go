@@ -138,7 +138,8 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 			return !first, nil
 		}
 		if !backoff.Sleep(ctx, switchover.QuickPause) {
-			return true, fmt.Errorf("the transaction of %s has ended, but its markers are not written", problem.Quoted(awaited.Sorted()[0].TxnID))
+			return true, fmt.Errorf("the transaction of %s has ended, but its markers are not written",
+				problem.Quoted(awaited.Sorted()[0].TxnID))
 		}
 	}
 }
@@ -166,7 +167,12 @@ func writers(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, b
 	var out []switchover.Writer
 	for _, topic := range slices.Sorted(maps.Keys(offsets)) {
 		n := offsets[topic]
-		out = append(out, switchover.Writer{Topic: topic, Offsets: n, Rate: float64(n) / max(after.Sub(before), time.Millisecond).Seconds(), Producers: ids[topic].Producers})
+		out = append(out, switchover.Writer{
+			Topic:     topic,
+			Offsets:   n,
+			Rate:      float64(n) / max(after.Sub(before), time.Millisecond).Seconds(),
+			Producers: ids[topic].Producers,
+		})
 	}
 	return out
 }

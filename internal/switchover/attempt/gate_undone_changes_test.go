@@ -28,10 +28,13 @@ func TestBackNamesWhatItWouldUndo(t *testing.T) {
 			t.Helper()
 			check, err := r.owner.service.checkRoute(t.Context(), url.Values{"mirror": {testMirror}, "back": {"true"}})
 			require.NoError(t, err)
-			require.True(t, slices.ContainsFunc(check.Gates, func(g switchover.Gate) bool { return g.Level == switchover.Warning && strings.Contains(g.Text, text) }), "%v", check.Gates)
+			require.True(t, slices.ContainsFunc(check.Gates, func(g switchover.Gate) bool {
+				return g.Level == switchover.Warning && strings.Contains(g.Text, text)
+			}), "%v", check.Gates)
 		}
 
-		_, err = kadm.NewClient(r.client(r.dst)).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("-1")}}, testTopic)
+		_, err = kadm.NewClient(r.client(r.dst)).AlterTopicConfigs(t.Context(),
+			[]kadm.AlterConfig{{Name: "retention.ms", Value: new("-1")}}, testTopic)
 		require.NoError(t, err)
 		says("topic orders would have other values of retention.ms")
 		require.NoError(t, r.dst.DeleteRecords(testTopic, 0, 1))
@@ -40,7 +43,10 @@ func TestBackNamesWhatItWouldUndo(t *testing.T) {
 }
 
 func TestALogThatStartsWhereTheSourcesDoesIsNotPurged(t *testing.T) {
-	r := &ledger.Record{Left: &ledger.Left{Offset: 10}, Log: epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 10, VStart: 10, PEnd: -1}}}}
+	r := &ledger.Record{
+		Left: &ledger.Left{Offset: 10},
+		Log:  epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 10, VStart: 10, PEnd: -1}}},
+	}
 	require.False(t, startsAbove(r, 3, 3))
 	require.True(t, startsAbove(r, 4, 3))
 }

@@ -44,12 +44,17 @@ func (s *leader) consumers(ctx context.Context, p *plan) switchover.Gate {
 	defer cancel()
 	f, err := s.seatSource(p.m).Forecast(ctx, s.seatCluster(), s.Forward().Moves(p.m.Mirror))
 	if err != nil {
-		return switchover.NotKnown(consumersGate, "whether the running groups can take their members along", err, "check again; the switch itself does so too")
+		return switchover.NotKnown(consumersGate, "whether the running groups can take their members along",
+			err, "check again; the switch itself does so too")
 	}
 	p.forecast = &f
 	found := seats.Tell(f.Evictions)
 	if len(found) == 0 {
-		return switchover.Gate{Name: consumersGate, Level: switchover.OK, Text: "the members of " + plural.Of(f.Moving, "running group") + " move along"}
+		return switchover.Gate{
+			Name:  consumersGate,
+			Level: switchover.OK,
+			Text:  "the members of " + plural.Of(f.Moving, "running group") + " move along",
+		}
 	}
 	found[0].Kind = consumersGate
 	return switchover.GateOf(found...)

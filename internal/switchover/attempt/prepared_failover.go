@@ -196,7 +196,9 @@ func (a *arrival) conclude(ctx context.Context) {
 	}
 	slices.Sort(short)
 	if len(short) > 0 {
-		a.Warnings = append(a.Warnings, a.Commands.Sprintf("the destination has lost records of partition %s just after the switch: %s shows where each ends", switchover.Some(short), problem.Run("describe")))
+		a.Warnings = append(a.Warnings,
+			a.Commands.Sprintf("the destination has lost records of partition %s just after the switch: %s shows where each ends",
+				switchover.Some(short), problem.Run("describe")))
 	}
 	a.Warnings = append(a.Warnings, confignote.Await(ctx, a.s.View, parts)...)
 	a.concluded = true

@@ -47,7 +47,8 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 			return h, fmt.Errorf("it is not known which transactions are open: %w", err)
 		}
 		if len(h.aborted) > 0 && !a.req.AbortTransactions {
-			return h, fmt.Errorf("%s began just before the clients were held back: try again, or abort it with --abort-transactions", switchover.Some(h.aborted))
+			return h, fmt.Errorf("%s began just before the clients were held back: try again, or abort it with --abort-transactions",
+				switchover.Some(h.aborted))
 		}
 	}
 	// Nothing may keep clients on a lost source.
@@ -71,7 +72,9 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 	}
 	dropped, err := a.s.Book(a.m.Mirror).PutStay(ctx, a.to.is, stay)
 	if dropped > 0 {
-		h.warnings = append(h.warnings, "the ledger has no room for the "+plural.Of(dropped, "transactional id")+" that were used least recently; their producers get an error")
+		h.warnings = append(h.warnings,
+			"the ledger has no room for the "+plural.Of(dropped, "transactional id")+
+				" that were used least recently; their producers get an error")
 	}
 	if err != nil {
 		return h, fmt.Errorf("store the transactional ids in the ledger: %w", err)
@@ -84,10 +87,22 @@ func holder(all kadm.DescribedTransactions, id string) *producers.Holder {
 	if !ok {
 		return nil
 	}
-	return &producers.Holder{ProducerID: t.ProducerID, Epoch: t.ProducerEpoch, State: t.State, StartMillis: t.StartTimestamp, TimeoutMillis: t.TimeoutMillis}
+	return &producers.Holder{
+		ProducerID:    t.ProducerID,
+		Epoch:         t.ProducerEpoch,
+		State:         t.State,
+		StartMillis:   t.StartTimestamp,
+		TimeoutMillis: t.TimeoutMillis,
+	}
 }
 
-func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, here, there kadm.DescribedTransactions, lost bool) map[string]txnnote.Passage {
+func (a *attempt) passages(
+	ctx context.Context,
+	h *handover,
+	final *finalEnds,
+	here, there kadm.DescribedTransactions,
+	lost bool,
+) map[string]txnnote.Passage {
 	book, side := a.other.leaving(a)
 	ending, unknown := book.Stay(side)
 	var takings map[string]txnnote.Takings
@@ -102,9 +117,11 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 		written, unknown = a.sequences(ctx, final)
 	}
 	if unknown != nil {
-		h.warnings = append(h.warnings, fmt.Sprintf("each transactional producer gets an error, because its sequences can't be read: %v", unknown))
+		h.warnings = append(h.warnings,
+			fmt.Sprintf("each transactional producer gets an error, because its sequences can't be read: %v", unknown))
 	}
-	ids := slices.Concat(slices.Collect(maps.Keys(here)), slices.Collect(maps.Keys(there)), slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(takings)))
+	ids := slices.Concat(slices.Collect(maps.Keys(here)), slices.Collect(maps.Keys(there)),
+		slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(takings)))
 	ids = slices.DeleteFunc(ids, func(id string) bool { return a.bystanders[id] })
 	slices.Sort(ids)
 	out := map[string]txnnote.Passage{}

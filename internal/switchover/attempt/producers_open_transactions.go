@@ -59,14 +59,20 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 		case late && a.req.AbortTransactions:
 			return nil
 		case late:
-			return fmt.Errorf("%s did not end within %v: give it more time with --max-pause, or abort it with --abort-transactions", switchover.Some(open), limit)
+			return fmt.Errorf("%s did not end within %v: give it more time with --max-pause, or abort it with --abort-transactions",
+				switchover.Some(open), limit)
 		}
 	}
 }
 
 // openTransactions names the open transactions that a switch would break. The partitions tell of those that no
 // coordinator lists, and are asked with a reading if the coordinators list none or if all is set.
-func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTransactions, all bool, reading *finalEnds) (names []string, _ error) {
+func (a *attempt) openTransactions(
+	ctx context.Context,
+	listed kadm.DescribedTransactions,
+	all bool,
+	reading *finalEnds,
+) (names []string, _ error) {
 	wanted := a.s.Concerns(a.m)
 	named := map[partkey.Key]bool{}
 	for _, t := range listed.Sorted() {

@@ -71,7 +71,11 @@ func TestW18SwitchWaitsForACommit(t *testing.T) {
 		require.False(t, p.Broken)
 
 		r.flushed(r.dst, "back")
-		require.Contains(t, r.other.switches(switchover.Request{Back: true, DiscardLocal: true, MaxPauseMillis: 200}, switchover.GivenUp).Why, `transaction "back" did not end`)
+		require.Contains(t, r.other.switches(switchover.Request{
+			Back:           true,
+			DiscardLocal:   true,
+			MaxPauseMillis: 200,
+		}, switchover.GivenUp).Why, `transaction "back" did not end`)
 	})
 }
 
@@ -98,7 +102,8 @@ func TestW18HiddenTransactionIsFound(t *testing.T) {
 			r.src.KeepControl()
 			return q.ResponseKind(), nil, true
 		})
-		require.Contains(t, r.other.switches(switchover.Request{MaxPauseMillis: 200}, switchover.GivenUp).Why, "a transaction in orders-0 did not end")
+		require.Contains(t, r.other.switches(switchover.Request{MaxPauseMillis: 200}, switchover.GivenUp).Why,
+			"a transaction in orders-0 did not end")
 	})
 }
 
@@ -110,7 +115,8 @@ func TestW18TransactionSlipsThroughBeforeTheFence(t *testing.T) {
 		require.NoError(t, late.EndTransaction(t.Context(), kgo.TryCommit))
 		require.NoError(t, late.BeginTransaction())
 		r.other.onFence(func(context.Context) error { r.write(late); return nil })
-		require.Contains(t, r.other.switches(switchover.Request{}, switchover.GivenUp).Why, `transaction "late" began just before the clients were held back`)
+		require.Contains(t, r.other.switches(switchover.Request{}, switchover.GivenUp).Why,
+			`transaction "late" began just before the clients were held back`)
 		r.other.onFence(nil)
 		r.settled(epoch.SideSource)
 	})

@@ -79,7 +79,12 @@ func (a *attempt) sequences(ctx context.Context, final *finalEnds) (map[txnnote.
 }
 
 // describeProducers asks about some partitions of a reading, and waits for leaders that are being elected.
-func describeProducers(ctx context.Context, cl *kgo.Client, of ends.Cluster, wanted func(partkey.Key) bool) (kadm.DescribedProducersTopics, error) {
+func describeProducers(
+	ctx context.Context,
+	cl *kgo.Client,
+	of ends.Cluster,
+	wanted func(partkey.Key) bool,
+) (kadm.DescribedProducersTopics, error) {
 	var topics kadm.TopicsSet
 	for k := range of.Of {
 		if wanted(k) {

@@ -40,7 +40,13 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 		r = s.lastReport(mirror)
 	}
 	if st.Leader != "" && !s.Foreign(st) {
-		r = switchover.Report{Mirror: mirror, Attempt: cmp.Or(r.Attempt, st.Attempt), At: st.At, Outcome: switchover.GivenUp, Why: "the other cluster's ledger holds a later decision"}
+		r = switchover.Report{
+			Mirror:  mirror,
+			Attempt: cmp.Or(r.Attempt, st.Attempt),
+			At:      st.At,
+			Outcome: switchover.GivenUp,
+			Why:     "the other cluster's ledger holds a later decision",
+		}
 	} else if r.Attempt != st.Attempt || st.Leader != "" {
 		r = switchover.Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.Why}
 		r.Back = st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
@@ -122,7 +128,8 @@ func (a *attempt) finish(ctx context.Context) {
 	}
 	a.st = st
 	if _, err := a.tell(ctx, order{Why: st.Why}); err != nil && !a.fenced.IsZero() {
-		r.Warnings = append(r.Warnings, fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
+		r.Warnings = append(r.Warnings,
+			fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
 	}
 	if r.Outcome == switchover.Switched {
 		r.Watch = r.Commands.Keep(a.other.watch(a))
@@ -133,7 +140,8 @@ func (a *attempt) finish(ctx context.Context) {
 		r.ZeroLoss = nil
 	}
 	a.note(func(own *switchover.Report) { *own = a.withWaves(r) })
-	a.s.Logger.Info("the switch has ended", "mirror", r.Mirror, "attempt", r.Attempt, "outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
+	a.s.Logger.Info("the switch has ended", "mirror", r.Mirror, "attempt", r.Attempt,
+		"outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
 	// earlier releases refuse what they don't know
 	r.Check = nil
 	r.Way = sites.Way{}

@@ -48,7 +48,8 @@ func loss(parts []*ledger.Partition, listed time.Time) (text string) {
 	case len(heard) == 0:
 		text = byLastRecords(unheard)
 	default:
-		text = byLastRecords(unheard) + " The other partitions have all that the source acknowledged before " + stamp(slices.MinFunc(heard, time.Time.Compare)) + "."
+		text = byLastRecords(unheard) + " The other partitions have all that the source acknowledged before " +
+			stamp(slices.MinFunc(heard, time.Time.Compare)) + "."
 	}
 	if missing > 0 {
 		text += fmt.Sprintf(" Offsets that are known to be missing: %d.", missing)
@@ -65,7 +66,8 @@ func byLastRecords(parts []*ledger.Partition) string {
 		names = append(names, keyOf(p).String())
 		oldest = min(oldest, p.Record.Left.Timestamp)
 	}
-	text := "For partition " + switchover.Some(names) + ", it is not known from what time on records may be missing. Go by the timestamp of "
+	text := "For partition " + switchover.Some(names) +
+		", it is not known from what time on records may be missing. Go by the timestamp of "
 	switch {
 	case oldest <= 0:
 		return text + "a partition's last record, and count an empty one as lost."

@@ -71,7 +71,8 @@ func (a *arrival) describeLoss() {
 	} else {
 		a.Data = plural.Of(len(parts), "partition") + " failed over. " + a.loss(parts)
 		if n := len(a.commands) - len(parts); n > 0 {
-			a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s could not fail over or had mirrored nothing; %s shows which", plural.Of(n, "partition"), problem.Run("describe")))
+			a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s could not fail over or had mirrored nothing; %s shows which",
+				plural.Of(n, "partition"), problem.Run("describe")))
 		}
 	}
 	a.Data += a.uncopied(parts) + a.rest(parts)

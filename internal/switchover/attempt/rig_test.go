@@ -135,7 +135,13 @@ func (r *rig) start(id string, mirrors bool) *instance {
 	require.NoError(t, err)
 	i.service = newService(id, &switchover.Half{
 		View: view, Writer: writer, Logger: log,
-		Control: control.New(control.Options{View: view, Writer: writer, ID: id, Mirrors: []control.Mirror{{Name: testMirror}}, RunsMirrors: true}),
+		Control: control.New(control.Options{
+			View:        view,
+			Writer:      writer,
+			ID:          id,
+			Mirrors:     []control.Mirror{{Name: testMirror}},
+			RunsMirrors: true,
+		}),
 	}, map[string]switchover.Front{testMirror: i})
 	i.leader = i.service.leaders[sites.Second]
 	i.SetMirrors(map[string]*switchover.Mirror{testMirror: {
@@ -160,8 +166,20 @@ func (r *rig) start(id string, mirrors bool) *instance {
 	wg.Go(func() { i.service.Run(ctx) })
 	if mirrors {
 		m, err := mirror.New(mirror.Options{
-			Destination: mirror.Access{Client: dst, Dialer: (&kconn.Dialer{DialFunc: t.Host.DialContext}).Init()}, View: view, Writer: writer, Logger: log, MemoryLimit: 64 << 20,
-			Mirrors: []mirror.MirrorOptions{{Name: testMirror, Filter: filter, Refresh: time.Hour, Tuning: mirror.Tuning{Fronted: true}, Source: mirror.Access{Client: src, Dialer: (&kconn.Dialer{DialFunc: t.Host.DialContext}).Init()}}},
+			Destination: mirror.Access{Client: dst, Dialer: (&kconn.Dialer{DialFunc: t.Host.DialContext}).Init()},
+			View:        view,
+			Writer:      writer,
+			Logger:      log,
+			MemoryLimit: 64 << 20,
+			Mirrors: []mirror.MirrorOptions{
+				{
+					Name:    testMirror,
+					Filter:  filter,
+					Refresh: time.Hour,
+					Tuning:  mirror.Tuning{Fronted: true},
+					Source:  mirror.Access{Client: src, Dialer: (&kconn.Dialer{DialFunc: t.Host.DialContext}).Init()},
+				},
+			},
 		})
 		require.NoError(t, err)
 		wg.Go(func() { _ = m.Run(ctx) })

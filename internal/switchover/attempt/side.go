@@ -75,7 +75,10 @@ func (own) hold(ctx context.Context, a *attempt, taken []string) error {
 
 func (own) conclude(ctx context.Context, a *attempt) {
 	if a.arrival != nil && (!a.req.Lost || a.arrival.stopsLater()) {
-		_ = a.step(ctx, "open", func(ctx context.Context) error { a.arrival.conclude(ctx); return nil })
+		_ = a.step(ctx, "open", func(ctx context.Context) error {
+			a.arrival.conclude(ctx)
+			return nil
+		})
 		a.sumUp(a.arrival.told(nil), true)
 	}
 }
@@ -123,8 +126,9 @@ func (ordered) conclude(ctx context.Context, a *attempt) {
 	if got.Data == "" {
 		got = a.there
 		if got.Instance != "" {
-			got.Warnings = append(got.Warnings, got.Commands.Sprintf("it is not known whether every copy is whole, because instance %s did not compare the clusters after the decision: %s names records that have stayed behind",
-				got.Instance, problem.Run("status")))
+			got.Warnings = append(got.Warnings,
+				got.Commands.Sprintf("it is not known whether every copy is whole, because instance %s did not compare the clusters after the decision: %s names records that have stayed behind",
+					got.Instance, problem.Run("status")))
 		}
 	}
 	a.sumUp(got, true)

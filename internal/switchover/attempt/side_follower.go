@@ -79,7 +79,8 @@ func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a
 	case err != nil:
 		return fmt.Errorf("its mirror %s can't reach this cluster: %w", m.Mirror, err)
 	case source != o.Leader:
-		return fmt.Errorf("its mirror %s reads cluster %s instead of this one: give it a listener of this Lockstep that is no front", m.Mirror, source)
+		return fmt.Errorf("its mirror %s reads cluster %s instead of this one: give it a listener of this Lockstep that is no front",
+			m.Mirror, source)
 	}
 	if g := s.instancesGate(m.Mirror, false); g.Level != switchover.OK {
 		a.Gates = append(a.Gates, g)

@@ -95,7 +95,9 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 		return s.atOnceGates(ctx, r, p.m)
 	case apart:
 		remedy := problem.Say("give up the writes here with %s", s.Towards(r.Mirror, r.To).With("--discard-local"))
-		return []switchover.Gate{switchover.Never(wayBack, "both clusters take writes, because the source was switched with --source-lost", remedy)}
+		return []switchover.Gate{
+			switchover.Never(wayBack, "both clusters take writes, because the source was switched with --source-lost", remedy),
+		}
 	case !follows:
 		return no("the Lockstep at "+o.Address+" is "+a.State.State()+" by a switch of its own", "run the command there")
 	case r.DiscardLocal:
@@ -123,5 +125,6 @@ func (o *peer) watch(a *attempt) problem.Text {
 	case a.req.Lost:
 		return problem.Say("When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has.")
 	}
-	return problem.Say("The Lockstep in front of the source refuses writes and mirrors back; %s says when it has caught up.", o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
+	return problem.Say("The Lockstep in front of the source refuses writes and mirrors back; %s says when it has caught up.",
+		o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 }

@@ -58,7 +58,8 @@ func (alone) lostGate(p *plan, answers bool) switchover.Gate {
 	case !answers:
 		return staysThere(problem.Say("when it is back, %s shows them", problem.Run("late list")))
 	case p.st.Leader != "" && p.st.Side == epoch.SideSource:
-		return switchover.Object("source", "the Lockstep in front of the source still answers, so both clusters would take writes", "switch back there, or end it and run this again")
+		return switchover.Object("source", "the Lockstep in front of the source still answers, so both clusters would take writes",
+			"switch back there, or end it and run this again")
 	}
 	return stillAnswers(p.m.Mirror, true)
 }
@@ -71,7 +72,8 @@ const (
 
 func (o absent) gates(ctx context.Context, r request, p *plan) []switchover.Gate {
 	if r.To == o.s.Cluster {
-		return append(o.s.gates(ctx, p.m), switchover.Warn(wayBack, "the way back works only until the first write to the destination", "to go back later, "+letItFollow))
+		return append(o.s.gates(ctx, p.m), switchover.Warn(wayBack, "the way back works only until the first write to the destination",
+			"to go back later, "+letItFollow))
 	}
 	return o.returnGates(ctx, p, func() []switchover.Gate { return o.s.atOnceGates(ctx, r, p.m) })
 }
@@ -79,7 +81,10 @@ func (o absent) gates(ctx context.Context, r request, p *plan) []switchover.Gate
 // returnGates adds to the gates of a way back what holds with a peer and without. Those gates may take the peer out of the plan.
 func (o alone) returnGates(ctx context.Context, p *plan, way func() []switchover.Gate) []switchover.Gate {
 	if slices.ContainsFunc(o.s.Partitions(p.m.Mirror), o.s.detached) {
-		return []switchover.Gate{switchover.Never(wayBack, "a detach has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
+		return []switchover.Gate{
+			switchover.Never(wayBack, "a detach has taken topics out of the mirror",
+				"mirror this cluster into the other one as a new move"),
+		}
 	}
 	gates := way()
 	if switchover.Obstacle(gates, true) != nil {
@@ -93,7 +98,10 @@ func (s *leader) atOnceGates(ctx context.Context, r request, m *switchover.Mirro
 	defer cancel()
 	l, err := s.localWrites(ctx, m)
 	if len(l.written) > 0 && !r.DiscardLocal {
-		return []switchover.Gate{switchover.Never(wayBack, "topic "+switchover.Some(l.written)+" was written here, and nothing keeps the source in step", letItFollow)}
+		return []switchover.Gate{
+			switchover.Never(wayBack,
+				"topic "+switchover.Some(l.written)+" was written here, and nothing keeps the source in step", letItFollow),
+		}
 	}
 	if err == nil {
 		err = s.takesWrites(ctx, m)
@@ -103,10 +111,12 @@ func (s *leader) atOnceGates(ctx context.Context, r request, m *switchover.Mirro
 	}
 	gates := []switchover.Gate{{Name: wayBack, Level: switchover.OK, Text: "no mirror topic was written here"}}
 	if len(l.written) > 0 {
-		gates[0] = switchover.Warn(wayBack, "what was written to "+switchover.Some(l.written)+" here will be cut", problem.Say("%s writes it out afterwards", problem.Run("diverged export --topic", l.written[0])))
+		gates[0] = switchover.Warn(wayBack, "what was written to "+switchover.Some(l.written)+" here will be cut",
+			problem.Say("%s writes it out afterwards", problem.Run("diverged export --topic", l.written[0])))
 	}
 	if len(l.own) > 0 {
-		gates = append(gates, switchover.Object("topics", "the records of topic "+switchover.Some(l.own)+" exist only here", "add --force if the front's clients don't need them"))
+		gates = append(gates, switchover.Object("topics", "the records of topic "+switchover.Some(l.own)+" exist only here",
+			"add --force if the front's clients don't need them"))
 	}
 	if m.RightsOnReturn != nil {
 		gates = append(gates, m.RightsOnReturn(ctx, m.Clusters, s.Partitions(m.Mirror)))
@@ -138,7 +148,8 @@ func (o alone) tellDecision(ctx context.Context, mirror string, st ledger.Switch
 func (o alone) watch(a *attempt) problem.Text {
 	switch {
 	case a.to.is == epoch.SideSource:
-		return problem.Say("The mirror starts again by itself; %s says when it has caught up.", o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
+		return problem.Say("The mirror starts again by itself; %s says when it has caught up.",
+			o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 	case a.m.Watch <= 0:
 		return problem.Say("Nothing watches the source, because watch_after_failover is off; %s finds records that are still written there.", problem.Run("late list"))
 	}
@@ -147,5 +158,6 @@ func (o alone) watch(a *attempt) problem.Text {
 	if a.m.Watch%day == 0 {
 		long = plural.Of(int64(a.m.Watch/day), "day")
 	}
-	return problem.Say("For %s, Lockstep counts the records that are still written to the source; %s shows them.", long, problem.Run("late list"))
+	return problem.Say("For %s, Lockstep counts the records that are still written to the source; %s shows them.",
+		long, problem.Run("late list"))
 }

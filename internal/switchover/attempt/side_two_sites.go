@@ -56,7 +56,9 @@ func (o otherHalf) obstacle(mirror string) *switchover.Gate {
 		return &g
 	}
 	if old := slices.Concat(o.s.unpaired(), o.other.unpaired()); len(old) > 0 {
-		return new(switchover.Never("state", "instance "+switchover.Some(slices.Compact(slices.Sorted(slices.Values(old))))+" serves only one cluster", "give it the file of the other instances"))
+		return new(switchover.Never("state",
+			"instance "+switchover.Some(slices.Compact(slices.Sorted(slices.Values(old))))+" serves only one cluster",
+			"give it the file of the other instances"))
 	}
 	return nil
 }
@@ -73,9 +75,11 @@ func (o otherHalf) gates(ctx context.Context, _ request, p *plan) []switchover.G
 func (o otherHalf) lostGate(p *plan, answers bool) switchover.Gate {
 	switch {
 	case !answers:
-		return staysThere(problem.Say("when it is back, %s cuts them, and %s saves them", problem.Run("failback --all"), problem.Run("diverged export --all")))
+		return staysThere(problem.Say("when it is back, %s cuts them, and %s saves them",
+			problem.Run("failback --all"), problem.Run("diverged export --all")))
 	case o.s.fronts.Sites().Disputed:
-		return switchover.Warn("source", "records that only the source has stay there", problem.Say("%s then cuts them, and %s saves them", problem.Run("failback --all"), problem.Run("diverged export --all")))
+		return switchover.Warn("source", "records that only the source has stay there",
+			problem.Say("%s then cuts them, and %s saves them", problem.Run("failback --all"), problem.Run("diverged export --all")))
 	}
 	return stillAnswers(p.m.Mirror, o.s.jointClaim(p.m).moves)
 }
@@ -96,7 +100,10 @@ func (o otherHalf) arm(ctx context.Context, a *attempt, p *plan) error {
 	if !a.req.Lost {
 		*next = p.states.Arm(s.Cluster)
 		a.seats = seating.New(seating.Options{
-			Attempt: seatnote.Attempt{Mirror: a.m.Mirror, Number: next.Attempt}, From: s.seatSource(a.m), To: s.seatCluster(), Dialer: s.Dialer,
+			Attempt: seatnote.Attempt{Mirror: a.m.Mirror, Number: next.Attempt},
+			From:    s.seatSource(a.m),
+			To:      s.seatCluster(),
+			Dialer:  s.Dialer,
 		})
 		return nil
 	}
@@ -185,7 +192,9 @@ func (s *leader) noteReturn(ctx context.Context, m *switchover.Mirror, seq int64
 		}
 	}
 	if len(noted) > 0 {
-		warnings = append(warnings, "topic "+switchover.Some(slices.Sorted(maps.Keys(noted)))+" has not followed the source, so all that clients wrote to it there is missing: restart its consumers")
+		warnings = append(warnings,
+			"topic "+switchover.Some(slices.Sorted(maps.Keys(noted)))+
+				" has not followed the source, so all that clients wrote to it there is missing: restart its consumers")
 	}
 	if err := returnnote.Put(ctx, s.View, s.Writer, m.Mirror, noted); err != nil { // nothing may keep clients on a lost source
 		warnings = append(warnings, "consumers that have read further on the source may skip records here: "+err.Error())
@@ -236,7 +245,8 @@ func (a *attempt) noteStaying(ctx context.Context) {
 func (o otherHalf) watch(a *attempt) problem.Text {
 	switch {
 	case !a.req.Lost:
-		return problem.Say("The source follows the destination now; %s says when it has caught up.", o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
+		return problem.Say("The source follows the destination now; %s says when it has caught up.",
+			o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 	case a.staying != nil:
 		return problem.Say("They were there already, so nobody has moved. With zero_loss, this has lifted the hold until the source has caught up. %s does only that, and can last through maintenance.",
 			problem.Run("lift"))

@@ -75,7 +75,15 @@ func (s *leader) lastCheck(mirror string) (_ switchover.Check, known bool) {
 		}
 		return c.Check, true
 	}
-	return switchover.Check{Mirror: mirror, State: st.State(), Back: r.To != s.Cluster, Way: s.Way(), At: time.Now().UTC(), Gates: []switchover.Gate{state}, Verdict: "Ready to switch: not known yet"}, false
+	return switchover.Check{
+		Mirror:  mirror,
+		State:   st.State(),
+		Back:    r.To != s.Cluster,
+		Way:     s.Way(),
+		At:      time.Now().UTC(),
+		Gates:   []switchover.Gate{state},
+		Verdict: "Ready to switch: not known yet",
+	}, false
 }
 
 // Describe sends nothing, because the metrics exist only for mirrors with a front.
@@ -84,10 +92,12 @@ func (s *Service) Describe(chan<- *prometheus.Desc) {}
 // Collect implements [prometheus.Collector].
 func (s *Service) Collect(out chan<- prometheus.Metric) {
 	gauge := func(name, help string, set bool, labels prometheus.Labels) {
-		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, map[bool]float64{true: 1}[set])
+		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels),
+			prometheus.GaugeValue, map[bool]float64{true: 1}[set])
 	}
 	for mirror := range s.leaders[sites.Second].AllFronts() {
-		gauge("lockstep_front_open", "1 while this instance's front passes requests on.", s.Fronts.IsOpen(mirror), prometheus.Labels{"mirror": mirror})
+		gauge("lockstep_front_open", "1 while this instance's front passes requests on.",
+			s.Fronts.IsOpen(mirror), prometheus.Labels{"mirror": mirror})
 	}
 	for _, mirror := range s.Fronts.Driven() {
 		l := s.leaders[s.Fronts.InUse(mirror).Other()]
@@ -95,9 +105,11 @@ func (s *Service) Collect(out chan<- prometheus.Metric) {
 			continue
 		}
 		c, known := l.lastCheck(mirror)
-		gauge("lockstep_switch_state", "1 for the state of the mirror's switch.", true, prometheus.Labels{"mirror": mirror, "state": c.State})
+		gauge("lockstep_switch_state", "1 for the state of the mirror's switch.",
+			true, prometheus.Labels{"mirror": mirror, "state": c.State})
 		if known && l.HasFront(mirror) {
-			gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.", c.Ready, prometheus.Labels{"mirror": mirror})
+			gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.",
+				c.Ready, prometheus.Labels{"mirror": mirror})
 		}
 	}
 }

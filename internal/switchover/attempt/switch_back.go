@@ -45,7 +45,8 @@ func (s *leader) leave(ctx context.Context, m *switchover.Mirror, mark int64, ta
 			return err
 		}
 		if only := slices.DeleteFunc(l.written, func(topic string) bool { return safe[topic] }); len(only) > 0 {
-			return fmt.Errorf("topic %s has records that the other cluster does not mirror: give both mirrors the same topics.include", switchover.Some(only))
+			return fmt.Errorf("topic %s has records that the other cluster does not mirror: give both mirrors the same topics.include",
+				switchover.Some(only))
 		}
 	}
 	return s.Writer.PutCommands(ctx, marks...)
@@ -115,8 +116,10 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 	got.Topics = l.written
 	got.Data = "No mirror topic was written here, so the source lacks nothing of them."
 	if len(l.written) > 0 {
-		got.Data = got.Commands.Sprintf("What was written to %s here is cut; %s shows it.", switchover.Some(l.written), problem.Run("diverged list --topic", l.written[0]))
-		got.Warnings = append(got.Warnings, "restart the consumers of these topics: their positions may lie in records that the source never had")
+		got.Data = got.Commands.Sprintf("What was written to %s here is cut; %s shows it.",
+			switchover.Some(l.written), problem.Run("diverged list --topic", l.written[0]))
+		got.Warnings = append(got.Warnings,
+			"restart the consumers of these topics: their positions may lie in records that the source never had")
 	}
 	got.Facts = got.Data
 	err = a.step(ctx, "groups", func(ctx context.Context) error {
@@ -134,7 +137,8 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 			err = a.s.noteCopies(ctx, carried)
 		}
 		if err != nil {
-			return got.unlessForced(a.req.Force, problem.Say("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(stay, err)))
+			return got.unlessForced(a.req.Force,
+				problem.Say("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(stay, err)))
 		}
 		return nil
 	})

@@ -22,7 +22,9 @@ func (a *attempt) loseWaves(ctx context.Context) {
 	if !a.req.Lost || a.req.along || len(sel.Waves()) == 0 {
 		return
 	}
-	names := slices.DeleteFunc(append(sel.Waves(), sel.Mirror()), func(name string) bool { return name == a.m.Mirror || !a.other.claims(name) })
+	names := slices.DeleteFunc(append(sel.Waves(), sel.Mirror()), func(name string) bool {
+		return name == a.m.Mirror || !a.other.claims(name)
+	})
 	a.waves = make([]*switchover.Report, len(names))
 	var beginning sync.WaitGroup
 	defer beginning.Wait()
@@ -34,7 +36,12 @@ func (a *attempt) loseWaves(ctx context.Context) {
 			var err error
 			a.waves[i], err = a.s.begin(ctx, r)
 			if err != nil {
-				a.waves[i] = &switchover.Report{Mirror: name, Outcome: switchover.Refused, Why: err.Error(), Commands: problem.CommandsOf(err)}
+				a.waves[i] = &switchover.Report{
+					Mirror:   name,
+					Outcome:  switchover.Refused,
+					Why:      err.Error(),
+					Commands: problem.CommandsOf(err),
+				}
 			}
 		})
 	}
@@ -68,11 +75,14 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 			data := strings.Join(strings.Fields(strings.Replace(w.Data, w.ZeroLossText, "", 1)), " ")
 			r.Data = strings.TrimSpace(fmt.Sprintf("%s The clients of %s have moved too: %s", r.Data, w.Mirror, data))
 		}
-		r.Warnings = slices.Concat(r.Warnings, slices.DeleteFunc(slices.Clone(w.Warnings), func(text string) bool { return slices.Contains(r.Warnings, text) }))
+		r.Warnings = slices.Concat(r.Warnings, slices.DeleteFunc(slices.Clone(w.Warnings), func(text string) bool {
+			return slices.Contains(r.Warnings, text)
+		}))
 	}
 	if left := a.formerWaves(); len(left) > 0 && r.Outcome == switchover.Switched {
-		r.Warnings = append(slices.Clip(r.Warnings), "wave "+switchover.Some(left)+" has left the file, but not the ledger, so its topics and groups have not failed over: "+
-			"put it back into the file, reload, and run the command again")
+		r.Warnings = append(slices.Clip(r.Warnings),
+			"wave "+switchover.Some(left)+" has left the file, but not the ledger, so its topics and groups have not failed over: "+
+				"put it back into the file, reload, and run the command again")
 	}
 	return r
 }

@@ -60,7 +60,9 @@ func (a *attempt) announce(ctx context.Context) error {
 			return fmt.Errorf("the cluster that clients leave does not list its groups: %w", err)
 		}
 	}
-	c, err := s.NoteAlong(ctx, m.Mirror, returns, slices.DeleteFunc(listed.Groups(), func(name string) bool { return name == ledger.Group })...)
+	c, err := s.NoteAlong(ctx, m.Mirror, returns, slices.DeleteFunc(listed.Groups(), func(name string) bool {
+		return name == ledger.Group
+	})...)
 	a.bystanders = c.Estate.Bystanders(m.Mirror)
 	return err
 }
@@ -121,7 +123,8 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 		err = cmp.Or(commit(), err)
 	}
 	if err != nil {
-		return got, got.unlessForced(a.req.Force, problem.Say("the groups' offsets in other mirrors' topics were not carried over, so consumers would read again: %v", err))
+		return got, got.unlessForced(a.req.Force,
+			problem.Say("the groups' offsets in other mirrors' topics were not carried over, so consumers would read again: %v", err))
 	}
 	return got, nil
 }
@@ -150,7 +153,10 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 	if err := a.s.StoreAlong(ctx, a.m.Mirror, c.Along); err != nil {
 		return err
 	}
-	read := func(topic string, _ bool) bool { _, ok := c.Read[topic]; return ok }
+	read := func(topic string, _ bool) bool {
+		_, ok := c.Read[topic]
+		return ok
+	}
 	inputs := ends.Reading{Client: a.m.Source, Wanted: read, Stable: true}
 	there, err := inputs.Read(ctx)
 	if err != nil {
@@ -243,7 +249,8 @@ func (a *escort) failedInput(c *routing.Company, needs map[partkey.Key]int64) er
 	for _, k := range slices.SortedFunc(maps.Keys(needs), partkey.Compare) {
 		p := a.s.View.Partition(k.Topic, k.Partition)
 		if p != nil && p.Record != nil && p.Record.State == epoch.StateFailed {
-			return fmt.Errorf("the clients read %v of mirror %s, whose copy has just failed: %s", k, a.stayingWith(c, k.Topic), p.Record.Error)
+			return fmt.Errorf("the clients read %v of mirror %s, whose copy has just failed: %s",
+				k, a.stayingWith(c, k.Topic), p.Record.Error)
 		}
 	}
 	return nil
@@ -285,7 +292,9 @@ func (a *escort) outrankInputs(ctx context.Context, c *routing.Company, offsets 
 // carryBack replaces the source's offsets. The groups were closed there, so those are out of date even if they are higher.
 func (a *escort) carryBack(ctx context.Context, c *routing.Company, places groupmove.Places) error {
 	// Members that can't be dismissed only matter if they keep an offset from being committed.
-	_, stay := groupmove.Dismiss(ctx, a.m.Source, func(group string) bool { return c.Has(group) && !a.seats.Has(group) }, func(string) bool { return true })
+	_, stay := groupmove.Dismiss(ctx, a.m.Source, func(group string) bool {
+		return c.Has(group) && !a.seats.Has(group)
+	}, func(string) bool { return true })
 	if err := places.CommitBack(ctx, a.m.Destination, a.m.Source, a.s.LogOf); err != nil {
 		return cmp.Or(stay, err)
 	}

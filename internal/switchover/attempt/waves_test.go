@@ -25,7 +25,14 @@ func (r *rig) withWaves() *leader {
 	s.Whole = testMirror // as with read_only; no other name in the one ledger may take its state from this mirror
 	mirrors := map[string]*switchover.Mirror{}
 	for _, name := range append(sel.Waves(), testMirror) {
-		mirrors[name] = &switchover.Mirror{Clusters: switchover.Clusters{Mirror: name, Source: r.source, Topic: func(topic string) bool { return sel.OfTopic(topic) == name }}, Waves: sel}
+		mirrors[name] = &switchover.Mirror{
+			Clusters: switchover.Clusters{
+				Mirror: name,
+				Source: r.source,
+				Topic:  func(topic string) bool { return sel.OfTopic(topic) == name },
+			},
+			Waves: sel,
+		}
 	}
 	s.SetMirrors(mirrors)
 	return s

@@ -77,8 +77,11 @@ func TestOnlyRecordsThatNoFrontHasPassedOnAreBlamed(t *testing.T) {
 			r.count("a", orders, ledger.Count{Offsets: 1})
 			r.count("b", r.TopicInfo("orders").TopicID[:], ledger.Count{Offsets: 1})
 		}},
-		"retries":        {then: func(r *rig) { r.write(2); r.count("a", orders, ledger.Count{Offsets: 4}) }, says: well},
-		"a marker":       {then: func(r *rig) { r.write(2, kgo.TransactionalID("app")); r.count("a", orders, ledger.Count{Offsets: 2}) }, says: well},
+		"retries": {then: func(r *rig) { r.write(2); r.count("a", orders, ledger.Count{Offsets: 4}) }, says: well},
+		"a marker": {
+			then: func(r *rig) { r.write(2, kgo.TransactionalID("app")); r.count("a", orders, ledger.Count{Offsets: 2}) },
+			says: well,
+		},
 		"Lockstep's own": {then: func(r *rig) { r.write(2, kgo.TransactionalID(ledger.TransactionalIDPrefix+"late")) }, says: well},
 		"a restart":      {then: func(r *rig) { r.write(2); r.counts["b"].Run = "second" }, says: "in 1.0 s, " + well},
 		"come and gone":  {then: func(r *rig) { r.write(2); r.left = time.Now() }, says: "in 1.0 s, " + well},

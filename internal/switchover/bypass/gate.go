@@ -59,8 +59,9 @@ func gateOf(c comparison, atWork []string, found map[string]time.Time) switchove
 	}
 	if len(paused) > 0 {
 		problems = append(problems, problem.Problem{
-			Kind:   GateName,
-			Cause:  "somebody has written to " + topics(paused) + " past the front, as Lockstep last found " + duration(time.Since(latest)) + " ago",
+			Kind: GateName,
+			Cause: "somebody has written to " + topics(paused) +
+				" past the front, as Lockstep last found " + duration(time.Since(latest)) + " ago",
 			Remedy: "unless it has moved or ended, " + useTheFront + ", because what it writes after the switch stays behind",
 		})
 	}
@@ -75,7 +76,11 @@ func gateOf(c comparison, atWork []string, found map[string]time.Time) switchove
 	if len(problems) > 0 {
 		return switchover.GateOf(problems...)
 	}
-	return switchover.Gate{Name: GateName, Level: switchover.OK, Text: "in " + duration(c.window) + ", no topic has got more records than the front has passed on"}
+	return switchover.Gate{
+		Name:  GateName,
+		Level: switchover.OK,
+		Text:  "in " + duration(c.window) + ", no topic has got more records than the front has passed on",
+	}
 }
 
 func topics(names []string) string { return problem.Counted("topic", names, 3) }

@@ -35,11 +35,13 @@ func TestJudge(t *testing.T) {
 			p.Start = 7
 			p.Copy = Copy{}
 		}},
-		"short":              {Differs, func(_ *Evidence, _ *Topic, p *Partition) { p.End++ }},
-		"long":               {Differs, func(_ *Evidence, _ *Topic, p *Partition) { p.End-- }},
-		"grown":              {Written, func(_ *Evidence, _ *Topic, p *Partition) { p.End, p.Grown = 8, 1 }},
-		"grown and copied":   {Written, func(_ *Evidence, _ *Topic, p *Partition) { p.Grown = 1 }},
-		"an empty addition":  {Uncopied, func(_ *Evidence, t *Topic, _ *Partition) { t.Partitions = append(t.Partitions, Partition{Read: true}) }},
+		"short":            {Differs, func(_ *Evidence, _ *Topic, p *Partition) { p.End++ }},
+		"long":             {Differs, func(_ *Evidence, _ *Topic, p *Partition) { p.End-- }},
+		"grown":            {Written, func(_ *Evidence, _ *Topic, p *Partition) { p.End, p.Grown = 8, 1 }},
+		"grown and copied": {Written, func(_ *Evidence, _ *Topic, p *Partition) { p.Grown = 1 }},
+		"an empty addition": {
+			Uncopied, func(_ *Evidence, t *Topic, _ *Partition) { t.Partitions = append(t.Partitions, Partition{Read: true}) },
+		},
 		"new with records":   {Uncopied, func(_ *Evidence, t *Topic, p *Partition) { t.New, p.Copy = true, Copy{} }},
 		"a namesake":         {Stranded, func(_ *Evidence, t *Topic, p *Partition) { t.Place, p.Copy = Moved, Copy{} }},
 		"late":               {Late, func(_ *Evidence, t *Topic, p *Partition) { t.Place, p.End = Moved, 8 }},

@@ -88,15 +88,19 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 		fetch := commands.Sprintf("%s brings those records over", problem.Run("late append --topic", first))
 		return "topic " + topics + " was written to past the front after it had moved", fetch, fetch
 	case Replaced:
-		return "topic " + topics + " was deleted and created again during the switch, and its copy is of the old one", "run the check again, which says what to do", byHand
+		return "topic " + topics + " was deleted and created again during the switch, and its copy is of the old one",
+			"run the check again, which says what to do", byHand
 	case Torn:
 		return parts + " may lack a part of a transaction, or values of keys", state, ""
 	case Unread:
-		return "it is not known whether the copy of " + parts + " is whole, because the end of its original could not be read", "try again", watch
+		return "it is not known whether the copy of " + parts + " is whole, because the end of its original could not be read",
+			"try again", watch
 	case Unlisted:
-		return "it is not known whether every topic has a copy, because the cluster that the clients leave did not list its topics", "try again", watch
+		return "it is not known whether every topic has a copy, because the cluster that the clients leave did not list its topics",
+			"try again", watch
 	case Waived:
-		return "partition " + parts + " may lack records, and may take no writes", "", commands.Sprintf("%s shows its state, and %s the records", problem.Run("describe"), problem.Run("late list"))
+		return "partition " + parts + " may lack records, and may take no writes",
+			"", commands.Sprintf("%s shows its state, and %s the records", problem.Run("describe"), problem.Run("late list"))
 	case Denied:
 		return "topic " + topics + " is not mirrored, because Lockstep's user may not describe it", "", byHand
 	case Uncompared:
@@ -105,11 +109,16 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 	case Outlived:
 		return "topic " + topics + " was deleted and created again", "", "clients get the old one, and the new one's records stay behind"
 	case Trimmed:
-		return "retention has deleted old records from the copy of " + topics + " that its original still keeps", "", byHand + " if you need them"
+		return "retention has deleted old records from the copy of " + topics + " that its original still keeps",
+			"", byHand + " if you need them"
 	case Hidden:
-		return "clients have sent records to " + plural.Of(len(names), "topic") + " that Lockstep's user may not describe, or that did not exist", "", "such a topic has no copy"
+		return "clients have sent records to " + plural.Of(len(names), "topic") +
+				" that Lockstep's user may not describe, or that did not exist", "",
+			"such a topic has no copy"
 	case Gone:
-		return "topic " + topics + " was gone on the cluster that clients have left, and is kept here with its records", "", "delete it if they don't need it"
+		return "topic " + topics + " was gone on the cluster that clients have left, and is kept here with its records",
+			"", "delete it if they don't need it"
 	}
-	return "topic " + topics + " was created during the switch, and is not mirrored", "", "it had no records, so create it again if clients need it"
+	return "topic " + topics + " was created during the switch, and is not mirrored",
+		"", "it had no records, so create it again if clients need it"
 }

@@ -32,7 +32,11 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 		st := d.Stored(d.mirror, c)
 		switch {
 		case d.refuses(st):
-			ack = ledger.Member{Seq: st.Seq, Front: true, Error: "it serves both clusters: give the command to such an instance, once all are"}
+			ack = ledger.Member{
+				Seq:   st.Seq,
+				Front: true,
+				Error: "it serves both clusters: give the command to such an instance, once all are",
+			}
 		case e.Shut != "" || e.Vouched:
 		case e.By == c:
 			ack = e.ack

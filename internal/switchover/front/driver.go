@@ -91,7 +91,13 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 	for h := range d.Ledgers {
 		c := h.Cluster
 		// Each of these is asked before the state is read, which is then at least as new.
-		site := sites.Site{Listed: d.listed[c].Load(), Ready: h.View.Ready(), Fresh: h.View.Fresh(), Shown: d.effect.Load().shows(c), Near: d.Site == d.Names[c]}
+		site := sites.Site{
+			Listed: d.listed[c].Load(),
+			Ready:  h.View.Ready(),
+			Fresh:  h.View.Fresh(),
+			Shown:  d.effect.Load().shows(c),
+			Near:   d.Site == d.Names[c],
+		}
 		st := d.Stored(d.mirror, c)
 		if site.Shown && site.Fresh {
 			worked[c] = time.Now()
@@ -118,7 +124,11 @@ func (d *driver) steer(ctx context.Context) {
 	var following sync.WaitGroup
 	var last sites.Course
 	stop := context.CancelFunc(func() {})
-	defer func() { stop(); following.Wait(); d.watch.close() }()
+	defer func() {
+		stop()
+		following.Wait()
+		d.watch.close()
+	}()
 	for first, more := true, true; more; first = false {
 		wait := d.await(ctx, d.news[2])
 		if c := d.decide(d.facts(&worked)); c != last || first {
@@ -137,7 +147,8 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 	provable := false
 	if c.Shut == "" && !c.Vouched {
 		if st := d.Stored(d.mirror, c.By); st.Err != nil {
-			d.o.Logger.Error("the switch's state can't be read, so the front stays shut: run the release that wrote it", "mirror", d.mirror, "err", st.Err)
+			d.o.Logger.Error("the switch's state can't be read, so the front stays shut: run the release that wrote it",
+				"mirror", d.mirror, "err", st.Err)
 		} else {
 			d.o.Logger.Info("switch", "mirror", d.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", d.Name(c.At))
 		}
@@ -152,7 +163,14 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 		d.figures = switchover.Clients{}
 	}
 	n := d.figures
-	ack := ledger.Member{Seq: c.Seq, Front: d.front != nil, Connections: n.Connections, Moved: n.Moved, Unread: n.Unread, WaitMillis: n.LongestWaitMillis}
+	ack := ledger.Member{
+		Seq:         c.Seq,
+		Front:       d.front != nil,
+		Connections: n.Connections,
+		Moved:       n.Moved,
+		Unread:      n.Unread,
+		WaitMillis:  n.LongestWaitMillis,
+	}
 	if err != nil {
 		ack.Error = err.Error()
 	}

@@ -79,7 +79,8 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 			case !first || ctx.Err() != nil:
 			case ok:
 				s.vouch(mirror, p.Raise)
-				s.o.Logger.Warn("the front shows the source without the ledger, because no switch can have been made without this instance", "mirror", mirror)
+				s.o.Logger.Warn("the front shows the source without the ledger, because no switch can have been made without this instance",
+					"mirror", mirror)
 			default:
 				s.o.Logger.Warn("the front is shut until the ledger on the destination is read; if its clients are on the source, a command opens it",
 					"mirror", mirror, "command", s.second.Towards(mirror, sites.First).With("--lost").String())
@@ -92,7 +93,11 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 // OpenUnread opens this instance's front to the source, on the operator's word that the clients are there.
 func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchover.Report, error) {
 	if s.second.Front(r.Mirror) == nil {
-		return nil, &control.Error{Kind: control.Refused, Cause: "this instance has no front of mirror " + r.Mirror, Remedy: "ask an instance that has one, with --admin"}
+		return nil, &control.Error{
+			Kind:   control.Refused,
+			Cause:  "this instance has no front of mirror " + r.Mirror,
+			Remedy: "ask an instance that has one, with --admin",
+		}
 	}
 	for opened := false; !opened; opened = s.IsOpen(r.Mirror) {
 		if !backoff.Sleep(ctx, switchover.QuickPause) || s.second.View.Ready() {
@@ -105,7 +110,10 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchove
 	s.o.Logger.Warn("the front shows the source without the ledger's word, until that is read", "mirror", r.Mirror, "by", r.By)
 	return &switchover.Report{
 		Mirror: r.Mirror, State: "FREE", Back: true, Way: s.second.Way(), By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
-		Warnings: []string{"this holds for instance " + s.ID + " alone, until it can read the ledger; restart the clients that have ever been on the destination"},
+		Warnings: []string{
+			"this holds for instance " + s.ID +
+				" alone, until it can read the ledger; restart the clients that have ever been on the destination",
+		},
 	}, nil
 }
 

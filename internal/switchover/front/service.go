@@ -80,8 +80,14 @@ func (s *Service) Run(ctx context.Context) {
 			if d.end == nil {
 				running, stop := context.WithCancel(ctx)
 				ended := make(chan struct{})
-				d.end = func() { stop(); <-ended }
-				wg.Go(func() { defer close(ended); d.run(running) })
+				d.end = func() {
+					stop()
+					<-ended
+				}
+				wg.Go(func() {
+					defer close(ended)
+					d.run(running)
+				})
 			}
 		}
 		more = wait()

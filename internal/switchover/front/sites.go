@@ -63,10 +63,11 @@ func (s *Service) Sites() switchover.Sites {
 
 // awaitsFailback reports whether a partition that the clients have left on c without a fence does not follow yet.
 func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
-	return st.Unfenced && st.Side == epoch.SideSource && slices.ContainsFunc(d.Halves[c.Other()].Partitions(d.mirror), func(there *ledger.Partition) bool {
-		here := d.Halves[c].View.Partition(there.Topic, there.Partition)
-		return there.Mark() > 0 && there.Stopped() && (here == nil || here.Record != nil && here.Stopped() && here.Mark() <= st.Keep)
-	})
+	return st.Unfenced && st.Side == epoch.SideSource && slices.ContainsFunc(d.Halves[c.Other()].Partitions(d.mirror),
+		func(there *ledger.Partition) bool {
+			here := d.Halves[c].View.Partition(there.Topic, there.Partition)
+			return there.Mark() > 0 && there.Stopped() && (here == nil || here.Record != nil && here.Stopped() && here.Mark() <= st.Keep)
+		})
 }
 
 // lastMove returns the newest claim in c's ledger that may have moved clients, or 0. newest is the newest of all.

@@ -33,7 +33,8 @@ func (twoLedgers) doWithoutLedger(context.Context)   {}
 
 func (r twoLedgers) warnIfShut(ctx context.Context, mirror string, c sites.Course) {
 	if c.Shut != "" && backoff.Sleep(ctx, 2*time.Second) { // a start passes through such states
-		r.s.o.Logger.Warn("the front is shut: `lockstep status` says what to do", "mirror", mirror, "why", c.Shut, "cluster", r.s.Names[c.At])
+		r.s.o.Logger.Warn("the front is shut: `lockstep status` says what to do",
+			"mirror", mirror, "why", c.Shut, "cluster", r.s.Names[c.At])
 	}
 }
 

@@ -55,7 +55,9 @@ func (s *survey) rights(ctx context.Context, f *findings) {
 	case here == nil:
 		err = s.withoutAuthorizer(ctx, f)
 	case there == nil:
-		f.notKnown(needs.UnknownRights, "only the destination checks rights, so it is not known whether clients that no front has seen have theirs", "make sure that its ACLs cover every client")
+		f.notKnown(needs.UnknownRights,
+			"only the destination checks rights, so it is not known whether clients that no front has seen have theirs",
+			"make sure that its ACLs cover every client")
 	default:
 		err = s.missingRules(ctx, f, here)
 	}
@@ -96,7 +98,11 @@ func (f *findings) addRights(found []problem.Problem) {
 }
 
 // RightsOnReturn is the gate of a way back that no mirror has prepared. gains compares the clusters for the mirrored topics.
-func RightsOnReturn(ctx context.Context, parts []*ledger.Partition, gains func(context.Context, []string) ([]problem.Problem, error)) switchover.Gate {
+func RightsOnReturn(
+	ctx context.Context,
+	parts []*ledger.Partition,
+	gains func(context.Context, []string) ([]problem.Problem, error),
+) switchover.Gate {
 	look := func(ctx context.Context, f *findings) {
 		f.well = "the source allows no more than the destination"
 		found, err := gains(ctx, topicsOf(parts))

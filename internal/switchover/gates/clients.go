@@ -69,11 +69,20 @@ func (s *survey) safety(ctx context.Context, f *findings) {
 
 // countMembers adds the groups that the source's coordinators list, because no front knows their sizes.
 func (s *survey) countMembers(groups []groupmove.Group) {
-	heartbeats := map[groupmove.Kind]kmsg.Key{groupmove.Consumer: kmsg.ConsumerGroupHeartbeat, groupmove.Streams: kmsg.StreamsGroupHeartbeat, groupmove.Share: kmsg.ShareGroupHeartbeat}
+	heartbeats := map[groupmove.Kind]kmsg.Key{
+		groupmove.Consumer: kmsg.ConsumerGroupHeartbeat,
+		groupmove.Streams:  kmsg.StreamsGroupHeartbeat,
+		groupmove.Share:    kmsg.ShareGroupHeartbeat,
+	}
 	s.offers.Source.Groups = []needs.Need{}
 	for _, g := range groups {
 		s.offers.Source.Groups = append(s.offers.Source.Groups,
-			needs.Need{Kind: needs.Members, Name: g.Name, API: cmp.Or(heartbeats[g.Kind], kmsg.Heartbeat).Int16(), Value: int64(len(g.Members))})
+			needs.Need{
+				Kind:  needs.Members,
+				Name:  g.Name,
+				API:   cmp.Or(heartbeats[g.Kind], kmsg.Heartbeat).Int16(),
+				Value: int64(len(g.Members)),
+			})
 	}
 }
 

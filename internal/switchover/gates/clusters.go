@@ -41,7 +41,8 @@ func (s *survey) source(ctx context.Context, f *findings) {
 	}
 	for _, p := range s.parts {
 		if r := p.Record; r != nil && r.SourceCluster != "" && r.SourceCluster != s.src.meta.Cluster {
-			f.never(fmt.Sprintf("the source is cluster %s, but topic %s was mirrored from cluster %s", s.src.meta.Cluster, p.Topic, r.SourceCluster), "correct source.bootstrap")
+			f.never(fmt.Sprintf("the source is cluster %s, but topic %s was mirrored from cluster %s",
+				s.src.meta.Cluster, p.Topic, r.SourceCluster), "correct source.bootstrap")
 			return
 		}
 	}
@@ -136,7 +137,8 @@ func (s *survey) ports(_ context.Context, f *findings) {
 				}
 			}
 			if len(without) > 0 {
-				f.no(fmt.Sprintf("the front %s has no port for %s of the %s", l.Address, some("broker", without), c.name), fmt.Sprintf("widen listeners[%d].broker_ports and restart Lockstep, and add the ports to its load balancer", i))
+				f.no(fmt.Sprintf("the front %s has no port for %s of the %s", l.Address, some("broker", without), c.name),
+					fmt.Sprintf("widen listeners[%d].broker_ports and restart Lockstep, and add the ports to its load balancer", i))
 			}
 		}
 	}
@@ -168,6 +170,7 @@ func (s *survey) rebalance(ctx context.Context, f *findings) {
 	}
 	f.RebalanceMillis = int64(longest)
 	if longest > 0 {
-		f.warn(fmt.Sprintf("consumers of classic groups will wait at least %v longer than producers", time.Duration(longest)*time.Millisecond), remedy)
+		f.warn(fmt.Sprintf("consumers of classic groups will wait at least %v longer than producers",
+			time.Duration(longest)*time.Millisecond), remedy)
 	}
 }

@@ -64,15 +64,18 @@ func (s *survey) deletedTopics(f *findings) {
 		drop := f.named.Sprintf("%s", problem.Run("delete --topic", first))
 		switch {
 		case k.lost && k.again:
-			f.no("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones", "save the new records if you need them, and then --force goes on with the old ones")
+			f.no("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones",
+				"save the new records if you need them, and then --force goes on with the old ones")
 		case k.lost:
-			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here", f.named.Sprintf("%s says more", problem.Run("status")))
+			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here",
+				f.named.Sprintf("%s says more", problem.Run("status")))
 		case k.follows && k.again:
 			f.warn(name+" was deleted and created again on the source, so the switch deletes the copy and makes a new one, while clients wait", keep)
 		case k.follows:
 			f.warn(name+" was deleted on the source, so the switch deletes it here too", keep)
 		case k.again:
-			f.no(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records", drop+" mirrors the new one instead, and --force goes on with the old one")
+			f.no(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records",
+				drop+" mirrors the new one instead, and --force goes on with the old one")
 		default:
 			f.warn(name+" was deleted on the source, and would be back with its old records", drop+" drops it, and "+keep)
 		}

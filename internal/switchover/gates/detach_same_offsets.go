@@ -57,10 +57,12 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		return f.named.Sprintf("%s", problem.Run("recopy").Each("--topic", slices.Compact(slices.Sorted(slices.Values(topics)))...))
 	}
 	if len(behind) > 0 {
-		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets", recopy(behind)+" makes a new copy with room"+kept)
+		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
+			recopy(behind)+" makes a new copy with room"+kept)
 	}
 	if len(mending) > 0 {
-		f.notYet("Lockstep has yet to make room for the first holes in "+some("topic", mending), "a switch waits for that; if it lasts, run "+recopy(mending))
+		f.notYet("Lockstep has yet to make room for the first holes in "+some("topic", mending),
+			"a switch waits for that; if it lasts, run "+recopy(mending))
 	}
 	if len(filling) > 0 {
 		progress := f.named.Sprintf("%s shows the progress, or why there is none", problem.Run("status"))

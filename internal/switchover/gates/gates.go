@@ -189,7 +189,8 @@ func (f *findings) warn(cause, remedy string) {
 // unknown warns of a question that got no answer. Its remedy is for a refusal: a right can't mend a timeout.
 func (f *findings) unknown(what string, err error, remedy string) {
 	if f.late() || kconn.Name(err) == "timeout" || errors.Is(err, kerr.RequestTimedOut) {
-		f.notKnown(what, fmt.Sprintf("it is not known %s, because the brokers did not answer within %v", what, askLimit), "check again when they are less busy")
+		f.notKnown(what, fmt.Sprintf("it is not known %s, because the brokers did not answer within %v", what, askLimit),
+			"check again when they are less busy")
 		return
 	}
 	if kconn.Name(err) != "other" { // a connection has failed

@@ -25,7 +25,9 @@ const GroupsCompared = 1000
 // occupied returns the groups whose members read the mirror's topics in a cluster, whether selected or not.
 func (s *survey) occupied(ctx context.Context, c *cluster) ([]groupmove.Group, error) {
 	return c.occupied.Get(ctx, func() ([]groupmove.Group, error) {
-		return groupmove.Occupied(ctx, c.cl, func(name string) bool { return name != ledger.Group && (c == s.src || !s.Seats.Vacant(name)) }, s.Topic)
+		return groupmove.Occupied(ctx, c.cl, func(name string) bool {
+			return name != ledger.Group && (c == s.src || !s.Seats.Vacant(name))
+		}, s.Topic)
 	})
 }
 
@@ -67,10 +69,14 @@ func (s *survey) groups(ctx context.Context, f *findings) {
 	names := slices.DeleteFunc(listed.Groups(), func(name string) bool { return !s.carries(name) })
 	s.hiddenGroups(ctx, f, len(names))
 	if len(names) > GroupsCompared {
-		f.warn(fmt.Sprintf("only %d of %d groups were compared", GroupsCompared, len(names)), "run "+s.command(f, "groups sync --all")+", which compares all")
+		f.warn(fmt.Sprintf("only %d of %d groups were compared", GroupsCompared, len(names)),
+			"run "+s.command(f, "groups sync --all")+", which compares all")
 		names = names[:GroupsCompared]
 	}
-	compared := func(name string) bool { _, found := slices.BinarySearch(names, name); return found }
+	compared := func(name string) bool {
+		_, found := slices.BinarySearch(names, name)
+		return found
+	}
 	s.compareOffsets(ctx, f, compared, groupmove.ShareGroups(listed, compared), reading)
 	s.refusedOffsets(f, compared)
 }
@@ -83,7 +89,8 @@ func (s *survey) hiddenGroups(ctx context.Context, f *findings, visible int) {
 	case len(hidden) > 0 && visible == 0:
 		f.no("the source hides its groups from Lockstep, so consumers would lose their offsets", remedy)
 	case len(hidden) > 0:
-		f.notKnown("whether Lockstep sees all groups", "the source may hide some groups from Lockstep, whose consumers would lose their offsets", remedy)
+		f.notKnown("whether Lockstep sees all groups",
+			"the source may hide some groups from Lockstep, whose consumers would lose their offsets", remedy)
 	}
 }
 
@@ -177,7 +184,8 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			first = "end its members on the destination, and then "
 		}
 		f.no(skipping.String()+", since a client has committed further on the destination",
-			f.named.Sprintf("%srun %s, or list groups that have moved for good in groups.exclude", first, groupreport.RewindCommand(s.Mirror, skipping.groups)))
+			f.named.Sprintf("%srun %s, or list groups that have moved for good in groups.exclude",
+				first, groupreport.RewindCommand(s.Mirror, skipping.groups)))
 	}
 	if err != nil {
 		f.no(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err), "ask an instance of the newest release")
@@ -187,13 +195,16 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			"end those members, or list groups that have moved for good in groups.exclude; killed members stay until their session timeout")
 	}
 	if early.records > 0 {
-		f.no(early.String()+" before topics.begin_at", "run its consumers on the source until they have read them, or list it in groups.exclude")
+		f.no(early.String()+" before topics.begin_at",
+			"run its consumers on the source until they have read them, or list it in groups.exclude")
 	}
 	if ahead.records > 0 {
-		f.warn(ahead.String()+", but its members on the destination have read them", "list groups that have moved for good in groups.exclude")
+		f.warn(ahead.String()+", but its members on the destination have read them",
+			"list groups that have moved for good in groups.exclude")
 	}
 	if len(absent) > 0 {
-		f.warn("some offsets of "+some("group", absent)+" have not arrived yet", "if that lasts, ask "+s.command(f, "groups sync --all")+" why")
+		f.warn("some offsets of "+some("group", absent)+" have not arrived yet",
+			"if that lasts, ask "+s.command(f, "groups sync --all")+" why")
 	}
 }
 
@@ -218,10 +229,12 @@ func (s *survey) members(ctx context.Context, f *findings) {
 	}
 	f.well = "no group has members on both clusters"
 	if both := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && groupmove.Among(there, g.Name) }); len(both) > 0 {
-		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written", "end the destination's members; killed ones stay until their session timeout")
+		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written",
+			"end the destination's members; killed ones stay until their session timeout")
 	}
 	if only := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && !groupmove.Among(there, g.Name) }); len(only) > 0 {
-		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source", "list groups that have moved for good in groups.exclude")
+		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source",
+			"list groups that have moved for good in groups.exclude")
 	}
 	if err == nil {
 		s.countMembers(there)

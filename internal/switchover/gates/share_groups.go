@@ -18,7 +18,12 @@ import (
 
 // shareStarts returns where share groups start on both clusters, at the offsets that clients see. It leaves out what it
 // can't compare, and says why. A start that is Lockstep's copy counts as the source's, which spares a look into the log.
-func (s *survey) shareStarts(ctx context.Context, f *findings, names []string, copied func(group string, o kadm.Offset) bool) (here, there groupmove.Offsets) {
+func (s *survey) shareStarts(
+	ctx context.Context,
+	f *findings,
+	names []string,
+	copied func(group string, o kadm.Offset) bool,
+) (here, there groupmove.Offsets) {
 	if len(names) == 0 {
 		return nil, nil
 	}
@@ -35,7 +40,8 @@ func (s *survey) shareStarts(ctx context.Context, f *findings, names []string, c
 		for i, name := range names {
 			names[i] = quoted(name)
 		}
-		f.no("the destination can't take the offsets of "+some("share group", names), "upgrade it to Kafka 4.2.1 or later, or list them in groups.exclude")
+		f.no("the destination can't take the offsets of "+some("share group", names),
+			"upgrade it to Kafka 4.2.1 or later, or list them in groups.exclude")
 		return nil, nil
 	}
 	s.dropUnstarted(ctx, f, here, there)
@@ -97,7 +103,8 @@ func (s *survey) unread(f *findings, c *cluster, failed map[string]error, what s
 	}
 	about := func(names []string) string { return strings.Replace(what, "%s", some("share group", names), 1) }
 	if len(denied) > 0 {
-		f.notKnown(about(denied), "it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.Parity.GrantGroups(c.name, groups, operations...))
+		f.notKnown(about(denied), "it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name,
+			s.Parity.GrantGroups(c.name, groups, operations...))
 	}
 	if len(others) > 0 {
 		f.unknown(about(others), cause, f.askCheck())

@@ -170,7 +170,8 @@ func (s *survey) grownHere(f *findings) {
 			continue
 		}
 		if n, m := len(here.Partitions), len(there.Partitions); m > 0 && n > m {
-			f.no(fmt.Sprintf("topic %s has %d partitions on the destination but %d on the source", p.Topic, n, m), "add partitions on the source, or delete the destination's topic")
+			f.no(fmt.Sprintf("topic %s has %d partitions on the destination but %d on the source", p.Topic, n, m),
+				"add partitions on the source, or delete the destination's topic")
 		}
 	}
 }
@@ -356,7 +357,8 @@ func (s *survey) otherTopics(ctx context.Context, f *findings) {
 			"grant that user Describe on the source cluster, and check again when all brokers run")
 	}
 	if left := found.Topics(completeness.LeftOut); len(left) > 0 {
-		f.warn("the switch leaves "+some("topic", left)+" behind on the source", "select every topic that clients of the front use with topics.include and topics.exclude")
+		f.warn("the switch leaves "+some("topic", left)+" behind on the source",
+			"select every topic that clients of the front use with topics.include and topics.exclude")
 	}
 }
 
@@ -371,6 +373,7 @@ func (s *survey) topicIDs(_ context.Context, f *findings) {
 		}
 	}
 	if len(changing) > 0 {
-		f.no("clients would see another id for "+some("topic", changing)+", from which franz-go does not recover", "set the mirror's topics.source_ids to all")
+		f.no("clients would see another id for "+some("topic", changing)+", from which franz-go does not recover",
+			"set the mirror's topics.source_ids to all")
 	}
 }

@@ -25,7 +25,8 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 	const what = "which transactions are open on the source"
 	f.well = fmt.Sprintf("no transaction has been open for %v", longOpen)
 	if !s.src.offer.Has(kmsg.ListTransactions) {
-		f.notKnown(what, "it is not known "+what+", because brokers before Kafka 3.0 don't tell", "end transactional producers for the switch")
+		f.notKnown(what, "it is not known "+what+", because brokers before Kafka 3.0 don't tell",
+			"end transactional producers for the switch")
 		return
 	}
 	for _, c := range []*cluster{s.src, s.dst} {
@@ -33,7 +34,9 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 		case err != nil:
 			f.unknown("whether the "+c.name+" hides transactions", err, f.askCheck())
 		case hidden:
-			f.notKnown("whether Lockstep sees all transactions", "the "+c.name+" may hide transactions from Lockstep, so transactional producers may need a restart", "grant Lockstep's users Describe on all transactional ids")
+			f.notKnown("whether Lockstep sees all transactions",
+				"the "+c.name+" may hide transactions from Lockstep, so transactional producers may need a restart",
+				"grant Lockstep's users Describe on all transactional ids")
 		}
 	}
 	listed, err := s.src.adm.ListTransactions(ctx, nil, nil)
@@ -85,7 +88,8 @@ func (s *survey) longTransactions(ctx context.Context, f *findings, listed kadm.
 		if left > 0 {
 			remedy = fmt.Sprintf("wait for the commit, or at most %v for its timeout", left.Round(time.Second))
 		}
-		f.warn("the switch would wait for "+some("transaction", long)+", and be given up after --max-pause", remedy+", or add --abort-transactions if the producer can repeat its work")
+		f.warn("the switch would wait for "+some("transaction", long)+", and be given up after --max-pause",
+			remedy+", or add --abort-transactions if the producer can repeat its work")
 	}
 	return err
 }

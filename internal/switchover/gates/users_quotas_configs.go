@@ -52,7 +52,9 @@ func (s *survey) users(ctx context.Context, f *findings) {
 	switch {
 	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0 || !s.known.Ways.Pass():
 	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
-		f.notKnown(needs.UnknownLogins, "it is not known whether the destination accepts the clients' logins, because no front has seen one", "run the clients through the front before the switch")
+		f.notKnown(needs.UnknownLogins,
+			"it is not known whether the destination accepts the clients' logins, because no front has seen one",
+			"run the clients through the front before the switch")
 	default:
 		f.well += ", and lets Lockstep in without SASL"
 	}

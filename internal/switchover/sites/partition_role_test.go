@@ -15,7 +15,14 @@ func eachPartition(yield func(Partition) bool) {
 			n /= base
 			return digit
 		}
-		st := epoch.Switch{Seq: 3, Side: epoch.Side(next(2)), Step: epoch.SwitchStep(next(4)), Lost: next(2) == 1, Unfenced: next(2) == 1, Keep: int64(next(4))}
+		st := epoch.Switch{
+			Seq:      3,
+			Side:     epoch.Side(next(2)),
+			Step:     epoch.SwitchStep(next(4)),
+			Lost:     next(2) == 1,
+			Unfenced: next(2) == 1,
+			Keep:     int64(next(4)),
+		}
 		p := Under(st, int64(next(5)))
 		p.State, p.Asked, p.Pending = states[next(5)], []epoch.State{"", epoch.StateMirroring, epoch.StateStopped}[next(3)], next(2) == 1
 		if !yield(p) {

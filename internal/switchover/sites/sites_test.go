@@ -135,7 +135,8 @@ func TestW25TwoLedgers(t *testing.T) {
 		m.settle()
 		if _, ok := m.states().Later(); !ok {
 			first, second := m.last(First), m.last(Second)
-			require.True(t, !first.knew[second.claim] && !second.knew[first.claim], "only claims that knew nothing of each other need the operator")
+			require.True(t, !first.knew[second.claim] && !second.knew[first.claim],
+				"only claims that knew nothing of each other need the operator")
 			winner := Cluster(rapid.IntRange(0, 1).Draw(t, "winner"))
 			m.store(winner, m.states().Claim(winner, 1000), m.last(winner.Other()), true)
 			m.settle()
@@ -200,7 +201,11 @@ func TestStatesOfAnInstallationInTwoParts(t *testing.T) {
 		"failed over without the peer": {States{{}, pointed}, Second, 0},
 		"switched":                     {States{{Seq: 4, Attempt: 1, Leader: "id", LeaderSeq: 4}, pointed}, Second, 0},
 		"back without a peer":          {States{{}, back}, First, 7},
-		"back":                         {States{{Seq: 7, Attempt: 2, Side: epoch.SideDestination, Leader: "id", LeaderSeq: 8}, back}, First, 7},
+		"back": {
+			States{{Seq: 7, Attempt: 2, Side: epoch.SideDestination, Leader: "id", LeaderSeq: 8}, back},
+			First,
+			7,
+		},
 	} {
 		if next, news := c.s.Copy(First, "standby"); news {
 			c.s[First] = next

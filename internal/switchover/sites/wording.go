@@ -27,7 +27,8 @@ var keys = regexp.MustCompile(`\b(source|destination)\.(bootstrap|ledger_replica
 func (w Way) ForLog() problem.Wording { return problem.Wording{Command: w.command, Prose: w.keys} }
 
 func (w Way) keys(text string) string {
-	return keys.ReplaceAllStringFunc(text, strings.NewReplacer("source.", "cluster "+w.From+"'s ", "destination.", "cluster "+w.To+"'s ").Replace)
+	return keys.ReplaceAllStringFunc(text,
+		strings.NewReplacer("source.", "cluster "+w.From+"'s ", "destination.", "cluster "+w.To+"'s ").Replace)
 }
 
 // Wording puts the half's messages in the clusters' names, and its commands in the form that such an installation takes.

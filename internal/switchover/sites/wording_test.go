@@ -11,7 +11,8 @@ import (
 func TestWording(t *testing.T) {
 	w := Way{From: "fra", To: "source-2"}.Wording()
 	named := problem.Commands{
-		problem.Run("switch --mirror dc1 --source-lost"), problem.Run("switch --mirror dc1 --check --back"), problem.Run("ledger rebuild"), problem.Run("status"),
+		problem.Run("switch --mirror dc1 --source-lost"), problem.Run("switch --mirror dc1 --check --back"),
+		problem.Run("ledger rebuild"), problem.Run("status"),
 	}
 	for text, want := range map[string]string{
 		"The source's ends are not on the destination.":          "Cluster fra's ends are not on cluster source-2.",
@@ -27,5 +28,6 @@ func TestWording(t *testing.T) {
 		require.Equal(t, want, w.Text(want, w.Commands(named)...), "an instance and the command line both word it")
 		require.Equal(t, text, Way{}.Wording().Text(text, named...))
 	}
-	require.Equal(t, "x.sh --bootstrap-server FRA-BROKER:9092 abort", w.Command(problem.Tool("x.sh --bootstrap-server SOURCE:9092 abort")).String())
+	require.Equal(t, "x.sh --bootstrap-server FRA-BROKER:9092 abort",
+		w.Command(problem.Tool("x.sh --bootstrap-server SOURCE:9092 abort")).String())
 }

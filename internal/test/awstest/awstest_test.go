@@ -57,7 +57,12 @@ func TestEveryPackageIsIsolated(t *testing.T) {
 		}
 		return nil
 	}))
-	known := map[string]bool{"internal/logins/brokerlogin": true, "cmd/internal/test/e2e": true, "internal/test/install": true, "bench/lab": true}
+	known := map[string]bool{
+		"internal/logins/brokerlogin": true,
+		"cmd/internal/test/e2e":       true,
+		"internal/test/install":       true,
+		"bench/lab":                   true,
+	}
 	var reach func(dirs []string) bool
 	reach = func(dirs []string) bool {
 		for _, dir := range dirs {

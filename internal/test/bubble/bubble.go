@@ -110,7 +110,8 @@ func watch(name string, ticks *atomic.Int64) (stop func()) {
 			case <-time.After(stuck):
 			}
 			if ticks.Load() == last {
-				fmt.Fprintf(os.Stderr, "The clock of %s stands still. A goroutine spins, or waits for a sync.Mutex that is held across a wait.\n", name)
+				fmt.Fprintf(os.Stderr,
+					"The clock of %s stands still. A goroutine spins, or waits for a sync.Mutex that is held across a wait.\n", name)
 				_ = pprof.Lookup("goroutine").WriteTo(os.Stderr, 2)
 				os.Exit(3)
 			}

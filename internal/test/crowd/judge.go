@@ -145,7 +145,8 @@ func (h *history) judgeTransactions(v Verdict, log []record) {
 	for first, n := range visible {
 		a, ok := first.producer.acks[first.number]
 		if committed := ok && a.try == first.try; n < size || !committed {
-			v.add(Partial, "%s from record %d, try %d: %d of %d are visible; committed: %t", first.producer.name(), first.number, first.try, n, size, committed)
+			v.add(Partial, "%s from record %d, try %d: %d of %d are visible; committed: %t",
+				first.producer.name(), first.number, first.try, n, size, committed)
 		}
 	}
 }

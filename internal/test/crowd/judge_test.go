@@ -40,7 +40,11 @@ func TestJudgeFindsEachFault(t *testing.T) {
 		{"partitions have no common order", "", "$i 1 0 0 0;$i 0 0 1 0", nil},
 		{"a producer without an id may double and swap", "", "$p 1 0 0 0;$p 0 0 0 1;$p 0 0 0 2", nil},
 		{"skipped", "$c 3 GOT $r 1 0 0 1", "$r 0 0 0 0;$r 1 0 0 1", []Fault{Skipped}},
-		{"rewound", "$c 3 GOT $r 0 0 2 0;$c 3 GOT $r 1 0 2 1;$c 4 GOT $r 0 0 2 0;$c 4 GOT $r 1 0 2 1", "$r 0 0 2 0;$r 1 0 2 1", []Fault{Rewound}},
+		{
+			"rewound", "$c 3 GOT $r 0 0 2 0;$c 3 GOT $r 1 0 2 1;$c 4 GOT $r 0 0 2 0;$c 4 GOT $r 1 0 2 1",
+			"$r 0 0 2 0;$r 1 0 2 1",
+			[]Fault{Rewound},
+		},
 		{"half a transaction", committed, "$t 0 1 0 5", []Fault{Partial, Lost}},
 		{"an aborted transaction", "$t 2 ABORT x", "$t 0 0 0 0;$t 1 0 1 0", []Fault{Partial}},
 		{"acknowledged elsewhere", "$i 2 ACK $i 0 0 0 4 1", "$i 0 0 0 5", []Fault{Misplaced}},

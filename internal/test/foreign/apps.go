@@ -101,7 +101,8 @@ func (f Framework) command(ctx context.Context, tmp string) ([]string, error) {
 	case Flink:
 		return f.withOwnJars(ctx, tmp, "FlinkJob")
 	case Spark:
-		return f.withOwnJars(ctx, tmp, "SparkJob", "-Xmx600m", "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED", "--add-opens=java.base/sun.util.calendar=ALL-UNNAMED")
+		return f.withOwnJars(ctx, tmp, "SparkJob", "-Xmx600m", "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED",
+			"--add-opens=java.base/sun.util.calendar=ALL-UNNAMED")
 	}
 	return nil, fmt.Errorf("foreign: no framework %q", f)
 }

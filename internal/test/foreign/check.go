@@ -371,13 +371,28 @@ func (c *Checker) tools(ctx context.Context, p string, got []Line) error {
 	}
 	group := p + "-tools-group"
 	want := map[string][]string{
-		"create": {"Created topic " + p + "-tools"}, "alter": nil, "describe": {"PartitionCount: 3", "Partition: 2\tLeader: "}, "list": {p + "-tools\n", m + "\n"},
-		"set-config": {"Completed updating config"}, "configs": {"retention.ms=1234567"}, "producer": nil, "perf": {"97 records sent"},
-		"offsets": {p + "-tools:0:", p + "-tools:2:"}, "mirrored-offsets": {fmt.Sprintf("%s:0:%d\n", m, end)},
-		"consumer": {"one\n", "two\n", "three\n", "Processed a total of 100 messages"}, "mirrored-consumer": append(offsets, "Processed a total of"),
-		"group": {group}, "mirrored-group": {fmt.Sprint(end)}, "groups": {group + "\n", group + "-mirrored\n"}, "reset": {m},
-		"delete-group": {"was successful"}, "set-group-config": {"Completed updating config"},
-		"share-consumer": {"one\n", "two\n", "three\n", "Processed a total of 100 messages"}, "delete": nil,
+		"create":           {"Created topic " + p + "-tools"},
+		"alter":            nil,
+		"describe":         {"PartitionCount: 3", "Partition: 2\tLeader: "},
+		"list":             {p + "-tools\n", m + "\n"},
+		"set-config":       {"Completed updating config"},
+		"configs":          {"retention.ms=1234567"},
+		"producer":         nil,
+		"perf":             {"97 records sent"},
+		"offsets":          {p + "-tools:0:", p + "-tools:2:"},
+		"mirrored-offsets": {fmt.Sprintf("%s:0:%d\n", m, end)},
+		"consumer": {
+			"one\n", "two\n", "three\n", "Processed a total of 100 messages",
+		},
+		"mirrored-consumer": append(offsets, "Processed a total of"),
+		"group":             {group},
+		"mirrored-group":    {fmt.Sprint(end)},
+		"groups":            {group + "\n", group + "-mirrored\n"},
+		"reset":             {m},
+		"delete-group":      {"was successful"},
+		"set-group-config":  {"Completed updating config"},
+		"share-consumer":    {"one\n", "two\n", "three\n", "Processed a total of 100 messages"},
+		"delete":            nil,
 	}
 	for _, l := range got {
 		rest := l.Text

@@ -58,10 +58,21 @@ func Clients() []Client {
 			Name: "java", Library: "kafka-clients, Kafka Streams and tools 4.3.1 (Java)", Driver: Java, Codecs: all,
 			Cases: []Case{Produce, Group, Admin, Txn, KIP848, Share, Streams, Tools},
 		},
-		{Name: "java-2.8", Library: "kafka-clients 2.8.2 (Java)", Driver: Java28, Codecs: all, Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old},
 		{
-			Name: "librdkafka", Library: "librdkafka 2.16.1 (confluent-kafka for Python)", Driver: Python, Codecs: all,
-			Cases: []Case{Produce, Group, Admin, Txn, KIP848}, Lacks: map[Case]string{Share: "the library's own are a preview", Streams: notOwn, Tools: notOwn},
+			Name:    "java-2.8",
+			Library: "kafka-clients 2.8.2 (Java)",
+			Driver:  Java28,
+			Codecs:  all,
+			Cases:   []Case{Produce, Group, Admin, Txn},
+			Lacks:   old,
+		},
+		{
+			Name:    "librdkafka",
+			Library: "librdkafka 2.16.1 (confluent-kafka for Python)",
+			Driver:  Python,
+			Codecs:  all,
+			Cases:   []Case{Produce, Group, Admin, Txn, KIP848},
+			Lacks:   map[Case]string{Share: "the library's own are a preview", Streams: notOwn, Tools: notOwn},
 		},
 		{
 			Name: "librdkafka-old", Library: "librdkafka 2.0.2 (confluent-kafka for Python)", Driver: PythonOld, Codecs: all, Long: true,
@@ -72,9 +83,30 @@ func Clients() []Client {
 			Cases: []Case{Produce, Group, Admin, Txn, KIP848, Share}, Lacks: map[Case]string{Streams: notOwn, Tools: notOwn},
 		},
 		{Name: "sarama", Library: "sarama 1.61.1 (Go)", Driver: Golang, Codecs: all, Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old},
-		{Name: "kafka-go", Library: "segmentio/kafka-go 0.4.51 (Go)", Driver: Golang, Codecs: all, Cases: []Case{Produce, Group, Admin}, Lacks: bare},
-		{Name: "kafka-python", Library: "kafka-python 3.0.12", Driver: Python, Codecs: all, Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old},
-		{Name: "aiokafka", Library: "aiokafka 0.14.0 (Python)", Driver: Python, Codecs: all, Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old},
+		{
+			Name:    "kafka-go",
+			Library: "segmentio/kafka-go 0.4.51 (Go)",
+			Driver:  Golang,
+			Codecs:  all,
+			Cases:   []Case{Produce, Group, Admin},
+			Lacks:   bare,
+		},
+		{
+			Name:    "kafka-python",
+			Library: "kafka-python 3.0.12",
+			Driver:  Python,
+			Codecs:  all,
+			Cases:   []Case{Produce, Group, Admin, Txn},
+			Lacks:   old,
+		},
+		{
+			Name:    "aiokafka",
+			Library: "aiokafka 0.14.0 (Python)",
+			Driver:  Python,
+			Codecs:  all,
+			Cases:   []Case{Produce, Group, Admin, Txn},
+			Lacks:   old,
+		},
 		{
 			Name: "kafkajs", Library: "kafkajs 2.2.4 (Node.js)", Driver: Node, Codecs: []oracle.Codec{oracle.None, oracle.Gzip},
 			Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old,
@@ -190,7 +222,8 @@ func mavenJars(ctx context.Context, folder, pom string, properties ...string) (s
 func smallJVM(tmp string) ([]string, error) {
 	temp, err := testkafka.JVMTemp(tmp)
 	return []string{
-		"java", temp, "-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+		"java", temp, "-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
+		"-XX:-UsePerfData", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 		"-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS", "-cp",
 	}, err
 }
@@ -207,8 +240,9 @@ func python(ctx context.Context, requirements string) ([]string, error) {
 
 // node installs the locked packages.
 func node(ctx context.Context) ([]string, error) {
-	dir, err := clients.Built(ctx, "node", "", texts("node/package.json", "node/package-lock.json", "node/matrix.js"), func(ctx context.Context, dir string) error {
-		return testkafka.Run(ctx, dir, "npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts")
-	})
+	dir, err := clients.Built(ctx, "node", "", texts("node/package.json", "node/package-lock.json", "node/matrix.js"),
+		func(ctx context.Context, dir string) error {
+			return testkafka.Run(ctx, dir, "npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts")
+		})
 	return []string{"node", filepath.Join(dir, "matrix.js")}, err
 }

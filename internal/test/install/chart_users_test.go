@@ -47,8 +47,15 @@ func TestChartMountsTheUsers(t *testing.T) {
 	}
 	render("statefulset", &set)
 	pod := set.Spec.Template.Spec
-	require.Contains(t, pod.Containers[0]["volumeMounts"], object{"name": "secret-2", "mountPath": filepath.Dir(c.UsersFile), "readOnly": true})
-	require.Contains(t, pod.Volumes, object{"name": "secret-2", "secret": object{"secretName": "kafka-users", "defaultMode": uint64(0o440)}})
+	require.Contains(t, pod.Containers[0]["volumeMounts"], object{
+		"name":      "secret-2",
+		"mountPath": filepath.Dir(c.UsersFile),
+		"readOnly":  true,
+	})
+	require.Contains(t, pod.Volumes, object{
+		"name":   "secret-2",
+		"secret": object{"secretName": "kafka-users", "defaultMode": uint64(0o440)},
+	})
 
 	// A kubelet writes each version into a new folder, and turns the link ..data to it. The keys are links through that.
 	c.UsersFile = filepath.Join(t.TempDir(), c.UsersFile)

@@ -35,8 +35,11 @@ func startCluster(t *testing.T) *cluster {
 	ca := tlstest.NewCA(t)
 	k := &cluster{
 		// The environment is emptied, so that no setting can lead kubectl or helm to another cluster.
-		shell: shell{dir: dir, prefix: []string{"env", "-i", "PATH=" + os.Getenv("PATH"), "HOME=" + dir, "KUBECONFIG=" + dir + "/kubeconfig"}},
-		url:   "https://" + ports.Addr(0), token: rand.Text(), images: map[string]container{},
+		shell: shell{
+			dir:    dir,
+			prefix: []string{"env", "-i", "PATH=" + os.Getenv("PATH"), "HOME=" + dir, "KUBECONFIG=" + dir + "/kubeconfig"},
+		},
+		url: "https://" + ports.Addr(0), token: rand.Text(), images: map[string]container{},
 		transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool}},
 	}
 	for name, version := range map[string]string{"old": oldVersion, "new": newVersion} {
@@ -60,10 +63,12 @@ plugins:
 	k.run(t, "openssl ecparam -name prime256v1 -genkey -noout -out accounts.key")
 	k.daemon(t, "etcd", `exec etcd --listen-client-urls $1 --advertise-client-urls $1 --listen-peer-urls $2 \
 		--initial-advertise-peer-urls $2 --initial-cluster default=$2`, "http://"+ports.Addr(1), "http://"+ports.Addr(2))
-	k.daemon(t, "API server", `exec kube-apiserver --etcd-servers $1 --secure-port $2 --bind-address 127.0.0.1 --advertise-address 127.0.0.1 \
+	k.daemon(t, "API server",
+		`exec kube-apiserver --etcd-servers $1 --secure-port $2 --bind-address 127.0.0.1 --advertise-address 127.0.0.1 \
 		--endpoint-reconciler-type none --tls-cert-file api.crt --tls-private-key-file api.key --token-auth-file tokens --anonymous-auth=false \
 		--service-account-issuer test --service-account-key-file accounts.key --service-account-signing-key-file accounts.key \
-		--service-cluster-ip-range 198.51.100.0/24 --admission-control-config-file admission.yaml`, "http://"+ports.Addr(1), strconv.Itoa(ports.First))
+		--service-cluster-ip-range 198.51.100.0/24 --admission-control-config-file admission.yaml`,
+		"http://"+ports.Addr(1), strconv.Itoa(ports.First))
 	eventually(t, func(c *assert.CollectT) {
 		_, err := request(t.Context(), k.transport, http.MethodGet, k.url+"/readyz", k.token, "")
 		require.NoError(c, err)

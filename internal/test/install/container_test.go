@@ -138,15 +138,18 @@ func TestGoInstall(t *testing.T) {
 	// A module cache of its own keeps the test's tag out of the real one, which serves the dependencies.
 	proxy := shell{}.run(t, `echo "file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)"`)
 	sh := shell{dir: home, env: []string{
-		"URL=file://" + released(t, newVersion), "VERSION=v" + newVersion, "GIT_CONFIG_GLOBAL=" + home + "/gitconfig", "GIT_ALLOW_PROTOCOL=file",
-		"GOBIN=" + root, "GOMODCACHE=" + home + "/modules", "GOPROXY=" + proxy, "GOSUMDB=off", "CGO_ENABLED=0", "GOFLAGS=-trimpath -modcacherw",
+		"URL=file://" + released(t, newVersion), "VERSION=v" + newVersion,
+		"GIT_CONFIG_GLOBAL=" + home + "/gitconfig", "GIT_ALLOW_PROTOCOL=file",
+		"GOBIN=" + root, "GOMODCACHE=" + home + "/modules", "GOPROXY=" + proxy,
+		"GOSUMDB=off", "CGO_ENABLED=0", "GOFLAGS=-trimpath -modcacherw",
 	}}
 	sh.run(t, documented(t, "install.md", `git config --global url."$URL".insteadOf https://github.com/lockstep-kafka/lockstep
 GOPRIVATE=github.com/lockstep-kafka go install github.com/lockstep-kafka/lockstep/cmd/lockstep@$VERSION`))
 	bare(t, root).works(t, read(t, repository, "deploy/lockstep.yaml"))
 
 	sh.dir = released(t, oldVersion)
-	require.Contains(t, sh.run(t, documented(t, "install.md", "go install ./cmd/lockstep")+` && "$GOBIN/lockstep" --version`), "lockstep v"+oldVersion+" (")
+	require.Contains(t, sh.run(t, documented(t, "install.md", "go install ./cmd/lockstep")+` && "$GOBIN/lockstep" --version`),
+		"lockstep v"+oldVersion+" (")
 }
 
 // The disk that `check` names is what the source's segments take, and what the destination's then take.

@@ -50,7 +50,8 @@ func (k *cluster) install(t *testing.T, values string) (notes string) {
 	write(t, k.dir+"/values.yaml", values)
 	k.run(t, `helm lint --strict new/dist/lockstep-*.tgz -f values.yaml
 		helm template lockstep new/dist/lockstep-*.tgz -f values.yaml | kubectl apply --server-side --dry-run=server --warnings-as-errors -f -`)
-	return k.run(t, "helm install lockstep new/dist/lockstep-*.tgz -f values.yaml --set shutdown.delaySeconds=0,minReadySeconds=0; "+rolledOut)
+	return k.run(t, "helm install lockstep new/dist/lockstep-*.tgz -f values.yaml --set shutdown.delaySeconds=0,minReadySeconds=0; "+
+		rolledOut)
 }
 
 func (k *cluster) testManifests(t *testing.T) {
@@ -98,14 +99,16 @@ func (k *cluster) testLockedDown(t *testing.T) {
 	token := rand.Text()
 	var reachable []string
 	for _, side := range []string{"source", "destination"} {
-		c := fakekafka.Start(t, kfake.Ports(reserve(t, 1).First), kfake.ClusterID(side), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "lockstep", side+"-password"),
+		c := fakekafka.Start(t, kfake.Ports(reserve(t, 1).First), kfake.ClusterID(side),
+			kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "lockstep", side+"-password"),
 			kfake.TLS(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, side, "127.0.0.1")}}), kfake.SeedTopics(1, "orders"))
 		reachable = append(reachable, c.ListenAddrs()...)
 		values = strings.Replace(values, side+".example:9093", c.ListenAddrs()[0], 1)
 	}
 	n := k.startNode(t, reachable)
 	k.run(t, `kubectl create secret generic lockstep-token --from-literal={read-token="$1",token="admin-$1"}
-		kubectl create secret generic kafka-login --from-literal={ca.crt="$2",source=source-password,destination=destination-password}`, token, string(ca.PEM))
+		kubectl create secret generic kafka-login --from-literal={ca.crt="$2",source=source-password,destination=destination-password}`,
+		token, string(ca.PEM))
 	k.install(t, values)
 	p := n.pod("lockstep-4")
 	eventually(t, func(c *assert.CollectT) {
@@ -117,7 +120,8 @@ func (k *cluster) testLockedDown(t *testing.T) {
 		k.run(t, "kubectl get netpol lockstep -o jsonpath='{.spec.policyTypes[*]}; {.spec.ingress[*].ports[*].port}; {.spec.egress[*].ports[*].port}'"))
 
 	// The test follows the ServiceMonitor as Prometheus would.
-	monitor := strings.Fields(k.run(t, `kubectl get servicemonitor lockstep -o go-template='{{range $k, $v := .spec.selector.matchLabels}}{{$k}}={{$v}},{{end}}{{.spec.jobLabel}}=lockstep
+	monitor := strings.Fields(k.run(t,
+		`kubectl get servicemonitor lockstep -o go-template='{{range $k, $v := .spec.selector.matchLabels}}{{$k}}={{$v}},{{end}}{{.spec.jobLabel}}=lockstep
 		{{range .spec.endpoints}}{{.port}} {{.path}} {{.authorization.credentials.name}}/{{.authorization.credentials.key}}{{end}}'`))
 	require.Equal(t, "lockstep-token/read-token", monitor[3])
 	port := k.run(t, `kubectl get service -l "$1" -o jsonpath="{.items[*].spec.ports[?(@.name=='$2')].targetPort}"`, monitor...)
@@ -139,7 +143,8 @@ func (k *cluster) testRollout(t *testing.T) {
 	for i := range 3 {
 		require.NoError(t, forward(t, ports.Addr(i), n.dial))
 	}
-	k.run(t, "ln -s old/dist; "+documented(t, "kubernetes.md", "helm install lockstep dist/lockstep-*.tgz -n lockstep --create-namespace -f values.yaml --wait"))
+	k.run(t, "ln -s old/dist; "+
+		documented(t, "kubernetes.md", "helm install lockstep dist/lockstep-*.tgz -n lockstep --create-namespace -f values.yaml --wait"))
 	mirrors(t, topic, ports.Addr(0), n.dial)
 	token := read(t, n.pod("lockstep-0").root, "admin/token")
 	endReaders := startReaders(t, ports.Addr(0), topic)
@@ -175,7 +180,9 @@ func (k *cluster) testRollout(t *testing.T) {
 	<-n.pod("lockstep-2").done
 	require.Contains(t, read(t, n.log), "typo")
 	k.run(t, "helm rollback lockstep --wait; "+rolledOut)
-	require.Equal(t, []string{"stop lockstep-2", "exit-0 lockstep-2", "start lockstep-2", "exit-1 lockstep-2", "start lockstep-2", "ready lockstep-2"}, n.history())
+	require.Equal(t, []string{
+		"stop lockstep-2", "exit-0 lockstep-2", "start lockstep-2", "exit-1 lockstep-2", "start lockstep-2", "ready lockstep-2",
+	}, n.history())
 
 	require.NoError(t, knocking())
 	dialled, refused := n.connections()
@@ -202,10 +209,13 @@ func startReaders(t *testing.T, bootstrap, topic string) (end func()) {
 	for i, r := range readers {
 		began := sync.OnceFunc(func() { reading.Add(1) })
 		g.Go(func() (err error) {
-			results[i], err = r.Read(t.Context(), clients.Read{Bootstrap: bootstrap, Topic: topic, Follow: true, Timeout: 3 * patience, Each: func(rec oracle.Rec) bool {
-				began()
-				return string(rec.Value) == "last"
-			}})
+			results[i], err = r.Read(t.Context(), clients.Read{
+				Bootstrap: bootstrap, Topic: topic,
+				Follow: true, Timeout: 3 * patience, Each: func(rec oracle.Rec) bool {
+					began()
+					return string(rec.Value) == "last"
+				},
+			})
 			return err
 		})
 	}
@@ -235,7 +245,9 @@ func startWriters(t *testing.T, bootstrap string) (end func()) {
 			acks, output, err = load.Acks()
 			require.NoError(c, err)
 			for _, name := range []string{"-java-", "-rdkafka-"} {
-				require.True(c, slices.ContainsFunc(acks, func(a clients.Ack) bool { return a.At.After(since) && strings.Contains(a.Client, name) }), output)
+				require.True(c, slices.ContainsFunc(acks, func(a clients.Ack) bool {
+					return a.At.After(since) && strings.Contains(a.Client, name)
+				}), output)
 			}
 		})
 		return acks
@@ -275,7 +287,8 @@ func TestChartRefusesMistakes(t *testing.T) {
 		sh.refuses(t, "helm template lockstep -f examples/in-cluster.yaml "+flag, why)
 	}
 	sh.refuses(t, "helm template lockstep --set image.repository=a", "Name your two clusters")
-	sh.refuses(t, "helm template lockstep --set 'image.repository=a,config.destination.bootstrap={a:9092},config.mirrors[0].name=dc1'", "dc1 needs a source")
+	sh.refuses(t, "helm template lockstep --set 'image.repository=a,config.destination.bootstrap={a:9092},config.mirrors[0].name=dc1'",
+		"dc1 needs a source")
 	sh.refuses(t, "helm template lockstep -f examples/two-sites.yaml --set site=elsewhere", "not the name of one of config.clusters")
 }
 
@@ -283,7 +296,8 @@ func TestChartRefusesMistakes(t *testing.T) {
 func TestChartAtTwoSites(t *testing.T) {
 	sh := shell{dir: filepath.Join(repository, "deploy/helm"), env: []string{"KUBECONFIG=/dev/null"}}
 	render := func(site, template string) string {
-		return sh.run(t, `helm template lockstep -f examples/two-sites.yaml --set "site=$1" --show-only "templates/$2.yaml"`, site, template)
+		return sh.run(t, `helm template lockstep -f examples/two-sites.yaml --set "site=$1" --show-only "templates/$2.yaml"`,
+			site, template)
 	}
 	var file struct{ Data map[string]string }
 	require.NoError(t, yaml.Unmarshal([]byte(render("primary", "configmap")), &file))
@@ -293,7 +307,8 @@ func TestChartAtTwoSites(t *testing.T) {
 	require.Equal(t, "0.0.0.0:9645", c.Admin.HealthAddress)
 	require.Equal(t, render("primary", "configmap"), render("standby", "configmap"))
 	for _, site := range []string{"primary", "standby"} {
-		require.Regexp(t, `LOCKSTEP_INSTANCE_ID\s+value: "`+site+`\..*\s+- name: LOCKSTEP_SITE\s+value: "`+site+`"`, render(site, "statefulset"))
+		require.Regexp(t, `LOCKSTEP_INSTANCE_ID\s+value: "`+site+`\..*\s+- name: LOCKSTEP_SITE\s+value: "`+site+`"`,
+			render(site, "statefulset"))
 	}
 	require.Contains(t, render("primary", "service"), "port: 9645")
 	require.NotContains(t, render("primary", "service"), "9644")

@@ -39,10 +39,13 @@ func boot(t *testing.T, init string) *machine {
 	shell{dir: m.root}.run(t, `tar -xf "$1/root.tar" --numeric-owner`, cache)
 	m.network, err = newNetwork(t, brokers(t))
 	require.NoError(t, err)
-	args := []string{m.root, fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), m.network.file.Fd()), released(t, oldVersion), released(t, newVersion)}
+	args := []string{
+		m.root, fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), m.network.file.Fd()), released(t, oldVersion), released(t, newVersion),
+	}
 	nspawn := shell{}.daemon(t, "console", `for group in "${@:5}"; do echo $$ > "$group/cgroup.procs"; done
 		exec systemd-nspawn -D "$1" --network-namespace-path "$2" --bind-ro "$3:/mnt/old" --bind-ro "$4:/mnt/new" --machine "lockstep-$$" \
-		--register=no --keep-unit --link-journal=no --resolv-conf=off --console=read-only --kill-signal=SIGKILL `+init, append(args, controlGroups(t)...)...)
+		--register=no --keep-unit --link-journal=no --resolv-conf=off --console=read-only --kill-signal=SIGKILL `+init,
+		append(args, controlGroups(t)...)...)
 	t.Cleanup(func() { _ = nspawn.Stop(time.Minute) })
 
 	// No command may run before the first process has changed its root, or it would act on the host.
@@ -54,7 +57,10 @@ func boot(t *testing.T, init string) *machine {
 		for pid := range strings.FieldsSeq(children) {
 			status, _ := os.ReadFile("/proc/" + pid + "/status")
 			if its, err := os.Stat("/proc/" + pid + "/root"); err == nil && os.SameFile(root, its) && regexp.MustCompile(`NSpid:.*\t1\n`).Match(status) {
-				m.prefix = []string{"nsenter", "--target", pid, "--all", "--root", "--wd", "env", "-i", "HOME=/root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin"}
+				m.prefix = []string{
+					"nsenter", "--target", pid, "--all", "--root", "--wd", "env",
+					"-i", "HOME=/root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin",
+				}
 				return true
 			}
 		}

@@ -204,7 +204,8 @@ func (n *node) mount(ctx context.Context, p *pod) (err error) {
 		}
 		for key, data := range secret.Data {
 			path := filepath.Join(dirs[v.Name], key)
-			err = errors.Join(err, writeFile(path, string(data), v.Secret.DefaultMode), os.Chown(path, 0, int(p.Spec.SecurityContext.FSGroup)))
+			err = errors.Join(err, writeFile(path, string(data), v.Secret.DefaultMode),
+				os.Chown(path, 0, int(p.Spec.SecurityContext.FSGroup)))
 		}
 	}
 	return err

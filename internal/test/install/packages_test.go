@@ -77,7 +77,8 @@ func TestAPK(t *testing.T) {
 
 func TestUnitWithoutPackage(t *testing.T) {
 	m, topic := bootSystemd(t), sourceTopic(t)
-	m.run(t, "cd /opt; tar -xzf /mnt/new/dist/*_linux_amd64.tar.gz; cd lockstep*; "+documented(t, "install.md", `install lockstep /usr/local/bin/lockstep
+	m.run(t, "cd /opt; tar -xzf /mnt/new/dist/*_linux_amd64.tar.gz; cd lockstep*; "+
+		documented(t, "install.md", `install lockstep /usr/local/bin/lockstep
 install -D -m 644 lockstep.yaml /etc/lockstep/lockstep.yaml
 install -m 644 lockstep.service /etc/systemd/system/lockstep.service`))
 	write(t, m.root+configFile, enterClusters(t, read(t, m.root, configFile)))
@@ -95,7 +96,8 @@ func (w way) test(t *testing.T, m *machine) {
 		COMP_WORDS=(lockstep ser) COMP_CWORD=1 COMP_LINE='lockstep ser' COMP_POINT=12; __start_lockstep 2>/dev/null; echo "${COMPREPLY[@]}"`))
 
 	// The token shows that the service can read a secret of its group.
-	edited := strings.Replace(enterClusters(t, read(t, m.root, configFile)), "\nadmin:\n", "\nadmin:\n  token_file: /etc/lockstep/token\n", 1)
+	edited := strings.Replace(enterClusters(t, read(t, m.root, configFile)), "\nadmin:\n", "\nadmin:\n  token_file: /etc/lockstep/token\n",
+		1)
 	write(t, m.root+configFile, edited)
 	m.run(t, `cd /etc/lockstep; echo "$1" > token; chgrp lockstep token; chmod 640 token; lockstep check
 		echo LOCKSTEP_INSTANCE_ID=from-the-file > instance.env; `+w.start, rand.Text())

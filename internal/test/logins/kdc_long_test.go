@@ -34,11 +34,17 @@ func TestTicketsWithOrdinaryFiles(t *testing.T) {
 	part, err := keys.Marshal()
 	require.NoError(t, err)
 
-	dir := filepath.Dir(write(t, "crypto-policies", "[libdefaults]\npermitted_enctypes = aes256-cts-hmac-sha384-192 aes128-cts-hmac-sha256-128 aes256-cts-hmac-sha1-96 aes128-cts-hmac-sha1-96\n"))
+	dir := filepath.Dir(write(t, "crypto-policies",
+		"[libdefaults]\npermitted_enctypes = aes256-cts-hmac-sha384-192 aes128-cts-hmac-sha256-128 aes256-cts-hmac-sha1-96 aes128-cts-hmac-sha1-96\n"))
 	require.NoError(t, os.Symlink(kdc.Config, filepath.Join(dir, "realm.conf")))
-	conf := write(t, "krb5.conf", "includedir "+dir+"/\n[libdefaults]\n dns_canonicalize_hostname = fallback\n ticket_lifetime = 24h\n renew_lifetime = 7d\n forwardable = true\n")
+	conf := write(t, "krb5.conf", "includedir "+dir+
+		"/\n[libdefaults]\n dns_canonicalize_hostname = fallback\n ticket_lifetime = 24h\n renew_lifetime = 7d\n forwardable = true\n")
 	for _, file := range []string{whole, write(t, "keytab", string(part))} {
-		m, err := brokerlogin.Mechanism(config.SASL{Mechanism: "GSSAPI", Username: "app", Kerberos: config.Kerberos{ConfigFile: conf, KeytabFile: file}})
+		m, err := brokerlogin.Mechanism(config.SASL{
+			Mechanism: "GSSAPI",
+			Username:  "app",
+			Kerberos:  config.Kerberos{ConfigFile: conf, KeytabFile: file},
+		})
 		require.NoError(t, err)
 		_, token, err := m.Authenticate(t.Context(), "broker.test:9092")
 		require.NoError(t, err, kdc.Log())

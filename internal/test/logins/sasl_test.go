@@ -38,29 +38,33 @@ func jaasFiles(t *testing.T, r reader) {
 		"one in line comments":          {"", "// KafkaClient { " + old + " };\n" + section(app), ok},
 		"an entry in a comment":         {"", section("/* " + old + " } */ " + app), ok},
 		"a comment before the brace":    {"", "KafkaClient // since May\n{ " + app + " };", ok},
-		"a comment with #":              {"", "# for the mirror\n" + section(app), result{ok.want, refused, "JAAS has no such comments, but their meaning is plain"}},
-		"on one line behind another":    {"", "KafkaServer { " + old + " }; KafkaClient { " + app + " };", ok},
-		"a name in quotes":              {"", `"KafkaClient" { ` + app + " };", ok},
-		"a longer name":                 {"", "old.KafkaClient { " + old + " };\n" + section(app), ok},
-		"only the broker's section":     {"", "KafkaServer { " + old + " };", no},
-		"two sections":                  {"", section(old) + section(app), no},
-		"two entries":                   {"", section(app + "\n" + strings.Replace(app, "app", "other", 1)), ok},
-		"an entry of another mechanism": {"", section("com.sun.security.auth.module.Krb5LoginModule optional doNotPrompt=true useKeyTab=true;\n" + app), ok},
-		"line ends of Windows":          {"", strings.ReplaceAll("// mirror\n"+section(app), "\n", "\r\n"), ok},
-		"UTF-8":                         {"", section(plain + `username="app" password="pä€";`), both("app pä€")},
-		"signs in a password":           {"", section(plain + `username="app" password="a/*b//c#};\"\\";`), both(`app a/*b//c#};"\`)},
-		"words without quotes":          {"", section(plain + `username=app.one password=s*c-r_e$t1;`), both("app.one s*c-r_e$t1")},
-		"a system property":             {"", section(plain + `username="${user.name}" password="a${/}b";`), both(me.Username + " a/b")},
-		"an unknown system property":    {"", section(plain + `username="app" password="${app.password}";`), no},
-		"no semicolon":                  {"", section(strings.TrimSuffix(app, ";")), no},
-		"the property wins":             {app, section(old), ok},
-		"a property with comments":      {"/* " + old + " */ " + app + " // mirror", "", ok},
-		"a property in single quotes":   {plain + `username='app' password='a"b';`, "", both(`app a"b`)},
-		"a property with escapes":       {plain + `username="app" password="a\\\\b\\"c\\101";`, "", both(`app a\b"cA`)},
-		"a property with ${}":           {plain + `username="app" password="${user.name}";`, "", both("app ${user.name}")},
-		"a property without quotes":     {plain + `username=app password=se.cret-1;`, "", both("app se.cret-1")},
-		"a property with two entries":   {app + " " + old, "", no},
-		"an option twice":               {plain + `username="old" username="app" password="secret";`, "", ok},
+		"a comment with #": {
+			"", "# for the mirror\n" + section(app), result{ok.want, refused, "JAAS has no such comments, but their meaning is plain"},
+		},
+		"on one line behind another": {"", "KafkaServer { " + old + " }; KafkaClient { " + app + " };", ok},
+		"a name in quotes":           {"", `"KafkaClient" { ` + app + " };", ok},
+		"a longer name":              {"", "old.KafkaClient { " + old + " };\n" + section(app), ok},
+		"only the broker's section":  {"", "KafkaServer { " + old + " };", no},
+		"two sections":               {"", section(old) + section(app), no},
+		"two entries":                {"", section(app + "\n" + strings.Replace(app, "app", "other", 1)), ok},
+		"an entry of another mechanism": {
+			"", section("com.sun.security.auth.module.Krb5LoginModule optional doNotPrompt=true useKeyTab=true;\n" + app), ok,
+		},
+		"line ends of Windows":        {"", strings.ReplaceAll("// mirror\n"+section(app), "\n", "\r\n"), ok},
+		"UTF-8":                       {"", section(plain + `username="app" password="pä€";`), both("app pä€")},
+		"signs in a password":         {"", section(plain + `username="app" password="a/*b//c#};\"\\";`), both(`app a/*b//c#};"\`)},
+		"words without quotes":        {"", section(plain + `username=app.one password=s*c-r_e$t1;`), both("app.one s*c-r_e$t1")},
+		"a system property":           {"", section(plain + `username="${user.name}" password="a${/}b";`), both(me.Username + " a/b")},
+		"an unknown system property":  {"", section(plain + `username="app" password="${app.password}";`), no},
+		"no semicolon":                {"", section(strings.TrimSuffix(app, ";")), no},
+		"the property wins":           {app, section(old), ok},
+		"a property with comments":    {"/* " + old + " */ " + app + " // mirror", "", ok},
+		"a property in single quotes": {plain + `username='app' password='a"b';`, "", both(`app a"b`)},
+		"a property with escapes":     {plain + `username="app" password="a\\\\b\\"c\\101";`, "", both(`app a\b"cA`)},
+		"a property with ${}":         {plain + `username="app" password="${user.name}";`, "", both("app ${user.name}")},
+		"a property without quotes":   {plain + `username=app password=se.cret-1;`, "", both("app se.cret-1")},
+		"a property with two entries": {app + " " + old, "", no},
+		"an option twice":             {plain + `username="old" username="app" password="secret";`, "", ok},
 	} {
 		t.Run(name, func(t *testing.T) {
 			lines := []string{"security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN"}
@@ -76,7 +80,8 @@ func jaasFiles(t *testing.T, r reader) {
 func oauthSecrets(t *testing.T, r reader) {
 	const secret, encode = "a+b/c=", "sasl.oauthbearer.header.urlencode=true"
 	part := func(json string) string { return base64.RawURLEncoding.EncodeToString([]byte(json)) }
-	token := part(`{"alg":"RS256"}`) + "." + part(fmt.Sprintf(`{"sub":"app","scope":"kafka","exp":%d}`, time.Now().Add(time.Hour).Unix())) + "." + part("signature")
+	token := part(`{"alg":"RS256"}`) + "." +
+		part(fmt.Sprintf(`{"sub":"app","scope":"kafka","exp":%d}`, time.Now().Add(time.Hour).Unix())) + "." + part("signature")
 	yes := both("a token")
 	for name, x := range map[string]struct {
 		wanted, line string // the secret as the endpoint wants it in the header
@@ -124,7 +129,11 @@ func krb5Files(t *testing.T, r reader) {
 		domains  = defaults + realms + "[domain_realm]\n"
 	)
 	dir := t.TempDir()
-	for name, content := range map[string]string{"realms.conf": realms, "crypto-policies": "[libdefaults]\npermitted_enctypes = aes\n", "realms.rpmsave": strings.Replace(realms, "kdc1", "old", 1)} {
+	for name, content := range map[string]string{
+		"realms.conf":     realms,
+		"crypto-policies": "[libdefaults]\npermitted_enctypes = aes\n",
+		"realms.rpmsave":  strings.Replace(realms, "kdc1", "old", 1),
+	} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
 	}
 	usual := both("A.TEST at kdc1.test, broker in A.TEST")
@@ -136,22 +145,34 @@ func krb5Files(t *testing.T, r reader) {
 	}{
 		"the least":                  {defaults + realms, usual},
 		"a value that is no boolean": {defaults + " dns_canonicalize_hostname = fallback\n qualify_shortname = \"\"\n" + realms, usual},
-		"other spellings":            {defaults + " renew_lifetime = 1 week\n forwardable = on\n preferred_preauth_types = 17, 16\n" + realms, usual},
-		"an included folder":         {"includedir " + dir + "/\n" + defaults, usual},
-		"an included file":           {"include " + dir + "/realms.conf\n" + defaults, usual},
+		"other spellings": {
+			defaults + " renew_lifetime = 1 week\n forwardable = on\n preferred_preauth_types = 17, 16\n" + realms, usual,
+		},
+		"an included folder": {"includedir " + dir + "/\n" + defaults, usual},
+		"an included file":   {"include " + dir + "/realms.conf\n" + defaults, usual},
 		"a folder that is missing": {"includedir " + dir + "/absent\n" + defaults + realms, result{
 			usual.want, refused, "a container often has only the main file",
 		}},
-		"a setting twice":        {defaults + " default_realm = B.TEST\n" + realms, usual},
-		"a section twice":        {defaults + realms + "[realms]\n B.TEST = {\n kdc = b.test\n }\n", usual},
-		"a realm twice":          {defaults + realms + " A.TEST = {\n kdc = kdc2.test:750\n }\n", result{two.want, usual.want, "MIT's library tries both too"}},
-		"two KDCs":               {defaults + strings.Replace(realms, " }", "  kdc = kdc2.test:750\n }", 1), two},
-		"two KDCs on a line":     {defaults + strings.Replace(realms, "kdc1.test", "kdc1.test kdc2.test:750", 1), two},
-		"values in quotes":       {strings.Replace(defaults, "A.TEST", `"A.TEST"`, 1) + strings.Replace(realms, "kdc1.test", `"kdc1.test"`, 1), usual},
-		"a brace on its line":    {defaults + strings.Replace(realms, "{", "\n {", 1), usual},
-		"braces in a realm":      {defaults + strings.Replace(realms, "{\n", "{\n auth_to_local_names = {\n kdc = nobody\n }\n auth_to_local = RULE:[1:$1@$0](.{2}@A)s/@.*//\n", 1), usual},
-		"braces in the defaults": {"[libdefaults]\n v4_name_convert = {\n host = {\n rcmd = host\n }\n }\n default_realm = A.TEST\n" + realms, usual},
-		"comments and Windows":   {strings.ReplaceAll("# one\n; two\n"+defaults+"#default_realm = B.TEST\n[logging]\n"+realms, "\n", "\r\n"), usual},
+		"a setting twice": {defaults + " default_realm = B.TEST\n" + realms, usual},
+		"a section twice": {defaults + realms + "[realms]\n B.TEST = {\n kdc = b.test\n }\n", usual},
+		"a realm twice": {
+			defaults + realms + " A.TEST = {\n kdc = kdc2.test:750\n }\n", result{two.want, usual.want, "MIT's library tries both too"},
+		},
+		"two KDCs":           {defaults + strings.Replace(realms, " }", "  kdc = kdc2.test:750\n }", 1), two},
+		"two KDCs on a line": {defaults + strings.Replace(realms, "kdc1.test", "kdc1.test kdc2.test:750", 1), two},
+		"values in quotes": {
+			strings.Replace(defaults, "A.TEST", `"A.TEST"`, 1) + strings.Replace(realms, "kdc1.test", `"kdc1.test"`, 1), usual,
+		},
+		"a brace on its line": {defaults + strings.Replace(realms, "{", "\n {", 1), usual},
+		"braces in a realm": {
+			defaults + strings.Replace(realms, "{\n", "{\n auth_to_local_names = {\n kdc = nobody\n }\n auth_to_local = RULE:[1:$1@$0](.{2}@A)s/@.*//\n", 1), usual,
+		},
+		"braces in the defaults": {
+			"[libdefaults]\n v4_name_convert = {\n host = {\n rcmd = host\n }\n }\n default_realm = A.TEST\n" + realms, usual,
+		},
+		"comments and Windows": {
+			strings.ReplaceAll("# one\n; two\n"+defaults+"#default_realm = B.TEST\n[logging]\n"+realms, "\n", "\r\n"), usual,
+		},
 		"a line that is broken":  {defaults + " forwardable\n" + realms, both(refused)},
 		"a host's realm":         {domains + " b1.kafka.test = B.TEST\n .kafka.test = C.TEST\n", elsewhere},
 		"a domain's realm":       {domains + " .test = C.TEST\n .kafka.test = B.TEST\n", elsewhere},

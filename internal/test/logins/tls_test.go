@@ -68,7 +68,12 @@ func named(common string, dns ...string) x509.Certificate {
 }
 
 // meet plays the other side of a handshake, and returns the subject that it was shown.
-func meet(t *testing.T, side func(net.Conn, *tls.Config) *tls.Conn, cfg *tls.Config, connect func(port int) error) (subject string, _ error) {
+func meet(
+	t *testing.T,
+	side func(net.Conn, *tls.Config) *tls.Conn,
+	cfg *tls.Config,
+	connect func(port int) error,
+) (subject string, _ error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -94,12 +99,17 @@ func meet(t *testing.T, side func(net.Conn, *tls.Config) *tls.Conn, cfg *tls.Con
 }
 
 func trustsBroker(t *testing.T, r reader, file, host string, broker tls.Certificate) error {
-	_, err := meet(t, tls.Server, &tls.Config{Certificates: []tls.Certificate{broker}}, func(port int) error { return r.dial(t, file, port, host) })
+	_, err := meet(t, tls.Server, &tls.Config{Certificates: []tls.Certificate{broker}}, func(port int) error {
+		return r.dial(t, file, port, host)
+	})
 	return err
 }
 
 func trustsClient(t *testing.T, r reader, file string, client tls.Certificate) error {
-	cfg := &tls.Config{InsecureSkipVerify: true, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &client, nil }}
+	cfg := &tls.Config{
+		InsecureSkipVerify:   true,
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &client, nil },
+	}
 	_, err := meet(t, tls.Client, cfg, func(port int) error { return r.accept(t, file, port) })
 	return err
 }
@@ -133,7 +143,10 @@ func truststores(t *testing.T, r reader) {
 	saved := func(content string) string { return location("truststore", write(t, "ca.pem", content), "") }
 	ca, company := text(t, "company.pem"), both("company broker")
 	withUses := func(uses string) string {
-		return string(pem.EncodeToMemory(&pem.Block{Type: "TRUSTED CERTIFICATE", Bytes: slices.Concat(pair(t, "company").Leaf.Raw, []byte(uses))}))
+		return string(pem.EncodeToMemory(&pem.Block{
+			Type:  "TRUSTED CERTIFICATE",
+			Bytes: slices.Concat(pair(t, "company").Leaf.Raw, []byte(uses)),
+		}))
 	}
 	const serverAuth = "\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x01"
 	for name, x := range map[string]struct {
@@ -168,7 +181,9 @@ func truststores(t *testing.T, r reader) {
 		"PEM joined without a line": {saved(strings.TrimSpace(ca) + text(t, "clients.pem")), result{
 			"company clients broker", company.want, "the file names both, and Kafka overlooks the second",
 		}},
-		"PEM in a property":       {"ssl.truststore.type=PEM\nssl.truststore.certificates=" + strings.ReplaceAll(ca, "\n", " \\\n"), company},
+		"PEM in a property": {
+			"ssl.truststore.type=PEM\nssl.truststore.certificates=" + strings.ReplaceAll(ca, "\n", " \\\n"), company,
+		},
 		"PEM with OpenSSL's uses": {saved(withUses("\x30\x0c\x30\x0a" + serverAuth)), company},
 		"PEM that OpenSSL rejects": {saved(withUses("\x30\x0c\xa0\x0a" + serverAuth)), result{
 			refused, company.want, "the file says that the authority must not be trusted, which Java doesn't read",
@@ -226,23 +241,28 @@ func keystores(t *testing.T, r reader) {
 		lines, trusting string
 		result
 	}{
-		"PKCS12 of OpenSSL 3":         {keystore("openssl.p12", "store-secret"), "", app},
-		"PKCS12 of OpenSSL 1":         {keystore("openssl-legacy.p12", "store-secret"), "", app},
-		"PKCS12 of Java 8":            {keystore("java8.p12", "store-secret"), "", app},
-		"PKCS12 in BER":               {location("keystore", inBER(t, "openssl.p12"), "store-secret"), "", app},
-		"PKCS12 with other ciphers":   {keystore("openssl-sha512.p12", "store-secret"), "", onlyHere("app")},
-		"PKCS12 without encryption":   {keystore("openssl-plain.p12", "store-secret"), "", result{app.want, "nobody", "Java overlooks a key that is not encrypted"}},
+		"PKCS12 of OpenSSL 3":       {keystore("openssl.p12", "store-secret"), "", app},
+		"PKCS12 of OpenSSL 1":       {keystore("openssl-legacy.p12", "store-secret"), "", app},
+		"PKCS12 of Java 8":          {keystore("java8.p12", "store-secret"), "", app},
+		"PKCS12 in BER":             {location("keystore", inBER(t, "openssl.p12"), "store-secret"), "", app},
+		"PKCS12 with other ciphers": {keystore("openssl-sha512.p12", "store-secret"), "", onlyHere("app")},
+		"PKCS12 without encryption": {
+			keystore("openssl-plain.p12", "store-secret"), "", result{app.want, "nobody", "Java overlooks a key that is not encrypted"},
+		},
 		"PKCS12 that has no password": {keystore("openssl-no-password.p12", ""), "", onlyHere("app")},
 		"PKCS12, wrong password":      {keystore("openssl.p12", "wrong"), "", both(refused)},
 		"the authority first":         {keystore("authority-first.p12", "store-secret"), "", app},
 		"JKS":                         {keystore("keystore.jks", "store-secret") + keyPassword, "", app},
 		"JKS, no password of the key": {keystore("keystore.jks", "store-secret"), "", both(refused)},
 		"JKS, wrong password":         {keystore("keystore.jks", "wrong") + keyPassword, "", both(refused)},
-		"JKS, password in Cyrillic":   {keystore("cyrillic.jks", `\u043f\u0430\u0440\u043e\u043b\u044c-\u043a\u043b\u044e\u0447\u0430`), "", app},
-		"JCEKS":                       {keystore("keystore.jceks", "store-secret") + keyPassword, "", app},
+		"JKS, password in Cyrillic": {
+			keystore("cyrillic.jks", `\u043f\u0430\u0440\u043e\u043b\u044c-\u043a\u043b\u044e\u0447\u0430`), "", app,
+		},
+		"JCEKS": {keystore("keystore.jceks", "store-secret") + keyPassword, "", app},
 		// The page "Mutual TLS authentication" of Amazon MSK has a JKS truststore without a password, and PKCS12 under the name .jks.
 		"as for Amazon MSK": {
-			location("keystore", write(t, "kafka.client.keystore.jks", text(t, "java8.p12")), "store-secret") + "\nssl.key.password=store-secret", "", app,
+			location("keystore", write(t, "kafka.client.keystore.jks", text(t, "java8.p12")), "store-secret") +
+				"\nssl.key.password=store-secret", "", app,
 		},
 		"a key of another authority":  {keystore("openssl.p12", "store-secret"), "clients", both("nobody")},
 		"two keys, the first issuer":  {keystore("two-issuers.p12", "store-secret"), "company", app},
@@ -253,7 +273,8 @@ func keystores(t *testing.T, r reader) {
 		"PEM":                   {saved("app.key", "app.pem"), "", app},
 		"PEM with the key last": {saved("app.pem", "app.key"), "", app},
 		"PEM in properties": {
-			"ssl.keystore.type=PEM\nssl.keystore.certificate.chain=" + continued("second.pem") + "ssl.keystore.key=" + continued("SHA1-3DES.key") + keyPassword, "clients", second,
+			"ssl.keystore.type=PEM\nssl.keystore.certificate.chain=" + continued("second.pem") +
+				"ssl.keystore.key=" + continued("SHA1-3DES.key") + keyPassword, "clients", second,
 		},
 		"PEM, SHA1-3DES":      {locked("SHA1-3DES.key"), "clients", second},
 		"PEM, MD5-DES":        {locked("MD5-DES.key"), "clients", second},
@@ -264,7 +285,11 @@ func keystores(t *testing.T, r reader) {
 		"PEM, wrong password": {locked("SHA1-3DES.key") + "2", "clients", both(refused)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			broker := &tls.Config{Certificates: []tls.Certificate{pair(t, "broker")}, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: x509.NewCertPool()}
+			broker := &tls.Config{
+				Certificates: []tls.Certificate{pair(t, "broker")},
+				ClientAuth:   tls.VerifyClientCertIfGiven,
+				ClientCAs:    x509.NewCertPool(),
+			}
 			broker.ClientCAs.AddCert(pair(t, cmp.Or(x.trusting, "company")).Leaf)
 			file := properties(t, truststore("truststore.jks", ""), x.lines)
 			subject, err := meet(t, tls.Server, broker, func(port int) error { return r.dial(t, file, port, "broker.test") })
@@ -288,11 +313,18 @@ func verdict(err error) string {
 func hostNames(t *testing.T, r reader) {
 	company := pair(t, "company")
 	by := func(c x509.Certificate) tls.Certificate { return issue(t, company, c) }
-	bound := issue(t, company, x509.Certificate{Subject: pkix.Name{CommonName: "bound"}, IsCA: true, PermittedDNSDomains: []string{"kafka.test"}})
+	bound := issue(t, company, x509.Certificate{
+		Subject:             pkix.Name{CommonName: "bound"},
+		IsCA:                true,
+		PermittedDNSDomains: []string{"kafka.test"},
+	})
 	withAddress, twoNames := named("b1.kafka.test"), x509.Certificate{}
 	withAddress.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
 	for _, name := range []string{"b1.kafka.test", "b2.kafka.test"} {
-		twoNames.Subject.ExtraNames = append(twoNames.Subject.ExtraNames, pkix.AttributeTypeAndValue{Type: asn1.ObjectIdentifier{2, 5, 4, 3}, Value: name})
+		twoNames.Subject.ExtraNames = append(twoNames.Subject.ExtraNames, pkix.AttributeTypeAndValue{
+			Type:  asn1.ObjectIdentifier{2, 5, 4, 3},
+			Value: name,
+		})
 	}
 	const off = "ssl.endpoint.identification.algorithm="
 	yes, no := both(trusted), both(refused)
@@ -325,10 +357,14 @@ func hostNames(t *testing.T, r reader) {
 		"no check":                         {by(named("x", "y")), "b1.kafka.test", off, yes},
 		"no check, at an address":          {by(named("x")), "127.0.0.1", off, yes},
 		"no check, another authority":      {issue(t, pair(t, "clients"), named("b1.kafka.test")), "b1.kafka.test", off, no},
-		"no check, expired":                {by(x509.Certificate{Subject: pkix.Name{CommonName: "x"}, NotAfter: time.Now().Add(-time.Hour)}), "x", off, no},
-		"none, another authority":          {issue(t, pair(t, "clients"), named("x")), "x", off + "none", no},
-		"none":                             {by(named("x")), "b1.kafka.test", off + "none", result{trusted, refused, "it is librdkafka's word for no check"}},
-		"the check by its name":            {by(named("x")), "b1.kafka.test", off + "HTTPS", no},
+		"no check, expired": {
+			by(x509.Certificate{Subject: pkix.Name{CommonName: "x"}, NotAfter: time.Now().Add(-time.Hour)}), "x", off, no,
+		},
+		"none, another authority": {issue(t, pair(t, "clients"), named("x")), "x", off + "none", no},
+		"none": {
+			by(named("x")), "b1.kafka.test", off + "none", result{trusted, refused, "it is librdkafka's word for no check"},
+		},
+		"the check by its name": {by(named("x")), "b1.kafka.test", off + "HTTPS", no},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := trustsBroker(t, r, properties(t, truststore("company.pem", ""), x.line), x.host, x.broker)
@@ -358,10 +394,18 @@ func chains(t *testing.T, r reader) {
 		"signed by a trusted leaf": {pair(t, "broker"), below(pair(t, "broker")), no},
 		"signed by another leaf":   {company, below(pair(t, "broker")), no},
 		"expired":                  {company, issue(t, company, x509.Certificate{Subject: subject, NotAfter: ago}), no},
-		"for servers only":         {company, issue(t, company, x509.Certificate{Subject: subject, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}), no},
-		"for signatures":           {company, issue(t, company, x509.Certificate{Subject: subject, KeyUsage: x509.KeyUsageDigitalSignature}), yes},
-		"not for signatures":       {company, issue(t, company, x509.Certificate{Subject: subject, KeyUsage: x509.KeyUsageKeyAgreement}), no},
-		"an expired authority":     {old, below(old), result{refused, trusted, "Java ignores the dates of what is in its truststore, and Go and OpenSSL don't"}},
+		"for servers only": {
+			company, issue(t, company, x509.Certificate{Subject: subject, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}), no,
+		},
+		"for signatures": {
+			company, issue(t, company, x509.Certificate{Subject: subject, KeyUsage: x509.KeyUsageDigitalSignature}), yes,
+		},
+		"not for signatures": {
+			company, issue(t, company, x509.Certificate{Subject: subject, KeyUsage: x509.KeyUsageKeyAgreement}), no,
+		},
+		"an expired authority": {
+			old, below(old), result{refused, trusted, "Java ignores the dates of what is in its truststore, and Go and OpenSSL don't"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			ca := write(t, "ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: x.ca.Leaf.Raw})))

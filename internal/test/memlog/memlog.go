@@ -45,7 +45,12 @@ func Marker(producer int64, commit bool) protocol.Batch {
 	if commit {
 		key = "\x00\x00\x00\x01"
 	}
-	return Batch{Records: []Record{{Key: key, Value: "\x00\x00\x00\x00\x00\x00"}}, Transactional: true, Producer: producer, Sequence: -1}.encode(control)
+	return Batch{
+		Records:       []Record{{Key: key, Value: "\x00\x00\x00\x00\x00\x00"}},
+		Transactional: true,
+		Producer:      producer,
+		Sequence:      -1,
+	}.encode(control)
 }
 
 func (b Batch) encode(attributes int16) protocol.Batch {

@@ -49,8 +49,10 @@ func Start(t testing.TB) *Browser {
 	require.NoError(t, err)
 	t.Cleanup(remove)
 	cmd := exec.Command("chromium", "--headless", "--remote-debugging-pipe", "--user-data-dir="+dir, "--hide-scrollbars", "--no-first-run",
-		"--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-extensions",
-		"--disable-lcd-text", "--font-render-hinting=none", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "about:blank")
+		"--disable-gpu", "--disable-quic", "--disable-background-networking",
+		"--disable-component-update", "--disable-sync", "--disable-extensions",
+		"--disable-lcd-text", "--font-render-hinting=none",
+		"--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "about:blank")
 	if os.Geteuid() == 0 {
 		cmd.Args = append(cmd.Args, "--no-sandbox") // Chromium refuses to run as root without it
 	}
@@ -124,7 +126,12 @@ func (b *Browser) Desktop() { b.screen(1280, 720, 1, "light") }
 func (b *Browser) Phone() { b.screen(390, 760, 2, "dark") }
 
 func (b *Browser) screen(width, height, scale int, colours string) {
-	b.Call("Emulation.setDeviceMetricsOverride", Params{"width": width, "height": height, "deviceScaleFactor": scale, "mobile": scale > 1}, nil)
+	b.Call("Emulation.setDeviceMetricsOverride", Params{
+		"width":             width,
+		"height":            height,
+		"deviceScaleFactor": scale,
+		"mobile":            scale > 1,
+	}, nil)
 	b.Call("Emulation.setEmulatedMedia", Params{"features": []Params{{"name": "prefers-color-scheme", "value": colours}}}, nil)
 }
 

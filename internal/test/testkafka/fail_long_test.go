@@ -23,7 +23,10 @@ func TestBrokerThatFails(t *testing.T) {
 		opts testkafka.Options
 		says string
 	}{
-		"bad setting": {testkafka.Options{Props: map[string]string{"log.retention.ms": "soon"}}, "Invalid value soon for configuration log.retention.ms"},
+		"bad setting": {
+			testkafka.Options{Props: map[string]string{"log.retention.ms": "soon"}},
+			"Invalid value soon for configuration log.retention.ms",
+		},
 		"port in use": {testkafka.Options{Listeners: []testkafka.Listener{
 			{Name: "OTHER", Listen: taken.Addr().String(), Advertised: taken.Addr().String()},
 		}}, "Address already in use"},

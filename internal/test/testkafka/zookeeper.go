@@ -65,7 +65,13 @@ func (c *Cluster) zooKeeperProps(id int, logs string) map[string]string {
 
 // prepareZooKeeper writes the settings of the node that stands in the controller's place.
 func (c *Cluster) prepareZooKeeper() error {
-	n := &node{id: ControllerID, dir: nodeDir(c.dir, ControllerID), main: "org.apache.zookeeper.server.quorum.QuorumPeerMain", addr: c.ports.Addr(0), jvm: c.jvm}
+	n := &node{
+		id:   ControllerID,
+		dir:  nodeDir(c.dir, ControllerID),
+		main: "org.apache.zookeeper.server.quorum.QuorumPeerMain",
+		addr: c.ports.Addr(0),
+		jvm:  c.jvm,
+	}
 	logs := c.LogDir(ControllerID)
 	if err := os.MkdirAll(logs, 0o755); err != nil {
 		return fmt.Errorf("data folder: %w", err)

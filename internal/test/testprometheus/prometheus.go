@@ -58,13 +58,17 @@ func Start(t testing.TB, target string) *Prometheus {
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
-	cmd := exec.Command("prometheus", "--config.file", filepath.Join(dir, "prometheus.yml"), "--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", ports.Addr(0))
+	cmd := exec.Command("prometheus", "--config.file", filepath.Join(dir, "prometheus.yml"),
+		"--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", ports.Addr(0))
 	log := filepath.Join(dir, "log")
 	process, err := testkafka.StartProcess(cmd, log)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = process.Kill() })
 	p := &Prometheus{t, "http://" + ports.Addr(0), time.Now()}
-	err = await.Poll{Every: 100 * time.Millisecond, Limit: 2 * time.Minute}.For(t.Context(), process.WhileAlive(func(context.Context) error {
+	err = await.Poll{
+		Every: 100 * time.Millisecond,
+		Limit: 2 * time.Minute,
+	}.For(t.Context(), process.WhileAlive(func(context.Context) error {
 		return p.get("alerts", nil, new(any))
 	}))
 	text, _ := os.ReadFile(log)

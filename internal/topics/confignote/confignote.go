@@ -148,7 +148,9 @@ func await(ctx context.Context, v *ledger.View, topic string) []string {
 		case t.Restored:
 			return t.Refused
 		case ctx.Err() != nil:
-			return []string{"topic " + topic + " still has the configs that mirroring needs; Lockstep goes on trying to give it the source's, and its log says what is in the way"}
+			return []string{
+				"topic " + topic + " still has the configs that mirroring needs; Lockstep goes on trying to give it the source's, and its log says what is in the way",
+			}
 		}
 		turn.Wait(ctx, changed)
 	}

@@ -62,5 +62,13 @@ func CopyOf(v *ledger.View, topic string) Copy {
 
 // Fate begins a note about the copy.
 func (c Copy) Fate(step Step) Fate {
-	return Fate{Topic: c.Topic, Mirror: c.Mirror, Step: step, At: time.Now().UTC(), Here: c.Here, Source: c.Source, Partitions: c.Partitions}
+	return Fate{
+		Topic:      c.Topic,
+		Mirror:     c.Mirror,
+		Step:       step,
+		At:         time.Now().UTC(),
+		Here:       c.Here,
+		Source:     c.Source,
+		Partitions: c.Partitions,
+	}
 }

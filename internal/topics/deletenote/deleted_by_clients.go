@@ -48,7 +48,9 @@ func Trimmed(v *ledger.View, topic string) time.Time { return witnessed(v, ofRec
 const ofACL = "acl:"
 
 func aclID(r ledger.ACL) string {
-	sum := sha256.Sum256([]byte(strings.Join([]string{r.Resource, r.Name, r.Pattern, r.Principal, r.Host, r.Operation, r.Permission}, "\x00")))
+	sum := sha256.Sum256([]byte(strings.Join([]string{
+		r.Resource, r.Name, r.Pattern, r.Principal, r.Host, r.Operation, r.Permission,
+	}, "\x00")))
 	return ofACL + hex.EncodeToString(sum[:16])
 }
 

@@ -45,13 +45,17 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 		return []switchover.Gate{g}
 	}
 	if ids := slices.DeleteFunc(wavenote.Dissenters(view, sel, time.Now()), func(id string) bool { return id == s.ID }); len(ids) > 0 {
-		return []switchover.Gate{switchover.Never(name, "instance "+switchover.Some(ids)+" has other waves in mirror "+sel.Mirror(), "give all instances the same file")}
+		return []switchover.Gate{
+			switchover.Never(name, "instance "+switchover.Some(ids)+" has other waves in mirror "+sel.Mirror(),
+				"give all instances the same file"),
+		}
 	}
 	// Such a wave would stay behind without clients, and keep its groups closed on the cluster that they go to.
 	if ending := slices.DeleteFunc(slices.Clone(view.Switched()), func(wave string) bool {
 		return wavenote.Whole(view, wave) != m.Mirror || !s.removed(wave) || len(s.Partitions(wave)) > 0
 	}); len(ending) > 0 {
-		return notYet("wave "+switchover.Some(ending)+" has left the file, and is still being removed from the ledger", "check again in a moment")
+		return notYet("wave "+switchover.Some(ending)+" has left the file, and is still being removed from the ledger",
+			"check again in a moment")
 	}
 	if len(sel.Waves()) == 0 && len(s.Siblings(m.Mirror)) == 0 {
 		return nil
@@ -77,9 +81,14 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	})
 	switch {
 	case len(coming) > 0:
-		return notYet("topic "+switchover.Some(slices.Sorted(maps.Keys(coming)))+" is still being assigned to its wave", "check again in a moment")
+		return notYet("topic "+switchover.Some(slices.Sorted(maps.Keys(coming)))+" is still being assigned to its wave",
+			"check again in a moment")
 	case len(stuck) > 0:
-		return []switchover.Gate{switchover.Object(name, "topic "+switchover.Some(slices.Sorted(maps.Keys(stuck)))+" is STOPPED, and has not been assigned to its new wave", "check again in a moment, or give it its former wave")}
+		return []switchover.Gate{
+			switchover.Object(name,
+				"topic "+switchover.Some(slices.Sorted(maps.Keys(stuck)))+" is STOPPED, and has not been assigned to its new wave",
+				"check again in a moment, or give it its former wave"),
+		}
 	}
 	return nil
 }
@@ -121,16 +130,23 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	inputs, coming := s.unreadyInputs(r, e)
 	found := slices.Concat(silent, s.conflicts(r, recent, true), inputs, s.conflicts(r, old, false))
 	if now.Sub(seen.Since) < leastWatch || seen.Since.IsZero() && len(seen.Uses) > 0 {
-		found = append(found, problem.Problem{Blocks: true, Cause: "the fronts have only just begun to watch, and may not have seen every group yet", Remedy: "check again in a moment"})
+		found = append(found, problem.Problem{
+			Blocks: true,
+			Cause:  "the fronts have only just begun to watch, and may not have seen every group yet",
+			Remedy: "check again in a moment",
+		})
 	}
 	if now.Sub(seen.Missed) < waves.Recent {
 		found = append(found, problem.Problem{
-			Cause:  fmt.Sprintf("the fronts have missed some of what their clients do, because an instance keeps at most %d uses of names", waves.MostUses),
+			Cause: fmt.Sprintf("the fronts have missed some of what their clients do, because an instance keeps at most %d uses of names",
+				waves.MostUses),
 			Remedy: "check the order yourself; a client that is on the wrong side gets an error",
 		})
 	}
 	if len(found) == 0 {
-		return []switchover.Gate{{Name: "order", Level: switchover.OK, Text: "no client is parted from what it writes or reads, " + watched(seen.Since, now)}}
+		return []switchover.Gate{
+			{Name: "order", Level: switchover.OK, Text: "no client is parted from what it writes or reads, " + watched(seen.Since, now)},
+		}
 	}
 	g := switchover.GateOf(found...)
 	lasts := len(recent) > 0 || len(silent) > 0 && !starting || !coming
@@ -205,7 +221,8 @@ func (s *Service) describeConflict(c waves.Conflict) string {
 	case c.Kind == waves.Joins:
 		return fmt.Sprintf("group %s would be split between %s and %s of %s", switchover.Quote(c.Name), who, clientName(c.With), other)
 	}
-	return fmt.Sprintf("transactional id %s would be split between %s and %s of %s", switchover.Quote(c.Name), who, clientName(c.With), other)
+	return fmt.Sprintf("transactional id %s would be split between %s and %s of %s",
+		switchover.Quote(c.Name), who, clientName(c.With), other)
 }
 
 func (s *Service) mend(r switchover.Move, c waves.Conflict) problem.Text {
@@ -246,12 +263,18 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 	}
 	slices.Sort(stuck)
 	if len(stuck) > 0 {
-		p := problem.Problem{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now"}
+		p := problem.Problem{
+			Blocks: true,
+			Cause:  "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now",
+		}
 		p.Advise("ask %s why", problem.Run("describe"))
 		found = append(found, p)
 	}
 	for _, topic := range replaced[:min(len(replaced), conflictsNamed)] {
-		p := problem.Problem{Blocks: true, Cause: "topic " + topic + " was deleted and created again, and the clients would get the copy of the old one"}
+		p := problem.Problem{
+			Blocks: true,
+			Cause:  "topic " + topic + " was deleted and created again, and the clients would get the copy of the old one",
+		}
 		p.Advise("%s mirrors the new one instead", problem.Run("delete --mirror", e.Topics[topic], "--topic", topic))
 		found = append(found, p)
 	}
@@ -285,5 +308,6 @@ func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []strin
 
 // Remain says that some waves are left, and how to move them.
 func (s *Service) Remain(waves []string) (cause string, remedy problem.Text) {
-	return "the clients of wave " + strings.Join(waves, ", ") + " are still on the source", problem.Say("switch each of them, beginning with %s", s.Towards(waves[0], sites.Second))
+	return "the clients of wave " + strings.Join(waves, ", ") + " are still on the source",
+		problem.Say("switch each of them, beginning with %s", s.Towards(waves[0], sites.Second))
 }

@@ -43,7 +43,8 @@ func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 		if err == nil {
 			carried = places
 		} else if !failing && ctx.Err() == nil {
-			s.Logger.Warn("the offsets of moved groups in the topics that stay are not copied now, so they would read more again after a failover", "mirror", mirror, "err", err)
+			s.Logger.Warn("the offsets of moved groups in the topics that stay are not copied now, so they would read more again after a failover",
+				"mirror", mirror, "err", err)
 		}
 		failing = err != nil
 	}
@@ -51,7 +52,9 @@ func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 
 // comesFirst reports whether this instance has the least id of those that live.
 func (s *Service) comesFirst() bool {
-	return s.View.Fresh() && !slices.ContainsFunc(s.View.Instances(), func(i *ledger.Instance) bool { return i.ID < s.ID && time.Now().Before(i.Lease) })
+	return s.View.Fresh() && !slices.ContainsFunc(s.View.Instances(), func(i *ledger.Instance) bool {
+		return i.ID < s.ID && time.Now().Before(i.Lease)
+	})
 }
 
 // awaitOutput waits until this half's copies have all that their source has now (R9).
@@ -61,7 +64,11 @@ func (s *Service) awaitOutput(ctx context.Context, mirror string) error {
 		return err
 	}
 	e := s.Forward().estate(s.Forward().families(), mirror, nil)
-	there, err := ends.Reading{Client: m.Source, Wanted: func(topic string, _ bool) bool { return e.Moved[e.Topics[topic]] }, Stable: true}.Read(ctx)
+	there, err := ends.Reading{
+		Client: m.Source,
+		Wanted: func(topic string, _ bool) bool { return e.Moved[e.Topics[topic]] },
+		Stable: true,
+	}.Read(ctx)
 	if err != nil {
 		return err
 	}

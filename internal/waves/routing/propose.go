@@ -28,7 +28,9 @@ type sleepers struct {
 func (s *Service) wholes(name string) ([]string, error) {
 	hasFront := func(m string) bool { return s.HasFront(m) || s.Front(m) != nil } // the ledger learns of this instance's a moment later
 	if name == "" {
-		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool { return s.IsWave(m) || !hasFront(m) }), nil
+		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool {
+			return s.IsWave(m) || !hasFront(m)
+		}), nil
 	}
 	m, err := s.Mirror(name)
 	if err != nil {
@@ -36,7 +38,11 @@ func (s *Service) wholes(name string) ([]string, error) {
 	}
 	name = m.Waves.Mirror()
 	if !hasFront(name) {
-		return nil, &control.Error{Kind: control.Refused, Cause: "no listener is a front of mirror " + name + ", so nothing sees its clients", Remedy: "add a listener with `switch: " + name + "`"}
+		return nil, &control.Error{
+			Kind:   control.Refused,
+			Cause:  "no listener is a front of mirror " + name + ", so nothing sees its clients",
+			Remedy: "add a listener with `switch: " + name + "`",
+		}
 	}
 	return []string{name}, nil
 }
@@ -96,10 +102,12 @@ func (s *Service) fill(ctx context.Context, p *switchover.Proposal) {
 		p.Since = p.At
 	}
 	if asleep.err != nil {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("readers that are asleep are missing, because the source did not tell its groups' offsets (%v)", asleep.err))
+		p.Warnings = append(p.Warnings,
+			fmt.Sprintf("readers that are asleep are missing, because the source did not tell its groups' offsets (%v)", asleep.err))
 	}
 	if p.At.Sub(seen.Missed) < waves.Memory {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("some clients are missing, because an instance keeps at most %d uses of names", waves.MostUses))
+		p.Warnings = append(p.Warnings,
+			fmt.Sprintf("some clients are missing, because an instance keeps at most %d uses of names", waves.MostUses))
 	}
 	unwatched, _ := s.unwatched(f, p.Mirror)
 	for _, silent := range unwatched {

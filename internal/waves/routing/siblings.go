@@ -67,7 +67,11 @@ func (s *Service) familiesOf(least int) (f families) {
 
 func topicOf(view *ledger.View, p *ledger.Partition) waves.Topic {
 	ids := view.TopicIDs(p.Topic)
-	return waves.Topic{Name: p.Topic, IDs: [][16]byte{p.Record.SourceTopicID, ids.Shown, ids.Own}, Follows: p.Desired() != epoch.StateStopped && p.Mark() == 0}
+	return waves.Topic{
+		Name:    p.Topic,
+		IDs:     [][16]byte{p.Record.SourceTopicID, ids.Shown, ids.Own},
+		Follows: p.Desired() != epoch.StateStopped && p.Mark() == 0,
+	}
 }
 
 func (f families) siblings(mirror string) (names []string) {

@@ -54,7 +54,12 @@ func (s *stored) seen() Seen {
 	for _, c := range s.Clients {
 		for kind, names := range c.Ages {
 			for name, age := range names {
-				out.Uses = append(out.Uses, waves.Use{Client: c.Client, Kind: kind, Name: name, Last: s.At.Add(-time.Duration(age) * time.Second)})
+				out.Uses = append(out.Uses, waves.Use{
+					Client: c.Client,
+					Kind:   kind,
+					Name:   name,
+					Last:   s.At.Add(-time.Duration(age) * time.Second),
+				})
 			}
 		}
 	}

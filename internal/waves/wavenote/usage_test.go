@@ -18,7 +18,10 @@ func TestANoteKeepsTheNewestUsesThatFit(t *testing.T) {
 	seen := Seen{Since: now.Add(-time.Hour)}
 	for i := range 2000 {
 		seen.Uses = append(seen.Uses, waves.Use{
-			Client: clients.Client{Front: "a", ID: "\"<\n", Host: "::1"}, Kind: waves.Joins, Name: fmt.Sprint(i, strings.Repeat("x", 1000)), Last: now.Add(-time.Duration(i) * time.Second),
+			Client: clients.Client{Front: "a", ID: "\"<\n", Host: "::1"},
+			Kind:   waves.Joins,
+			Name:   fmt.Sprint(i, strings.Repeat("x", 1000)),
+			Last:   now.Add(-time.Duration(i) * time.Second),
 		})
 	}
 	n := Note("one", seen, now)

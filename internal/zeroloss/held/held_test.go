@@ -69,10 +69,16 @@ func read(r kmsg.Request) (q Request) {
 
 func TestAProduceWaitsForItsFirstOffsetUntilItsOwnTimeout(t *testing.T) {
 	for version := range protocol.MaxVersion(protocol.KeyProduce) + 1 {
-		for _, waits := range []kmsg.ProduceResponseTopicPartition{{BaseOffset: 10}, {BaseOffset: -1, ErrorCode: kerr.DuplicateSequenceNumber.Code}} {
-			r := &kmsg.ProduceResponse{Version: version, Topics: []kmsg.ProduceResponseTopic{{Topic: "t", Partitions: []kmsg.ProduceResponseTopicPartition{
-				{BaseOffset: -1, ErrorCode: kerr.NotLeaderForPartition.Code}, {BaseOffset: 9}, waits, {Partition: 1, BaseOffset: 50},
-			}}}}
+		for _, waits := range []kmsg.ProduceResponseTopicPartition{
+			{BaseOffset: 10},
+			{BaseOffset: -1, ErrorCode: kerr.DuplicateSequenceNumber.Code},
+		} {
+			r := &kmsg.ProduceResponse{Version: version, Topics: []kmsg.ProduceResponseTopic{{
+				Topic: "t",
+				Partitions: []kmsg.ProduceResponseTopicPartition{
+					{BaseOffset: -1, ErrorCode: kerr.NotLeaderForPartition.Code}, {BaseOffset: 9}, waits, {Partition: 1, BaseOffset: 50},
+				},
+			}}}
 			require.Equal(t, 17*time.Second, hold(t, &marks{safe: 10, lag: time.Minute}, Request{Timeout: 17 * time.Second}, r))
 			var codes []int16
 			for _, p := range r.Topics[0].Partitions {
@@ -86,14 +92,18 @@ func TestAProduceWaitsForItsFirstOffsetUntilItsOwnTimeout(t *testing.T) {
 func TestWritesToAPartitionThatStandsStillAreRefusedBeforeTheAppend(t *testing.T) {
 	for version := range protocol.MaxVersion(protocol.KeyProduce) + 1 {
 		q := &kmsg.ProduceRequest{Version: version, Acks: 1, Topics: []kmsg.ProduceRequestTopic{{
-			Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("waits")}, {Partition: 1, Records: []byte("goes on")}},
+			Topic:      "t",
+			Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("waits")}, {Partition: 1, Records: []byte("goes on")}},
 		}}}
 		body, _ := Refuse(&marks{lag: timing.StandsAfter - 1}, version, q.AppendTo(nil))
 		require.Nil(t, body, "a broker still counts such a follower as in sync")
 		body, edit := Refuse(&marks{lag: timing.StandsAfter}, version, q.AppendTo(nil))
 		require.NotContains(t, string(body), "waits")
 		require.Contains(t, string(body), "goes on")
-		for from, to := range map[*kerr.Error]*kerr.Error{kerr.InvalidRecord: kerr.NotEnoughReplicas, kerr.TopicAuthorizationFailed: kerr.TopicAuthorizationFailed} {
+		for from, to := range map[*kerr.Error]*kerr.Error{
+			kerr.InvalidRecord:            kerr.NotEnoughReplicas,
+			kerr.TopicAuthorizationFailed: kerr.TopicAuthorizationFailed,
+		} {
 			r := &kmsg.ProduceResponse{Version: version, Topics: []kmsg.ProduceResponseTopic{{
 				Topic: "t", Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: from.Code}, {Partition: 1, BaseOffset: 7}},
 			}}}
@@ -133,8 +143,19 @@ func TestAFetchShowsALogThatEndsAtTheSafeOffset(t *testing.T) {
 	} {
 		for version := int16(4); version <= protocol.MaxVersion(protocol.KeyFetch); version++ {
 			part := kmsg.FetchResponseTopicPartition{HighWatermark: 50, LastStableOffset: c.stable, RecordBatches: records}
-			r := &kmsg.FetchResponse{Version: version, Topics: []kmsg.FetchResponseTopic{{Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{part}}}}
-			q := read(&kmsg.FetchRequest{Version: version, ReplicaID: -1, MaxWaitMillis: -1, MinBytes: -1, MaxBytes: -1, IsolationLevel: c.committed, SessionID: -1})
+			r := &kmsg.FetchResponse{
+				Version: version,
+				Topics:  []kmsg.FetchResponseTopic{{Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{part}}},
+			}
+			q := read(&kmsg.FetchRequest{
+				Version:        version,
+				ReplicaID:      -1,
+				MaxWaitMillis:  -1,
+				MinBytes:       -1,
+				MaxBytes:       -1,
+				IsolationLevel: c.committed,
+				SessionID:      -1,
+			})
 			require.Equal(t, c.waits, hold(t, &c.gate, q, r), name)
 			got := r.Topics[0].Partitions[0]
 			want := slices.Concat(batches[:c.gets]...)
@@ -152,7 +173,10 @@ func TestOtherPartitionsOfAFetchDontWaitForOneThatLags(t *testing.T) {
 	part := kmsg.FetchResponseTopicPartition{HighWatermark: 10, LastStableOffset: 10, RecordBatches: protocol.HoleBatch(0, 10, 0)}
 	other := part
 	other.Partition = 1
-	r := &kmsg.FetchResponse{Version: 11, Topics: []kmsg.FetchResponseTopic{{Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{part, other}}}}
+	r := &kmsg.FetchResponse{
+		Version: 11,
+		Topics:  []kmsg.FetchResponseTopic{{Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{part, other}}},
+	}
 	require.Zero(t, hold(t, &marks{lag: time.Second}, Request{}, r))
 	require.Empty(t, r.Topics[0].Partitions[0].RecordBatches)
 	require.Equal(t, other.RecordBatches, r.Topics[0].Partitions[1].RecordBatches)
@@ -181,7 +205,12 @@ func TestListOffsetsAnswersAsIfTheLogEndedAtTheSafeOffset(t *testing.T) {
 			q := read(&kmsg.ListOffsetsRequest{Version: version, IsolationLevel: c.committed, Topics: []kmsg.ListOffsetsRequestTopic{{
 				Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: c.asks}},
 			}}})
-			r := &kmsg.ListOffsetsResponse{Version: version, Topics: []kmsg.ListOffsetsResponseTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: c.has}}}}}
+			r := &kmsg.ListOffsetsResponse{
+				Version: version,
+				Topics: []kmsg.ListOffsetsResponseTopic{
+					{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: c.has}}},
+				},
+			}
 			require.Equal(t, c.waits, hold(t, &c.gate, q, r), name)
 			got := r.Topics[0].Partitions[0]
 			if c.answer == fails {
@@ -192,8 +221,14 @@ func TestListOffsetsAnswersAsIfTheLogEndedAtTheSafeOffset(t *testing.T) {
 			}
 		}
 	}
-	q := read(&kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latest}}}}})
-	r := &kmsg.ListOffsetsResponse{Topics: []kmsg.ListOffsetsResponseTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{OldStyleOffsets: []int64{20}}}}}}
+	q := read(&kmsg.ListOffsetsRequest{
+		Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latest}}}},
+	})
+	r := &kmsg.ListOffsetsResponse{
+		Topics: []kmsg.ListOffsetsResponseTopic{
+			{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{OldStyleOffsets: []int64{20}}}},
+		},
+	}
 	hold(t, &lagging, q, r)
 	require.Equal(t, []int64{10}, r.Topics[0].Partitions[0].OldStyleOffsets)
 }
@@ -205,18 +240,36 @@ func TestAShareFetchAcquiresOnlyWhatIsSafe(t *testing.T) {
 			gets []acquired
 			rest []acquired
 		}{
-			{marks{}, nil, []acquired{{FirstOffset: 2, LastOffset: 4}, {FirstOffset: 8, LastOffset: 22}, {FirstOffset: 24, LastOffset: 29}}},
-			{marks{safe: 25}, []acquired{{FirstOffset: 2, LastOffset: 4}, {FirstOffset: 8, LastOffset: 19}}, []acquired{{FirstOffset: 20, LastOffset: 22}, {FirstOffset: 24, LastOffset: 29}}},
+			{
+				marks{},
+				nil,
+				[]acquired{{FirstOffset: 2, LastOffset: 4}, {FirstOffset: 8, LastOffset: 22}, {FirstOffset: 24, LastOffset: 29}},
+			},
+			{
+				marks{safe: 25},
+				[]acquired{{FirstOffset: 2, LastOffset: 4}, {FirstOffset: 8, LastOffset: 19}},
+				[]acquired{{FirstOffset: 20, LastOffset: 22}, {FirstOffset: 24, LastOffset: 29}},
+			},
 		} {
 			records := slices.Concat(protocol.HoleBatch(0, 10, 0), protocol.HoleBatch(10, 20, 0), protocol.HoleBatch(20, 30, 0))
 			part := kmsg.ShareFetchResponseTopicPartition{
-				Records: records, AcquiredRecords: []acquired{{FirstOffset: 2, LastOffset: 4}, {FirstOffset: 8, LastOffset: 22}, {FirstOffset: 24, LastOffset: 29}},
+				Records: records,
+				AcquiredRecords: []acquired{
+					{FirstOffset: 2, LastOffset: 4},
+					{FirstOffset: 8, LastOffset: 22},
+					{FirstOffset: 24, LastOffset: 29},
+				},
 			}
 			other := part
 			other.Partition = 1
-			r := &kmsg.ShareFetchResponse{Version: version, Topics: []kmsg.ShareFetchResponseTopic{{Partitions: []kmsg.ShareFetchResponseTopicPartition{part, other}}}}
+			r := &kmsg.ShareFetchResponse{
+				Version: version,
+				Topics:  []kmsg.ShareFetchResponseTopic{{Partitions: []kmsg.ShareFetchResponseTopicPartition{part, other}}},
+			}
 			var withheld []acquired
-			require.Equal(t, sharePatience, hold(t, &c.gate, Request{Withheld: func(w Withheld) { withheld = append(withheld, w.Ranges...) }}, r))
+			require.Equal(t, sharePatience, hold(t, &c.gate, Request{
+				Withheld: func(w Withheld) { withheld = append(withheld, w.Ranges...) },
+			}, r))
 			require.Equal(t, c.rest, withheld)
 			got := r.Topics[0].Partitions
 			require.ElementsMatch(t, c.gets, got[0].AcquiredRecords)

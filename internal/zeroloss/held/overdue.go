@@ -83,7 +83,14 @@ func (a *Answer) eachAcknowledged(r *kmsg.ProduceResponse, f func(*kmsg.ProduceR
 		for i, p := range t.Partitions {
 			if h := sent[place{topic, p.Partition}]; h != nil && (p.ErrorCode == 0 || p.ErrorCode == kerr.DuplicateSequenceNumber.Code) {
 				b := h.Batch()
-				f(&t.Partitions[i], overdue.Batch{Stream: streamOf(h), Owner: h.Owner, Epoch: b.ProducerEpoch(), Sequence: b.BaseSequence(), Offset: p.BaseOffset, Sum: sumOf(b)})
+				f(&t.Partitions[i], overdue.Batch{
+					Stream:   streamOf(h),
+					Owner:    h.Owner,
+					Epoch:    b.ProducerEpoch(),
+					Sequence: b.BaseSequence(),
+					Offset:   p.BaseOffset,
+					Sum:      sumOf(b),
+				})
 			}
 		}
 	}

@@ -22,7 +22,9 @@ func TestAllPartitionsOfAFailedRequestAreOverdueUntilTheProducerGoesOn(t *testin
 			r := &kmsg.ProduceResponse{Version: 7, Topics: []kmsg.ProduceResponseTopic{{
 				Topic: "t", Partitions: append(others, kmsg.ProduceResponseTopicPartition{Partition: 1, BaseOffset: offset}),
 			}}}
-			hold(t, gate, Request{Headers: []Header{{Topic: ledger.HashTopic([]byte("t")), Partition: 1, Bytes: [protocol.BatchHeaderSize]byte(b)}}}, r)
+			hold(t, gate, Request{
+				Headers: []Header{{Topic: ledger.HashTopic([]byte("t")), Partition: 1, Bytes: [protocol.BatchHeaderSize]byte(b)}},
+			}, r)
 			return kerr.ErrorForCode(r.Topics[0].Partitions[len(others)].ErrorCode)
 		}
 		require.NoError(t, write("a", 3, 10, neighbour))

@@ -104,5 +104,9 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 // appended reports whether the broker has a batch under the sequence number of a partition's records.
 func appended(g zeroloss.Gate, topic ledger.TopicHash, p kmsg.ProduceRequestTopicPartition) bool {
 	b, _, err := protocol.NextBatch(p.Records)
-	return err == nil && g.Overdue().Has(overdue.Stream{Producer: b.ProducerID(), Topic: uint64(topic), Partition: p.Partition}, b.ProducerEpoch(), b.BaseSequence())
+	return err == nil && g.Overdue().Has(overdue.Stream{
+		Producer:  b.ProducerID(),
+		Topic:     uint64(topic),
+		Partition: p.Partition,
+	}, b.ProducerEpoch(), b.BaseSequence())
 }

@@ -212,7 +212,10 @@ func decodeFrom(batches []byte, next int64) (records []placed, _ error) {
 		r := placed{at: b.NextOffset()}
 		if b.NumRecords() == 1 && !b.IsControl() { // no other batch is Lockstep's
 			var newer error
-			err = protocol.Records(b, func(v protocol.RecordView) bool { r.record, newer = decode(v.Value); return false })
+			err = protocol.Records(b, func(v protocol.RecordView) bool {
+				r.record, newer = decode(v.Value)
+				return false
+			})
 			err = errors.Join(err, newer)
 			if err != nil {
 				return nil, err

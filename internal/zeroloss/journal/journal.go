@@ -66,7 +66,14 @@ func New(o Options) *Journal {
 	if o.SnapshotEvery == 0 {
 		o.SnapshotEvery = 10_000
 	}
-	return &Journal{o: o, writes: make(chan *write), hurried: make(chan struct{}, 1), state: &zeroloss.State{}, moved: make(chan struct{}), stirred: make(chan struct{})}
+	return &Journal{
+		o:       o,
+		writes:  make(chan *write),
+		hurried: make(chan struct{}, 1),
+		state:   &zeroloss.State{},
+		moved:   make(chan struct{}),
+		stirred: make(chan struct{}),
+	}
 }
 
 // Run creates the topic if it is missing, and follows it until ctx ends. It may be called again after that.

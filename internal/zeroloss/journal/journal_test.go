@@ -23,7 +23,12 @@ import (
 )
 
 func open(t *bubble.T, c *kfake.Cluster, more ...kgo.Opt) *Journal {
-	j := New(Options{Client: fakekafka.Options(t, c.ListenAddrs(), more...), Logger: slog.New(slog.DiscardHandler), Changed: func() {}, SnapshotEvery: 10})
+	j := New(Options{
+		Client:        fakekafka.Options(t, c.ListenAddrs(), more...),
+		Logger:        slog.New(slog.DiscardHandler),
+		Changed:       func() {},
+		SnapshotEvery: 10,
+	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { _ = j.Run(ctx) })
@@ -131,7 +136,11 @@ func TestGarbageIsSkippedAndALaterFormatIsNot(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	seed, err := record{Entries: []zeroloss.Entry{claim(), mark(5), {Begin: &zeroloss.Begin{Terms: zeroloss.Terms{Topics: []string{"("}}, Behind: map[string]int32{"a": 2}}}}}.encode()
+	seed, err := record{
+		Entries: []zeroloss.Entry{
+			claim(), mark(5), {Begin: &zeroloss.Begin{Terms: zeroloss.Terms{Topics: []string{"("}}, Behind: map[string]int32{"a": 2}}},
+		},
+	}.encode()
 	require.NoError(f, err)
 	f.Add(seed)
 	f.Add([]byte(`{"v":1,"state":{"at":1,"fronts":{"f":{}}},"entries":[{"gone":{"front":"f"}},{"word":{}},{"close":true}]}`))

@@ -103,7 +103,9 @@ func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = -1
 	req.TimeoutMillis = int32(requestLimit.Milliseconds())
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: Topic, TopicID: l.target.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batchOf(value)}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: Topic, TopicID: l.target.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batchOf(value)}}},
+	}
 	resp, err := req.RequestWith(ctx, l.broker)
 	if err != nil {
 		return 0, err
@@ -161,8 +163,13 @@ func create(ctx context.Context, cl *kgo.Client, replicas, brokers int) (err err
 	inSync := strconv.Itoa(replicas/3 + 1)
 	for _, configs := range []map[string]*string{
 		{
-			"cleanup.policy": new("delete"), "min.insync.replicas": &inSync, "unclean.leader.election.enable": new("false"),
-			"retention.ms": new("-1"), "retention.bytes": new("-1"), "segment.bytes": new(strconv.Itoa(64 << 20)), "max.message.bytes": new(strconv.Itoa(8 << 20)),
+			"cleanup.policy":                 new("delete"),
+			"min.insync.replicas":            &inSync,
+			"unclean.leader.election.enable": new("false"),
+			"retention.ms":                   new("-1"),
+			"retention.bytes":                new("-1"),
+			"segment.bytes":                  new(strconv.Itoa(64 << 20)),
+			"max.message.bytes":              new(strconv.Itoa(8 << 20)),
 		},
 		{"cleanup.policy": new("delete"), "min.insync.replicas": &inSync},
 	} {

@@ -42,7 +42,10 @@ func (k *Keeper) watchSettings(ctx context.Context) {
 		k.journal.Read(func(s *zeroloss.State) {
 			topics = slices.DeleteFunc(slices.Collect(maps.Keys(s.Parts)), func(topic string) bool { return !s.Covers(topic) })
 		})
-		unknown := func(topic string) bool { _, ok := known.copies[topic]; return !ok && k.o.Destination.Topic(topic) }
+		unknown := func(topic string) bool {
+			_, ok := known.copies[topic]
+			return !ok && k.o.Destination.Topic(topic)
+		}
 		if len(topics) == 0 || time.Since(asked) < settingsEvery && !slices.ContainsFunc(topics, unknown) {
 			continue
 		}
@@ -118,5 +121,6 @@ func (k *Keeper) warnOfSettings(t zeroloss.Topic, found *verdict.Findings) {
 }
 
 func forbidUnclean(cluster string) string {
-	return "Set " + replication.UncleanKey + "=false on cluster " + cluster + ", as the brokers' default and for any topic that has its own value."
+	return "Set " + replication.UncleanKey + "=false on cluster " + cluster +
+		", as the brokers' default and for any topic that has its own value."
 }

@@ -32,7 +32,9 @@ func (k *Keeper) keepJournal(ctx context.Context) {
 	for ctx.Err() == nil {
 		stirred := k.journal.Stirred()
 		there := k.o.Destination.SwitchChanged()
-		for _, step := range []func(context.Context) error{u.giveWord, u.promiseAndBegin, u.callRoll, u.dropCopied, u.dropDeleted, u.dropBounds} {
+		for _, step := range []func(context.Context) error{
+			u.giveWord, u.promiseAndBegin, u.callRoll, u.dropCopied, u.dropDeleted, u.dropBounds,
+		} {
 			if k.journal.Err() != nil {
 				break
 			}
@@ -226,7 +228,10 @@ func (u *upkeep) dropDeleted(ctx context.Context) error {
 		return nil
 	}
 	found, err := u.list(ctx, func(string) bool { return true })
-	topics = slices.DeleteFunc(topics, func(name string) bool { _, ok := found[name]; return ok })
+	topics = slices.DeleteFunc(topics, func(name string) bool {
+		_, ok := found[name]
+		return ok
+	})
 	if err != nil || len(topics) == 0 {
 		return err
 	}

@@ -33,7 +33,12 @@ func TestTheJournalKeepsWhatACurrentViewHas(t *testing.T) {
 			require.NoError(t, err)
 			value, err := entry.Encode()
 			require.NoError(t, err)
-			require.NoError(t, other.ProduceSync(ctx, &kgo.Record{Topic: ledger.Topic, Partition: k.LedgerPartition(), Key: []byte(key), Value: value}).FirstErr())
+			require.NoError(t, other.ProduceSync(ctx, &kgo.Record{
+				Topic:     ledger.Topic,
+				Partition: k.LedgerPartition(),
+				Key:       []byte(key),
+				Value:     value,
+			}).FirstErr())
 		}
 		view := ledger.NewView(ledger.ViewOptions{Client: opts, Logger: quiet})
 		var running sync.WaitGroup

@@ -217,7 +217,10 @@ func (k *Keeper) Run(ctx context.Context) (err error) {
 		}
 		during, cancel := context.WithCancel(ctx)
 		var wg sync.WaitGroup
-		wg.Go(func() { defer cancel(); err = k.journal.Run(during) })
+		wg.Go(func() {
+			defer cancel()
+			err = k.journal.Run(during)
+		})
 		for _, f := range []func(context.Context){
 			k.sendAsks, k.findNames, k.keepJournal, k.keepTransactions, k.watchSettings, k.tellOverdue, k.hearOverdue,
 			k.keepBound, k.followBounds, k.syncJournal, k.syncLedger,

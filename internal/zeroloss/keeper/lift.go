@@ -76,14 +76,21 @@ type LiftedCluster struct {
 func Lift(ctx context.Context, keepers []*Keeper, r LiftRequest) (*LiftReport, error) {
 	switch {
 	case r.ForMillis < 0 || r.ForMillis > LongestLift.Milliseconds():
-		return nil, &control.Error{Kind: control.BadRequest, Cause: "--for is out of range", Remedy: "choose at most " + LongestLift.String()}
+		return nil, &control.Error{
+			Kind:   control.BadRequest,
+			Cause:  "--for is out of range",
+			Remedy: "choose at most " + LongestLift.String(),
+		}
 	case r.End && r.ForMillis > 0:
 		return nil, &control.Error{Kind: control.BadRequest, Cause: "--end takes back what --for asks for", Remedy: "give only one of them"}
 	case !slices.ContainsFunc(keepers, (*Keeper).Active):
 		return nil, control.Error{Kind: control.Refused, Cause: "there is no hold, because the mirror has no zero_loss"}.Advise(
 			"%s says why clients wait", problem.Run("status"))
 	}
-	keepers = slices.DeleteFunc(slices.Clone(keepers), func(k *Keeper) bool { leaving, _ := k.leaving(); return leaving })
+	keepers = slices.DeleteFunc(slices.Clone(keepers), func(k *Keeper) bool {
+		leaving, _ := k.leaving()
+		return leaving
+	})
 	errs := make([]error, len(keepers))
 	var wg sync.WaitGroup
 	for i, k := range keepers { // a cluster that is away must not delay the other
@@ -99,7 +106,11 @@ func Lift(ctx context.Context, keepers []*Keeper, r LiftRequest) (*LiftReport, e
 		}
 	}
 	if len(report.Clusters) == 0 {
-		moving := &control.Error{Kind: control.Unavailable, Cause: "a failover is moving the clients", Remedy: "wait for its end, which lifts the hold too"}
+		moving := &control.Error{
+			Kind:   control.Unavailable,
+			Cause:  "a failover is moving the clients",
+			Remedy: "wait for its end, which lifts the hold too",
+		}
 		return nil, cmp.Or(append(errs, moving)...)
 	}
 	return report, nil
@@ -112,8 +123,10 @@ func (k *Keeper) storeLift(ctx context.Context, r LiftRequest) error {
 	// This shows that the ledger can be read, and waits for the newest lift. No absence decides what is stored or removed.
 	if _, err := k.o.Source.Sync(ctx, time.Now()); err != nil {
 		return control.Error{
-			Kind: control.Unavailable, Cause: "cluster " + name + " has clients, and this instance can't read its ledger, so nothing was changed there",
-		}.Advise("give the command to an instance at that site. If that cluster is lost, run %s", problem.Run("switch --to", k.o.Way.To, "--lost"))
+			Kind:  control.Unavailable,
+			Cause: "cluster " + name + " has clients, and this instance can't read its ledger, so nothing was changed there",
+		}.Advise("give the command to an instance at that site. If that cluster is lost, run %s",
+			problem.Run("switch --to", k.o.Way.To, "--lost"))
 	}
 	notes, err := k.liftNotes(r)
 	if err != nil {
@@ -121,13 +134,16 @@ func (k *Keeper) storeLift(ctx context.Context, r LiftRequest) error {
 	}
 	if err := k.o.Writer.PutNotes(ctx, notes...); err != nil {
 		return &control.Error{
-			Kind: control.Unavailable, Cause: "it is not known whether the ledger of cluster " + name + " has stored the command: " + err.Error(), Remedy: "run it again",
+			Kind:   control.Unavailable,
+			Cause:  "it is not known whether the ledger of cluster " + name + " has stored the command: " + err.Error(),
+			Remedy: "run it again",
 		}
 	}
 	if r.End {
 		k.o.Logger.Info("an operator has ended the lift, so the topics of zero_loss are protected when they have caught up", "by", r.By)
 	} else {
-		k.o.Logger.Warn("an operator has lifted the hold, so the topics of zero_loss go on unprotected", "by", r.By, "at_least", time.Duration(r.ForMillis)*time.Millisecond)
+		k.o.Logger.Warn("an operator has lifted the hold, so the topics of zero_loss go on unprotected",
+			"by", r.By, "at_least", time.Duration(r.ForMillis)*time.Millisecond)
 	}
 	return nil
 }
@@ -151,7 +167,8 @@ func (k *Keeper) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 	}
 	if old := k.endingLifts(); len(old) > 0 {
 		return nil, control.Error{
-			Kind: control.Refused, Cause: "instance " + some(old) + " runs an earlier release, which would end the lift as soon as it reaches both clusters",
+			Kind:  control.Refused,
+			Cause: "instance " + some(old) + " runs an earlier release, which would end the lift as soon as it reaches both clusters",
 		}.Advise("upgrade or stop it. Or run %s once the other cluster is away", problem.Run("lift"))
 	}
 	until := now.Add(time.Duration(r.ForMillis) * time.Millisecond).UTC()
@@ -186,6 +203,7 @@ func (k *Keeper) cutOff() bool { return time.Since(k.o.Destination.FreshAt()) > 
 
 // MayHaveFailedOver is the warning for the operator of a site that doesn't reach the other one.
 func MayHaveFailedOver(w sites.Way) string {
-	return "Cluster " + w.To + " does not answer. If only the link is cut, somebody may have failed over to it, and a failback would then cut " +
+	return "Cluster " + w.To +
+		" does not answer. If only the link is cut, somebody may have failed over to it, and a failback would then cut " +
 		"what clients write to " + w.From + " after a lift."
 }

@@ -100,7 +100,8 @@ func words(r *zeroloss.Report, heard time.Time, uncovered string) string {
 		sentences = append(sentences, s)
 	}
 	if len(r.Undecided) > 0 {
-		sentences = append(sentences, "But transactions whose markers have not reached "+some(r.Undecided)+" are absent there, even if their commit was acknowledged")
+		sentences = append(sentences,
+			"But transactions whose markers have not reached "+some(r.Undecided)+" are absent there, even if their commit was acknowledged")
 	}
 	for unknown := slices.Clone(r.Unknown); len(unknown) > 0; {
 		var names []string

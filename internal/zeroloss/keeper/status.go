@@ -111,7 +111,12 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	if err := k.journal.Err(); err != nil && holds {
 		troubles.Add("", "", k.waiting("writes to protected topics wait", "the journal on the destination can't be read: "+err.Error()))
 	} else if len(z.Topics) == 0 && !k.apart() {
-		t := verdict.Trouble{Kind: verdict.KindUnprotected, Title: "no topic is protected", Cause: "zero_loss.topics matches no mirrored topic", Command: problem.Run("check")}
+		t := verdict.Trouble{
+			Kind:    verdict.KindUnprotected,
+			Title:   "no topic is protected",
+			Cause:   "zero_loss.topics matches no mirrored topic",
+			Command: problem.Run("check"),
+		}
 		if inForce.None() {
 			t.Cause = why(zeroloss.Topic{Cause: missing})
 		}
@@ -224,7 +229,8 @@ func (k *Keeper) unprotected(t zeroloss.Topic) verdict.Trouble {
 func (k *Keeper) waiting(title, cause string) verdict.Trouble {
 	remedy := "Let the copy go on. If that takes too long, lift the hold until it has caught up. No client moves."
 	if k.cutOff() {
-		remedy = MayHaveFailedOver(k.o.Way) + " Ask at the other site first. If the clients belong here, lift the hold until the copy has caught up."
+		remedy = MayHaveFailedOver(k.o.Way) +
+			" Ask at the other site first. If the clients belong here, lift the hold until the copy has caught up."
 	}
 	return verdict.Trouble{Kind: verdict.KindHeld, Blocks: true, Title: title, Cause: cause, Remedy: remedy, Command: problem.Run("lift")}
 }
@@ -236,7 +242,8 @@ func (k *Keeper) Stalls() (found verdict.Findings) {
 	}
 	keys, _ := k.stalled()
 	for _, key := range keys {
-		found.Add("partition", key.String(), k.waiting("holding clients back", "zero_loss is set, and the copy of their newest records does not arrive"))
+		found.Add("partition", key.String(),
+			k.waiting("holding clients back", "zero_loss is set, and the copy of their newest records does not arrive"))
 	}
 	return found
 }

@@ -183,7 +183,10 @@ func (u *txnUpkeep) membersLinger(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	apart := u.apart() // the groups that have moved with a wave are empty here
-	own := func(name string) bool { g, ok := listed[name]; return ok && (!apart || g.State != "Empty") }
+	own := func(name string) bool {
+		g, ok := listed[name]
+		return ok && (!apart || g.State != "Empty")
+	}
 	found, err := groupmove.Occupied(ctx, u.o.DestinationClient, own, u.Protects)
 	return slices.ContainsFunc(found, func(g groupmove.Group) bool { return g.Kind != groupmove.Share }), err
 }
@@ -235,7 +238,10 @@ func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 		return !known || at >= o.Offset || at < 0 && o.Intent > u.old
 	})
 	here := fetchOffsets(ctx, kadm.NewClient(u.o.DestinationClient), passed)
-	offsets = append(offsets, slices.DeleteFunc(passed, func(o zeroloss.Offset) bool { at, _ := here(o); return at <= o.Offset })...)
+	offsets = append(offsets, slices.DeleteFunc(passed, func(o zeroloss.Offset) bool {
+		at, _ := here(o)
+		return at <= o.Offset
+	})...)
 	if len(offsets) == 0 {
 		return nil
 	}
@@ -267,7 +273,10 @@ func (u *txnUpkeep) forgetProducers(ctx context.Context) error {
 		u.old = at
 	})
 	open, err := u.describe(ctx, f.Producers)
-	f.Producers = slices.DeleteFunc(f.Producers, func(id string) bool { _, ok := open[id]; return ok })
+	f.Producers = slices.DeleteFunc(f.Producers, func(id string) bool {
+		_, ok := open[id]
+		return ok
+	})
 	if err != nil || len(f.Producers) == 0 {
 		return err
 	}

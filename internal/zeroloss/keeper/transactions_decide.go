@@ -105,7 +105,10 @@ func (k *Keeper) record(ctx context.Context, st *zeroloss.Step) (has bool, _ err
 	k.journal.Hurry()
 	at, err := k.journal.Write(ctx, zeroloss.Entry{Step: new(*st)})
 	if err == nil {
-		err = k.journal.Await(ctx, func(s *zeroloss.State) bool { has = s.Has(st, at); return s.At >= at })
+		err = k.journal.Await(ctx, func(s *zeroloss.State) bool {
+			has = s.Has(st, at)
+			return s.At >= at
+		})
 	}
 	return has, err
 }
@@ -158,5 +161,7 @@ func earlierEpoch(stop *producers.Stop, t epoch.Txn, than int16) bool {
 	if stop == nil || stop.Producers[t.Producer] == nil {
 		return false
 	}
-	return slices.ContainsFunc(stop.Producers[t.Producer].Batches, func(b producers.Batch) bool { return b.Offset >= t.First && b.Epoch < than })
+	return slices.ContainsFunc(stop.Producers[t.Producer].Batches, func(b producers.Batch) bool {
+		return b.Offset >= t.First && b.Epoch < than
+	})
 }

@@ -16,7 +16,13 @@ import (
 )
 
 // statusOfTransactions adds to what Status has found about the topics. missing is the cause if the journal has no such terms.
-func (k *Keeper) statusOfTransactions(z *verdict.ZeroLoss, troubles *verdict.Findings, others zeroloss.Others, missing zeroloss.Cause, unheard bool) {
+func (k *Keeper) statusOfTransactions(
+	z *verdict.ZeroLoss,
+	troubles *verdict.Findings,
+	others zeroloss.Others,
+	missing zeroloss.Cause,
+	unheard bool,
+) {
 	standing := zeroloss.TxnProtection{Cause: missing}
 	asked := k.file.Load().terms.Transactions
 	k.journal.Read(func(s *zeroloss.State) {
@@ -99,7 +105,8 @@ func txnWords(r *zeroloss.Report, heard time.Time, except string) string {
 	case !t.Whole:
 		return "Transactions may be torn, because " + why(zeroloss.Topic{Cause: t.Cause, Front: t.Front})
 	}
-	whole := "In the mirrored topics" + except + ", every transaction that passed a front is whole with its offsets, or absent and never acknowledged"
+	whole := "In the mirrored topics" + except +
+		", every transaction that passed a front is whole with its offsets, or absent and never acknowledged"
 	switch {
 	case !t.Conditional:
 		return whole

@@ -124,7 +124,8 @@ func (b *broker) allowed(t *testing.T, user, resource, name string) (operations 
 func drawRules(random *rand.Rand) (rules []ledger.ACL) {
 	pick := func(all ...string) string { return all[random.IntN(len(all))] }
 	for range random.IntN(14) {
-		r := acl(pick("TOPIC", "TOPIC", "GROUP", "CLUSTER"), pick("*", "x", "xy", "z"), "LITERAL", pick("a", "b", "*"), "ALL", pick("ALLOW", "ALLOW", "DENY"))
+		r := acl(pick("TOPIC", "TOPIC", "GROUP", "CLUSTER"), pick("*", "x", "xy", "z"),
+			"LITERAL", pick("a", "b", "*"), "ALL", pick("ALLOW", "ALLOW", "DENY"))
 		r.Host = pick("*", "*", "127.0.0.1", "10.0.0.1")
 		if random.IntN(4) > 0 {
 			r.Operation = pick(Operations(r.Resource)...)
@@ -206,7 +207,10 @@ func TestTheSuggestedCommandsChangeExactlyTheirACL(t *testing.T) {
 	}
 	forHost := acl("TRANSACTIONAL_ID", "it's", "PREFIXED", "CN=a,O=b", "WRITE", "DENY")
 	forHost.Host = "10.0.0.1"
-	for _, r := range []ledger.ACL{forHost, acl("TOPIC", "*", "LITERAL", "*", "ALTER_CONFIGS", "ALLOW"), acl("CLUSTER", "kafka-cluster", "LITERAL", "a", "ALL", "ALLOW")} {
+	for _, r := range []ledger.ACL{
+		forHost, acl("TOPIC", "*", "LITERAL", "*", "ALTER_CONFIGS", "ALLOW"),
+		acl("CLUSTER", "kafka-cluster", "LITERAL", "a", "ALL", "ALLOW"),
+	} {
 		t.Log(r.String())
 		run(addFlags, r)
 		b.await(t, []ledger.ACL{r})

@@ -49,21 +49,27 @@ func TestWhatASwitchIsRefusedFor(t *testing.T) {
 		"a revoked right": {"b+t", "a+t b+t", nil, `"User:a" would gain READ on topic "t": only the destination has ` +
 			`the ACL "User:a ALLOW READ TOPIC t from *"`},
 		"a right that the source gives in another way": {"*+*", "*+* a+t", nil, ""},
-		"a DENY that is not selected":                  {"*+* a-other", "*+*", nil, `lacks the source's ACL "User:a DENY READ TOPIC other from *"`},
-		"the DENY of an excluded principal":            {"*+t admin-t", "*+t", nil, "User:admin DENY"},
-		"a right of an excluded principal":             {"", "admin+t", nil, ""},
-		"Lockstep's own rights":                        {"", "lockstep+t token+t token+" + ledger.Topic, nil, ""},
-		"another tenant":                               {"a+t", "a+t tenant+theirs", nil, ""},
-		"the way back to what was not mirrored":        {"a+t", "a+t a+other", nil, ""},
+		"a DENY that is not selected": {
+			"*+* a-other", "*+*", nil, `lacks the source's ACL "User:a DENY READ TOPIC other from *"`,
+		},
+		"the DENY of an excluded principal":     {"*+t admin-t", "*+t", nil, "User:admin DENY"},
+		"a right of an excluded principal":      {"", "admin+t", nil, ""},
+		"Lockstep's own rights":                 {"", "lockstep+t token+t token+" + ledger.Topic, nil, ""},
+		"another tenant":                        {"a+t", "a+t tenant+theirs", nil, ""},
+		"the way back to what was not mirrored": {"a+t", "a+t a+other", nil, ""},
 		"a DENY for a host": {"*+t a-t", "*+t a-t", func(c *Clusters) {
 			c.Source[1].Host = "10.0.0.1"
 			c.Destination[1].Host = "10.0.0.1"
 		}, `under another address than the one in the ACL "User:a DENY READ TOPIC t from 10.0.0.1"`},
-		"an open destination":                 {"", "", func(c *Clusters) { c.DestinationBrokers.Open = true }, "allow.everyone.if.no.acl.found"},
-		"rights that an open source gives":    {"", "a+t", func(c *Clusters) { c.SourceBrokers.Open = true }, ""},
-		"one login with two principals":       {"*+t a-t", "*+t a-t", mapsSubjects, "differ in ssl.principal.mapping.rules"},
-		"a subject that the brokers keep":     {"*+t CN=a-t", "*+t p-t", withNames(certificate), ""},
-		"a subject that only may be an ACL's": {"2.5.4.5=#130131,CN=a+t", "p+t", withNames(serial), "it is not known under which principal the source sees"},
+		"an open destination": {
+			"", "", func(c *Clusters) { c.DestinationBrokers.Open = true }, "allow.everyone.if.no.acl.found",
+		},
+		"rights that an open source gives": {"", "a+t", func(c *Clusters) { c.SourceBrokers.Open = true }, ""},
+		"one login with two principals":    {"*+t a-t", "*+t a-t", mapsSubjects, "differ in ssl.principal.mapping.rules"},
+		"a subject that the brokers keep":  {"*+t CN=a-t", "*+t p-t", withNames(certificate), ""},
+		"a subject that only may be an ACL's": {
+			"2.5.4.5=#130131,CN=a+t", "p+t", withNames(serial), "it is not known under which principal the source sees",
+		},
 		"a subject that the brokers may map": {"CN=a+t", "p+t", func(c *Clusters) {
 			c.Names = certificate
 			mapsSubjects(c)
@@ -105,7 +111,9 @@ func TestNoAllowIsAddedIfADenyIsRefused(t *testing.T) {
 	fake.ControlKey(kmsg.CreateACLs.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		fake.KeepControl()
 		creations := q.(*kmsg.CreateACLsRequest).Creations
-		onlyDenies := !slices.ContainsFunc(creations, func(c kmsg.CreateACLsRequestCreation) bool { return c.PermissionType != kmsg.ACLPermissionTypeDeny })
+		onlyDenies := !slices.ContainsFunc(creations, func(c kmsg.CreateACLsRequestCreation) bool {
+			return c.PermissionType != kmsg.ACLPermissionTypeDeny
+		})
 		resp := q.ResponseKind().(*kmsg.CreateACLsResponse)
 		resp.Results = []kmsg.CreateACLsResponseResult{{ErrorCode: kerr.RequestTimedOut.Code}}
 		return resp, nil, onlyDenies

@@ -124,7 +124,10 @@ func (w Wording) problem(why reason, gains []Gain) problem.Problem {
 			Remedy: "Remove that key from its brokers' files, or give any principal an ACL for the name * of each type of resource there.",
 		}
 	case principalGuessed:
-		return problem.Problem{Cause: guessedUsers(gains, examples) + first.byRule(), Remedy: "Write each user's principal at both clusters into its entry."}
+		return problem.Problem{
+			Cause:  guessedUsers(gains, examples) + first.byRule(),
+			Remedy: "Write each user's principal at both clusters into its entry.",
+		}
 	case namingDiffers:
 		return problem.Problem{
 			Cause:  "the clusters differ in " + first.Guess.Key + ", so one login may have two principals" + first.byRule(),
@@ -132,8 +135,9 @@ func (w Wording) problem(why reason, gains []Gain) problem.Problem {
 		}
 	}
 	return problem.Problem{
-		Cause:   "only " + to + " has the " + acls,
-		Remedy:  "Add each such ACL on " + from + " too, or list principals that don't move in acls.exclude_principals, or remove each on " + to + ".",
+		Cause: "only " + to + " has the " + acls,
+		Remedy: "Add each such ACL on " + from +
+			" too, or list principals that don't move in acls.exclude_principals, or remove each on " + to + ".",
 		Command: w.command(removeFlags, first.Rule),
 	}
 }
@@ -197,7 +201,8 @@ func (w Wording) command(action string, r ledger.ACL) problem.Command {
 		return nil
 	}
 	permission := strings.ToLower(r.Permission)
-	c := w.Tool.With(strings.Fields(action)...).With("--"+permission+"-principal", r.Principal, "--operation", strings.ReplaceAll(r.Operation, "_", ""))
+	c := w.Tool.With(strings.Fields(action)...).With("--"+permission+"-principal",
+		r.Principal, "--operation", strings.ReplaceAll(r.Operation, "_", ""))
 	if r.Host != anyHost {
 		c = c.With("--"+permission+"-host", r.Host)
 	}

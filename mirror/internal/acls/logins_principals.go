@@ -103,7 +103,8 @@ func Problems(n principals.Names, unnamed []ledger.ACL) (found []problem.Problem
 	if len(freed) > 0 {
 		found = append(found, problem.Problem{
 			Kind: "deny_not_copied", Title: "No switch", Blocks: true, Remedy: principals.Remedy,
-			Cause: "the DENY rules of " + problem.Some(freed, examples) + " are not copied (" + why + "), so clients could do there what is forbidden now",
+			Cause: "the DENY rules of " + problem.Some(freed, examples) + " are not copied (" +
+				why + "), so clients could do there what is forbidden now",
 		})
 	}
 	if len(others) > 0 {

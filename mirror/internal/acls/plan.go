@@ -170,7 +170,17 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 		}
 	}
 	for r := range wanted {
-		p.Memory = append(p.Memory, ledger.ACL{Resource: r.Resource, Name: r.Name, Pattern: r.Pattern, Principal: r.Principal, Host: r.Host, Operation: r.Operation, Permission: r.Permission, Wanted: true, Added: added[r]})
+		p.Memory = append(p.Memory, ledger.ACL{
+			Resource:   r.Resource,
+			Name:       r.Name,
+			Pattern:    r.Pattern,
+			Principal:  r.Principal,
+			Host:       r.Host,
+			Operation:  r.Operation,
+			Permission: r.Permission,
+			Wanted:     true,
+			Added:      added[r],
+		})
 		delete(added, r)
 	}
 	for r := range added {
@@ -261,7 +271,8 @@ func bare(r ledger.ACL) ledger.ACL {
 // Compare orders rules by resource, principal and operation.
 func Compare(a, b ledger.ACL) int {
 	return cmp.Or(
-		cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Principal, b.Principal),
+		cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Name, b.Name),
+		cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Principal, b.Principal),
 		cmp.Compare(a.Host, b.Host), cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.Permission, b.Permission),
 	)
 }

@@ -15,7 +15,15 @@ import (
 )
 
 func acl(resource, name, pattern, who, op, permission string) ledger.ACL {
-	return ledger.ACL{Resource: resource, Name: name, Pattern: pattern, Principal: "User:" + who, Host: "*", Operation: op, Permission: permission}
+	return ledger.ACL{
+		Resource:   resource,
+		Name:       name,
+		Pattern:    pattern,
+		Principal:  "User:" + who,
+		Host:       "*",
+		Operation:  op,
+		Permission: permission,
+	}
 }
 
 func topicRule(name, who, op string) ledger.ACL {
@@ -73,7 +81,10 @@ func TestAC03HeldBack(t *testing.T) {
 	want := []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE"), topicRule("orders", "c", "READ")}
 	p := NewPlan(want, nil, nil, func(r ledger.ACL) bool { return HeldBack(r, f, mirrored) })
 	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, p.Held)
-	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "DESCRIBE"), topicRule("orders", "a", "DESCRIBE_CONFIGS"), topicRule("orders", "a", "READ"), topicRule("orders", "c", "READ")}, p.Create)
+	require.Equal(t, []ledger.ACL{
+		topicRule("orders", "a", "DESCRIBE"), topicRule("orders", "a", "DESCRIBE_CONFIGS"),
+		topicRule("orders", "a", "READ"), topicRule("orders", "c", "READ"),
+	}, p.Create)
 
 	after := NewPlan(want, p.Create, p.Memory, func(ledger.ACL) bool { return false })
 	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, after.Create)

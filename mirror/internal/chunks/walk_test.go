@@ -76,17 +76,30 @@ func TestWalkRecords(t *testing.T) {
 		after   int64
 	}{
 		{"nothing", fresh, 9, nil, nil, "", StopNone, 0, 0},
-		{"plain", fresh, 9, join(batchtest.Batch{Base: 0, N: 3}, batchtest.Batch{Base: 3, N: 2, Epoch: 1}), nil, "0-3/0 3-5/1", StopNone, 0, 5},
-		{"partial tail", fresh, 9, join(batchtest.Batch{Base: 0, N: 3}, batchtest.Batch{Base: 3, N: 2})[:130], nil, "0-3/0", StopNone, 0, 3},
+		{
+			"plain", fresh, 9, join(batchtest.Batch{Base: 0, N: 3}, batchtest.Batch{Base: 3, N: 2, Epoch: 1}),
+			nil, "0-3/0 3-5/1", StopNone, 0, 5,
+		},
+		{
+			"partial tail", fresh, 9, join(batchtest.Batch{Base: 0, N: 3}, batchtest.Batch{Base: 3, N: 2})[:130],
+			nil, "0-3/0", StopNone, 0, 3,
+		},
 		{"only a part of a batch", fresh, 9, join(batchtest.Batch{Base: 0, N: 3})[:40], nil, "", StopCorrupt, 0, 0},
 		{
 			"committed transaction", fresh, 9,
-			join(batchtest.Batch{Base: 0, N: 2, PID: 7, Txn: true}, batchtest.Batch{Base: 2, N: 1, PID: 7, Control: true}, batchtest.Batch{Base: 3, N: 1}),
+			join(batchtest.Batch{Base: 0, N: 2, PID: 7, Txn: true},
+				batchtest.Batch{Base: 2, N: 1, PID: 7, Control: true}, batchtest.Batch{Base: 3, N: 1}),
 			nil, "0-2/0o (2-3/0) 3-4/0h1", StopNone, 0, 4,
 		},
 		{
 			"aborted transaction", fresh, 9,
-			join(batchtest.Batch{Base: 0, N: 2, PID: 7, Txn: true}, batchtest.Batch{Base: 2, N: 1, PID: 7, Control: true, Abort: true}, batchtest.Batch{Base: 3, N: 1}),
+			join(batchtest.Batch{Base: 0, N: 2, PID: 7, Txn: true}, batchtest.Batch{
+				Base:    2,
+				N:       1,
+				PID:     7,
+				Control: true,
+				Abort:   true,
+			}, batchtest.Batch{Base: 3, N: 1}),
 			aborted(7, 0), "(0-3/0) 3-4/0h3", StopNone, 0, 4,
 		},
 		{
@@ -116,7 +129,14 @@ func TestWalkRecords(t *testing.T) {
 			"a transaction that began before the position",
 			Cursor{Position: 10, Floor: 10, ChainEnd: 10, Epoch: 2},
 			9,
-			join(batchtest.Batch{Base: 10, N: 1, PID: 7, Txn: true, Epoch: 2}, batchtest.Batch{Base: 11, N: 1, PID: 7, Control: true, Abort: true, Epoch: 2}, batchtest.Batch{Base: 12, N: 1, Epoch: 2}),
+			join(batchtest.Batch{Base: 10, N: 1, PID: 7, Txn: true, Epoch: 2}, batchtest.Batch{
+				Base:    11,
+				N:       1,
+				PID:     7,
+				Control: true,
+				Abort:   true,
+				Epoch:   2,
+			}, batchtest.Batch{Base: 12, N: 1, Epoch: 2}),
 			aborted(7, 3), "(10-12/2) 12-13/2h2", StopNone, 0, 13,
 		},
 		{
@@ -128,24 +148,91 @@ func TestWalkRecords(t *testing.T) {
 			),
 			aborted(7, 3), "(2-6/0) 9-10/1h9", StopNone, 0, 10,
 		},
-		{"holes", fresh, 9, join(batchtest.Batch{Base: 2, N: 3, Holes: true, LastHole: 1}, batchtest.Batch{Base: 8, N: 1}), nil, "2-8/0h2r 8-9/0h3", StopNone, 0, 9},
+		{
+			"holes", fresh, 9, join(batchtest.Batch{Base: 2, N: 3, Holes: true, LastHole: 1}, batchtest.Batch{Base: 8, N: 1}),
+			nil, "2-8/0h2r 8-9/0h3", StopNone, 0, 9,
+		},
 		{"log append time", fresh, 9, join(batchtest.Batch{Base: 0, N: 3, LogTime: true}), nil, "0-3/0l", StopNone, 0, 3},
-		{"a control batch has its own epoch", fresh, 9, join(batchtest.Batch{Base: 0, N: 1}, batchtest.Batch{Base: 1, N: 1, PID: 7, Control: true, Epoch: 3}, batchtest.Batch{Base: 2, N: 1, PID: 8, Control: true, Epoch: 4}), nil, "0-1/0 (1-2/3) (2-3/4)", StopNone, 0, 3},
+		{
+			"a control batch has its own epoch", fresh, 9, join(batchtest.Batch{Base: 0, N: 1}, batchtest.Batch{
+				Base:    1,
+				N:       1,
+				PID:     7,
+				Control: true,
+				Epoch:   3,
+			}, batchtest.Batch{Base: 2, N: 1, PID: 8, Control: true, Epoch: 4}), nil, "0-1/0 (1-2/3) (2-3/4)", StopNone, 0, 3,
+		},
 		{"hole of 254", fresh, 9, join(batchtest.Batch{Base: 254, N: 1}), nil, "254-255/0h254", StopNone, 0, 255},
 		{"hole of 255", fresh, 9, join(batchtest.Batch{Base: 255, N: 1}), nil, "255-256/0h255", StopNone, 0, 256},
 		{"hole of a million", fresh, 9, join(batchtest.Batch{Base: 1e6, N: 1}), nil, "1000000-1000001/0h255", StopNone, 0, 1e6 + 1},
-		{"UL-03 epoch above the one asked with", fresh, 3, join(batchtest.Batch{Base: 0, N: 1, Epoch: 3}, batchtest.Batch{Base: 1, N: 1, Epoch: 4}), nil, "0-1/3", StopNewerEpoch, 1, 1},
+		{
+			"UL-03 epoch above the one asked with",
+			fresh, 3, join(batchtest.Batch{Base: 0, N: 1, Epoch: 3}, batchtest.Batch{Base: 1, N: 1, Epoch: 4}),
+			nil, "0-1/3", StopNewerEpoch, 1, 1,
+		},
 		{"no check without a known epoch", fresh, -1, join(batchtest.Batch{Base: 0, N: 1, Epoch: 4}), nil, "0-1/4", StopNone, 0, 1},
-		{"epochs fall", fresh, 9, join(batchtest.Batch{Base: 0, N: 1, Epoch: 3}, batchtest.Batch{Base: 1, N: 1, Epoch: 2}), nil, "0-1/3", StopEpochFell, 1, 1},
-		{"H18 stamped", fresh, 9, join(batchtest.Batch{Base: 0, N: 1}, batchtest.Batch{Base: 1, N: 1, PID: -3}), nil, "0-1/0", StopBareMirror, 1, 1},
-		{"F8 log start inside a batch", Cursor{Position: 6, Floor: 6, ChainEnd: 6, Epoch: -1}, 9, join(batchtest.Batch{Base: 5, N: 3}), nil, "", StopRebase, 5, 6},
-		{"F8 after the cut", Cursor{Position: 6, Floor: 5, ChainEnd: 5, Epoch: -1}, 9, join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "5-8/0 8-9/0", StopNone, 0, 9},
-		{"M9 wholly mirrored already", Cursor{Position: 8, Floor: 8, ChainEnd: 8}, 9, join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "8-9/0", StopNone, 0, 9},
-		{"M9 partly mirrored", Cursor{Position: 6, Floor: 6, ChainEnd: 6}, 9, join(batchtest.Batch{Base: 5, N: 3}), nil, "", StopRebase, 5, 6},
-		{"a marker that the position lies in", Cursor{Position: 6, Floor: 6, ChainEnd: 6}, 9, join(batchtest.Batch{Base: 5, N: 3, Empty: true}), nil, "(6-8/0)", StopNone, 0, 8},
-		{"corrupt length", fresh, 9, append(join(batchtest.Batch{Base: 0, N: 1}), append(make([]byte, 16), append([]byte{2}, make([]byte, 80)...)...)...), nil, "0-1/0", StopCorrupt, 1, 1},
-		{"offset beyond a stamp", Cursor{Position: 1 << 50, Floor: 1 << 50, ChainEnd: 1 << 50}, 9, join(batchtest.Batch{Base: 1 << 50, N: 1}), nil, "", StopOffsetRange, 1 << 50, 1 << 50},
-		{"M11 nothing known about what was begun before", Cursor{Position: 4, Floor: 4, ChainEnd: 4, Open: OpenTxns{Until: 7}}, 9, join(batchtest.Batch{Base: 4, N: 2}, batchtest.Batch{Base: 6, N: 1}), nil, "4-6/0o 6-7/0", StopNone, 0, 7},
+		{
+			"epochs fall", fresh, 9, join(batchtest.Batch{Base: 0, N: 1, Epoch: 3}, batchtest.Batch{Base: 1, N: 1, Epoch: 2}),
+			nil, "0-1/3", StopEpochFell, 1, 1,
+		},
+		{
+			"H18 stamped", fresh, 9, join(batchtest.Batch{Base: 0, N: 1}, batchtest.Batch{Base: 1, N: 1, PID: -3}),
+			nil, "0-1/0", StopBareMirror, 1, 1,
+		},
+		{
+			"F8 log start inside a batch", Cursor{
+				Position: 6,
+				Floor:    6,
+				ChainEnd: 6,
+				Epoch:    -1,
+			}, 9, join(batchtest.Batch{Base: 5, N: 3}), nil, "", StopRebase, 5, 6,
+		},
+		{
+			"F8 after the cut", Cursor{
+				Position: 6,
+				Floor:    5,
+				ChainEnd: 5,
+				Epoch:    -1,
+			}, 9, join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "5-8/0 8-9/0", StopNone, 0, 9,
+		},
+		{
+			"M9 wholly mirrored already",
+			Cursor{Position: 8, Floor: 8, ChainEnd: 8},
+			9,
+			join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "8-9/0", StopNone, 0, 9,
+		},
+		{
+			"M9 partly mirrored",
+			Cursor{Position: 6, Floor: 6, ChainEnd: 6},
+			9,
+			join(batchtest.Batch{Base: 5, N: 3}), nil, "", StopRebase, 5, 6,
+		},
+		{
+			"a marker that the position lies in",
+			Cursor{Position: 6, Floor: 6, ChainEnd: 6},
+			9,
+			join(batchtest.Batch{Base: 5, N: 3, Empty: true}), nil, "(6-8/0)", StopNone, 0, 8,
+		},
+		{
+			"corrupt length", fresh, 9,
+			append(join(batchtest.Batch{Base: 0, N: 1}), append(make([]byte, 16), append([]byte{2}, make([]byte, 80)...)...)...),
+			nil, "0-1/0", StopCorrupt, 1, 1,
+		},
+		{
+			"offset beyond a stamp", Cursor{
+				Position: 1 << 50,
+				Floor:    1 << 50,
+				ChainEnd: 1 << 50,
+			}, 9, join(batchtest.Batch{Base: 1 << 50, N: 1}), nil, "", StopOffsetRange, 1 << 50, 1 << 50,
+		},
+		{
+			"M11 nothing known about what was begun before", Cursor{
+				Position: 4,
+				Floor:    4,
+				ChainEnd: 4,
+				Open:     OpenTxns{Until: 7},
+			}, 9, join(batchtest.Batch{Base: 4, N: 2}, batchtest.Batch{Base: 6, N: 1}), nil, "4-6/0o 6-7/0", StopNone, 0, 7,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			st := tc.st

@@ -19,7 +19,12 @@ type Recent[T any] struct {
 
 // Get returns the answer to a question that was asked after since, and calls ask if there is none. now is the clock. A failure
 // counts only for the callers that were waiting for it.
-func (r *Recent[T]) Get(ctx context.Context, now func() time.Time, since time.Time, ask func() (T, error)) (value T, asked time.Time, err error) {
+func (r *Recent[T]) Get(
+	ctx context.Context,
+	now func() time.Time,
+	since time.Time,
+	ask func() (T, error),
+) (value T, asked time.Time, err error) {
 	came := now()
 	if err := r.turn.Take(ctx); err != nil {
 		return value, came, err

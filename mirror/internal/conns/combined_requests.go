@@ -223,7 +223,8 @@ func split(resp kmsg.Response, each func(about subject, good bool, answer kmsg.R
 				p := &t.Partitions[i]
 				one := []kmsg.FetchResponseTopic{{Topic: t.Topic, TopicID: t.TopicID, Partitions: t.Partitions[i : i+1]}}
 				b, _, err := protocol.NextBatch(p.RecordBatches)
-				each(subject{t.Topic, t.TopicID, p.Partition}, p.ErrorCode == 0 && err == nil && len(b) > 0, &kmsg.FetchResponse{Topics: one})
+				each(subject{t.Topic, t.TopicID, p.Partition},
+					p.ErrorCode == 0 && err == nil && len(b) > 0, &kmsg.FetchResponse{Topics: one})
 			}
 		}
 	}

@@ -23,7 +23,8 @@ func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
 	const n = 40
 	topics := []string{"a", "b"}
 	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(n, topics...))
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
 	var records []*kgo.Record
 	for i := range int32(2 * n) {
@@ -84,6 +85,8 @@ func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
 func TestHalfABatchIsNoSharedAnswer(t *testing.T) {
 	parts := []kmsg.FetchResponseTopicPartition{{}, {RecordBatches: []byte{11: 200, 16: 2, 99: 0}}}
 	var good []bool
-	split(&kmsg.FetchResponse{Topics: []kmsg.FetchResponseTopic{{Partitions: parts}}}, func(_ subject, ok bool, _ kmsg.Response) { good = append(good, ok) })
+	split(&kmsg.FetchResponse{
+		Topics: []kmsg.FetchResponseTopic{{Partitions: parts}},
+	}, func(_ subject, ok bool, _ kmsg.Response) { good = append(good, ok) })
 	require.Equal(t, []bool{false, false}, good)
 }

@@ -63,7 +63,12 @@ const downFor = 200 * time.Millisecond
 // NewPool returns an empty pool that connects through d.
 func NewPool(d *kconn.Dialer) *Pool {
 	return poolOf(&stock{
-		d: d, offers: map[string]versions{}, least: map[string]int{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{},
+		d:      d,
+		offers: map[string]versions{},
+		least:  map[string]int{},
+		idle:   map[string][]*kconn.Conn{},
+		down:   map[string]downUntil{},
+		spare:  map[string]spareConn{},
 	})
 }
 

@@ -91,7 +91,9 @@ func DeleteRecords(ctx context.Context, c *kconn.Conn, topic string, p int32, be
 	}
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	req.Version = v
-	req.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: p, Offset: below}}}}
+	req.Topics = []kmsg.DeleteRecordsRequestTopic{
+		{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: p, Offset: below}}},
+	}
 	r, err := c.Request(ctx, req)
 	if err != nil {
 		return err

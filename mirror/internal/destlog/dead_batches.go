@@ -15,22 +15,31 @@ import (
 // GivenUp adds to r the dead batches that still lack a live copy (H1). It reads between the live end of each closed
 // generation and the start of the next, where writes of unknown outcome land. It skips everything below physical offset
 // from.
-func (d *Reader) GivenUp(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, from int64, r *epoch.Recovered) error {
+func (d *Reader) GivenUp(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	ph Ends,
+	from int64,
+	r *epoch.Recovered,
+) error {
 	for i := range len(l.Spans) - 1 {
 		s, next := &l.Spans[i], &l.Spans[i+1]
 		if s.Kind != epoch.Mirrored || s.PEnd < 0 {
 			continue
 		}
-		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(s.PEnd, ph.Start, from), min(next.PStart, ph.End), func(raw protocol.Batch) error {
-			b := logread.Header(raw)
-			if err := CountV(raw, &b); err != nil {
-				return err
-			}
-			if b.P >= s.PEnd {
-				r.Dead.Left(b, l.Chain, next.VStart, r.Position)
-			}
-			return nil
-		})
+		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition),
+			max(s.PEnd, ph.Start, from), min(next.PStart, ph.End), func(raw protocol.Batch) error {
+				b := logread.Header(raw)
+				if err := CountV(raw, &b); err != nil {
+					return err
+				}
+				if b.P >= s.PEnd {
+					r.Dead.Left(b, l.Chain, next.VStart, r.Position)
+				}
+				return nil
+			})
 		if err != nil {
 			return err
 		}
@@ -41,7 +50,14 @@ func (d *Reader) GivenUp(ctx context.Context, c conns.Broker, l *epoch.Log, dst 
 // CopyClean reads the copy from span own on. clean is false if it finds a dead batch that no live copy will follow
 // (H1). shared is true if such batches concern only the copy's own records, so that the part shared with the shown log
 // can be kept.
-func (d *Reader) CopyClean(ctx context.Context, c conns.Broker, b epoch.Book, own epoch.Span, dst conns.Leader, ph Ends) (clean, shared bool, err error) {
+func (d *Reader) CopyClean(
+	ctx context.Context,
+	c conns.Broker,
+	b epoch.Book,
+	own epoch.Span,
+	dst conns.Leader,
+	ph Ends,
+) (clean, shared bool, err error) {
 	w := b.Work().Walk(own.VStart, true)
 	clean, shared = true, true
 	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(own.PStart, ph.Start), ph.End, func(raw protocol.Batch) error {

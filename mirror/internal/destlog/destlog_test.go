@@ -65,7 +65,10 @@ func (b *broker) Request(_ context.Context, req kmsg.Request) (kmsg.Response, er
 				a.RecordBatches, n = append(a.RecordBatches, x...), n+1
 			}
 		}
-		return &kmsg.FetchResponse{Version: req.Version, Topics: []kmsg.FetchResponseTopic{{Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{a}}}}, nil
+		return &kmsg.FetchResponse{
+			Version: req.Version,
+			Topics:  []kmsg.FetchResponseTopic{{Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{a}}},
+		}, nil
 	case *kmsg.OffsetForLeaderEpochRequest:
 		a := kmsg.OffsetForLeaderEpochResponseTopicPartition{LeaderEpoch: req.Topics[0].Partitions[0].LeaderEpoch}
 		for _, x := range b.batches {
@@ -73,7 +76,11 @@ func (b *broker) Request(_ context.Context, req kmsg.Request) (kmsg.Response, er
 				a.EndOffset = x.NextOffset()
 			}
 		}
-		return &kmsg.OffsetForLeaderEpochResponse{Topics: []kmsg.OffsetForLeaderEpochResponseTopic{{Topic: "t", Partitions: []kmsg.OffsetForLeaderEpochResponseTopicPartition{a}}}}, nil
+		return &kmsg.OffsetForLeaderEpochResponse{
+			Topics: []kmsg.OffsetForLeaderEpochResponseTopic{
+				{Topic: "t", Partitions: []kmsg.OffsetForLeaderEpochResponseTopicPartition{a}},
+			},
+		}, nil
 	}
 	return nil, errors.ErrUnsupported
 }
@@ -92,7 +99,10 @@ func twoGenerations(t *testing.T) (*Reader, *broker, *epoch.Log) {
 	b.mirror(t, 2, 14, 0)
 	b.mirror(t, 2, 20, 4)
 	return &Reader{Topic: "t"}, b, &epoch.Log{
-		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, VStart: 10, PEnd: 4}, {Kind: epoch.Mirrored, Gen: 2, PStart: 6, VStart: 14, PEnd: -1}},
+		Spans: []epoch.Span{
+			{Kind: epoch.Mirrored, Gen: 1, VStart: 10, PEnd: 4},
+			{Kind: epoch.Mirrored, Gen: 2, PStart: 6, VStart: 14, PEnd: -1},
+		},
 		Chain: epoch.Chain{{Start: 10}}, Start: 10, LastGen: 2,
 	}
 }

@@ -64,7 +64,14 @@ func (d *Reader) NativeChain(ctx context.Context, c conns.Broker, s *epoch.Span,
 }
 
 // Look answers [epoch.StopLook] for a reading of the log l.
-func (d *Reader) Look(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, read *epoch.StopReading, start int64) (*epoch.StopOpened, error) {
+func (d *Reader) Look(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	read *epoch.StopReading,
+	start int64,
+) (*epoch.StopOpened, error) {
 	o := &epoch.StopOpened{PEpoch: dst.Epoch, Last: -1}
 	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
 		o.Last = l.Spans[i].PEpoch // the last batch is live
@@ -84,7 +91,14 @@ func (d *Reader) Look(ctx context.Context, c conns.Broker, l *epoch.Log, dst con
 }
 
 // LocalLog describes the log for an alignment. stable is its physical last stable offset.
-func (d *Reader) LocalLog(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, stable int64) (_ *epoch.LocalLog, err error) {
+func (d *Reader) LocalLog(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	ph Ends,
+	stable int64,
+) (_ *epoch.LocalLog, err error) {
 	out := &epoch.LocalLog{PEnd: ph.End, PEpoch: dst.Epoch}
 	o := l.Open()
 	out.LSOBehind = stable < ph.End

@@ -72,7 +72,14 @@ func (d *Reader) PhysicalAt(ctx context.Context, c conns.Broker, l *epoch.Log, d
 
 // liveAt searches [lo, hi) of mirrored span i for the first live record at or after virtual offset v. at is its
 // physical offset, or -1. end is the end of the last live batch that the search passed, or else where it began to read.
-func (d *Reader) liveAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, i int, lo, hi, v int64) (at, end int64, err error) {
+func (d *Reader) liveAt(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	i int,
+	lo, hi, v int64,
+) (at, end int64, err error) {
 	from, err := d.bisect(ctx, c, l, dst, lo, hi, v)
 	if err != nil {
 		return -1, -1, err

@@ -16,7 +16,13 @@ const CutsKept = 7 * 24 * time.Hour
 
 // PurgeEnd returns a physical offset below which no record is shown. The last live batch always stays, because it tells
 // a new owner where the log ends. final is false if more can go later without a change of the log's start.
-func (d *Reader) PurgeEnd(ctx context.Context, c conns.Broker, r *ledger.Record, dst conns.Leader, ph Ends) (to int64, final bool, err error) {
+func (d *Reader) PurgeEnd(
+	ctx context.Context,
+	c conns.Broker,
+	r *ledger.Record,
+	dst conns.Leader,
+	ph Ends,
+) (to int64, final bool, err error) {
 	l := &r.Log
 	i := l.SpanAtV(l.Start - 1) // it holds the last deleted record
 	if i < 0 {
@@ -62,7 +68,13 @@ func (d *Reader) PurgeEnd(ctx context.Context, c conns.Broker, r *ledger.Record,
 }
 
 // keptCut returns a physical offset at or before the records that the newest start has cut, if they are still kept.
-func (d *Reader) keptCut(ctx context.Context, c conns.Broker, r *ledger.Record, dst conns.Leader, ph Ends) (from int64, kept bool, err error) {
+func (d *Reader) keptCut(
+	ctx context.Context,
+	c conns.Broker,
+	r *ledger.Record,
+	dst conns.Leader,
+	ph Ends,
+) (from int64, kept bool, err error) {
 	if r.Cut == nil || r.Cut.End <= r.Cut.From {
 		return 0, false, nil
 	}

@@ -50,9 +50,11 @@ func Reachable(rec *ledger.Record, dst conns.Leader) error {
 	case dst.Broker < 0:
 		return ErrNoLeader
 	case dst.Epoch < 0:
-		return fault.New(fault.Destination, "the destination tells no leader epochs, so the mirror can't detect lost records: use Kafka 2.8 or later, or a compatible broker")
+		return fault.New(fault.Destination,
+			"the destination tells no leader epochs, so the mirror can't detect lost records: use Kafka 2.8 or later, or a compatible broker")
 	case !dst.ID.IsZero() && !rec.TopicID.IsZero() && dst.ID != rec.TopicID:
-		return fault.ForGood(fault.Recreated, "the destination topic was deleted and created again (id %s, mirrored into was %s): Lockstep forgets the old one as soon as every broker confirms that", dst.ID, rec.TopicID)
+		return fault.ForGood(fault.Recreated,
+			"the destination topic was deleted and created again (id %s, mirrored into was %s): Lockstep forgets the old one as soon as every broker confirms that", dst.ID, rec.TopicID)
 	}
 	return nil
 }
@@ -154,7 +156,12 @@ func CountV(raw protocol.Batch, b *epoch.Batch) error {
 }
 
 // ReadStable is one READ_COMMITTED read from a physical offset on.
-func (d *Reader) ReadStable(ctx context.Context, c conns.Broker, dst conns.Leader, from int64) ([]byte, []kmsg.FetchResponseTopicPartitionAbortedTransaction, error) {
+func (d *Reader) ReadStable(
+	ctx context.Context,
+	c conns.Broker,
+	dst conns.Leader,
+	from int64,
+) ([]byte, []kmsg.FetchResponseTopicPartitionAbortedTransaction, error) {
 	a, err := conns.FetchOnce(ctx, c, dst.Of(d.Topic, d.Partition), from, 1<<20, 1)
 	if err != nil {
 		return nil, nil, err

@@ -49,7 +49,15 @@ type Reading struct {
 }
 
 // Reread finds the last live batch below ph.Bound. A recovery and a stop begin with it.
-func (d *Reader) Reread(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, cp *ledger.Checkpoint, m Written) (Reading, error) {
+func (d *Reader) Reread(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	ph Ends,
+	cp *ledger.Checkpoint,
+	m Written,
+) (Reading, error) {
 	anchor, err := d.anchor(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
 		return Reading{}, err
@@ -73,7 +81,15 @@ func (d *Reader) Reread(ctx context.Context, c conns.Broker, l *epoch.Log, dst c
 // It uses a tail that was confirmed to this owner, or else the ledger's checkpoint. Failing that it searches backwards
 // from the end. On a compacted topic with neither, the search starts before the open generation, whose batches may
 // never have been inspected (H1).
-func (d *Reader) anchor(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, cp *ledger.Checkpoint, m Written) (*epoch.Checkpoint, error) {
+func (d *Reader) anchor(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	ph Ends,
+	cp *ledger.Checkpoint,
+	m Written,
+) (*epoch.Checkpoint, error) {
 	if m.Below > 0 {
 		ph.Bound = min(ph.Bound, m.Below)
 	}
@@ -81,15 +97,42 @@ func (d *Reader) anchor(ctx context.Context, c conns.Broker, l *epoch.Log, dst c
 	if m.Known {
 		// A tail that retention has removed still says where the log ends, as a checkpoint does.
 		if t := m.Tail; t.Gen >= 0 && (fits(t.P) || t.P <= ph.Start) {
-			return &epoch.Checkpoint{Gen: t.Gen, V: t.VEnd, ChainEnd: t.ChainEnd, P: t.P, Position: t.Position, LastEpoch: t.Epoch, Open: t.OpenAt, Under: t.Under}, nil
+			return &epoch.Checkpoint{
+				Gen:       t.Gen,
+				V:         t.VEnd,
+				ChainEnd:  t.ChainEnd,
+				P:         t.P,
+				Position:  t.Position,
+				LastEpoch: t.Epoch,
+				Open:      t.OpenAt,
+				Under:     t.Under,
+			}, nil
 		}
 		for i := len(m.Recent) - 1; i >= 0; i-- {
 			if t := m.Recent[i]; fits(t.P) {
-				return &epoch.Checkpoint{Gen: t.Gen, V: t.VEnd, ChainEnd: t.ChainEnd, P: t.P, Position: t.VEnd, LastEpoch: t.Epoch, Open: t.Open}, nil
+				return &epoch.Checkpoint{
+					Gen:       t.Gen,
+					V:         t.VEnd,
+					ChainEnd:  t.ChainEnd,
+					P:         t.P,
+					Position:  t.VEnd,
+					LastEpoch: t.Epoch,
+					Open:      t.Open,
+				}, nil
 			}
 		}
 	} else if cp != nil && (fits(cp.P) || cp.P <= ph.Start) {
-		return &epoch.Checkpoint{Gen: cp.Gen, V: cp.V, ChainEnd: cp.ChainEnd, P: cp.P, Position: cp.Position, EndShown: cp.EndShown, LastEpoch: cp.LastEpoch, Open: cp.Open, Under: cp.Under}, nil
+		return &epoch.Checkpoint{
+			Gen:       cp.Gen,
+			V:         cp.V,
+			ChainEnd:  cp.ChainEnd,
+			P:         cp.P,
+			Position:  cp.Position,
+			EndShown:  cp.EndShown,
+			LastEpoch: cp.LastEpoch,
+			Open:      cp.Open,
+			Under:     cp.Under,
+		}, nil
 	}
 	if o := l.Open(); d.Compacted && !m.Known && cp == nil && o != nil && o.Kind == epoch.Mirrored {
 		ph.Bound = min(ph.Bound, o.PStart)
@@ -152,7 +195,15 @@ func (d *Reader) walkBack(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 			first = min(first, b.P)
 			if pl, v := l.Classify(b); v == epoch.Live && b.Stamped {
 				// readTail trusts the end of the anchor, so a renumbered batch needs its true end.
-				found = &epoch.Checkpoint{Gen: b.Gen, V: pl.VEnd, ChainEnd: b.ChainEnd(), P: b.PEnd(), Position: pl.VEnd, LastEpoch: b.Epoch, Open: b.Flags&epoch.FlagOpen != 0}
+				found = &epoch.Checkpoint{
+					Gen:       b.Gen,
+					V:         pl.VEnd,
+					ChainEnd:  b.ChainEnd(),
+					P:         b.PEnd(),
+					Position:  pl.VEnd,
+					LastEpoch: b.Epoch,
+					Open:      b.Flags&epoch.FlagOpen != 0,
+				}
 				if b.VCount == 0 {
 					n, err := protocol.VirtualCount(raw)
 					if err != nil {
@@ -186,7 +237,16 @@ func (d *Reader) LastBelow(ctx context.Context, c conns.Broker, n *epoch.Log, ds
 func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Leader) (ledger.Tail, error) {
 	l := &rec.Log
 	o := l.Open()
-	t := ledger.Tail{Known: true, VEnd: o.VStart, Position: o.VStart, PEnd: o.PStart, PEpoch: o.PEpoch, EverShown: rec.Shadow.Target, Gen: o.Gen, Newest: l.Chain.Newest()}
+	t := ledger.Tail{
+		Known:     true,
+		VEnd:      o.VStart,
+		Position:  o.VStart,
+		PEnd:      o.PStart,
+		PEpoch:    o.PEpoch,
+		EverShown: rec.Shadow.Target,
+		Gen:       o.Gen,
+		Newest:    l.Chain.Newest(),
+	}
 	if n := len(l.Spans); n > 1 && l.Spans[n-2].Kind == epoch.Native {
 		return t, nil
 	}

@@ -111,7 +111,8 @@ func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
 			s.Logger.Warn("a drill's topics are not removed yet; Lockstep tries again", "drill", d.ID, "err", err)
 		}
 		if end.Error != "" {
-			warnings[d.Mirror] = append(warnings[d.Mirror], "a drill has left topics behind, and Lockstep keeps trying to delete them: "+end.Error)
+			warnings[d.Mirror] = append(warnings[d.Mirror],
+				"a drill has left topics behind, and Lockstep keeps trying to delete them: "+end.Error)
 		}
 	}
 	s.drills = next
@@ -225,7 +226,8 @@ func (s *Sweeper) remove(ctx context.Context, now ledger.Current, d *ledger.Dril
 	if source := s.Mirrors.Source(d.Mirror); source != nil {
 		errs = append(errs, removeFrom(ctx, "source", source, d))
 	} else {
-		s.Logger.Warn("a drill's mirror is gone, so its topics may be left on the source: delete them there", "mirror", d.Mirror, "topics", d.StandIns())
+		s.Logger.Warn("a drill's mirror is gone, so its topics may be left on the source: delete them there",
+			"mirror", d.Mirror, "topics", d.StandIns())
 	}
 	return errors.Join(errs...)
 }

@@ -257,7 +257,13 @@ func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *led
 
 // alignCut cuts the log, in one ledger write. Unless the log has never had a record, the state stays LOG_ALIGNMENT until
 // the instances have read the cut.
-func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, src, dst conns.Leader, early *sourceStart) error {
+func (p *aligning) alignCut(
+	ctx context.Context,
+	al *epoch.Alignment,
+	step epoch.AlignStep,
+	src, dst conns.Leader,
+	early *sourceStart,
+) error {
 	if src.Broker < 0 {
 		return errors.New("the source partition has no leader")
 	}
@@ -280,7 +286,13 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	}
 	if end != al.Local.PEnd {
 		p.mu.Lock()
-		p.al = &epoch.Alignment{GateClosed: true, Compacted: al.Compacted, Away: al.Away, AwaySource: al.AwaySource, KeepTombs: al.KeepTombs}
+		p.al = &epoch.Alignment{
+			GateClosed: true,
+			Compacted:  al.Compacted,
+			Away:       al.Away,
+			AwaySource: al.AwaySource,
+			KeepTombs:  al.KeepTombs,
+		}
 		p.mu.Unlock()
 		return nil // something was appended meanwhile
 	}
@@ -313,7 +325,14 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	if err := p.pinEmptied(ctx, al.Book.Log, p.front, o.VStart); err != nil {
 		return err
 	}
-	t := destlog.Tail{VEnd: min(al.Local.VEnd, o.VStart), ChainEnd: o.VStart, P: o.PStart, Position: max(o.VStart, b.Log.Start), Epoch: b.Log.Chain.Newest(), Gen: -1}
+	t := destlog.Tail{
+		VEnd:     min(al.Local.VEnd, o.VStart),
+		ChainEnd: o.VStart,
+		P:        o.PStart,
+		Position: max(o.VStart, b.Log.Start),
+		Epoch:    b.Log.Chain.Newest(),
+		Gen:      -1,
+	}
 	if anew {
 		t.VEnd = o.VStart
 	}
@@ -377,7 +396,8 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		return err
 	}
 	if step.Live && cut.End > cut.Same { // the source has the others too, and they are mirrored again
-		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them", "from", cut.From, "end", cut.End)
+		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them",
+			"from", cut.From, "end", cut.End)
 	}
 	p.mu.Lock()
 	p.pipe.Advance(pipeline.Done{Cut: &t.Position, Settled: true, Recopy: true, Window: pipeline.DropWindows})

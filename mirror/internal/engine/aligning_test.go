@@ -391,7 +391,8 @@ func TestFirstStartWaitsForNobodyTwice(t *testing.T) {
 		for _, rec := range r.store.written() {
 			states = append(states, rec.State)
 		}
-		require.Equal(t, []ledger.State{epoch.StateMirroring}, states, "one write has the first generation and the epoch of the first batch")
+		require.Equal(t, []ledger.State{epoch.StateMirroring}, states,
+			"one write has the first generation and the epoch of the first batch")
 	})
 }
 

@@ -45,14 +45,21 @@ func triesOf(t *testing.T, long time.Duration, fail func(since time.Duration) er
 		}}
 		e := New(Options{
 			Mirror: "m", Source: (&kconn.Dialer{DialFunc: none}).Init(), Dest: (&kconn.Dialer{DialFunc: dial}).Init(),
-			Store:  &fakeStore{parts: map[partkey.Key]*ledger.Partition{partkey.Of("t", 0): {Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}}},
+			Store: &fakeStore{
+				parts: map[partkey.Key]*ledger.Partition{
+					partkey.Of("t", 0): {Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log},
+				},
+			},
 			Memory: NewMemory(1 << 20), Metrics: NewMetrics(nil), Logger: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = e.Run(ctx) })
 		e.SetSource(&Cluster{})
-		e.SetDest(&Cluster{Brokers: map[int32]string{1: "broker:1"}, Topics: map[string]*TopicMeta{"t": {Partitions: []PartitionMeta{{Leader: 1}}}}})
+		e.SetDest(&Cluster{
+			Brokers: map[int32]string{1: "broker:1"},
+			Topics:  map[string]*TopicMeta{"t": {Partitions: []PartitionMeta{{Leader: 1}}}},
+		})
 		e.Add(Spec{Topic: "t"})
 		time.Sleep(long)
 		cancel()

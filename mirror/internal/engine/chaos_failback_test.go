@@ -123,7 +123,8 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 				break
 			}
 			if time.Now().After(end) {
-				t.Fatalf("dead %v %s %s %q:\n%s\n%s shows:\n%s\nlog %+v", compacted && len(m.deadBehind()) > 0, m.name, m.rec().State, m.rec().Error, m.content(), src.name, src.content(), *m.part().Log)
+				t.Fatalf("dead %v %s %s %q:\n%s\n%s shows:\n%s\nlog %+v", compacted && len(m.deadBehind()) > 0,
+					m.name, m.rec().State, m.rec().Error, m.content(), src.name, src.content(), *m.part().Log)
 			}
 		}
 		if !unclean {

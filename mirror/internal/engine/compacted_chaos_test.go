@@ -231,7 +231,8 @@ func randomShadows(t testing.TB, seed uint64) {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%s %q late %d dead %v same %v held %v:\n%s\nsource:\n%s\nlog %+v\nshadow %+v", b.rec().State, b.rec().Error, waiting, b.deadBehind(), b.content() == a.content(), cleaner.held.Load(), b.content(), a.content(), *b.part().Log, b.rec().Shadow)
+			t.Fatalf("%s %q late %d dead %v same %v held %v:\n%s\nsource:\n%s\nlog %+v\nshadow %+v", b.rec().State, b.rec().Error, waiting,
+				b.deadBehind(), b.content() == a.content(), cleaner.held.Load(), b.content(), a.content(), *b.part().Log, b.rec().Shadow)
 		}
 	}
 	require.False(t, cleaner.held.Load(), "the cleaner may run again")

@@ -54,7 +54,14 @@ func (r *rebuild) merge(o *rebuild) *rebuild {
 
 // beside adds a new shadow to b, the book that recovery is about to write. If b already has a shadow, the new one
 // replaces it.
-func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoch.Book, dst conns.Leader, ph destlog.Ends) (epoch.Book, destlog.Tail, error) {
+func (p *recovering) beside(
+	ctx context.Context,
+	c *kconn.Conn,
+	r *regen,
+	b epoch.Book,
+	dst conns.Leader,
+	ph destlog.Ends,
+) (epoch.Book, destlog.Tail, error) {
 	s := epoch.ShadowStart{From: r.rebuild.from, Keep: r.rebuild.keep, Target: b.Log.Open().VStart, PEnd: ph.End, PEpoch: dst.Epoch}
 	if b.Shadow != nil {
 		s.Target = max(s.Target, b.Shadow.Target)
@@ -72,7 +79,14 @@ func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoc
 	return p.besideAt(ctx, c, b, s, dst, ph)
 }
 
-func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s epoch.ShadowStart, dst conns.Leader, ph destlog.Ends) (_ epoch.Book, t destlog.Tail, err error) {
+func (p *Partition) besideAt(
+	ctx context.Context,
+	c *kconn.Conn,
+	b epoch.Book,
+	s epoch.ShadowStart,
+	dst conns.Leader,
+	ph destlog.Ends,
+) (_ epoch.Book, t destlog.Tail, err error) {
 	s.Gen, err = b.NextGeneration(-1)
 	if err != nil {
 		return b, t, fault.ForGood(fault.Ledger, "%w", err)
@@ -99,7 +113,13 @@ func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s
 
 // viewLost checks whether the destination has lost records of the shown log while the shadow was being built. If so, it
 // cuts the shown log there and returns true.
-func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, dst conns.Leader, ph destlog.Ends) (epoch.Book, bool, error) {
+func (p *Partition) viewLost(
+	ctx context.Context,
+	c *kconn.Conn,
+	b epoch.Book,
+	dst conns.Leader,
+	ph destlog.Ends,
+) (epoch.Book, bool, error) {
 	l := b.Log
 	o := l.Open()
 	v := destlog.Ends{Start: ph.Start, End: ph.End, Bound: ph.End}
@@ -127,7 +147,8 @@ func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, d
 	if err != nil {
 		return b, false, fault.New(fault.Ledger, "%w", err)
 	}
-	p.slog.Warn("the destination lost visible records while the compacted topic was being rebuilt", "from", b.Log.Open().VStart, "was", o.VStart)
+	p.slog.Warn("the destination lost visible records while the compacted topic was being rebuilt",
+		"from", b.Log.Open().VStart, "was", o.VStart)
 	return b, true, nil
 }
 
@@ -235,7 +256,8 @@ func (p *running) switchOver(ctx context.Context) error {
 	// After a doubt, recovery reads the tail again and finds the state in the ledger.
 	awaits := live && p.pipe.Halt()
 	tail := p.pipe.Snapshot().Tail
-	p.slog.Info("the compacted topic is rebuilt, and clients read the new copy", "v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
+	p.slog.Info("the compacted topic is rebuilt, and clients read the new copy",
+		"v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
 	p.live.Forget(0)
 	p.anew = groups.Rebuild{Done: true, Gen: b.Log.Open().Gen, At: t}
 	done := pipeline.Done{Switched: true}
@@ -265,7 +287,8 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 		return
 	}
 	if away := time.Since(last); epoch.TombstonesMissed(p.compacted, away.Milliseconds(), p.keepTombs.Milliseconds()) {
-		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is rebuilt", "away", away, "delete.retention.ms", p.keepTombs.Milliseconds())
+		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is rebuilt",
+			"away", away, "delete.retention.ms", p.keepTombs.Milliseconds())
 		r.force = true
 		r.rebuild = &rebuild{}
 	}
@@ -284,7 +307,15 @@ func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 // givenUpBefore runs GivenUp for a new owner. It starts at the checkpoint, because the former owner wrote that only
 // when all earlier dead batches had live copies. This doesn't hold within a shadow. There it starts at the shadow's
 // first own span, because the shadow is itself the copy of the batches before it.
-func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst conns.Leader, ph destlog.Ends, cp *ledger.Checkpoint, r *epoch.Recovered) error {
+func (p *recovering) givenUpBefore(
+	ctx context.Context,
+	c *kconn.Conn,
+	l *epoch.Log,
+	dst conns.Leader,
+	ph destlog.Ends,
+	cp *ledger.Checkpoint,
+	r *epoch.Recovered,
+) error {
 	p.mu.Lock()
 	from := int64(0)
 	switch {
@@ -329,7 +360,8 @@ func (p *running) inspect(ctx context.Context) error {
 		if dead == nil {
 			p.pipe.Advance(pipeline.Done{Inspected: s})
 		} else { // suspect stays until the shadow is in the ledger: an earlier stop must find it too
-			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones", "from", s.From, "to", s.To)
+			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones",
+				"from", s.From, "to", s.To)
 			p.doubt(regen{why: "dead_behind", force: true, rebuild: dead})
 		}
 	}

@@ -19,7 +19,15 @@ func (e *Engine) Reader(topic string, partition int32, compacted bool) *destlog.
 }
 
 // reread finds the last live batch below ph.Bound, and counts the writes of others that it passes.
-func (p *Partition) reread(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph destlog.Ends, cp *ledger.Checkpoint, m destlog.Written) (epoch.Recovered, *epoch.Checkpoint, error) {
+func (p *Partition) reread(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	ph destlog.Ends,
+	cp *ledger.Checkpoint,
+	m destlog.Written,
+) (epoch.Recovered, *epoch.Checkpoint, error) {
 	got, err := p.dest.Reread(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
 		return epoch.Recovered{}, nil, err

@@ -378,7 +378,8 @@ func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record
 	p.primed = true
 	st.Read = nil
 	if err := p.primeAbove(ctx, rec, start, end); err != nil {
-		p.slog.Info("the log has never had a record, so Kafka 4.5 and later will refuse the first batch of a producer that moves here", "err", err)
+		p.slog.Info("the log has never had a record, so Kafka 4.5 and later will refuse the first batch of a producer that moves here",
+			"err", err)
 	}
 	return true
 }

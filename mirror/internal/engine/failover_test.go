@@ -75,7 +75,14 @@ func TestE2E3Failback(t *testing.T) {
 		r := b.stopped()
 		require.Len(t, r.Pairs, 1)
 		require.Equal(t, ledger.Pair{Cluster: "A", TopicID: a.phys.id, LME: 1, LMO: 2}, r.Pairs[0])
-		require.Equal(t, &ledger.Left{Offset: 2, Epoch: 1, Timestamp: r.Left.Timestamp, SourceEnd: 2, At: r.Left.At, Heard: r.Left.Heard}, r.Left)
+		require.Equal(t, &ledger.Left{
+			Offset:    2,
+			Epoch:     1,
+			Timestamp: r.Left.Timestamp,
+			SourceEnd: 2,
+			At:        r.Left.At,
+			Heard:     r.Left.Heard,
+		}, r.Left)
 		require.Positive(t, r.Left.Timestamp)
 		require.Equal(t, int32(2), b.shownEpoch())
 		a.write(1) // 2(1), never mirrored
@@ -87,14 +94,20 @@ func TestE2E3Failback(t *testing.T) {
 
 		a.mirrors(b)
 		a.shows("0(0) 1(1) 2(2) 3(3)")
-		require.Contains(t, a.said.String(), `msg="records here that the source does not have are cut: lockstep diverged lists and exports them"`)
+		require.Contains(t, a.said.String(),
+			`msg="records here that the source does not have are cut: lockstep diverged lists and exports them"`)
 		require.Contains(t, a.said.String(), "from=2 end=3")
 		cut := func(s *site) *ledger.Cut { return s.rec().Cut }
 		require.Equal(t, &ledger.Cut{From: 2, End: 3}, cut(a))
 		require.Equal(t, &ledger.Cut{}, cut(b), "nothing was here at the first start")
 		require.Equal(t, b.content(), a.content())
 		a.neverWas(epoch.StateULERecovery)
-		require.Equal(t, epoch.Chain{{Epoch: 0, Start: 0}, {Epoch: 1, Start: 1}, {Epoch: 2, Start: 2}, {Epoch: 3, Start: 3}}, a.part().Log.Chain)
+		require.Equal(t, epoch.Chain{
+			{Epoch: 0, Start: 0},
+			{Epoch: 1, Start: 1},
+			{Epoch: 2, Start: 2},
+			{Epoch: 3, Start: 3},
+		}, a.part().Log.Chain)
 
 		// E3
 		r = a.stopped()

@@ -141,7 +141,15 @@ func newFakeBroker(t testing.TB) *fakeBroker {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &fakeBroker{t: t, ln: ln, id: ledger.ID{1, 2, byte(ln.Addr().(*net.TCPAddr).Port)}, logs: map[partkey.Key]*fakeLog{}, open: map[net.Conn]bool{}, changed: make(chan struct{}), maxFetch: 18}
+	b := &fakeBroker{
+		t:        t,
+		ln:       ln,
+		id:       ledger.ID{1, 2, byte(ln.Addr().(*net.TCPAddr).Port)},
+		logs:     map[partkey.Key]*fakeLog{},
+		open:     map[net.Conn]bool{},
+		changed:  make(chan struct{}),
+		maxFetch: 18,
+	}
 	b.dial = fakekafka.Dial(t)
 	b.wg.Go(func() { b.accept(ln) })
 	t.Cleanup(b.close)
@@ -298,7 +306,9 @@ func (b *fakeBroker) handle(req kmsg.Request) (kmsg.Response, error) {
 	case *kmsg.DeleteRecordsRequest:
 		p := r.Topics[0].Partitions[0]
 		b.with(r.Topics[0].Topic, p.Partition, func(l *fakeLog) { l.start = max(l.start, p.Offset) })
-		return &kmsg.DeleteRecordsResponse{Topics: []kmsg.DeleteRecordsResponseTopic{{Partitions: make([]kmsg.DeleteRecordsResponseTopicPartition, 1)}}}, nil
+		return &kmsg.DeleteRecordsResponse{
+			Topics: []kmsg.DeleteRecordsResponseTopic{{Partitions: make([]kmsg.DeleteRecordsResponseTopicPartition, 1)}},
+		}, nil
 	case *kmsg.ListOffsetsRequest:
 		if b.onList != nil {
 			if err := b.onList(r); err != nil {

@@ -55,8 +55,17 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	}
 	v := max(s.Tail.VEnd, min(p.rec.Work().Start, s.Tail.Position))
 	return groups.Bounds{
-		Log: p.rec.Work(), Start: p.rec.Work().Start, End: v, Position: max(s.Tail.Position, v), Verified: s.Verified, Rebuild: p.anew, Refill: refill,
-		NextStart: heldStart(s, p.rec.Work()), Omitted: omitted(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
+		Log:       p.rec.Work(),
+		Start:     p.rec.Work().Start,
+		End:       v,
+		Position:  max(s.Tail.Position, v),
+		Verified:  s.Verified,
+		Rebuild:   p.anew,
+		Refill:    refill,
+		NextStart: heldStart(s, p.rec.Work()),
+		Omitted:   omitted(s, p.rec.Work()),
+		TopicID:   p.rec.SourceTopicID,
+		Replaced:  p.replaced(),
 	}, 0
 }
 

@@ -35,7 +35,11 @@ func (e *Engine) Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, at in
 }
 
 // read calls f with a connection to the partition's leader on the destination, and the ends of its log.
-func (e *Engine) read(ctx context.Context, k partkey.Key, f func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) error) error {
+func (e *Engine) read(
+	ctx context.Context,
+	k partkey.Key,
+	f func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) error,
+) error {
 	p := e.Partition(k.Topic, k.Partition)
 	if p == nil {
 		return fmt.Errorf("partition %d of %s isn't mirrored here any more", k.Partition, k.Topic)

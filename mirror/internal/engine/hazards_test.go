@@ -354,7 +354,13 @@ func TestF4dCutAboveReread(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
-		r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1}, rawBatch{base: 5, n: 1, pid: 3, control: true, epoch: 2}, rawBatch{base: 6, n: 1, pid: 3, control: true, epoch: 2})
+		r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1}, rawBatch{
+			base:    5,
+			n:       1,
+			pid:     3,
+			control: true,
+			epoch:   2,
+		}, rawBatch{base: 6, n: 1, pid: 3, control: true, epoch: 2})
 		r.start()
 		r.reached(0, 7)
 		r.dst.with("t", 0, func(l *fakeLog) { l.truncate(1); l.epoch = 1 })

@@ -100,7 +100,10 @@ func TestME03IdleTopic(t *testing.T) {
 		r.reached(0, 3)
 		eventually(t, "the empty one runs", func() bool { return r.eng.Partition("t", 1).running() })
 		idle := func() bool {
-			for _, name := range []string{"lockstep_mirror_lag_records", "lockstep_mirror_lag_bytes", "lockstep_mirror_lag_seconds", "lockstep_mirror_partition_failed"} {
+			for _, name := range []string{
+				"lockstep_mirror_lag_records", "lockstep_mirror_lag_bytes",
+				"lockstep_mirror_lag_seconds", "lockstep_mirror_partition_failed",
+			} {
 				got := gathered(t, reg, name)
 				require.Len(t, got, 2, name)
 				for k, m := range got {

@@ -168,7 +168,17 @@ func TestM25ChainOfAnOldSource(t *testing.T) {
 		}
 		require.Equal(t, epoch.Native, adopted.Log.Open().Kind)
 		// 7 began with what is cut; the chain of the log that goes on has what is shared.
-		require.Equal(t, epoch.Chain{{Epoch: 0, Start: 1}, {Epoch: 2, Start: 2}, {Epoch: 5, Start: 5}, {Epoch: 7, Start: 6}}, adopted.Log.Chain)
-		require.Equal(t, epoch.Chain{{Epoch: 0, Start: 1}, {Epoch: 2, Start: 2}, {Epoch: 5, Start: 5}, {Epoch: b.shownEpoch(), Start: 6}}, a.part().Log.Chain)
+		require.Equal(t, epoch.Chain{
+			{Epoch: 0, Start: 1},
+			{Epoch: 2, Start: 2},
+			{Epoch: 5, Start: 5},
+			{Epoch: 7, Start: 6},
+		}, adopted.Log.Chain)
+		require.Equal(t, epoch.Chain{
+			{Epoch: 0, Start: 1},
+			{Epoch: 2, Start: 2},
+			{Epoch: 5, Start: 5},
+			{Epoch: b.shownEpoch(), Start: 6},
+		}, a.part().Log.Chain)
 	})
 }

@@ -22,7 +22,8 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 	case l.Known:
 		p.goneSince = time.Time{}
 		if mirrored := p.mirroredID(); p.copying() && !l.ID.IsZero() && !mirrored.IsZero() && l.ID != mirrored {
-			p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s", l.ID, mirrored, topics.Choices(p.topic)))
+			p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s",
+				l.ID, mirrored, topics.Choices(p.topic)))
 		}
 	case p.goneSince.IsZero():
 		p.goneSince = time.Now()
@@ -68,7 +69,8 @@ func (p *Partition) leaders() (src, dst conns.Leader) {
 // or it would append the new topic's records to the old ones. mu is held.
 func (p *Partition) failIfRecreated() {
 	if mirrored := p.mirroredID(); !p.src.ID.IsZero() && p.src.ID != mirrored {
-		p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s", p.src.ID, mirrored, topics.Choices(p.topic)))
+		p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s",
+			p.src.ID, mirrored, topics.Choices(p.topic)))
 	}
 }
 
@@ -106,6 +108,7 @@ func (p *Partition) FailLoop(source string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.copying() {
-		p.fail(fault.ForGood(fault.Loop, "mirror loop: the source %s mirrors this topic from here over other clusters. Fail one of them over", source))
+		p.fail(fault.ForGood(fault.Loop,
+			"mirror loop: the source %s mirrors this topic from here over other clusters. Fail one of them over", source))
 	}
 }

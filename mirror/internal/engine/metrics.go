@@ -47,14 +47,17 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: "lockstep", Subsystem: "mirror", Name: name, Help: help}, labels)
 	}
 	m := &Metrics{
-		bytes:       vec("bytes_total", "Bytes of record batches appended to the destination.", "mirror", "topic"),
-		batches:     vec("batches_total", "Record batches appended to the destination.", "mirror", "topic"),
-		records:     vec("offsets_total", "Source offsets of the batches appended.", "mirror", "topic"),
-		slow:        vec("slow_batches_total", "Batches re-encoded: holes inside, or timestamp type LogAppendTime.", "mirror", "topic"),
-		merged:      vec("merged_batches_total", "Small source batches that were written together with their neighbours.", "mirror", "topic"),
-		gens:        vec("generations_total", "New generations by cause.", "mirror", "topic", "cause"),
-		foreign:     vec("foreign_batches_total", "Times that something that this instance had not written was found before a batch.", "mirror", "topic"),
-		lateCopies:  vec("late_copies_total", "Copies of compacted topics that took longer than the source keeps tombstones.", "mirror", "topic"),
+		bytes:   vec("bytes_total", "Bytes of record batches appended to the destination.", "mirror", "topic"),
+		batches: vec("batches_total", "Record batches appended to the destination.", "mirror", "topic"),
+		records: vec("offsets_total", "Source offsets of the batches appended.", "mirror", "topic"),
+		slow:    vec("slow_batches_total", "Batches re-encoded: holes inside, or timestamp type LogAppendTime.", "mirror", "topic"),
+		merged: vec("merged_batches_total", "Small source batches that were written together with their neighbours.",
+			"mirror", "topic"),
+		gens: vec("generations_total", "New generations by cause.", "mirror", "topic", "cause"),
+		foreign: vec("foreign_batches_total",
+			"Times that something that this instance had not written was found before a batch.", "mirror", "topic"),
+		lateCopies: vec("late_copies_total", "Copies of compacted topics that took longer than the source keeps tombstones.",
+			"mirror", "topic"),
 		gaps:        vec("gaps_total", "Times that the source's retention passed the mirror.", "mirror", "topic"),
 		gapOffsets:  vec("gap_offsets_total", "Source offsets that were removed before they were mirrored.", "mirror", "topic"),
 		fetchErrs:   vec("fetch_errors_total", "Failed fetches from the source by code.", "mirror", "code"),
@@ -62,8 +65,11 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		fails:       vec("failed_total", "Times that a partition went FAILED, by reason.", "mirror", "topic", "reason"),
 		dials:       vec("connect_errors_total", "Failed connections by side and cause.", "mirror", "side", "cause"),
 		produced: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Namespace: "lockstep", Subsystem: "mirror", Name: "produce_seconds", Help: "Time that a produce request to a destination broker took, failed ones included.",
-			Buckets: prometheus.ExponentialBuckets(0.001, 4, 8),
+			Namespace: "lockstep",
+			Subsystem: "mirror",
+			Name:      "produce_seconds",
+			Help:      "Time that a produce request to a destination broker took, failed ones included.",
+			Buckets:   prometheus.ExponentialBuckets(0.001, 4, 8),
 		}, []string{"mirror", "broker"}),
 		parts:   map[*Partition]struct{}{},
 		absent:  func() []Place { return nil },
@@ -71,7 +77,8 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		started: time.Now(),
 	}
 	if reg != nil {
-		reg.MustRegister(m.bytes, m.batches, m.records, m.slow, m.merged, m.gens, m.foreign, m.gaps, m.gapOffsets, m.lateCopies, m.fetchErrs, m.produceErrs, m.fails, m.dials, m.produced, lagCollector{m})
+		reg.MustRegister(m.bytes, m.batches, m.records, m.slow, m.merged, m.gens, m.foreign, m.gaps,
+			m.gapOffsets, m.lateCopies, m.fetchErrs, m.produceErrs, m.fails, m.dials, m.produced, lagCollector{m})
 	}
 	return m
 }
@@ -124,7 +131,11 @@ func (p *partMetrics) failures(reason string) {
 	p.m.fails.WithLabelValues(p.mirror, p.topic, reason).Inc()
 }
 
-func (m *Metrics) add(p *Partition) { m.mu.Lock(); m.parts[p] = struct{}{}; m.mu.Unlock() }
+func (m *Metrics) add(p *Partition) {
+	m.mu.Lock()
+	m.parts[p] = struct{}{}
+	m.mu.Unlock()
+}
 
 // remove stops collecting from a partition, and remembers its last lag. p.mu is held.
 func (m *Metrics) remove(p *Partition) {
@@ -184,14 +195,18 @@ func (p *Partition) lag() Lag {
 }
 
 var (
-	lagLabels    = []string{"mirror", "topic", "partition"}
-	descLag      = prometheus.NewDesc("lockstep_mirror_lag_records", "Source offsets not yet mirrored. While the lag is not known: the last value above 0, or NaN.", lagLabels, nil)
+	lagLabels = []string{"mirror", "topic", "partition"}
+	descLag   = prometheus.NewDesc("lockstep_mirror_lag_records",
+		"Source offsets not yet mirrored. While the lag is not known: the last value above 0, or NaN.", lagLabels, nil)
 	descLagB     = prometheus.NewDesc("lockstep_mirror_lag_bytes", "Estimated bytes not yet mirrored.", lagLabels, nil)
 	descLagT     = prometheus.NewDesc("lockstep_mirror_lag_seconds", "Time since the partition had caught up.", lagLabels, nil)
-	descLagKnown = prometheus.NewDesc("lockstep_mirror_lag_known", "1 while the lag is measured, 0 while the source does not tell its end.", lagLabels, nil)
-	descSpool    = prometheus.NewDesc("lockstep_mirror_spool_bytes", "Bytes that wait in the spool behind an open transaction.", lagLabels, nil)
-	descFull     = prometheus.NewDesc("lockstep_mirror_window_full", "1 while records behind an open transaction can be neither held nor spooled.", lagLabels, nil)
-	descFailed   = prometheus.NewDesc("lockstep_mirror_partition_failed", "1 while the partition is FAILED.", lagLabels, nil)
+	descLagKnown = prometheus.NewDesc("lockstep_mirror_lag_known",
+		"1 while the lag is measured, 0 while the source does not tell its end.", lagLabels, nil)
+	descSpool = prometheus.NewDesc("lockstep_mirror_spool_bytes",
+		"Bytes that wait in the spool behind an open transaction.", lagLabels, nil)
+	descFull = prometheus.NewDesc("lockstep_mirror_window_full",
+		"1 while records behind an open transaction can be neither held nor spooled.", lagLabels, nil)
+	descFailed = prometheus.NewDesc("lockstep_mirror_partition_failed", "1 while the partition is FAILED.", lagLabels, nil)
 )
 
 // lagCollector computes the lag of every partition when it is asked for.

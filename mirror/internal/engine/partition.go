@@ -168,7 +168,8 @@ func (p *Partition) run(ctx context.Context) {
 			p.pipe.Note(err)
 			var f *fault.Error
 			if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) {
-				err = fault.New(fault.Auth, "the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)
+				err = fault.New(fault.Auth,
+					"the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)
 			}
 			if errors.As(err, &f) {
 				p.mu.Lock()

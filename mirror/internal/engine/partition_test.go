@@ -25,7 +25,9 @@ func runningPartition(t testing.TB) *Partition {
 	rec := &ledger.Record{Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Lineage: "l", Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}}, Chain: epoch.Chain{{Epoch: 0, Start: 0}}, Bump: 10, LastGen: 1,
 	}}
-	store := &fakeStore{parts: map[partkey.Key]*ledger.Partition{partkey.Of("t", 0): {Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}}}
+	store := &fakeStore{
+		parts: map[partkey.Key]*ledger.Partition{partkey.Of("t", 0): {Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}},
+	}
 	e := New(Options{
 		Mirror: "m", Source: d, Dest: d, Store: store, Memory: NewMemory(1 << 20), Metrics: NewMetrics(nil),
 		Logger: slog.New(slog.DiscardHandler),
@@ -77,7 +79,9 @@ func TestFailedIsToldInTheEnd(t *testing.T) {
 	require.Error(t, job(t.Context()))
 	require.NoError(t, p.nextJob()(t.Context()))
 	rec := store.Partition("t", 0).Record
-	require.Equal(t, []any{epoch.StateFailed, epoch.StateMirroring, "records are gone", -1}, []any{rec.State, rec.Previous, rec.Error, rec.Retries})
+	require.Equal(t, []any{
+		epoch.StateFailed, epoch.StateMirroring, "records are gone", -1,
+	}, []any{rec.State, rec.Previous, rec.Error, rec.Retries})
 	require.Nil(t, p.nextJob())
 
 	snap := *store.Partition("t", 0)

@@ -16,7 +16,8 @@ func TestABacklogOfFewPartitionsGetsLargerBatches(t *testing.T) {
 		const records = 5000 // about 100 KB
 		r := mergingRig(t, 0)
 		three := func(from int64) {
-			r.write(0, rawBatch{base: from, n: records}, rawBatch{base: from + records, n: records}, rawBatch{base: from + 2*records, n: records})
+			r.write(0, rawBatch{base: from, n: records}, rawBatch{base: from + records, n: records},
+				rawBatch{base: from + 2*records, n: records})
 			r.reached(0, from+3*records)
 		}
 		r.start()

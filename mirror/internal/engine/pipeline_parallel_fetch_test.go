@@ -72,7 +72,9 @@ func (r *farRig) copies(part float64) int {
 		return n
 	}
 	began, before := time.Now(), written()
-	await.Poll{Every: farTrip / 2, Limit: 5 * time.Minute}.Eventually(r.t, "the backlog", func() bool { return written() >= int(min(part, 0.995)*float64(r.backlog)) }) // merged batches share a header
+	await.Poll{Every: farTrip / 2, Limit: 5 * time.Minute}.Eventually(r.t, "the backlog", func() bool {
+		return written() >= int(min(part, 0.995)*float64(r.backlog))
+	}) // merged batches share a header
 	return int(float64(written()-before) / time.Since(began).Seconds())
 }
 
@@ -164,7 +166,14 @@ func (s shaken) write(l *fakeLog, bytes int) {
 		delete(open, pid)
 	}
 	for bytes > 0 {
-		b := batchtest.Batch{Base: l.end(), N: 1 + s.IntN(most), Epoch: l.epoch, Pad: farRecord, MaxTS: 1 + int64(l.epoch), Holes: s.IntN(20) == 0}
+		b := batchtest.Batch{
+			Base:  l.end(),
+			N:     1 + s.IntN(most),
+			Epoch: l.epoch,
+			Pad:   farRecord,
+			MaxTS: 1 + int64(l.epoch),
+			Holes: s.IntN(20) == 0,
+		}
 		if pid := s.Int64N(4); s.txns && pid > 0 {
 			b.PID = pid
 			b.Txn = true

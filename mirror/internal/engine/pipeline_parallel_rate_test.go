@@ -20,7 +20,15 @@ func TestABacklogFillsADistantLink(t *testing.T) {
 		parts        int32
 		batch, times int
 		runs         int // the median counts; where many readers compete for memory, the order of goroutines can halve one run's rate
-	}{{1, 16_000, 8, 1}, {1, 128_000, 8, 1}, {1, 800_000, 8, 1}, {6, 50_000, 16, 1}, {14, 128_000, 16, 5}, {100, 128_000, 17, 1}, {40, 600_000, 10, 1}} {
+	}{
+		{1, 16_000, 8, 1},
+		{1, 128_000, 8, 1},
+		{1, 800_000, 8, 1},
+		{6, 50_000, 16, 1},
+		{14, 128_000, 16, 5},
+		{100, 128_000, 17, 1},
+		{40, 600_000, 10, 1},
+	} {
 		var rates []int
 		for range c.runs {
 			bubble.Sub(t, fmt.Sprint(c), func(t *bubble.T) {

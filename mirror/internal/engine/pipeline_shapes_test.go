@@ -40,7 +40,9 @@ func smallTransactions(_ testing.TB, n int, at int64) []protocol.Batch {
 	if n%3 == 2 {
 		return []protocol.Batch{rawBatch{base: at, n: 1}.bytes()}
 	}
-	return []protocol.Batch{rawBatch{base: at, n: 1, pid: 7, txn: true}.bytes(), rawBatch{base: at + 1, n: 1, pid: 7, control: true}.bytes()}
+	return []protocol.Batch{
+		rawBatch{base: at, n: 1, pid: 7, txn: true}.bytes(), rawBatch{base: at + 1, n: 1, pid: 7, control: true}.bytes(),
+	}
 }
 
 // feed begins with a backlog, and then writes 50 times a second for 20 s, while each round trip takes 50 ms. It returns how many of

@@ -145,7 +145,14 @@ func (p *recovering) step(ctx context.Context) error {
 		return err
 	}
 	if !r.hasCut && !r.hasRestart && r.rebuild == nil {
-		kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{Log: l, Leader: dst, Ends: ph, Recovered: got, Checkpoint: cp, Written: m})
+		kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{
+			Log:        l,
+			Leader:     dst,
+			Ends:       ph,
+			Recovered:  got,
+			Checkpoint: cp,
+			Written:    m,
+		})
 		if err != nil {
 			return err
 		}
@@ -276,8 +283,26 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 }
 
 // continued makes a new generation behind the last live batch, if one is needed; else it returns l itself.
-func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *epoch.Log, dst conns.Leader, ph destlog.Ends, got epoch.Recovered, anchor *epoch.Checkpoint) (_ *epoch.Log, _ destlog.Tail, err error) {
-	t := destlog.Tail{VEnd: got.VEnd, ChainEnd: got.LastChainEnd, P: max(got.LivePEnd, 0), Position: got.Position, Epoch: got.LastEpoch, Open: got.Open, OpenAt: got.Open, Gen: -1}
+func (p *recovering) continued(
+	ctx context.Context,
+	c *kconn.Conn,
+	r *regen,
+	l *epoch.Log,
+	dst conns.Leader,
+	ph destlog.Ends,
+	got epoch.Recovered,
+	anchor *epoch.Checkpoint,
+) (_ *epoch.Log, _ destlog.Tail, err error) {
+	t := destlog.Tail{
+		VEnd:     got.VEnd,
+		ChainEnd: got.LastChainEnd,
+		P:        max(got.LivePEnd, 0),
+		Position: got.Position,
+		Epoch:    got.LastEpoch,
+		Open:     got.Open,
+		OpenAt:   got.Open,
+		Gen:      -1,
+	}
 	switch got.Basis {
 	case epoch.BasisLog:
 		if s := &l.Spans[got.Last.Span]; s.Kind == epoch.Mirrored {
@@ -295,7 +320,8 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		p.mu.Unlock()
 	}
 	if p.compacted && got.Dead.Any() && !r.hasRestart {
-		p.slog.Warn("on this compacted topic hidden batches follow mirrored records, and compaction would keep them instead", "copies", got.Dead.SameBelow, "other", got.Dead.Foreign)
+		p.slog.Warn("on this compacted topic hidden batches follow mirrored records, and compaction would keep them instead",
+			"copies", got.Dead.SameBelow, "other", got.Dead.Foreign)
 		r.force = true
 		r.rebuild = r.rebuild.merge(&rebuild{keep: got.Dead.Foreign == 0 && got.Dead.LowestV >= 0, from: got.Dead.LowestV})
 	}

@@ -80,8 +80,13 @@ type brokerWatch struct {
 // The same sessions serve the engines that run beside e.
 func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, beside ...*Engine) {
 	w := &watch{
-		Engine: e, seen: map[*Engine]*active.Cursor{e: new(active.Cursor)}, open: map[*Partition]struct{}{}, read: map[*Partition]pipeline.Stretch{},
-		unread: map[*Partition]unread{}, keeper: map[*Partition]*brokerWatch{}, brokers: map[string]*brokerWatch{},
+		Engine:  e,
+		seen:    map[*Engine]*active.Cursor{e: new(active.Cursor)},
+		open:    map[*Partition]struct{}{},
+		read:    map[*Partition]pipeline.Stretch{},
+		unread:  map[*Partition]unread{},
+		keeper:  map[*Partition]*brokerWatch{},
+		brokers: map[string]*brokerWatch{},
 	}
 	for _, other := range beside {
 		w.seen[other] = new(active.Cursor)
@@ -196,7 +201,15 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 		}
 		planned[p.Key()] = true
 		b.parts = append(b.parts, p)
-		b.want = append(b.want, fetchsession.Partition{Topic: p.topic, TopicID: dst.ID, Partition: p.partition, Offset: read.To, LeaderEpoch: dst.Epoch, LastEpoch: -1, MaxBytes: 1})
+		b.want = append(b.want, fetchsession.Partition{
+			Topic:       p.topic,
+			TopicID:     dst.ID,
+			Partition:   p.partition,
+			Offset:      read.To,
+			LeaderEpoch: dst.Epoch,
+			LastEpoch:   -1,
+			MaxBytes:    1,
+		})
 	}
 	if len(w.open) == 0 {
 		w.open = map[*Partition]struct{}{} // a map that was once large stays slow to walk

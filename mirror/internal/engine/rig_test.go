@@ -143,7 +143,16 @@ func (s *fakeStore) PutNoted(_ context.Context, r *ledger.Record, notes ...*ledg
 		}
 	}
 	s.offset++
-	s.parts[k] = &ledger.Partition{Topic: r.Topic, Partition: r.Partition, Record: &c, Log: &c.Log, Checkpoint: old.Checkpoint, Command: old.Command, RecordOffset: s.offset, Live: old.Live}
+	s.parts[k] = &ledger.Partition{
+		Topic:        r.Topic,
+		Partition:    r.Partition,
+		Record:       &c,
+		Log:          &c.Log,
+		Checkpoint:   old.Checkpoint,
+		Command:      old.Command,
+		RecordOffset: s.offset,
+		Live:         old.Live,
+	}
 	return unknown
 }
 
@@ -198,7 +207,15 @@ func (r *rig) topic(name string, parts int32) {
 		r.specs = append(r.specs, Spec{Topic: name, Partition: p})
 		r.store.parts[k] = &ledger.Partition{
 			Topic: name, Partition: p, Live: &ledger.Live{},
-			Record: &ledger.Record{Mirror: "m", Topic: name, Partition: p, State: epoch.StateLogAlignment, StateEpoch: 1, Lineage: "l", Log: epoch.Log{}},
+			Record: &ledger.Record{
+				Mirror:     "m",
+				Topic:      name,
+				Partition:  p,
+				State:      epoch.StateLogAlignment,
+				StateEpoch: 1,
+				Lineage:    "l",
+				Log:        epoch.Log{},
+			},
 		}
 		r.store.parts[k].Log = &r.store.parts[k].Record.Log
 		r.src.with(name, p, func(*fakeLog) {})

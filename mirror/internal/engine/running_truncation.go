@@ -109,14 +109,24 @@ func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch
 		p.slog.Info("cut without a record that clients saw", "to", step.T, "position", t.Position)
 		return p.regenerate(a, regen{why: "source_cut", force: true, truncated: true, hasCut: true, cut: step.T})
 	case epoch.TruncULE:
-		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too", "from", step.T, "end", t.VEnd)
+		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too",
+			"from", step.T, "end", t.VEnd)
 		return p.regenerate(a, regen{why: "unclean_election", force: true, ule: true, truncated: true, hasCut: true, cut: step.T})
 	case epoch.TruncShadow:
-		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too, and the compacted topic is rebuilt", "from", step.T, "end", t.VEnd)
+		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too, and the compacted topic is rebuilt",
+			"from", step.T, "end", t.VEnd)
 		if p.shadowing() {
 			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true}) // restarts only the shadow; switchOver checks the shown log
 		}
-		return p.regenerate(a, regen{why: "unclean_election", force: true, ule: true, truncated: true, hasCut: true, cut: step.T, rebuild: &rebuild{}})
+		return p.regenerate(a, regen{
+			why:       "unclean_election",
+			force:     true,
+			ule:       true,
+			truncated: true,
+			hasCut:    true,
+			cut:       step.T,
+			rebuild:   &rebuild{},
+		})
 	case epoch.TruncRestart:
 		if step.T <= t.Position { // the source shares no history with this log
 			return p.restartAtSource(ctx, a, regen{why: "source_unknown", force: true})
@@ -139,7 +149,8 @@ func (p *running) truncated(step epoch.TruncStep) error {
 	}
 	return fault.ForGood(fault.Truncation, "%s: %s, then %s. "+
 		"To keep the records instead, run %s",
-		step.Why, problem.Run("set --mirror", p.eng.Mirror, "--unclean-leader-election", "true"), problem.Run("recover"), problem.Run("failover"))
+		step.Why, problem.Run("set --mirror", p.eng.Mirror, "--unclean-leader-election", "true"),
+		problem.Run("recover"), problem.Run("failover"))
 }
 
 // restartAtSource starts over with an empty log at the source's log start.
@@ -172,5 +183,6 @@ func (p *running) gap(from, to int64) {
 	p.met.gaps.Inc()
 	p.past.removed.Store(new(time.Now()))
 	p.met.gapOffsets.Add(float64(to - from))
-	p.slog.Warn("the source removed records before they were mirrored: raise its retention or the mirror's throughput", "from", from, "to", to, "offsets", to-from)
+	p.slog.Warn("the source removed records before they were mirrored: raise its retention or the mirror's throughput",
+		"from", from, "to", to, "offsets", to-from)
 }

@@ -94,7 +94,14 @@ func (s *site) mirrors(src *site) {
 	s.t.Helper()
 	s.src = src
 	if s.part() == nil {
-		rec := &ledger.Record{Mirror: "m", Topic: "t", State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "first-" + s.name}
+		rec := &ledger.Record{
+			Mirror:     "m",
+			Topic:      "t",
+			State:      epoch.StateLogAlignment,
+			Desired:    epoch.StateMirroring,
+			StateEpoch: 1,
+			Lineage:    "first-" + s.name,
+		}
 		if s.end() > 0 {
 			rec.Lineage = "" // as source.record does
 		}
@@ -322,7 +329,10 @@ func (s *site) is(st ledger.State) {
 // comesTo waits until check finds nothing wrong.
 func (s *site) comesTo(check func() error) {
 	s.t.Helper()
-	require.NoError(s.t, await.Poll{Every: 2 * time.Millisecond, Limit: patience}.For(s.t.Context(), func(context.Context) error { return check() }))
+	require.NoError(s.t, await.Poll{
+		Every: 2 * time.Millisecond,
+		Limit: patience,
+	}.For(s.t.Context(), func(context.Context) error { return check() }))
 }
 
 // refuses waits until a start has come to nothing, for a reason with this text.
@@ -350,7 +360,8 @@ func (s *site) shows(want string) {
 	s.t.Helper()
 	s.comesTo(func() error {
 		got, r := s.dump(), s.rec()
-		return await.Unless(got == want && r.State == epoch.StateMirroring, "%s shows %q (%s %s), want %q", s.name, got, r.State, r.Error, want)
+		return await.Unless(got == want && r.State == epoch.StateMirroring, "%s shows %q (%s %s), want %q",
+			s.name, got, r.State, r.Error, want)
 	})
 }
 

@@ -34,7 +34,8 @@ func (p *Partition) lossAccepted() bool {
 // lostMuch returns the failure of a partition that keeps such records. first is what else must be done to follow.
 func (p *Partition) lostMuch(what, first string) error {
 	return fault.ForGood(fault.Truncation, "%s. They are kept here, and %s opens them for writes. To follow the source instead, run %s%s",
-		ledger.RecordsLost(what), problem.Run("failover --topic", p.topic), first, problem.Run("recover --topic", p.topic, "--discard-local"))
+		ledger.RecordsLost(what), problem.Run("failover --topic", p.topic),
+		first, problem.Run("recover --topic", p.topic, "--discard-local"))
 }
 
 // mayCut returns an error if a step would take much of a log that shows the offsets from start to end.

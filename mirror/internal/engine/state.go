@@ -112,7 +112,10 @@ func (p *Partition) dueJob() job {
 		return func(context.Context) error { return p.supersededBy() }
 	case p.command() == nil && p.stopPause() > 0:
 		wait := p.stopPause()
-		return func(ctx context.Context) error { p.rest(ctx, wait); return ctx.Err() }
+		return func(ctx context.Context) error {
+			p.rest(ctx, wait)
+			return ctx.Err()
+		}
 	case p.command() != nil || p.stepDue():
 		return p.obey
 	case needs.Err != nil && p.mayFail():

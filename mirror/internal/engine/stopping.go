@@ -228,7 +228,14 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	}
 	read := st.Read
 	st.Read = nil
-	kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{Log: l, Leader: dst, Ends: ph, Recovered: read.Recovered, Checkpoint: cp, Written: m})
+	kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{
+		Log:        l,
+		Leader:     dst,
+		Ends:       ph,
+		Recovered:  read.Recovered,
+		Checkpoint: cp,
+		Written:    m,
+	})
 	if kept != nil {
 		p.kept = &kept.Tail
 		return p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, epochstate.Lowered(epochstate.Of(rec, ""), l, kept.Log)) })
@@ -338,7 +345,8 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.slog.Info("state", "from", epoch.StateStopping, "to", epoch.StateStopped,
-		"pair", step.Pair, "transactions_left_out", len(left.Open), "transaction_in_part", left.Part, "end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.Epoch))
+		"pair", step.Pair, "transactions_left_out", len(left.Open), "transaction_in_part", left.Part,
+		"end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.Epoch))
 	p.pipe.SetError("", false)
 	p.producers.Reset()
 	p.live.Forget(0)

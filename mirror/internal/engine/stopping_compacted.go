@@ -170,7 +170,15 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 		}
 	default:
 		p.slog.Warn("the local copy starts over, because another write landed after it", "from", own.VStart)
-		s := epoch.ShadowStart{From: own.VStart, Keep: true, Local: true, Target: b.Shadow.Target, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}
+		s := epoch.ShadowStart{
+			From:   own.VStart,
+			Keep:   true,
+			Local:  true,
+			Target: b.Shadow.Target,
+			PEnd:   ph.End,
+			PEpoch: dst.Epoch,
+			Gen:    gen,
+		}
 		if !shared || own == work.Spans[0] {
 			s.From = b.Log.Spans[0].VStart
 			s.Keep = false

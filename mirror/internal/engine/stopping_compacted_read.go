@@ -36,13 +36,14 @@ func (x *localCopy) spare(raw protocol.Batch) (at spares.Place, ok bool, _ error
 }
 
 func (x *localCopy) findSpares(ctx context.Context) error {
-	return conns.ReadBatches(ctx, x.c, x.dst.Of(x.p.topic, x.p.partition), max(x.rec.Log.Open().PStart, x.start), x.at, func(raw protocol.Batch) error {
-		at, ok, err := x.spare(raw)
-		if ok && at.VEnd > x.st.Position {
-			x.spares = append(x.spares, at)
-		}
-		return err
-	})
+	return conns.ReadBatches(ctx, x.c, x.dst.Of(x.p.topic, x.p.partition),
+		max(x.rec.Log.Open().PStart, x.start), x.at, func(raw protocol.Batch) error {
+			at, ok, err := x.spare(raw)
+			if ok && at.VEnd > x.st.Position {
+				x.spares = append(x.spares, at)
+			}
+			return err
+		})
 }
 
 // readSpares serves a [spares.Read].
@@ -176,5 +177,6 @@ func uncopied(stop chunks.Stop) error {
 	if stop.Kind == chunks.StopNone {
 		return nil
 	}
-	return fault.New(fault.Destination, "the destination's own records at offset %d can't be copied: %w", stop.Base, errors.Join(stop.Err, errors.New("they don't follow one another")))
+	return fault.New(fault.Destination, "the destination's own records at offset %d can't be copied: %w",
+		stop.Base, errors.Join(stop.Err, errors.New("they don't follow one another")))
 }

@@ -49,7 +49,10 @@ func TestAStopsCopyKeepsMergedAppendTimes(t *testing.T) {
 				require.NoError(t, err)
 				var of []int64
 				if merged {
-					require.NoError(t, rec.EachAppendTime(out, 0, func(one protocol.Batch) bool { of = append(of, one.MaxTimestamp()); return true }))
+					require.NoError(t, rec.EachAppendTime(out, 0, func(one protocol.Batch) bool {
+						of = append(of, one.MaxTimestamp())
+						return true
+					}))
 				}
 				times = append(times, of)
 			}

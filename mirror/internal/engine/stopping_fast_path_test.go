@@ -56,8 +56,11 @@ func TestW26ACleanStopIsLikeAnyOther(t *testing.T) {
 		}},
 		"busy":                      {after: func(a, b *site) { a.write(1); b.shows("0(0) 1(0) 2(0) 3(0)") }, writes: one},
 		"somebody else has written": {after: onLog(func(l *fakeLog) { l.land(rawBatch{n: 1}.bytes()) }), writes: two},
-		"a write is landing":        {after: onLog(func(l *fakeLog) { l.land(rawBatch{n: 1}.bytes()); l.lagging, l.lso = 1, 3 }), writes: two},
-		"the tail is lost":          {after: onLog(func(l *fakeLog) { l.truncate(0) }), writes: two},
+		"a write is landing": {
+			after:  onLog(func(l *fakeLog) { l.land(rawBatch{n: 1}.bytes()); l.lagging, l.lso = 1, 3 }),
+			writes: two,
+		},
+		"the tail is lost": {after: onLog(func(l *fakeLog) { l.truncate(0) }), writes: two},
 	} {
 		bubble.Sub(t, name, func(t *bubble.T) {
 			play := func(switched bool) *ledger.Record {
@@ -86,14 +89,24 @@ func TestW26ACleanStopIsLikeAnyOther(t *testing.T) {
 			}
 			want, got := play(false), play(true)
 			require.Equal(t, want.Log, got.Log)
-			require.Equal(t, []any{want.Desired, want.CommandSeq, want.Checked, want.Pairs[0].LME, want.Pairs[0].LMO, want.Left.Offset, want.Left.Timestamp},
+			require.Equal(t, []any{
+				want.Desired, want.CommandSeq, want.Checked, want.Pairs[0].LME, want.Pairs[0].LMO, want.Left.Offset, want.Left.Timestamp,
+			},
 				[]any{got.Desired, got.CommandSeq, got.Checked, got.Pairs[0].LME, got.Pairs[0].LMO, got.Left.Offset, got.Left.Timestamp})
 		})
 	}
 }
 
 func TestW26ADrainedWindowIsClean(t *testing.T) {
-	for script, clean := range map[string]bool{"a a+": true, "a b a+ b": false, "a b a+ b b+": true, ". a b a- b+ .": true, "a a+ b b-": true, "a a+ b": false, overlap: false} {
+	for script, clean := range map[string]bool{
+		"a a+":          true,
+		"a b a+ b":      false,
+		"a b a+ b b+":   true,
+		". a b a- b+ .": true,
+		"a a+ b b-":     true,
+		"a a+ b":        false,
+		overlap:         false,
+	} {
 		bubble.Sub(t, script, func(t *bubble.T) {
 			play := func(switched bool) *site {
 				a, b, _ := txnSites(t)
@@ -137,7 +150,13 @@ func TestW26AStopThatTheLedgerDoesNotKnow(t *testing.T) {
 		"the switch is given up": func(a, b *site, synced func()) {
 			b.store.mu.Lock()
 			p := *b.store.parts[partkey.Of("t", 0)]
-			p.Command = &ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateMirroring, Seq: p.Command.Seq + 1, By: ledger.Marked(3)}
+			p.Command = &ledger.Command{
+				Mirror:  "m",
+				Topic:   "t",
+				Desired: epoch.StateMirroring,
+				Seq:     p.Command.Seq + 1,
+				By:      ledger.Marked(3),
+			}
 			b.store.parts[partkey.Of("t", 0)] = &p
 			b.store.mu.Unlock()
 			synced()

@@ -24,7 +24,14 @@ func TestAStopDoesNotCatchUpAfterItsClientsHaveArrived(t *testing.T) {
 		bubble.Sub(t, name, func(t *bubble.T) {
 			a, b := newSite(t, "A"), newSite(t, "B")
 			a.write(2)
-			rec := &ledger.Record{Mirror: "m", Topic: "t", State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "first"}
+			rec := &ledger.Record{
+				Mirror:     "m",
+				Topic:      "t",
+				State:      epoch.StateLogAlignment,
+				Desired:    epoch.StateMirroring,
+				StateEpoch: 1,
+				Lineage:    "first",
+			}
 			b.store.switched = ledger.Switch{Switch: c.st}
 			b.store.parts[partkey.Of("t", 0)] = &ledger.Partition{
 				Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log,

@@ -99,7 +99,13 @@ func TestH3StopAppendsNothing(t *testing.T) {
 		b.elect()
 		span := b.stopped().Log.Open()
 		require.Equal(t, int64(2), b.end())
-		require.Equal(t, epoch.Span{Kind: epoch.Native, VStart: 2, PStart: 2, Bump: span.Bump, PEnd: -1}, *span, "it has the last batch's epoch")
+		require.Equal(t, epoch.Span{
+			Kind:   epoch.Native,
+			VStart: 2,
+			PStart: 2,
+			Bump:   span.Bump,
+			PEnd:   -1,
+		}, *span, "it has the last batch's epoch")
 		b.elect()
 		require.Equal(t, span, b.rec().Log.Open())
 	})

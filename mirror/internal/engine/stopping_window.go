@@ -74,7 +74,8 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 }
 
 func (p *Partition) spoolBlocks(err error) error {
-	return fmt.Errorf("the failover waits for committed records that may be in the spool (to go on without them, delete the topic %s on the destination): %w", pipeline.SpoolTopic(p.topic), err)
+	return fmt.Errorf("the failover waits for committed records that may be in the spool (to go on without them, delete the topic %s on the destination): %w",
+		pipeline.SpoolTopic(p.topic), err)
 }
 
 // unwritable reports whether a batch can't be appended however often it is tried.
@@ -91,7 +92,8 @@ func (p *stopping) windowFailed(x *windowCopy, err error) error {
 		p.unmerged = true
 		return nil
 	}
-	p.slog.Error("records that were fetched can't be appended, and the partition fails over without them", "from", x.log.Open().VStart, "to", x.end, "err", err)
+	p.slog.Error("records that were fetched can't be appended, and the partition fails over without them",
+		"from", x.log.Open().VStart, "to", x.end, "err", err)
 	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
 	p.noWindow = true
 	return nil
@@ -205,7 +207,14 @@ func (x *windowCopy) flush(ctx context.Context) error {
 		return fault.New(fault.SourceData, "the source's batch at offset %d can't be prepared for the destination: %w", c.Base, err)
 	}
 	p := x.p
-	to := produce.Log{Pool: p.eng.dst, Leader: x.dst, Topic: p.topic, Partition: p.partition, Compacted: p.compacted, Timeout: p.eng.Tuning.ProduceTimeout}
+	to := produce.Log{
+		Pool:      p.eng.dst,
+		Leader:    x.dst,
+		Topic:     p.topic,
+		Partition: p.partition,
+		Compacted: p.compacted,
+		Timeout:   p.eng.Tuning.ProduceTimeout,
+	}
 	base, err := to.Extend(ctx, x.at, raw)
 	if err != nil {
 		return err

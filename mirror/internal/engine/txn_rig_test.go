@@ -97,7 +97,9 @@ func (s *site) readable() (offsets []int64, texts []string) {
 	defer s.phys.mu.Unlock()
 	l := s.phys.log("t", 0)
 	for _, b := range shown {
-		i, found := slices.BinarySearchFunc(l.batches, b.BaseOffset(), func(x protocol.Batch, base int64) int { return cmp.Compare(x.BaseOffset(), base) })
+		i, found := slices.BinarySearchFunc(l.batches, b.BaseOffset(), func(x protocol.Batch, base int64) int {
+			return cmp.Compare(x.BaseOffset(), base)
+		})
 		if b.IsTransactional() && !found {
 			s.t.Fatalf("%s shows a transactional batch at %d, where its broker has none", s.name, b.BaseOffset())
 		}

@@ -103,7 +103,9 @@ func TestT3BehindAnOpenTransaction(t *testing.T) {
 				a.play(". h" + strings.Repeat(" a . b a+ b-", 400))
 				b.mirrors(a)
 				if b.spool == nil {
-					eventually(t, "the warning", func() bool { return strings.Contains(b.eng.Partition("t", 0).Status().Error, "would lose") })
+					eventually(t, "the warning", func() bool {
+						return strings.Contains(b.eng.Partition("t", 0).Status().Error, "would lose")
+					})
 				} else {
 					b.holdsAll()
 					require.Positive(t, spool.entries())
@@ -525,7 +527,8 @@ func requireWholeTxns(t testing.TB, source *site, offsets []int64) {
 			delete(there, b.ProducerID())
 		} else if b.IsTransactional() {
 			there[b.ProducerID()] = slices.Contains(offsets, b.BaseOffset())
-			require.True(t, !begun || was == there[b.ProducerID()], "the transaction at offset %d is there in part: %v", b.BaseOffset(), offsets)
+			require.True(t, !begun || was == there[b.ProducerID()], "the transaction at offset %d is there in part: %v",
+				b.BaseOffset(), offsets)
 		}
 	}
 }

@@ -22,7 +22,12 @@ func (p *Partition) UnsentHeaders() (m zeroloss.Mark, ok bool) {
 	if h == nil {
 		return m, false
 	}
-	return zeroloss.Mark{Topic: p.topic, Partition: p.partition, Token: p.claimed.token, Headers: &zeroloss.Headers{History: historyOf(p.rec), Headers: *h}}, true
+	return zeroloss.Mark{
+		Topic:     p.topic,
+		Partition: p.partition,
+		Token:     p.claimed.token,
+		Headers:   &zeroloss.Headers{History: historyOf(p.rec), Headers: *h},
+	}, true
 }
 
 // HeadersStored lets the batches go.

@@ -128,7 +128,11 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 	// Another instance may have noted and set a value meanwhile, which must not pass for the destination's own.
 	f.memory, err = k.memory(m, here.values)
 	if err != nil {
-		r := reason{cause: "%s don't follow, because it is not known which ones Lockstep has set: " + err.Error(), remedy: "run the release that wrote that entry", fault: true}
+		r := reason{
+			cause:  "%s don't follow, because it is not known which ones Lockstep has set: " + err.Error(),
+			remedy: "run the release that wrote that entry",
+			fault:  true,
+		}
 		return &Diff{Blind: true, Gaps: gaps{r: {string(k.Name)}}.list()}, nil //nolint:nilerr // it is a gap
 	}
 	f.here = here.values
@@ -145,7 +149,10 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		}
 	}
 	if len(there.skipped) > 0 {
-		p.gaps.add(reason{cause: "%s were not compared", remedy: problem.Say("run %s, which compares all", problem.Run("check")).Words}, fmt.Sprintf("%d of the %s", len(there.skipped), k.Name))
+		p.gaps.add(reason{
+			cause:  "%s were not compared",
+			remedy: problem.Say("run %s, which compares all", problem.Run("check")).Words,
+		}, fmt.Sprintf("%d of the %s", len(there.skipped), k.Name))
 	}
 	if err := k.validate(ctx, m.Destination, p); err != nil {
 		return nil, err
@@ -180,7 +187,10 @@ func (k *Kind) validate(ctx context.Context, dst *kgo.Client, p *plan) error {
 		for entity, c := range p.changes {
 			for key, v := range c.Alter {
 				if k.selects(entity) {
-					p.gaps.add(reason{cause: "the destination lacks %s", remedy: "set copy_quotas to always, or to never if they are to differ"}, k.value(entity, key, v))
+					p.gaps.add(reason{
+						cause:  "the destination lacks %s",
+						remedy: "set copy_quotas to always, or to never if they are to differ",
+					}, k.value(entity, key, v))
 				}
 			}
 		}

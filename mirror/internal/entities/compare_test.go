@@ -51,13 +51,17 @@ func newRig(t testing.TB, source, destination *kversion.Versions) *rig {
 func (r *rig) commit(group string) {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = group
-	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: r.src.TopicInfo("t").TopicID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}
+	req.Topics = []kmsg.OffsetCommitRequestTopic{
+		{Topic: "t", TopicID: r.src.TopicInfo("t").TopicID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
+	}
 	_, err := req.RequestWith(r.t.Context(), r.Source)
 	require.NoError(r.t, err)
 }
 
 func (r *rig) configure(group string) {
-	refused, err := topicadmin.Groups.AlterEach(r.t.Context(), r.Source, map[string]topicrules.Plan{group: {Alter: map[string]string{reset: "earliest"}}})
+	refused, err := topicadmin.Groups.AlterEach(r.t.Context(), r.Source, map[string]topicrules.Plan{
+		group: {Alter: map[string]string{reset: "earliest"}},
+	})
 	require.NoError(r.t, err)
 	require.Empty(r.t, refused)
 }
@@ -169,7 +173,8 @@ func TestOlderBrokers(t *testing.T) {
 		r := newRig(t, kversion.V4_3_0(), kversion.V3_9_0())
 		asked := described(r.dst)
 		d := r.compare(allGroups())
-		require.Equal(t, `the destination refuses "share.auto.offset.reset=earliest" of group "g" (its Kafka is too old for that)`, d.Gaps[0].Cause)
+		require.Equal(t, `the destination refuses "share.auto.offset.reset=earliest" of group "g" (its Kafka is too old for that)`,
+			d.Gaps[0].Cause)
 		require.Zero(t, int64(d.Due)+asked.Load())
 	})
 	bubble.Sub(t, "quotas before 2.6 are unknown", func(t *bubble.T) {
@@ -185,7 +190,9 @@ func TestARefusedChangeIsNotClaimed(t *testing.T) {
 		r.dst.ControlKey(kmsg.IncrementalAlterConfigs.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			r.dst.KeepControl()
 			resp := q.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-			resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{{ResourceName: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}
+			resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{
+				{ResourceName: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code},
+			}
 			return resp, nil, true
 		})
 		d := r.compare(allGroups())

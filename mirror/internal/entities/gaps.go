@@ -51,11 +51,20 @@ const (
 func (g gaps) list() (out []Gap) {
 	for r, about := range g {
 		slices.Sort(about)
-		out = append(out, Gap{Cause: strings.Replace(r.cause, "%s", problem.Some(about, mostNamed), 1), Remedy: r.remedy, Denied: r.denied, Fault: r.fault})
+		out = append(out, Gap{
+			Cause:  strings.Replace(r.cause, "%s", problem.Some(about, mostNamed), 1),
+			Remedy: r.remedy,
+			Denied: r.denied,
+			Fault:  r.fault,
+		})
 	}
 	slices.SortFunc(out, func(a, b Gap) int { return cmp.Or(cmp.Compare(b.Denied, a.Denied), cmp.Compare(a.Cause, b.Cause)) })
 	if n := len(out) - mostGaps; n > 1 {
-		out = append(out[:mostGaps], Gap{Cause: fmt.Sprintf("there are %d more such findings", n), Remedy: "mend these first, and check again", Fault: true})
+		out = append(out[:mostGaps], Gap{
+			Cause:  fmt.Sprintf("there are %d more such findings", n),
+			Remedy: "mend these first, and check again",
+			Fault:  true,
+		})
 	}
 	return out
 }
@@ -96,5 +105,9 @@ func (k *Kind) refusal(err error) reason {
 	if denied(err) {
 		return reason{cause: "Lockstep's user may not change %s on the destination", denied: destination, fault: true}
 	}
-	return reason{cause: fmt.Sprintf("the destination refuses %%s (%v)", err), remedy: "make its brokers take that, or change it on the source" + k.orElse, fault: true}
+	return reason{
+		cause:  fmt.Sprintf("the destination refuses %%s (%v)", err),
+		remedy: "make its brokers take that, or change it on the source" + k.orElse,
+		fault:  true,
+	}
 }

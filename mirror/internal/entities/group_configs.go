@@ -93,7 +93,9 @@ func (g *groups) destination(ctx context.Context, cl *kgo.Client, some ...Values
 			maps.Copy(keys, values)
 		}
 	}
-	return describe(ctx, cl, slices.DeleteFunc(entitiesOf(some...), func(name string) bool { return !g.selects(name) }), slices.Collect(maps.Keys(keys))...)
+	return describe(ctx, cl, slices.DeleteFunc(entitiesOf(some...), func(name string) bool {
+		return !g.selects(name)
+	}), slices.Collect(maps.Keys(keys))...)
 }
 
 // describeChunk bounds an answer, which has every key for each group.

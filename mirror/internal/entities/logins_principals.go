@@ -44,7 +44,10 @@ func (q quotas) rename(f facts, g gaps) facts {
 	f.Outdated, _ = q.renamed(f.Outdated)
 	f.there, unnamed = q.renamed(f.there)
 	for entity := range unnamed {
-		g.add(reason{cause: "the quotas of %s are not copied, because the users file names no principal for them at the destination", remedy: principals.Remedy}, showQuota(entity))
+		g.add(reason{
+			cause:  "the quotas of %s are not copied, because the users file names no principal for them at the destination",
+			remedy: principals.Remedy,
+		}, showQuota(entity))
 	}
 
 	// The way back counts the originals of copied quotas as Lockstep's. It forgets one whose user has lost its entry, because it would

@@ -28,7 +28,11 @@ func TestRenamedQuotasGoThereAndBack(t *testing.T) {
 	b := newSide(nil)
 	gaps := b.sync(forth, a, false).gaps.list()
 	require.Equal(t, Values{
-		"user=b": {rate: "1"}, "client-id=x&user=a": {rate: "2"}, "client-id=y&user=": {rate: "3"}, "client-id=z": {rate: "4"}, "user=reader": {rate: "5"},
+		"user=b":             {rate: "1"},
+		"client-id=x&user=a": {rate: "2"},
+		"client-id=y&user=":  {rate: "3"},
+		"client-id=z":        {rate: "4"},
+		"user=reader":        {rate: "5"},
 	}, b.values)
 	require.Len(t, gaps, 1)
 	require.Contains(t, gaps[0].Cause, `the quotas of user "stranger" are not copied`)

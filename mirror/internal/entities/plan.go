@@ -112,7 +112,10 @@ func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
 			mine, isOurs := ours[entity][key]
 			why := k.leaves(entity, key)
 			if why == nil && k.modest && set && !isOurs {
-				why = &reason{cause: "the destination keeps its own value in place of %s", remedy: "delete that value there if the source's is to apply"}
+				why = &reason{
+					cause:  "the destination keeps its own value in place of %s",
+					remedy: "delete that value there if the source's is to apply",
+				}
 			}
 			switch {
 			case f.Runs && (f.Copied.Has(entity, key, v) || f.Outdated.Has(entity, key, v)): // a copy must not undo a change of its original

@@ -44,7 +44,13 @@ func (s *side) drop(entity, key string) {
 
 // note does the first half of a sync.
 func (s *side) note(k *Kind, from *side, mutual bool) *plan {
-	p := k.plan(facts{there: from.values, here: s.values, memory: s.memory, Back: Back{from.memory.Set, from.memory.Was, mutual}, holds: lossnote.Several})
+	p := k.plan(facts{
+		there:  from.values,
+		here:   s.values,
+		memory: s.memory,
+		Back:   Back{from.memory.Set, from.memory.Was, mutual},
+		holds:  lossnote.Several,
+	})
 	s.memory = p.memory
 	return p
 }
@@ -95,7 +101,12 @@ func TestQuotasLeaveTheDestinationsOwnAlone(t *testing.T) {
 	gaps := b.sync(sureQuotas(), a, false).gaps.list()
 	require.Len(t, gaps, 1)
 	require.Equal(t, `the destination keeps its own value in place of "producer_byte_rate=1" of user "a"`, gaps[0].Cause)
-	require.Equal(t, Values{"user=a": {rate: "9", "other": "1"}, "user=b": {rate: "1"}, "user=c": {rate: "1"}, "user=own": {rate: "9"}}, b.values)
+	require.Equal(t, Values{
+		"user=a":   {rate: "9", "other": "1"},
+		"user=b":   {rate: "1"},
+		"user=c":   {rate: "1"},
+		"user=own": {rate: "9"},
+	}, b.values)
 
 	a.values.Put("user=c", rate, "2")
 	b.note(sureQuotas(), a, false) // the instance dies before the change
@@ -108,7 +119,9 @@ func TestQuotasLeaveTheDestinationsOwnAlone(t *testing.T) {
 
 // limit finds a connection's quota in the order of Kafka's documentation.
 func limit(v Values, user, id string) string {
-	for _, entity := range []string{"client-id=I&user=U", "client-id=&user=U", "user=U", "client-id=I&user=", "client-id=&user=", "user=", "client-id=I", "client-id="} {
+	for _, entity := range []string{
+		"client-id=I&user=U", "client-id=&user=U", "user=U", "client-id=I&user=", "client-id=&user=", "user=", "client-id=I", "client-id=",
+	} {
 		if n, ok := v[strings.NewReplacer("U", user, "I", id).Replace(entity)][rate]; ok {
 			return n
 		}
@@ -121,7 +134,10 @@ func TestNoCopyChangesLockstepsLimit(t *testing.T) {
 	some := func(n int) Values {
 		v := Values{}
 		for range rnd.IntN(n) {
-			w := whom{user: []string{"", "mirror", "reader", anonymous, "app"}[rnd.IntN(5)], clientID: []string{"", "lockstep", "lockstep-ledger", "app"}[rnd.IntN(4)]}
+			w := whom{
+				user:     []string{"", "mirror", "reader", anonymous, "app"}[rnd.IntN(5)],
+				clientID: []string{"", "lockstep", "lockstep-ledger", "app"}[rnd.IntN(4)],
+			}
 			delete(w, []string{user, clientID, "neither"}[rnd.IntN(3)])
 			v.Put(w.String(), rate, fmt.Sprint(1+rnd.IntN(1000)))
 		}

@@ -27,14 +27,28 @@ func Set(r *ledger.Record, b epoch.Book) {
 	r.State, r.Log, r.Shadow, r.Lacks, r.Plain, r.Lineage, r.Past = b.State, *b.Log, b.Shadow, b.Lacks, b.Plain, b.Self.Lineage, b.Self.Before
 	r.Pairs = r.Pairs[:0:0]
 	for _, p := range b.Pairs {
-		r.Pairs = append(r.Pairs, ledger.Pair{Cluster: p.Cluster, TopicID: ID(p.TopicID), Lineage: p.Lineage, LME: p.LME, LMO: p.LMO, Unsettled: p.Unsettled})
+		r.Pairs = append(r.Pairs, ledger.Pair{
+			Cluster:   p.Cluster,
+			TopicID:   ID(p.TopicID),
+			Lineage:   p.Lineage,
+			LME:       p.LME,
+			LMO:       p.LMO,
+			Unsettled: p.Unsettled,
+		})
 	}
 }
 
 func pairsOf(ps []ledger.Pair) []epoch.Pair {
 	out := make([]epoch.Pair, 0, len(ps))
 	for _, p := range ps {
-		out = append(out, epoch.Pair{Cluster: p.Cluster, TopicID: IDText(p.TopicID), Lineage: p.Lineage, LME: p.LME, LMO: p.LMO, Unsettled: p.Unsettled})
+		out = append(out, epoch.Pair{
+			Cluster:   p.Cluster,
+			TopicID:   IDText(p.TopicID),
+			Lineage:   p.Lineage,
+			LME:       p.LME,
+			LMO:       p.LMO,
+			Unsettled: p.Unsettled,
+		})
 	}
 	return out
 }

@@ -34,7 +34,12 @@ func (s *Mirror) followStops(ctx context.Context) {
 	start := func(at time.Time, mark int64, prepared bool) {
 		work.Start(at.UnixNano(), func() {
 			if !prepared || s.awaitDrained(ctx, at, mark) {
-				c := &catchUp{s: s, at: at, plan: catchup.Plan[partkey.Key]{Fenced: mark > 0}, drained: completenote.Of(s.co.View, s.Name, at)}
+				c := &catchUp{
+					s:       s,
+					at:      at,
+					plan:    catchup.Plan[partkey.Key]{Fenced: mark > 0},
+					drained: completenote.Of(s.co.View, s.Name, at),
+				}
 				c.run(ctx)
 			}
 		})
@@ -321,7 +326,8 @@ func (c *catchUp) release(held map[Partition]int64, ends *Ends) {
 		p.Decide(v)
 	}
 	if len(ends.Silent) > 0 {
-		c.s.log.Warn("failing over without catching up: the source does not answer", "partitions", len(held), "unanswered", len(ends.Silent))
+		c.s.log.Warn("failing over without catching up: the source does not answer",
+			"partitions", len(held), "unanswered", len(ends.Silent))
 	}
 }
 

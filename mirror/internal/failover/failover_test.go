@@ -69,12 +69,23 @@ func newRig(t *testing.T) *rig {
 	running.Go(func() { _ = view.Run(t.Context()) })
 	require.NoError(t, view.WaitReady(t.Context()))
 	owned := ownership.NewStore(view, writer)
-	r := &rig{t: t, high: 10, co: New(Options{View: view, Writer: writer, Owned: owned, ClusterID: func() string { return "here" }, Logger: quiet})}
+	r := &rig{
+		t:    t,
+		high: 10,
+		co:   New(Options{View: view, Writer: writer, Owned: owned, ClusterID: func() string { return "here" }, Logger: quiet}),
+	}
 	for n := range int32(2) {
 		r.parts[n] = &part{r: r, n: n}
 		require.NoError(t, owned.Take(t.Context(), ledger.PartitionOf("t", n)))
 		require.NoError(t, owned.Put(t.Context(), &ledger.Record{
-			Mirror: "m", Topic: "t", Partition: n, State: epoch.StateMirroring, StateEpoch: 1, TopicID: ledger.ID{1}, SourceCluster: "there", Log: *epoch.Adopt(nil, 0),
+			Mirror:        "m",
+			Topic:         "t",
+			Partition:     n,
+			State:         epoch.StateMirroring,
+			StateEpoch:    1,
+			TopicID:       ledger.ID{1},
+			SourceCluster: "there",
+			Log:           *epoch.Adopt(nil, 0),
 		}))
 	}
 	r.co.Add(Mirror{Name: "m", Refresh: 10 * time.Millisecond, WatchAfterStop: time.Hour, Client: cl, Source: r, Topics: r, Host: r})

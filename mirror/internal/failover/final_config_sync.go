@@ -60,7 +60,8 @@ func (c *catchUp) carry(ctx context.Context) {
 		if ctx.Err() != nil || len(missed.Topics)+len(kinds) == 0 && missed.ACLs == "" {
 			return
 		}
-		c.s.log.Warn("a failover could not take over all of the source's configs and ACLs", "topics", missed.Topics, "acls", missed.ACLs, "others", kinds)
+		c.s.log.Warn("a failover could not take over all of the source's configs and ACLs",
+			"topics", missed.Topics, "acls", missed.ACLs, "others", kinds)
 		for _, topic := range slices.Sorted(maps.Keys(missed.Topics))[min(len(missed.Topics), maxMissed):] {
 			delete(missed.Topics, topic) // the note must fit into the ledger
 		}

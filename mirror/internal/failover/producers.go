@@ -23,12 +23,14 @@ func (co *Coordinator) ProducerNotes(mirror string) NoteProducers {
 	return func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error) {
 		view := co.View
 		if !ledger.AllServeMoves(view.Instances(), time.Now()) {
-			co.Logger.Warn("an instance of an earlier version is running, so producers that move here are not recognised: restart them", "topic", k.Topic, "partition", k.Partition)
+			co.Logger.Warn("an instance of an earlier version is running, so producers that move here are not recognised: restart them",
+				"topic", k.Topic, "partition", k.Partition)
 			return nil, nil
 		}
 		next := &ledger.Record{Topic: k.Topic, Partition: k.Partition, Lineage: b.Self.Lineage, Log: *b.Log}
 		if err := view.Broken()[ledger.ProducersNote.Tombstone(next.Key()).Key()]; err != nil {
-			co.Logger.Warn("producers that move here are not recognised: restart them", "topic", k.Topic, "partition", k.Partition, "err", err)
+			co.Logger.Warn("producers that move here are not recognised: restart them",
+				"topic", k.Topic, "partition", k.Partition, "err", err)
 			return nil, nil // such an entry is never overwritten, and must not hold up a failover
 		}
 		stop := co.withSaved(k, t, end).Stop(producers.HomeOf(b.Self.Cluster), end)
@@ -104,7 +106,8 @@ func (c *sourceTxns) since(ctx context.Context, at time.Time, fence int64) map[i
 	if err != nil {
 		c.good = c.good.Add(coordinatorPause)
 		c.fence = 0
-		c.s.log.Info("the source did not describe its transactions: a commit that is sent again is judged by the mirrored markers alone", "err", err)
+		c.s.log.Info("the source did not describe its transactions: a commit that is sent again is judged by the mirrored markers alone",
+			"err", err)
 		return c.found
 	}
 	for _, t := range all {

@@ -144,7 +144,8 @@ func (v *tableSaver) save(ctx context.Context) {
 	if err == nil {
 		unsaved.forget(saved...)
 	} else if !v.failing {
-		v.co.Logger.Info("the source's producers are not saved yet: the next instance may not recognise batches that are sent again", "err", err)
+		v.co.Logger.Info("the source's producers are not saved yet: the next instance may not recognise batches that are sent again",
+			"err", err)
 	}
 	v.failing = err != nil
 }

@@ -140,7 +140,8 @@ type lateCollector struct {
 // Collector returns the metric of late records.
 func (co *Coordinator) Collector() prometheus.Collector {
 	return lateCollector{co, prometheus.NewDesc("lockstep_mirror_late_records",
-		"Offsets that the source of a STOPPED partition is known to have and that are not here.", []string{"mirror", "topic", "partition"}, nil)}
+		"Offsets that the source of a STOPPED partition is known to have and that are not here.",
+		[]string{"mirror", "topic", "partition"}, nil)}
 }
 
 func (c lateCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
@@ -152,7 +153,8 @@ func (c lateCollector) Collect(ch chan<- prometheus.Metric) {
 			if count := latenote.CountOf(c.co.View, r); count != nil {
 				n = count.Offsets
 			}
-			ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), r.Mirror, r.Topic, strconv.Itoa(int(r.Partition)))
+			ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue,
+				float64(n), r.Mirror, r.Topic, strconv.Itoa(int(r.Partition)))
 		}
 	}
 }

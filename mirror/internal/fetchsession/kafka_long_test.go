@@ -24,7 +24,10 @@ const cacheSlots = 8
 func TestWithKafka(t *testing.T) {
 	for _, version := range []string{testkafka.DefaultVersion, "2.1.1"} {
 		t.Run(version, func(t *testing.T) {
-			c := testkafka.Start(t, testkafka.Options{Version: version, Props: map[string]string{"max.incremental.fetch.session.cache.slots": strconv.Itoa(cacheSlots)}})
+			c := testkafka.Start(t, testkafka.Options{
+				Version: version,
+				Props:   map[string]string{"max.incremental.fetch.session.cache.slots": strconv.Itoa(cacheSlots)},
+			})
 			withBroker(t, c.Addr(1))
 		})
 	}

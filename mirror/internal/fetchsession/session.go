@@ -187,7 +187,11 @@ func (s *Session) forget(req *kmsg.FetchRequest) {
 	clear(s.loose)
 	s.loose = s.loose[:0]
 	for t, ps := range topics {
-		req.ForgottenTopics = append(req.ForgottenTopics, kmsg.FetchRequestForgottenTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: ps})
+		req.ForgottenTopics = append(req.ForgottenTopics, kmsg.FetchRequestForgottenTopic{
+			Topic:      t.Topic,
+			TopicID:    t.TopicID,
+			Partitions: ps,
+		})
 	}
 }
 

@@ -23,7 +23,10 @@ func newTalk() *talk {
 	id := [16]byte{1}
 	x := &talk{speaks: 13, want: []Partition{{Topic: "t", TopicID: id}, {Topic: "t", TopicID: id, Partition: 1}}}
 	x.ask()
-	x.pending = &kmsg.FetchResponse{SessionID: 42, Topics: []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []Answer{atFive(0), atFive(1)}}}}
+	x.pending = &kmsg.FetchResponse{
+		SessionID: 42,
+		Topics:    []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []Answer{atFive(0), atFive(1)}}},
+	}
 	return x
 }
 

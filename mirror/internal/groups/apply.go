@@ -64,7 +64,11 @@ func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
 	var g errgroup.Group
 	g.SetLimit(groupCommits)
 	for _, j := range s.staying(jobs) {
-		g.Go(func() error { s.commit(ctx, j, x); s.remove(ctx, j, x); return nil })
+		g.Go(func() error {
+			s.commit(ctx, j, x)
+			s.remove(ctx, j, x)
+			return nil
+		})
 	}
 	_ = g.Wait()
 }

@@ -190,7 +190,10 @@ func (t *offsetGate) newest(now time.Time) *round {
 
 // observe notes which partitions are excused.
 func (t *offsetGate) observe(reach map[partkey.Key]Reach, now time.Time) {
-	maps.DeleteFunc(t.standings, func(k partkey.Key, _ *standing) bool { _, ok := reach[k]; return !ok })
+	maps.DeleteFunc(t.standings, func(k partkey.Key, _ *standing) bool {
+		_, ok := reach[k]
+		return !ok
+	})
 	t.observed = now
 	t.rest = rest{}
 	t.running = false
@@ -230,7 +233,9 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 			stops[r.Stop] = true
 		}
 	}
-	keys := slices.DeleteFunc(slices.Collect(maps.Keys(reach)), func(k partkey.Key) bool { return reach[k].Quiet || reach[k].Motion == Ended && !stops[reach[k].Stop] })
+	keys := slices.DeleteFunc(slices.Collect(maps.Keys(reach)), func(k partkey.Key) bool {
+		return reach[k].Quiet || reach[k].Motion == Ended && !stops[reach[k].Stop]
+	})
 	ends := s.src.listOffsets(ctx, keys, latest)
 	if ctx.Err() != nil || len(ends) == 0 && len(keys) > 0 {
 		return

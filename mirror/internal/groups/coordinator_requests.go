@@ -65,7 +65,11 @@ func newCluster(opts []kgo.Opt) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &cluster{cl: cl, leaders: ask.Share(cl), coordinators: &coordinators{coords: map[string]int32{}, apis: map[int32]brokerAPIs{}}}, nil
+	return &cluster{
+		cl:           cl,
+		leaders:      ask.Share(cl),
+		coordinators: &coordinators{coords: map[string]int32{}, apis: map[int32]brokerAPIs{}},
+	}, nil
 }
 
 func (c *cluster) close() { c.cl.Close() }
@@ -217,12 +221,20 @@ func (c *cluster) offsets(ctx context.Context, groups []string, take func(string
 	}
 	var all errgroup.Group
 	for broker, list := range at {
-		all.Go(func() error { c.fetchFrom(ctx, broker, list, tell); return nil })
+		all.Go(func() error {
+			c.fetchFrom(ctx, broker, list, tell)
+			return nil
+		})
 	}
 	_ = all.Wait()
 }
 
-func (c *cluster) fetchFrom(ctx context.Context, broker int32, groups []string, tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (c *cluster) fetchFrom(
+	ctx context.Context,
+	broker int32,
+	groups []string,
+	tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+) {
 	can, err := c.offers(ctx, broker)
 	if err != nil {
 		for _, g := range groups {
@@ -248,7 +260,13 @@ func (c *cluster) fetchFrom(ctx context.Context, broker int32, groups []string, 
 	_ = chunks.Wait()
 }
 
-func (c *cluster) fetchChunk(ctx context.Context, broker int32, groups []string, many bool, tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (c *cluster) fetchChunk(
+	ctx context.Context,
+	broker int32,
+	groups []string,
+	many bool,
+	tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+) {
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group = groups[0]
 	if many {
@@ -341,7 +359,12 @@ func (c *cluster) commit(ctx context.Context, group string, as seats.Name, list 
 // change has a group's coordinator change offsets, and returns one error or nil for
 // each. send makes the request and passes each partition's outcome to tell, which
 // reports whether it was asked for. A later cycle sees whether a failed one landed.
-func (c *cluster) change(ctx context.Context, group string, list []groupCommit, send func(broker int32, tell func(topic string, partition int32, err error) bool) error) []error {
+func (c *cluster) change(
+	ctx context.Context,
+	group string,
+	list []groupCommit,
+	send func(broker int32, tell func(topic string, partition int32, err error) bool) error,
+) []error {
 	errs := make([]error, len(list))
 	fail := func(err error) []error {
 		c.forget(group, err)

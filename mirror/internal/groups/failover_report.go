@@ -78,7 +78,8 @@ func (s *Sync) listBehind(parts partSet) {
 		p.unsettle()
 		list, r := lists[p], p.report
 		slices.SortFunc(list, func(a, b groupreport.Offset) int {
-			return cmp.Or(cmp.Compare(count(b.Owed), count(a.Owed)), cmp.Compare(count(b.Error != ""), count(a.Error != "")), cmp.Compare(a.Group, b.Group))
+			return cmp.Or(cmp.Compare(count(b.Owed), count(a.Owed)),
+				cmp.Compare(count(b.Error != ""), count(a.Error != "")), cmp.Compare(a.Group, b.Group))
 		})
 		n := 0
 		room := min(max(reportsBytes/len(parts), minListBytes), maxListBytes)

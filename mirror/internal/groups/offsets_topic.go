@@ -73,7 +73,8 @@ func (c *Common) Run(ctx context.Context) {
 		}
 		if code := errorCode(err); code != told {
 			told = code
-			first.log.Info("the source's offsets topic can't be followed, so its groups are polled", "topic", grouprights.OffsetsTopic, "err", err)
+			first.log.Info("the source's offsets topic can't be followed, so its groups are polled",
+				"topic", grouprights.OffsetsTopic, "err", err)
 		}
 		if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, errFeedLags) {
 			backoff.Sleep(ctx, first.o.Interval)

@@ -67,7 +67,8 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 		s.letGo(e)
 	}
 	if err == nil && len(doomed) > 0 {
-		s.log.Info("the source no longer has offsets of a group, so they are deleted here too", "group", j.g.name, "topics", doomed.Topics())
+		s.log.Info("the source no longer has offsets of a group, so they are deleted here too",
+			"group", j.g.name, "topics", doomed.Topics())
 	}
 }
 

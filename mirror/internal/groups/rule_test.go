@@ -76,7 +76,8 @@ func TestRuleInEveryCell(t *testing.T) {
 		used[row] = true
 		s := situation{there(at[1]), here(at[2]), Origin(at[3]), at[4] == 1, at[0] == 1, Order{at[5]&1 != 0, at[5]&2 != 0}}
 		do, why := rule(s)
-		require.Equal(t, strings.Join(rows[row][7:], " "), fmt.Sprint([]string{"leave", "follow", "cutDown", "remove"}[do], " ", why), words)
+		require.Equal(t, strings.Join(rows[row][7:], " "),
+			fmt.Sprint([]string{"leave", "follow", "cutDown", "remove"}[do], " ", why), words)
 
 		if !s.stopped && s.there == committed && s.here == ahead && do == leave {
 			require.Equal(t, Moved, why, "%v: a skip is never silent", words)

@@ -16,7 +16,12 @@ var errNoShareAPI = errors.New("the coordinator doesn't offer share groups' offs
 // shareOffsets is as offsets, for the start offsets of share groups. Their
 // leader epochs say nothing about records: none is given. For a group
 // without lag, the start is raised to what done returns, unless that is nil.
-func (c *cluster) shareOffsets(ctx context.Context, groups []string, done func(topic string, p int32) int64, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (c *cluster) shareOffsets(
+	ctx context.Context,
+	groups []string,
+	done func(topic string, p int32) int64,
+	take func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+) {
 	tell := func(group string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		switch {
 		case errors.Is(err, kerr.GroupIDNotFound): // it has no offsets
@@ -40,7 +45,8 @@ func (c *cluster) shareOffsets(ctx context.Context, groups []string, done func(t
 				case err != nil:
 					tell(name, nil, err)
 				case !ok:
-					tell(name, nil, fmt.Errorf("DescribeShareGroupOffsets answer of broker %d is without the group: %w", broker, kerr.CoordinatorNotAvailable))
+					tell(name, nil, fmt.Errorf("DescribeShareGroupOffsets answer of broker %d is without the group: %w",
+						broker, kerr.CoordinatorNotAvailable))
 				default:
 					tell(name, shareTopics(g, done), withMessage(g.ErrorCode, g.ErrorMessage))
 				}
@@ -49,7 +55,11 @@ func (c *cluster) shareOffsets(ctx context.Context, groups []string, done func(t
 	}
 }
 
-func (c *cluster) describeShares(ctx context.Context, broker int32, groups []string) (map[string]*kmsg.DescribeShareGroupOffsetsResponseGroup, error) {
+func (c *cluster) describeShares(
+	ctx context.Context,
+	broker int32,
+	groups []string,
+) (map[string]*kmsg.DescribeShareGroupOffsetsResponseGroup, error) {
 	if can, err := c.offers(ctx, broker); err != nil {
 		return nil, err
 	} else if !can.share {

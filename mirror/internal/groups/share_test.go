@@ -167,9 +167,13 @@ func newShareRig(t *bubble.T, records int) *shareRig {
 			lag = 0
 		}
 		resp := req.ResponseKind().(*kmsg.DescribeShareGroupOffsetsResponse)
-		resp.Groups = []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "s", Topics: []kmsg.DescribeShareGroupOffsetsResponseGroupTopic{{
-			Topic: "t", Partitions: []kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{{StartOffset: r.start.Load(), Lag: lag}},
-		}}}}
+		resp.Groups = []kmsg.DescribeShareGroupOffsetsResponseGroup{{
+			GroupID: "s",
+			Topics: []kmsg.DescribeShareGroupOffsetsResponseGroupTopic{{
+				Topic:      "t",
+				Partitions: []kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{{StartOffset: r.start.Load(), Lag: lag}},
+			}},
+		}}
 		return resp, nil, true
 	})
 	return r

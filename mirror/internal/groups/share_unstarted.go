@@ -77,7 +77,11 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 }
 
 // keepStarts puts the known starts in the place of -1, and returns the partitions that have none.
-func (s *Sync) keepStarts(name string, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) map[*Part]*kmsg.OffsetFetchResponseGroupTopicPartition {
+func (s *Sync) keepStarts(
+	name string,
+	ts []kmsg.OffsetFetchResponseGroupTopic,
+	x pass,
+) map[*Part]*kmsg.OffsetFetchResponseGroupTopicPartition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g := s.groups[name]

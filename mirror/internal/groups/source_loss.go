@@ -97,7 +97,13 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 
 // noteLoss tells the verdict, unless that knows of this loss already.
 func (s *Sync) noteLoss(ctx context.Context, lost map[string]bool) error {
-	l := lossnote.Loss{Mirror: s.o.Mirror, Kind: lossnote.Groups, At: s.now().UTC(), Count: len(lost), Example: quote(slices.Min(slices.Collect(maps.Keys(lost))))}
+	l := lossnote.Loss{
+		Mirror:  s.o.Mirror,
+		Kind:    lossnote.Groups,
+		At:      s.now().UTC(),
+		Count:   len(lost),
+		Example: quote(slices.Min(slices.Collect(maps.Keys(lost)))),
+	}
 	if known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups); known != nil && !known.Accepted && l.At.Sub(known.At) < lossnote.Window {
 		return nil
 	}

@@ -240,7 +240,13 @@ func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool)
 // whether a known one has changed. An offset that the source no longer has
 // becomes -1, and is dropped after the destination has followed. swept is the
 // cycle in which the newest finished sweep began.
-func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic string, p int32) *Part, scope func(*Part) bool, cycle, swept int32, now time.Time) (changed bool) {
+func (g *group) merge(
+	ts []kmsg.OffsetFetchResponseGroupTopic,
+	find func(topic string, p int32) *Part,
+	scope func(*Part) bool,
+	cycle, swept int32,
+	now time.Time,
+) (changed bool) {
 	var added []entry
 	answered := make([]bool, len(g.entries))
 	for i := range ts {

@@ -37,8 +37,17 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 	for name, g := range s.groups {
 		if g.reason != 0 && len(g.entries) == 0 && keep(mirror, name, "") {
 			out = append(out, Status{
-				Mirror: mirror, Group: name, Partition: -1, SourceOffset: -1, SourceEpoch: -1, DestinationOffset: -1, DestinationEpoch: -1, Lag: -1,
-				Reason: g.reason, Error: g.err, Since: time.Unix(g.since, 0),
+				Mirror:            mirror,
+				Group:             name,
+				Partition:         -1,
+				SourceOffset:      -1,
+				SourceEpoch:       -1,
+				DestinationOffset: -1,
+				DestinationEpoch:  -1,
+				Lag:               -1,
+				Reason:            g.reason,
+				Error:             g.err,
+				Since:             time.Unix(g.since, 0),
 			})
 		}
 		for i := range g.entries {
@@ -150,13 +159,15 @@ type mirrorMetrics struct {
 func NewMetrics(r prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		commits: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "lockstep_groups_commits_total", Help: "Commits of group offsets sent to the destination: one for each group that changed.",
+			Name: "lockstep_groups_commits_total",
+			Help: "Commits of group offsets sent to the destination: one for each group that changed.",
 		}, []string{"mirror"}),
 		failed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "lockstep_groups_sync_failures_total", Help: "Syncs of group offsets that failed as a whole.",
 		}, []string{"mirror"}),
 		errors: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "lockstep_groups_commit_errors_total", Help: "Commits of group offsets that the destination refused or didn't answer, by code.",
+			Name: "lockstep_groups_commit_errors_total",
+			Help: "Commits of group offsets that the destination refused or didn't answer, by code.",
 		}, []string{"mirror", "code"}),
 		cycle: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "lockstep_groups_sync_seconds", Help: "Time that the newest sync of all groups took.",
@@ -183,13 +194,21 @@ func (m *Metrics) add(mirror string, s *Sync) {
 }
 
 var (
-	descGroups = prometheus.NewDesc("lockstep_groups_synced", "Groups of which every offset is in step, of the partitions that this instance mirrors.", []string{"mirror"}, nil)
-	descSkips  = prometheus.NewDesc("lockstep_groups_offsets", "Offsets of groups (one for each group and partition) by what became of them: synced, or why not.", []string{"mirror", "reason"}, nil)
-	descAge    = prometheus.NewDesc("lockstep_groups_sync_age_seconds", "Time since the newest whole sync of group offsets.", []string{"mirror"}, nil)
-	descDenied = prometheus.NewDesc("lockstep_groups_source_denied", "1 while the source's user may not describe groups that should be carried over.", []string{"mirror"}, nil)
-	descHeld   = prometheus.NewDesc("lockstep_groups_held_seconds", "How long the oldest group offsets have waited for partitions to catch up.", []string{"mirror"}, nil)
-	descOwed   = prometheus.NewDesc("lockstep_groups_owed", "Groups whose last offsets from the source are still to be written after a failover.", []string{"mirror"}, nil)
-	descFeed   = prometheus.NewDesc("lockstep_groups_following", "1 while the source's offsets topic is followed, 0 while groups are polled.", []string{"mirror"}, nil)
+	descGroups = prometheus.NewDesc("lockstep_groups_synced",
+		"Groups of which every offset is in step, of the partitions that this instance mirrors.", []string{"mirror"}, nil)
+	descSkips = prometheus.NewDesc("lockstep_groups_offsets",
+		"Offsets of groups (one for each group and partition) by what became of them: synced, or why not.",
+		[]string{"mirror", "reason"}, nil)
+	descAge = prometheus.NewDesc("lockstep_groups_sync_age_seconds",
+		"Time since the newest whole sync of group offsets.", []string{"mirror"}, nil)
+	descDenied = prometheus.NewDesc("lockstep_groups_source_denied",
+		"1 while the source's user may not describe groups that should be carried over.", []string{"mirror"}, nil)
+	descHeld = prometheus.NewDesc("lockstep_groups_held_seconds",
+		"How long the oldest group offsets have waited for partitions to catch up.", []string{"mirror"}, nil)
+	descOwed = prometheus.NewDesc("lockstep_groups_owed",
+		"Groups whose last offsets from the source are still to be written after a failover.", []string{"mirror"}, nil)
+	descFeed = prometheus.NewDesc("lockstep_groups_following",
+		"1 while the source's offsets topic is followed, 0 while groups are polled.", []string{"mirror"}, nil)
 )
 
 type groupsCollector struct{ m *Metrics }

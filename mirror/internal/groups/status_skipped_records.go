@@ -53,7 +53,8 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 	if idle := &sums[0]; idle.records > 0 {
 		out = append(out, verdict.Trouble{
 			Kind: verdict.KindGroups, Blocks: true, Title: idle.title(),
-			Cause:   "a client has committed here, beyond where the source has " + idle.names() + ", and the source's offset has not moved since",
+			Cause: "a client has committed here, beyond where the source has " +
+				idle.names() + ", and the source's offset has not moved since",
 			Remedy:  "If the consumers have moved here for good, list the group in groups.exclude. Otherwise set it back to the source's offset.",
 			Command: groupreport.RewindCommand(s.o.Mirror, slices.Collect(maps.Keys(idle.groups))),
 		})
@@ -61,7 +62,8 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 	if busy := &sums[1]; busy.records > 0 {
 		out = append(out, verdict.Trouble{
 			Kind: verdict.KindGroups, Blocks: busy.read, Title: busy.title(),
-			Cause:   "consumers here have read beyond where the source has " + busy.names() + ", and the source's consumers would continue there",
+			Cause: "consumers here have read beyond where the source has " +
+				busy.names() + ", and the source's consumers would continue there",
 			Remedy:  "If the consumers have moved here for good, list the group in groups.exclude. Otherwise end its members here, and then set it back.",
 			Command: groupreport.RewindCommand(s.o.Mirror, slices.Collect(maps.Keys(busy.groups))),
 		})

@@ -79,16 +79,25 @@ func (s *Sync) blindSpots() (warnings []Warning, denied bool) {
 	}
 	if len(refused) > 0 {
 		denied = true
-		warnings = append(warnings, Warning{"groups that Lockstep may not read", fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. Grant it Describe on them, or list them in groups.exclude", some(refused))})
+		warnings = append(warnings, Warning{
+			"groups that Lockstep may not read",
+			fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. Grant it Describe on them, or list them in groups.exclude", some(refused)),
+		})
 	} else if hidden := s.health.hidden; len(hidden) > 0 {
 		denied = len(s.plan.watched) == 0
 		warnings = append(warnings, Warning{"groups that Lockstep may not see", hidden.Explain(len(s.plan.watched))})
 	}
 	if len(shares) > 0 {
-		warnings = append(warnings, Warning{"share groups without offsets", fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", some(shares))})
+		warnings = append(warnings, Warning{
+			"share groups without offsets",
+			fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", some(shares)),
+		})
 	}
 	if keys := s.passedOver(); len(keys) > 0 {
-		warnings = append(warnings, Warning{"group offsets ahead of other partitions", fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. After a failover now, an application may not write again what is missing there", someKeys(keys))})
+		warnings = append(warnings, Warning{
+			"group offsets ahead of other partitions",
+			fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. After a failover now, an application may not write again what is missing there", someKeys(keys)),
+		})
 	}
 	return warnings, denied
 }
@@ -135,8 +144,11 @@ func (s *Sync) review() {
 		}
 	}
 	if len(owed) > 0 {
-		warnings = append(warnings, Warning{"groups without their last offsets", problem.Say("groups %s have not got their last offsets from the source yet: %s says why",
-			some(slices.Collect(maps.Keys(owed))), problem.Run("describe --groups")).Words})
+		warnings = append(warnings, Warning{
+			"groups without their last offsets",
+			problem.Say("groups %s have not got their last offsets from the source yet: %s says why",
+				some(slices.Collect(maps.Keys(owed))), problem.Run("describe --groups")).Words,
+		})
 	}
 	s.mu.Lock()
 	s.health.denied = denied

@@ -62,7 +62,9 @@ func (s *Sync) gather(ctx context.Context, x pass) {
 			expected++
 		}
 	}
-	s.awaitWaiting(ctx, lastGather+time.Duration(expected)*fencedGather, func(waiting int) bool { return waiting >= expected || !s.fenced() })
+	s.awaitWaiting(ctx, lastGather+time.Duration(expected)*fencedGather, func(waiting int) bool {
+		return waiting >= expected || !s.fenced()
+	})
 }
 
 // awaitWaiting returns when enough partitions wait for their last sync, or after some time.

@@ -97,7 +97,9 @@ func TestFencedSyncWaitsOutACommit(t *testing.T) {
 				})
 			}
 			if !marked.Load() {
-				resp.TransactionStates = []kmsg.ListTransactionsResponseTransactionState{{TransactionalID: "app", TransactionState: "PrepareCommit"}}
+				resp.TransactionStates = []kmsg.ListTransactionsResponseTransactionState{
+					{TransactionalID: "app", TransactionState: "PrepareCommit"},
+				}
 			}
 			return resp, nil, true
 		})
@@ -112,7 +114,9 @@ func TestFencedSyncRetriesACommit(t *testing.T) {
 			r.commit(r.a, "g", "in", 0, 20, 0)
 			r.dst.ControlKey(int16(kmsg.OffsetCommit), func(req kmsg.Request) (kmsg.Response, error, bool) {
 				resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
-				resp.Topics = []kmsg.OffsetCommitResponseTopic{{Topic: "in", Partitions: []kmsg.OffsetCommitResponseTopicPartition{{ErrorCode: refusal.Code}}}}
+				resp.Topics = []kmsg.OffsetCommitResponseTopic{
+					{Topic: "in", Partitions: []kmsg.OffsetCommitResponseTopicPartition{{ErrorCode: refusal.Code}}},
+				}
 				return resp, nil, true
 			})
 			require.Empty(t, r.switchOver(20).Behind)

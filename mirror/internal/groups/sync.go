@@ -129,8 +129,17 @@ type Sync struct {
 // New returns a Sync that has not connected yet. It must precede the Run of its Common.
 func New(o Options) *Sync {
 	s := &Sync{
-		o: o, log: o.Logger, met: o.Metrics.of(o.Mirror), now: time.Now, wake: make(chan struct{}, 1), publish: make(chan struct{}, 1),
-		topics: map[string][]*Part{}, groups: map[string]*group{}, open: map[string]bool{}, ahead: map[string]bool{}, hints: map[string]hint{},
+		o:       o,
+		log:     o.Logger,
+		met:     o.Metrics.of(o.Mirror),
+		now:     time.Now,
+		wake:    make(chan struct{}, 1),
+		publish: make(chan struct{}, 1),
+		topics:  map[string][]*Part{},
+		groups:  map[string]*group{},
+		open:    map[string]bool{},
+		ahead:   map[string]bool{},
+		hints:   map[string]hint{},
 	}
 	s.o.Match = func(group string) bool { return o.Match(group) && !s.hasLeft(group) }
 	s.src = o.Common.src

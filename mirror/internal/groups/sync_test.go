@@ -312,7 +312,12 @@ func TestGroupBadOnes(t *testing.T) {
 			"g10": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Partition = 1 << 30 },
 		}
 		r.corrupt(bad)
-		refused := map[string]int16{"g11": kerr.GroupAuthorizationFailed.Code, "g12": kerr.RebalanceInProgress.Code, "g13": kerr.NotCoordinator.Code, "g14": kerr.OffsetMetadataTooLarge.Code}
+		refused := map[string]int16{
+			"g11": kerr.GroupAuthorizationFailed.Code,
+			"g12": kerr.RebalanceInProgress.Code,
+			"g13": kerr.NotCoordinator.Code,
+			"g14": kerr.OffsetMetadataTooLarge.Code,
+		}
 		r.refuse(refused)
 		r.cycle()
 		for g, want := range map[string]Reason{
@@ -518,14 +523,25 @@ func TestGroupShareNamed(t *testing.T) {
 				return nil, err, true
 			}
 			a.Version = kreq.GetVersion()
-			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: "shared", ProtocolType: "share", GroupState: "Empty", GroupType: "share"})
+			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{
+				Group:        "shared",
+				ProtocolType: "share",
+				GroupState:   "Empty",
+				GroupType:    "share",
+			})
 			return a, nil, true
 		})
 		r.src.ControlKey(int16(kmsg.ApiVersions), func(kreq kmsg.Request) (kmsg.Response, error, bool) { // older than Kafka 4.1
 			r.src.KeepControl()
 			a := kmsg.NewPtrApiVersionsResponse()
 			a.Version = min(kreq.GetVersion(), 3)
-			for k, most := range map[kmsg.Key]int16{kmsg.Metadata: 12, kmsg.ListGroups: 5, kmsg.FindCoordinator: 4, kmsg.OffsetFetch: 8, kmsg.ApiVersions: 3} {
+			for k, most := range map[kmsg.Key]int16{
+				kmsg.Metadata:        12,
+				kmsg.ListGroups:      5,
+				kmsg.FindCoordinator: 4,
+				kmsg.OffsetFetch:     8,
+				kmsg.ApiVersions:     3,
+			} {
 				v := kmsg.NewApiVersionsResponseApiKey()
 				v.ApiKey, v.MaxVersion = int16(k), most
 				a.ApiKeys = append(a.ApiKeys, v)
@@ -552,7 +568,9 @@ func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
 		for i := range int64(3) {
 			requireLast(ctx, t, r.s, partkey.Of("t", 0), Final(stoppedLog(t)))
 			r.commit(r.a, "g", "t", 1, i, 0)
-			eventually(t, "the commit follows", func() bool { return r.state("g", "t", 1).Group != "" && r.state("g", "t", 1).DestinationOffset == i })
+			eventually(t, "the commit follows", func() bool {
+				return r.state("g", "t", 1).Group != "" && r.state("g", "t", 1).DestinationOffset == i
+			})
 		}
 	})
 }

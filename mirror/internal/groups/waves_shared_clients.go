@@ -79,7 +79,12 @@ type fetched struct {
 }
 
 // fetchTogether is [cluster.fetchChunk] in the same requests as other waves. It returns false if the caller must ask alone.
-func (c *cluster) fetchTogether(ctx context.Context, broker int32, groups []string, tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) bool {
+func (c *cluster) fetchTogether(
+	ctx context.Context,
+	broker int32,
+	groups []string,
+	tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+) bool {
 	own := &smallFetch{groups: groups}
 	err := c.fetches.Do(ctx, broker, own, func(ctx context.Context, all ...*smallFetch) error {
 		var names []string

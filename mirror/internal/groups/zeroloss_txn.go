@@ -25,7 +25,12 @@ var errPending = errors.New("a transaction that moves its offsets has no outcome
 
 // readDecided is cluster.offsets for the source, but passes no offset on that is ahead of the journal (Z14). Behind the fence
 // of a planned switch the source lives, and every marker arrives. reading bounds only the requests to the source.
-func (s *Sync) readDecided(ctx, reading context.Context, names []string, x pass, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (s *Sync) readDecided(
+	ctx, reading context.Context,
+	names []string,
+	x pass,
+	take func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+) {
 	if s.outcomes == nil || x.fenced {
 		s.src.offsets(reading, names, take)
 		return

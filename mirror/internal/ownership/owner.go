@@ -95,8 +95,15 @@ func NewOwner(o OwnerOptions) (*Owner, error) {
 		return nil, fmt.Errorf("instance.session_timeout is %v, must be 1s or more", o.SessionTimeout)
 	}
 	return &Owner{
-		o: o, log: o.Logger, beat: make(chan struct{}, 1), assigned: map[int32]bool{}, fenced: map[int32]time.Time{}, handing: map[int32]bool{},
-		changed: make(chan struct{}), fatalCh: make(chan struct{}), rejoin: make(chan struct{}, 1),
+		o:        o,
+		log:      o.Logger,
+		beat:     make(chan struct{}, 1),
+		assigned: map[int32]bool{},
+		fenced:   map[int32]time.Time{},
+		handing:  map[int32]bool{},
+		changed:  make(chan struct{}),
+		fatalCh:  make(chan struct{}),
+		rejoin:   make(chan struct{}, 1),
 	}, nil
 }
 

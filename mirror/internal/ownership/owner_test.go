@@ -247,7 +247,8 @@ func TestOwnerReplacedByItself(t *testing.T) {
 		a := startOwner(t, seed, "ghost", OwnerOptions{InstanceID: "one"})
 		a.until(t, count(ledger.Partitions))
 		for range maxReplaced { // no more than that
-			cl, err := kgo.NewClient(kgo.SeedBrokers(seed...), kgo.Dialer(fakekafka.Dial(t)), kgo.ConsumerGroup("ghost"), kgo.ConsumeTopics(ledger.Topic), kgo.InstanceID("one"),
+			cl, err := kgo.NewClient(kgo.SeedBrokers(seed...), kgo.Dialer(fakekafka.Dial(t)),
+				kgo.ConsumerGroup("ghost"), kgo.ConsumeTopics(ledger.Topic), kgo.InstanceID("one"),
 				kgo.Balancers(kgo.CooperativeStickyBalancer()), kgo.SessionTimeout(ownerSession))
 			require.NoError(t, err)
 			changed := a.Changes()

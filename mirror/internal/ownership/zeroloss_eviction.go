@@ -222,7 +222,10 @@ func (b *beater) whileCoordinator(ctx context.Context) (context.Context, context
 			}
 		}
 	})
-	return ctx, func() { cancel(); asking.Wait() }
+	return ctx, func() {
+		cancel()
+		asking.Wait()
+	}
 }
 
 // exchange stores a beat, and then reads all.

@@ -120,7 +120,12 @@ func TestM30ALateBeatIsGivenUpOnlyForAnotherCoordinator(t *testing.T) {
 			}}}, nil, true
 		})
 		versions := kgo.MaxVersions(kversion.V2_8_0())
-		b := &beater{cl: fakekafka.ClientAt(t, fake.ListenAddrs(), versions), aside: fakekafka.ClientAt(t, fake.ListenAddrs(), versions), group: "g", topic: "t"}
+		b := &beater{
+			cl:    fakekafka.ClientAt(t, fake.ListenAddrs(), versions),
+			aside: fakekafka.ClientAt(t, fake.ListenAddrs(), versions),
+			group: "g",
+			topic: "t",
+		}
 		_, err := b.exchange(t.Context(), beat{}, 1, 0)
 		require.ErrorIs(t, err, kerr.RebalanceInProgress, "the answer has come, so its connection has lasted")
 		b.node++

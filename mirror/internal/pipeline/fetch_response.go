@@ -161,7 +161,13 @@ func (p *Pipeline) fetchOffset() int64 {
 
 // queueRecords queues committed batches that lie in buf; see [chunks.Walk]. seen,
 // which may be nil, is shown their headers. mu is held.
-func (p *Pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) chunks.Stop {
+func (p *Pipeline) queueRecords(
+	records []byte,
+	aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction,
+	known int32,
+	seen *producers.Table,
+	buf *kconn.Buffer,
+) chunks.Stop {
 	var failed error
 	p.walk.Producers = seen
 	p.beginGathering(records)
@@ -194,7 +200,8 @@ func (p *Pipeline) walkEnded(stop chunks.Stop) (stale bool) {
 	case stop.Kind == chunks.StopBareMirror:
 		p.badAnswer(fault.ForGood(fault.BareMirror, "%w", stop.Err))
 	case stop.Kind == chunks.StopOldFormat:
-		p.badAnswer(fault.ForGood(fault.SourceData, "the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; let the source rewrite or expire them", stop.Base, stop.Err))
+		p.badAnswer(fault.ForGood(fault.SourceData,
+			"the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; let the source rewrite or expire them", stop.Base, stop.Err))
 	case errors.Is(stop.Err, protocol.ErrPartialBatch):
 		p.badAnswer(fault.New(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
 	case stop.Kind != chunks.StopNone:

@@ -201,7 +201,8 @@ func (f *fetcher) blame(iso *isolation, list []asked, kind fetchKind, err error)
 	}
 	large := errors.Is(err, kconn.ErrFrameTooLarge)
 	if p := iso.broke(list, kind, large); p != nil {
-		p.slog.Warn("fetching the partition breaks the connection to the source broker: it is asked alone from now on", "conn", f.addr, "err", err)
+		p.slog.Warn("fetching the partition breaks the connection to the source broker: it is asked alone from now on",
+			"conn", f.addr, "err", err)
 	}
 	if large && len(list) == 1 {
 		list[0].p.tooLarge(list[0].token, err)
@@ -213,7 +214,8 @@ func (p *Pipeline) tooLarge(token uint64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.token == token && p.flowing {
-		p.fail(fault.New(fault.SourceData, "the source's batch at offset %d is too large: raise limits.max_frame_bytes above its size: %w", p.walk.Position, err))
+		p.fail(fault.New(fault.SourceData, "the source's batch at offset %d is too large: raise limits.max_frame_bytes above its size: %w",
+			p.walk.Position, err))
 	}
 }
 
@@ -323,7 +325,14 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 }
 
 // ready appends to list those of ps that can be fetched now and have less than limit bytes queued.
-func (f *fetcher) ready(list []asked, ps []*Pipeline, turn int, truncates bool, limit int, now time.Time) (_ []asked, wait, again time.Duration) {
+func (f *fetcher) ready(
+	list []asked,
+	ps []*Pipeline,
+	turn int,
+	truncates bool,
+	limit int,
+	now time.Time,
+) (_ []asked, wait, again time.Duration) {
 	wait = f.ws.Tuning.FetchWaitMax
 	again = time.Second
 	for i := range ps {

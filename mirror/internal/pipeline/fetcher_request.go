@@ -38,7 +38,13 @@ const confirmEvery = 100 * time.Millisecond
 
 // fetch sends one request and hands the answers out. It returns list, with the quiet partitions of which the answer had
 // news. last is the highest index there that got records, or -1.
-func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, kind fetchKind, wait time.Duration) (_ []asked, last int, err error) {
+func (f *fetcher) fetch(
+	ctx context.Context,
+	conn *kconn.Conn,
+	list []asked,
+	kind fetchKind,
+	wait time.Duration,
+) (_ []asked, last int, err error) {
 	sent := time.Now()
 	session, v, err := f.encode(conn, list, kind, wait)
 	if err != nil {
@@ -124,7 +130,13 @@ func (p *Pipeline) wanted(spec fetchSpec, most int32) fetchsession.Partition {
 
 // handOut gives each partition its part of an answer. It wakes the writers afterwards, so that their next requests
 // carry all of it.
-func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time.Time, resp *kmsg.FetchResponse, buf *kconn.Buffer) (_ []asked, last int, err error) {
+func (f *fetcher) handOut(
+	session *fetchsession.Session,
+	list []asked,
+	sent time.Time,
+	resp *kmsg.FetchResponse,
+	buf *kconn.Buffer,
+) (_ []asked, last int, err error) {
 	var due wakeUps
 	defer due.send(f.ws)
 	last = -1
@@ -189,7 +201,12 @@ func (f *fetcher) withNews(session *fetchsession.Session, list []asked, sent tim
 		s := f.sleepers[k]
 		delete(f.sleepers, k)
 		s.p.Rouse()
-		list = append(list, asked{p: s.p, at: i, token: s.token, spec: fetchSpec{offset: q.Offset, current: q.LeaderEpoch, lastEpoch: q.LastEpoch, id: q.TopicID, asked: sent}})
+		list = append(list, asked{
+			p:     s.p,
+			at:    i,
+			token: s.token,
+			spec:  fetchSpec{offset: q.Offset, current: q.LeaderEpoch, lastEpoch: q.LastEpoch, id: q.TopicID, asked: sent},
+		})
 	}
 	return list
 }

@@ -146,7 +146,14 @@ func (p *Pipeline) flushBatches() error {
 	p.queue = append(p.queue, it)
 	p.queued += size
 	p.met.Merged.Add(float64(len(batches)))
-	p.ws.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.Stamp, bufs: slices.Clone(p.answers), trickle: p.trickle.holdFor(p.ws.slow)})
+	p.ws.slow.submit(slowJob{
+		p:       p,
+		it:      it,
+		merge:   batches,
+		stamp:   c.Stamp,
+		bufs:    slices.Clone(p.answers),
+		trickle: p.trickle.holdFor(p.ws.slow),
+	})
 	return nil
 }
 

@@ -263,7 +263,8 @@ func (r *reader) received(q *rangeRequest) bool {
 		r.forget(q)
 		return r.flying > 0 || errors.Is(q.err, errThrottled)
 	case q.err != nil:
-		r.p.slog.Warn("source broker: a range could not be fetched, so the partition goes on over one connection", "conn", r.f.addr, "err", q.err)
+		r.p.slog.Warn("source broker: a range could not be fetched, so the partition goes on over one connection",
+			"conn", r.f.addr, "err", q.err)
 		r.f.changeLink(func(l *link) { l.backOff(time.Now()) })
 		return false
 	case !plain(q.answer) || !r.plan.Answer(q.Range, q.answer.RecordBatches):

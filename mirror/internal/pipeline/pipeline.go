@@ -320,8 +320,14 @@ func (p *Pipeline) publish() {
 	}
 	v := max(p.tail.VEnd, min(p.log.Start, p.tail.Position))
 	p.live.Publish(ledger.Tail{
-		VEnd: v, Position: max(p.tail.Position, v), PEnd: p.tail.P,
-		PEpoch: p.log.Open().PEpoch, EverShown: max(t.EverShown, v, p.tail.Position, p.mayShow), Sure: p.mayShow >= 0, Gen: p.log.Open().Gen, Newest: p.log.Chain.Newest(),
+		VEnd:      v,
+		Position:  max(p.tail.Position, v),
+		PEnd:      p.tail.P,
+		PEpoch:    p.log.Open().PEpoch,
+		EverShown: max(t.EverShown, v, p.tail.Position, p.mayShow),
+		Sure:      p.mayShow >= 0,
+		Gen:       p.log.Open().Gen,
+		Newest:    p.log.Chain.Newest(),
 	})
 	if p.tail.Position >= p.stats.SourceEnd {
 		p.stats.CaughtUp = time.Now()

@@ -43,14 +43,20 @@ func TestEveryDoubtHaltsAtOnce(t *testing.T) {
 		doubt  Doubt
 		unsure int64
 	}{
-		"an unknown outcome": {func(p rig, it *item) { p.answers(it, answer{ErrorCode: kerr.RequestTimedOut.Code}) }, Doubt{Why: "REQUEST_TIMED_OUT"}, 1},
-		"a lost tail":        {func(p rig, it *item) { p.lands(it, 0) }, Doubt{Why: "lost_tail", Force: true}, 0},
-		"another timestamp":  {func(p rig, it *item) { p.answers(it, answer{BaseOffset: 1, LogAppendTime: 5}) }, Doubt{Why: "log_append_time", Force: true}, 1},
-		"a broken request":   {func(p rig, it *item) { p.unsent(it, false, io.EOF) }, Doubt{Why: "connection"}, 1},
-		"an unsent request":  {func(p rig, it *item) { p.unsent(it, true, io.EOF) }, Doubt{Why: "connection"}, -1},
-		"no leader":          {func(p rig, _ *item) { p.SetLeaders(broker1, conns.NoLeader()) }, Doubt{Why: "no_leader"}, 1},
-		"a new leader":       {func(p rig, _ *item) { p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 1, Epoch: 1}) }, Doubt{Why: "leader_epoch"}, 1},
-		"the owner":          {func(p rig, _ *item) { p.Abandon() }, Doubt{}, 1},
+		"an unknown outcome": {
+			func(p rig, it *item) { p.answers(it, answer{ErrorCode: kerr.RequestTimedOut.Code}) }, Doubt{Why: "REQUEST_TIMED_OUT"}, 1,
+		},
+		"a lost tail": {func(p rig, it *item) { p.lands(it, 0) }, Doubt{Why: "lost_tail", Force: true}, 0},
+		"another timestamp": {
+			func(p rig, it *item) { p.answers(it, answer{BaseOffset: 1, LogAppendTime: 5}) }, Doubt{Why: "log_append_time", Force: true}, 1,
+		},
+		"a broken request":  {func(p rig, it *item) { p.unsent(it, false, io.EOF) }, Doubt{Why: "connection"}, 1},
+		"an unsent request": {func(p rig, it *item) { p.unsent(it, true, io.EOF) }, Doubt{Why: "connection"}, -1},
+		"no leader":         {func(p rig, _ *item) { p.SetLeaders(broker1, conns.NoLeader()) }, Doubt{Why: "no_leader"}, 1},
+		"a new leader": {
+			func(p rig, _ *item) { p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 1, Epoch: 1}) }, Doubt{Why: "leader_epoch"}, 1,
+		},
+		"the owner": {func(p rig, _ *item) { p.Abandon() }, Doubt{}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := queued(t)

@@ -121,7 +121,18 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 // confirm advances the tail over a batch that was appended at physical offset base. mu is held.
 func (p *Pipeline) confirm(it *item, base int64) {
 	now := time.Now()
-	p.tail = destlog.Tail{VEnd: it.vEnd, ChainEnd: it.base + it.count, P: base + it.count, Position: it.next, Epoch: it.epoch, Open: it.open, OpenAt: it.openAt, Gen: p.gen, Under: p.gen, At: now.UnixMilli()}
+	p.tail = destlog.Tail{
+		VEnd:     it.vEnd,
+		ChainEnd: it.base + it.count,
+		P:        base + it.count,
+		Position: it.next,
+		Epoch:    it.epoch,
+		Open:     it.open,
+		OpenAt:   it.openAt,
+		Gen:      p.gen,
+		Under:    p.gen,
+		At:       now.UnixMilli(),
+	}
 	p.recent.add(p.tail)
 	p.expected = p.tail.P
 	p.produceTry = 0
@@ -189,7 +200,9 @@ func (p *Pipeline) brokeOff(it *item, err error) {
 	}
 	p.cutOff.times++
 	if p.cutOff.times >= cutOffTimes {
-		p.fail(fault.New(fault.Rejected, "the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: \"InvalidReceiveException\"): %w", p.cutOff.times, it.size, it.base, err))
+		p.fail(fault.New(fault.Rejected,
+			"the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: \"InvalidReceiveException\"): %w",
+			p.cutOff.times, it.size, it.base, err))
 	}
 }
 
@@ -216,7 +229,8 @@ func (p *Pipeline) sample(v, at, maxTS int64) {
 func (p *Pipeline) restamped(base int64) {
 	p.disown(min(base, p.sentAt))
 	p.doubt(Doubt{Why: "log_append_time", Force: true})
-	p.fail(fault.New(fault.Rejected, "the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
-		"Lockstep sets CreateTime again and repeats the batch. If a manager of topics did that, have it leave the topic alone while it is mirrored"))
+	p.fail(fault.New(fault.Rejected,
+		"the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
+			"Lockstep sets CreateTime again and repeats the batch. If a manager of topics did that, have it leave the topic alone while it is mirrored"))
 	p.ws.SyncConfigs()
 }

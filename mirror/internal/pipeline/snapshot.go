@@ -81,11 +81,28 @@ func (p *Pipeline) snapshot() Snapshot {
 	p.takeProof()
 	w := p.txns.window
 	s := Snapshot{
-		Stats: p.stats, Flowing: p.flowing, Queued: p.queued + p.gathered.Size(), Busy: len(p.queue) > 0 || p.inflight != nil, InFlight: p.inflight != nil,
-		Asking: p.todo.question != nil, Error: p.lastErr,
-		Expected: p.expected, Tail: p.tail, InHand: p.inHand(), Kept: max(p.tail.Position, min(w.SpooledEnd(), p.inHand())), MayShow: p.mayShow,
-		Caught: p.caught, Suspect: p.suspect, Foreign: p.foreign, PassedStart: p.start.passed, AllowedStart: p.allowedStart(),
-		Held: p.heldStatus(), Limited: p.limited(time.Now()), Singly: p.singly(), Distant: p.distant(), Window: WindowState{SpoolErr: p.spoolErr()},
+		Stats:        p.stats,
+		Flowing:      p.flowing,
+		Queued:       p.queued + p.gathered.Size(),
+		Busy:         len(p.queue) > 0 || p.inflight != nil,
+		InFlight:     p.inflight != nil,
+		Asking:       p.todo.question != nil,
+		Error:        p.lastErr,
+		Expected:     p.expected,
+		Tail:         p.tail,
+		InHand:       p.inHand(),
+		Kept:         max(p.tail.Position, min(w.SpooledEnd(), p.inHand())),
+		MayShow:      p.mayShow,
+		Caught:       p.caught,
+		Suspect:      p.suspect,
+		Foreign:      p.foreign,
+		PassedStart:  p.start.passed,
+		AllowedStart: p.allowedStart(),
+		Held:         p.heldStatus(),
+		Limited:      p.limited(time.Now()),
+		Singly:       p.singly(),
+		Distant:      p.distant(),
+		Window:       WindowState{SpoolErr: p.spoolErr()},
 	}
 	s.Vouched = p.exposure.Safe(s.Kept)
 	if s.Caught.Before(s.Vouched) {

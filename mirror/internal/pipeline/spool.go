@@ -86,7 +86,10 @@ func (p *Pipeline) spoolJob() func(context.Context) error {
 	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
 		return p.trimSpool // comes first, so that a spool which can't be trimmed doesn't grow
 	case t.window != nil && size < p.ws.Tuning.SpoolMaxBytes && (t.window.Full() || p.spoolDue(now)):
-		return func(ctx context.Context) error { p.spill(ctx); return nil }
+		return func(ctx context.Context) error {
+			p.spill(ctx)
+			return nil
+		}
 	}
 	if t.wanted != nil && p.flowing {
 		return p.loadWanted
@@ -120,7 +123,11 @@ func (p *Pipeline) spoolDone(err error) {
 }
 
 // withSpool lends f a connection to the leader of the partition's spool.
-func (p *Pipeline) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error) error {
+func (p *Pipeline) withSpool(
+	ctx context.Context,
+	create bool,
+	f func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error,
+) error {
 	ctx, cancel := transit.WithTimeout(ctx, spoolWait)
 	defer cancel()
 	topic := SpoolTopic(p.topic)

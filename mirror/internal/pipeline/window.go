@@ -153,7 +153,8 @@ func (p *Pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 		p.lastErr = "a failover now would lose what was committed behind an open transaction: " + err.Error()
 	}
 	if !ok {
-		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again", "from", p.walk.Position, "to", w.End())
+		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again",
+			"from", p.walk.Position, "to", w.End())
 		p.setWindow(nil)
 		return chunks.Stop{}
 	}

@@ -108,7 +108,13 @@ type worker interface {
 }
 
 // assign starts, updates and retires workers until they match want. mu is held.
-func assign[W worker](ws *Workers, have map[laneKey]W, want map[laneKey][]*Pipeline, addrs map[int32]string, start func(ws *Workers, k laneKey, addr string) W) {
+func assign[W worker](
+	ws *Workers,
+	have map[laneKey]W,
+	want map[laneKey][]*Pipeline,
+	addrs map[int32]string,
+	start func(ws *Workers, k laneKey, addr string) W,
+) {
 	var none W
 	for k, ps := range want {
 		if old := have[k]; old != none {

@@ -93,7 +93,13 @@ func TestWhatMakesADestinationSlow(t *testing.T) {
 }
 
 func TestSharedRoundTripsCountForLess(t *testing.T) {
-	for batches, want := range map[int]chunks.Eagerness{1: chunks.Compressed, 4: chunks.Uncompressed, 8: chunks.Uncompressed, 9: chunks.OnlySmall, 100: chunks.OnlySmall} {
+	for batches, want := range map[int]chunks.Eagerness{
+		1:   chunks.Compressed,
+		4:   chunks.Uncompressed,
+		8:   chunks.Uncompressed,
+		9:   chunks.OnlySmall,
+		100: chunks.OnlySmall,
+	} {
 		var r roundTrips
 		size := batches * 128 << 10
 		for range 100 {

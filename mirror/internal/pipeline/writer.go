@@ -184,7 +184,8 @@ func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
 	if ctx.Err() == nil {
-		w.ws.Logger.Warn("destination broker: will try again", "mirror", w.ws.Mirror, "conn", w.addr, "err", err, "cause", kconn.Name(err), "try", try)
+		w.ws.Logger.Warn("destination broker: will try again",
+			"mirror", w.ws.Mirror, "conn", w.addr, "err", err, "cause", kconn.Name(err), "try", try)
 		w.ws.Metrics.ProduceErrors.WithLabelValues(fault.Code(err)).Inc()
 	}
 	for i := range list {

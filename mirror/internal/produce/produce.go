@@ -32,7 +32,15 @@ type Append struct {
 }
 
 // One appends one batch with acks=all. Any error leaves open whether it has landed.
-func One(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string, p int32, raw protocol.Batch, timeout time.Duration) (base int64, err error) {
+func One(
+	ctx context.Context,
+	c *kconn.Conn,
+	l conns.Leader,
+	topic string,
+	p int32,
+	raw protocol.Batch,
+	timeout time.Duration,
+) (base int64, err error) {
 	x := &Append{Key: partkey.Of(topic, p), At: l, Batch: raw}
 	if err := Each(ctx, c, timeout, x); err != nil {
 		return 0, err

@@ -24,7 +24,9 @@ func (s *shape) learn(records []byte) (base, next int64, size int) {
 		}
 		offsets := float64(max(b.NextOffset()-next, 1))
 		bytes := float64(len(b))
-		*s = shape{s.batches + 1, s.offsets + offsets, s.bytes + bytes, s.squares + bytes*bytes, max(s.longest, offsets), max(s.largest, bytes)}
+		*s = shape{
+			s.batches + 1, s.offsets + offsets, s.bytes + bytes, s.squares + bytes*bytes, max(s.longest, offsets), max(s.largest, bytes),
+		}
 		next = b.NextOffset()
 		size += len(b)
 	}
@@ -58,5 +60,10 @@ func (s *shape) cut(from, to int64) (r Range, whole bool) {
 			maxBytes = min(maxBytes, float64(to-from)*s.perOffset()*1.1+1)
 		}
 	}
-	return Range{From: from, To: from + min(stride, to-from), MaxBytes: int32(maxBytes), Size: int(max(maxBytes, s.largest)) + framing}, stride <= to-from
+	return Range{
+		From:     from,
+		To:       from + min(stride, to-from),
+		MaxBytes: int32(maxBytes),
+		Size:     int(max(maxBytes, s.largest)) + framing,
+	}, stride <= to-from
 }

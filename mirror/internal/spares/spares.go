@@ -32,7 +32,13 @@ type Weaver struct {
 
 // New returns a Weaver that hands out the records from virtual offset from on.
 func New(places []Place, from int64, read Read) *Weaver {
-	w := &Weaver{read: read, at: from, ahead: map[int64]protocol.Batch{}, wanted: map[int64]bool{}, rec: protocol.NewRecoder(protocol.DefaultMaxOut)}
+	w := &Weaver{
+		read:   read,
+		at:     from,
+		ahead:  map[int64]protocol.Batch{},
+		wanted: map[int64]bool{},
+		rec:    protocol.NewRecoder(protocol.DefaultMaxOut),
+	}
 	for _, x := range places {
 		if x.VEnd > from {
 			w.places = append(w.places, x)

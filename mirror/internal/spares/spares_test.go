@@ -63,7 +63,8 @@ func TestEveryRecordThatIsLeftComesOnce(t *testing.T) {
 		}
 		require.NoError(t, w.UpTo(t.Context(), end, emit))
 		slices.Sort(want)
-		require.True(t, slices.Equal(slices.DeleteFunc(slices.Compact(want), func(v int64) bool { return v < from }), got), "%v, want %v", got, want)
+		require.True(t, slices.Equal(slices.DeleteFunc(slices.Compact(want), func(v int64) bool { return v < from }), got),
+			"%v, want %v", got, want)
 		require.Empty(t, w.taken)
 		require.Empty(t, w.ahead)
 	})

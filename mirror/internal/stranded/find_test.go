@@ -27,15 +27,28 @@ func TestH31OnlyWhatProvablyContinuesIsKept(t *testing.T) {
 		confirmed []confirmed
 		want      int64
 	}{
-		"two epochs, and a hole":            {log: []landed{{v: 10, pEpoch: 2}, {v: 15, hole: 3, pEpoch: 3}}, want: 14},
-		"past other batches":                {log: []landed{{v: -1, pEpoch: 2}, {v: 10, pEpoch: 2, older: true}, {v: 8, pEpoch: 2}, {v: 10, pEpoch: 2}}, want: 18},
+		"two epochs, and a hole": {log: []landed{{v: 10, pEpoch: 2}, {v: 15, hole: 3, pEpoch: 3}}, want: 14},
+		"past other batches": {
+			log:  []landed{{v: -1, pEpoch: 2}, {v: 10, pEpoch: 2, older: true}, {v: 8, pEpoch: 2}, {v: 10, pEpoch: 2}},
+			want: 18,
+		},
 		"the predecessor is lost":           {log: []landed{{v: 12, pEpoch: 2}, {v: 14, pEpoch: 2}}},
 		"the second leader has lost one":    {log: []landed{{v: 10, pEpoch: 2}, {v: 14, pEpoch: 3}, {v: 16, pEpoch: 3}}, want: 12},
 		"a disowned batch of the old epoch": {log: []landed{{v: 10, pEpoch: 1}, {v: 12, pEpoch: 2}}},
 		"a large hole under one leader":     {log: []landed{{v: 10, pEpoch: 2}, {v: 900, hole: more, pEpoch: 2}}, want: 14},
-		"a large hole may hide a loss":      {log: []landed{{v: 900, hole: more, pEpoch: 2}, {v: 902, pEpoch: 2}}, confirmed: []confirmed{{12, 700}}},
-		"unless a later batch is confirmed": {log: []landed{{v: 900, hole: more, pEpoch: 2}, {v: 902, pEpoch: 2}, {v: 904, pEpoch: 2}}, confirmed: []confirmed{{14, 904}}, want: 16},
-		"another writer may have refilled":  {log: []landed{{v: -1, pEpoch: 2}, {v: 900, hole: more, pEpoch: 2}}, confirmed: []confirmed{{14, 902}}},
+		"a large hole may hide a loss": {
+			log:       []landed{{v: 900, hole: more, pEpoch: 2}, {v: 902, pEpoch: 2}},
+			confirmed: []confirmed{{12, 700}},
+		},
+		"unless a later batch is confirmed": {
+			log:       []landed{{v: 900, hole: more, pEpoch: 2}, {v: 902, pEpoch: 2}, {v: 904, pEpoch: 2}},
+			confirmed: []confirmed{{14, 904}},
+			want:      16,
+		},
+		"another writer may have refilled": {
+			log:       []landed{{v: -1, pEpoch: 2}, {v: 900, hole: more, pEpoch: 2}},
+			confirmed: []confirmed{{14, 902}},
+		},
 	} {
 		r := newRun(l, &epoch.Recovered{Position: 10, ChainEnd: 10, LivePEnd: 10}, x.confirmed)
 		for i, b := range x.log {

@@ -85,13 +85,15 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 		k.unmerged = true
 		k.givenUp = !o.Merges
 		if k.givenUp {
-			o.Logger.Error("batches that were confirmed under a new leader epoch can't be written again, so only the source has them", "from", r.Recovered.Position, "err", err)
+			o.Logger.Error("batches that were confirmed under a new leader epoch can't be written again, so only the source has them",
+				"from", r.Recovered.Position, "err", err)
 		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("write again what was confirmed under a new leader epoch: %w", err)
 	}
-	o.Logger.Info("batches that were confirmed under a new leader epoch are written again", "from", x.log.Open().VStart, "to", x.tail.VEnd, "epoch", r.Leader.Epoch)
+	o.Logger.Info("batches that were confirmed under a new leader epoch are written again",
+		"from", x.log.Open().VStart, "to", x.tail.VEnd, "epoch", r.Leader.Epoch)
 	for _, t := range r.tails() { // readers have been taken over the markers behind the last batch
 		if t.P == found.proven && t.VEnd == x.tail.VEnd && t.Position > x.tail.Position {
 			x.tail.Position = t.Position
@@ -110,7 +112,14 @@ func (r *Reading) tails() (all []destlog.Tail) {
 		all = append(all, t)
 	}
 	if cp := r.Checkpoint; cp != nil && cp.Gen == gen {
-		all = append(all, destlog.Tail{VEnd: cp.V, ChainEnd: cp.ChainEnd, P: cp.P, Position: cp.Position, Epoch: cp.LastEpoch, OpenAt: cp.Open})
+		all = append(all, destlog.Tail{
+			VEnd:     cp.V,
+			ChainEnd: cp.ChainEnd,
+			P:        cp.P,
+			Position: cp.Position,
+			Epoch:    cp.LastEpoch,
+			OpenAt:   cp.Open,
+		})
 	}
 	return all
 }
@@ -227,7 +236,14 @@ func (x *copier) flush(ctx context.Context) (err error) {
 	if err != nil {
 		return fault.New(fault.SourceData, "the batch at offset %d can't be prepared for the destination: %w", c.Base, err)
 	}
-	to := produce.Log{Pool: x.Dest.Pool, Leader: x.Leader, Topic: x.Dest.Topic, Partition: x.Dest.Partition, Compacted: x.Dest.Compacted, Timeout: x.Timeout}
+	to := produce.Log{
+		Pool:      x.Dest.Pool,
+		Leader:    x.Leader,
+		Topic:     x.Dest.Topic,
+		Partition: x.Dest.Partition,
+		Compacted: x.Dest.Compacted,
+		Timeout:   x.Timeout,
+	}
 	x.sent++
 	base, err := to.Extend(ctx, x.at, c.Batch)
 	if err != nil {
@@ -235,6 +251,16 @@ func (x *copier) flush(ctx context.Context) (err error) {
 	}
 	open := c.Stamp.Flags&epoch.FlagOpen != 0
 	x.at = base + c.Count
-	x.tail = destlog.Tail{VEnd: c.Next, ChainEnd: x.gathered.ChainEnd, P: x.at, Position: c.Next, Epoch: c.Epoch, Open: open, OpenAt: open, Gen: gen, Under: gen}
+	x.tail = destlog.Tail{
+		VEnd:     c.Next,
+		ChainEnd: x.gathered.ChainEnd,
+		P:        x.at,
+		Position: c.Next,
+		Epoch:    c.Epoch,
+		Open:     open,
+		OpenAt:   open,
+		Gen:      gen,
+		Under:    gen,
+	}
 	return nil
 }

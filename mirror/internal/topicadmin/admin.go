@@ -237,7 +237,8 @@ func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 		case errors.Is(r.Err, kerr.InvalidReplicationFactor): // while a broker is down, as in create
 			return fmt.Errorf("add partitions to topic %s on the destination: %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
 		case r.Err != nil:
-			return refusal("create_partitions", "the destination refuses more partitions of topic %s (needs Alter on it): %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
+			return refusal("create_partitions", "the destination refuses more partitions of topic %s (needs Alter on it): %w (%s)",
+				topic, r.Err, problem.Quoted(r.ErrMessage))
 		}
 	}
 	return nil
@@ -279,7 +280,8 @@ func (a *Admin) alter(ctx context.Context, topic string, plan topicrules.Plan) e
 	}
 	for _, r := range rs {
 		if r.Err != nil {
-			return refusal("alter_configs", "the destination refuses configs of topic %s (needs AlterConfigs on it): %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
+			return refusal("alter_configs", "the destination refuses configs of topic %s (needs AlterConfigs on it): %w (%s)",
+				topic, r.Err, problem.Quoted(r.ErrMessage))
 		}
 	}
 	return nil
@@ -297,7 +299,8 @@ func (a *Admin) await(ctx context.Context, topic string, n int) (*kadm.TopicDeta
 			return &t, nil
 		}
 		if !pauses.Sleep(ctx) {
-			return nil, fmt.Errorf("topic %s was created on the destination but has not got leaders for its %d partitions: %w", topic, n, errors.Join(ctx.Err(), err, p.Unsure()))
+			return nil, fmt.Errorf("topic %s was created on the destination but has not got leaders for its %d partitions: %w",
+				topic, n, errors.Join(ctx.Err(), err, p.Unsure()))
 		}
 	}
 }

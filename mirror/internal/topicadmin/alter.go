@@ -53,7 +53,11 @@ func (rs Resources) Describe(ctx context.Context, from kmsg.Requestor, names []s
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.IncludeSynonyms = len(keys) == 0 && rs == Topics
 	for _, name := range names {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceType(rs), ResourceName: name, ConfigNames: keys})
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceType(rs),
+			ResourceName: name,
+			ConfigNames:  keys,
+		})
 	}
 	resp, err := req.RequestWith(ctx, from)
 	if err != nil {
@@ -126,7 +130,12 @@ func (rs Resources) TryEach(ctx context.Context, cl *kgo.Client, plans map[strin
 	return rs.alterEach(ctx, cl, plans, true)
 }
 
-func (rs Resources) alterEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan, validateOnly bool) (refused map[string]map[string]error, err error) {
+func (rs Resources) alterEach(
+	ctx context.Context,
+	cl *kgo.Client,
+	plans map[string]topicrules.Plan,
+	validateOnly bool,
+) (refused map[string]map[string]error, err error) {
 	plans = maps.Clone(plans)
 	maps.DeleteFunc(plans, func(_ string, p topicrules.Plan) bool { return len(p.Alter)+len(p.Drop) == 0 })
 	whole, err := rs.alterAll(ctx, cl, plans, validateOnly)
@@ -164,7 +173,12 @@ func (rs Resources) alterEach(ctx context.Context, cl *kgo.Client, plans map[str
 }
 
 // alterAll returns the refusals by topic. Any other failure is its error.
-func (rs Resources) alterAll(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan, validateOnly bool) (map[string]error, error) {
+func (rs Resources) alterAll(
+	ctx context.Context,
+	cl *kgo.Client,
+	plans map[string]topicrules.Plan,
+	validateOnly bool,
+) (map[string]error, error) {
 	refused := map[string]error{}
 	// A controller takes at most 10,000 changes in one request.
 	for topics := range slices.Chunk(slices.Sorted(maps.Keys(plans)), 500) {
@@ -173,10 +187,17 @@ func (rs Resources) alterAll(ctx context.Context, cl *kgo.Client, plans map[stri
 		for _, topic := range topics {
 			r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceType(rs), ResourceName: topic}
 			for k, v := range plans[topic].Alter {
-				r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Op: kmsg.IncrementalAlterConfigOpSet, Value: &v})
+				r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+					Name:  k,
+					Op:    kmsg.IncrementalAlterConfigOpSet,
+					Value: &v,
+				})
 			}
 			for _, k := range plans[topic].Drop {
-				r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Op: kmsg.IncrementalAlterConfigOpDelete})
+				r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+					Name: k,
+					Op:   kmsg.IncrementalAlterConfigOpDelete,
+				})
 			}
 			req.Resources = append(req.Resources, r)
 		}
@@ -222,7 +243,9 @@ func (rs Resources) spread(ctx context.Context, cl *kgo.Client, plans map[string
 			left := slices.Sorted(maps.Keys(plans))
 			for pauses := backoff.New(5*time.Millisecond, 200*time.Millisecond); ; {
 				found, err := rs.Describe(ctx, b, left, slices.Collect(maps.Keys(keys))...)
-				left = slices.DeleteFunc(left, func(topic string) bool { return found[topic].Err != nil || plans[topic].Done(found[topic].Configs) })
+				left = slices.DeleteFunc(left, func(topic string) bool {
+					return found[topic].Err != nil || plans[topic].Done(found[topic].Configs)
+				})
 				if err != nil || len(left) == 0 || !pauses.Sleep(ctx) {
 					return
 				}

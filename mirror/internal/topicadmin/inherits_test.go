@@ -23,7 +23,9 @@ func TestAForbiddenKeyIsNeededOnlyIfItDiffers(t *testing.T) {
 		req := r.(*kmsg.CreateTopicsRequest)
 		resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
 		answer := kmsg.CreateTopicsResponseTopic{Topic: req.Topics[0].Topic}
-		answer.Configs = []kmsg.CreateTopicsResponseTopicConfig{{Name: key, Value: new("producer"), Source: int8(kmsg.ConfigSourceDefaultConfig)}}
+		answer.Configs = []kmsg.CreateTopicsResponseTopicConfig{
+			{Name: key, Value: new("producer"), Source: int8(kmsg.ConfigSourceDefaultConfig)},
+		}
 		for _, set := range req.Topics[0].Configs {
 			if set.Name == key {
 				answer.ErrorCode, answer.Configs = kerr.PolicyViolation.Code, nil
@@ -37,9 +39,12 @@ func TestAForbiddenKeyIsNeededOnlyIfItDiffers(t *testing.T) {
 	defer cl.Close()
 	ensure := func(value string) (*Topic, error) {
 		want := map[string]string{key: value, "retention.ms": "5000"}
-		return New(cl, 1).Ensure(t.Context(), Wish{Topic: value, Partitions: 1, Plan: func(have topicrules.Configs, _ int) (topicrules.Plan, error) {
-			return topicrules.PlanChanges(have, want, nil), nil
-		}}, nil)
+		return New(cl, 1).Ensure(t.Context(), Wish{
+			Topic: value, Partitions: 1,
+			Plan: func(have topicrules.Configs, _ int) (topicrules.Plan, error) {
+				return topicrules.PlanChanges(have, want, nil), nil
+			},
+		}, nil)
 	}
 
 	made, err := ensure("producer")

@@ -22,7 +22,11 @@ func TestNewTopicIsServed(t *testing.T) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
 	require.NoError(t, err)
 	defer cl.Close()
-	codes := map[int32]int16{1: kerr.NotLeaderForPartition.Code, 2: kerr.UnknownTopicOrPartition.Code, 3: kerr.TopicAuthorizationFailed.Code}
+	codes := map[int32]int16{
+		1: kerr.NotLeaderForPartition.Code,
+		2: kerr.UnknownTopicOrPartition.Code,
+		3: kerr.TopicAuthorizationFailed.Code,
+	}
 	var asked [][]int32
 	enough := 3
 	var stop func()

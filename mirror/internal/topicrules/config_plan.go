@@ -87,7 +87,10 @@ func (f Facts) together(p Plan, want map[string]string) {
 	if !f.Rules.Fills || !f.Source.Compacted() || f.Source.deletes() {
 		return
 	}
-	changes := func(key string) bool { _, alters := p.Alter[key]; return alters || slices.Contains(p.Drop, key) }
+	changes := func(key string) bool {
+		_, alters := p.Alter[key]
+		return alters || slices.Contains(p.Drop, key)
+	}
 	if changes("retention.ms") || changes("retention.bytes") {
 		p.Alter["cleanup.policy"] = want["cleanup.policy"]
 	}

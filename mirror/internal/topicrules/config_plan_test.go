@@ -88,12 +88,16 @@ func TestAFailoverLeavesAlone(t *testing.T) {
 		},
 		"an excluded size limit": {source: Configs{"retention.bytes": {"5", true}}, have: Configs{"retention.bytes": {"-1", false}}},
 		"the room for whole segments of dead batches": {
-			source: Configs{"retention.bytes": {"1000", true}, "segment.bytes": {"100", false}}, have: Configs{"retention.bytes": {"1300", true}},
-			set: map[string]string{"retention.bytes": "1300"}, want: map[string]string{"retention.bytes": "1200"},
+			source: Configs{"retention.bytes": {"1000", true}, "segment.bytes": {"100", false}},
+			have:   Configs{"retention.bytes": {"1300", true}},
+			set:    map[string]string{"retention.bytes": "1300"},
+			want:   map[string]string{"retention.bytes": "1200"},
 		},
 		"the bound of a source before Kafka 3.6": {
-			source: Configs{"message.timestamp.difference.max.ms": {"9", true}}, have: Configs{"message.timestamp.after.max.ms": {forever, true}},
-			set: map[string]string{"message.timestamp.after.max.ms": forever}, want: map[string]string{"message.timestamp.after.max.ms": "9"},
+			source: Configs{"message.timestamp.difference.max.ms": {"9", true}},
+			have:   Configs{"message.timestamp.after.max.ms": {forever, true}},
+			set:    map[string]string{"message.timestamp.after.max.ms": forever},
+			want:   map[string]string{"message.timestamp.after.max.ms": "9"},
 		},
 	} {
 		p := Facts{FailedOver: true, Source: x.source, Destination: Destination{Topic: x.have, Set: x.set}}.Plan()
@@ -132,14 +136,31 @@ func TestMinInSyncReplicas(t *testing.T) {
 		replicas     Replicas
 		want, warns  string
 	}{
-		"set on the source":          {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 2, Here: 2}, want: "2"},
-		"the source's default":       {source: inherits("2"), here: inherits("1"), replicas: Replicas{Source: 3, Here: 3}, want: "2"},
-		"a safer default here":       {source: inherits("1"), here: inherits("2"), replicas: Replicas{Source: 3, Here: 3}},
-		"the operator's value":       {source: own("2"), here: own("1"), replicas: Replicas{Source: 3, Here: 3}},
-		"one broker":                 {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 2, Here: 1}, warns: "is 2 on the source and 1 on the destination, which is too few for its min.insync.replicas of 2"},
-		"one broker may still fail":  {source: own("3"), here: inherits("1"), replicas: Replicas{Source: 5, Here: 3}, want: "2", warns: "min.insync.replicas of 3"},
-		"fewer replicas, but enough": {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 4, Here: 3}, want: "2", warns: "3 on the destination, so the copy"},
-		"replication_factor is set":  {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 3, Here: 1, Chosen: true}},
+		"set on the source":    {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 2, Here: 2}, want: "2"},
+		"the source's default": {source: inherits("2"), here: inherits("1"), replicas: Replicas{Source: 3, Here: 3}, want: "2"},
+		"a safer default here": {source: inherits("1"), here: inherits("2"), replicas: Replicas{Source: 3, Here: 3}},
+		"the operator's value": {source: own("2"), here: own("1"), replicas: Replicas{Source: 3, Here: 3}},
+		"one broker": {
+			source:   own("2"),
+			here:     inherits("1"),
+			replicas: Replicas{Source: 2, Here: 1},
+			warns:    "is 2 on the source and 1 on the destination, which is too few for its min.insync.replicas of 2",
+		},
+		"one broker may still fail": {
+			source:   own("3"),
+			here:     inherits("1"),
+			replicas: Replicas{Source: 5, Here: 3},
+			want:     "2",
+			warns:    "min.insync.replicas of 3",
+		},
+		"fewer replicas, but enough": {
+			source:   own("2"),
+			here:     inherits("1"),
+			replicas: Replicas{Source: 4, Here: 3},
+			want:     "2",
+			warns:    "3 on the destination, so the copy",
+		},
+		"replication_factor is set": {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 3, Here: 1, Chosen: true}},
 	} {
 		f := Facts{Source: Configs{minInSync: x.source}, Destination: Destination{Topic: Configs{minInSync: x.here}}, Replicas: x.replicas}
 		require.Equal(t, x.want, f.Plan().Alter[minInSync], name)

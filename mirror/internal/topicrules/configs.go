@@ -143,7 +143,10 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 		}
 	}
 	if len(known) > 0 {
-		maps.DeleteFunc(want, func(k, _ string) bool { _, ok := known[k]; return !ok })
+		maps.DeleteFunc(want, func(k, _ string) bool {
+			_, ok := known[k]
+			return !ok
+		})
 	}
 	return want
 }

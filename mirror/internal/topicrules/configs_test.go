@@ -55,9 +55,15 @@ func TestWantedConfigs(t *testing.T) {
 	src["retention.bytes"] = Entry{"9", true}
 	src["cleanup.policy"] = Entry{"delete", true}
 	require.Equal(t, map[string]string{
-		"segment.ms": "7", "retention.bytes": "9", "cleanup.policy": "delete", "compression.type": "producer", "message.timestamp.type": "CreateTime",
-		"message.timestamp.before.max.ms": "9223372036854775807", "message.timestamp.after.max.ms": "9223372036854775807",
-		"message.timestamp.difference.max.ms": "9223372036854775807", "max.message.bytes": "1048588",
+		"segment.ms":                          "7",
+		"retention.bytes":                     "9",
+		"cleanup.policy":                      "delete",
+		"compression.type":                    "producer",
+		"message.timestamp.type":              "CreateTime",
+		"message.timestamp.before.max.ms":     "9223372036854775807",
+		"message.timestamp.after.max.ms":      "9223372036854775807",
+		"message.timestamp.difference.max.ms": "9223372036854775807",
+		"max.message.bytes":                   "1048588",
 	}, Wanted(src, nil, Rules{Filter: f, MinLag: time.Hour}), "the filter is for what follows, not for what a mirror needs")
 	_, err = NewConfigFilter(nil, []string{"("})
 	require.ErrorContains(t, err, "config expression")
@@ -100,13 +106,24 @@ func TestPlanConfigs(t *testing.T) {
 	require.Empty(t, again.Drop)
 	require.Equal(t, map[string]string{"same": "1", "other": "2", "new": "6"}, again.Set)
 
-	require.Empty(t, PlanChanges(Configs{"retention.ms": {"5", true}}, map[string]string{}, nil).Drop, "nothing remembered, nothing taken away")
+	require.Empty(t, PlanChanges(Configs{"retention.ms": {"5", true}}, map[string]string{}, nil).Drop,
+		"nothing remembered, nothing taken away")
 }
 
 func TestTopicFilter(t *testing.T) {
 	f, err := NewTopicFilter([]string{"orders.*|pay", "x"}, []string{"__.*", "orders-secret"})
 	require.NoError(t, err)
-	for topic, want := range map[string]bool{"orders": true, "orders-1": true, "orders-secret": false, "pay": true, "payments": false, "x": true, "xx": false, "my-orders": false, "__x": false} {
+	for topic, want := range map[string]bool{
+		"orders":        true,
+		"orders-1":      true,
+		"orders-secret": false,
+		"pay":           true,
+		"payments":      false,
+		"x":             true,
+		"xx":            false,
+		"my-orders":     false,
+		"__x":           false,
+	} {
 		require.Equal(t, want, f.Match(topic), topic)
 	}
 	_, err = NewTopicFilter([]string{"("}, nil)

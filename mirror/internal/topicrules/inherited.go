@@ -107,7 +107,8 @@ func Excluded(src, dst Configs, f ConfigFilter) (texts []string) {
 		if Matches(f.exclude, g.key) {
 			by = "configs.exclude"
 		}
-		text := fmt.Sprintf("%s is %s on the source and %s on the destination, because %s leaves it out", g.key, show(there), show(here), by)
+		text := fmt.Sprintf("%s is %s on the source and %s on the destination, because %s leaves it out",
+			g.key, show(there), show(here), by)
 		if g.risk != "" && limit(here) < limit(there) {
 			text += ": " + g.risk
 		}
@@ -133,7 +134,8 @@ func Raised(src Configs, f ConfigFilter) string {
 	if n <= 0 || n >= MinSegmentBytes || !f.follows("segment.bytes") {
 		return ""
 	}
-	return fmt.Sprintf("segment.bytes is %d on the source and is raised to %d on the destination, the least that Kafka 4 accepts", n, MinSegmentBytes)
+	return fmt.Sprintf("segment.bytes is %d on the source and is raised to %d on the destination, the least that Kafka 4 accepts",
+		n, MinSegmentBytes)
 }
 
 // Retention is how long and how much a topic keeps.

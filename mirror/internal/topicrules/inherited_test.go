@@ -44,7 +44,9 @@ func TestExcludedConfigsAreDescribed(t *testing.T) {
 	require.NotContains(t, Wanted(with("7"), nil, Rules{Filter: f}), "retention.ms")
 	require.Empty(t, Excluded(with("7"), with("7"), f))
 	require.Empty(t, Excluded(with("7"), with("1"), ConfigFilter{}))
-	require.Equal(t, []string{"retention.ms is 7 on the source and -1 (unlimited) on the destination, because configs.include leaves it out"}, Excluded(with("7"), with("-1"), f))
+	require.Equal(t, []string{
+		"retention.ms is 7 on the source and -1 (unlimited) on the destination, because configs.include leaves it out",
+	}, Excluded(with("7"), with("-1"), f))
 	require.Contains(t, Excluded(with("7"), with("1"), f)[0], "deletes records")
 	require.Contains(t, Excluded(with("7"), nil, f)[0], "unknown on the destination")
 }

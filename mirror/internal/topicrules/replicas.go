@@ -54,6 +54,7 @@ func (f Facts) Weaker() []string {
 	if there := f.Source.Int(minInSync); f.inSync() < there {
 		text += fmt.Sprintf(", which is too few for its min.insync.replicas of %d", there)
 	}
-	return []string{text + ", so the copy is less safe: add replicas with kafka-reassign-partitions.sh once the destination has the brokers, " +
+	return []string{text +
+		", so the copy is less safe: add replicas with kafka-reassign-partitions.sh once the destination has the brokers, " +
 		fmt.Sprintf("or accept it by setting the mirror's replication_factor to %d", r.Here)}
 }

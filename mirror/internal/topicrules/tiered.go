@@ -79,7 +79,8 @@ func (f Facts) Untiered() []string {
 func Without(key string) string {
 	switch {
 	case key == RemoteStorage:
-		return "all that the topic has in remote storage lands on the brokers' disks (list " + RemoteStorage + " in configs.exclude if they have room)"
+		return "all that the topic has in remote storage lands on the brokers' disks (list " +
+			RemoteStorage + " in configs.exclude if they have room)"
 	case slices.Contains(tierConfigs(), key):
 		return "the brokers' disks may hold more of the topic"
 	case key == minInSync || strings.Contains(key, "retention."):

@@ -9,12 +9,21 @@ import (
 
 func tieredDefaults() map[string]string {
 	d := defaults()
-	maps.Copy(d, map[string]string{RemoteStorage: "false", "local.retention.ms": "-2", "local.retention.bytes": "-2", "remote.log.delete.on.disable": "false", deadLetters: "false"})
+	maps.Copy(d, map[string]string{
+		RemoteStorage:                  "false",
+		"local.retention.ms":           "-2",
+		"local.retention.bytes":        "-2",
+		"remote.log.delete.on.disable": "false",
+		deadLetters:                    "false",
+	})
 	return d
 }
 
 func tierFacts(source, here, set map[string]string) Facts {
-	return Facts{Source: Join(source, tieredDefaults()), Destination: Destination{Topic: Join(here, tieredDefaults()), Defaults: Join(nil, tieredDefaults()), Set: set}}
+	return Facts{
+		Source:      Join(source, tieredDefaults()),
+		Destination: Destination{Topic: Join(here, tieredDefaults()), Defaults: Join(nil, tieredDefaults()), Set: set},
+	}
 }
 
 func TestATieredTopicStaysTiered(t *testing.T) {

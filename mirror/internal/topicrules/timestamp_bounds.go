@@ -15,7 +15,10 @@ const (
 )
 
 // splitsBound reports whether the brokers know the two newer keys.
-func (c Configs) splitsBound() bool { _, known := c[boundBefore]; return known }
+func (c Configs) splitsBound() bool {
+	_, known := c[boundBefore]
+	return known
+}
 
 // unbounded returns the value with which the newer keys allow any timestamp. Kafka 3 takes the highest one for "not set", and
 // then goes by the former key (LogConfig.getMessageTimestampBeforeMaxMs).

@@ -32,20 +32,30 @@ func TestTheFormerBoundIsSetOnlyWithoutItsSuccessors(t *testing.T) {
 func TestTheFormerBoundIsTakenAway(t *testing.T) {
 	hidden := Join(map[string]string{formerBound: ""}, defaults())
 	for name, here := range map[string]Destination{
-		"Kafka 3.9":                   {kafka3(map[string]string{formerBound: forever}, forever), kafka3(nil, forever), map[string]string{formerBound: forever}},
+		"Kafka 3.9": {
+			kafka3(map[string]string{formerBound: forever}, forever), kafka3(nil, forever), map[string]string{formerBound: forever},
+		},
 		"Kafka 4.1":                   {hidden, Join(nil, defaults()), map[string]string{formerBound: forever}},
 		"the ledger has forgotten it": {hidden, Join(nil, defaults()), nil},
 	} {
 		for _, failedOver := range []bool{false, true} {
-			require.Equal(t, []string{formerBound}, Facts{Source: kafka3(nil, forever), Destination: here, FailedOver: failedOver}.Plan().Drop, name)
+			require.Equal(t, []string{formerBound}, Facts{
+				Source:      kafka3(nil, forever),
+				Destination: here,
+				FailedOver:  failedOver,
+			}.Plan().Drop, name)
 		}
 	}
 }
 
 func TestOnlyWhatTheRecordsNeedIsNotOptional(t *testing.T) {
 	own := map[string]string{"retention.ms": "5", "retention.bytes": "5", "max.message.bytes": "5", "cleanup.policy": "compact"}
-	f := Facts{Source: Join(own, nil), Destination: Destination{Set: map[string]string{"segment.jitter.ms": "5", "compression.type": "producer"}}}
+	f := Facts{
+		Source:      Join(own, nil),
+		Destination: Destination{Set: map[string]string{"segment.jitter.ms": "5", "compression.type": "producer"}},
+	}
 	require.ElementsMatch(t, []string{"retention.ms", "retention.bytes", "segment.jitter.ms", minInSync}, f.Optional())
 	f.Rules.Fills = true
-	require.ElementsMatch(t, []string{"segment.jitter.ms", minInSync}, f.Optional(), "a fill changes retention only together with the policy")
+	require.ElementsMatch(t, []string{"segment.jitter.ms", minInSync},
+		f.Optional(), "a fill changes retention only together with the policy")
 }

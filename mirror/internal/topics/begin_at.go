@@ -129,7 +129,11 @@ func (s *Syncer) notePoints(ctx context.Context, l *Snapshot, names []string) er
 	}
 	var notes []*ledger.Note
 	for _, name := range names {
-		p := beginnote.Point{Cluster: l.Cluster, TopicID: ledger.ID(l.Found[name].ID), Offsets: make([]int64, len(l.Found[name].Partitions))}
+		p := beginnote.Point{
+			Cluster: l.Cluster,
+			TopicID: ledger.ID(l.Found[name].ID),
+			Offsets: make([]int64, len(l.Found[name].Partitions)),
+		}
 		for i := range p.Offsets {
 			n := int32(i)
 			start := starts.Of(name, n)
@@ -191,7 +195,9 @@ func (s *Syncer) lacksKeys(t *Topic) (warnings []string) {
 	}
 	s.local.View.EachOf(t.Source.Topic, func(e *ledger.Partition) {
 		if warnings == nil && Bound(e) && e.Log.Start > 0 && e.Log.Start == beginnote.Of(s.local.View, e.Record) {
-			warnings = []string{`the topic is compacted now, and its copy lacks the keys that were last written before topics.begin_at: see "Start a topic anew" in docs/troubleshooting.md`}
+			warnings = []string{
+				`the topic is compacted now, and its copy lacks the keys that were last written before topics.begin_at: see "Start a topic anew" in docs/troubleshooting.md`,
+			}
 		}
 	})
 	return warnings

@@ -139,12 +139,15 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	}
 	facts.Replicas.Here = topicadmin.Replicas(d.Partitions)
 	t.raised = topicrules.Raised(src, s.o.Rules.Filter)
-	t.warnings = append(append(topicrules.Excluded(src, d.Configs, s.o.Rules.Filter), slices.Sorted(maps.Values(d.Refused))...), facts.Weaker()...)
+	t.warnings = append(append(topicrules.Excluded(src, d.Configs, s.o.Rules.Filter), slices.Sorted(maps.Values(d.Refused))...),
+		facts.Weaker()...)
 	t.warnings = slices.Concat(t.warnings, facts.Untiered(), s.lacksKeys(t))
 	if fit.contested() {
-		t.warnings = append(t.warnings, "somebody keeps taking back configs that Lockstep has set on the destination ("+fit.undoneWhat+"), and Lockstep sets them again. "+
-			"Until it has, the brokers may delete or refuse records. A manager of topics, such as Strimzi's Topic Operator, does that: "+
-			"have it leave the topic alone while it is mirrored, in Strimzi by the KafkaTopic's annotation strimzi.io/managed: \"false\"")
+		t.warnings = append(t.warnings,
+			"somebody keeps taking back configs that Lockstep has set on the destination ("+
+				fit.undoneWhat+"), and Lockstep sets them again. "+
+				"Until it has, the brokers may delete or refuse records. A manager of topics, such as Strimzi's Topic Operator, does that: "+
+				"have it leave the topic alone while it is mirrored, in Strimzi by the KafkaTopic's annotation strimzi.io/managed: \"false\"")
 	}
 	return nil
 }

@@ -128,7 +128,8 @@ func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) 
 		note.Set = maps.Clone(plans[topic].Alter)
 		for _, key := range sortedKeys(refused[topic]) {
 			delete(note.Set, key)
-			text := fmt.Sprintf("topic %s keeps mirroring's %s=%s, because the destination refuses the source's value: %v", topic, key, found[topic].Configs[key].Value, refused[topic][key])
+			text := fmt.Sprintf("topic %s keeps mirroring's %s=%s, because the destination refuses the source's value: %v",
+				topic, key, found[topic].Configs[key].Value, refused[topic][key])
 			lc.Logger.Warn("a topic that is failed over differs from its source", "topic", topic, "detail", text)
 			note.Refused = append(note.Refused, text)
 		}

@@ -61,7 +61,8 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []deletenote.Fate, 
 		case next == Drop:
 			drop = append(drop, note)
 		case next == Keep:
-			s.log.Warn("the source has deleted a topic, and its copy is kept", "topic", d.Topic, "created_again", note.Again, "cause", cmp.Or(note.Cause, "unknown"))
+			s.log.Warn("the source has deleted a topic, and its copy is kept",
+				"topic", d.Topic, "created_again", note.Again, "cause", cmp.Or(note.Cause, "unknown"))
 			g.Go(func() error { return s.local.renote(ctx, d.life, &note) })
 		case next == Clear:
 			g.Go(func() error { return s.local.renote(ctx, d.life, nil) })
@@ -317,7 +318,12 @@ func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
 // CarryDeletions notes the source's deletions for an order, given the selected topics that the source has just listed.
 // At a fence it lets those follow that are due, and waits for that for at most patience. kept says why such a copy is
 // still here.
-func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found map[string]kadm.TopicDetail, patience time.Duration) (kept map[string]string, _ error) {
+func (s *Syncer) CarryDeletions(
+	ctx context.Context,
+	o *ledger.StopOrder,
+	found map[string]kadm.TopicDetail,
+	patience time.Duration,
+) (kept map[string]string, _ error) {
 	match, err := o.Matcher()
 	if err != nil {
 		return nil, err

@@ -40,7 +40,12 @@ func (r *rig) storeUnread(partition int32, entry storable) {
 	home := ledger.PartitionOf("t", partition)
 	was := r.view.Position(home)
 	other := fakekafka.Client(r.t, r.here, kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(r.t, other.ProduceSync(r.t.Context(), &kgo.Record{Topic: r.view.Name(), Partition: home, Key: []byte(entry.Key()), Value: value}).FirstErr())
+	require.NoError(r.t, other.ProduceSync(r.t.Context(), &kgo.Record{
+		Topic:     r.view.Name(),
+		Partition: home,
+		Key:       []byte(entry.Key()),
+		Value:     value,
+	}).FirstErr())
 	require.Equal(r.t, was, r.view.Position(home), "the view lags")
 }
 
@@ -67,7 +72,14 @@ func TestAStopThatIsNotReadYetKeepsTheCopyOfADeletedTopic(t *testing.T) {
 			want := deletenote.Dropping
 			if stopped {
 				want = deletenote.Orphaned
-				r.storeUnread(1, &ledger.Command{Mirror: "m", Topic: "t", Partition: 1, Desired: epoch.StateStopped, Seq: 1, At: time.Now()})
+				r.storeUnread(1, &ledger.Command{
+					Mirror:    "m",
+					Topic:     "t",
+					Partition: 1,
+					Desired:   epoch.StateStopped,
+					Seq:       1,
+					At:        time.Now(),
+				})
 			}
 			r.followDeletions(t.Context(), r.looked())
 			require.Equal(t, want, deletenote.Of(r.view, "t").Step)
@@ -117,7 +129,15 @@ func TestAnOriginalWithAnUnreadRecordStays(t *testing.T) {
 			r.o.DeleteAfter, r.theirs = time.Minute, behindLockstep{standIn{r}, other.view}
 			record, theirs := r.emptyHere(), other.local.Writer
 			require.NoError(t, theirs.Propose(t.Context(), "m", ledger.Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
-			deleted := deletenote.Fate{Topic: "t", Mirror: "m", Step: deletenote.Ended, Cause: deletenote.Retired, Switched: true, Source: record.TopicID, At: time.Now()}
+			deleted := deletenote.Fate{
+				Topic:    "t",
+				Mirror:   "m",
+				Step:     deletenote.Ended,
+				Cause:    deletenote.Retired,
+				Switched: true,
+				Source:   record.TopicID,
+				At:       time.Now(),
+			}
 			require.NoError(t, deleted.Put(t.Context(), theirs))
 			require.NoError(t, theirs.PutNotes(t.Context(), deletenote.Witness("t", record.TopicID, time.Now())))
 			if recorded {

@@ -11,7 +11,9 @@ import (
 var (
 	sides   = []string{"unknown", "absent", "same", "grown", "other", "doubtful", "echo"}
 	stages  = []string{"none", "announced", "following", "held", "own", "dropping", "ending", "ended", "retired"}
-	actions = []string{"", "wait", "rest", "mirror", "takeover", "leave", "adopt", "keep", "hold", "drop", "delete", "end", "forget", "clear"}
+	actions = []string{
+		"", "wait", "rest", "mirror", "takeover", "leave", "adopt", "keep", "hold", "drop", "delete", "end", "forget", "clear",
+	}
 )
 
 // table has a row for each stage and destination, and a column for each source. a/b is b when a deletion is due.
@@ -64,7 +66,8 @@ func TestEveryCell(t *testing.T) {
 	require.Len(t, sides, int(Echo)+1)
 	require.Len(t, stages, int(Retired)+1)
 	for f, want := range cells(t) {
-		require.Equal(t, actions[want], actions[Next(f)], "%s, source %s, destination %s, due %v", stages[f.Ledger], sides[f.Source], sides[f.Destination], f.Due)
+		require.Equal(t, actions[want], actions[Next(f)], "%s, source %s, destination %s, due %v",
+			stages[f.Ledger], sides[f.Source], sides[f.Destination], f.Due)
 	}
 }
 

@@ -32,14 +32,16 @@ func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDet
 	if sure {
 		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s", l.Topic, errReplaced, Choices(l.Topic))
 	}
-	return refuse(fault.Recreated, "topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
-		"%s keeps the old records; after that, %s follows the source's present topic",
+	return refuse(fault.Recreated,
+		"topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
+			"%s keeps the old records; after that, %s follows the source's present topic",
 		l.Topic, problem.Run("failover --topic", l.Topic), problem.Run("failback --topic", l.Topic, "--discard-local"))
 }
 
 // Choices names what an operator can do with the copy of a topic that the source has deleted.
 func Choices(topic string) string {
-	return problem.Say("%s keeps the old records; %s drops them, and mirrors a new topic of that name", problem.Run("failover --topic", topic), problem.Run("delete --topic", topic)).Words
+	return problem.Say("%s keeps the old records; %s drops them, and mirrors a new topic of that name",
+		problem.Run("failover --topic", topic), problem.Run("delete --topic", topic)).Words
 }
 
 // onlyRecorded limits the source's partitions to those that the ledger has.

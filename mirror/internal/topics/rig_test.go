@@ -73,7 +73,14 @@ func newRig(t *bubble.T, o ...kfake.Opt) *rig {
 	filter, err := topicrules.NewTopicFilter([]string{"t"}, nil)
 	require.NoError(t, err)
 	local := NewLocal(Destination{Client: to, View: r.view, Writer: writer, Owned: owned, Instance: r, Logger: quiet})
-	r.Syncer = local.NewSyncer(Options{Name: "m", Client: from, Filter: filter, Replicas: -1, Refresh: time.Hour, RetryMin: time.Hour}, standIn{r}, standIn{r})
+	r.Syncer = local.NewSyncer(Options{
+		Name:     "m",
+		Client:   from,
+		Filter:   filter,
+		Replicas: -1,
+		Refresh:  time.Hour,
+		RetryMin: time.Hour,
+	}, standIn{r}, standIn{r})
 	return r
 }
 

@@ -64,7 +64,14 @@ func (s *Syncer) Failed() (rows []Status) {
 		if t.Err == nil || errors.Is(t.Err, ErrPending) {
 			continue
 		}
-		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error(), Replaced: errors.Is(t.Err, errReplaced)}
+		row := Status{
+			Mirror:   s.o.Name,
+			Topic:    name,
+			State:    StateFailed,
+			Reason:   Reason(t.Err),
+			Text:     t.Err.Error(),
+			Replaced: errors.Is(t.Err, errReplaced),
+		}
 		row.Passing = passing(t.Err)
 		if row.Reason == fault.Recreated && (deletenote.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
@@ -100,7 +107,8 @@ func (s *Syncer) Unmirrored() []Status {
 		if s.o.Filter.Excluded(e.Topic) {
 			why = "topics.exclude matches it and topics.on_exclude is hold"
 		}
-		add(e.Topic, StateUnselected, problem.Say("%s: it is not mirrored and not writable. Select it again, or fail it over with %s", why, problem.Run("failover --topic", e.Topic)).Words)
+		add(e.Topic, StateUnselected, problem.Say("%s: it is not mirrored and not writable. Select it again, or fail it over with %s",
+			why, problem.Run("failover --topic", e.Topic)).Words)
 	}
 	for _, f := range deletenote.All(s.local.View) {
 		if f.Mirror == s.o.Name && !f.Again && deletenote.Orphan(s.local.View, f.Topic) != nil {

@@ -56,10 +56,12 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	}
 	was := s.State()
 	if was.Cluster != "" && was.Cluster != l.Cluster {
-		return fmt.Errorf("the source's cluster id changed from %s to %s: is source.bootstrap right? Nothing is mirrored until it is %s again", was.Cluster, l.Cluster, was.Cluster)
+		return fmt.Errorf("the source's cluster id changed from %s to %s: is source.bootstrap right? Nothing is mirrored until it is %s again",
+			was.Cluster, l.Cluster, was.Cluster)
 	}
 	if self := s.local.Instance.ClusterID(); self == l.Cluster && self != "" {
-		return fmt.Errorf("source and destination are the same cluster (%s): correct source.bootstrap; nothing is mirrored until then", self)
+		return fmt.Errorf("source and destination are the same cluster (%s): correct source.bootstrap; nothing is mirrored until then",
+			self)
 	}
 	old := was.Topics
 	bare := l.Bare
@@ -164,7 +166,8 @@ func (s *Syncer) missing(ctx context.Context, old, next map[string]*Topic) error
 		}
 		now := *old[name]
 		now.missed = time.Time{}
-		now.Err = refuse("authorization", "topic %s can't be looked up on the source any more (needs Describe and Read on it): %w", name, ts.Topic(name).Err)
+		now.Err = refuse("authorization", "topic %s can't be looked up on the source any more (needs Describe and Read on it): %w",
+			name, ts.Topic(name).Err)
 		next[name] = &now
 		s.report(name, old[name], &now)
 	}
@@ -188,7 +191,9 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 		return refuse("describe_configs", "the configs of topic %s can't be read on the source: grant DescribeConfigs on it", name)
 	}
 	if was := s.recordedSource(name); was != "" && s.State().Cluster != was {
-		return refuse("source_cluster_changed", "topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md", name, was, s.State().Cluster)
+		return refuse("source_cluster_changed",
+			"topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md",
+			name, was, s.State().Cluster)
 	}
 	if by := s.mirroredBy(name); by != "" && by != s.o.Name && (s.o.Kin == nil || !s.o.Kin(by)) {
 		return refuse("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)

@@ -217,7 +217,10 @@ func TestRefusedInheritedConfigIsAWarning(t *testing.T) {
 				{Name: "cleanup.policy", Value: new("delete"), Source: kmsg.ConfigSourceDefaultConfig},
 				{Name: "retention.ms", Value: new("-1"), Source: kmsg.ConfigSourceStaticBrokerConfig},
 			}}
-			return &kmsg.DescribeConfigsResponse{Version: q.GetVersion(), Resources: []kmsg.DescribeConfigsResponseResource{topic}}, nil, true
+			return &kmsg.DescribeConfigsResponse{
+				Version:   q.GetVersion(),
+				Resources: []kmsg.DescribeConfigsResponseResource{topic},
+			}, nil, true
 		})
 		var allowed atomic.Bool
 		dst.Control(func(q kmsg.Request) (kmsg.Response, error, bool) {
@@ -226,12 +229,18 @@ func TestRefusedInheritedConfigIsAWarning(t *testing.T) {
 			switch q := q.(type) {
 			case *kmsg.CreateTopicsRequest:
 				if q.Topics[0].Topic == "t" && slices.ContainsFunc(q.Topics[0].Configs, func(c kmsg.CreateTopicsRequestTopicConfig) bool { return c.Name == "retention.ms" }) {
-					return &kmsg.CreateTopicsResponse{Version: q.Version, Topics: []kmsg.CreateTopicsResponseTopic{{Topic: "t", ErrorCode: code, ErrorMessage: words}}}, nil, true
+					return &kmsg.CreateTopicsResponse{
+						Version: q.Version,
+						Topics:  []kmsg.CreateTopicsResponseTopic{{Topic: "t", ErrorCode: code, ErrorMessage: words}},
+					}, nil, true
 				}
 			case *kmsg.IncrementalAlterConfigsRequest:
 				if !allowed.Load() {
 					refusal := kmsg.IncrementalAlterConfigsResponseResource{ResourceName: "t", ErrorCode: code, ErrorMessage: words}
-					return &kmsg.IncrementalAlterConfigsResponse{Version: q.Version, Resources: []kmsg.IncrementalAlterConfigsResponseResource{refusal}}, nil, true
+					return &kmsg.IncrementalAlterConfigsResponse{
+						Version:   q.Version,
+						Resources: []kmsg.IncrementalAlterConfigsResponseResource{refusal},
+					}, nil, true
 				}
 			}
 			return nil, nil, false

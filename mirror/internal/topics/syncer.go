@@ -141,8 +141,17 @@ const atOnce = 16
 // NewSyncer adds a mirror. It must be called before [Local.Run].
 func (lc *Local) NewSyncer(o Options, host Host, theirs SourceLedger) *Syncer {
 	s := &Syncer{
-		o: o, local: lc, host: host, theirs: theirs, src: kadm.NewClient(o.Client), dst: kadm.NewClient(lc.Client), log: lc.Logger.With("mirror", o.Name),
-		resync: make(jobs.Wake, 1), gained: make(jobs.Wake, 1), refits: make(jobs.Wake, 1), ahead: make(chan lookResult, 1),
+		o:      o,
+		local:  lc,
+		host:   host,
+		theirs: theirs,
+		src:    kadm.NewClient(o.Client),
+		dst:    kadm.NewClient(lc.Client),
+		log:    lc.Logger.With("mirror", o.Name),
+		resync: make(jobs.Wake, 1),
+		gained: make(jobs.Wake, 1),
+		refits: make(jobs.Wake, 1),
+		ahead:  make(chan lookResult, 1),
 	}
 	s.state.Store(&State{})
 	lc.syncers = append(lc.syncers, s)

@@ -54,7 +54,8 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		switch r.Reading {
 		case epoch.Absent, epoch.Present:
 		default:
-			return refuse(fault.SourceLedger, "topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
+			return refuse(fault.SourceLedger,
+				"topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
 		}
 		if r.Opening {
 			return ErrPending
@@ -73,7 +74,14 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 
 // take is the part of takeOver that rests on what this ledger lacks, such as a front or a failover without a fence. dropped
 // are the partitions with --discard-local, and there holds the source's records of the others.
-func (s *Syncer) take(ctx context.Context, now ledger.Current, t *Topic, have *kadm.TopicDetail, dropped map[int32]bool, there map[int32]epoch.SourceRecord) error {
+func (s *Syncer) take(
+	ctx context.Context,
+	now ledger.Current,
+	t *Topic,
+	have *kadm.TopicDetail,
+	dropped map[int32]bool,
+	there map[int32]epoch.SourceRecord,
+) error {
 	name := t.Source.Topic
 	self := s.local.Instance.ClusterID()
 	if len(there) > 0 && s.isOriginal(have) { // the source's ledger has only just been read that far
@@ -95,11 +103,13 @@ func (s *Syncer) take(ctx context.Context, now ledger.Current, t *Topic, have *k
 		// A copy that had no record at a failover has no pair either, but it is no stranger.
 		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.Clients(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
-			return refuse("foreign_topic", "topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with %s",
+			return refuse("foreign_topic",
+				"topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with %s",
 				name, records, problem.Run("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
 		if !dropped[p] && !s.mayCut(now, name, p) {
-			return refuse(needsFailback, "the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s cuts them, and lets it follow",
+			return refuse(needsFailback,
+				"the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s cuts them, and lets it follow",
 				name, problem.Run("failback --all"))
 		}
 		t.taken[p] = true
@@ -229,5 +239,6 @@ func (s *Syncer) destinationOnly(ctx context.Context, have *kadm.TopicDetail) (*
 }
 
 func partitionCount(topic string, here, there int) error {
-	return refuse("partition_count", "topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; delete the destination's topic, or add partitions on the source", topic, here, there)
+	return refuse("partition_count",
+		"topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; delete the destination's topic, or add partitions on the source", topic, here, there)
 }

@@ -66,7 +66,8 @@ func (s *Syncer) makeWay(ctx context.Context, now ledger.Current, have *kadm.Top
 	if err := s.local.deleteByID(ctx, have.Topic, ledger.ID(have.ID)); err != nil {
 		return fmt.Errorf("%w; it is empty, but %w", misfit, err)
 	}
-	s.log.Info("an empty topic that the brokers had created on demand is deleted, because the source's has fewer partitions", "topic", have.Topic)
+	s.log.Info("an empty topic that the brokers had created on demand is deleted, because the source's has fewer partitions",
+		"topic", have.Topic)
 	s.local.Instance.RefreshDestination()
 	return ErrPending
 }

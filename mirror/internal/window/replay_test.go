@@ -99,11 +99,20 @@ func TestZ3EntriesThatDontFollowEachOther(t *testing.T) {
 		spool  []Entry
 		epochs []int32
 	}{
-		"a late one, and a longer one at the same offset": {[]Entry{first, plain(2, 0, 0), plain(2, 0, 0, 0), plain(4, 0, 0)}, []int32{0, 0, 0, 0, 0}},
-		"a late one, and shorter ones at the same offset": {[]Entry{first, plain(2, 0, 0, 0), plain(2, 0, 0), plain(3, 0, 0, 0)}, []int32{0, 0, 0, 0, 0}},
-		"a new beginning, and then the window before":     {[]Entry{first, plain(0, -1, 0), plain(2, 0, 0)}, []int32{0, 0, 0}},
-		"a late one of an abandoned branch":               {[]Entry{first, plain(2, 0, 0, 0, 0), plain(2, 0, 1), plain(3, 1, 1)}, []int32{0, 0, 1, 1}},
-		"one behind a gap":                                {[]Entry{first, plain(3, 0, 0)}, []int32{0, 0}},
+		"a late one, and a longer one at the same offset": {
+			[]Entry{first, plain(2, 0, 0), plain(2, 0, 0, 0), plain(4, 0, 0)},
+			[]int32{0, 0, 0, 0, 0},
+		},
+		"a late one, and shorter ones at the same offset": {
+			[]Entry{first, plain(2, 0, 0, 0), plain(2, 0, 0), plain(3, 0, 0, 0)},
+			[]int32{0, 0, 0, 0, 0},
+		},
+		"a new beginning, and then the window before": {[]Entry{first, plain(0, -1, 0), plain(2, 0, 0)}, []int32{0, 0, 0}},
+		"a late one of an abandoned branch": {
+			[]Entry{first, plain(2, 0, 0, 0, 0), plain(2, 0, 1), plain(3, 1, 1)},
+			[]int32{0, 0, 1, 1},
+		},
+		"one behind a gap": {[]Entry{first, plain(3, 0, 0)}, []int32{0, 0}},
 	} {
 		w := replayed(x.spool, Start{Epoch: -1})
 		var epochs []int32

@@ -61,7 +61,13 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 		}
 		if begun && x.gated && !t.forced {
 			who := zeroloss.Identity{Producer: id, Epoch: t.epoch}
-			x.ended = append(x.ended, zeroloss.Run{Identity: who, First: t.first, Marker: base, Commit: b.IsCommitMarker(), Raises: b.ProducerEpoch() > t.epoch})
+			x.ended = append(x.ended, zeroloss.Run{
+				Identity: who,
+				First:    t.first,
+				Marker:   base,
+				Commit:   b.IsCommitMarker(),
+				Raises:   b.ProducerEpoch() > t.epoch,
+			})
 		}
 		delete(x.open, id)
 	case b.NumRecords() > 0:

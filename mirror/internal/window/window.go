@@ -103,7 +103,16 @@ type check struct {
 
 // New begins a window. whole says that no transaction is open at the start.
 func New(pool *kconn.Pool, budget *Budget, at Start, whole bool) *Window {
-	return &Window{pool: pool, budget: budget, start: at, end: at.Offset, epoch: at.Epoch, stable: -1, check: check{stable: -1, high: -1}, whole: whole}
+	return &Window{
+		pool:   pool,
+		budget: budget,
+		start:  at,
+		end:    at.Offset,
+		epoch:  at.Epoch,
+		stable: -1,
+		check:  check{stable: -1, high: -1},
+		whole:  whole,
+	}
 }
 
 // Close gives the memory back. It accepts nil.

@@ -19,7 +19,10 @@ func NewHandshakes() Handshakes { return make(Handshakes, runtime.GOMAXPROCS(0))
 func (h Handshakes) Run(ctx context.Context, tc *tls.Conn, pipe *TLSPipe) error {
 	c := &pacedConn{conn: pipe.Conn, ctx: ctx, places: h}
 	pipe.peer = c
-	defer func() { c.leave(); pipe.peer = pipe.Conn }()
+	defer func() {
+		c.leave()
+		pipe.peer = pipe.Conn
+	}()
 	if err := c.enter(); err != nil {
 		return err
 	}

@@ -116,7 +116,9 @@ func TestLoopsThatWaitHoldNoProcessor(t *testing.T) {
 			require.True(t, l.Post(func() { close(done) }))
 			within(t, done)
 		}
-		require.Eventually(t, func() bool { return statesOf("eventloop.(*Loop).run(")["IO wait"] == len(e.loops) }, proxytest.Patience, time.Millisecond,
+		require.Eventually(t, func() bool {
+			return statesOf("eventloop.(*Loop).run(")["IO wait"] == len(e.loops)
+		}, proxytest.Patience, time.Millisecond,
 			"loops that wait: %v", statesOf("eventloop.(*Loop).run("))
 	}
 }

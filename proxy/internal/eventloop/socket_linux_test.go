@@ -33,5 +33,7 @@ func TestTheKernelTellsOfACutLink(t *testing.T) {
 	require.Eventually(t, func() bool { return Retransmits(sender) }, time.Minute, 10*time.Millisecond)
 
 	require.NoError(t, unix.SetsockoptInt(receiver.fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0))
-	require.Eventually(t, func() bool { return !Retransmits(sender) }, time.Minute, 10*time.Millisecond, "although the receiver reads nothing")
+	require.Eventually(t, func() bool {
+		return !Retransmits(sender)
+	}, time.Minute, 10*time.Millisecond, "although the receiver reads nothing")
 }

@@ -113,7 +113,8 @@ func Handle(x Exchange) {
 	body, req := x.Frame()[hdr.HeaderLen:], kmsg.RequestForKey(hdr.Key)
 	api, _ := protocol.LookupAPI(hdr.Key)
 	if most := api.MaxHandled(len(body)); len(body) > most {
-		x.Close(virtual.FaultBadFrame, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into", protocol.ErrFrameTooLarge, api.Name, len(body), most))
+		x.Close(virtual.FaultBadFrame,
+			fmt.Errorf("%w: %s with %d bytes, at most %d are looked into", protocol.ErrFrameTooLarge, api.Name, len(body), most))
 		return
 	}
 	if err := protocol.DecodeBody(hdr.Version, body, req); err != nil {

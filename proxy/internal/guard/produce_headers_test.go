@@ -23,12 +23,20 @@ func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
 		for n, name := range []string{"first", "second"} {
 			id, batch := [16]byte{byte(n + 1)}, memlog.Batch{Records: records, Idempotent: true, Producer: 7, Sequence: int32(n)}.Bytes()
 			q.Topics = append(q.Topics, kmsg.ProduceRequestTopic{Topic: name, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{
-				{Partition: 1, Records: memlog.Batch{Records: records}.Bytes()}, {Partition: 2}, {Partition: 3, Records: batch[:30]}, {Partition: 70_000, Records: batch},
+				{
+					Partition: 1,
+					Records:   memlog.Batch{Records: records}.Bytes(),
+				}, {Partition: 2}, {Partition: 3, Records: batch[:30]}, {Partition: 70_000, Records: batch},
 			}})
 			if version >= ByID {
 				name = string(id[:])
 			}
-			want = append(want, held.Header{Topic: ledger.HashTopic([]byte(name)), Partition: 70_000, Owner: overdue.Anonymous.With([]byte("app")), Bytes: [protocol.BatchHeaderSize]byte(batch)})
+			want = append(want, held.Header{
+				Topic:     ledger.HashTopic([]byte(name)),
+				Partition: 70_000,
+				Owner:     overdue.Anonymous.With([]byte("app")),
+				Bytes:     [protocol.BatchHeaderSize]byte(batch),
+			})
 		}
 		frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, []byte("client")))
 		for size := 1; size <= len(frame); size++ {

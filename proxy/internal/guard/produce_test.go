@@ -30,7 +30,9 @@ func watch(p *Produce, version int16, ids *IDs, frame []byte, chunk func() int) 
 // Wherever a request is cut, kmsg reads the result as the same request, except that no topic of Lockstep's is named.
 func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 	api, _ := protocol.LookupAPI(protocol.KeyProduce)
-	names := []string{ledger.Topic, ledger.FormerTopic, ledger.StopsTopic, ledger.ProbeTopic, ledger.SpoolPrefix + "_" + strings.Repeat("x", 200)}
+	names := []string{
+		ledger.Topic, ledger.FormerTopic, ledger.StopsTopic, ledger.ProbeTopic, ledger.SpoolPrefix + "_" + strings.Repeat("x", 200),
+	}
 	near := []string{ledger.Topic + "2", "_" + ledger.Topic, ledger.DrillPrefix + "1_0", ledger.Group, strings.Repeat("_", 300)}
 	var p Produce
 	for seed := range uint64(2000) {
@@ -87,7 +89,12 @@ func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 	const transactional = 0x10
 	for version, want := range map[int16]ledger.Count{2: {Uncounted: 5}, 3: {Offsets: 13}, 12: {Offsets: 13}} {
 		q := kmsg.ProduceRequest{Version: version, Topics: []kmsg.ProduceRequestTopic{
-			{Topic: "a", Partitions: []kmsg.ProduceRequestTopicPartition{batch(3, 0), {}, {Records: []byte("short")}, batch(-9, 0), batch(5, transactional)}},
+			{
+				Topic: "a",
+				Partitions: []kmsg.ProduceRequestTopicPartition{
+					batch(3, 0), {}, {Records: []byte("short")}, batch(-9, 0), batch(5, transactional),
+				},
+			},
 			{Topic: ledger.Topic, Partitions: []kmsg.ProduceRequestTopicPartition{batch(100, 0)}},
 			{Topic: "b", Partitions: []kmsg.ProduceRequestTopicPartition{batch(4, 0)}},
 		}}
@@ -101,7 +108,10 @@ func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 }
 
 func TestProduceBoundsItsRefusals(t *testing.T) {
-	q := kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Topic: ledger.Topic, Partitions: make([]kmsg.ProduceRequestTopicPartition, maxRefused)}}}
+	q := kmsg.ProduceRequest{
+		Version: 9,
+		Topics:  []kmsg.ProduceRequestTopic{{Topic: ledger.Topic, Partitions: make([]kmsg.ProduceRequestTopicPartition, maxRefused)}},
+	}
 	frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, 9, 1, nil))
 	require.ErrorIs(t, watch(&Produce{}, 9, &IDs{}, frame, func() int { return 100 }), errTooMany)
 }
@@ -109,7 +119,12 @@ func TestProduceBoundsItsRefusals(t *testing.T) {
 // Whatever comes, the result doesn't depend on how it was cut, and Lockstep's own parser finds no topic of Lockstep's in it.
 func FuzzProduce(f *testing.F) {
 	for _, version := range []int16{2, 8, 12} {
-		q := kmsg.ProduceRequest{Version: version, Topics: []kmsg.ProduceRequestTopic{{Topic: ledger.Topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}}}}
+		q := kmsg.ProduceRequest{
+			Version: version,
+			Topics: []kmsg.ProduceRequestTopic{
+				{Topic: ledger.Topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}},
+			},
+		}
 		f.Add(uint8(version), q.AppendTo(nil))
 	}
 	f.Fuzz(func(t *testing.T, v uint8, body []byte) {

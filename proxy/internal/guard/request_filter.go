@@ -34,7 +34,8 @@ func (r *refusal) message() *string {
 	if r.plain && r.why == "" {
 		return nil
 	}
-	return new(cmp.Or(r.why, r.what+" is Lockstep's own, and clients of its listeners can only read it; an administrator can change it at the brokers"))
+	return new(cmp.Or(r.why,
+		r.what+" is Lockstep's own, and clients of its listeners can only read it; an administrator can change it at the brokers"))
 }
 
 func (r *refusal) as(err *kerr.Error) *refusal {
@@ -181,7 +182,10 @@ func answerTo(entry, answers reflect.Value, no *refusal) reflect.Value {
 
 // identify copies the fields by which a client finds the answer a to its question q, which may be a bare name or number.
 func identify(q, a reflect.Value) {
-	for _, field := range []string{"Topic", "Group", "GroupID", "Partition", "TopicID", "ResourceType", "ResourceName", "TransactionalID", "ProducerID", "MemberID", "InstanceID"} {
+	for _, field := range []string{
+		"Topic", "Group", "GroupID", "Partition", "TopicID", "ResourceType",
+		"ResourceName", "TransactionalID", "ProducerID", "MemberID", "InstanceID",
+	} {
 		if q.Kind() != reflect.Struct {
 			if to := a.FieldByName(field); to.IsValid() {
 				assign(to, q)

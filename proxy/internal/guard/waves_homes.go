@@ -103,10 +103,12 @@ func (l *located) find(unsure, deleted []string, then func()) {
 			l.groups[group] = l.ofHome(home, "group", group)
 			switch {
 			case anchors[group] != "":
-				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, so it can be deleted once it has moved too", maxName, group, anchors[group])
+				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, so it can be deleted once it has moved too",
+					maxName, group, anchors[group])
 				l.groups[group] = fromAfar(kerr.GroupAuthorizationFailed, subject{"group", group}, why)
 			case err != nil && !told:
-				l.groups[group] = fromAfar(kerr.CoordinatorLoadInProgress, subject{"group", group}, fmt.Sprintf("the source does not say what it has of the group %.*q: %v", maxName, group, err))
+				l.groups[group] = fromAfar(kerr.CoordinatorLoadInProgress, subject{"group", group},
+					fmt.Sprintf("the source does not say what it has of the group %.*q: %v", maxName, group, err))
 			}
 		}
 		then()
@@ -159,9 +161,11 @@ func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
 	}
 	what := subject{kind, name}
 	if home.Moving {
-		return fromAfar(later, what, fmt.Sprintf("no client can %s %v while those of mirror %s are being switched", verb, what, home.Mirror))
+		return fromAfar(later, what,
+			fmt.Sprintf("no client can %s %v while those of mirror %s are being switched", verb, what, home.Mirror))
 	}
-	no := fromAfar(never, what, fmt.Sprintf("%v lives on the %v with mirror %s, so only a client there can %s it", what, home.Side, home.Mirror, verb))
+	no := fromAfar(never, what,
+		fmt.Sprintf("%v lives on the %v with mirror %s, so only a client there can %s it", what, home.Side, home.Mirror, verb))
 	no.stray = !l.asks // a console asks about everything all day
 	return no
 }

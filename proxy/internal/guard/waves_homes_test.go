@@ -164,7 +164,9 @@ func firstCode(a reflect.Value) int16 {
 
 func TestAChangeIsRefusedAwayFromItsHome(t *testing.T) {
 	config := func(kind kmsg.ConfigResourceType, name string) kmsg.Request {
-		return &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kind, ResourceName: name}}}
+		return &kmsg.IncrementalAlterConfigsRequest{
+			Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kind, ResourceName: name}},
+		}
 	}
 	create := func(name string) kmsg.Request {
 		return &kmsg.CreateTopicsRequest{Version: 5, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: name}}}
@@ -187,7 +189,13 @@ func TestAChangeIsRefusedAwayFromItsHome(t *testing.T) {
 		{req: config(group, "stays"), want: kerr.GroupAuthorizationFailed},
 		{req: create("named"), want: kerr.PolicyViolation},
 		{req: create("stays")},
-		{req: &kmsg.AddPartitionsToTxnRequest{Version: 3, Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "stays", Partitions: []int32{0}}}}, want: kerr.TopicAuthorizationFailed},
+		{
+			req: &kmsg.AddPartitionsToTxnRequest{
+				Version: 3,
+				Topics:  []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "stays", Partitions: []int32{0}}},
+			},
+			want: kerr.TopicAuthorizationFailed,
+		},
 		{req: commit("stays", -1), want: kerr.GroupAuthorizationFailed},
 		{req: commit("asleep", -1), want: kerr.GroupAuthorizationFailed},
 		{req: commit("asleep", 3)},
@@ -216,7 +224,8 @@ func TestEveryAPIHasARuleForWavesThatAreApart(t *testing.T) {
 		require.NotZero(t, api.Apart, api.Name)
 		q := reflect.ValueOf(kmsg.RequestForKey(api.Key)).Elem()
 		for _, field := range []string{"Group", "GroupID", "Groups", "GroupIDs"} {
-			require.False(t, api.Advertised() && api.Apart == protocol.ApartOwn && q.FieldByName(field).IsValid(), "%s names a group", api.Name)
+			require.False(t, api.Advertised() && api.Apart == protocol.ApartOwn && q.FieldByName(field).IsValid(),
+				"%s names a group", api.Name)
 		}
 	}
 }
@@ -224,7 +233,10 @@ func TestEveryAPIHasARuleForWavesThatAreApart(t *testing.T) {
 func TestAQuestionIsRefusedAwayFromItsHome(t *testing.T) {
 	const source, destination = epoch.SideSource, epoch.SideDestination
 	ends := func(topic string) kmsg.Request {
-		return &kmsg.ListOffsetsRequest{Version: 7, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{}}}}}
+		return &kmsg.ListOffsetsRequest{
+			Version: 7,
+			Topics:  []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{}}}},
+		}
 	}
 	inMoved := []kmsg.OffsetFetchRequestTopic{{Topic: "moved", Partitions: []int32{0}}}
 	commit := func(topic string, generation int32) kmsg.Request {
@@ -241,12 +253,28 @@ func TestAQuestionIsRefusedAwayFromItsHome(t *testing.T) {
 		{source, ends("moved"), topic},
 		{source, ends("fenced"), 0},
 		{destination, ends("stays"), 0},
-		{source, &kmsg.OffsetForLeaderEpochRequest{Version: 4, Topics: []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: "moved", Partitions: make([]kmsg.OffsetForLeaderEpochRequestTopicPartition, 1)}}}, topic},
-		{destination, &kmsg.DescribeProducersRequest{Topics: []kmsg.DescribeProducersRequestTopic{{Topic: "stays", Partitions: []int32{0}}}}, topic},
+		{
+			source, &kmsg.OffsetForLeaderEpochRequest{
+				Version: 4,
+				Topics: []kmsg.OffsetForLeaderEpochRequestTopic{
+					{Topic: "moved", Partitions: make([]kmsg.OffsetForLeaderEpochRequestTopicPartition, 1)},
+				},
+			}, topic,
+		},
+		{
+			destination, &kmsg.DescribeProducersRequest{
+				Topics: []kmsg.DescribeProducersRequestTopic{{Topic: "stays", Partitions: []int32{0}}},
+			}, topic,
+		},
 		{source, &kmsg.OffsetFetchRequest{Version: 7, Group: "moved", Topics: inMoved}, group},
 		{source, &kmsg.OffsetFetchRequest{Version: 7, Group: "stays", Topics: inMoved}, 0},
 		{source, &kmsg.OffsetFetchRequest{Version: 9, Groups: []kmsg.OffsetFetchRequestGroup{{Group: "moved"}}}, group},
-		{source, &kmsg.OffsetFetchRequest{Version: 9, Groups: []kmsg.OffsetFetchRequestGroup{{Group: "stays", Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "moved"}}}}}, 0},
+		{
+			source, &kmsg.OffsetFetchRequest{
+				Version: 9,
+				Groups:  []kmsg.OffsetFetchRequestGroup{{Group: "stays", Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "moved"}}}},
+			}, 0,
+		},
 		{source, &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "moved"}}}, group},
 		{source, &kmsg.DescribeGroupsRequest{Version: 5, Groups: []string{"moved"}}, group},
 		{destination, &kmsg.DescribeGroupsRequest{Version: 5, Groups: []string{"asleep"}}, group},
@@ -276,10 +304,18 @@ func TestListsAndConfigsAreTrueWhileWavesAreApart(t *testing.T) {
 
 	q := &kmsg.DescribeConfigsRequest{Version: 4}
 	for _, name := range []string{"stays", "moved", "named"} {
-		q.Resources = append(q.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name})
+		q.Resources = append(q.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic,
+			ResourceName: name,
+		})
 	}
 	for down, want := range map[error][]string{nil: {"home", "own", "29"}, errors.New("it is down"): {"7", "own", "29"}} {
-		f = &movedFront{req: q, side: epoch.SideDestination, down: down, broker: func(q kmsg.Request) kmsg.Response { return configsOf(q, "own") }}
+		f = &movedFront{
+			req:    q,
+			side:   epoch.SideDestination,
+			down:   down,
+			broker: func(q kmsg.Request) kmsg.Response { return configsOf(q, "own") },
+		}
 		Handle(f)
 		a, got := &kmsg.DescribeConfigsResponse{Version: 4}, []string{}
 		require.NoError(t, a.ReadFrom(f.answer))
@@ -297,7 +333,9 @@ func TestListsAndConfigsAreTrueWhileWavesAreApart(t *testing.T) {
 func TestAClientClaimsOnlyWhatItMayCreate(t *testing.T) {
 	broker := func(req kmsg.Request) kmsg.Response {
 		if q, ok := req.(*kmsg.MetadataRequest); ok {
-			return &kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{Topic: q.Topics[0].Topic, ErrorCode: kerr.UnknownTopicOrPartition.Code}}}
+			return &kmsg.MetadataResponse{
+				Topics: []kmsg.MetadataResponseTopic{{Topic: q.Topics[0].Topic, ErrorCode: kerr.UnknownTopicOrPartition.Code}},
+			}
 		}
 		q := req.(*kmsg.CreateTopicsRequest)
 		require.True(t, q.ValidateOnly)
@@ -307,12 +345,25 @@ func TestAClientClaimsOnlyWhatItMayCreate(t *testing.T) {
 		}
 		return &kmsg.CreateTopicsResponse{Topics: []kmsg.CreateTopicsResponseTopic{a}}
 	}
-	for name, want := range map[string]int16{"unnamed": 0, "unnamed-denied": kerr.TopicAuthorizationFailed.Code, "unnamed-there": kerr.TopicAlreadyExists.Code, "named": kerr.PolicyViolation.Code} {
-		f := &movedFront{req: &kmsg.CreateTopicsRequest{Version: 5, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: name}}}, side: epoch.SideDestination, broker: broker}
+	for name, want := range map[string]int16{
+		"unnamed":        0,
+		"unnamed-denied": kerr.TopicAuthorizationFailed.Code,
+		"unnamed-there":  kerr.TopicAlreadyExists.Code,
+		"named":          kerr.PolicyViolation.Code,
+	} {
+		f := &movedFront{
+			req:    &kmsg.CreateTopicsRequest{Version: 5, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: name}}},
+			side:   epoch.SideDestination,
+			broker: broker,
+		}
 		require.Equal(t, want, f.code(t), name)
 		require.Equal(t, name == "unnamed", len(f.adopted) > 0, name)
 
-		f = &movedFront{req: &kmsg.MetadataRequest{Version: 9, AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}, side: epoch.SideDestination, broker: broker}
+		f = &movedFront{
+			req:    &kmsg.MetadataRequest{Version: 9, AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}},
+			side:   epoch.SideDestination,
+			broker: broker,
+		}
 		Handle(f)
 		require.Equal(t, name == "unnamed", len(f.adopted) > 0, name)
 		require.Equal(t, name == "named" || name == "unnamed-there", f.changed, "%s is taken out of the request", name)
@@ -345,9 +396,13 @@ func TestAClientWithoutTheRightHearsNothingOfWaves(t *testing.T) {
 	const topic = kmsg.ConfigResourceTypeTopic
 	for _, req := range []kmsg.Request{
 		&kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"stays"}},
-		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "stays", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}}},
+		&kmsg.DeleteRecordsRequest{
+			Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "stays", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}},
+		},
 		&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: topic, ResourceName: "stays"}}},
-		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topic, ResourceName: "fenced"}}},
+		&kmsg.IncrementalAlterConfigsRequest{
+			Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topic, ResourceName: "fenced"}},
+		},
 		&kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "stays"}}},
 		&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "named"}}},
 		&kmsg.AddPartitionsToTxnRequest{Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "fenced", Partitions: []int32{0}}}},
@@ -374,13 +429,24 @@ func TestOnlyWhatTheBrokerAllowsCounts(t *testing.T) {
 	}
 	produced := func(a, b *kerr.Error) []byte {
 		return (&kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{
-			{Topic: "a", Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: a.Code}}}, {Topic: "b", Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: b.Code}}},
+			{
+				Topic:      "a",
+				Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: a.Code}},
+			}, {Topic: "b", Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: b.Code}}},
 		}}).AppendTo(nil)
 	}
-	require.Equal(t, facts()[1:], Allowed(protocol.KeyProduce, 9, produced(kerr.TopicAuthorizationFailed, kerr.NotLeaderForPartition), facts()))
-	require.Empty(t, Allowed(protocol.KeyProduce, 9, produced(kerr.TransactionalIDAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed), facts()))
+	require.Equal(t, facts()[1:],
+		Allowed(protocol.KeyProduce, 9, produced(kerr.TopicAuthorizationFailed, kerr.NotLeaderForPartition), facts()))
+	require.Empty(t, Allowed(protocol.KeyProduce, 9,
+		produced(kerr.TransactionalIDAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed), facts()))
 	for code, want := range map[[2]int16]int{{}: 1, {0, kerr.TopicAuthorizationFailed.Code}: 0, {kerr.FetchSessionIDNotFound.Code}: 0} {
-		a := &kmsg.FetchResponse{Version: 13, ErrorCode: code[0], Topics: []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []kmsg.FetchResponseTopicPartition{{ErrorCode: code[1]}}}}}
-		require.Len(t, Allowed(protocol.KeyFetch, 13, a.AppendTo(nil), []waves.Fact{{Kind: waves.Reads, ByID: true, Name: string(id[:])}}), want, code)
+		a := &kmsg.FetchResponse{
+			Version:   13,
+			ErrorCode: code[0],
+			Topics:    []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []kmsg.FetchResponseTopicPartition{{ErrorCode: code[1]}}}},
+		}
+		require.Len(t, Allowed(protocol.KeyFetch, 13, a.AppendTo(nil), []waves.Fact{
+			{Kind: waves.Reads, ByID: true, Name: string(id[:])},
+		}), want, code)
 	}
 }

@@ -65,7 +65,12 @@ func (p *Produce) see(kind waves.Kind, byID bool, name []byte) (known bool) {
 
 func movedAway(code int16, kind, name, mirror string) *refusal {
 	what := fmt.Sprintf("the %s %s", kind, problem.Name(name, maxName))
-	return &refusal{code: code, what: what, about: subject{kind, name}, why: fmt.Sprintf("%s has moved to the destination with mirror %s, and this client has not", what, mirror)}
+	return &refusal{
+		code:  code,
+		what:  what,
+		about: subject{kind, name},
+		why:   fmt.Sprintf("%s has moved to the destination with mirror %s, and this client has not", what, mirror),
+	}
 }
 
 // ofClosed judges a topic in a request of an API. Until the switch is decided, the client is to try again.
@@ -84,7 +89,12 @@ func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 		never = kerr.TopicAuthorizationFailed
 	}
 	if !c.Moved {
-		return &refusal{code: later.Code, about: subject{"topic", name}, why: fmt.Sprintf("the topic %s takes no writes while the clients of mirror %s are being switched", problem.Quoted(name), c.Mirror)}
+		return &refusal{
+			code:  later.Code,
+			about: subject{"topic", name},
+			why: fmt.Sprintf("the topic %s takes no writes while the clients of mirror %s are being switched",
+				problem.Quoted(name), c.Mirror),
+		}
 	}
 	return movedAway(never.Code, "topic", name, c.Mirror)
 }

@@ -37,7 +37,11 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 		for _, t := range r.Topics {
 			if t.Topic != nil && t.ErrorCode == kerr.UnknownTopicOrPartition.Code {
 				absent[*t.Topic] = true
-				create.Topics = append(create.Topics, kmsg.CreateTopicsRequestTopic{Topic: *t.Topic, NumPartitions: 1, ReplicationFactor: -1})
+				create.Topics = append(create.Topics, kmsg.CreateTopicsRequestTopic{
+					Topic:             *t.Topic,
+					NumPartitions:     1,
+					ReplicationFactor: -1,
+				})
 			}
 		}
 		_, newest, _ := x.UpstreamVersion(create.Key())
@@ -114,7 +118,8 @@ func (l *located) settle(topics []string, unasked bool, then func()) {
 			case !decided:
 				l.topics[name] = undecided(name, err)
 			case home.Elsewhere(l.side) && l.Header().Key == kmsg.CreateTopics.Int16() && l.side == epoch.SideDestination:
-				l.topics[name] = fromAfar(kerr.TopicAlreadyExists, subject{"topic", name}, fmt.Sprintf("the topic %q exists on the source, and is about to be mirrored", name))
+				l.topics[name] = fromAfar(kerr.TopicAlreadyExists, subject{"topic", name},
+					fmt.Sprintf("the topic %q exists on the source, and is about to be mirrored", name))
 			default:
 				l.topics[name] = l.ofHome(home, "topic", name)
 			}

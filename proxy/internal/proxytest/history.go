@@ -101,7 +101,15 @@ func (h *History) Put(b protocol.Batch, v, vcount int64, flags uint8, deltas ...
 		if flags&epoch.FlagRenumbered != 0 {
 			ts += int64(i)
 		}
-		h.Live = append(h.Live, LiveRecord{V: v + int64(d), Epoch: h.Src, Time: ts, Value: fmt.Sprint(v + int64(d)), Batch: v, End: v + vcount, P: p})
+		h.Live = append(h.Live, LiveRecord{
+			V:     v + int64(d),
+			Epoch: h.Src,
+			Time:  ts,
+			Value: fmt.Sprint(v + int64(d)),
+			Batch: v,
+			End:   v + vcount,
+			P:     p,
+		})
 	}
 	h.VEnd = v + vcount
 	h.Chain = v + count
@@ -233,7 +241,15 @@ func (h *History) Checkpoint() *ledger.Checkpoint {
 		return h.saved
 	}
 	return &ledger.Checkpoint{
-		Topic: "m", Lineage: "a", Gen: h.Gen(), Under: h.Gen(), V: h.End(), ChainEnd: h.Chain, P: max(h.PEnd, h.Log.Open().PStart), Position: h.VEnd, EndShown: h.VEnd,
+		Topic:    "m",
+		Lineage:  "a",
+		Gen:      h.Gen(),
+		Under:    h.Gen(),
+		V:        h.End(),
+		ChainEnd: h.Chain,
+		P:        max(h.PEnd, h.Log.Open().PStart),
+		Position: h.VEnd,
+		EndShown: h.VEnd,
 	}
 }
 

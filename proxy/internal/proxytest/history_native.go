@@ -32,7 +32,12 @@ func (h *History) leave(tail int64) {
 // Stop is StopBare as earlier releases did it, with a span-opening batch.
 func (h *History) Stop(tail int64, step int32) {
 	h.leave(tail)
-	opening := Stamp(h.t, Dense(h.t, h.VEnd+tail, 1, h.Time), protocol.Stamp{V: h.VEnd + tail, Flags: epoch.FlagHidden, Gen: h.Gen(), Epoch: max(h.Src, 0)})
+	opening := Stamp(h.t, Dense(h.t, h.VEnd+tail, 1, h.Time), protocol.Stamp{
+		V:     h.VEnd + tail,
+		Flags: epoch.FlagHidden,
+		Gen:   h.Gen(),
+		Epoch: max(h.Src, 0),
+	})
 	h.Part.Put(opening)
 	l, err := h.Log.OpenNative(h.VEnd+tail, h.Part.End(), h.Part.Epoch, step)
 	if err != nil { // nothing was mirrored since the span began

@@ -99,7 +99,9 @@ func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [1
 				q.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "g"}}
 			case *kmsg.AlterShareGroupOffsetsRequest:
 				q.GroupID = "g"
-				q.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: "m", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: 0}}}}
+				q.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{
+					{Topic: "m", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: 0}}},
+				}
 			default:
 				t.Fatalf("no request for the handler of %s", api.Name)
 			}

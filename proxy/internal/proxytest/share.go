@@ -106,7 +106,8 @@ func (s *ShareBroker) apply(member string, id [16]byte, acks []kmsg.ShareAcknowl
 	last := int64(-1)
 	for _, a := range acks {
 		n := int64(len(a.AcknowledgeTypes))
-		require.True(s.b.t, last < a.FirstOffset && a.FirstOffset <= a.LastOffset && (n == 1 || n == a.LastOffset-a.FirstOffset+1), "%v", acks)
+		require.True(s.b.t, last < a.FirstOffset && a.FirstOffset <= a.LastOffset && (n == 1 || n == a.LastOffset-a.FirstOffset+1),
+			"%v", acks)
 		last = a.LastOffset
 		for at := a.FirstOffset; at <= last; at++ {
 			if s.At(id, at).Owner != member {
@@ -132,9 +133,12 @@ func (s *ShareBroker) acknowledge(q *kmsg.ShareAcknowledgeRequest) kmsg.Response
 		return r
 	}
 	for _, t := range q.Topics {
-		r.Topics = append(r.Topics, kmsg.ShareAcknowledgeResponseTopic{TopicID: t.TopicID, Partitions: []kmsg.ShareAcknowledgeResponseTopicPartition{
-			{ErrorCode: s.apply(*q.MemberID, t.TopicID, t.Partitions[0].AcknowledgementBatches)},
-		}})
+		r.Topics = append(r.Topics, kmsg.ShareAcknowledgeResponseTopic{
+			TopicID: t.TopicID,
+			Partitions: []kmsg.ShareAcknowledgeResponseTopicPartition{
+				{ErrorCode: s.apply(*q.MemberID, t.TopicID, t.Partitions[0].AcknowledgementBatches)},
+			},
+		})
 	}
 	if q.ShareSessionEpoch < 0 {
 		s.Disconnect(*q.MemberID)
@@ -193,7 +197,11 @@ func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.Sh
 			if n := len(a.AcquiredRecords) - 1; n >= 0 && a.AcquiredRecords[n].LastOffset == at-1 && a.AcquiredRecords[n].DeliveryCount == o.Deliveries {
 				a.AcquiredRecords[n].LastOffset = at
 			} else {
-				a.AcquiredRecords = append(a.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: at, LastOffset: at, DeliveryCount: o.Deliveries})
+				a.AcquiredRecords = append(a.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{
+					FirstOffset:   at,
+					LastOffset:    at,
+					DeliveryCount: o.Deliveries,
+				})
 			}
 		}
 		if len(a.AcquiredRecords) > 0 {

@@ -44,7 +44,10 @@ func (v *View) Any() bool { return len(v.Topics) > 0 }
 func (v *View) Topic(t string) bool { return v.Topics[t] }
 
 // TopicByID returns the name of a mirror topic.
-func (v *View) TopicByID(id [16]byte) (string, bool) { n, ok := v.IDs[id]; return n, ok }
+func (v *View) TopicByID(id [16]byte) (string, bool) {
+	n, ok := v.IDs[id]
+	return n, ok
+}
 
 // Each calls f with the partitions in no order.
 func (v *View) Each(f func(*ledger.Partition)) {

@@ -250,7 +250,8 @@ func (a *arrival) init(expected txnnote.Identity, done, refused func()) {
 			errors.Is(err, kerr.ConcurrentTransactions), kerr.IsRetriable(err):
 			a.x.After(arrivalPoll, a.again(done, refused))
 		default:
-			a.x.Log().Warn("a transactional producer must abort once, because its id could not be taken over for it", "transactional_id", a.q.TransactionalID, "err", err)
+			a.x.Log().Warn("a transactional producer must abort once, because its id could not be taken over for it",
+				"transactional_id", a.q.TransactionalID, "err", err)
 			refused()
 		}
 	}
@@ -258,7 +259,10 @@ func (a *arrival) init(expected txnnote.Identity, done, refused func()) {
 		key := a.x.Header().Key
 		switch err := kerr.ErrorForCode(r.ErrorCode); {
 		case err == nil:
-			a.off(func(ctx context.Context) func() { a.store(ctx, r); return done })
+			a.off(func(ctx context.Context) func() {
+				a.store(ctx, r)
+				return done
+			})
 		case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
 			a.q.answer(a.x, r.ErrorCode)
 		case !errors.Is(err, kerr.NotCoordinator):
@@ -323,7 +327,8 @@ func (a *arrival) store(ctx context.Context, r *kmsg.InitProducerIDResponse) {
 		if a.Adopted != nil {
 			a.Adopted(txnnote.Taking{ID: id, TimeoutMillis: a.timeout, Adoption: &note})
 		}
-		a.here.of.Log.Info("a transactional producer goes on here", "transactional_id", id, "producer_id", r.ProducerID, "epoch", r.ProducerEpoch)
+		a.here.of.Log.Info("a transactional producer goes on here",
+			"transactional_id", id, "producer_id", r.ProducerID, "epoch", r.ProducerEpoch)
 	}
 }
 

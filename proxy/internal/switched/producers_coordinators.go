@@ -41,7 +41,13 @@ func (c Coordinators) describe(ctx context.Context, ids ...string) (map[string]*
 		if t.Err != nil {
 			return nil, t.Err
 		}
-		found[id] = &producers.Holder{ProducerID: t.ProducerID, Epoch: t.ProducerEpoch, State: t.State, StartMillis: t.StartTimestamp, TimeoutMillis: t.TimeoutMillis}
+		found[id] = &producers.Holder{
+			ProducerID:    t.ProducerID,
+			Epoch:         t.ProducerEpoch,
+			State:         t.State,
+			StartMillis:   t.StartTimestamp,
+			TimeoutMillis: t.TimeoutMillis,
+		}
 	}
 	return found, nil
 }

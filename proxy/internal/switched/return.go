@@ -105,7 +105,9 @@ func (r *Return) Response(key, version int16, body []byte) ([]byte, error) {
 	if r.raise == 0 {
 		return body, nil
 	}
-	return body, protocol.AdjustLeaderEpochs(key, version, body, func(_ string, _ [16]byte, _, epoch int32) int32 { return r.raised(epoch) })
+	return body, protocol.AdjustLeaderEpochs(key, version, body, func(_ string, _ [16]byte, _, epoch int32) int32 {
+		return r.raised(epoch)
+	})
 }
 
 func (r *Return) raiseFetch(version int16, body []byte) ([]byte, error) {

@@ -49,7 +49,10 @@ func FuzzRequests(f *testing.F) {
 		&kmsg.InitProducerIDRequest{Version: 4, TransactionalID: new("x")},
 		&kmsg.AddPartitionsToTxnRequest{Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Partitions: []int32{1}}}},
 		&kmsg.AddOffsetsToTxnRequest{Version: 3},
-		&kmsg.TxnOffsetCommitRequest{Version: 6, Topics: []kmsg.TxnOffsetCommitRequestTopic{{Partitions: make([]kmsg.TxnOffsetCommitRequestTopicPartition, 1)}}},
+		&kmsg.TxnOffsetCommitRequest{
+			Version: 6,
+			Topics:  []kmsg.TxnOffsetCommitRequestTopic{{Partitions: make([]kmsg.TxnOffsetCommitRequestTopicPartition, 1)}},
+		},
 		&kmsg.EndTxnRequest{Version: 5},
 	} {
 		f.Add(frameOf(q))

@@ -82,10 +82,12 @@ func (f *produce) start() {
 				f.inOrder(s) // this refusal serves as well as its own, and spares the client a retry
 			}
 			if s.code != 0 {
-				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: this broker doesn't lead it, or has just begun to and may lack records", s.key.Topic, s.key.Partition))
+				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: this broker doesn't lead it, or has just begun to and may lack records",
+					s.key.Topic, s.key.Partition))
 			} else if f.allow(s) {
 				if x.State().retries.overtakes(s) { // the client then sends both again, in order
-					x.Close(FaultViewStale, fmt.Errorf("topic %s partition %d became writable between two batches of a producer", s.key.Topic, s.key.Partition))
+					x.Close(FaultViewStale,
+						fmt.Errorf("topic %s partition %d became writable between two batches of a producer", s.key.Topic, s.key.Partition))
 					return
 				}
 				f.admit(s)
@@ -160,12 +162,16 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 		return retryLater, fmt.Sprintf("topic %s takes no writes for a moment, while lockstep detach makes its offsets the same as the brokers'", topic)
 	case f.h.writable(lp), f.aheadOfFence(lp):
 	case f.mayOpen(lp):
-		return retryLater, fmt.Sprintf("topic %s partition %d takes no writes while the clients of mirror %q are being switched", topic, p.Partition, lp.Record.Mirror)
+		return retryLater, fmt.Sprintf("topic %s partition %d takes no writes while the clients of mirror %q are being switched",
+			topic, p.Partition, lp.Record.Mirror)
 	case lp.Record.State.Writable():
-		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s partition %d is read-only, because the clients of mirror %q are on its source", topic, p.Partition, lp.Record.Mirror)
+		return kerr.PolicyViolation.Code,
+			fmt.Sprintf("topic %s partition %d is read-only, because the clients of mirror %q are on its source",
+				topic, p.Partition, lp.Record.Mirror)
 	default:
-		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s partition %d is mirrored by mirror %q and is %s: read-only until it is failed over",
-			topic, p.Partition, lp.Record.Mirror, lp.Record.State)
+		return kerr.PolicyViolation.Code,
+			fmt.Sprintf("topic %s partition %d is mirrored by mirror %q and is %s: read-only until it is failed over",
+				topic, p.Partition, lp.Record.Mirror, lp.Record.State)
 	}
 	for rest := p.Records; len(rest) > 0; {
 		b, after, err := protocol.NextBatch(rest)
@@ -173,7 +179,8 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 			break // the broker says what is wrong with it
 		}
 		if b.ProducerID() < -1 { // readers would take the producer id for a stamp (M14)
-			return kerr.InvalidRecord.Code, fmt.Sprintf("topic %s partition %d: producer id %d is reserved for mirroring", topic, p.Partition, b.ProducerID())
+			return kerr.InvalidRecord.Code, fmt.Sprintf("topic %s partition %d: producer id %d is reserved for mirroring",
+				topic, p.Partition, b.ProducerID())
 		}
 		rest = after
 	}
@@ -267,7 +274,8 @@ func (f *produce) reply(r *kmsg.ProduceResponse) {
 		for _, t := range r.Topics {
 			for _, a := range t.Partitions {
 				if a.ErrorCode != 0 { // as a broker does
-					f.x.Close(FaultAcks0Refused, fmt.Errorf("produce with acks=0 to %s failed: %w", t.Topic, kerr.ErrorForCode(a.ErrorCode)))
+					f.x.Close(FaultAcks0Refused,
+						fmt.Errorf("produce with acks=0 to %s failed: %w", t.Topic, kerr.ErrorForCode(a.ErrorCode)))
 					return
 				}
 			}

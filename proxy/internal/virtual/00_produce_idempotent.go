@@ -34,7 +34,8 @@ func (f *produce) admit(s *stoppedPart) {
 	}
 	if v, ok := f.mirrored(s, stop, b); ok {
 		s.p.Acknowledge(v)
-		f.x.Log().Debug("a batch that the source had written was sent again", "topic", s.key.Topic, "partition", s.key.Partition, "offset", v)
+		f.x.Log().Debug("a batch that the source had written was sent again",
+			"topic", s.key.Topic, "partition", s.key.Partition, "offset", v)
 		return
 	}
 	if !f.inOrder(s) {
@@ -126,7 +127,8 @@ func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceRe
 			mapFailed(a, got.ErrorCode)
 		default:
 			// After a retriable error the batches behind this one would overtake it.
-			f.x.Close(FaultViewStale, fmt.Errorf("topic %s partition %d changed while a batch was written again (error code %d)", s.key.Topic, s.key.Partition, got.ErrorCode))
+			f.x.Close(FaultViewStale, fmt.Errorf("topic %s partition %d changed while a batch was written again (error code %d)",
+				s.key.Topic, s.key.Partition, got.ErrorCode))
 			return
 		}
 		done()

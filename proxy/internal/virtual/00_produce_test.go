@@ -23,7 +23,9 @@ func produceOne(b *bench, batch protocol.Batch) kmsg.ProduceResponseTopicPartiti
 func deleteOne(b *bench, offset int64) kmsg.DeleteRecordsResponseTopicPartition {
 	q := kmsg.NewPtrDeleteRecordsRequest()
 	q.Version, q.TimeoutMillis = 2, 1000
-	q.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: "m", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: 0, Offset: offset}}}}
+	q.Topics = []kmsg.DeleteRecordsRequestTopic{
+		{Topic: "m", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: 0, Offset: offset}}},
+	}
 	return respond[*kmsg.DeleteRecordsResponse](b, q).Topics[0].Partitions[0]
 }
 
@@ -59,7 +61,8 @@ func TestM15ProduceIsRefused(t *testing.T) {
 	require.EqualValues(t, 3, other.End())
 
 	require.True(t, b.run(proxytest.ProduceReq(-1, map[string][]byte{"other": both["other"]})).forwarded)
-	require.False(t, b.h.Concerns(protocol.RequestHeader{Key: 0, Version: 9}, proxytest.ProduceReq(-1, map[string][]byte{"other": both["other"]}).AppendTo(nil)))
+	require.False(t, b.h.Concerns(protocol.RequestHeader{Key: 0, Version: 9},
+		proxytest.ProduceReq(-1, map[string][]byte{"other": both["other"]}).AppendTo(nil)))
 	require.True(t, b.h.Concerns(protocol.RequestHeader{Key: 0, Version: 9}, proxytest.ProduceReq(-1, both).AppendTo(nil)))
 }
 

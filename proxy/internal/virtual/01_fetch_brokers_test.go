@@ -247,7 +247,9 @@ func TestMergedBatchesAreShownWithTheirOwnAppendTimes(t *testing.T) {
 		got, rest, err = protocol.NextBatch(rest)
 		require.NoError(t, err)
 		require.True(t, got.LogAppendTime())
-		require.Equal(t, []int64{want.BaseOffset(), want.NextOffset(), want.MaxTimestamp()}, []int64{got.BaseOffset(), got.NextOffset(), got.MaxTimestamp()})
+		require.Equal(t, []int64{
+			want.BaseOffset(), want.NextOffset(), want.MaxTimestamp(),
+		}, []int64{got.BaseOffset(), got.NextOffset(), got.MaxTimestamp()})
 	}
 	require.Empty(t, rest)
 }

@@ -142,7 +142,11 @@ func (f *fetch) checkLeader(p *fetchPart, done func()) {
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	q.Version = min(hi, 4)
 	q.ReplicaID = -1
-	addEpochQuestion(q, p.partKey.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p.partKey.Partition, CurrentLeaderEpoch: s.PEpoch, LeaderEpoch: s.PEpoch})
+	addEpochQuestion(q, p.partKey.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{
+		Partition:          p.partKey.Partition,
+		CurrentLeaderEpoch: s.PEpoch,
+		LeaderEpoch:        s.PEpoch,
+	})
 	ask(f.x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
 		p.otherLeader = len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 || r.Topics[0].Partitions[0].ErrorCode != 0
 		done()

@@ -551,7 +551,12 @@ func TestFetchKeepsTheBrokersWord(t *testing.T) {
 	h.Part.Preferred, h.Part.HW = -1, -1
 
 	q := proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)
-	for current, want := range map[int32]int16{14: kerr.FencedLeaderEpoch.Code, 15: 0, 16: kerr.UnknownLeaderEpoch.Code, 3: kerr.FencedLeaderEpoch.Code} {
+	for current, want := range map[int32]int16{
+		14: kerr.FencedLeaderEpoch.Code,
+		15: 0,
+		16: kerr.UnknownLeaderEpoch.Code,
+		3:  kerr.FencedLeaderEpoch.Code,
+	} {
 		q.Topics[0].Partitions[0].CurrentLeaderEpoch = current
 		require.Equal(t, want, only(t, b.fetch(q)).ErrorCode, "leader epoch %d", current)
 	}
@@ -612,7 +617,14 @@ func TestNewGenerationDuringLongPoll(t *testing.T) {
 		h.VEnd, h.Chain, h.PEnd = 5, 5, h.Part.End()
 		h.Append(13, 0) // 5 … 17
 		h.Append(2, 0)
-		b.Mirror("m", 0, h.Log).Live.Publish(ledger.Tail{VEnd: h.VEnd, Position: h.VEnd, PEnd: h.PEnd, PEpoch: h.Part.Epoch, EverShown: h.VEnd, Gen: gen})
+		b.Mirror("m", 0, h.Log).Live.Publish(ledger.Tail{
+			VEnd:      h.VEnd,
+			Position:  h.VEnd,
+			PEnd:      h.PEnd,
+			PEpoch:    h.Part.Epoch,
+			EverShown: h.VEnd,
+			Gen:       gen,
+		})
 	}
 	w = wants("m", 0, 10)
 	w.Partitions[0].CurrentLeaderEpoch = -1

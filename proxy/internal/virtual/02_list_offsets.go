@@ -48,7 +48,14 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 		badRequest(x, err)
 		return
 	}
-	f := &listOffsets{h: h, x: x, time: lookupTime{h.now, lookupPatience}, q: q, resp: kmsg.NewPtrListOffsetsResponse(), raw: map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition{}}
+	f := &listOffsets{
+		h:    h,
+		x:    x,
+		time: lookupTime{h.now, lookupPatience},
+		q:    q,
+		resp: kmsg.NewPtrListOffsetsResponse(),
+		raw:  map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition{},
+	}
 	f.resp.Version = version
 	rest := *q
 	rest.Topics = nil

@@ -58,7 +58,9 @@ func TestListOffsetsSpeaksOfTheLiveRecords(t *testing.T) {
 		}
 		if h.Native && rapid.Bool().Draw(rt, "askedBefore") {
 			for range 2 {
-				offsetsOf(b, 7, rapid.SampledFrom([]int64{protocol.TimestampEarliest, protocol.TimestampMax, 0, 1000, 2000}).Draw(rt, "asked"))
+				offsetsOf(b, 7, rapid.SampledFrom([]int64{
+					protocol.TimestampEarliest, protocol.TimestampMax, 0, 1000, 2000,
+				}).Draw(rt, "asked"))
 			}
 			drawLater(rt, h)
 		}
@@ -341,11 +343,13 @@ func TestAuthorisationIsTheBrokers(t *testing.T) {
 	denied := kerr.TopicAuthorizationFailed.Code
 	require.Equal(t, denied, offsetsOf(b, 7, -1).ErrorCode)
 	require.Equal(t, denied, epochEnd(b, 4, 5, -1).ErrorCode)
-	require.Equal(t, denied, respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, denied,
+		respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)).Topics[0].Partitions[0].ErrorCode)
 	require.Equal(t, denied, produceOne(b, proxytest.Dense(t, 0, 1, 5)).ErrorCode)
 	require.Equal(t, denied, deleteOne(b, 5).ErrorCode)
 	// An error of ours does not hide the broker's.
-	require.Equal(t, denied, respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 900, 1000)).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, denied,
+		respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 900, 1000)).Topics[0].Partitions[0].ErrorCode)
 
 	// May describe, but not read: the end comes from what is known.
 	b.Broker.Deny["m"] = map[int16]int16{1: denied}
@@ -363,7 +367,8 @@ func TestH10FailClosed(t *testing.T) {
 	stale := func() {
 		require.Equal(t, retryLater, offsetsOf(b, 7, -1).ErrorCode)
 		require.Equal(t, retryLater, epochEnd(b, 4, 5, -1).ErrorCode)
-		require.Equal(t, retryLater, respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)).Topics[0].Partitions[0].ErrorCode)
+		require.Equal(t, retryLater,
+			respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)).Topics[0].Partitions[0].ErrorCode)
 		require.Equal(t, retryLater, produceOne(b, proxytest.Dense(t, 0, 1, 5)).ErrorCode)
 		require.Equal(t, retryLater, deleteOne(b, 5).ErrorCode)
 	}

@@ -72,7 +72,14 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 		for _, t := range r.Topics {
 			for i := range t.Partitions {
 				p := &t.Partitions[i]
-				g.add(t.Topic, [16]byte{}, groupOffset{group: q.Group, partition: p.Partition, offset: &p.Offset, epoch: &p.LeaderEpoch, refuse: refuse, old: keepsState(q, p.Metadata)})
+				g.add(t.Topic, [16]byte{}, groupOffset{
+					group:     q.Group,
+					partition: p.Partition,
+					offset:    &p.Offset,
+					epoch:     &p.LeaderEpoch,
+					refuse:    refuse,
+					old:       keepsState(q, p.Metadata),
+				})
 			}
 		}
 		return g
@@ -86,7 +93,14 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 		for _, t := range group.Topics {
 			for j := range t.Partitions {
 				p := &t.Partitions[j]
-				g.add(t.Topic, t.TopicID, groupOffset{group: group.Group, partition: p.Partition, offset: &p.Offset, epoch: &p.LeaderEpoch, refuse: refuse, old: keepsState(q, p.Metadata)})
+				g.add(t.Topic, t.TopicID, groupOffset{
+					group:     group.Group,
+					partition: p.Partition,
+					offset:    &p.Offset,
+					epoch:     &p.LeaderEpoch,
+					refuse:    refuse,
+					old:       keepsState(q, p.Metadata),
+				})
 			}
 		}
 	}

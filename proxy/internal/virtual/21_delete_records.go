@@ -204,7 +204,8 @@ func (f *deleteRecords) authorise() {
 			f.h.putTrim(d.key, trimnote.Of(d.log.Record, d.v, d.physical), func(err error) {
 				poster.Post(func() {
 					if err != nil {
-						f.x.Log().Warn("DeleteRecords waits until the ledger can be written", "topic", d.key.Topic, "partition", d.key.Partition, "err", err)
+						f.x.Log().Warn("DeleteRecords waits until the ledger can be written",
+							"topic", d.key.Topic, "partition", d.key.Partition, "err", err)
 						d.code = retryLater
 					}
 					finish()

@@ -59,10 +59,19 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 		return
 	}
 	if h.stopsAreDue() {
-		done(&kmsg.InitProducerIDResponse{Version: q.Version, ErrorCode: kerr.CoordinatorLoadInProgress.Code, ProducerID: -1, ProducerEpoch: -1})
+		done(&kmsg.InitProducerIDResponse{
+			Version:       q.Version,
+			ErrorCode:     kerr.CoordinatorLoadInProgress.Code,
+			ProducerID:    -1,
+			ProducerEpoch: -1,
+		})
 		return
 	}
-	there := producers.Recall(h.moves.Stops, producers.Txn{TransactionalID: *q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch})
+	there := producers.Recall(h.moves.Stops, producers.Txn{
+		TransactionalID: *q.TransactionalID,
+		ProducerID:      q.ProducerID,
+		Epoch:           q.ProducerEpoch,
+	})
 	take := func() {
 		ask(x, q, func(r *kmsg.InitProducerIDResponse) {
 			if r.ErrorCode != kerr.ProducerFenced.Code && r.ErrorCode != kerr.InvalidProducerEpoch.Code {

@@ -48,7 +48,8 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		case q.Commit && there.Outcome == producers.Absent:
 			r.ErrorCode = kerr.UnknownProducerID.Code
 		case q.Commit && there.Lacking:
-			x.Log().Warn("a producer must repeat a transaction that began at the source; its records may be here already in some partitions", "transactional_id", q.TransactionalID)
+			x.Log().Warn("a producer must repeat a transaction that began at the source; its records may be here already in some partitions",
+				"transactional_id", q.TransactionalID)
 			r.ErrorCode = kerr.UnknownProducerID.Code
 		case q.Commit:
 			x.Log().Warn("a producer commits a transaction that began at the source, and it is not known whether all of its records are here: look for them before it sends them again",
@@ -74,7 +75,12 @@ const (
 
 // AbortWithNewID answers an abort with the id that take gets. If the producer's timeout
 // is not known it takes a long one, because a short one would abort its work.
-func AbortWithNewID(x Exchange, q *kmsg.EndTxnRequest, timeoutMillis int32, take func(*kmsg.InitProducerIDRequest, func(*kmsg.InitProducerIDResponse))) {
+func AbortWithNewID(
+	x Exchange,
+	q *kmsg.EndTxnRequest,
+	timeoutMillis int32,
+	take func(*kmsg.InitProducerIDRequest, func(*kmsg.InitProducerIDResponse)),
+) {
 	if timeoutMillis <= 0 {
 		timeoutMillis = longestTxnMillis
 	}
@@ -89,7 +95,8 @@ func AbortWithNewID(x Exchange, q *kmsg.EndTxnRequest, timeoutMillis int32, take
 		}
 		r := &kmsg.EndTxnResponse{Version: q.Version, ErrorCode: a.ErrorCode, ProducerID: a.ProducerID, ProducerEpoch: a.ProducerEpoch}
 		if a.ErrorCode == 0 {
-			x.Log().Info("a transactional producer has moved here", "transactional_id", q.TransactionalID, "producer_id", a.ProducerID, "timeout_ms", timeoutMillis)
+			x.Log().Info("a transactional producer has moved here",
+				"transactional_id", q.TransactionalID, "producer_id", a.ProducerID, "timeout_ms", timeoutMillis)
 		}
 		replyKmsg(x, r)
 	})

@@ -41,9 +41,14 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 		"far behind":              {inputs: []ledger.Left{lost(-time.Hour)}, far: "in/0"},
 		"far and near":            {inputs: []ledger.Left{lost(-time.Hour), lost(0)}, near: "in/1", far: "in/0"},
 		"never heard":             {inputs: []ledger.Left{{At: commit.Add(time.Minute)}}, far: "in/0"},
-		"did not catch up":        {inputs: []ledger.Left{{Asked: true, SourceEnd: 9, Heard: commit.Add(-time.Second), At: commit.Add(time.Minute)}}, near: "in/0"},
-		"lagged only later":       {inputs: []ledger.Left{{Asked: true, SourceEnd: 9, Heard: commit.Add(2 * time.Second), At: commit.Add(time.Minute)}}},
-		"an earlier failover":     {inputs: []ledger.Left{{Heard: commit.Add(-time.Hour), At: commit.Add(-time.Hour)}}},
+		"did not catch up": {
+			inputs: []ledger.Left{{Asked: true, SourceEnd: 9, Heard: commit.Add(-time.Second), At: commit.Add(time.Minute)}},
+			near:   "in/0",
+		},
+		"lagged only later": {
+			inputs: []ledger.Left{{Asked: true, SourceEnd: 9, Heard: commit.Add(2 * time.Second), At: commit.Add(time.Minute)}},
+		},
+		"an earlier failover": {inputs: []ledger.Left{{Heard: commit.Add(-time.Hour), At: commit.Add(-time.Hour)}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t)
@@ -72,7 +77,12 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 
 			commits := func(id string) error {
 				a := kmsg.EndTxnResponse{Version: 3}
-				require.NoError(t, a.ReadFrom(b.run(&kmsg.EndTxnRequest{Version: 3, TransactionalID: id, ProducerID: 1, Commit: true}).body))
+				require.NoError(t, a.ReadFrom(b.run(&kmsg.EndTxnRequest{
+					Version:         3,
+					TransactionalID: id,
+					ProducerID:      1,
+					Commit:          true,
+				}).body))
 				return kerr.ErrorForCode(a.ErrorCode)
 			}
 			require.NoError(t, commits("orders"), "any other producer gets the source's answer")

@@ -133,7 +133,8 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 		entry := kmsg.ShareFetchRequestTopicPartition{Partition: p.partition, PartitionMaxBytes: p.maxBytes}
 		if acks := f.acks[p]; acks != nil {
 			for _, a := range acks.physical {
-				entry.AcknowledgementBatches = append(entry.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
+				entry.AcknowledgementBatches = append(entry.AcknowledgementBatches,
+					kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
 			}
 		}
 		due := p.wanted && !sated && f.servable(p)

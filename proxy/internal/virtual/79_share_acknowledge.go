@@ -46,7 +46,10 @@ func (h *Handlers) handleShareAcknowledge(x Exchange, version int16, body []byte
 func addAcks(q *kmsg.ShareAcknowledgeRequest, places map[[16]byte]int, p *sharePart, acks []acknowledgement) {
 	if len(acks) > 0 {
 		t := inTopic(&q.Topics, places, p.id, kmsg.ShareAcknowledgeRequestTopic{TopicID: p.id})
-		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeRequestTopicPartition{Partition: p.partition, AcknowledgementBatches: acks})
+		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeRequestTopicPartition{
+			Partition:              p.partition,
+			AcknowledgementBatches: acks,
+		})
 	}
 }
 

@@ -21,7 +21,9 @@ func (h *Handlers) handleDescribeShareOffsets(x Exchange, version int16, body []
 		return
 	}
 	if !slices.ContainsFunc(q.Groups, func(g kmsg.DescribeShareGroupOffsetsRequestGroup) bool {
-		return g.Topics == nil || slices.ContainsFunc(g.Topics, func(t kmsg.DescribeShareGroupOffsetsRequestGroupTopic) bool { return h.view.Topic(t.Topic) })
+		return g.Topics == nil || slices.ContainsFunc(g.Topics, func(t kmsg.DescribeShareGroupOffsetsRequestGroupTopic) bool {
+			return h.view.Topic(t.Topic)
+		})
 	}) {
 		x.Forward()
 		return
@@ -83,7 +85,15 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 	case physical >= open.PStart && p.Record.Shadow != nil:
 		a.StartOffset = open.VStart
 	default:
-		d.due = append(d.due, &groupOffset{group: group, topic: topic, partition: a.Partition, offset: &a.StartOffset, refuse: refuse, log: p.Log, given: physical})
+		d.due = append(d.due, &groupOffset{
+			group:     group,
+			topic:     topic,
+			partition: a.Partition,
+			offset:    &a.StartOffset,
+			refuse:    refuse,
+			log:       p.Log,
+			given:     physical,
+		})
 	}
 	d.finish = append(d.finish, func() {
 		if a.ErrorCode != 0 {

@@ -57,7 +57,8 @@ func (a *shareChange) sort(denied map[string]int16) {
 		if code, ok := denied[t.Topic]; ok {
 			rt := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: t.Topic}
 			for _, p := range t.Partitions {
-				rt.Partitions = append(rt.Partitions, kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
+				rt.Partitions = append(rt.Partitions,
+					kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
 			}
 			a.refused = append(a.refused, rt)
 			continue
@@ -77,8 +78,14 @@ func (a *shareChange) add(topic string, partition int32, start *int64) {
 		a.failed = groupWaits
 	case !a.h.inJump(p, *start):
 		a.due = append(a.due, &groupOffset{
-			group: a.q.GroupID, topic: topic, partition: partition, offset: start, log: p.Log, given: min(*start, epoch.MaxVirtualOffset), startIn: p,
-			refuse: func(code int16) { a.failed = code },
+			group:     a.q.GroupID,
+			topic:     topic,
+			partition: partition,
+			offset:    start,
+			log:       p.Log,
+			given:     min(*start, epoch.MaxVirtualOffset),
+			startIn:   p,
+			refuse:    func(code int16) { a.failed = code },
 		})
 	}
 }

@@ -43,7 +43,9 @@ func requireStarts(t *testing.T, translator Translator, starts map[int64][]int64
 		c.Broker.Asked = nil
 		r := respond[*kmsg.AlterShareGroupOffsetsResponse](c.bench, &kmsg.AlterShareGroupOffsetsRequest{
 			GroupID: "g",
-			Topics:  []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: "m", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: start}}}},
+			Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
+				{Topic: "m", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: start}}},
+			},
 		})
 		var sent []int64
 		for _, asked := range c.Broker.Asked {

@@ -40,7 +40,13 @@ func TestQuestionsAlongAHistory(t *testing.T) {
 			if knows := rapid.IntRange(0, 2).Draw(rt, "knows"); knows == 1 || len(h.Live) == 0 {
 				lp.Checkpoint = h.Checkpoint()
 			} else if knows == 2 && !h.Native {
-				lp.Live.Publish(ledger.Tail{VEnd: h.End(), Position: h.VEnd, PEnd: max(h.PEnd, h.Log.Open().PStart), EverShown: h.VEnd, Gen: h.Log.Open().Gen})
+				lp.Live.Publish(ledger.Tail{
+					VEnd:      h.End(),
+					Position:  h.VEnd,
+					PEnd:      max(h.PEnd, h.Log.Open().PStart),
+					EverShown: h.VEnd,
+					Gen:       h.Log.Open().Gen,
+				})
 			}
 			i := rapid.IntRange(0, 1).Draw(rt, "conn")
 			b.st = conns[i]

@@ -55,8 +55,9 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 		}
 	}
 	if name == "cleanup.policy" && strings.Contains(value, "compact") && h.view.Topic(topic) && h.deadBehindLive(topic) {
-		return kerr.PolicyViolation.Code, problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, and compaction would keep the wrong ones: "+
-			"%s removes them", topic, problem.Run("detach --topic", topic, "--rewrite")).Words
+		return kerr.PolicyViolation.Code,
+			problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, and compaction would keep the wrong ones: "+
+				"%s removes them", topic, problem.Run("detach --topic", topic, "--rewrite")).Words
 	}
 	return 0, ""
 }

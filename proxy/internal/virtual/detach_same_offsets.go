@@ -145,7 +145,8 @@ func (h *Handlers) translate(x Exchange, due []*groupOffset, toBrokers bool, don
 	finish := func() {
 		for i, o := range due {
 			if failures[i] != nil {
-				x.Log().Debug("a group's offset can't be translated now", "group", o.group, "topic", o.topic, "partition", o.partition, "err", failures[i])
+				x.Log().Debug("a group's offset can't be translated now",
+					"group", o.group, "topic", o.topic, "partition", o.partition, "err", failures[i])
 				o.refuse(groupWaits)
 			} else {
 				*o.offset = o.result

@@ -134,7 +134,9 @@ func FuzzHandlers(f *testing.F) {
 		hdr := protocol.RequestHeader{Key: key, Version: version, ClientID: []byte("test")}
 		frame := protocol.AppendRequestHeader(nil, key, version, 7, hdr.ClientID)
 		hdr.HeaderLen = len(frame)
-		x := &scriptedExchange{&fakeExchange{b: b, hdr: hdr, frame: append(frame, body...), posts: make(chan func(), 64)}, append([]byte(nil), answers...)}
+		x := &scriptedExchange{
+			&fakeExchange{b: b, hdr: hdr, frame: append(frame, body...), posts: make(chan func(), 64)}, append([]byte(nil), answers...),
+		}
 		b.h.Handle(x)
 		x.turn()
 		if x.done.body != nil {

@@ -34,7 +34,12 @@ func readBatches(t require.TestingT, records []byte) (out []proxytest.LiveRecord
 		}
 		require.NoError(t, protocol.Records(b, func(r protocol.RecordView) bool {
 			out = append(out, proxytest.LiveRecord{
-				V: b.BaseOffset() + int64(r.OffsetDelta), Epoch: b.PartitionLeaderEpoch(), Time: b.Timestamp(r), Value: string(r.Value), Batch: b.BaseOffset(), End: b.NextOffset(),
+				V:     b.BaseOffset() + int64(r.OffsetDelta),
+				Epoch: b.PartitionLeaderEpoch(),
+				Time:  b.Timestamp(r),
+				Value: string(r.Value),
+				Batch: b.BaseOffset(),
+				End:   b.NextOffset(),
 			})
 			return true
 		}))
@@ -133,7 +138,13 @@ func TestFetchShowsExactlyTheLiveRecords(t *testing.T) {
 		case 1:
 			lp.Checkpoint = h.Checkpoint()
 		case 2:
-			lp.Live.Publish(ledger.Tail{VEnd: h.VEnd, Position: h.VEnd, PEnd: max(h.PEnd, h.Log.Open().PStart), EverShown: h.VEnd, Gen: h.Log.Open().Gen})
+			lp.Live.Publish(ledger.Tail{
+				VEnd:      h.VEnd,
+				Position:  h.VEnd,
+				PEnd:      max(h.PEnd, h.Log.Open().PStart),
+				EverShown: h.VEnd,
+				Gen:       h.Log.Open().Gen,
+			})
 		}
 		seed := rapid.Uint64().Draw(rt, "seed")
 		rnd := rand.New(rand.NewPCG(seed, 1))

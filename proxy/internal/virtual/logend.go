@@ -206,7 +206,8 @@ func (r *reader) endOf(h hit, cb func(v int64, code int16)) {
 		n, err = protocol.VirtualCount(b)
 	}, func() {
 		if err != nil {
-			r.x.Log().Error("a renumbered batch can't be read", "topic", r.key.Topic, "partition", r.key.Partition, "offset", h.at.V, "err", err)
+			r.x.Log().Error("a renumbered batch can't be read",
+				"topic", r.key.Topic, "partition", r.key.Partition, "offset", h.at.V, "err", err)
 			cb(0, kerr.UnknownServerError.Code)
 			return
 		}

@@ -28,7 +28,11 @@ func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 		h := proxytest.NewHistory(t, b.Broker.Part("m", p))
 		h.Append(int(p)+1, 0)
 		h.Foreign(3)
-		addEpochQuestion(epochs, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, LeaderEpoch: h.Log.Chain.Newest()})
+		addEpochQuestion(epochs, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{
+			Partition:          p,
+			CurrentLeaderEpoch: -1,
+			LeaderEpoch:        h.Log.Chain.Newest(),
+		})
 		offsets.Topics[0].Partitions = append(offsets.Topics[0].Partitions,
 			kmsg.ListOffsetsRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, Timestamp: protocol.TimestampLatest - int64(p%2)})
 		h.Stop(0, 100)

@@ -284,7 +284,11 @@ func drawMoving(t *rapid.T, h *proxytest.History) (read bool) {
 		h.StartAgain(rapid.SampledFrom(h.Bases()).Draw(t, "cut"))
 		h.Append(1, 0)
 	case op == 6: // a write of an old owner lands
-		h.Part.Put(proxytest.Stamp(t, proxytest.Dense(t, 0, 2, h.Time), protocol.Stamp{V: h.Log.Spans[0].VStart, Gen: 0, Epoch: max(h.Src, 0)}))
+		h.Part.Put(proxytest.Stamp(t, proxytest.Dense(t, 0, 2, h.Time), protocol.Stamp{
+			V:     h.Log.Spans[0].VStart,
+			Gen:   0,
+			Epoch: max(h.Src, 0),
+		}))
 		h.Sync()
 	default:
 		return true

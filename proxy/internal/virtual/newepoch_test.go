@@ -43,7 +43,15 @@ func TestEpochThatComesWhileOneIsAskedFor(t *testing.T) {
 				publish := func() {
 					lp := b.Mirror("m", 0, h.Log)
 					if owner {
-						lp.Live.Publish(ledger.Tail{VEnd: h.VEnd, Position: h.VEnd, PEnd: h.PEnd, EverShown: h.VEnd, Sure: true, Gen: h.Gen(), Newest: h.Src})
+						lp.Live.Publish(ledger.Tail{
+							VEnd:      h.VEnd,
+							Position:  h.VEnd,
+							PEnd:      h.PEnd,
+							EverShown: h.VEnd,
+							Sure:      true,
+							Gen:       h.Gen(),
+							Newest:    h.Src,
+						})
 					} else if lp.Checkpoint == nil {
 						lp.Checkpoint = h.Checkpoint()
 					}

@@ -103,7 +103,9 @@ func (m *sharer) acknowledge(acks ...acknowledgement) int16 {
 	q.GroupID = new("g")
 	q.MemberID = &m.name
 	q.ShareSessionEpoch = m.epoch
-	q.Topics = []kmsg.ShareAcknowledgeRequestTopic{{TopicID: m.id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{AcknowledgementBatches: acks}}}}
+	q.Topics = []kmsg.ShareAcknowledgeRequestTopic{
+		{TopicID: m.id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{AcknowledgementBatches: acks}}},
+	}
 	m.b.st = m.st
 	r := respond[*kmsg.ShareAcknowledgeResponse](m.b, q)
 	if !m.went(r.ErrorCode) {
@@ -410,7 +412,8 @@ func TestM12ShareSessionWhenTopicsMove(t *testing.T) {
 func TestShareSessionEpochsWrap(t *testing.T) {
 	s := shareSession{own: 3}
 	require.EqualValues(t, []int32{-1, 0, 4, math.MaxInt32, 1, 3}, []int32{
-		s.brokerEpoch(-1), s.brokerEpoch(0), s.brokerEpoch(1), s.brokerEpoch(math.MaxInt32 - 3), s.brokerEpoch(math.MaxInt32 - 2), s.brokerEpoch(math.MaxInt32),
+		s.brokerEpoch(-1), s.brokerEpoch(0), s.brokerEpoch(1), s.brokerEpoch(math.MaxInt32 - 3),
+		s.brokerEpoch(math.MaxInt32 - 2), s.brokerEpoch(math.MaxInt32),
 	})
 }
 
@@ -489,7 +492,9 @@ func TestShareGroupOffsets(t *testing.T) {
 	admin, log := proxytest.NewAdminBroker(t, b.Broker), &ahead{}
 	b.h.translator = log
 	describe := func(topic string, start, lag int64) describedStart {
-		admin.Starts = []kmsg.DescribeShareGroupOffsetsResponseGroupTopic{{Topic: topic, Partitions: []describedStart{{StartOffset: start, LeaderEpoch: 5, Lag: lag}}}}
+		admin.Starts = []kmsg.DescribeShareGroupOffsetsResponseGroupTopic{
+			{Topic: topic, Partitions: []describedStart{{StartOffset: start, LeaderEpoch: 5, Lag: lag}}},
+		}
 		q := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1, Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "g"}}}
 		return respond[*kmsg.DescribeShareGroupOffsetsResponse](b, q).Groups[0].Topics[0].Partitions[0]
 	}
@@ -506,7 +511,10 @@ func TestShareGroupOffsets(t *testing.T) {
 		b.Broker.Asked = nil
 		q := &kmsg.AlterShareGroupOffsetsRequest{GroupID: "g"}
 		for _, topic := range []string{"m", "x"} {
-			q.Topics = append(q.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{Topic: topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: start}}})
+			q.Topics = append(q.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{
+				Topic:      topic,
+				Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: start}},
+			})
 		}
 		r = respond[*kmsg.AlterShareGroupOffsetsResponse](b, q)
 		if q, ok := b.Broker.Asked[len(b.Broker.Asked)-1].(*kmsg.AlterShareGroupOffsetsRequest); ok {

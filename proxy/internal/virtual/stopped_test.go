@@ -430,7 +430,14 @@ func TestJoinedChain(t *testing.T) {
 	h.Write(2, -1, false) // 117@15, end 17
 	h.Part.Lead(9)        // 119@17, empty
 	want := h.Joined()
-	require.Equal(t, epoch.Chain{{Epoch: 3, Start: 0}, {Epoch: 5, Start: 4}, {Epoch: 7, Start: 9}, {Epoch: 115, Start: 12}, {Epoch: 117, Start: 15}, {Epoch: 119, Start: 17}}, want)
+	require.Equal(t, epoch.Chain{
+		{Epoch: 3, Start: 0},
+		{Epoch: 5, Start: 4},
+		{Epoch: 7, Start: 9},
+		{Epoch: 115, Start: 12},
+		{Epoch: 117, Start: 15},
+		{Epoch: 119, Start: 17},
+	}, want)
 	for e := int32(0); e <= 119; e++ {
 		we, end := want.EndOffsetFor(e, 17)
 		a := epochEnd(b, 4, e, -1)
@@ -532,7 +539,8 @@ func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 			require.Equal(t, c.v, first.Offset)
 			// A group that stands where the records were deleted goes on, also in a hole.
 			require.Zero(t, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, c.v, 1<<20))).ErrorCode, "%+v", c)
-			require.Equal(t, kerr.OffsetOutOfRange.Code, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, c.v-1, 1<<20))).ErrorCode, "%+v", c)
+			require.Equal(t, kerr.OffsetOutOfRange.Code,
+				only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, c.v-1, 1<<20))).ErrorCode, "%+v", c)
 			for _, r := range h.Live {
 				if r.V >= c.v {
 					require.LessOrEqual(t, first.Offset, r.V, "%+v", c)
@@ -654,7 +662,14 @@ func TestW3ARetryBehindAForgottenOneLeavesNoGap(t *testing.T) {
 		return sent
 	}
 	known := producers.Batch{Offset: 11, Time: batch(5).BaseTimestamp(), Sequence: 5, Count: 1}
-	b.h.moves = stopAt{ledger.NewView(ledger.ViewOptions{}), &producers.Stop{At: b.now, Home: 1, End: 12, Producers: producers.Set{7: {Batches: []producers.Batch{known}}}}}
+	b.h.moves = stopAt{
+		ledger.NewView(ledger.ViewOptions{}), &producers.Stop{
+			At:        b.now,
+			Home:      1,
+			End:       12,
+			Producers: producers.Set{7: {Batches: []producers.Batch{known}}},
+		},
+	}
 	var written []int32
 	b.Broker.Base = func(got protocol.Batch) int64 { written = append(written, got.BaseSequence()); return -1 }
 	require.EqualValues(t, 11, produceOne(b, batch(5)).BaseOffset, "alone it is recognised")

@@ -142,7 +142,9 @@ func (f *produce) redirect(due []partkey.Key, wait func()) {
 }
 
 func ledElsewhere(t kmsg.OffsetForLeaderEpochResponseTopic) bool {
-	return slices.ContainsFunc(t.Partitions, func(p kmsg.OffsetForLeaderEpochResponseTopicPartition) bool { return p.ErrorCode == retryLater })
+	return slices.ContainsFunc(t.Partitions, func(p kmsg.OffsetForLeaderEpochResponseTopicPartition) bool {
+		return p.ErrorCode == retryLater
+	})
 }
 
 // aheadOfFence reports whether the request passed the mirror's front just before it was shut for the way back. That

@@ -38,12 +38,15 @@ func (h *Handlers) notStopped(topic, what string) (code int16, message string) {
 	for _, p := range h.mirrored(topic) {
 		switch {
 		case p.Err != nil || p.Record == nil:
-			return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s belongs to a mirror whose state can't be read: %s is refused", topic, what)
+			return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s belongs to a mirror whose state can't be read: %s is refused",
+				topic, what)
 		case p.Record.State != epoch.StateStopped && !h.clientsOf(p).Of(p).Due():
-			return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s is mirrored by mirror %q, its partition %d is %s: %s is refused until it is failed over",
-				topic, p.Record.Mirror, p.Partition, p.Record.State, what)
+			return kerr.PolicyViolation.Code,
+				fmt.Sprintf("topic %s is mirrored by mirror %q, its partition %d is %s: %s is refused until it is failed over",
+					topic, p.Record.Mirror, p.Partition, p.Record.State, what)
 		case !h.writable(p):
-			return h.readOnly(p), fmt.Sprintf("a switch of mirror %q holds topic %s: %s is refused until its clients are here", p.Record.Mirror, topic, what)
+			return h.readOnly(p), fmt.Sprintf("a switch of mirror %q holds topic %s: %s is refused until its clients are here",
+				p.Record.Mirror, topic, what)
 		}
 	}
 	return 0, ""

@@ -110,7 +110,8 @@ func (s *Set) AwaitSuccessor(ctx context.Context) (instance string, ok bool) {
 	}
 	ln, err := listenPrivately(s.o.Handover)
 	if err != nil {
-		s.log.Warn("no new process can take the listening sockets over: give --handover a short path in a folder that this user can write", "path", s.o.Handover, "err", err)
+		s.log.Warn("no new process can take the listening sockets over: give --handover a short path in a folder that this user can write",
+			"path", s.o.Handover, "err", err)
 		return "", false
 	}
 	defer func() { _ = ln.Close() }()

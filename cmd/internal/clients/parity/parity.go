@@ -52,13 +52,21 @@ func (c Clusters) Grant(role string, grants []rights.Grant) string {
 }
 
 func (c Clusters) comparison() mirror.Comparison {
-	return mirror.Comparison{Mirror: c.Config.Name, Source: c.Source, Destination: c.Destination, Notes: c.Notes, MostGroups: c.MostGroups, Renaming: c.Renaming}
+	return mirror.Comparison{
+		Mirror:      c.Config.Name,
+		Source:      c.Source,
+		Destination: c.Destination,
+		Notes:       c.Notes,
+		MostGroups:  c.MostGroups,
+		Renaming:    c.Renaming,
+	}
 }
 
 func (c Clusters) result(noun string, found mirror.Compared, needs func(role string) []rights.Grant) (r needs.Comparison) {
 	switch {
 	case found.Due > 0:
-		r.Well = fmt.Sprintf("the destination takes the %s of %ss that the next sync or a switch makes", plural.Of(found.Due, "change"), noun)
+		r.Well = fmt.Sprintf("the destination takes the %s of %ss that the next sync or a switch makes",
+			plural.Of(found.Due, "change"), noun)
 	case found.InStep > 0:
 		r.Well = "the destination has the source's " + plural.Of(found.InStep, noun)
 	default:
@@ -113,7 +121,8 @@ func (c Clusters) groupDefaults(ctx context.Context, r *needs.Comparison) error 
 		}
 	}
 	if len(differ) > 0 {
-		r.Warn("the destination's brokers give groups other defaults: "+strings.Join(differ, ", "), "change those brokers' group.* settings, or set the values on the groups")
+		r.Warn("the destination's brokers give groups other defaults: "+strings.Join(differ, ", "),
+			"change those brokers' group.* settings, or set the values on the groups")
 	}
 	return err
 }

@@ -32,7 +32,9 @@ func certificates(c *config.Config) *users.Certificates {
 			continue
 		}
 		for side, cluster := range sides {
-			shown := users.Certificate{FromCertificates: l.TLS.ClientAuth == config.ClientAuthRequired || l.TLS.ClientAuth == config.ClientAuthOptional}
+			shown := users.Certificate{
+				FromCertificates: l.TLS.ClientAuth == config.ClientAuthRequired || l.TLS.ClientAuth == config.ClientAuthOptional,
+			}
 			switch {
 			case !cluster.TLS.Enabled || l.At[cluster.Name].Plaintext:
 			case l.ClientIdentity.CACertFile != "":

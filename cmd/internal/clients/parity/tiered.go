@@ -36,7 +36,8 @@ func (c Clusters) Tiering(ctx context.Context, tiered []string) (r needs.Compari
 	r.Well = fmt.Sprintf("the destination keeps %s in tiered storage, as the source does", plural.Of(len(tiered), "topic"))
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
 		topics := byCause[cause]
-		r.Warn(fmt.Sprintf("the destination's disks get all that the source keeps in tiered storage for %s (%s), because %s", plural.Of(len(topics), "topic"), problem.Some(topics, 5), cause),
+		r.Warn(fmt.Sprintf("the destination's disks get all that the source keeps in tiered storage for %s (%s), because %s",
+			plural.Of(len(topics), "topic"), problem.Some(topics, 5), cause),
 			"let the destination tier them, or give its disks room for the topics' whole retention")
 	}
 	return r, local, nil

@@ -43,10 +43,26 @@ var pieceRE = regexp.MustCompile("\x1b\\[(\\d*)([A-Za-z])|[─│┌┐└┘▶
 
 // picture gives each piece its own place and draws the lines itself, so that it looks the same with any font.
 func picture(screen string) string {
-	colours := map[string]string{"": "#d5d9e4", "0": "#d5d9e4", "1": "#ffffff", "2": "#8f98ad", "31": "#ff8b92", "32": "#54d598", "33": "#f5b74f", "36": "#7cc7ff"}
+	colours := map[string]string{
+		"":   "#d5d9e4",
+		"0":  "#d5d9e4",
+		"1":  "#ffffff",
+		"2":  "#8f98ad",
+		"31": "#ff8b92",
+		"32": "#54d598",
+		"33": "#f5b74f",
+		"36": "#7cc7ff",
+	}
 	shapes := map[string]string{ // from the middle of the cell
-		"─": "m-4.5 0h9", "│": "m0 -9.5v19", "┌": "m4.5 0h-4.5v9.5", "┐": "m-4.5 0h4.5v9.5", "└": "m4.5 0h-4.5v-9.5", "┘": "m-4.5 0h4.5v-9.5",
-		"▶": "m-4.5 0h8m-4 -4l4 4l-4 4", "◀": "m4.5 0h-8m4 -4l-4 4l4 4", "✓": "m-4 0l3 3.5l5.5 -7.5",
+		"─": "m-4.5 0h9",
+		"│": "m0 -9.5v19",
+		"┌": "m4.5 0h-4.5v9.5",
+		"┐": "m-4.5 0h4.5v9.5",
+		"└": "m4.5 0h-4.5v-9.5",
+		"┘": "m-4.5 0h4.5v-9.5",
+		"▶": "m-4.5 0h8m-4 -4l4 4l-4 4",
+		"◀": "m4.5 0h-8m4 -4l-4 4l4 4",
+		"✓": "m-4 0l3 3.5l5.5 -7.5",
 	}
 	var b strings.Builder
 	rows := strings.Split(screen[:strings.LastIndex(screen, "\n")], "\n")
@@ -74,7 +90,8 @@ func picture(screen string) string {
 				paths[style] += fmt.Sprintf("M%d.5 %d.5%s", x+cellWidth/2, y+cellHeight/2, shapes[m[0]])
 			case m[0] != " ":
 				weight := map[string]string{"1": ` font-weight="bold"`}[style]
-				fmt.Fprintf(&b, `<text x="%d" y="%d" textLength="%d" fill="%s"%s>%s</text>`+"\n", x, y+14, size, colours[style], weight, html.EscapeString(m[0]))
+				fmt.Fprintf(&b, `<text x="%d" y="%d" textLength="%d" fill="%s"%s>%s</text>`+"\n",
+					x, y+14, size, colours[style], weight, html.EscapeString(m[0]))
 			}
 			x += size
 		}

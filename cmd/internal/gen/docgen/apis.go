@@ -36,7 +36,13 @@ The column "apart" matters only while some waves have moved to the other cluster
 | key | API | versions | touched | apart | why | offsets and leader epochs of mirror topics |
 |---|---|---|---|---|---|---|
 `)
-	apart := map[protocol.Apart]string{protocol.ApartUse: "use", protocol.ApartChange: "change", protocol.ApartCopy: "copy", protocol.ApartHome: "home", protocol.ApartEach: "each"}
+	apart := map[protocol.Apart]string{
+		protocol.ApartUse:    "use",
+		protocol.ApartChange: "change",
+		protocol.ApartCopy:   "copy",
+		protocol.ApartHome:   "home",
+		protocol.ApartEach:   "each",
+	}
 	for _, a := range protocol.APIs() {
 		versions := fmt.Sprintf("%d–%d", a.Min, a.Max)
 		if a.Min == a.Max {

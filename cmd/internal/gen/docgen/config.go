@@ -19,7 +19,8 @@ func configReference() string {
 	const head = "\n| key | default | what it does |\n|---|---|---|\n"
 	return `# Configuration reference
 
-` + "`make docs`" + ` writes this page. The configuration is a YAML file in UTF-8 or UTF-16, with at most 1 MiB, 20,000 entries and 32 levels of nesting.
+` + "`make docs`" +
+		` writes this page. The configuration is a YAML file in UTF-8 or UTF-16, with at most 1 MiB, 20,000 entries and 32 levels of nesting.
 
 If a key is unknown, a value is bad or a named file is missing, the error gives the line. A key without a value keeps its default.
 Names are read exactly as you type them, so the name 007 doesn't become the number 7.
@@ -36,7 +37,8 @@ Names are read exactly as you type them, so the name 007 doesn't become the numb
 
 The users file is a YAML file of at most 1 MiB and 40,000 entries. Relative paths in the file start from the file's own folder.
 You can change the file without restarting Lockstep.
-` + head + users.today.String() + "\n## Keys of the older forms\n\n[Their page](../how-to/two-parts.md) explains them.\n" + head + t.older.String()
+` + head + users.today.String() +
+		"\n## Keys of the older forms\n\n[Their page](../how-to/two-parts.md) explains them.\n" + head + t.older.String()
 }
 
 // tables collects the rows of the page.

@@ -48,7 +48,13 @@ func TestRightsAreEnough(t *testing.T) {
 
 	var binary e2e.Binary
 	t.Cleanup(binary.Remove)
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Source: src, Destination: dst, Include: []string{"rights"}, Mirror: []string{"groups: {interval: 1s}"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Older:       e2e.BareSource,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"rights"},
+		Mirror:      []string{"groups: {interval: 1s}"},
+	})
 	l.WaitCaughtUp(ctx, "rights", 1)
 	l.CompareRaw(ctx, "rights", 0)
 	l.WaitGroup(ctx, "rights", "rights-group", "synced", 3)
@@ -124,7 +130,14 @@ func TestASwitchWithTheLeastRightsExceptsHiddenTopics(t *testing.T) {
 	grantBoth(ctx, t, src, dst)
 	var binary e2e.Binary
 	t.Cleanup(binary.Remove)
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Front: true, Source: src, Destination: dst, Include: []string{".*"}, Mirror: []string{"groups: {include: [rights-group]}"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Older:       e2e.BareSource,
+		Front:       true,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{".*"},
+		Mirror:      []string{"groups: {include: [rights-group]}"},
+	})
 	l.WaitCaughtUp(ctx, "rights", 1)
 	report := l.Switch(ctx, "--json")
 	require.Contains(t, report, "topic hidden is not mirrored, because Lockstep's user may not describe it")

@@ -202,7 +202,10 @@ func (w *workshop) output(t *testing.T, cmd *exec.Cmd) string {
 }
 
 // asking are the verbs that ask a running Lockstep.
-var asking = []string{"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify", "instances", "forget", "acls", "late", "groups", "failover", "failback", "drill", "detach", "recopy", "switch"}
+var asking = []string{
+	"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify",
+	"instances", "forget", "acls", "late", "groups", "failover", "failback", "drill", "detach", "recopy", "switch",
+}
 
 // launch starts a Lockstep for them, unless one runs.
 func (w *workshop) launch(t *testing.T) {

@@ -78,9 +78,11 @@ func keys(m map[string][]string) []string { return slices.Sorted(maps.Keys(m)) }
 // Each reason for which a partition, a topic or a connection ends has its line
 // in the runbooks.
 func TestReasons(t *testing.T) {
-	require.Equal(t, words(t, "mirror/internal/fault", `(?m)^\t\w+\s*= "(\w+)"`), keys(rows(t, "docs/reference/errors.md", "A partition is FAILED")))
+	require.Equal(t, words(t, "mirror/internal/fault", `(?m)^\t\w+\s*= "(\w+)"`),
+		keys(rows(t, "docs/reference/errors.md", "A partition is FAILED")))
 
-	topics := append(words(t, "mirror/internal/topics", `refuse\("(\w+)"`), "bare_mirror", "ledger_lost", "needs_failback", "source_ledger", "topic_recreated", "sync")
+	topics := append(words(t, "mirror/internal/topics", `refuse\("(\w+)"`), "bare_mirror",
+		"ledger_lost", "needs_failback", "source_ledger", "topic_recreated", "sync")
 	topics = append(topics, words(t, "mirror/internal/topicadmin", `refusal\("(\w+)"`)...)
 	slices.Sort(topics)
 	require.Equal(t, slices.Compact(topics), keys(rows(t, "docs/reference/errors.md", "A topic can't be mirrored")))

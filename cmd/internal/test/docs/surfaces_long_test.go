@@ -26,7 +26,9 @@ func TestSurfacesOfTheReleases(t *testing.T) {
 		release := r.Commit
 		bin := e2e.BinaryAt(t, release).Path(t)
 		if *update == release {
-			added := slices.DeleteFunc(slices.Sorted(maps.Keys(collect(t, bin, release, want))), func(line string) bool { return slices.Contains(want, line) })
+			added := slices.DeleteFunc(slices.Sorted(maps.Keys(collect(t, bin, release, want))), func(line string) bool {
+				return slices.Contains(want, line)
+			})
 			require.NoError(t, os.WriteFile(listOf(release), []byte(strings.Join(added, "\n")+"\n"), 0o644))
 		}
 		want = append(want, promised(t, release)...)

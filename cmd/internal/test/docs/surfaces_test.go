@@ -186,7 +186,8 @@ func (s *surfaces) observed() {
 	s.await("/v1/groups", `"synced"`)
 	s.await("/v1/partitions", `"destination_offset": 1`)
 	s.await("/v1/partitions", `"lag": 0`)
-	s.since(e2e.Release02, "status --check --json", "groups sync --all --json", "switch --mirror dc1 --check --json", "detach --all --check --json",
+	s.since(e2e.Release02, "status --check --json", "groups sync --all --json",
+		"switch --mirror dc1 --check --json", "detach --all --check --json",
 		"drill --mirror dc1 --json", "GET /", "GET /v1/verdict", "GET /v1/overview", "GET /v1/tables", "GET /v1/access",
 		"GET /v1/preview?verb=stop&mirror=dc1", "GET /v1/switch?mirror=dc1", "GET /v1/switch/check?mirror=dc1",
 		`POST /v1/groups/sync {"mirror":"dc1","all":true,"wait_ms":20000}`)
@@ -198,10 +199,12 @@ func (s *surfaces) observed() {
 	s.ask("list --json", "status --json", "describe --json", "describe --groups --json", "instances --json", "acls --mirror dc1 --json",
 		"verify --mirror dc1 --caught-up --json", "describe --topic missing --json", "stop", "resume --all --json", "forget nobody",
 		"GET /livez", "GET /readyz", "GET /metrics", "GET /v1/status", "GET /v1/mirrors", "GET /v1/partitions", "GET /v1/topics",
-		"GET /v1/groups", "GET /v1/instances", "GET /v1/acls?mirror=dc1", "GET /v1/partitions?unknown=1", "GET /v1/partitions?topic=missing",
+		"GET /v1/groups", "GET /v1/instances", "GET /v1/acls?mirror=dc1",
+		"GET /v1/partitions?unknown=1", "GET /v1/partitions?topic=missing",
 		`POST /v1/settings {"mirror":"dc1","unclean_leader_election":"false"}`, `POST /v1/instances/forget {"instance":"nobody"}`,
 		`POST /v1/commands {"verb":"recover","all":true}`, `POST /v1/commands {"verb":"resume","all":true}`,
-		"set --mirror dc1 --unclean-leader-election=false --json", "pause --all --json", "resume --topic orders --json", "recover --all --json",
+		"set --mirror dc1 --unclean-leader-election=false --json",
+		"pause --all --json", "resume --topic orders --json", "recover --all --json",
 		"stop --all --json")
 	s.w.leave(s.t, "gone")
 	s.produce(s.w.proxy)

@@ -63,7 +63,13 @@ func allReplicas(t *testing.T, serveOnly bool) {
 	ctx := withTimeout(t, 10*time.Minute)
 	src, dst := uleSource(ctx, t), destination(t, 1)
 	putAll(ctx, t, src, 0, "a", 5)
-	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{uleTopic}, Mirror: []string{"unclean_leader_election: true"}}, 2)
+	f := e2e.PrepareFleet(t, &binary, e2e.Setup{
+		Older:       e2e.ShowsTheCopy,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{uleTopic},
+		Mirror:      []string{"unclean_leader_election: true"},
+	}, 2)
 	a, b := f[0], f[1]
 	b.Reconfigure(func(s *e2e.Setup) { s.ServeOnly = serveOnly })
 	for _, l := range f {

@@ -54,10 +54,13 @@ func questions() []question {
 			r.Topics = []kmsg.MetadataRequestTopic{{TopicID: id}}
 		})},
 		{"Metadata of all", 0, fill(&kmsg.MetadataRequest{}, func(r *kmsg.MetadataRequest, _ string, _ [16]byte) { r.Topics = nil })},
-		{"DescribeTopicPartitions", 0, fill(&kmsg.DescribeTopicPartitionsRequest{}, func(r *kmsg.DescribeTopicPartitionsRequest, topic string, _ [16]byte) {
-			r.Topics = []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: topic}}
-			r.ResponsePartitionLimit = 10
-		})},
+		{
+			"DescribeTopicPartitions",
+			0, fill(&kmsg.DescribeTopicPartitionsRequest{}, func(r *kmsg.DescribeTopicPartitionsRequest, topic string, _ [16]byte) {
+				r.Topics = []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: topic}}
+				r.ResponsePartitionLimit = 10
+			}),
+		},
 		{"Produce", 12, produceRequest},
 		{"Produce by id", 0, produceRequest},
 		{"Fetch", 12, fetchRequest},
@@ -68,11 +71,16 @@ func questions() []question {
 			p.Timestamp = -1
 			r.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
 		})},
-		{"OffsetForLeaderEpoch", 0, fill(&kmsg.OffsetForLeaderEpochRequest{}, func(r *kmsg.OffsetForLeaderEpochRequest, topic string, _ [16]byte) {
-			r.ReplicaID = -1
-			p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-			r.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}}}
-		})},
+		{
+			"OffsetForLeaderEpoch", 0,
+			fill(&kmsg.OffsetForLeaderEpochRequest{}, func(r *kmsg.OffsetForLeaderEpochRequest, topic string, _ [16]byte) {
+				r.ReplicaID = -1
+				p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
+				r.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{
+					{Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}},
+				}
+			}),
+		},
 		{"DeleteRecords", 0, fill(&kmsg.DeleteRecordsRequest{}, func(r *kmsg.DeleteRecordsRequest, topic string, _ [16]byte) {
 			r.TimeoutMillis = 5000
 			r.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 1}}}}
@@ -96,12 +104,27 @@ func questions() []question {
 		})},
 		{"AlterConfigs", 0, fill(&kmsg.AlterConfigsRequest{}, func(r *kmsg.AlterConfigsRequest, topic string, _ [16]byte) {
 			v := "compact"
-			r.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: "cleanup.policy", Value: &v}}}}
+			r.Resources = []kmsg.AlterConfigsRequestResource{
+				{
+					ResourceType: kmsg.ConfigResourceTypeTopic,
+					ResourceName: topic,
+					Configs:      []kmsg.AlterConfigsRequestResourceConfig{{Name: "cleanup.policy", Value: &v}},
+				},
+			}
 		})},
-		{"IncrementalAlterConfigs", 0, fill(&kmsg.IncrementalAlterConfigsRequest{}, func(r *kmsg.IncrementalAlterConfigsRequest, topic string, _ [16]byte) {
-			v := "compact"
-			r.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "cleanup.policy", Value: &v}}}}
-		})},
+		{
+			"IncrementalAlterConfigs",
+			0, fill(&kmsg.IncrementalAlterConfigsRequest{}, func(r *kmsg.IncrementalAlterConfigsRequest, topic string, _ [16]byte) {
+				v := "compact"
+				r.Resources = []kmsg.IncrementalAlterConfigsRequestResource{
+					{
+						ResourceType: kmsg.ConfigResourceTypeTopic,
+						ResourceName: topic,
+						Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "cleanup.policy", Value: &v}},
+					},
+				}
+			}),
+		},
 		{"DescribeConfigs", 0, fill(&kmsg.DescribeConfigsRequest{}, func(r *kmsg.DescribeConfigsRequest, topic string, _ [16]byte) {
 			r.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic}}
 		})},
@@ -124,20 +147,34 @@ func questions() []question {
 			r.ShareSessionEpoch = 1
 			r.Topics = []kmsg.ShareAcknowledgeRequestTopic{{TopicID: id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{}}}}
 		})},
-		{"DescribeShareGroupOffsets", 0, fill(&kmsg.DescribeShareGroupOffsetsRequest{}, func(r *kmsg.DescribeShareGroupOffsetsRequest, topic string, _ [16]byte) {
-			r.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "sg", Topics: []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: topic, Partitions: []int32{0}}}}}
-		})},
-		{"AlterShareGroupOffsets", 0, fill(&kmsg.AlterShareGroupOffsetsRequest{}, func(r *kmsg.AlterShareGroupOffsetsRequest, topic string, _ [16]byte) {
-			r.GroupID = "sg"
-			r.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{}}}}
-		})},
+		{
+			"DescribeShareGroupOffsets",
+			0, fill(&kmsg.DescribeShareGroupOffsetsRequest{}, func(r *kmsg.DescribeShareGroupOffsetsRequest, topic string, _ [16]byte) {
+				r.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{
+					{GroupID: "sg", Topics: []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: topic, Partitions: []int32{0}}}},
+				}
+			}),
+		},
+		{
+			"AlterShareGroupOffsets",
+			0, fill(&kmsg.AlterShareGroupOffsetsRequest{}, func(r *kmsg.AlterShareGroupOffsetsRequest, topic string, _ [16]byte) {
+				r.GroupID = "sg"
+				r.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{
+					{Topic: topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{}}},
+				}
+			}),
+		},
 		{"OffsetCommit", 9, fill(&kmsg.OffsetCommitRequest{}, func(r *kmsg.OffsetCommitRequest, topic string, _ [16]byte) {
 			r.Group, r.Generation = group, -1
-			r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}}}}
+			r.Topics = []kmsg.OffsetCommitRequestTopic{
+				{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}}},
+			}
 		})},
 		{"OffsetCommit by id", 0, fill(&kmsg.OffsetCommitRequest{}, func(r *kmsg.OffsetCommitRequest, _ string, id [16]byte) {
 			r.Group, r.Generation = group, -1
-			r.Topics = []kmsg.OffsetCommitRequestTopic{{TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}}}}
+			r.Topics = []kmsg.OffsetCommitRequestTopic{
+				{TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}}},
+			}
 		})},
 		{"OffsetFetch", 9, offsetFetchRequest},
 		{"OffsetFetch by id", 0, offsetFetchRequest},
@@ -150,19 +187,26 @@ func questions() []question {
 			r.Group = group
 			r.ProducerID = 1
 			r.Generation = -1
-			r.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}}}}
+			r.Topics = []kmsg.TxnOffsetCommitRequestTopic{
+				{Topic: topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1}}},
+			}
 		})},
-		{"AddPartitionsToTxn", 3, fill(&kmsg.AddPartitionsToTxnRequest{}, func(r *kmsg.AddPartitionsToTxnRequest, topic string, _ [16]byte) {
-			r.TransactionalID, r.ProducerID = "x", 1
-			r.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: topic, Partitions: []int32{0}}}
-		})},
+		{
+			"AddPartitionsToTxn", 3,
+			fill(&kmsg.AddPartitionsToTxnRequest{}, func(r *kmsg.AddPartitionsToTxnRequest, topic string, _ [16]byte) {
+				r.TransactionalID, r.ProducerID = "x", 1
+				r.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: topic, Partitions: []int32{0}}}
+			}),
+		},
 	}
 }
 
 func produceRequest(topic string, id [16]byte) kmsg.Request {
 	r := kmsg.NewPtrProduceRequest()
 	r.Acks, r.TimeoutMillis = -1, 5000
-	r.Topics = []kmsg.ProduceRequestTopic{{Topic: topic, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: content.Batch(1_700_000_000_000, "k", "v")}}}}
+	r.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: topic, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: content.Batch(1_700_000_000_000, "k", "v")}}},
+	}
 	return r
 }
 
@@ -248,7 +292,9 @@ func (s *secured) authorisation(ctx context.Context) {
 	t := s.t
 	_, err := s.dstAdm.CreateTopic(ctx, 1, 1, nil, "else")
 	require.NoError(t, err)
-	all := []kadm.ACLOperation{kadm.OpRead, kadm.OpWrite, kadm.OpDescribe, kadm.OpDelete, kadm.OpAlter, kadm.OpAlterConfigs, kadm.OpDescribeConfigs}
+	all := []kadm.ACLOperation{
+		kadm.OpRead, kadm.OpWrite, kadm.OpDescribe, kadm.OpDelete, kadm.OpAlter, kadm.OpAlterConfigs, kadm.OpDescribeConfigs,
+	}
 	s.allow(ctx, kadm.NewACLs().Groups("g", "sg").TransactionalIDs("x").Allow("User:other", "User:describer", "User:reader").Operations(kadm.OpAll))
 	s.allow(ctx, kadm.NewACLs().Topics("else").Allow("User:other").Operations(all...))
 	s.allow(ctx, kadm.NewACLs().Topics("moving", "stopped").Allow("User:describer").Operations(kadm.OpDescribe))
@@ -325,7 +371,10 @@ func (s *secured) authorisation(ctx context.Context) {
 
 // withoutLogin: a client hears nothing of a topic that lives on the other cluster before it has logged in.
 func (s *secured) withoutLogin(ctx context.Context) {
-	refused := []string{"DeleteTopics by names", "DeleteRecords", "AlterConfigs", "IncrementalAlterConfigs", "CreatePartitions", "AddPartitionsToTxn", "DescribeProducers"}
+	refused := []string{
+		"DeleteTopics by names", "DeleteRecords", "AlterConfigs", "IncrementalAlterConfigs",
+		"CreatePartitions", "AddPartitionsToTxn", "DescribeProducers",
+	}
 	for _, name := range refused {
 		q := questions()[slices.IndexFunc(questions(), func(q question) bool { return q.name == name })]
 		d := &kconn.Dialer{TLS: func(string) *tls.Config { c := s.tls(); c.ServerName = "127.0.0.1"; return c }}

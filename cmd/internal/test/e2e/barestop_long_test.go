@@ -37,7 +37,12 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, abort(ctx))
 	require.NoError(t, content.WaitDecided(ctx, src.Bootstrap(), markers, 0))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"bare-.*"}, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"bare-.*"},
+		Limits:      []string{"drain_timeout: 1s"},
+	})
 	for _, topic := range append(dense, markers) {
 		l.WaitState(ctx, topic, 1, "MIRRORING")
 		l.WaitCaughtUp(ctx, topic, 1)

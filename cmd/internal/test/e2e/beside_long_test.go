@@ -27,12 +27,23 @@ import (
 // TestWhatPeopleDoBesideTheVerbs: the verdict notices what people break, and no verb is held up by what they do to
 // other topics.
 func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
-	s := stopSite{t: t, ctx: withTimeout(t, 4*time.Minute), src: testkafka.Start(t, testkafka.Options{Name: "source"}), dst: destination(t, 1)}
+	s := stopSite{
+		t:   t,
+		ctx: withTimeout(t, 4*time.Minute),
+		src: testkafka.Start(t, testkafka.Options{Name: "source"}),
+		dst: destination(t, 1),
+	}
 	for _, topic := range []string{"s-direct", "s-gone", "s-plain", "s-wide", "payments-eu"} {
 		s.create(topic, 1, 10, nil)
 	}
 	s.create("s-compacted", 1, 10, map[string]string{"cleanup.policy": "compact"})
-	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Source: s.src, Destination: s.dst, Include: []string{"s-.*"}, Front: true})
+	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{
+		Older:       e2e.BareSource,
+		Source:      s.src,
+		Destination: s.dst,
+		Include:     []string{"s-.*"},
+		Front:       true,
+	})
 	there := kadm.NewClient(s.producer())
 	here := kadm.NewClient(groupClient(t, s.dst.Bootstrap()))
 	// comesTo repeats a command until its output matches.
@@ -104,7 +115,8 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	})
 	out, err := s.VerbCmd(s.ctx, "late", "append", "--all").CombinedOutput()
 	require.Error(t, err)
-	require.Regexp(t, "(?s)Appended 16 records.*s-compacted-0: the topic is compacted.*s-new-0: this cluster has no such topic", string(out))
+	require.Regexp(t, "(?s)Appended 16 records.*s-compacted-0: the topic is compacted.*s-new-0: this cluster has no such topic",
+		string(out))
 	s.Launch()
 	require.Len(t, s.dump(s.Bootstrap(), "s-plain", 0), 17)
 	comesTo("Earlier runs have appended 16 records", "late", "list", "--regex", "s-(wide|plain)")

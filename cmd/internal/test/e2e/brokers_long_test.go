@@ -88,7 +88,13 @@ func TestReadersOutlastTheBroker(t *testing.T) {
 	short := map[string]string{"quota.window.num": "2"} // so that a quota bites after one second, not ten
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: short})
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: short})
-	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"quota", "marker"}, Mirror: []string{"min_compaction_lag: 1ms", "merge_small_batches: false"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Ahead:       true,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"quota", "marker"},
+		Mirror:      []string{"min_compaction_lag: 1ms", "merge_small_batches: false"},
+	})
 
 	t.Run("quotas", func(t *testing.T) {
 		ctx, l := withTimeout(t, time.Minute), l.For(t)
@@ -213,7 +219,13 @@ func TestReadersOfAFollower(t *testing.T) {
 	for range 10 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Ahead:       true,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{topic},
+		Mirror:      []string{"replication_factor: 2"},
+	})
 	l.WaitCaughtUp(ctx, topic, 1)
 	md, err := kadm.NewClient(franzAt(t, dst.Bootstrap())).Metadata(ctx, topic)
 	require.NoError(t, err)
@@ -256,7 +268,13 @@ func TestReadersOfATieredTopic(t *testing.T) {
 	for range 20 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"merge_small_batches: false"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Ahead:       true,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{topic},
+		Mirror:      []string{"merge_small_batches: false"},
+	})
 	l.WaitCaughtUp(ctx, topic, 1)
 	l.Stop()
 	require.NoError(t, content.DeleteRecords(ctx, dst.Bootstrap(), topic, 0, 10))
@@ -341,7 +359,8 @@ func TestStaticMembersGetTheirFirstRecords(t *testing.T) {
 	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"churn-.*"}})
 	first := func(addr, topic, group, instance string) (time.Duration, error) {
 		began := time.Now()
-		cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic), kgo.ConsumerGroup(group), kgo.InstanceID(instance), kgo.DisableAutoCommit())
+		cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic),
+			kgo.ConsumerGroup(group), kgo.InstanceID(instance), kgo.DisableAutoCommit())
 		if err != nil {
 			return 0, err
 		}

@@ -69,7 +69,9 @@ func TestCompactedFailback(t *testing.T) {
 	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, l.Look(a), exampleTopic))
 	require.Contains(t, l.Log(), "clients read the old copy")
 	until(ctx, t, "the switch, in the log", func() bool { return strings.Contains(l.Log(), "clients read the new copy") })
-	require.Eventually(t, func() bool { return cleanerRatio(ctx, t, a.Seeds(), exampleTopic) == "0.5" }, time.Minute, 200*time.Millisecond, "the cleaner may run again")
+	require.Eventually(t, func() bool {
+		return cleanerRatio(ctx, t, a.Seeds(), exampleTopic) == "0.5"
+	}, time.Minute, 200*time.Millisecond, "the cleaner may run again")
 
 	// TD-03: something was written past the proxy, and the source is gone.
 	require.NoError(t, errors.Join(b.Kill(1), b.Kill(2)))
@@ -81,6 +83,8 @@ func TestCompactedFailback(t *testing.T) {
 	require.EqualValues(t, 3, p.LMO)
 	require.Equal(t, before, log(ctx, t, l.Front(), exampleTopic))
 	require.Contains(t, l.Log(), "the copy is shown now")
-	require.Eventually(t, func() bool { return cleanerRatio(ctx, t, a.Seeds(), exampleTopic) == "0.5" }, time.Minute, 200*time.Millisecond, "the cleaner may run again after the stop")
+	require.Eventually(t, func() bool {
+		return cleanerRatio(ctx, t, a.Seeds(), exampleTopic) == "0.5"
+	}, time.Minute, 200*time.Millisecond, "the cleaner may run again after the stop")
 	putKeyed(ctx, t, l.Front(), exampleTopic, 3, "a3")
 }

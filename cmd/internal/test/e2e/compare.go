@@ -148,7 +148,8 @@ func (l *Lockstep) CompareRaw(ctx context.Context, topic string, partition int32
 		most = want[0].Offset
 	}
 	if got.Offset < src.Offset || got.Offset > most {
-		l.t.Fatalf("%s-%d starts at %d through the proxy, the source at %d, its first record is %d", topic, partition, got.Offset, src.Offset, most)
+		l.t.Fatalf("%s-%d starts at %d through the proxy, the source at %d, its first record is %d",
+			topic, partition, got.Offset, src.Offset, most)
 	}
 	return want
 }

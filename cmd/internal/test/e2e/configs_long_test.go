@@ -161,12 +161,16 @@ func (c *ruleCase) heldByLag(ctx context.Context) {
 	at := c.Cluster.Bootstrap()
 	for _, x := range []struct{ topic, lag string }{{"held", "9223372036854775807"}, {"held-not", "0"}} {
 		_, err := c.to.CreateTopic(ctx, 1, 2, map[string]*string{
-			"cleanup.policy": new("compact"), "segment.ms": new("1"), "min.cleanable.dirty.ratio": new("0.01"), "min.compaction.lag.ms": &x.lag,
+			"cleanup.policy":            new("compact"),
+			"segment.ms":                new("1"),
+			"min.cleanable.dirty.ratio": new("0.01"),
+			"min.compaction.lag.ms":     &x.lag,
 		}, x.topic)
 		require.NoError(c.t, err)
 		for age := range 4 {
 			until(ctx, c.t, "the brokers know the topic", func() bool {
-				_, err = content.Produce(ctx, at, x.topic, 0, content.Batch(time.Now().Add(time.Duration(age)*time.Hour-lastMonth).UnixMilli(), "k", "v"))
+				_, err = content.Produce(ctx, at, x.topic, 0,
+					content.Batch(time.Now().Add(time.Duration(age)*time.Hour-lastMonth).UnixMilli(), "k", "v"))
 				return !errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.NotLeaderForPartition)
 			})
 			require.NoError(c.t, err)
@@ -180,9 +184,16 @@ func (c *ruleCase) switched(ctx context.Context, src *testkafka.Cluster) {
 	const times, compacted = "switched-times", "switched-compacted"
 	t := c.t
 	c.create(ctx, times, 2, map[string]string{
-		"retention.ms": "3600000", "message.timestamp.type": "LogAppendTime", "compression.type": "zstd", "message.timestamp.before.max.ms": "600000",
+		"retention.ms":                    "3600000",
+		"message.timestamp.type":          "LogAppendTime",
+		"compression.type":                "zstd",
+		"message.timestamp.before.max.ms": "600000",
 	})
-	c.create(ctx, compacted, 1, map[string]string{"cleanup.policy": "compact", "max.message.bytes": "8388608", "delete.retention.ms": "999999999"})
+	c.create(ctx, compacted, 1, map[string]string{
+		"cleanup.policy":      "compact",
+		"max.message.bytes":   "8388608",
+		"delete.retention.ms": "999999999",
+	})
 	c.put(ctx, c.src, times, "k", "v")
 	c.put(ctx, c.src, compacted, "k", "v")
 	c.ReplaceConfig("500ms", "10m")

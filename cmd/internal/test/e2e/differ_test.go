@@ -53,7 +53,9 @@ func scramLogin(user, password string) kgo.Opt {
 }
 
 func (k *scramKafka) setPassword(user, password string) {
-	_, err := k.adm.AlterUserSCRAMs(k.h.ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: password}})
+	_, err := k.adm.AlterUserSCRAMs(k.h.ctx, nil, []kadm.UpsertSCRAM{
+		{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: password},
+	})
 	require.NoError(k.h, err)
 	cl := groupClient(k.h.T, k.address, scramLogin(user, password))
 	until(k.h.ctx, k.h.T, "the broker knows the password", func() bool { return cl.Ping(k.h.ctx) == nil })
@@ -72,7 +74,8 @@ func (k *scramKafka) requireClassified() {
 		// A broker also lists the keys of its file that it does not know, and calls them sensitive.
 		keys = append(keys, c.Key)
 		if !c.Sensitive || c.Source != kmsg.ConfigSourceStaticBrokerConfig {
-			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key), "%s belongs into either broker_configs_table.go or other_settings.txt of internal/clients/needs", c.Key)
+			assert.NotEqual(k.h, slices.Contains(others, c.Key), slices.Contains(compared, c.Key),
+				"%s belongs into either broker_configs_table.go or other_settings.txt of internal/clients/needs", c.Key)
 		}
 	}
 	require.Subset(k.h, keys, compared)
@@ -82,14 +85,21 @@ func (k *scramKafka) requireClassified() {
 func TestMoveBetweenClustersThatDiffer(t *testing.T) {
 	const check, lax = "lockstep switch --to new --check --max-pause 60s", "transaction.max.timeout.ms=3600000\nauto.create.topics.enable=true\n"
 	h := newFolder(t)
-	from := startScramKafka(h, "old", "3.9.1", ":9093", map[string]string{"transaction.max.timeout.ms": "3600000", "auto.create.topics.enable": "true"})
-	to := startScramKafka(h, "new", "", ":9094", map[string]string{"auto.create.topics.enable": "false", "unclean.leader.election.enable": "true"})
+	from := startScramKafka(h, "old", "3.9.1", ":9093", map[string]string{
+		"transaction.max.timeout.ms": "3600000",
+		"auto.create.topics.enable":  "true",
+	})
+	to := startScramKafka(h, "new", "", ":9094", map[string]string{
+		"auto.create.topics.enable":      "false",
+		"unclean.leader.election.enable": "true",
+	})
 	to.requireClassified()
 	from.setPassword("app", clientPassword)
 	to.setPassword("app", "another")
 	require.NoError(t, content.CreateTopic(h.ctx, from.Bootstrap(), "orders", 1, kept()))
 	sinkAt := func(address, password, id string) *kgo.Client {
-		return groupClient(t, address, scramLogin("app", password), kgo.ClientID("sink"), kgo.TransactionalID(id), kgo.TransactionTimeout(time.Hour))
+		return groupClient(t, address, scramLogin("app", password), kgo.ClientID("sink"),
+			kgo.TransactionalID(id), kgo.TransactionTimeout(time.Hour))
 	}
 	require.ErrorIs(t, sinkAt(to.address, "another", "control").BeginTransaction(), kerr.InvalidTransactionTimeout, "without Lockstep")
 
@@ -100,12 +110,14 @@ func TestMoveBetweenClustersThatDiffer(t *testing.T) {
 	h.serve("lockstep serve")
 	h.say(check, `Ready to switch: yes(?s:.*)keeps topic orders less safely, with unclean.leader.election.enable=true`)
 
-	shop := groupClient(t, front, scramLogin("app", clientPassword), kgo.ClientID("shop"), kgo.AllowAutoTopicCreation(), kgo.UnknownTopicRetries(-1),
+	shop := groupClient(t, front, scramLogin("app", clientPassword),
+		kgo.ClientID("shop"), kgo.AllowAutoTopicCreation(), kgo.UnknownTopicRetries(-1),
 		kgo.ConsumeTopics("orders"), kgo.FetchMaxWait(500*time.Millisecond), kgo.MetadataMinAge(250*time.Millisecond))
 	work := func(day string, offset int64) {
 		t.Helper()
 		require.NoError(t, sinkAt(front, clientPassword, day).BeginTransaction())
-		require.NoError(t, shop.ProduceSync(h.ctx, &kgo.Record{Topic: "logs-" + day}, &kgo.Record{Topic: "orders", Value: []byte(day)}).FirstErr())
+		require.NoError(t, shop.ProduceSync(h.ctx, &kgo.Record{Topic: "logs-" +
+			day}, &kgo.Record{Topic: "orders", Value: []byte(day)}).FirstErr())
 		got := shop.PollFetches(h.ctx)
 		require.NoError(t, got.Err())
 		require.Len(t, got.Records(), 1)

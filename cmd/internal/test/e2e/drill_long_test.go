@@ -46,7 +46,10 @@ func (s *drillSite) up(name string) *e2e.Lockstep {
 	})
 	if s.view == nil {
 		s.Lockstep = l
-		s.view = ledger.NewView(ledger.ViewOptions{Client: []kgo.Opt{kgo.SeedBrokers(s.dst.Seeds()...)}, Logger: slog.New(slog.DiscardHandler)})
+		s.view = ledger.NewView(ledger.ViewOptions{
+			Client: []kgo.Opt{kgo.SeedBrokers(s.dst.Seeds()...)},
+			Logger: slog.New(slog.DiscardHandler),
+		})
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = s.view.Run(s.ctx) })
 		s.t.Cleanup(wg.Wait)

@@ -67,7 +67,8 @@ func TestE6SupportSwitchedOn(t *testing.T) {
 	only(1)
 	unclean(ctx, t, a.Cluster, 1, 2)
 	require.NoError(t, a.Cluster.StartBroker(ctx, 1))
-	require.Contains(t, log(ctx, t, a.Cluster.Bootstrap(), uleTopic), "1(0) a1, 2(1) x2, 3(1) x3, 4(1) x4, 5(1) x5", "the tail is in A's log")
+	require.Contains(t, log(ctx, t, a.Cluster.Bootstrap(), uleTopic), "1(0) a1, 2(1) x2, 3(1) x3, 4(1) x4, 5(1) x5",
+		"the tail is in A's log")
 	put(ctx, t, b.Bootstrap(), uleTopic, 6, "b6")
 	read := func(l *e2e.Lockstep, want int64) []oracle.Rec {
 		t.Helper()

@@ -39,7 +39,9 @@ func setGroupConfigs(ctx context.Context, t *testing.T, cl *kgo.Client, group st
 
 func groupConfigsOf(ctx context.Context, t *testing.T, cl *kgo.Client, group string) map[string]string {
 	t.Helper()
-	resp, err := (&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group}}}).RequestWith(ctx, cl)
+	resp, err := (&kmsg.DescribeConfigsRequest{
+		Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group}},
+	}).RequestWith(ctx, cl)
 	require.NoError(t, err)
 	own := map[string]string{}
 	for _, c := range resp.Resources[0].Configs {
@@ -68,7 +70,8 @@ func TestGroupConfigsAndQuotasOnRealBrokers(t *testing.T) {
 	setGroupConfigs(ctx, t, from, "app", map[string]string{"streams.num.standby.replicas": "2", "streams.session.timeout.ms": "50000"})
 	quota := func(cl *kgo.Client, user *string, rate float64) {
 		altered, err := kadm.NewClient(cl).AlterClientQuotas(ctx, []kadm.AlterClientQuotaEntry{{
-			Entity: kadm.ClientQuotaEntity{{Type: "user", Name: user}}, Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: rate}},
+			Entity: kadm.ClientQuotaEntity{{Type: "user", Name: user}},
+			Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: rate}},
 		}})
 		require.NoError(t, err)
 		require.NoError(t, altered[0].Err)
@@ -88,13 +91,20 @@ func TestGroupConfigsAndQuotasOnRealBrokers(t *testing.T) {
 	quota(from, new("alice"), 2000)
 	quota(from, new("bob"), 2000)
 	quota(to, new("bob"), 9000)
-	_, err := kadm.NewClient(from).AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "alice", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "p"}})
+	_, err := kadm.NewClient(from).AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+		{User: "alice", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "p"},
+	})
 	require.NoError(t, err)
 	denied := rule{kmsg.ACLResourceTypeGroup, "queue", kmsg.ACLOperationAlterConfigs, "ANONYMOUS", false}
 	allowed := rule{kmsg.ACLResourceTypeGroup, "queue", kmsg.ACLOperationAll, "ANONYMOUS", true}
 	addRules(ctx, t, dst, denied, allowed)
 
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"t"}, Mirror: []string{"copy_quotas: always", "max_bytes_per_second: 2MiB"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"t"},
+		Mirror:      []string{"copy_quotas: always", "max_bytes_per_second: 2MiB"},
+	})
 	want := map[string]float64{"{user=<default>}": 1000, "{user=alice}": 2000, "{user=bob}": 9000}
 	until(ctx, t, fmt.Sprint(want), func() bool { return maps.Equal(want, rates()) })
 	l.WaitCaughtUp(ctx, "t", 1)
@@ -110,12 +120,16 @@ func TestGroupConfigsAndQuotasOnRealBrokers(t *testing.T) {
 		require.Contains(t, said, `lacks user "alice" with SCRAM-SHA-512`)
 		require.Contains(t, said, `refuses "streams.num.standby.replicas=2" of group "app"`)
 		require.Contains(t, said, `its own value in place of "producer_byte_rate=2000" of user "bob"`)
-		require.Contains(t, said, "`kafka-acls.sh --bootstrap-server "+dst.Bootstrap()+" --add --allow-principal User:ANONYMOUS --group '*' --operation DescribeConfigs --operation AlterConfigs`")
+		require.Contains(t, said,
+			"`kafka-acls.sh --bootstrap-server "+dst.Bootstrap()+
+				" --add --allow-principal User:ANONYMOUS --group '*' --operation DescribeConfigs --operation AlterConfigs`")
 	}
 
 	removeRules(ctx, t, dst, denied)
 	until(ctx, t, "the right is back", func() bool { return maps.Equal(groupConfigsOf(ctx, t, to, "queue"), queue) })
-	_, err = kadm.NewClient(to).AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "alice", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "p"}})
+	_, err = kadm.NewClient(to).AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+		{User: "alice", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "p"},
+	})
 	require.NoError(t, err)
 	setGroupConfigs(ctx, t, from, "queue", map[string]string{"share.auto.offset.reset": ""})
 	l.Switch(ctx, "--to", e2e.Standby)

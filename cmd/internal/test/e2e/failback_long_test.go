@@ -91,7 +91,12 @@ func (w *writers) transactions(ctx context.Context, cl *kgo.Client, name string)
 		}
 		live := context.WithoutCancel(ctx)
 		for p := range int32(lifePartitions) {
-			r := &kgo.Record{Topic: lifeTopic, Partition: p, Key: []byte("txn"), Value: fmt.Appendf(nil, "%s txn %d commit=%v", name, i, how)}
+			r := &kgo.Record{
+				Topic:     lifeTopic,
+				Partition: p,
+				Key:       []byte("txn"),
+				Value:     fmt.Appendf(nil, "%s txn %d commit=%v", name, i, how),
+			}
 			if err := cl.ProduceSync(live, r).FirstErr(); err != nil {
 				return fmt.Errorf("%s: transaction %d: %w", name, i, err)
 			}

@@ -65,7 +65,11 @@ func replicated(ctx context.Context, t *testing.T, c *testkafka.Cluster, topic s
 
 // steady is for brokers whose leaders change only when the test says so. One that is slow for some seconds is not taken for
 // dead, and no leader returns to its preferred replica. Either would cost a leader epoch that exact numbers don't have.
-var steady = map[string]string{"broker.session.timeout.ms": "30000", "replica.lag.time.max.ms": "30000", "auto.leader.rebalance.enable": "false"}
+var steady = map[string]string{
+	"broker.session.timeout.ms":    "30000",
+	"replica.lag.time.max.ms":      "30000",
+	"auto.leader.rebalance.enable": "false",
+}
 
 // TestFailback is E2 and E3 with their exact numbers, on real clusters.
 func TestFailback(t *testing.T) {
@@ -119,7 +123,13 @@ func twoClusters(ctx context.Context, t *testing.T, mirror ...string) (a, b *tes
 	t.Helper()
 	a, b = steadyPair(t)
 	replicated(ctx, t, a, exampleTopic)
-	return a, b, e2e.Prepare(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{exampleTopic}, Mirror: mirror, Limits: []string{"drain_timeout: 1s"}})
+	return a, b, e2e.Prepare(t, &binary, e2e.Setup{
+		Source:      a,
+		Destination: b,
+		Include:     []string{exampleTopic},
+		Mirror:      mirror,
+		Limits:      []string{"drain_timeout: 1s"},
+	})
 }
 
 // follows waits until the cluster without clients mirrors the example topic, and has what the front shows.

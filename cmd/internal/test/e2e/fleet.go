@@ -126,7 +126,8 @@ func (l *Lockstep) WatchPhysicalEnds(topic string) *Ends {
 func (l *Lockstep) watchEnds(topic, dst string) *Ends {
 	l.t.Helper()
 	open := func(bootstrap string) *kadm.Client {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(50*time.Millisecond), kgo.RetryTimeout(5*time.Second))
+		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
+			kgo.MetadataMinAge(50*time.Millisecond), kgo.RetryTimeout(5*time.Second))
 		if err != nil {
 			l.t.Fatal(err)
 		}

@@ -34,7 +34,8 @@ func (l *Lockstep) AddFront(mirror string) {
 func (l *Lockstep) listeners() string {
 	text := fmt.Sprintf("listeners:\n  - address: %s\n    broker_ports: %d-%d", l.Bootstrap(), l.ports.First+2, l.ports.First+15)
 	if f := l.front; f != nil {
-		text += fmt.Sprintf("\n  - address: %s\n    broker_ports: %d-%d\n    cutover: %s", l.Front(), f.ports.First+1, f.ports.First+15, f.mirror)
+		text += fmt.Sprintf("\n  - address: %s\n    broker_ports: %d-%d\n    cutover: %s",
+			l.Front(), f.ports.First+1, f.ports.First+15, f.mirror)
 	}
 	if l.setup.CloseAtSwitch {
 		text += "\n    close_at_switch: true"

@@ -58,7 +58,16 @@ func TestGroupEpochsAfterManyElections(t *testing.T) {
 		logged := len(l.Log())
 		want := int(elections + 4 - first)
 		res, err := clients.JavaRead(ctx, clients.Read{
-			Bootstrap: l.Front(), Topic: topic, From: "group", Group: group, Subscribe: true, Reset: "none", Max: want, Expect: want, Timeout: 2 * time.Minute, Set: map[string]string{"fetch.max.wait.ms": "5000"},
+			Bootstrap: l.Front(),
+			Topic:     topic,
+			From:      "group",
+			Group:     group,
+			Subscribe: true,
+			Reset:     "none",
+			Max:       want,
+			Expect:    want,
+			Timeout:   2 * time.Minute,
+			Set:       map[string]string{"fetch.max.wait.ms": "5000"},
 		})
 		require.NoError(t, err, group)
 		require.Len(t, res.Recs, want, "%s, committed with epoch %d", group, epoch)

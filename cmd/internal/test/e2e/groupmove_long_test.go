@@ -38,7 +38,9 @@ func (g ghosts) classic(group, topic string, instance *string, stable bool) {
 	join.InstanceID = instance
 	join.ProtocolType = "consumer"
 	join.SessionTimeoutMillis, join.RebalanceTimeoutMillis = 300_000, 300_000
-	join.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: (&kmsg.ConsumerMemberMetadata{Topics: []string{topic}}).AppendTo(nil)}}
+	join.Protocols = []kmsg.JoinGroupRequestProtocol{
+		{Name: "range", Metadata: (&kmsg.ConsumerMemberMetadata{Topics: []string{topic}}).AppendTo(nil)},
+	}
 	sync := &kmsg.SyncGroupRequest{Group: group, InstanceID: instance, ProtocolType: new("consumer"), Protocol: new("range")}
 	until(g.ctx, g.t, "a member of "+group, func() bool {
 		resp, err := join.RequestWith(g.ctx, g.cl)
@@ -81,7 +83,9 @@ func TestW16DismissMembersOfEveryKind(t *testing.T) {
 	g.send(&kmsg.StreamsGroupHeartbeatRequest{
 		Group: "dismiss-streams", MemberID: "m", RebalanceTimeoutMillis: 300_000, ProcessID: new("p"),
 		ActiveTasks: []kmsg.TaskIDs{}, StandbyTasks: []kmsg.TaskIDs{}, WarmupTasks: []kmsg.TaskIDs{},
-		Topology: &kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{{SubtopologyID: "0", SourceTopics: []string{topic}}}},
+		Topology: &kmsg.StreamsGroupHeartbeatRequestTopology{
+			Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{{SubtopologyID: "0", SourceTopics: []string{topic}}},
+		},
 	})
 
 	selected := func(name string) bool { return strings.HasPrefix(name, topic) }
@@ -129,7 +133,10 @@ func TestSwitchTakesTheLastCommits(t *testing.T) {
 	round()
 	round()
 
-	g := ghosts{t, ctx, groupClient(t, fleet[0].Front(), kgo.MaxVersions(kversion.V3_6_0()), kgo.TransactionalID(topic), kgo.TransactionTimeout(5*time.Minute))}
+	g := ghosts{
+		t, ctx, groupClient(t, fleet[0].Front(), kgo.MaxVersions(kversion.V3_6_0()),
+			kgo.TransactionalID(topic), kgo.TransactionTimeout(5*time.Minute)),
+	}
 	id, producerEpoch, err := g.cl.ProducerID(ctx)
 	require.NoError(t, err)
 	g.send(&kmsg.AddOffsetsToTxnRequest{TransactionalID: topic, ProducerID: id, ProducerEpoch: producerEpoch, Group: topic + "1"})

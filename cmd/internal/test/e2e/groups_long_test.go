@@ -80,7 +80,16 @@ func TestGroupsFollow(t *testing.T) {
 		}
 	}
 	read := func(c consumer, bootstrap string) clients.Read {
-		return clients.Read{Bootstrap: bootstrap, Topic: topic, From: "group", Group: c.group, Subscribe: true, Commit: true, Set: c.set, Timeout: 2 * time.Minute}
+		return clients.Read{
+			Bootstrap: bootstrap,
+			Topic:     topic,
+			From:      "group",
+			Group:     c.group,
+			Subscribe: true,
+			Commit:    true,
+			Set:       c.set,
+			Timeout:   2 * time.Minute,
+		}
 	}
 	// All at once: most of their time is starting up.
 	readAll := func(change func(c consumer, r *clients.Read)) map[string][]oracle.Rec {
@@ -246,7 +255,12 @@ func TestFourThousandGroups(t *testing.T) {
 		require.NoError(t, g.Wait())
 	}
 	all(0)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"groups: {interval: 1s, include: [\"many-.*\"]}"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{topic},
+		Mirror:      []string{"groups: {interval: 1s, include: [\"many-.*\"]}"},
+	})
 	l.WaitCaughtUp(ctx, topic, 2)
 	began := time.Now()
 	exact := func(more int) bool {
@@ -302,7 +316,12 @@ func TestGroupsAndBrokers(t *testing.T) {
 	require.NoError(t, k.Fill(ctx, src, topic))
 	commitOffset(ctx, t, src.Bootstrap(), "b", topic, 30, -1)
 	commitOffset(ctx, t, src.Bootstrap(), "b848", topic, 30, -1)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"groups: {interval: 1s}"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{topic},
+		Mirror:      []string{"groups: {interval: 1s}"},
+	})
 	l.WaitGroup(ctx, topic, "b", "synced", 30)
 	l.WaitGroup(ctx, topic, "b848", "synced", 30)
 	followed, end := context.WithCancel(ctx)

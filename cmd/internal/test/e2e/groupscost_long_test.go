@@ -48,7 +48,8 @@ func TestGroupsCost(t *testing.T) {
 		began, cpu := time.Now(), s.metric(l, "process_cpu_seconds_total")
 		work()
 		took, cpu := time.Since(began).Seconds(), s.metric(l, "process_cpu_seconds_total")-cpu
-		t.Logf("COST %s: %.1f s, %.1f CPU s (%.1f%% of a core), RSS %.0f MB", what, took, cpu, 100*cpu/took, s.metric(l, "process_resident_memory_bytes")/1e6)
+		t.Logf("COST %s: %.1f s, %.1f CPU s (%.1f%% of a core), RSS %.0f MB",
+			what, took, cpu, 100*cpu/took, s.metric(l, "process_resident_memory_bytes")/1e6)
 	}
 	measure("first sync", func() {
 		s.arrives(name(groups-1), parts, 1)

@@ -27,7 +27,8 @@ func TestGroupsAtFailback(t *testing.T) {
 	require.NoError(t, txn.ProduceSync(s.ctx, &kgo.Record{Topic: topic}).FirstErr())
 	s.write(topic, 1, 10)
 	s.commit("lingers", topic, 1, 5)
-	member := groupClient(t, primary, kgo.ConsumerGroup("lingers"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
+	member := groupClient(t, primary, kgo.ConsumerGroup("lingers"), kgo.ConsumeTopics(topic),
+		kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
 	require.NoError(t, member.PollRecords(s.ctx, 1).Err())
 	member.Close()
 	s.setup.Include = []string{topic}

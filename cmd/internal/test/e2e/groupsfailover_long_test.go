@@ -42,7 +42,10 @@ func newGroupSite(t *testing.T, heap string) *groupSite {
 	t.Cleanup(ports.Release)
 	src := testkafka.Start(t, testkafka.Options{
 		Name: "source", Heap: heap, Listeners: []testkafka.Listener{{Name: "RELAYED", Listen: ports.Addr(0), Advertised: ports.Addr(1)}},
-		Props: map[string]string{"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"},
+		Props: map[string]string{
+			"authorizer.class.name":          "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+			"allow.everyone.if.no.acl.found": "true",
+		},
 	})
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Heap: heap})
 	writer := groupClient(t, src.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
@@ -95,7 +98,9 @@ func (s *groupSite) stands(group string, partitions int, at int64) bool {
 func (s *groupSite) arrives(group string, partitions int, at int64) time.Duration {
 	s.t.Helper()
 	began := time.Now()
-	await.Poll{Every: 20 * time.Millisecond}.Until(s.ctx, s.t, fmt.Sprintf("group %s reaches %d", group, at), func() bool { return s.stands(group, partitions, at) })
+	await.Poll{Every: 20 * time.Millisecond}.Until(s.ctx, s.t, fmt.Sprintf("group %s reaches %d", group, at), func() bool {
+		return s.stands(group, partitions, at)
+	})
 	return time.Since(began).Round(time.Millisecond)
 }
 
@@ -166,7 +171,8 @@ func (s *groupSite) following() {
 	}
 	follow("feed", 10)
 
-	session, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(s.setup.Source.Seeds()...), kgo.TransactionalID("quick"), kgo.ConsumerGroup("quick-txn"), kgo.ConsumeTopics(topic))
+	session, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(s.setup.Source.Seeds()...),
+		kgo.TransactionalID("quick"), kgo.ConsumerGroup("quick-txn"), kgo.ConsumeTopics(topic))
 	require.NoError(s.t, err)
 	defer session.Close()
 	read := session.PollRecords(s.ctx, 7).NumRecords()
@@ -206,7 +212,8 @@ func (s *groupSite) lingering() {
 		s.commit(g, topic, 1, 399)
 		s.arrives(g, 1, 399)
 		if i < 2 {
-			m := groupClient(t, l.Copy(), kgo.ConsumerGroup(g), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
+			m := groupClient(t, l.Copy(), kgo.ConsumerGroup(g), kgo.ConsumeTopics(topic),
+				kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
 			require.Len(t, m.PollRecords(s.ctx, 1).Records(), 1)
 			members = append(members, m)
 		}
@@ -303,7 +310,13 @@ func (s *groupSite) outputFirst() {
 	l.CLI(s.ctx, "stop", "--regex", "pipe.*", "--now")
 	r := s.report(l, 1, "groups", "sync", "--topic", in)
 	require.Len(t, r.Offsets, parts)
-	require.Equal(t, control.GroupOffset{Group: group, Topic: in, SourceOffset: 20, DestinationOffset: 10, State: "output_behind"}, r.Offsets[0])
+	require.Equal(t, control.GroupOffset{
+		Group:             group,
+		Topic:             in,
+		SourceOffset:      20,
+		DestinationOffset: 10,
+		State:             "output_behind",
+	}, r.Offsets[0])
 	require.True(t, s.stands(group, parts, 10))
 	require.Equal(t, 1, s.report(fleet[1], 0, "groups", "sync", "--topic", in, "--force").InStep)
 	require.True(t, s.stands(group, parts, 20))

@@ -46,9 +46,13 @@ func newStrangers(h *firstHour) strangers {
 	const common = "org.apache.kafka.common.security."
 	start := func(name, mechanism, module, own string) (*testkafka.Cluster, string) {
 		c, address := saslKafka(t, ca, t.TempDir(), name, map[string]string{
-			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS;User:" + own,
-			"broker.session.timeout.ms": "30000", "sasl.enabled.mechanisms": mechanism, "listener.name.secure.sasl.enabled.mechanisms": mechanism,
-			"listener.name.secure.plain.sasl.jaas.config":                                       common + `plain.PlainLoginModule required user_KEY1="c4nary-KEY1" user_KEY17="c4nary-KEY17";`,
+			"authorizer.class.name":                        "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+			"super.users":                                  "User:ANONYMOUS;User:" + own,
+			"broker.session.timeout.ms":                    "30000",
+			"sasl.enabled.mechanisms":                      mechanism,
+			"listener.name.secure.sasl.enabled.mechanisms": mechanism,
+			"listener.name.secure.plain.sasl.jaas.config": common +
+				`plain.PlainLoginModule required user_KEY1="c4nary-KEY1" user_KEY17="c4nary-KEY17";`,
 			"listener.name.secure." + strings.ToLower(mechanism) + ".connections.max.reauth.ms": "0",
 		})
 		h.save(name+".properties", fmt.Sprintf(`bootstrap.servers=%s
@@ -67,7 +71,9 @@ sasl.jaas.config=%s required username="%s" password="c4nary-%[4]s";
 
 	adm := adminOf(t, s.old)
 	for _, user := range []string{"lockstep", "billing", "audit"} {
-		made, err := adm.AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "c4nary-" + user}})
+		made, err := adm.AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{
+			{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "c4nary-" + user},
+		})
 		require.NoError(t, err)
 		require.NoError(t, made.Error())
 	}
@@ -109,7 +115,8 @@ func followLogins(t *testing.T, marked string) {
 	h.save("users/users.yaml", users)
 	h.save("users/key17", "c4nary-KEY17\n")
 	h.save("users/billing", "c4nary-billing\n")
-	require.NotContains(t, h.once(line("lockstep check")+" --wide", "^Ready to serve"), "sasl.enabled.mechanisms", "they are meant to differ")
+	require.NotContains(t, h.once(line("lockstep check")+" --wide", "^Ready to serve"), "sasl.enabled.mechanisms",
+		"they are meant to differ")
 	instance := h.serve(line("lockstep serve"))
 	h.say("lockstep status", "^The copy is ready")
 
@@ -182,7 +189,9 @@ func (s strangers) changePassword(h *firstHour, g *guide, front, was, next strin
 	h.say("lockstep status", halfway)
 	g.order()
 
-	made, err := adminOf(h.T, s.old).AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{{User: "billing", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: next}})
+	made, err := adminOf(h.T, s.old).AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{
+		{User: "billing", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: next},
+	})
 	require.NoError(h, err)
 	require.NoError(h, made.Error())
 	until(h.ctx, h.T, "the new password works", func() bool {
@@ -211,7 +220,8 @@ func (s strangers) changePassword(h *firstHour, g *guide, front, was, next strin
 }
 
 func principalsOfOrders(h *firstHour, c *testkafka.Cluster) (principals []string) {
-	found, err := adminOf(h.T, c).DescribeACLs(h.ctx, kadm.NewACLs().Allow().AllowHosts().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpAll))
+	found, err := adminOf(h.T, c).DescribeACLs(h.ctx,
+		kadm.NewACLs().Allow().AllowHosts().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpAll))
 	require.NoError(h, err)
 	for _, rule := range found[0].Described {
 		principals = append(principals, rule.Principal)

@@ -32,7 +32,8 @@ func TestMigrationRunbook(t *testing.T) {
 	}
 
 	put(c.ctx, t, old.Bootstrap(), "audit", 0, "shared")
-	c.once(line("lockstep init --source old.properties --destination new.properties --address lockstep.example:9092 --hosts l1,l2"), "^Wrote lockstep.yaml")
+	c.once(line("lockstep init --source old.properties --destination new.properties --address lockstep.example:9092 --hosts l1,l2"),
+		"^Wrote lockstep.yaml")
 	c.once(line("lockstep check"), "^Ready to serve")
 	c.distribute(site, "lockstep-haproxy.cfg")
 	site.start(line("lockstep serve"), line("haproxy -f lockstep-haproxy.cfg"))
@@ -77,7 +78,8 @@ func leaveLockstep(c *country, g *guide, w *workload, line func(string) string) 
 	site := c.sites[1]
 	l1, l2 := site.machines[0], site.machines[1]
 	for i, m := range site.machines {
-		m.save("lockstep.yaml", regexp.MustCompile(`(?m)^  - name: old\n(    .*\n)+|^mirrors:\n( .*\n)+`).ReplaceAllString(m.read("lockstep.yaml"), ""))
+		m.save("lockstep.yaml",
+			regexp.MustCompile(`(?m)^  - name: old\n(    .*\n)+|^mirrors:\n( .*\n)+`).ReplaceAllString(m.read("lockstep.yaml"), ""))
 		require.NoError(t, site.instances[i].Stop(time.Minute))
 		site.startInstance(i, "lockstep serve")
 		m.await("lockstep list")

@@ -29,7 +29,8 @@ func TestMigrationFromAReadOnlyCluster(t *testing.T) {
 	}
 
 	put(c.ctx, t, old.Bootstrap(), "audit", 0, "shared")
-	c.once(line("lockstep init --source old.properties --destination new.properties --address lockstep.example:9092 --hosts l1,l2")+" --one-way", "^Wrote lockstep.yaml")
+	c.once(line("lockstep init --source old.properties --destination new.properties --address lockstep.example:9092 --hosts l1,l2")+
+		" --one-way", "^Wrote lockstep.yaml")
 	c.once(line("lockstep check"), "^Ready to serve")
 	c.distribute(site, "lockstep-haproxy.cfg")
 	site.start(line("lockstep serve"), line("haproxy -f lockstep-haproxy.cfg"))

@@ -291,7 +291,8 @@ func (l *Lockstep) RestartShut() {
 		_, body, err := l.Get(ctx, switchover.PathClusters)
 		var s switchover.Sites
 		err = cmp.Or(err, json.Unmarshal([]byte(body), &s))
-		return cmp.Or(err, await.Unless(slices.ContainsFunc(s.Clusters[:], func(c switchover.Site) bool { return c.Readable }), "no ledger is read: %s", body))
+		return cmp.Or(err, await.Unless(slices.ContainsFunc(s.Clusters[:], func(c switchover.Site) bool { return c.Readable }),
+			"no ledger is read: %s", body))
 	})
 }
 

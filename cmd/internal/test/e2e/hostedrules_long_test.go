@@ -41,7 +41,12 @@ func hostedDestination(ctx context.Context, t *testing.T, props map[string]strin
 	setRules("")
 	all := map[string]string{"create.topic.policy.class.name": "HostedRules", "alter.config.policy.class.name": "HostedRules"}
 	maps.Copy(all, props)
-	return testkafka.Start(t, testkafka.Options{Name: "destination", Classes: dir, JVMArgs: []string{"-Dhosted.rules=" + rules}, Props: all}), setRules
+	return testkafka.Start(t, testkafka.Options{
+		Name:    "destination",
+		Classes: dir,
+		JVMArgs: []string{"-Dhosted.rules=" + rules},
+		Props:   all,
+	}), setRules
 }
 
 // What check says of brokers with rules is what serve, a failover and detach then meet.
@@ -68,7 +73,8 @@ func TestBrokersWithRules(t *testing.T) {
 	setRules("cleanup.policy refused")
 	says(1, "have a topic of that name created with 50 partitions and cleanup.policy=compact")
 	setRules("max.message.bytes max 2000000\nretention.bytes refused\nmax.compaction.lag.ms fixed")
-	says(1, "[hosted-orders] can't be created: POLICY_VIOLATION", "refuse to create the spool topic", "don't let their cleaner be switched off")
+	says(1, "[hosted-orders] can't be created: POLICY_VIOLATION",
+		"refuse to create the spool topic", "don't let their cleaner be switched off")
 	setRules(confluentRules)
 	says(0, "the brokers refuse segment.bytes for the topic "+ledger.Topic)
 	setRules(mskRules)
@@ -84,7 +90,11 @@ func TestBrokersWithRules(t *testing.T) {
 		}
 	}
 	require.Equal(t, map[string]string{
-		"cleanup.policy": "compact", "unclean.leader.election.enable": "false", "compression.type": "producer", "max.message.bytes": "8388608", "min.insync.replicas": "1",
+		"cleanup.policy":                 "compact",
+		"unclean.leader.election.enable": "false",
+		"compression.type":               "producer",
+		"max.message.bytes":              "8388608",
+		"min.insync.replicas":            "1",
 	}, own)
 	l.WaitState(ctx, topic, 1, "MIRRORING")
 	l.FailOver(ctx, e2e.Standby)

@@ -44,7 +44,8 @@ func TestClientsKeepTheirIdentity(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	for _, c := range []*testkafka.Cluster{src, dst} {
 		for user, op := range map[string]kadm.ACLOperation{`User:CN=writer,O=Müller\, Inc.`: kadm.OpWrite, "User:CN=reader": kadm.OpRead} {
-			made, err := adminOf(t, c).CreateACLs(ctx, kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Allow(user).AllowHosts("*").Operations(op))
+			made, err := adminOf(t, c).CreateACLs(ctx,
+				kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Allow(user).AllowHosts("*").Operations(op))
 			require.NoError(t, err)
 			require.NoError(t, made[0].Err)
 		}
@@ -80,7 +81,9 @@ limits: {drain_timeout: 1s}
 			require.NoError(t, err)
 			settings.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil }
 		}
-		return []kgo.Opt{kgo.SeedBrokers(l.Bootstrap()), kgo.DialTLSConfig(settings), kgo.DefaultProduceTopic(topic), kgo.DisableIdempotentWrite()}
+		return []kgo.Opt{
+			kgo.SeedBrokers(l.Bootstrap()), kgo.DialTLSConfig(settings), kgo.DefaultProduceTopic(topic), kgo.DisableIdempotentWrite(),
+		}
 	}
 	// ping connects once, and asks the broker something.
 	ping := func(opts []kgo.Opt) error {
@@ -150,7 +153,8 @@ func TestARefusedCertificateAndAMissingRightForbidTheSwitch(t *testing.T) {
 	dst, dstAddr := secureKafka(t, otherCA, dirs[1])
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "orders", 1, nil))
 	grant := func(c *testkafka.Cluster) {
-		made, err := adminOf(t, c).CreateACLs(ctx, kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:CN=app").AllowHosts("*").Operations(kadm.OpWrite))
+		made, err := adminOf(t, c).CreateACLs(ctx,
+			kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:CN=app").AllowHosts("*").Operations(kadm.OpWrite))
 		require.NoError(t, err)
 		require.NoError(t, made[0].Err)
 	}

@@ -56,7 +56,9 @@ func TestDivergedImport(t *testing.T) {
 	a.Up()
 	a.WaitState(ctx, topic, 1, "MIRRORING")
 	a.WaitState(ctx, table, 1, "MIRRORING")
-	until(ctx, t, "the rebuild, which drops the span of the cut records", func() bool { return strings.Contains(a.Log(), "clients read the new copy") })
+	until(ctx, t, "the rebuild, which drops the span of the cut records", func() bool {
+		return strings.Contains(a.Log(), "clients read the new copy")
+	})
 	file := filepath.Join(t.TempDir(), "cut.jsonl")
 	require.NoError(t, a.VerbCmd(ctx, "diverged", "export", "--all", "--output", file).Run())
 	args := func(more ...string) []string { return append([]string{"diverged", "import", "--input", file}, more...) }
@@ -83,12 +85,18 @@ func TestDivergedImport(t *testing.T) {
 	refused(b, "line 10 is not a record", "--topic", topic)
 	write(few)
 	refused(a, "cut-orders-0 is MIRRORING, and takes no writes", "--all")
-	require.Equal(t, diverged.Imported{Records: 6, Before: 2, Compacted: 2, CompactedTopics: []string{table}}, imports(b, "--all", "--dry-run"))
+	require.Equal(t, diverged.Imported{
+		Records:         6,
+		Before:          2,
+		Compacted:       2,
+		CompactedTopics: []string{table},
+	}, imports(b, "--all", "--dry-run"))
 	require.Equal(t, diverged.Imported{Records: 6, Before: 2}, imports(b, "-t", topic, "--dry-run"))
 	require.Equal(t, was[:5], s.contents(b.Bootstrap(), topic), "nothing is written so far")
 
 	require.Equal(t, diverged.Imported{Records: 3}, imports(b, "-t", topic, "--key", "x", "--key-base64", "/w=="))
-	require.Equal(t, diverged.Imported{Records: 1, Before: 2}, imports(b, "-t", topic, "--since", second(1).Format(time.RFC3339), "--until", second(3).Format(time.RFC3339)))
+	require.Equal(t, diverged.Imported{Records: 1, Before: 2},
+		imports(b, "-t", topic, "--since", second(1).Format(time.RFC3339), "--until", second(3).Format(time.RFC3339)))
 	require.Equal(t, diverged.Imported{Records: 1, Before: 1}, imports(b, "-t", topic, "--from-offset", "8", "--to-offset", "9"))
 	write(few + few)
 	require.Equal(t, diverged.Imported{Records: 2, Before: 2}, imports(b, "-t", table, "--compacted"))

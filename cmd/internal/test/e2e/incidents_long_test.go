@@ -78,7 +78,12 @@ func incidents() []incident {
 			s.l.Launch()
 		}},
 		{name: "source broker killed", source: 1, happen: func(s *stage) { s.restart(s.src, true) }},
-		{name: "destination broker killed early", destinations: 1, early: true, happen: func(s *stage) { s.goOn(1500 * time.Millisecond); s.restart(s.dst, true) }},
+		{
+			name:         "destination broker killed early",
+			destinations: 1,
+			early:        true,
+			happen:       func(s *stage) { s.goOn(1500 * time.Millisecond); s.restart(s.dst, true) },
+		},
 		{name: "destination broker killed", destinations: 1, happen: func(s *stage) { s.restart(s.dst, true) }},
 		{name: "destination broker and lockstep restarted", destinations: 1, happen: func(s *stage) {
 			s.ok(s.dst.Stop(1))

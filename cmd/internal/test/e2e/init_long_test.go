@@ -46,13 +46,16 @@ func newFirstHour(t *testing.T) *firstHour {
 	require.NoError(t, err)
 	var jks bytes.Buffer
 	store := keystore.New()
-	require.NoError(t, store.SetTrustedCertificateEntry("ca", keystore.TrustedCertificateEntry{Certificate: keystore.Certificate{Type: "X.509", Content: block.Bytes}}))
+	require.NoError(t, store.SetTrustedCertificateEntry("ca", keystore.TrustedCertificateEntry{
+		Certificate: keystore.Certificate{Type: "X.509", Content: block.Bytes},
+	}))
 	require.NoError(t, store.Store(&jks, []byte("never told")))
 	h.save("trust.p12", string(p12))
 	h.save("trust.jks", jks.String())
 
 	for role, trust := range map[string]string{
-		"source": "ssl.truststore.location=trust.jks", "destination": "ssl.truststore.type=PKCS12\nssl.truststore.location=trust.p12\nssl.truststore.password=c4nary-store",
+		"source":      "ssl.truststore.location=trust.jks",
+		"destination": "ssl.truststore.type=PKCS12\nssl.truststore.location=trust.p12\nssl.truststore.password=c4nary-store",
 	} {
 		c, address := saslKafka(t, ca, t.TempDir(), role, map[string]string{
 			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS;User:admin",
@@ -60,7 +63,9 @@ func newFirstHour(t *testing.T) *firstHour {
 			"group.initial.rebalance.delay.ms": "0", // the check of a switch warns of any other value, and the tests allow no warning
 		})
 		for _, user := range []string{"admin", "mirror", "narrow"} {
-			made, err := adminOf(t, c).AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: oddPassword}})
+			made, err := adminOf(t, c).AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{
+				{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: oddPassword},
+			})
 			require.NoError(t, err)
 			require.NoError(t, made.Error())
 			h.save(role+"-"+user+".properties", fmt.Sprintf(`bootstrap.servers=%s
@@ -189,7 +194,8 @@ func TestFirstHour(t *testing.T) {
 	t.Log(peer)
 	h.save("peer.yaml", peer)
 	h.grant(peer)
-	require.NotContains(t, h.run("lockstep init --one-way --config back.yaml --source destination-mirror.properties --destination source-mirror.properties"),
+	require.NotContains(t,
+		h.run("lockstep init --one-way --config back.yaml --source destination-mirror.properties --destination source-mirror.properties"),
 		"kafka-acls.sh", "the peer's rights are complete before it has copied any ACL")
 	h.serve("lockstep serve --config peer.yaml")
 	// These are the changes that the peer's comments ask for.

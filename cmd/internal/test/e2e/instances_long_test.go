@@ -149,7 +149,12 @@ func TestInstances(t *testing.T) {
 	src, dst := sharedSource(t), destination(t, 1)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
 	traffic := e2e.StartTraffic(t, src, topic, partitions)
-	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, SessionTimeout: session.String()}, 3)
+	f := e2e.PrepareFleet(t, &binary, e2e.Setup{
+		Source:         src,
+		Destination:    dst,
+		Include:        []string{topic},
+		SessionTimeout: session.String(),
+	}, 3)
 	f[0].Launch()
 	f[:1].WaitSpread(ctx, topic, partitions)
 	ends := f[0].WatchEnds(topic)
@@ -225,7 +230,12 @@ func TestDestinationBrokerGone(t *testing.T) {
 	dst := destination(t, 3)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
 	traffic := e2e.StartTraffic(t, src, topic, partitions)
-	f := e2e.StartFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 3"}}, 2)
+	f := e2e.StartFleet(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{topic},
+		Mirror:      []string{"replication_factor: 3"},
+	}, 2)
 	f.WaitSpread(ctx, topic, partitions)
 	ends := f[0].WatchEnds(topic)
 	ends.Moved(ctx, time.Now())
@@ -235,7 +245,9 @@ func TestDestinationBrokerGone(t *testing.T) {
 		require.NoError(t, dst.Kill(id))
 		var elected time.Duration
 		for p := range int32(partitions) {
-			require.NoError(t, content.WaitLeader(ctx, dst.Bootstrap(), topic, p, func(q oracle.Partition) bool { return q.Leader != int32(id) && q.Addr != "" }))
+			require.NoError(t, content.WaitLeader(ctx, dst.Bootstrap(), topic, p, func(q oracle.Partition) bool {
+				return q.Leader != int32(id) && q.Addr != ""
+			}))
 		}
 		elected = time.Since(killed)
 		backoff.Sleep(ctx, 30*time.Second)
@@ -281,7 +293,10 @@ func TestLinkFlaps(t *testing.T) {
 	ports, err := testkafka.ReservePorts(2)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
-	src := testkafka.Start(t, testkafka.Options{Name: "source", Listeners: []testkafka.Listener{{Name: "FAR", Listen: ports.Addr(1), Advertised: ports.Addr(0)}}})
+	src := testkafka.Start(t, testkafka.Options{
+		Name:      "source",
+		Listeners: []testkafka.Listener{{Name: "FAR", Listen: ports.Addr(1), Advertised: ports.Addr(0)}},
+	})
 	dst := sharedDestination(t)
 	var way relay.Relay
 	_, err = way.Listen(t, ports.Addr(0), ports.Addr(1))

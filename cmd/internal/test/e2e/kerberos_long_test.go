@@ -40,11 +40,16 @@ func TestKerberos(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(ports.Release)
 		return testkafka.Start(t, testkafka.Options{
-			Name: name, JVMArgs: jvm, Listeners: []testkafka.Listener{{Name: "SECURE", Protocol: "SASL_PLAINTEXT", Listen: ports.Addr(0), Advertised: ports.Addr(0)}},
+			Name:      name,
+			JVMArgs:   jvm,
+			Listeners: []testkafka.Listener{{Name: "SECURE", Protocol: "SASL_PLAINTEXT", Listen: ports.Addr(0), Advertised: ports.Addr(0)}},
 			Props: map[string]string{
-				"sasl.kerberos.service.name": "kafka", "connections.max.reauth.ms": fmt.Sprint(session.Milliseconds()),
-				"listener.name.secure.sasl.enabled.mechanisms": "GSSAPI", "listener.name.secure.gssapi.sasl.jaas.config": testkafka.KerberosJAAS(principal, kdc.Add(principal)),
-				"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS;User:lockstep;User:mirror",
+				"sasl.kerberos.service.name":                   "kafka",
+				"connections.max.reauth.ms":                    fmt.Sprint(session.Milliseconds()),
+				"listener.name.secure.sasl.enabled.mechanisms": "GSSAPI",
+				"listener.name.secure.gssapi.sasl.jaas.config": testkafka.KerberosJAAS(principal, kdc.Add(principal)),
+				"authorizer.class.name":                        "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+				"super.users":                                  "User:ANONYMOUS;User:lockstep;User:mirror",
 			},
 		}), ports.Addr(0)
 	}
@@ -98,8 +103,10 @@ limits: {drain_timeout: 1s}
 	before := issued()
 
 	app := filepath.Join(dir, "app.properties")
-	tlstest.Write(t, app, []byte("security.protocol=SASL_PLAINTEXT\nsasl.kerberos.service.name=kafka\nsasl.jaas.config="+testkafka.KerberosJAAS("app", kdc.Add("app"))))
-	made, err := adminOf(t, dst).CreateACLs(ctx, kadm.NewACLs().Topics(topic).Groups("app").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").AllowHosts("*").Operations(kadm.OpRead))
+	tlstest.Write(t, app, []byte("security.protocol=SASL_PLAINTEXT\nsasl.kerberos.service.name=kafka\nsasl.jaas.config="+
+		testkafka.KerberosJAAS("app", kdc.Add("app"))))
+	made, err := adminOf(t, dst).CreateACLs(ctx,
+		kadm.NewACLs().Topics(topic).Groups("app").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").AllowHosts("*").Operations(kadm.OpRead))
 	require.NoError(t, err)
 	require.NoError(t, made[0].Err)
 	consume := func() string {
@@ -108,7 +115,8 @@ limits: {drain_timeout: 1s}
 		args, err := testkafka.Java(ctx, testkafka.DefaultVersion, t.TempDir())
 		require.NoError(t, err)
 		args = append(append(args, jvm...), "org.apache.kafka.tools.consumer.ConsoleConsumer", "--bootstrap-server", "lockstep.test:"+port,
-			"--topic", topic, "--group", "app", "--from-beginning", "--max-messages", "10", "--timeout-ms", "60000", "--command-config", app)
+			"--topic", topic, "--group", "app", "--from-beginning", "--max-messages",
+			"10", "--timeout-ms", "60000", "--command-config", app)
 		out, _ := exec.CommandContext(ctx, "java", args...).CombinedOutput() // its exit code is 0 after a refusal too
 		return string(out)
 	}

@@ -32,7 +32,11 @@ var quickRetention = map[string]string{"log.retention.check.interval.ms": "500",
 // the same on both sides.
 func cleaned(policy string, more ...string) map[string]string {
 	out := map[string]string{
-		"cleanup.policy": policy, "segment.ms": "500", "min.cleanable.dirty.ratio": "0.0001", "min.compaction.lag.ms": "0", "retention.ms": "-1",
+		"cleanup.policy":            policy,
+		"segment.ms":                "500",
+		"min.cleanable.dirty.ratio": "0.0001",
+		"min.compaction.lag.ms":     "0",
+		"retention.ms":              "-1",
 	}
 	for i := 0; i < len(more); i += 2 {
 		out[more[i]] = more[i+1]
@@ -60,7 +64,12 @@ func TestBothCleaners(t *testing.T) {
 	for _, k := range kinds {
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), k.topic, 1, k.configs))
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"cleaned-.*"}, Mirror: []string{"min_compaction_lag: 1s"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"cleaned-.*"},
+		Mirror:      []string{"min_compaction_lag: 1s"},
+	})
 	for _, k := range kinds {
 		write := func(codec oracle.Codec, ts int64, kvs ...string) {
 			_, err := content.Produce(ctx, src.Bootstrap(), k.topic, 0, content.BatchOf(codec, ts, 0, kvs...))
@@ -149,7 +158,8 @@ func TestRetentionAndPosition(t *testing.T) {
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"expire", "gap"}})
 	put := func(topic string, n int) {
 		for i := range n {
-			_, err := content.Produce(ctx, src.Bootstrap(), topic, 0, content.BatchOf(oracle.None, time.Now().UnixMilli(), 0, fmt.Sprintf("k=%d", i), "k=x"))
+			_, err := content.Produce(ctx, src.Bootstrap(), topic, 0,
+				content.BatchOf(oracle.None, time.Now().UnixMilli(), 0, fmt.Sprintf("k=%d", i), "k=x"))
 			require.NoError(t, err)
 		}
 	}
@@ -306,7 +316,8 @@ func TestSchemaRegistryTopic(t *testing.T) {
 
 	// After a failover the registry here goes on: its next id is one above.
 	failOver(ctx, t, l, e2e.Standby, "_schemas")
-	_, err := content.Produce(ctx, l.Front(), "_schemas", 0, content.BatchOfBytes(oracle.None, ts, []byte(`{"keytype":"NOOP","magic":0}`), nil))
+	_, err := content.Produce(ctx, l.Front(), "_schemas", 0,
+		content.BatchOfBytes(oracle.None, ts, []byte(`{"keytype":"NOOP","magic":0}`), nil))
 	require.NoError(t, err)
 	got, err := oracle.Dump(ctx, l.Front(), "_schemas", 0, oracle.ReadCommitted)
 	require.NoError(t, err)
@@ -327,7 +338,8 @@ func TestHU01HugeRecord(t *testing.T) {
 		value[i] = byte(i * 2654435761 >> 13)
 	}
 	for i, v := range [][]byte{[]byte("small"), value, []byte("behind")} {
-		_, err := content.Produce(ctx, src.Bootstrap(), "huge", 0, content.BatchOfBytes(oracle.None, time.Now().UnixMilli(), []byte{byte(i)}, v))
+		_, err := content.Produce(ctx, src.Bootstrap(), "huge", 0,
+			content.BatchOfBytes(oracle.None, time.Now().UnixMilli(), []byte{byte(i)}, v))
 		require.NoError(t, err)
 	}
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"huge"}})
@@ -350,14 +362,19 @@ func TestTwoThousandPartitions(t *testing.T) {
 	from := admin(t, src)
 	_, err := from.CreateTopic(ctx, parts, 1, map[string]*string{"segment.index.bytes": kadm.StringPtr("4096")}, "wide")
 	require.NoError(t, err)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(src.Seeds()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic("wide"))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(src.Seeds()...),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic("wide"))
 	require.NoError(t, err)
 	defer cl.Close()
 	fill := func(round int) {
 		var recs []*kgo.Record
 		for p := range int32(parts) {
 			for i := range 1 + int(p)%3 {
-				recs = append(recs, &kgo.Record{Partition: p, Key: fmt.Appendf(nil, "%d", p), Value: fmt.Appendf(nil, "%d-%d-%d", round, p, i)})
+				recs = append(recs, &kgo.Record{
+					Partition: p,
+					Key:       fmt.Appendf(nil, "%d", p),
+					Value:     fmt.Appendf(nil, "%d-%d-%d", round, p, i),
+				})
 			}
 		}
 		require.NoError(t, cl.ProduceSync(ctx, recs...).FirstErr())

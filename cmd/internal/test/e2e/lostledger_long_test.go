@@ -53,7 +53,14 @@ func TestLostLedger(t *testing.T) {
 	require.NoError(t, kind.Fill(ctx, src, compacted))
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), ordinary, 1, nil))
 	appendNumbers(ctx, t, dst.Bootstrap(), ordinary, 0, 3)
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"lostl-.*"}, Front: true, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Older:       e2e.WithoutFront,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"lostl-.*"},
+		Front:       true,
+		Limits:      []string{"drain_timeout: 1s"},
+	})
 	proxy := l.Bootstrap()
 	adm := adminAt(t, dst.Bootstrap())
 	dir := t.TempDir()
@@ -100,7 +107,9 @@ func TestLostLedger(t *testing.T) {
 	for _, topic := range all {
 		shown[topic] = recordsAt(ctx, t, proxy, topic)
 	}
-	require.NoError(t, adm.CommitAllOffsets(ctx, "reader", kadm.Offsets{aged: {0: {Topic: aged, At: 116, LeaderEpoch: shown[aged][0].LeaderEpoch}}}))
+	require.NoError(t, adm.CommitAllOffsets(ctx, "reader", kadm.Offsets{
+		aged: {0: {Topic: aged, At: 116, LeaderEpoch: shown[aged][0].LeaderEpoch}},
+	}))
 	same := func(topics ...string) {
 		t.Helper()
 		for _, topic := range topics {
@@ -115,7 +124,9 @@ func TestLostLedger(t *testing.T) {
 		for _, topic := range topics {
 			req, p := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
 			p.PartitionMaxBytes = 1 << 20
-			req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: known[topic].ID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
+			req.Topics = []kmsg.FetchRequestTopic{
+				{Topic: topic, TopicID: known[topic].ID, Partitions: []kmsg.FetchRequestTopicPartition{p}},
+			}
 			resp, err := req.RequestWith(ctx, clientAt(t, proxy).Broker(1))
 			require.NoError(t, err)
 			answer := resp.Topics[0].Partitions[0]
@@ -143,7 +154,9 @@ func TestLostLedger(t *testing.T) {
 	require.Len(t, recordsAt(ctx, t, proxy, ordinary), 3)
 	require.Contains(t, l.Log(), "the front stays shut until the ledger is imported")
 
-	says(1, []string{"ledger", "import", "--input", old, "--wide"}, "lostl-stopped-0 is not back, because it was failed over", "lostl-running-0 is not back, because its mirroring was restarted or cut")
+	says(1, []string{
+		"ledger", "import", "--input", old, "--wide",
+	}, "lostl-stopped-0 is not back, because it was failed over", "lostl-running-0 is not back, because its mirroring was restarted or cut")
 	refused(running, stopped, twice, aged)
 	says(1, []string{"ledger", "rebuild"}) // it must be told where the front's clients are
 	refused(stopped)
@@ -163,7 +176,9 @@ func TestLostLedger(t *testing.T) {
 	require.NoError(t, err)
 	l.Launch()
 	status("lost with the ledger")
-	says(1, []string{"ledger", "rebuild", "--clients-on", "source", "--wide"}, "lostl-aged-0 is not back, because clients have written to it")
+	says(1, []string{
+		"ledger", "rebuild", "--clients-on", "source", "--wide",
+	}, "lostl-aged-0 is not back, because clients have written to it")
 	refused(aged, stopped)
 	says(0, []string{"ledger", "rebuild", "--as-is", "--topic", aged})
 	shown[aged] = recordsAt(ctx, t, dst.Bootstrap(), aged)

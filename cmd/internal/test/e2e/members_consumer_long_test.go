@@ -149,7 +149,12 @@ func TestTheConsumerProtocolFollowsChangesAroundASwitch(t *testing.T) {
 	id, _ := restarting.GroupMetadata()
 	restarting.Close()
 	// franz-go leaves without its instance id, which Kafka refuses.
-	left, err := (&kmsg.ConsumerGroupHeartbeatRequest{Group: "static", MemberID: id, MemberEpoch: -2, InstanceID: new("b")}).RequestWith(ctx, staying)
+	left, err := (&kmsg.ConsumerGroupHeartbeatRequest{
+		Group:       "static",
+		MemberID:    id,
+		MemberEpoch: -2,
+		InstanceID:  new("b"),
+	}).RequestWith(ctx, staying)
 	require.NoError(t, err)
 	require.Zero(t, left.ErrorCode)
 	require.NotContains(t, l.Switch(ctx, "--to", "standby"), "member")

@@ -92,11 +92,15 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 		return func(bootstrap string) string {
 			_, port, _ := net.SplitHostPort(bootstrap)
 			first, _ := strconv.Atoi(port)
-			return fmt.Sprintf("listeners: [{address: %q, broker_ports: %d-%d}]\nlimits: {drain_timeout: 1s}\n%s\n", bootstrap, first+2, first+15, rest)
+			return fmt.Sprintf("listeners: [{address: %q, broker_ports: %d-%d}]\nlimits: {drain_timeout: 1s}\n%s\n",
+				bootstrap, first+2, first+15, rest)
 		}
 	}
-	setup := e2e.Setup{Source: primary, Destination: standby, Config: file(fmt.Sprintf("clusters: [{name: primary, bootstrap: %q}, {name: standby, bootstrap: %q}]\n"+
-		"mirrors: [{name: dc1, topics: {include: [in]}, same_offsets: {enabled: true}}]", primary.Bootstrap(), standby.Bootstrap()))}
+	setup := e2e.Setup{
+		Source: primary, Destination: standby,
+		Config: file(fmt.Sprintf("clusters: [{name: primary, bootstrap: %q}, {name: standby, bootstrap: %q}]\n"+
+			"mirrors: [{name: dc1, topics: {include: [in]}, same_offsets: {enabled: true}}]", primary.Bootstrap(), standby.Bootstrap())),
+	}
 	release := e2e.BinaryAt(t, e2e.Release05)
 	first := e2e.BinaryAt(t, firstSeats)
 	second := e2e.BinaryAt(t, firstUpgrades)
@@ -127,7 +131,9 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 			backoff.Sleep(ctx, 200*time.Millisecond)
 		}
 		until(ctx, t, "the records after "+what, func() bool { return g.got.Load() >= 3*written })
-		require.Equal(t, [3]int64{3 * written, 6, 0}, [3]int64{g.got.Load(), g.assigned.Load(), g.errors.Load()}, "records, rebalances and errors after %s", what)
+		require.Equal(t, [3]int64{3 * written, 6, 0}, [3]int64{
+			g.got.Load(), g.assigned.Load(), g.errors.Load(),
+		}, "records, rebalances and errors after %s", what)
 		if modern != nil {
 			until(ctx, t, "those of KIP-848", func() bool { return modern.got.Load() >= written })
 			require.Equal(t, [3]int64{written, joined, 0}, [3]int64{modern.got.Load(), modern.assigned.Load(), modern.errors.Load()}, what)

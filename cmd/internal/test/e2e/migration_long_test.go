@@ -117,12 +117,15 @@ func (m *migration) moveClients() {
 // passGates has the check find a missing user and a right that is held back, and follows its advice.
 func (m *migration) passGates() {
 	addUser := func(s *e2e.Side) {
-		done, err := admin(m.t, s.Cluster).AlterUserSCRAMs(m.ctx, nil, []kadm.UpsertSCRAM{{User: "shop", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "p"}})
+		done, err := admin(m.t, s.Cluster).AlterUserSCRAMs(m.ctx, nil, []kadm.UpsertSCRAM{
+			{User: "shop", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "p"},
+		})
 		require.NoError(m.t, err)
 		require.NoError(m.t, done.Error())
 	}
 	addUser(m.old)
-	_, err := admin(m.t, m.old.Cluster).CreateACLs(m.ctx, kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:shop").Operations(kadm.OpWrite))
+	_, err := admin(m.t, m.old.Cluster).CreateACLs(m.ctx,
+		kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:shop").Operations(kadm.OpWrite))
 	require.NoError(m.t, err)
 	m.await("switch --mirror dc1 --check", `(?s)^Ready to switch: no.*✗ rights: .*acls.writes_at_once.*✗ users: .*"shop"`)
 	out, code := m.try("switch --mirror dc1")
@@ -133,7 +136,8 @@ func (m *migration) passGates() {
 	m.new.ReplaceConfig("acls: {enabled: true}", "acls: {enabled: true, writes_at_once: true}")
 	m.new.Reload()
 	// The clients are super users, so no ACL proves their rights.
-	m.await("switch --mirror dc1 --check", `^Ready to switch: yes.*not known whether the clients have their rights.*\n! rights: .*\n! way back: .*\n--wide`)
+	m.await("switch --mirror dc1 --check",
+		`^Ready to switch: yes.*not known whether the clients have their rights.*\n! rights: .*\n! way back: .*\n--wide`)
 }
 
 // findWriter has a forgotten producer write to the old cluster, which the switch's check finds.

@@ -43,8 +43,14 @@ func (m *movingAddress) bootstrap() string { return m.ports.Addr(0) }
 func (m *movingAddress) point(to string) {
 	m.way = new(relay.Relay)
 	p, err := proxy.New(proxy.Options{
-		Listeners: []proxy.Listener{{Address: m.bootstrap(), AdvertisedHost: "127.0.0.1", FirstPort: m.ports.First + 1, LastPort: m.ports.First + 3}},
-		Bootstrap: []string{to}, Dial: m.way.Socket, Loops: 1, Limits: proxy.Limits{DrainTimeout: -1}, Logger: slog.New(slog.DiscardHandler),
+		Listeners: []proxy.Listener{
+			{Address: m.bootstrap(), AdvertisedHost: "127.0.0.1", FirstPort: m.ports.First + 1, LastPort: m.ports.First + 3},
+		},
+		Bootstrap: []string{to},
+		Dial:      m.way.Socket,
+		Loops:     1,
+		Limits:    proxy.Limits{DrainTimeout: -1},
+		Logger:    slog.New(slog.DiscardHandler),
 	})
 	require.NoError(m.t, err)
 	ctx, cancel := context.WithCancel(context.Background())

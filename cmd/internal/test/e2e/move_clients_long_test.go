@@ -79,7 +79,13 @@ type movers []*mover
 func newMovers(prefix string, specs ...string) (all movers) {
 	for _, spec := range specs {
 		family, role, _ := strings.Cut(spec, " ")
-		m := &mover{name: prefix + "-" + family + "-" + role, family: family, role: role, topic: prefix + "-" + family + "-idempotent", offsets: map[string]int64{}}
+		m := &mover{
+			name:    prefix + "-" + family + "-" + role,
+			family:  family,
+			role:    role,
+			topic:   prefix + "-" + family + "-idempotent",
+			offsets: map[string]int64{},
+		}
 		if role == "txn" || role == "plain" {
 			m.topic = m.name
 		}

@@ -29,7 +29,12 @@ type moveSites struct{ a, b *e2e.Side }
 func newMoveSites(t *testing.T, sourceVersion string) moveSites {
 	t.Helper()
 	site := func(name, version string) *e2e.Side {
-		return e2e.NewSide(t, &binary, e2e.TwoInstallations, name, testkafka.Start(t, testkafka.Options{Name: name, Version: version, Brokers: 1, Props: steady}))
+		return e2e.NewSide(t, &binary, e2e.TwoInstallations, name, testkafka.Start(t, testkafka.Options{
+			Name:    name,
+			Version: version,
+			Brokers: 1,
+			Props:   steady,
+		}))
 	}
 	s := moveSites{site("a", sourceVersion), site("b", testkafka.DefaultVersion)}
 	s.b.Mirrors("from-a", s.a.Bootstrap(), []string{"move-.*"}, "groups: {interval: 1s}")
@@ -116,7 +121,8 @@ func (m *mover) written(ctx context.Context, t *testing.T, at string, first int)
 	for i, r := range recs {
 		offsets[string(r.Value)] = r.Offset
 		if m.role != "plain" {
-			require.Equal(t, strconv.Itoa(first+i), strings.Fields(string(r.Value))[1], "%s at offset %d, after the aborts %q", m.name, r.Offset, m.aborts)
+			require.Equal(t, strconv.Itoa(first+i), strings.Fields(string(r.Value))[1], "%s at offset %d, after the aborts %q",
+				m.name, r.Offset, m.aborts)
 		}
 	}
 	return offsets
@@ -249,7 +255,12 @@ func TestW2TopicIDsChangeOnlyWhenAsked(t *testing.T) {
 		old.Applied[i] = 1 << 40
 	}
 	register := func(value []byte) {
-		r := &kgo.Record{Topic: ledger.Topic, Partition: ledger.PartitionFor(old.Key(), ledger.Partitions), Key: []byte(old.Key()), Value: value}
+		r := &kgo.Record{
+			Topic:     ledger.Topic,
+			Partition: ledger.PartitionFor(old.Key(), ledger.Partitions),
+			Key:       []byte(old.Key()),
+			Value:     value,
+		}
 		require.NoError(t, moveClient(t, s.b.Cluster.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner())).ProduceSync(ctx, r).FirstErr())
 	}
 	value, err := old.Encode()

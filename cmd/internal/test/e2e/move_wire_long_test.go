@@ -104,9 +104,12 @@ func (s moveSites) producerIDs(ctx context.Context, t *testing.T) {
 		require.EqualValues(t, 2+i, send(here, topic, local, i, fmt.Sprint("l", i)))
 	}
 	overtaking := func(at, topic string, id int64) error { // W17
-		return kerr.ErrorForCode(askBroker[*kmsg.ProduceResponse](ctx, t, at, &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{{
-			Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch(id, 3, "m3")}},
-		}}}, 11).Topics[0].Partitions[0].ErrorCode)
+		return kerr.ErrorForCode(askBroker[*kmsg.ProduceResponse](ctx, t, at, &kmsg.ProduceRequest{
+			Acks:          -1,
+			TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{{
+				Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch(id, 3, "m3")}},
+			}},
+		}, 11).Topics[0].Partitions[0].ErrorCode)
 	}
 	require.NoError(t, overtaking(broker, bare, number+1), "a broker takes any first sequence")
 	require.ErrorIs(t, overtaking(here, topic, number), kerr.NotLeaderForPartition)
@@ -119,9 +122,12 @@ func (s moveSites) producerIDs(ctx context.Context, t *testing.T) {
 	// Both ids of the topic are accepted, and an answer has the one that was asked with.
 	require.Equal(t, shownTopicID(ctx, t, source, topic), shownTopicID(ctx, t, here, topic))
 	for i, id := range [][16]byte{shownTopicID(ctx, t, source, topic), shownTopicID(ctx, t, broker, topic)} {
-		r := askBroker[*kmsg.ProduceResponse](ctx, t, here, &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{{
-			TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: content.Batch(now, "k", "by id")}},
-		}}}, 13)
+		r := askBroker[*kmsg.ProduceResponse](ctx, t, here, &kmsg.ProduceRequest{
+			Acks:          -1,
+			TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{{
+				TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: content.Batch(now, "k", "by id")}},
+			}},
+		}, 13)
 		require.Equal(t, id, r.Topics[0].TopicID)
 		require.EqualValues(t, 6+i, r.Topics[0].Partitions[0].BaseOffset)
 		m := askBroker[*kmsg.MetadataResponse](ctx, t, here, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{TopicID: id}}}, 12)
@@ -175,7 +181,8 @@ func (s moveSites) commits(ctx context.Context, t *testing.T) {
 	endTxn(openOld, false, nil)
 	endTxn(open, true, kerr.UnknownProducerID)
 	next := endTxn(open, false, nil)
-	d := askBroker[*kmsg.DescribeTransactionsResponse](ctx, t, here, &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{"open"}}, 0)
+	d := askBroker[*kmsg.DescribeTransactionsResponse](ctx, t, here,
+		&kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{"open"}}, 0)
 	require.Equal(t, next.ProducerID, d.TransactionStates[0].ProducerID)
 	require.EqualValues(t, 7*60_000, d.TransactionStates[0].TimeoutMillis, "the timeout is the one it had at the source")
 

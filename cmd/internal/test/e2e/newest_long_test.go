@@ -30,7 +30,12 @@ func TestNewestKafka(t *testing.T) {
 	topics := []string{topic, "new-transactions", "new-compacted"}
 	a := testkafka.Start(t, testkafka.Options{Name: "a", Props: steady})
 	b := testkafka.Start(t, testkafka.Options{Name: "b", Props: steady, Version: testkafka.NewestVersion})
-	l := e2e.Prepare(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{"new-.*", "born-.*"}, Mirror: []string{"groups: {interval: 1s}"}})
+	l := e2e.Prepare(t, &binary, e2e.Setup{
+		Source:      a,
+		Destination: b,
+		Include:     []string{"new-.*", "born-.*"},
+		Mirror:      []string{"groups: {interval: 1s}"},
+	})
 	fill := func(c *testkafka.Cluster, prefix string) {
 		for _, name := range []string{"codecs", "transactions", "compacted"} {
 			k, err := content.Get(name)
@@ -60,8 +65,10 @@ func TestNewestKafka(t *testing.T) {
 	// Its own Java client begins with a version of ApiVersions that the proxy doesn't offer.
 	java, err := testkafka.Java(ctx, testkafka.NewestVersion, t.TempDir())
 	require.NoError(t, err)
-	out, err := exec.CommandContext(ctx, "java", append(java, "org.apache.kafka.tools.consumer.ConsoleConsumer", "--bootstrap-server", l.Front(),
-		"--topic", topic, "--group", group, "--command-property", "group.protocol=consumer", "--max-messages", "1", "--timeout-ms", "60000")...).Output()
+	out, err := exec.CommandContext(ctx, "java", append(java, "org.apache.kafka.tools.consumer.ConsoleConsumer",
+		"--bootstrap-server", l.Front(),
+		"--topic", topic, "--group", group, "--command-property", "group.protocol=consumer",
+		"--max-messages", "1", "--timeout-ms", "60000")...).Output()
 	require.NoError(t, err)
 	require.Contains(t, string(out), "written on the newest")
 
@@ -119,13 +126,20 @@ func commitByTopicID(ctx context.Context, t *testing.T, front string, at, former
 	req.TransactionalID, req.Group = "by-id", group
 	req.ProducerID, req.ProducerEpoch, err = cl.ProducerID(ctx)
 	require.NoError(t, err)
-	req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{TopicID: id, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: offset, LeaderEpoch: -1}}}}
+	req.Topics = []kmsg.TxnOffsetCommitRequestTopic{
+		{TopicID: id, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: offset, LeaderEpoch: -1}}},
+	}
 	resp, err := req.RequestWith(ctx, cl.Broker(1))
 	require.NoError(t, err)
 	require.EqualValues(t, 6, resp.Version)
 	require.Equal(t, id, resp.Topics[0].TopicID)
 	require.NoError(t, kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode))
-	ended, err := (&kmsg.EndTxnRequest{TransactionalID: "by-id", ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: true}).RequestWith(ctx, cl.Broker(1))
+	ended, err := (&kmsg.EndTxnRequest{
+		TransactionalID: "by-id",
+		ProducerID:      req.ProducerID,
+		ProducerEpoch:   req.ProducerEpoch,
+		Commit:          true,
+	}).RequestWith(ctx, cl.Broker(1))
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(ended.ErrorCode))
 	await.Poll{Every: 100 * time.Millisecond}.Until(ctx, t, "the offset is committed", func() bool {

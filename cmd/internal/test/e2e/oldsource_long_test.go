@@ -117,14 +117,20 @@ func TestOldSourceUncleanElection(t *testing.T) {
 			require.Contains(t, l.Log(), "ULE_RECOVERY")
 
 			// Clean elections: the other replica leads in turn, and nothing is cut.
-			require.NoError(t, content.WaitLeader(ctx, src.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool { return len(p.ISR) == 2 }))
+			require.NoError(t, content.WaitLeader(ctx, src.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool {
+				return len(p.ISR) == 2
+			}))
 			for i := range int64(2) {
 				was, err := oracle.Lookup(ctx, src.Bootstrap(), uleTopic, 0)
 				require.NoError(t, err)
 				require.NoError(t, src.Stop(int(was.Leader)))
-				require.NoError(t, content.WaitLeader(ctx, src.Addr(3), uleTopic, 0, func(p oracle.Partition) bool { return p.Leader == 3-was.Leader }))
+				require.NoError(t, content.WaitLeader(ctx, src.Addr(3), uleTopic, 0, func(p oracle.Partition) bool {
+					return p.Leader == 3-was.Leader
+				}))
 				require.NoError(t, src.StartBroker(ctx, int(was.Leader)))
-				require.NoError(t, content.WaitLeader(ctx, src.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool { return len(p.ISR) == 2 }))
+				require.NoError(t, content.WaitLeader(ctx, src.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool {
+					return len(p.ISR) == 2
+				}))
 				put(ctx, t, src.Bootstrap(), uleTopic, 8+i, "d")
 			}
 			l.WaitCaughtUp(ctx, uleTopic, 1)
@@ -148,7 +154,11 @@ func TestOldSourceUpgraded(t *testing.T) {
 	uncleanTopic(ctx, t, src)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), incidentTopic, incidentPartitions, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{
-		Older: e2e.OldSource, Source: src, Destination: dst, Include: []string{uleTopic, incidentTopic}, Mirror: []string{"unclean_leader_election: true"},
+		Older:       e2e.OldSource,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{uleTopic, incidentTopic},
+		Mirror:      []string{"unclean_leader_election: true"},
 	})
 	traffic := e2e.StartTraffic(t, src, incidentTopic, incidentPartitions)
 	l.WaitMirroring(ctx, incidentTopic, incidentPartitions)

@@ -55,7 +55,8 @@ func pipelinesOf(l foreign.Client) (all []pipeline) {
 	ways := []string{"hand", "timer"}
 	switch l.Name {
 	case "java":
-		ways = append(ways, "transaction", "cooperative", "cooperative-hand", "static-hand", "kip848-static-hand", "kip848-offsets", "kip848-transaction")
+		ways = append(ways, "transaction", "cooperative", "cooperative-hand",
+			"static-hand", "kip848-static-hand", "kip848-offsets", "kip848-transaction")
 	case "librdkafka":
 		ways = append(ways, "cooperative", "cooperative-hand", "cooperative-static", "static-hand")
 	case "reactor-kafka":
@@ -169,7 +170,14 @@ func (s *pipelines) feed() (end func()) {
 }
 
 func (s *pipelines) startStreams(p pipeline) (end func()) {
-	app := foreign.App{Framework: foreign.KafkaStreams, ID: "app." + p.name(), In: foreign.SteadyInput, Out: p.output(), Dir: s.t.TempDir(), Client: p.streams}
+	app := foreign.App{
+		Framework: foreign.KafkaStreams,
+		ID:        "app." + p.name(),
+		In:        foreign.SteadyInput,
+		Out:       p.output(),
+		Dir:       s.t.TempDir(),
+		Client:    p.streams,
+	}
 	process, err := app.Start(s.ctx, s.address, s.steady.Log(p.name()))
 	require.NoError(s.t, err)
 	return func() { assert.NoError(s.t, process.Kill()) }
@@ -189,7 +197,8 @@ func (s *pipelines) checkProtocols() {
 	require.NoError(s.t, err)
 	for _, p := range s.all {
 		_, listed := modern["app."+p.name()]
-		require.Equal(s.t, strings.HasPrefix(p.way, "kip848-") || strings.HasPrefix(p.way, "streams-"), listed, "whether %s is no classic group", p.name())
+		require.Equal(s.t, strings.HasPrefix(p.way, "kip848-") || strings.HasPrefix(p.way, "streams-"),
+			listed, "whether %s is no classic group", p.name())
 	}
 }
 

@@ -56,7 +56,13 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 		{chain[1].start, chain[0].epoch},     // just at its end: fine
 		{chain[2].start + 1, chain[2].epoch}, // in its own epoch: fine
 	} {
-		read := clients.Read{Topic: "live-epochs", From: fmt.Sprintf("offset:%d", x.offset), Epoch: &x.epoch, Reset: "none", Isolation: oracle.ReadCommitted}
+		read := clients.Read{
+			Topic:     "live-epochs",
+			From:      fmt.Sprintf("offset:%d", x.offset),
+			Epoch:     &x.epoch,
+			Reset:     "none",
+			Isolation: oracle.ReadCommitted,
+		}
 		read.Bootstrap = src.Bootstrap()
 		direct, err := clients.JavaRead(ctx, read)
 		require.NoError(t, err)

@@ -83,7 +83,8 @@ limits: {drain_timeout: 1s}
 }
 
 func (s *renamedSites) client(user string, more ...kgo.Opt) *kgo.Client {
-	cl, err := kgo.NewClient(append(more, kgo.SeedBrokers(s.Bootstrap()), kgo.ClientID(user), kgo.DialTLSConfig(&tls.Config{RootCAs: s.ca.Pool}),
+	cl, err := kgo.NewClient(append(more, kgo.SeedBrokers(s.Bootstrap()),
+		kgo.ClientID(user), kgo.DialTLSConfig(&tls.Config{RootCAs: s.ca.Pool}),
 		kgo.SASL(plain.Auth{User: user, Pass: "of-" + user}.AsMechanism()))...)
 	require.NoError(s.t, err)
 	return cl

@@ -37,7 +37,10 @@ func watchSite(t *testing.T, src, dst *testkafka.Cluster, topics ...string) watc
 		Source: src, Destination: dst, Include: []string{"watched-.*"}, Limits: []string{"drain_timeout: 1s"},
 		Mirror: []string{"groups: {include: [watched], interval: 1s}", "spool_max_bytes: 1MiB"},
 	})
-	s := watchedSite{stopSite{l, t, withTimeout(t, 3*time.Minute), src, dst}, testprometheus.Start(t, strings.TrimPrefix(l.Admin(), "http://"))}
+	s := watchedSite{
+		stopSite{l, t, withTimeout(t, 3*time.Minute), src, dst},
+		testprometheus.Start(t, strings.TrimPrefix(l.Admin(), "http://")),
+	}
 	for _, topic := range topics {
 		s.create(topic, 1, 10, nil)
 	}
@@ -76,7 +79,9 @@ func (s watchedSite) fire(alerts ...string) {
 
 func (s watchedSite) shows(panel string, values ...string) {
 	s.t.Helper()
-	s.alerts("of a dashboard whose "+panel+" shows "+strings.Join(values, ","), func(map[string]string) bool { return slices.Equal(s.prom.Dashboard()[panel], values) })
+	s.alerts("of a dashboard whose "+panel+" shows "+strings.Join(values, ","), func(map[string]string) bool {
+		return slices.Equal(s.prom.Dashboard()[panel], values)
+	})
 }
 
 func (s watchedSite) deleteRecords(c *testkafka.Cluster, topic string, below int64) {
@@ -102,7 +107,8 @@ func TestPrometheus(t *testing.T) {
 	require.Equal(t, 1, code)
 	s.send(groupClient(t, s.dst.Bootstrap()), bypassed, 0, "past the proxy", 1)
 	s.send(source, bypassed, 0, "next", 1)
-	s.fire("Lag: Topic watched-paused of mirror dc1", "FailoverLoss: mirror dc1", "DrillFailed", "DrillOverdue", "DirectWriter: "+bypassed, "NeedsAttention: drill")
+	s.fire("Lag: Topic watched-paused of mirror dc1", "FailoverLoss: mirror dc1",
+		"DrillFailed", "DrillOverdue", "DirectWriter: "+bypassed, "NeedsAttention: drill")
 	s.shows("Latest drill", "0")
 
 	s.deleteRecords(s.src, paused, 12)
@@ -189,7 +195,8 @@ func TestPrometheusInOutages(t *testing.T) {
 	s.FailOver(s.ctx, e2e.Standby)
 	s.fire("GroupsOwed")
 	s.alerts("of a dead source to end with the failover", func(f map[string]string) bool {
-		return f["SourceUnheard"]+f["SourceAway"]+f["LagUnknown"]+f["Lag"]+f["GroupSyncStale"]+f["FailoverLoss"]+f["GroupsBehind"]+f["GroupsHeld"] == ""
+		return f["SourceUnheard"]+f["SourceAway"]+f["LagUnknown"]+f["Lag"]+
+			f["GroupSyncStale"]+f["FailoverLoss"]+f["GroupsBehind"]+f["GroupsHeld"] == ""
 	})
 
 	require.NoError(t, s.dst.Kill(1))

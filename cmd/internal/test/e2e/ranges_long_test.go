@@ -38,7 +38,9 @@ func TestFaultsDuringRanges(t *testing.T) {
 		l.Verify(ctx, uleTopic)
 	}
 	leads := func(broker int32, inSync int) {
-		require.NoError(t, content.WaitLeader(ctx, src.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool { return p.Leader == broker && len(p.ISR) == inSync }))
+		require.NoError(t, content.WaitLeader(ctx, src.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool {
+			return p.Leader == broker && len(p.ISR) == inSync
+		}))
 	}
 	same()
 

@@ -25,7 +25,12 @@ func TestRebootstrap(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
 	src, dst := sharedSource(t), sharedDestination(t)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "plain", 1, map[string]string{"retention.ms": "-1"}))
-	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"plain"}, Limits: []string{"drain_timeout: 5s"}}, 2)
+	f := e2e.PrepareFleet(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"plain"},
+		Limits:      []string{"drain_timeout: 5s"},
+	}, 2)
 	f[0].Launch()
 
 	const n = 20

@@ -102,7 +102,13 @@ func TestKarapace(t *testing.T) {
 	begin := func(t *testing.T, topic string, front bool) (ctx context.Context, l *e2e.Lockstep, active, standby *registry) {
 		ctx, src := withTimeout(t, 5*time.Minute), sharedSource(t)
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"cleanup.policy": "compact"}))
-		l = e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: destination(t, 1), Include: []string{topic}, Front: front})
+		l = e2e.Start(t, &binary, e2e.Setup{
+			Older:       e2e.ShowsTheCopy,
+			Source:      src,
+			Destination: destination(t, 1),
+			Include:     []string{topic},
+			Front:       front,
+		})
 		l.WaitState(ctx, topic, 1, "MIRRORING")
 		at := src.Bootstrap()
 		if front {

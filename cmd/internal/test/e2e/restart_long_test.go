@@ -167,7 +167,10 @@ func TestCleanRestart(t *testing.T) {
 			s.produce(src.Bootstrap(), mirrored)
 			s.consume(l.Bootstrap(), quiet) // always in a long poll
 			names := []string{"new connection", "producer", "consumer", "consumer of a mirror topic"}
-			beats := []*heartbeat{s.knock(l.BrokerAddr(1)), s.produce(l.Bootstrap(), ordinary), s.consume(l.Bootstrap(), ordinary), s.consume(l.Bootstrap(), mirrored)}
+			beats := []*heartbeat{
+				s.knock(l.BrokerAddr(1)), s.produce(l.Bootstrap(), ordinary),
+				s.consume(l.Bootstrap(), ordinary), s.consume(l.Bootstrap(), mirrored),
+			}
 			pauses := make([][]time.Duration, len(beats))
 			for _, h := range beats {
 				h.pause(t)

@@ -99,7 +99,10 @@ func rulesOf(ctx context.Context, t *testing.T, c *testkafka.Cluster) map[rule]b
 	out := map[rule]bool{}
 	for _, res := range resp.Resources {
 		for _, a := range res.ACLs {
-			out[rule{res.ResourceType, res.ResourceName, a.Operation, a.Principal[len("User:"):], a.PermissionType == kmsg.ACLPermissionTypeAllow}] = true
+			out[rule{
+				res.ResourceType, res.ResourceName, a.Operation, a.Principal[len("User:"):],
+				a.PermissionType == kmsg.ACLPermissionTypeAllow,
+			}] = true
 		}
 	}
 	return out
@@ -242,7 +245,12 @@ func TestACLsOnRealBrokers(t *testing.T) {
 	full := rule{topic, "acl", kmsg.ACLOperationAll, "dave", true}
 	addRules(ctx, t, src, all, read, write, reader, full, rule{topic, "unmirrored", kmsg.ACLOperationRead, "bob", true})
 	addRules(ctx, t, dst, all, own)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"acl"}, Mirror: []string{"acls:", "  enabled: true", `  exclude_principals: ["User:ANONYMOUS"]`}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"acl"},
+		Mirror:      []string{"acls:", "  enabled: true", `  exclude_principals: ["User:ANONYMOUS"]`},
+	})
 	l.WaitCaughtUp(ctx, "acl", 1)
 	here := func(want ...rule) {
 		t.Helper()

@@ -34,7 +34,13 @@ func TestRollingRestart(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), "plain", 1, forever))
 	put(ctx, t, src.Bootstrap(), "rolled-stopped", 0, "mirrored")
 	put(ctx, t, dst.Bootstrap(), "plain", 0, "first")
-	f := e2e.StartFleet(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"rolled-.*"}, Limits: []string{"drain_timeout: 10s"}}, 2)
+	f := e2e.StartFleet(t, &binary, e2e.Setup{
+		Ahead:       true,
+		Source:      src,
+		Destination: dst,
+		Include:     []string{"rolled-.*"},
+		Limits:      []string{"drain_timeout: 10s"},
+	}, 2)
 	f[0].WaitCaughtUp(ctx, "rolled-stopped", 1)
 	stop(ctx, t, f[1], "rolled-stopped")
 	traffic := e2e.StartTraffic(t, src, "rolled-mirror", 4)
@@ -44,7 +50,8 @@ func TestRollingRestart(t *testing.T) {
 	var g errgroup.Group
 	for _, topic := range []string{"rolled-stopped", "plain"} {
 		g.Go(func() error {
-			got, err := clients.JavaProduce(ctx, f.Bootstrap(), topic, 0, n, "pace=10", "x.delivery.timeout.ms=120000", "x.request.timeout.ms=30000")
+			got, err := clients.JavaProduce(ctx, f.Bootstrap(), topic, 0, n, "pace=10", "x.delivery.timeout.ms=120000",
+				"x.request.timeout.ms=30000")
 			if err != nil {
 				return err
 			}
@@ -143,7 +150,8 @@ func atLeastOnce(t *testing.T, topic string, got clients.Result, n int) error {
 		}
 		next = r.Offset + 1
 	}
-	t.Logf("%s: %d records read, %d of them again; %d commits failed because of a rebalance", topic, len(got.Recs), len(got.Recs)-n-1, failed)
+	t.Logf("%s: %d records read, %d of them again; %d commits failed because of a rebalance",
+		topic, len(got.Recs), len(got.Recs)-n-1, failed)
 	if next != int64(n+1) || back > failed {
 		return fmt.Errorf("%s: read up to %d, of %d; %d steps back, with %d failed commits", topic, next, n+1, back, failed)
 	}

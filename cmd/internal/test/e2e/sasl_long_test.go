@@ -75,10 +75,11 @@ func saslKafka(t *testing.T, ca *tlstest.CA, dir, name string, props map[string]
 		JVMArgs: []string{testkafka.LogSessions},
 		Props: map[string]string{
 			"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": store,
-			"listener.name.secure.sasl.enabled.mechanisms":                 "PLAIN,SCRAM-SHA-512,OAUTHBEARER",
-			"listener.name.secure.plain.sasl.jaas.config":                  common + `plain.PlainLoginModule required user_app="` + clientPassword + `" user_other="` + clientPassword + `" user_nobody="` + clientPassword + `" user_describer="` + clientPassword + `" user_reader="` + clientPassword + `";`,
-			"listener.name.secure.scram-sha-512.sasl.jaas.config":          common + "scram.ScramLoginModule required;",
-			"listener.name.secure.oauthbearer.sasl.jaas.config":            common + `oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";`,
+			"listener.name.secure.sasl.enabled.mechanisms":        "PLAIN,SCRAM-SHA-512,OAUTHBEARER",
+			"listener.name.secure.plain.sasl.jaas.config":         common + `plain.PlainLoginModule required user_app="` + clientPassword + `" user_other="` + clientPassword + `" user_nobody="` + clientPassword + `" user_describer="` + clientPassword + `" user_reader="` + clientPassword + `";`,
+			"listener.name.secure.scram-sha-512.sasl.jaas.config": common + "scram.ScramLoginModule required;",
+			"listener.name.secure.oauthbearer.sasl.jaas.config": common +
+				`oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";`,
 			"listener.name.secure.plain.connections.max.reauth.ms":         fmt.Sprint(session.Milliseconds()),
 			"listener.name.secure.scram-sha-512.connections.max.reauth.ms": fmt.Sprint(session.Milliseconds()),
 			"listener.name.secure.oauthbearer.connections.max.reauth.ms":   fmt.Sprint(session.Milliseconds()),
@@ -109,7 +110,9 @@ func startSecured(ctx context.Context, t *testing.T, topics ...string) *secured 
 	})
 	s.srcAdm, s.dstAdm = adminOf(t, s.src), adminOf(t, s.dst)
 	for _, x := range []struct{ user, password string }{{"lockstep", lockstepPassword}, {"app", clientPassword}} {
-		made, err := s.dstAdm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: x.user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: x.password}})
+		made, err := s.dstAdm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+			{User: x.user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: x.password},
+		})
 		require.NoError(t, err)
 		require.NoError(t, made.Error())
 	}
@@ -281,7 +284,8 @@ func (s *secured) otherClients(ctx context.Context) {
 	}
 	java := map[string]string{
 		"ssl.truststore.type": "PEM", "ssl.truststore.location": filepath.Join(s.dir, "ca.pem"), "sasl.mechanism": "SCRAM-SHA-512",
-		"sasl.jaas.config": `org.apache.kafka.common.security.scram.ScramLoginModule required username="app" password="` + clientPassword + `";`,
+		"sasl.jaas.config": `org.apache.kafka.common.security.scram.ScramLoginModule required username="app" password="` +
+			clientPassword + `";`,
 	}
 	for _, x := range []struct {
 		name, group string
@@ -291,7 +295,15 @@ func (s *secured) otherClients(ctx context.Context) {
 		for k, v := range common {
 			x.set[k] = v
 		}
-		got, err := x.read(ctx, clients.Read{Bootstrap: s.addr, Topic: "moving", Group: x.group, Subscribe: true, Commit: true, Set: x.set, Max: 10})
+		got, err := x.read(ctx, clients.Read{
+			Bootstrap: s.addr,
+			Topic:     "moving",
+			Group:     x.group,
+			Subscribe: true,
+			Commit:    true,
+			Set:       x.set,
+			Max:       10,
+		})
 		require.NoError(s.t, err, x.name)
 		require.Len(s.t, got.Recs, 10, x.name)
 	}
@@ -301,12 +313,22 @@ func (s *secured) otherClients(ctx context.Context) {
 func (s *secured) noSecrets(ctx context.Context) {
 	s.t.Helper()
 	all := map[string]string{"log": s.l.Log()}
-	for _, path := range []string{"/metrics", "/v1/status", "/v1/partitions", "/v1/mirrors", "/v1/acls?mirror=dc1", "/v1/topics", "/v1/groups", "/v1/instances", "/debug/pprof/", "/readyz"} {
+	for _, path := range []string{
+		"/metrics", "/v1/status", "/v1/partitions", "/v1/mirrors", "/v1/acls?mirror=dc1",
+		"/v1/topics", "/v1/groups", "/v1/instances", "/debug/pprof/", "/readyz",
+	} {
 		_, body, err := s.l.Get(ctx, path)
 		require.NoError(s.t, err)
 		all[path] = body
 	}
-	for _, args := range [][]string{{"describe", "--wide"}, {"describe", "--json"}, {"describe", "--groups", "--wide"}, {"list", "--json"}, {"status"}, {"check", "--wide"}} {
+	for _, args := range [][]string{
+		{"describe", "--wide"},
+		{"describe", "--json"},
+		{"describe", "--groups", "--wide"},
+		{"list", "--json"},
+		{"status"},
+		{"check", "--wide"},
+	} {
 		out, _ := s.l.CLI(ctx, args...)
 		all[strings.Join(args, " ")] = out
 	}
@@ -330,7 +352,9 @@ func TestOwnMechanismsRenew(t *testing.T) {
 	src, srcAddr := saslKafka(t, ca, dir, "source", short)
 	dst, dstAddr := saslKafka(t, ca, dir, "destination", short)
 	for _, adm := range []*kadm.Client{adminOf(t, src), adminOf(t, dst)} {
-		made, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "app", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: clientPassword}})
+		made, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+			{User: "app", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: clientPassword},
+		})
 		require.NoError(t, err)
 		require.NoError(t, made.Error())
 	}
@@ -350,7 +374,10 @@ func TestOwnMechanismsRenew(t *testing.T) {
 		{"PLAIN", "{mechanism: PLAIN, username: app, password_file: DIR/password}"},
 		{"SCRAM-SHA-512", "{mechanism: SCRAM-SHA-512, username: app, password_file: DIR/password}"},
 		{"OAUTHBEARER by file", "{mechanism: OAUTHBEARER, oauth: {token_file: DIR/token}}"},
-		{"OAUTHBEARER by client credentials", "{mechanism: OAUTHBEARER, oauth: {token_url: \"" + idp.URL + "\", client_id: x, client_secret_file: DIR/password}}"},
+		{
+			"OAUTHBEARER by client credentials",
+			"{mechanism: OAUTHBEARER, oauth: {token_url: \"" + idp.URL + "\", client_id: x, client_secret_file: DIR/password}}",
+		},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			topic := fmt.Sprint("topic-", i)
@@ -427,17 +454,23 @@ func TestClientsBySASL(t *testing.T) {
 	}{
 		{
 			"PLAIN",
-			map[string]string{"sasl.jaas.config": jaas + `plain.PlainLoginModule required username="app" password="` + clientPassword + `";`},
+			map[string]string{
+				"sasl.jaas.config": jaas + `plain.PlainLoginModule required username="app" password="` + clientPassword + `";`,
+			},
 			map[string]string{"sasl.username": "app", "sasl.password": clientPassword},
 		},
 		{
 			"SCRAM-SHA-512",
-			map[string]string{"sasl.jaas.config": jaas + `scram.ScramLoginModule required username="app" password="` + clientPassword + `";`},
+			map[string]string{
+				"sasl.jaas.config": jaas + `scram.ScramLoginModule required username="app" password="` + clientPassword + `";`,
+			},
 			map[string]string{"sasl.username": "app", "sasl.password": clientPassword},
 		},
 		{
 			"OAUTHBEARER",
-			map[string]string{"sasl.jaas.config": jaas + `oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="app";`},
+			map[string]string{
+				"sasl.jaas.config": jaas + `oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="app";`,
+			},
 			map[string]string{"enable.sasl.oauthbearer.unsecure.jwt": "true", "sasl.oauthbearer.config": "principal=app"},
 		},
 	} {

@@ -39,12 +39,14 @@ func services() []service {
 			"max.compaction.lag.ms min",
 		},
 		{
-			"to-serverless", everywhere + "compression.type,message.timestamp.difference.max.ms\ncleanup.policy fixed\nmax.message.bytes max 8388608", false,
+			"to-serverless", everywhere +
+				"compression.type,message.timestamp.difference.max.ms\ncleanup.policy fixed\nmax.message.bytes max 8388608", false,
 			map[string]string{"cleanup.policy": "compact"},
 			"min.compaction.lag.ms is not allowed",
 		},
 		{
-			"to-confluent", everywhere + compaction + timestamps + "min.insync.replicas,segment.bytes,segment.ms\nsegment.bytes min 52428800\nmax.message.bytes max 8388608", true,
+			"to-confluent", everywhere + compaction + timestamps +
+				"min.insync.replicas,segment.bytes,segment.ms\nsegment.bytes min 52428800\nmax.message.bytes max 8388608", true,
 			map[string]string{"cleanup.policy": "compact", "max.message.bytes": "4194304"},
 			"max.message.bytes max",
 		},
@@ -68,10 +70,18 @@ func (s service) asDestination(ctx context.Context, t *testing.T) {
 
 	topics, unfit := []string{s.mirror + "-plain"}, s.mirror+"-unfit"
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), unfit, 1, s.refuses))
-	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topics[0], 1, map[string]string{"retention.ms": "-1", "segment.bytes": "2000000", "compression.type": "gzip"}))
+	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topics[0], 1, map[string]string{
+		"retention.ms":     "-1",
+		"segment.bytes":    "2000000",
+		"compression.type": "gzip",
+	}))
 	if s.compacted {
 		topics = append(topics, s.mirror+"-compacted")
-		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topics[1], 1, map[string]string{"cleanup.policy": "compact", "max.message.bytes": "3670016", "min.cleanable.dirty.ratio": "0.2"}))
+		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topics[1], 1, map[string]string{
+			"cleanup.policy":            "compact",
+			"max.message.bytes":         "3670016",
+			"min.cleanable.dirty.ratio": "0.2",
+		}))
 	}
 	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: topics, Limits: []string{"drain_timeout: 1s"}})
 	check := func(code int, text string, include []string, lines ...string) {

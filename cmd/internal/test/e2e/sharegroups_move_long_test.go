@@ -188,7 +188,14 @@ func TestShareConsumersMove(t *testing.T) {
 	a, b := twoSites(ctx, t, jobsTopic)
 	require.NoError(t, content.CreateTopic(ctx, a.Cluster.Bootstrap(), jobsTopic, 2, kept()))
 	b.WaitState(ctx, jobsTopic, 2, "MIRRORING")
-	q := &queue{t: t, ctx: ctx, address: b.Front(), groups: map[string]func() deliveries{}, written: map[job]bool{}, settled: map[string]deliveries{}}
+	q := &queue{
+		t:       t,
+		ctx:     ctx,
+		address: b.Front(),
+		groups:  map[string]func() deliveries{},
+		written: map[job]bool{},
+		settled: map[string]deliveries{},
+	}
 	backlog := q.write(0, "first", "second", "third")
 	for _, group := range []string{"java", "franz"} {
 		setShare(ctx, t, a.Cluster, group, jobsTopic, 0) // partition 1 has no start, and gets no record before the switch
@@ -199,7 +206,8 @@ func TestShareConsumersMove(t *testing.T) {
 
 	// A record that was written past the proxy lies hidden between the mirrored ones.
 	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), jobsTopic, 0)
-	_, err := content.Produce(ctx, b.Cluster.Bootstrap(), jobsTopic, 0, content.BatchOf(0, time.Now().UnixMilli(), 0, "k=hidden", "k=hidden", "k=hidden"))
+	_, err := content.Produce(ctx, b.Cluster.Bootstrap(), jobsTopic, 0,
+		content.BatchOf(0, time.Now().UnixMilli(), 0, "k=hidden", "k=hidden", "k=hidden"))
 	require.NoError(t, err)
 	q.work("source", 0)
 	setShare(ctx, t, a.Cluster, "late", jobsTopic, 1)
@@ -209,7 +217,14 @@ func TestShareConsumersMove(t *testing.T) {
 	q.work("destination", 0)
 
 	// A group that is behind reads the mirrored records at the source's offsets, from where it was set to.
-	late := &queue{t: t, ctx: ctx, address: q.address, groups: map[string]func() deliveries{}, written: q.written, settled: map[string]deliveries{}}
+	late := &queue{
+		t:       t,
+		ctx:     ctx,
+		address: q.address,
+		groups:  map[string]func() deliveries{},
+		written: q.written,
+		settled: map[string]deliveries{},
+	}
 	for _, start := range []int64{1, 5, 2} {
 		if start != 1 {
 			answers, err := kadm.NewClient(groupClient(t, q.address)).AlterShareGroupOffsets(ctx, "late", kadm.Offsets{jobsTopic: {0: {At: start}}})

@@ -38,7 +38,8 @@ func newBusiness(t *testing.T) *business {
 	c := newCountry(t, "primary", "standby", true)
 	b := &business{country: c, primary: c.sites[0], standby: c.sites[1], producers: map[*place]*kgo.Client{}}
 	c.run(fmt.Sprintf("lockstep init --standby --source primary.properties --destination standby.properties --address %s "+
-		"--cert-file front.crt --key-file front.key --hosts primary=%s --hosts standby=%s", c.address(), b.primary.hosts(), b.standby.hosts()))
+		"--cert-file front.crt --key-file front.key --hosts primary=%s --hosts standby=%s",
+		c.address(), b.primary.hosts(), b.standby.hosts()))
 	for _, p := range c.sites {
 		c.distribute(p, "lockstep-haproxy-"+p.name+".cfg")
 		b.boot(p)

@@ -181,7 +181,8 @@ func (c *country) startKafka(p *place) {
 			"listener.name.near.plain.sasl.jaas.config": jaas, "listener.name.far.plain.sasl.jaas.config": jaas,
 		})
 		protocol = "SASL_SSL"
-		login = fmt.Sprintf("sasl.mechanism=PLAIN\nsasl.jaas.config="+module+"username=\"lockstep\" password=%q;\nssl.truststore.location=ca.pem\n", clientPassword)
+		login = fmt.Sprintf("sasl.mechanism=PLAIN\nsasl.jaas.config="+module+
+			"username=\"lockstep\" password=%q;\nssl.truststore.location=ca.pem\n", clientPassword)
 	}
 	p.kafka = testkafka.Start(c.T, testkafka.Options{Name: p.name, Props: props, Listeners: []testkafka.Listener{
 		{Name: "NEAR", Protocol: protocol, Listen: near + nearPort, Advertised: near + nearPort},

@@ -81,7 +81,8 @@ func TestSoak(t *testing.T) {
 	load := s.load()
 	reader := startStrictReader(t, f.Bootstrap())
 	group := groupClient(t, src.Bootstrap(), kgo.ConsumerGroup(soakGroup), kgo.ConsumeTopics("soak-plain", "soak-txn"),
-		kgo.AutoCommitInterval(time.Second), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+		kgo.AutoCommitInterval(time.Second), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	grouped := make(chan struct{})
 	go func() {
 		defer close(grouped)
@@ -332,10 +333,14 @@ func (s *soak) load() *soakLoad {
 	w.run(ctx, "soak-plain", 4, 10*time.Millisecond, nil, func(i int) (int, []byte, []byte) {
 		return 1 + i%7, fmt.Appendf(nil, "k%d", i%100), fmt.Appendf(nil, "plain %d", i)
 	})
-	w.run(ctx, "soak-txn", 3, 50*time.Millisecond, []kgo.Opt{kgo.TransactionalID("soak"), kgo.TransactionTimeout(20 * time.Second)}, func(i int) (int, []byte, []byte) {
+	w.run(ctx, "soak-txn", 3, 50*time.Millisecond, []kgo.Opt{
+		kgo.TransactionalID("soak"), kgo.TransactionTimeout(20 * time.Second),
+	}, func(i int) (int, []byte, []byte) {
 		return 3, nil, fmt.Appendf(nil, "txn %d", i)
 	})
-	w.run(ctx, "soak-large", 2, 2*time.Second, []kgo.Opt{kgo.ProducerBatchMaxBytes(1 << 20), kgo.ProducerBatchCompression(kgo.NoCompression())}, func(i int) (int, []byte, []byte) {
+	w.run(ctx, "soak-large", 2, 2*time.Second, []kgo.Opt{
+		kgo.ProducerBatchMaxBytes(1 << 20), kgo.ProducerBatchCompression(kgo.NoCompression()),
+	}, func(i int) (int, []byte, []byte) {
 		return 1 + i%2, fmt.Appendf(nil, "large %d", i), noise[:len(noise)-i%1000]
 	})
 	w.run(ctx, "soak-compact", 2, 20*time.Millisecond, nil, func(i int) (int, []byte, []byte) {
@@ -349,7 +354,14 @@ func (s *soak) load() *soakLoad {
 }
 
 // run writes n records of a kind to every partition, again and again.
-func (w *soakLoad) run(ctx context.Context, topic string, partitions int32, every time.Duration, opts []kgo.Opt, kind func(i int) (n int, key, value []byte)) {
+func (w *soakLoad) run(
+	ctx context.Context,
+	topic string,
+	partitions int32,
+	every time.Duration,
+	opts []kgo.Opt,
+	kind func(i int) (n int, key, value []byte),
+) {
 	opts = append([]kgo.Opt{
 		kgo.SeedBrokers(w.s.src.Seeds()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(5 * time.Millisecond),
 		kgo.RetryTimeout(time.Minute), kgo.MetadataMinAge(100 * time.Millisecond),
@@ -375,7 +387,14 @@ func (w *soakLoad) run(ctx context.Context, topic string, partitions int32, ever
 	})
 }
 
-func (w *soakLoad) round(cl *kgo.Client, topic string, partitions int32, transactional bool, i int, kind func(i int) (n int, key, value []byte)) error {
+func (w *soakLoad) round(
+	cl *kgo.Client,
+	topic string,
+	partitions int32,
+	transactional bool,
+	i int,
+	kind func(i int) (n int, key, value []byte),
+) error {
 	// It finishes what it began.
 	ctx, cancel := context.WithTimeout(w.s.ctx, 90*time.Second)
 	defer cancel()
@@ -449,7 +468,8 @@ func startStrictReader(t *testing.T, bootstrap string) *strictReader {
 			}
 		}
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumePartitions(from), kgo.MetadataMinAge(100*time.Millisecond),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
+		kgo.ConsumePartitions(from), kgo.MetadataMinAge(100*time.Millisecond),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchMaxWait(500*time.Millisecond))
 	require.NoError(t, err)
 	r.cl = cl
@@ -475,7 +495,8 @@ func (r *strictReader) run() {
 				if seen := r.seen[e.Topic][e.Partition]; len(seen) > 0 {
 					at = seen[len(seen)-1].offset
 				}
-				r.faults = append(r.faults, fmt.Sprintf("%s: %s-%d behind offset %d: %v", time.Now().UTC().Format(time.RFC3339Nano), e.Topic, e.Partition, at, e.Err))
+				r.faults = append(r.faults,
+					fmt.Sprintf("%s: %s-%d behind offset %d: %v", time.Now().UTC().Format(time.RFC3339Nano), e.Topic, e.Partition, at, e.Err))
 			}
 		}
 		fs.EachRecord(func(k *kgo.Record) {

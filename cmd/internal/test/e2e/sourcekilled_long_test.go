@@ -67,8 +67,10 @@ func TestSourceKilledAtRandom(t *testing.T) {
 	}
 	require.NotEmpty(t, sum.toWrite)
 	slices.Sort(sum.toWrite)
-	t.Logf("RESULT %d failovers; from the command to the first local write in every partition: median %v, worst %v", len(sum.toWrite), sum.toWrite[len(sum.toWrite)/2], slices.Max(sum.toWrite))
-	t.Logf("RESULT %d records acknowledged, %d missing, the oldest from %v before the kill; groups at most %v back", sum.acked, sum.lost, sum.oldestLost, sum.groupsBack)
+	t.Logf("RESULT %d failovers; from the command to the first local write in every partition: median %v, worst %v",
+		len(sum.toWrite), sum.toWrite[len(sum.toWrite)/2], slices.Max(sum.toWrite))
+	t.Logf("RESULT %d records acknowledged, %d missing, the oldest from %v before the kill; groups at most %v back",
+		sum.acked, sum.lost, sum.oldestLost, sum.groupsBack)
 	t.Logf("RESULT %d transactions here, %d of them in only some of their partitions", sum.txns, sum.split)
 }
 
@@ -215,7 +217,8 @@ func (r *killedRound) judgeRecords() {
 		r.sum.oldestLost = max(r.sum.oldestLost, r.killed.Sub(a.At).Round(time.Millisecond))
 		require.LessOrEqual(t, r.killed.Sub(a.At), recordsWithin, "%+v is missing", a)
 		rep := r.stop.Partitions[a.Partition].Report
-		require.True(t, a.Offset < rep.SourceEnd || a.At.After(rep.Heard.Add(-answerInFlight)), "%+v is missing, and the report rules that out: %+v", a, rep)
+		require.True(t, a.Offset < rep.SourceEnd || a.At.After(rep.Heard.Add(-answerInFlight)),
+			"%+v is missing, and the report rules that out: %+v", a, rep)
 	}
 }
 
@@ -287,7 +290,9 @@ func (r *killedRound) judgeGroups() {
 			continue
 		}
 		back = max(back, r.killed.Sub(a.At).Round(time.Millisecond))
-		named := slices.ContainsFunc(rep.Offsets, func(o control.GroupOffset) bool { return o.Group == a.Client && o.Partition == a.Partition })
+		named := slices.ContainsFunc(rep.Offsets, func(o control.GroupOffset) bool {
+			return o.Group == a.Client && o.Partition == a.Partition
+		})
 		assert.True(t, named || a.At.After(rep.Heard.Add(-answerInFlight)), "%+v is missing, and the report rules that out", a)
 	}
 	t.Logf("groups are at most %v back", back)

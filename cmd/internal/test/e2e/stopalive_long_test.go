@@ -100,7 +100,12 @@ func TestStopWithTroubledSource(t *testing.T) {
 // and must never be appended here again.
 func TestLateEndsWithFailback(t *testing.T) {
 	const topic = "s-back"
-	s := stopSite{t: t, ctx: withTimeout(t, 4*time.Minute), src: testkafka.Start(t, testkafka.Options{Name: "source"}), dst: destination(t, 1)}
+	s := stopSite{
+		t:   t,
+		ctx: withTimeout(t, 4*time.Minute),
+		src: testkafka.Start(t, testkafka.Options{Name: "source"}),
+		dst: destination(t, 1),
+	}
 	s.create(topic, 1, 3, nil)
 	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Source: s.src, Destination: s.dst, Include: []string{topic}})
 	s.mirrored(topic, 1, 3)

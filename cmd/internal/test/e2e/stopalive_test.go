@@ -25,7 +25,12 @@ const nothingMissing = "^(Nothing|No record) is missing: the source was asked at
 // TestStopTellsTheTruth: a stop takes along all that a living source has, and
 // says what it could not take.
 func TestStopTellsTheTruth(t *testing.T) {
-	s := stopSite{t: t, ctx: withTimeout(t, 6*time.Minute), src: testkafka.Start(t, testkafka.Options{Name: "source"}), dst: destination(t, 1)}
+	s := stopSite{
+		t:   t,
+		ctx: withTimeout(t, 6*time.Minute),
+		src: testkafka.Start(t, testkafka.Options{Name: "source"}),
+		dst: destination(t, 1),
+	}
 	for _, topic := range []string{"s-away", "s-paused", "s-new-grown", "s-txn", "s-writer", "s-now", "s-dead"} {
 		s.create(topic, 1, 100, nil)
 	}
@@ -178,7 +183,8 @@ func stopNow(t *testing.T, s stopSite) {
 	s.waitGauge("lag_records", topic, 2)
 	_, last := s.failsOver("stop", "--topic", topic, "--now")
 	require.Regexp(t, `^Not here: at least 2 offsets of the source\. This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
-	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard, began, written, "the time is before the records that are not here")
+	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard,
+		began, written, "the time is before the records that are not here")
 	require.Len(t, s.dump(s.Bootstrap(), topic, 0), 102)
 	all, _ := s.says("late", "export", "--topic", topic)
 	var got []string

@@ -51,12 +51,19 @@ func TestKilledWhileStopping(t *testing.T) {
 		for kind, conf := range stopKinds {
 			require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), name(n, kind), 1, conf))
 			for i := range int64(records) {
-				_, err := content.Produce(ctx, src.Bootstrap(), name(n, kind), 0, content.Batch(1_700_000_000_000+i, fmt.Sprint("k", i), "v"))
+				_, err := content.Produce(ctx, src.Bootstrap(), name(n, kind), 0,
+					content.Batch(1_700_000_000_000+i, fmt.Sprint("k", i), "v"))
 				require.NoError(t, err)
 			}
 		}
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, DestinationBootstrap: addr, Include: []string{"stopped-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Ahead:                true,
+		Source:               src,
+		Destination:          dst,
+		DestinationBootstrap: addr,
+		Include:              []string{"stopped-.*"},
+	})
 	for n := range most {
 		for kind := range stopKinds {
 			l.WaitCaughtUp(ctx, name(n, kind), 1)
@@ -124,7 +131,12 @@ func TestStopWithoutSourceAndBroker(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 3"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{topic},
+		Mirror:      []string{"replication_factor: 3"},
+	})
 	l.WaitCaughtUp(ctx, topic, 3)
 	// Partition 0 goes on on the source while it is paused: neither its records nor its new end are known here.
 	l.Verb(ctx, nil, "pause", "--topic", topic)

@@ -63,7 +63,8 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 		s.goOn(ctx, allApps())
 		still := s.standstills()
 		load, _ := os.ReadFile("/proc/loadavg") // only Linux has it
-		t.Logf("switch %d: load %.5s, steps %v, shut for %d ms, standstills %v; the check said: %s", i+1, load, report.Steps, report.PauseMillis, still, report.Check.Verdict)
+		t.Logf("switch %d: load %.5s, steps %v, shut for %d ms, standstills %v; the check said: %s",
+			i+1, load, report.Steps, report.PauseMillis, still, report.Check.Verdict)
 		for name, d := range still {
 			assert.LessOrEqual(t, d, longestStandstill, "%s in switch %d", name, i+1)
 		}
@@ -118,7 +119,8 @@ func TestTheConsumerProtocolMovesWithLoginsAndTheLeastRights(t *testing.T) {
 	var looping sync.WaitGroup
 	defer looping.Wait()
 	for _, id := range []string{"app.a", "app.b"} {
-		loop, err := kgo.NewGroupTransactSession(s.options(kgo.TransactionalID(id), kgo.ConsumerGroup("app.loop"), kgo.ConsumeTopics(appsInput), kgo.ServerSideBalancer(),
+		loop, err := kgo.NewGroupTransactSession(s.options(kgo.TransactionalID(id),
+			kgo.ConsumerGroup("app.loop"), kgo.ConsumeTopics(appsInput), kgo.ServerSideBalancer(),
 			kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { noticed.Add(1) }))...)
 		require.NoError(t, err)
 		defer loop.Close()

@@ -98,7 +98,14 @@ type appOutput struct {
 
 func newAppsSite(ctx context.Context, t *testing.T, built *e2e.Binary) *appsSite {
 	testkafka.Require(t, "python3", "node", "npm")
-	s := &appsSite{t: t, dir: t.TempDir(), ca: tlstest.NewCA(t), apps: map[string]foreign.App{}, running: map[string]*testkafka.Process{}, output: map[string]appOutput{}}
+	s := &appsSite{
+		t:       t,
+		dir:     t.TempDir(),
+		ca:      tlstest.NewCA(t),
+		apps:    map[string]foreign.App{},
+		running: map[string]*testkafka.Process{},
+		output:  map[string]appOutput{},
+	}
 	tlstest.Write(t, filepath.Join(s.dir, "ca.pem"), s.ca.PEM)
 	tlstest.Write(t, filepath.Join(s.dir, "password"), []byte(lockstepPassword))
 	s.ca.Files(t, s.dir, "server", "lockstep", "127.0.0.1")
@@ -134,7 +141,9 @@ func (s *appsSite) cluster(ctx context.Context, name string) (*testkafka.Cluster
 	})
 	adm := adminOf(s.t, c)
 	for user, password := range map[string]string{"lockstep": lockstepPassword, "app": clientPassword} {
-		made, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: password}})
+		made, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+			{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: password},
+		})
 		require.NoError(s.t, err)
 		require.NoError(s.t, made.Error())
 	}
@@ -192,10 +201,17 @@ func (s *appsSite) start(ctx context.Context, workers map[string]string) {
 	run(clients.PythonProgram(ctx, pythonApps))
 	run(foreign.NodeProgram(ctx, nodeApps))
 	for _, name := range appFrameworks() {
-		app := foreign.App{Framework: foreign.Framework(name), ID: "app." + name, In: appsInput, Out: "app." + name, Dir: t.TempDir(), Client: map[string]string{
-			"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512", "ssl.truststore.type": "PEM", "ssl.truststore.location": filepath.Join(s.dir, "ca.pem"),
-			"sasl.jaas.config": `org.apache.kafka.common.security.scram.ScramLoginModule required username="app" password="` + clientPassword + `";`,
-		}}
+		app := foreign.App{
+			Framework: foreign.Framework(name), ID: "app." + name,
+			In: appsInput, Out: "app." + name, Dir: t.TempDir(), Client: map[string]string{
+				"security.protocol":       "SASL_SSL",
+				"sasl.mechanism":          "SCRAM-SHA-512",
+				"ssl.truststore.type":     "PEM",
+				"ssl.truststore.location": filepath.Join(s.dir, "ca.pem"),
+				"sasl.jaas.config": `org.apache.kafka.common.security.scram.ScramLoginModule required username="app" password="` +
+					clientPassword + `";`,
+			},
+		}
 		if app.Framework == foreign.Connect {
 			app.Client["task.shutdown.graceful.timeout.ms"] = "5000" // the default, which the driver raises for its own end
 			maps.Copy(app.Client, workers)
@@ -254,7 +270,8 @@ func (s *appsSite) reader(names ...string) *kgo.Client {
 	for _, name := range names {
 		topics = append(topics, "app."+name)
 	}
-	cl, err := s.client(kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	cl, err := s.client(kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.FetchMinBytes(1<<20), kgo.FetchMaxWait(250*time.Millisecond), kgo.MetadataMinAge(250*time.Millisecond),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 250 * time.Millisecond }))
 	require.NoError(s.t, err)
@@ -327,7 +344,8 @@ func (s *appsSite) franz(ctx context.Context, say func(...any)) {
 		}
 		if err == nil && has != string(order) {
 			has = string(order)
-			cl, err = s.client(kgo.TransactionalID("app.franz-go-"+has), kgo.DefaultProduceTopic("app.franz-go"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			cl, err = s.client(kgo.TransactionalID("app.franz-go-"+has),
+				kgo.DefaultProduceTopic("app.franz-go"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			if err == nil {
 				context.AfterFunc(ctx, cl.Close)
 			}
@@ -444,7 +462,8 @@ func (s *appsSite) tallies(ctx context.Context) (map[string]foreign.Tally, map[s
 			}
 			return nil
 		}))
-		s.t.Logf("%s: of %d inputs, %d are missing and %d repeated", name, len(inputs), len(tallies[name].Missing), len(tallies[name].Repeated))
+		s.t.Logf("%s: of %d inputs, %d are missing and %d repeated",
+			name, len(inputs), len(tallies[name].Missing), len(tallies[name].Repeated))
 	}
 	return tallies, outputs
 }

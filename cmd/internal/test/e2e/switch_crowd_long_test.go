@@ -151,7 +151,9 @@ func TestCrowdSourceLost(t *testing.T) {
 	v := s.verdict(ctx)
 	delete(v.Faults, crowd.Rewound) // the source may have died with commits that were not synced yet
 	// sarama gives a request up after three retries, 100 ms apart, so its application notices every outage.
-	v.Faults[crowd.APIError] = slices.DeleteFunc(v.Faults[crowd.APIError], func(e string) bool { return strings.HasPrefix(e, string(crowd.Sarama)) })
+	v.Faults[crowd.APIError] = slices.DeleteFunc(v.Faults[crowd.APIError], func(e string) bool {
+		return strings.HasPrefix(e, string(crowd.Sarama))
+	})
 	require.NoError(t, v.Err())
 }
 

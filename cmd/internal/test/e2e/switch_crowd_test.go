@@ -29,7 +29,13 @@ type crowdSite struct {
 }
 
 // newCrowdSite starts the clusters and creates the topics.
-func newCrowdSite(ctx context.Context, t *testing.T, clients []crowd.Client, src, dst testkafka.Options, changes ...func(*crowd.Options)) *crowdSite {
+func newCrowdSite(
+	ctx context.Context,
+	t *testing.T,
+	clients []crowd.Client,
+	src, dst testkafka.Options,
+	changes ...func(*crowd.Options),
+) *crowdSite {
 	t.Helper()
 	testkafka.Require(t, "python3")
 	cluster := func(name string, o testkafka.Options) *testkafka.Cluster {
@@ -43,7 +49,13 @@ func newCrowdSite(ctx context.Context, t *testing.T, clients []crowd.Client, src
 		require.NoError(t, os.MkdirAll(dir, 0o755))
 	}
 	o := crowd.Options{
-		Clients: clients, Dir: dir, Prefix: "crowd", Partitions: crowdPartitions, Tick: 400 * time.Millisecond, Burst: 2, Patience: 2 * time.Minute,
+		Clients:    clients,
+		Dir:        dir,
+		Prefix:     "crowd",
+		Partitions: crowdPartitions,
+		Tick:       400 * time.Millisecond,
+		Burst:      2,
+		Patience:   2 * time.Minute,
 	}
 	for _, change := range changes {
 		change(&o)

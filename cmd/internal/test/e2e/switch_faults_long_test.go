@@ -41,7 +41,8 @@ type counting struct {
 
 func startCounting(ctx context.Context, t *testing.T, topic string, seeds ...string) *counting {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(250*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(250*time.Millisecond))
 	require.NoError(t, err)
 	c := &counting{topic: topic}
 	var over atomic.Bool
@@ -65,7 +66,9 @@ func startCounting(ctx context.Context, t *testing.T, topic string, seeds ...str
 func (c *counting) goesOn(t *testing.T) {
 	t.Helper()
 	want := c.acked.Load() + 5
-	require.Eventually(t, func() bool { return c.acked.Load() >= want || c.err.Load() != nil }, 2*time.Minute, 20*time.Millisecond, "the producer is stuck")
+	require.Eventually(t, func() bool {
+		return c.acked.Load() >= want || c.err.Load() != nil
+	}, 2*time.Minute, 20*time.Millisecond, "the producer is stuck")
 	if err := c.err.Load(); err != nil {
 		t.Fatalf("the producer failed: %v", *err)
 	}
@@ -177,7 +180,8 @@ func TestW12W13SwitchWithFaults(t *testing.T) {
 	await := func(done func() bool) {
 		require.Eventually(t, func() bool {
 			last = switchover.Report{}
-			return api.Get(ctx, switchover.PathSwitch, url.Values{"mirror": {"dc1"}, "to": {to}}, &last) == nil && (last.Outcome != switchover.Running || done())
+			return api.Get(ctx, switchover.PathSwitch, url.Values{"mirror": {"dc1"}, "to": {to}},
+				&last) == nil && (last.Outcome != switchover.Running || done())
 		}, time.Minute, time.Millisecond)
 	}
 	ended := func() {

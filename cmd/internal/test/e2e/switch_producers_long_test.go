@@ -41,11 +41,12 @@ func TestW5W16ProducersGoOnAndZombiesDont(t *testing.T) {
 	client := func(opts ...kgo.Opt) *kgo.Client {
 		var dials atomic.Int32
 		first := []uint16{netip.MustParseAddrPort(one.Front()).Port(), netip.MustParseAddrPort(two.Front()).Port()}
-		return moveClient(t, one.Front(), append(opts, kgo.MetadataMinAge(100*time.Millisecond), kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
-			to := netip.MustParseAddrPort(addr)
-			n := min(to.Port()-first[0], to.Port()-first[1]) // the other difference is large, or wraps around
-			return new(net.Dialer).DialContext(ctx, network, netip.AddrPortFrom(to.Addr(), first[dials.Add(1)%2]+n).String())
-		}))...)
+		return moveClient(t, one.Front(), append(opts, kgo.MetadataMinAge(100*time.Millisecond),
+			kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+				to := netip.MustParseAddrPort(addr)
+				n := min(to.Port()-first[0], to.Port()-first[1]) // the other difference is large, or wraps around
+				return new(net.Dialer).DialContext(ctx, network, netip.AddrPortFrom(to.Addr(), first[dials.Add(1)%2]+n).String())
+			}))...)
 	}
 	send := func(cl *kgo.Client, partition int32, value string) error {
 		return cl.ProduceSync(ctx, &kgo.Record{Topic: topic, Partition: partition, Value: []byte(value)}).FirstErr()
@@ -99,7 +100,8 @@ func TestW5W16ProducersGoOnAndZombiesDont(t *testing.T) {
 		g := &group{start: func(id string) *kgo.Client {
 			v := kversion.Stable()
 			v.SetMaxKeyVersion(kmsg.Produce.Int16(), version)
-			cl := client(kgo.MaxVersions(v), kgo.TransactionalID(fmt.Sprint(id, "-", version)), kgo.TransactionTimeout(5*time.Minute), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			cl := client(kgo.MaxVersions(v), kgo.TransactionalID(fmt.Sprint(id, "-", version)),
+				kgo.TransactionTimeout(5*time.Minute), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			goesOn(cl, 0)
 			return cl
 		}}

@@ -60,7 +60,11 @@ func TestATieredSource(t *testing.T) {
 	const topic = "tiered"
 	ctx := withTimeout(t, 2*time.Minute)
 	src := tieredCluster(ctx, t, "source", nil)
-	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"remote.storage.enable": "true", "local.retention.ms": "1", "retention.ms": "-1"}))
+	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{
+		"remote.storage.enable": "true",
+		"local.retention.ms":    "1",
+		"retention.ms":          "-1",
+	}))
 	for range 20 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "k="+strings.Repeat("v", 100_000))
 	}
@@ -81,7 +85,8 @@ func TestATieredSource(t *testing.T) {
 		checked, switching, status := copyInto(t, destination(t, 1))
 		require.Contains(t, checked, "needs about 2 MB, of which cluster primary keeps about 2 MB in remote storage")
 		for _, said := range []string{checked, switching} {
-			require.Contains(t, said, "disks get all that cluster primary keeps in tiered storage for 1 topic (tiered), because it refuses remote.storage.enable")
+			require.Contains(t, said,
+				"disks get all that cluster primary keeps in tiered storage for 1 topic (tiered), because it refuses remote.storage.enable")
 		}
 		require.Contains(t, status, "lands on the brokers' disks")
 	})

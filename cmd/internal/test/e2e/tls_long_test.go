@@ -106,7 +106,9 @@ clusters:
 			return nil, fmt.Errorf("a client was told to go to %s", addr)
 		}
 		dials.Add(1)
-		c, err := (&tls.Dialer{Config: &tls.Config{RootCAs: ca.Pool, ServerName: host, Certificates: []tls.Certificate{me}}}).DialContext(ctx, "tcp", address)
+		c, err := (&tls.Dialer{
+			Config: &tls.Config{RootCAs: ca.Pool, ServerName: host, Certificates: []tls.Certificate{me}},
+		}).DialContext(ctx, "tcp", address)
 		if err == nil {
 			server.Store(c.(*tls.Conn).ConnectionState().PeerCertificates[0])
 		}
@@ -201,7 +203,8 @@ ssl.truststore.location=DIR/java-ca.pem
 	args, err := testkafka.Java(ctx, testkafka.DefaultVersion, t.TempDir())
 	require.NoError(t, err)
 	args = append(args, "-Djdk.net.hosts.file="+hosts, "org.apache.kafka.tools.consumer.ConsoleConsumer", "--bootstrap-server", bootstrap,
-		"--topic", "t", "--group", "java", "--from-beginning", "--max-messages", fmt.Sprint(n), "--timeout-ms", "60000", "--command-config", props)
+		"--topic", "t", "--group", "java", "--from-beginning",
+		"--max-messages", fmt.Sprint(n), "--timeout-ms", "60000", "--command-config", props)
 	cmd := exec.CommandContext(ctx, "java", args...)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()

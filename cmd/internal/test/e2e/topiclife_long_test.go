@@ -50,8 +50,13 @@ func runLives(t *testing.T, instance string, limit time.Duration, lives []life) 
 	for _, x := range lives {
 		t.Run(x.name, func(t *testing.T) {
 			x.run(&lifeCase{
-				t: t, ctx: withTimeout(t, limit), mirror: x.name, src: src.Bootstrap(), dst: dst.Bootstrap(),
-				a: e2e.NewSide(t, &binary, e2e.WithoutFront, instance+"-a", src), b: e2e.NewSide(t, &binary, e2e.WithoutFront, instance+"-b", dst),
+				t:      t,
+				ctx:    withTimeout(t, limit),
+				mirror: x.name,
+				src:    src.Bootstrap(),
+				dst:    dst.Bootstrap(),
+				a:      e2e.NewSide(t, &binary, e2e.WithoutFront, instance+"-a", src),
+				b:      e2e.NewSide(t, &binary, e2e.WithoutFront, instance+"-b", dst),
 			})
 		})
 	}

@@ -170,7 +170,8 @@ func (c *ruleCase) inherited(ctx context.Context) {
 	}
 
 	c.Verb(ctx, nil, "stop", "--topic", topic)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Bootstrap()), kgo.ConsumerGroup("readers"), kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Bootstrap()), kgo.ConsumerGroup("readers"),
+		kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 	require.NoError(t, err)
 	defer cl.Close()
 	got := cl.PollRecords(ctx, 1)

@@ -89,7 +89,12 @@ func (w *Traffic) send(cl *kgo.Client, round, n int, kind string) error {
 	var rs []*kgo.Record
 	for p := range w.partitions {
 		for i := range n {
-			rs = append(rs, &kgo.Record{Topic: w.topic, Partition: p, Key: []byte(kind), Value: fmt.Appendf(nil, "%s %d.%d", kind, round, i)})
+			rs = append(rs, &kgo.Record{
+				Topic:     w.topic,
+				Partition: p,
+				Key:       []byte(kind),
+				Value:     fmt.Appendf(nil, "%s %d.%d", kind, round, i),
+			})
 		}
 	}
 	if err := cl.ProduceSync(ctx, rs...).FirstErr(); err != nil {

@@ -70,7 +70,8 @@ func (d *twoParts) line(command string) string {
 	case "switch":
 		command += " --max-pause 60s" // for a loaded machine
 	}
-	return "lockstep " + strings.NewReplacer("kafka.example:9092", d.front, "primary.example:9192", d.primary.host+":19192").Replace(command)
+	return "lockstep " +
+		strings.NewReplacer("kafka.example:9092", d.front, "primary.example:9192", d.primary.host+":19192").Replace(command)
 }
 
 func (d *twoParts) once(site *firstHour, command, pattern string) string {
@@ -176,7 +177,8 @@ func (d *twoParts) convert() {
 	d.once(d.standby, "check --config next.yaml", "^Ready to serve")
 	// On one machine, the two instances need different addresses.
 	d.primary.save("lockstep.yaml", strings.NewReplacer(
-		"address: \""+d.standby.host, "address: \""+d.primary.host, "    broker_ports:", "    advertised_host: "+d.standby.host+"\n    broker_ports:",
+		"address: \""+d.standby.host, "address: \""+d.primary.host,
+		"    broker_ports:", "    advertised_host: "+d.standby.host+"\n    broker_ports:",
 	).Replace(d.standby.read("next.yaml")))
 
 	require.NoError(d.t, d.first.Stop(time.Minute))

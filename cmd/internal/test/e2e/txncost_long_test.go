@@ -35,7 +35,11 @@ func TestTransactionsCost(t *testing.T) {
 	var both []*e2e.Lockstep
 	for _, b := range []*e2e.Binary{e2e.BinaryAt(t, e2e.Release01), &binary} {
 		both = append(both, e2e.Start(t, b, e2e.Setup{
-			Older: e2e.EarlierRelease, Source: src, Destination: destination(t, 1), Include: []string{"cost-.*"}, Mirror: []string{"groups:", "  enabled: false"},
+			Older:       e2e.EarlierRelease,
+			Source:      src,
+			Destination: destination(t, 1),
+			Include:     []string{"cost-.*"},
+			Mirror:      []string{"groups:", "  enabled: false"},
 		}))
 	}
 	used := func(topic string) (cpu, bytes [2]float64) {

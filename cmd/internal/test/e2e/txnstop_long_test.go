@@ -305,7 +305,12 @@ func TestStopBehindAnOpenTransaction(t *testing.T) {
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: 2, Props: steady})
 	const topic, bulk = "txn-open", 1 << 20
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{topic},
+		Mirror:      []string{"replication_factor: 2"},
+	})
 	open := manual(t, src.Bootstrap(), kgo.TransactionalID("open"), kgo.TransactionTimeout(15*time.Minute))
 	require.NoError(t, open.BeginTransaction())
 	require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: topic}).FirstErr())

@@ -31,7 +31,11 @@ const uleTopic = "ule"
 func uleSource(ctx context.Context, t *testing.T) *testkafka.Cluster {
 	t.Helper()
 	// The tests decide who leads, so no leader may return to its preferred replica.
-	c := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 3, Props: map[string]string{"auto.leader.rebalance.enable": "false"}})
+	c := testkafka.Start(t, testkafka.Options{
+		Name:    "source",
+		Brokers: 3,
+		Props:   map[string]string{"auto.leader.rebalance.enable": "false"},
+	})
 	uncleanTopic(ctx, t, c)
 	return c
 }
@@ -65,7 +69,9 @@ func uncleanTopic(ctx context.Context, t *testing.T, c *testkafka.Cluster) {
 		require.NoError(t, err)
 		return true
 	})
-	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool { return p.Leader == 1 && len(p.ISR) == 2 }))
+	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool {
+		return p.Leader == 1 && len(p.ISR) == 2
+	}))
 }
 
 func putAll(ctx context.Context, t *testing.T, c *testkafka.Cluster, from int64, kind string, n int64) {
@@ -81,7 +87,9 @@ func beforeLoss(ctx context.Context, t *testing.T, c *testkafka.Cluster) {
 	t.Helper()
 	require.NoError(t, c.Kill(2))
 	put(ctx, t, c.Bootstrap(), uleTopic, 5, "b5")
-	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool { return p.Leader == 1 && len(p.ISR) == 1 }))
+	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool {
+		return p.Leader == 1 && len(p.ISR) == 1
+	}))
 	putAll(ctx, t, c, 6, "b", 4)
 }
 
@@ -98,7 +106,9 @@ func unclean(ctx context.Context, t *testing.T, c *testkafka.Cluster, leader, ne
 	require.NoError(t, c.Kill(leader))
 	backoff.Sleep(ctx, 3500*time.Millisecond) // the leader's session ends: then two leader epochs more, always
 	require.NoError(t, c.StartBroker(ctx, next))
-	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool { return p.Leader == int32(next) }))
+	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool {
+		return p.Leader == int32(next)
+	}))
 }
 
 // TestUncleanElection: with support on the destination cuts to the common prefix, passes through ULE_RECOVERY and
@@ -107,7 +117,12 @@ func TestUncleanElection(t *testing.T) {
 	ctx := withTimeout(t, 8*time.Minute)
 	src, dst := uleSource(ctx, t), destination(t, 1)
 	putAll(ctx, t, src, 0, "a", 5)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{uleTopic}, Mirror: []string{"unclean_leader_election: true"}})
+	l := e2e.Start(t, &binary, e2e.Setup{
+		Source:      src,
+		Destination: dst,
+		Include:     []string{uleTopic},
+		Mirror:      []string{"unclean_leader_election: true"},
+	})
 	beforeLoss(ctx, t, src)
 	l.WaitCaughtUp(ctx, uleTopic, 1)
 	old := l.CompareRaw(ctx, uleTopic, 0)
@@ -133,7 +148,14 @@ func TestUncleanElection(t *testing.T) {
 				}
 				return string(rec.Value) == "c7" // the last one of all
 			}
-			res, err := r.Read(ctx, clients.Read{Bootstrap: l.Copy(), Topic: uleTopic, Follow: true, Reset: "earliest", Timeout: 4 * time.Minute, Each: each})
+			res, err := r.Read(ctx, clients.Read{
+				Bootstrap: l.Copy(),
+				Topic:     uleTopic,
+				Follow:    true,
+				Reset:     "earliest",
+				Timeout:   4 * time.Minute,
+				Each:      each,
+			})
 			got <- followed{r.Name, res, err}
 		})
 	}
@@ -155,7 +177,15 @@ func TestUncleanElection(t *testing.T) {
 	// Positions beyond the cut, validated with their epochs: everybody is told.
 	epoch := old[9].LeaderEpoch
 	for _, r := range clients.Readers() {
-		res, err := r.Read(ctx, clients.Read{Bootstrap: l.Copy(), Topic: uleTopic, From: "offset:10", Epoch: &epoch, Reset: "none", Timeout: time.Minute, Expect: 3})
+		res, err := r.Read(ctx, clients.Read{
+			Bootstrap: l.Copy(),
+			Topic:     uleTopic,
+			From:      "offset:10",
+			Epoch:     &epoch,
+			Reset:     "none",
+			Timeout:   time.Minute,
+			Expect:    3,
+		})
 		require.NoError(t, err, r.Name)
 		_, told := res.Find("truncation", 0)
 		_, outOfRange := res.Find("out-of-range", 0)

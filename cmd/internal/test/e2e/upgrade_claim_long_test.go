@@ -82,7 +82,13 @@ mirrors: [{name: dc1, topics: {include: [%s]}, metadata_refresh: 1s}]
 	old.Stop()
 
 	// A release can't read the claim, so its front shows neither cluster.
-	release := e2e.Prepare(t, e2e.BinaryAt(t, e2e.Release03), e2e.Setup{Older: e2e.EarlierRelease, Source: primary, Destination: standby, Include: []string{topic}, Front: true})
+	release := e2e.Prepare(t, e2e.BinaryAt(t, e2e.Release03), e2e.Setup{
+		Older:       e2e.EarlierRelease,
+		Source:      primary,
+		Destination: standby,
+		Include:     []string{topic},
+		Front:       true,
+	})
 	release.Launch()
 	_, err := oracle.LiveEnd(withTimeout(t, 10*time.Second), release.Front(), topic, 0)
 	require.Error(t, err)

@@ -34,7 +34,10 @@ import (
 
 func upgradeRecord(ctx context.Context, t *testing.T, dst *testkafka.Cluster, topic string) *ledger.Record {
 	t.Helper()
-	v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: []kgo.Opt{kgo.SeedBrokers(dst.Seeds()...)}, Logger: slog.New(slog.DiscardHandler)})
+	v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{
+		Client: []kgo.Opt{kgo.SeedBrokers(dst.Seeds()...)},
+		Logger: slog.New(slog.DiscardHandler),
+	})
 	require.NoError(t, err)
 	return v.Partition(topic, 0).Record
 }
@@ -43,7 +46,12 @@ func upgradeRecord(ctx context.Context, t *testing.T, dst *testkafka.Cluster, to
 func holdStarts(ctx context.Context, t *testing.T, dst *testkafka.Cluster) (release func()) {
 	silent := &ledger.Instance{ID: "silent", Started: time.Now(), Lease: time.Now().Add(time.Hour)}
 	write := func(value []byte) {
-		r := &kgo.Record{Topic: ledger.FormerTopic, Partition: ledger.PartitionFor(silent.Key(), ledger.Partitions), Key: []byte(silent.Key()), Value: value}
+		r := &kgo.Record{
+			Topic:     ledger.FormerTopic,
+			Partition: ledger.PartitionFor(silent.Key(), ledger.Partitions),
+			Key:       []byte(silent.Key()),
+			Value:     value,
+		}
 		require.NoError(t, manual(t, dst.Bootstrap()).ProduceSync(ctx, r).FirstErr())
 	}
 	value, err := silent.Encode()
@@ -64,11 +72,18 @@ func TestUpgradeInMidStep(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: props})
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: props, Listeners: []testkafka.Listener{{Name: "RELAY", Listen: ports.Addr(0), Advertised: ports.Addr(1)}}})
+	dst := testkafka.Start(t, testkafka.Options{
+		Name:      "destination",
+		Props:     props,
+		Listeners: []testkafka.Listener{{Name: "RELAY", Listen: ports.Addr(0), Advertised: ports.Addr(1)}},
+	})
 	way := relay.ToBroker(t, ports.Addr(1), ports.Addr(0))
 	topics := map[string]string{aligning: "delete", shadow: "compact", grouped: "delete"}
 	for topic, policy := range topics {
-		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"cleanup.policy": policy, "retention.ms": "-1"}))
+		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{
+			"cleanup.policy": policy,
+			"retention.ms":   "-1",
+		}))
 		for i := range int64(5) {
 			putKeyed(ctx, t, src.Bootstrap(), topic, i, fmt.Sprint(policy, "-record-", i))
 		}
@@ -155,7 +170,14 @@ func TestUpgradeRollingAndBack(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), stopped, 1, nil))
 	old := e2e.BinaryAt(t, e2e.Release01)
 	binary.Path(t) // built before the load begins
-	f := e2e.StartFleet(t, old, e2e.Setup{Older: e2e.EarlierRelease, Source: src, Destination: dst, Include: []string{"rollup-.*"}, SessionTimeout: "30s", Limits: []string{"drain_timeout: 3s"}}, 3)
+	f := e2e.StartFleet(t, old, e2e.Setup{
+		Older:          e2e.EarlierRelease,
+		Source:         src,
+		Destination:    dst,
+		Include:        []string{"rollup-.*"},
+		SessionTimeout: "30s",
+		Limits:         []string{"drain_timeout: 3s"},
+	}, 3)
 	f.WaitSpread(ctx, mirrored, partitions)
 	f[0].WaitState(ctx, stopped, 1, "MIRRORING")
 	stop(ctx, t, f[0], stopped)
@@ -212,7 +234,9 @@ func TestUpgradeRollingAndBack(t *testing.T) {
 		require.NoError(t, err)
 		physical += len(stored)
 		// A write whose answer was late is repeated with or without an upgrade, so the totals may differ a little.
-		require.Len(t, slices.DeleteFunc(stored, func(r oracle.Rec) bool { return string(r.Value) != "0" }), 1, "partition %d was mirrored again", p)
+		require.Len(t, slices.DeleteFunc(stored, func(r oracle.Rec) bool {
+			return string(r.Value) != "0"
+		}), 1, "partition %d was mirrored again", p)
 	}
 	acks, said, err := load.Acks()
 	require.NoError(t, err)

@@ -70,7 +70,14 @@ func upgradeFrom(t *testing.T, release string) {
 
 func (u *upgrade) oldWritesLedger(ctx context.Context) {
 	t, src := u.t, u.src.Bootstrap()
-	topics := map[string]string{upMirroring: "delete", upCompacted: "compact", upPaused: "delete", upStopped: "delete", upBack: "delete", upLeft: "delete"}
+	topics := map[string]string{
+		upMirroring: "delete",
+		upCompacted: "compact",
+		upPaused:    "delete",
+		upStopped:   "delete",
+		upBack:      "delete",
+		upLeft:      "delete",
+	}
 	for topic, policy := range topics {
 		require.NoError(t, content.CreateTopic(ctx, src, topic, 1, map[string]string{"cleanup.policy": policy, "retention.ms": "-1"}))
 		for i := range int64(5) {
@@ -95,7 +102,12 @@ func (u *upgrade) oldWritesLedger(ctx context.Context) {
 // look describes what clients and operators see of each topic at an instance.
 func (u *upgrade) look(ctx context.Context, l *e2e.Lockstep) map[string]string {
 	out := map[string]string{}
-	for topic, state := range map[string]string{upMirroring: "MIRRORING", upCompacted: "MIRRORING", upPaused: "PAUSED", upStopped: "STOPPED"} {
+	for topic, state := range map[string]string{
+		upMirroring: "MIRRORING",
+		upCompacted: "MIRRORING",
+		upPaused:    "PAUSED",
+		upStopped:   "STOPPED",
+	} {
 		var p e2e.PartitionStatus
 		until(ctx, u.t, topic+" has no error", func() bool { // a new owner has one until it knows the leaders
 			p = l.WaitState(ctx, topic, 1, state)[0]

@@ -32,7 +32,8 @@ func (l *Lockstep) Verify(ctx context.Context, topics ...string) verify.Report {
 		case p.DestinationAborted > 0:
 			l.t.Errorf("verify: %s, partition %d: %d aborted batches on the destination", p.Topic, p.Partition, p.DestinationAborted)
 		}
-		l.t.Logf("verify: %s, partition %d: %d records, batches %d whole, %d by records, %d epochs, %v %d", p.Topic, p.Partition, p.Records, p.ByBatch, p.ByRecord, p.Epochs, p.Notes, p.OneSided)
+		l.t.Logf("verify: %s, partition %d: %d records, batches %d whole, %d by records, %d epochs, %v %d",
+			p.Topic, p.Partition, p.Records, p.ByBatch, p.ByRecord, p.Epochs, p.Notes, p.OneSided)
 	}
 	if l.t.Failed() {
 		l.t.Fatalf("%s", l.LogTail(40))

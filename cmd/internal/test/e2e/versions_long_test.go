@@ -26,7 +26,10 @@ func relayed(t *testing.T, name string) (*testkafka.Cluster, *relay.Broker, stri
 	ports, err := testkafka.ReservePorts(2)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
-	c := testkafka.Start(t, testkafka.Options{Name: name, Listeners: []testkafka.Listener{{Name: "RELAY", Listen: ports.Addr(0), Advertised: ports.Addr(1)}}})
+	c := testkafka.Start(t, testkafka.Options{
+		Name:      name,
+		Listeners: []testkafka.Listener{{Name: "RELAY", Listen: ports.Addr(0), Advertised: ports.Addr(1)}},
+	})
 	return c, relay.ToBroker(t, ports.Addr(1), ports.Addr(0)), ports.Addr(1)
 }
 
@@ -67,7 +70,12 @@ func TestSourceChangesItsVersion(t *testing.T) {
 		put(ctx, t, src.Bootstrap(), topic, i, "a")
 	}
 	l := e2e.Start(t, &binary, e2e.Setup{
-		Older: e2e.OldSource, Source: src, SourceBootstrap: addr, Destination: dst, Include: []string{"versions.*"}, Mirror: []string{"unclean_leader_election: true"},
+		Older:           e2e.OldSource,
+		Source:          src,
+		SourceBootstrap: addr,
+		Destination:     dst,
+		Include:         []string{"versions.*"},
+		Mirror:          []string{"unclean_leader_election: true"},
 	})
 	same := func(want int, topics ...string) {
 		t.Helper()

@@ -87,7 +87,8 @@ func (s *estateSite) configure(mirrors ...estate.Mirror) {
 		listeners += s.listener(n, ", switch: "+m.Name)
 		entries += fmt.Sprintf("  - {name: %s, source: {bootstrap: [%q], %s}, metadata_refresh: 3s, %s}\n", m.Name, s.source, login, m.Keys)
 	}
-	text := fmt.Sprintf("listeners:\n%sdestination: {bootstrap: [%q], %s}\nmirrors:\n%slimits: {drain_timeout: 1s}\n", listeners, s.destination, login, entries)
+	text := fmt.Sprintf("listeners:\n%sdestination: {bootstrap: [%q], %s}\nmirrors:\n%slimits: {drain_timeout: 1s}\n",
+		listeners, s.destination, login, entries)
 	s.Reconfigure(func(o *e2e.Setup) { o.Older, o.Config = e2e.BareSource, func(string) string { return text } })
 }
 
@@ -143,7 +144,14 @@ func TestW30ShareConsumersAndWavesOnKafka(t *testing.T) {
 		"groups: {interval: 1h}, waves: [{name: queue, clients: {ids: ['.*-moves-.*']}}, {name: writers, clients: {ids: [kgo]}, topics: [jobs]}]}]\nlimits: {drain_timeout: 1s}\n"
 	s.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return text } })
 	s.Launch()
-	q := &queue{t: t, ctx: ctx, address: s.front(0), groups: map[string]func() deliveries{}, written: map[job]bool{}, settled: map[string]deliveries{}}
+	q := &queue{
+		t:       t,
+		ctx:     ctx,
+		address: s.front(0),
+		groups:  map[string]func() deliveries{},
+		written: map[job]bool{},
+		settled: map[string]deliveries{},
+	}
 	backlog := q.write(0, "first", "second")
 	logs := map[string]string{}
 	for _, group := range []string{"moves", "stays"} {
@@ -153,7 +161,10 @@ func TestW30ShareConsumersAndWavesOnKafka(t *testing.T) {
 	q.done(backlog)
 	gets := func(value string) {
 		j := q.write(0, value)[0]
-		await.Poll{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(ctx, t, "the member gets "+value, func() bool { return len(q.groups["moves"]()[j]) > 0 })
+		await.Poll{
+			Every: 100 * time.Millisecond,
+			Limit: time.Minute,
+		}.Until(ctx, t, "the member gets "+value, func() bool { return len(q.groups["moves"]()[j]) > 0 })
 	}
 
 	s.comesTo(ctx, "switch --to new --max-pause 60s --mirror queue")

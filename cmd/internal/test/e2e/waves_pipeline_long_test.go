@@ -92,7 +92,8 @@ func (s *estateSite) movePipeline(ctx context.Context, second func(flows, move f
 	start := func(a foreign.App) (log string) {
 		a.Client = map[string]string{
 			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN",
-			"sasl.jaas.config": `org.apache.kafka.common.security.plain.PlainLoginModule required username="app" password="` + clientPassword + `";`,
+			"sasl.jaas.config": `org.apache.kafka.common.security.plain.PlainLoginModule required username="app" password="` +
+				clientPassword + `";`,
 		}
 		log = filepath.Join(a.Dir, "log")
 		process, err := a.Start(ctx, s.front(0), log)

@@ -308,7 +308,8 @@ func (w *workload) judge(address string, imported ...string) {
 	for at, values := range w.read {
 		for _, value := range values {
 			// Only a lost site's last records may have been read where they are no more.
-			require.True(t, log[at] == value || w.stranded[at] == value, "the group has read %s at %v, where the log has %q", value, at, log[at])
+			require.True(t, log[at] == value || w.stranded[at] == value, "the group has read %s at %v, where the log has %q",
+				value, at, log[at])
 		}
 		again += len(values) - 1
 	}

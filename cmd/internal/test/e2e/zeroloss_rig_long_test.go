@@ -99,6 +99,7 @@ func (m *mortal) clientAt(p *place, opts ...kgo.Opt) *kgo.Client {
 	return groupClient(m.T, m.address(), append(opts, kgo.ProducerLinger(0),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond }),
 		kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-			return (&net.Dialer{Timeout: 10 * time.Second}).DialContext(ctx, network, strings.Replace(address, m.host+":", p.balancer.host+":", 1))
+			return (&net.Dialer{Timeout: 10 * time.Second}).DialContext(ctx,
+				network, strings.Replace(address, m.host+":", p.balancer.host+":", 1))
 		}))...)
 }

@@ -77,7 +77,11 @@ const numbers, counts = "numbers", "counts"
 func (c *country) setTransactionVersion(p *place, version int16) {
 	const safeDowngrade = 2
 	if version < 2 { // which is the default
-		updated, err := adminOf(c.T, p.kafka).UpdateFeatures(c.ctx, false, kadm.FeatureUpdate{Feature: "transaction.version", MaxVersionLevel: version, UpgradeType: safeDowngrade})
+		updated, err := adminOf(c.T, p.kafka).UpdateFeatures(c.ctx, false, kadm.FeatureUpdate{
+			Feature:         "transaction.version",
+			MaxVersionLevel: version,
+			UpgradeType:     safeDowngrade,
+		})
 		require.NoError(c, err)
 		require.NoError(c, updated.Error())
 	}
@@ -133,10 +137,13 @@ func (m *mortal) startStreamsApp() *streamsApp {
 	dir := m.TempDir()
 	c := &streamsApp{mortal: m, log: filepath.Join(dir, "streams.log")}
 	var err error
-	c.process, err = foreign.App{Framework: foreign.KafkaStreams, ID: counter, In: numbers, Out: counts, Dir: dir, Client: map[string]string{
-		"commit.interval.ms": "100", "session.timeout.ms": "6000", "heartbeat.interval.ms": "500", "reconnect.backoff.max.ms": "500",
-		"retry.backoff.max.ms": "300", "repartition.purge.interval.ms": "2000",
-	}}.Start(m.ctx, m.address(), c.log)
+	c.process, err = foreign.App{
+		Framework: foreign.KafkaStreams, ID: counter,
+		In: numbers, Out: counts, Dir: dir, Client: map[string]string{
+			"commit.interval.ms": "100", "session.timeout.ms": "6000", "heartbeat.interval.ms": "500", "reconnect.backoff.max.ms": "500",
+			"retry.backoff.max.ms": "300", "repartition.purge.interval.ms": "2000",
+		},
+	}.Start(m.ctx, m.address(), c.log)
 	require.NoError(m, err)
 	m.Cleanup(func() {
 		_ = c.process.Kill()
@@ -205,7 +212,8 @@ func (c *streamsApp) keepsUp() {
 		if len(t.Repeated)+len(t.Wrong) > 0 {
 			return await.Hopeless(fmt.Errorf("the output is not exact: %+v", t))
 		}
-		return await.Unless(len(inputs) >= wanted && (len(t.Missing) == 0 || t.Missing[0] > wanted), "inputs lack their output: %v", t.Missing)
+		return await.Unless(len(inputs) >= wanted && (len(t.Missing) == 0 || t.Missing[0] > wanted), "inputs lack their output: %v",
+			t.Missing)
 	}))
 }
 

@@ -143,14 +143,16 @@ func (c *Crowd) Waited(id string) (d time.Duration) {
 }
 
 func (c *Crowd) options(a App) []kgo.Opt {
-	opts := append(c.Options(a.ID), kgo.ClientID(a.ID), kgo.DisableClientMetrics(), kgo.ProducerLinger(0), kgo.MetadataMinAge(time.Second), kgo.UnknownTopicRetries(-1))
+	opts := append(c.Options(a.ID), kgo.ClientID(a.ID), kgo.DisableClientMetrics(),
+		kgo.ProducerLinger(0), kgo.MetadataMinAge(time.Second), kgo.UnknownTopicRetries(-1))
 	if len(a.Reads) == 0 {
 		return opts
 	}
 	if a.Shares {
 		return append(opts, kgo.ShareGroup(a.ID), kgo.ConsumeTopics(a.Reads...))
 	}
-	return append(opts, kgo.ConsumerGroup(a.ID), kgo.ConsumeTopics(a.Reads...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.SessionTimeout(20*time.Second),
+	return append(opts, kgo.ConsumerGroup(a.ID), kgo.ConsumeTopics(a.Reads...),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.SessionTimeout(20*time.Second),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 }
 
@@ -167,7 +169,11 @@ func (c *Crowd) produce(ctx, producing context.Context, a App) {
 		}
 		for _, topic := range a.Writes {
 			sent := time.Now()
-			cl.Produce(ctx, &kgo.Record{Topic: topic, Key: fmt.Append(nil, n), Value: fmt.Appendf(nil, "%d/%s>%s", n, a.ID, topic)}, func(r *kgo.Record, err error) {
+			cl.Produce(ctx, &kgo.Record{
+				Topic: topic,
+				Key:   fmt.Append(nil, n),
+				Value: fmt.Appendf(nil, "%d/%s>%s", n, a.ID, topic),
+			}, func(r *kgo.Record, err error) {
 				switch {
 				case err == nil:
 					c.with(func() {
@@ -335,7 +341,8 @@ func (c *Crowd) Audit(ctx context.Context, opts ...kgo.Opt) error {
 	if len(want) == 0 {
 		return errors.Join(errors.New("no record was acknowledged"), c.failed())
 	}
-	cl, err := kgo.NewClient(append(opts, kgo.ClientID("auditor"), kgo.ConsumeTopics(slices.Collect(maps.Keys(want))...), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
+	cl, err := kgo.NewClient(append(opts, kgo.ClientID("auditor"),
+		kgo.ConsumeTopics(slices.Collect(maps.Keys(want))...), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
 	if err != nil {
 		return err
 	}

@@ -107,7 +107,12 @@ func (h *history) invent() {
 func (h *history) configure() {
 	var entries []string
 	for _, w := range h.waves {
-		entry, err := json.Marshal(map[string]any{"name": w.Name, "clients": map[string]any{"ids": w.IDs}, "topics": w.Topics, "groups": w.Groups})
+		entry, err := json.Marshal(map[string]any{
+			"name":    w.Name,
+			"clients": map[string]any{"ids": w.IDs},
+			"topics":  w.Topics,
+			"groups":  w.Groups,
+		})
 		require.NoError(h, err)
 		entries = append(entries, string(entry))
 	}

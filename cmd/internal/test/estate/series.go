@@ -16,7 +16,11 @@ import (
 // ESTATE_SEED and ESTATE_HISTORY steer `make test-estates`, as their namesakes do in package sim.
 func Series(main func(ctx context.Context, args []string, stdout, stderr io.Writer) int) plot.Series {
 	return plot.Series{
-		Prefix: "ESTATE_", Target: "test-estates", Grammar: plot.Grammar{Verbs: map[string]string{"estate": "SEED"}}, Parallel: 2, Virtual: true,
+		Prefix:   "ESTATE_",
+		Target:   "test-estates",
+		Grammar:  plot.Grammar{Verbs: map[string]string{"estate": "SEED"}},
+		Parallel: 2,
+		Virtual:  true,
 		Generate: func(seed uint64) plot.History { return plot.History{Steps: []plot.Step{plot.NewStep("estate", seed)}} },
 		Play: func(t *testing.T, h plot.History, _ string) (o plot.Outcome) {
 			require.Len(t, h.Steps, 1)

@@ -53,7 +53,13 @@ func Start(w *world.World, o Options) *Site {
 		Shape: o.Shape, Instances: instances[o.Shape], Brokers: 2, Balanced: true,
 		Mirrors: o.Mirrors, Fake: o.Fake, FakeOf: o.FakeOf, ClusterKeys: o.ClusterKeys,
 	})
-	s := &Site{World: w, Installation: in, Source: in.Sites[0].Cluster, Destination: in.Sites[1].Cluster, instances: make([]*world.Instance, len(in.Nodes()))}
+	s := &Site{
+		World:        w,
+		Installation: in,
+		Source:       in.Sites[0].Cluster,
+		Destination:  in.Sites[1].Cluster,
+		instances:    make([]*world.Instance, len(in.Nodes())),
+	}
 	for _, topic := range o.Topics {
 		require.NoError(w, s.Source.CreateTopic(topic, 2, nil))
 	}
@@ -150,7 +156,9 @@ func (s *Site) Front(mirror string) string {
 
 // Way returns the options of a client that dials an address.
 func (s *Site) Way(id, address string) []kgo.Opt {
-	return []kgo.Opt{kgo.SeedBrokers(address), kgo.Dialer(s.Net.Host("clients", id).DialContext), kgo.ClientID(id), kgo.DisableClientMetrics()}
+	return []kgo.Opt{
+		kgo.SeedBrokers(address), kgo.Dialer(s.Net.Host("clients", id).DialContext), kgo.ClientID(id), kgo.DisableClientMetrics(),
+	}
 }
 
 // Connect returns a client of an address, which ends with the world.

@@ -35,7 +35,8 @@ func TestOnlyARegularCheckReusesTheConfigsOfTopics(t *testing.T) {
 func TestASwitchWaitsOnlyForAnACLThatWillBeCopied(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
-		_, err := r.src.adm.CreateACLs(t.Context(), kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").AllowHosts("*").Operations(kadm.OpWrite))
+		_, err := r.src.adm.CreateACLs(t.Context(),
+			kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").AllowHosts("*").Operations(kadm.OpWrite))
 		require.NoError(t, err)
 		r.rows = []needs.Row{{
 			Key:  needs.Key{Need: needs.Need{Kind: needs.Writes, Name: "orders", Login: needs.Login{Mechanism: "PLAIN", User: "app"}}},

@@ -67,7 +67,14 @@ func (r *rig) All() []*ledger.Partition        { return r.parts }
 func (r *rig) TopicIDs(string) ledger.TopicIDs { return r.ids }
 
 func (r *rig) Case(mirror string) needs.Case {
-	return needs.Case{Now: time.Now(), Mirror: mirror, To: epoch.SideDestination, Copied: r.Topic, Offers: r.offers, Seen: needs.Seen{Rows: r.rows}}
+	return needs.Case{
+		Now:    time.Now(),
+		Mirror: mirror,
+		To:     epoch.SideDestination,
+		Copied: r.Topic,
+		Offers: r.offers,
+		Seen:   needs.Seen{Rows: r.rows},
+	}
 }
 
 func (r *rig) Keep(_ string, o needs.Offers) { r.offers = o }
@@ -94,7 +101,10 @@ type fake struct {
 
 func newFake(t testing.TB, id string, partitions int32) *fake {
 	c := fakekafka.Start(t, kfake.NumBrokers(2), kfake.ClusterID(id), kfake.SeedTopics(partitions, "orders"),
-		kfake.BrokerConfigs(map[string]string{"group.initial.rebalance.delay.ms": "0", "transaction.partition.verification.enable": "true"}))
+		kfake.BrokerConfigs(map[string]string{
+			"group.initial.rebalance.delay.ms":          "0",
+			"transaction.partition.verification.enable": "true",
+		}))
 	f := &fake{Cluster: c, t: t}
 	f.adm = kadm.NewClient(f.client())
 	return f
@@ -105,7 +115,9 @@ func (f *fake) client(opts ...kgo.Opt) *kgo.Client {
 }
 
 func (f *fake) commit(at int64) {
-	require.NoError(f.t, f.adm.CommitAllOffsets(f.t.Context(), "g", kadm.Offsets{"orders": {0: {Topic: "orders", At: at, LeaderEpoch: -1}}}))
+	require.NoError(f.t, f.adm.CommitAllOffsets(f.t.Context(), "g", kadm.Offsets{
+		"orders": {0: {Topic: "orders", At: at, LeaderEpoch: -1}},
+	}))
 }
 
 func (f *fake) share(start int64) {
@@ -157,25 +169,37 @@ func (f *fake) switchOff(feature string) {
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "test", "1"
 	resp, err := req.RequestWith(f.t.Context(), f.client())
 	require.NoError(f.t, err)
-	resp.FinalizedFeatures = slices.DeleteFunc(resp.FinalizedFeatures, func(x kmsg.ApiVersionsResponseFinalizedFeature) bool { return x.Name == feature })
+	resp.FinalizedFeatures = slices.DeleteFunc(resp.FinalizedFeatures, func(x kmsg.ApiVersionsResponseFinalizedFeature) bool {
+		return x.Name == feature
+	})
 	resp.SupportedFeatures = []kmsg.ApiVersionsResponseSupportedFeature{{Name: "metadata.version", MinVersion: 7, MaxVersion: 25}} // all that Lockstep's version 3 is shown
 	f.always(resp)
 }
 
 func (f *fake) user(name string) {
-	_, err := f.adm.AlterUserSCRAMs(f.t.Context(), nil, []kadm.UpsertSCRAM{{User: name, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "p"}})
+	_, err := f.adm.AlterUserSCRAMs(f.t.Context(), nil, []kadm.UpsertSCRAM{
+		{User: name, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "p"},
+	})
 	require.NoError(f.t, err)
 }
 
 func newRig(t testing.TB, partitions int32) *rig {
-	r := &rig{t: t, login: config.Destination{Bootstrap: []string{"new:9092"}}, src: newFake(t, "old", partitions), dst: newFake(t, "new", partitions)}
+	r := &rig{
+		t:     t,
+		login: config.Destination{Bootstrap: []string{"new:9092"}},
+		src:   newFake(t, "old", partitions),
+		dst:   newFake(t, "new", partitions),
+	}
 	mirror := config.DefaultMirror()
 	mirror.Name, mirror.Source.Bootstrap = "dc1", []string{"old:9092"}
 	r.Options = gates.Options{
 		Clusters: switchover.Clusters{
-			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
-			Topic: func(name string) bool { return strings.HasPrefix(name, "orders") }, Group: func(name string) bool { return name == "g" },
-			Whole: func(name string) bool { return r.Topic(name) },
+			Mirror:      "dc1",
+			Source:      r.src.client(),
+			Destination: r.dst.client(),
+			Topic:       func(name string) bool { return strings.HasPrefix(name, "orders") },
+			Group:       func(name string) bool { return name == "g" },
+			Whole:       func(name string) bool { return r.Topic(name) },
 			Others: func(context.Context, kadm.TopicDetails) completeness.Result {
 				return completeness.Judge(completeness.Evidence{Listed: true, Topics: r.others})
 			},
@@ -195,7 +219,14 @@ func newRig(t testing.TB, partitions int32) *rig {
 }
 
 func (r *rig) run() []switchover.Gate {
-	r.Parity = parity.Clusters{Config: r.Config, Login: r.login, Source: r.Source, Destination: r.Destination, Notes: r.Ledger, MostGroups: gates.GroupsCompared}
+	r.Parity = parity.Clusters{
+		Config:      r.Config,
+		Login:       r.login,
+		Source:      r.Source,
+		Destination: r.Destination,
+		Notes:       r.Ledger,
+		MostGroups:  gates.GroupsCompared,
+	}
 	return gates.Run(r.t.Context(), r.Options)
 }
 
@@ -222,7 +253,15 @@ func TestGates(t *testing.T) {
 	const firm, no, warning, ok = "firm", switchover.No, switchover.Warning, switchover.OK
 	const protocolsKey = "group.coordinator.rebalance.protocols"
 	g, denied := kgo.ConsumerGroup("g"), kerr.ClusterAuthorizationFailed.Code
-	write := (&ledger.ACL{Resource: "TOPIC", Name: "orders", Pattern: "LITERAL", Principal: "User:app", Host: "*", Operation: "WRITE", Permission: "ALLOW"}).String()
+	write := (&ledger.ACL{
+		Resource:   "TOPIC",
+		Name:       "orders",
+		Pattern:    "LITERAL",
+		Principal:  "User:app",
+		Host:       "*",
+		Operation:  "WRITE",
+		Permission: "ALLOW",
+	}).String()
 	lagging := func(cp *ledger.Checkpoint) func(*rig) {
 		return func(r *rig) {
 			r.src.produce(nearOffsets + 50)
@@ -254,11 +293,26 @@ func TestGates(t *testing.T) {
 		{"destination", firm, "has not read the ledger", func(r *rig) { r.stale = true }},
 		{"partitions", no, "partition orders-1 is PAUSED", func(r *rig) { r.parts[1].Record.State = epoch.StatePaused }},
 		{"versions", warning, "Fetch after v12", func(r *rig) { r.dst.beOld() }},
-		{"members", no, `the members of group "g", because the brokers there lack the consumer protocol`, func(r *rig) { r.dst.beOld(); r.src.join(g, kgo.ServerSideBalancer()) }},
+		{
+			"members", no, `the members of group "g", because the brokers there lack the consumer protocol`, func(r *rig) {
+				r.dst.beOld()
+				r.src.join(g, kgo.ServerSideBalancer())
+			},
+		},
 		{"members", ok, "no group", func(r *rig) { r.src.join(g, kgo.ServerSideBalancer()) }},
-		{"members", no, "upgrade --feature group.version=1", func(r *rig) { r.dst.switchOff("group.version"); r.src.join(g, kgo.ServerSideBalancer()) }},
+		{
+			"members", no, "upgrade --feature group.version=1", func(r *rig) {
+				r.dst.switchOff("group.version")
+				r.src.join(g, kgo.ServerSideBalancer())
+			},
+		},
 		{"members", ok, "no group", func(r *rig) { r.dst.switchOff("group.version"); r.src.join(g) }},
-		{"members", no, "upgrade --feature share.version=1", func(r *rig) { r.dst.switchOff("share.version"); r.src.join(kgo.ShareGroup("g")) }},
+		{
+			"members", no, "upgrade --feature share.version=1", func(r *rig) {
+				r.dst.switchOff("share.version")
+				r.src.join(kgo.ShareGroup("g"))
+			},
+		},
 		{"members", no, "add consumer to " + protocolsKey, func(r *rig) {
 			r.src.join(g, kgo.ServerSideBalancer())
 			r.dst.always(&kmsg.DescribeConfigsResponse{Resources: []kmsg.DescribeConfigsResponseResource{{
@@ -283,9 +337,17 @@ func TestGates(t *testing.T) {
 			r.others = []completeness.Topic{{Name: "orders2", Denied: true}}
 		}},
 		{"partitions", ok, "takes in 1 new partition", func(r *rig) { r.create("orders2") }},
-		{"partitions", ok, "takes in 1 new partition;", func(r *rig) { r.parts[1].Record.State, r.parts[1].Record.Lineage = epoch.StateLogAlignment, "l" }},
+		{
+			"partitions", ok, "takes in 1 new partition;", func(r *rig) {
+				r.parts[1].Record.State, r.parts[1].Record.Lineage = epoch.StateLogAlignment, "l"
+			},
+		},
 		{"partitions", no, "in LOG_ALIGNMENT", func(r *rig) { r.parts[1].Record.State = epoch.StateLogAlignment }},
-		{"partitions", no, "`lockstep failback --topic orders --mirror dc1`", func(r *rig) { r.parts[1].Record.State = epoch.StateStopped }},
+		{
+			"partitions", no, "`lockstep failback --topic orders --mirror dc1`", func(r *rig) {
+				r.parts[1].Record.State = epoch.StateStopped
+			},
+		},
 		{"lag", no, "has yet to catch up on partition orders-0", func(r *rig) { r.src.produce(nearOffsets + 1); r.parts = r.parts[1:] }},
 		{"lag", no, "at most 10050 offsets behind", lagging(nil)},
 		{"lag", ok, "at most 3 offsets behind", func(r *rig) {
@@ -299,13 +361,24 @@ func TestGates(t *testing.T) {
 		{"lag", no, "10040 offsets behind", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 12, At: time.Unix(1, 0)})},
 		{"lag", warning, "10010 offsets behind", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 10_020})},
 		{"lag", ok, "2 offsets behind, going by its checkpoints", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 12})},
-		{"lag", warning, "(37 MB, or about 185 s at 200 KB/s), so clients would wait for partition orders-1: the cause: mend it (`how`)", backlog(verdict.Backlog{Bytes: 37e6, Rate: 2e5, Seconds: 185})},
+		{
+			"lag", warning, "(37 MB, or about 185 s at 200 KB/s), so clients would wait for partition orders-1: the cause: mend it (`how`)",
+			backlog(verdict.Backlog{Bytes: 37e6, Rate: 2e5, Seconds: 185}),
+		},
 		{"lag", no, "gets nowhere on partition orders-1: the cause", backlog(verdict.Backlog{Bytes: 10, Seconds: -1})},
 		{"lag", ok, "0 offsets behind (3 KB)", backlog(verdict.Backlog{Bytes: 3000, Seconds: 0.001})},
 		{"partitions", no, "in LOG_ALIGNMENT: wait", aligning(time.Second)},
 		{"partitions", no, "in LOG_ALIGNMENT: nothing has moved for 60 s", aligning(time.Minute)},
-		{"other topics", warning, "leaves topic audit behind", func(r *rig) { r.others = []completeness.Topic{{Name: "audit", Place: completeness.Unselected}} }},
-		{"other topics", no, "not known whether the copy of audit is whole", func(r *rig) { r.others = []completeness.Topic{{Name: "audit", Place: completeness.Moved}} }},
+		{
+			"other topics", warning, "leaves topic audit behind", func(r *rig) {
+				r.others = []completeness.Topic{{Name: "audit", Place: completeness.Unselected}}
+			},
+		},
+		{
+			"other topics", no, "not known whether the copy of audit is whole", func(r *rig) {
+				r.others = []completeness.Topic{{Name: "audit", Place: completeness.Moved}}
+			},
+		},
 		{"topic ids", no, "another id for topic orders", func(r *rig) { r.ids.Shown = ledger.ID{} }},
 		{"ports", no, "no port for broker 1", func(r *rig) { r.Listeners[1].BrokerPorts.Last = 100 }},
 		{"ports", no, "no port for broker 101 of the source", func(r *rig) {
@@ -345,12 +418,19 @@ func TestGates(t *testing.T) {
 		{"groups", no, `can't take the offsets of share group "g"`, func(r *rig) { r.src.share(5); r.dst.beOld() }},
 		{"groups", warning, "lacks a right on the destination", func(r *rig) {
 			r.src.share(5)
-			r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
+			r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{
+				Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}},
+			})
 		}},
-		{"groups", warning, "--bootstrap-server old:9092 --add --allow-principal User:ANONYMOUS --group g --operation DescribeConfigs", func(r *rig) {
-			r.src.share(-1)
-			r.src.always(&kmsg.DescribeConfigsResponse{Resources: []kmsg.DescribeConfigsResponseResource{{ResourceName: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
-		}},
+		{
+			"groups", warning, "--bootstrap-server old:9092 --add --allow-principal User:ANONYMOUS --group g --operation DescribeConfigs",
+			func(r *rig) {
+				r.src.share(-1)
+				r.src.always(&kmsg.DescribeConfigsResponse{
+					Resources: []kmsg.DescribeConfigsResponseResource{{ResourceName: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}},
+				})
+			},
+		},
 		{"rebalance", warning, "at least 3s", func(r *rig) {
 			r.dst.always(&kmsg.DescribeConfigsResponse{Resources: []kmsg.DescribeConfigsResponseResource{{
 				Configs: []kmsg.DescribeConfigsResponseResourceConfig{{Name: "group.initial.rebalance.delay.ms", Value: new("3000")}},
@@ -368,22 +448,31 @@ func TestGates(t *testing.T) {
 		}},
 		{"transactions", warning, "hang in partition orders-0", func(r *rig) {
 			r.src.produce(1, kgo.TransactionalID("app"))
-			r.src.always(&kmsg.DescribeProducersResponse{Topics: []kmsg.DescribeProducersResponseTopic{{Topic: "orders", Partitions: []kmsg.DescribeProducersResponseTopicPartition{{
-				ActiveProducers: []kmsg.DescribeProducersResponseTopicPartitionActiveProducer{{ProducerID: 1 << 40}},
-			}}}}})
+			r.src.always(&kmsg.DescribeProducersResponse{Topics: []kmsg.DescribeProducersResponseTopic{{
+				Topic: "orders",
+				Partitions: []kmsg.DescribeProducersResponseTopicPartition{{
+					ActiveProducers: []kmsg.DescribeProducersResponseTopicPartitionActiveProducer{{ProducerID: 1 << 40}},
+				}},
+			}}})
 		}},
 		{"transactions", warning, "may hide transactions", func(r *rig) {
-			r.src.always(&kmsg.DescribeTransactionsResponse{TransactionStates: []kmsg.DescribeTransactionsResponseTransactionState{{ErrorCode: kerr.TransactionalIDAuthorizationFailed.Code}}})
+			r.src.always(&kmsg.DescribeTransactionsResponse{
+				TransactionStates: []kmsg.DescribeTransactionsResponseTransactionState{
+					{ErrorCode: kerr.TransactionalIDAuthorizationFailed.Code},
+				},
+			})
 		}},
 		{"rights", no, "acls.writes_at_once", func(r *rig) { r.acls.HeldBack = []string{write} }},
 		{"rights", ok, "has all", func(r *rig) {
 			r.acls.HeldBack = []string{write}
-			_, err := r.dst.adm.CreateACLs(r.t.Context(), kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").Operations(kadm.OpWrite))
+			_, err := r.dst.adm.CreateACLs(r.t.Context(),
+				kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").Operations(kadm.OpWrite))
 			require.NoError(r.t, err)
 		}},
 		{"rights", ok, "all of the source's", func(r *rig) {
 			r.acls.HeldBack = []string{write}
-			_, err := r.dst.adm.CreateACLs(r.t.Context(), kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").Operations(kadm.OpAll))
+			_, err := r.dst.adm.CreateACLs(r.t.Context(),
+				kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").Operations(kadm.OpAll))
 			require.NoError(r.t, err)
 		}},
 		{"rights", no, "no authorizer", func(r *rig) { r.dst.always(&kmsg.DescribeACLsResponse{ErrorCode: kerr.SecurityDisabled.Code}) }},

@@ -17,7 +17,9 @@ func TestARightForAShareGroupIsMissingOnTheDestination(t *testing.T) {
 		r := newRig(t, 2)
 		r.login.SASL.Mechanism, r.login.SASL.Username = "PLAIN", "mirror"
 		r.src.share(5)
-		r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
+		r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{
+			Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}},
+		})
 		gates := r.run()
 		got := gates[slices.IndexFunc(gates, func(g switchover.Gate) bool { return g.Name == "groups" })]
 		require.Regexp(t, "^run `kafka-acls.sh --bootstrap-server new:9092 --command-config destination-admin.properties --add --allow-principal User:mirror --group g --operation Describe --operation Read`$", got.Remedy)

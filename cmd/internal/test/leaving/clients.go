@@ -59,7 +59,12 @@ type running struct {
 	recs []*kgo.Record
 }
 
-func (s *site) background(ctx context.Context, cl *kgo.Client, pause time.Duration, round func(turn context.Context) []*kgo.Record) *running {
+func (s *site) background(
+	ctx context.Context,
+	cl *kgo.Client,
+	pause time.Duration,
+	round func(turn context.Context) []*kgo.Record,
+) *running {
 	r, done := &running{}, make(chan struct{})
 	turn, cancel := context.WithCancel(ctx)
 	go func() {
@@ -117,8 +122,10 @@ func (s *site) producing(ctx context.Context, at, topic string, first int, pause
 
 // consuming is a group's member that commits after each poll, and fails the test if its offset is ever out of range.
 func (s *site) consuming(ctx context.Context, at, group string, topics ...string) *running {
-	cl := s.client(at, kgo.ClientID("reader"), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset().AtStart()), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(),
+	cl := s.client(at, kgo.ClientID("reader"), kgo.ConsumerGroup(group),
+		kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset().AtStart()),
+		kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(),
 		kgo.Balancers(kgo.RoundRobinBalancer()), kgo.HeartbeatInterval(200*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond))
 	return s.background(ctx, cl, 20*time.Millisecond, func(turn context.Context) []*kgo.Record {
 		defer cl.AllowRebalance()
@@ -157,7 +164,9 @@ func (s *site) readOnce(ctx context.Context, topic string, readers ...*running) 
 	s.Helper()
 	require.NoError(s, content.WaitDecided(ctx, s.broker, topic, 0))
 	want := valuesOf(s.dump(ctx, s.broker, topic))
-	s.until(ctx, "the readers have reached the end of "+topic, func() bool { return slices.Contains(got(topic, readers...), want[len(want)-1]) })
+	s.until(ctx, "the readers have reached the end of "+topic, func() bool {
+		return slices.Contains(got(topic, readers...), want[len(want)-1])
+	})
 	require.ElementsMatch(s, want, got(topic, readers...), topic)
 }
 
@@ -187,6 +196,8 @@ func (s *site) status(ctx context.Context) *verdict.Result {
 func (s *site) trouble(ctx context.Context, kind, cause string) {
 	s.Helper()
 	s.until(ctx, "status says "+cause, func() bool {
-		return slices.ContainsFunc(s.status(ctx).Troubles, func(t verdict.Trouble) bool { return t.Kind == kind && regexp.MustCompile(cause).MatchString(t.Cause) })
+		return slices.ContainsFunc(s.status(ctx).Troubles, func(t verdict.Trouble) bool {
+			return t.Kind == kind && regexp.MustCompile(cause).MatchString(t.Cause)
+		})
 	})
 }

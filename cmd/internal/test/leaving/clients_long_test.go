@@ -38,7 +38,14 @@ func (s *site) allRead(ctx context.Context, at, topic string, first, end int) {
 	s.Helper()
 	for _, c := range clients.Readers() {
 		got, err := c.Read(ctx, clients.Read{
-			Bootstrap: at, Topic: topic, From: "group", Group: c.Name, Reset: "none", Commit: true, Expect: end - first, Timeout: 3 * time.Minute,
+			Bootstrap: at,
+			Topic:     topic,
+			From:      "group",
+			Group:     c.Name,
+			Reset:     "none",
+			Commit:    true,
+			Expect:    end - first,
+			Timeout:   3 * time.Minute,
 		})
 		require.NoError(s, err, c.Name)
 		requireNumbers(s, got.Recs, first, end)

@@ -86,7 +86,8 @@ func TestEveryOffset(t *testing.T) {
 func (s *site) fillSegments(ctx context.Context, topic string) {
 	require.NoError(s, content.CreateTopic(ctx, s.source, topic, 1, map[string]string{"segment.bytes": "2000000"}))
 	for i := range int64(14) {
-		_, err := content.Produce(ctx, s.source, topic, 0, content.BatchOfBytes(0, time.Now().UnixMilli()-1000+i, nil, make([]byte, 300_000)))
+		_, err := content.Produce(ctx, s.source, topic, 0,
+			content.BatchOfBytes(0, time.Now().UnixMilli()-1000+i, nil, make([]byte, 300_000)))
 		require.NoError(s, err)
 	}
 }
@@ -157,7 +158,12 @@ func (s *site) mirrorsAgain(ctx context.Context, topic string) {
 // 1009 in such a batch.
 func (s *site) cleanerTakesStamps(ctx context.Context, topic string) {
 	s.detach(ctx, 0, "--topic", topic)
-	for key, value := range map[string]string{"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0", "min.compaction.lag.ms": "0"} {
+	for key, value := range map[string]string{
+		"cleanup.policy":            "compact",
+		"segment.ms":                "100",
+		"min.cleanable.dirty.ratio": "0",
+		"min.compaction.lag.ms":     "0",
+	} {
 		require.NoError(s, content.SetConfig(ctx, s.broker, topic, key, value))
 	}
 	var keys []string

@@ -85,11 +85,17 @@ func TestCrashAtEveryStep(t *testing.T) {
 	s.each("undone", topics, func(s *site, n int, topic string) {
 		require.Empty(s, oracle.Diff(shown[n], s.dump(ctx, s.proxy, topic)))
 		require.Equal(s, kadm.Offset{At: 1004, Metadata: streamsTime}, s.committed(ctx, "early", topic))
-		require.Equal(s, kadm.Offset{At: 1012, LeaderEpoch: shown[n][11].LeaderEpoch, Metadata: streamsTime}, s.committed(ctx, "late", topic))
+		require.Equal(s, kadm.Offset{
+			At:          1012,
+			LeaderEpoch: shown[n][11].LeaderEpoch,
+			Metadata:    streamsTime,
+		}, s.committed(ctx, "late", topic))
 		s.until(ctx, "it has its configs back", func() bool { return maps.Equal(configs[n], s.configs(ctx, topic)) })
 	})
 	// H1: a compacted topic's last record at the brokers is the one that Lockstep shows last, and no hidden copy.
-	require.NoError(t, detach.With(ctx, detach.Options{Destination: []kgo.Opt{kgo.SeedBrokers(s.broker)}}, func(ctx context.Context, d *detach.Session) error {
+	require.NoError(t, detach.With(ctx, detach.Options{
+		Destination: []kgo.Opt{kgo.SeedBrokers(s.broker)},
+	}, func(ctx context.Context, d *detach.Session) error {
 		reports, err := d.Check(ctx, undone[:steps]...)
 		for _, r := range reports {
 			require.NotNil(t, r.Same, "%s was not read: %q", r.Topic, r.Obstacles)

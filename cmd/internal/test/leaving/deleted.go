@@ -31,7 +31,10 @@ func DeletedRecords(t testing.TB, on Stage) {
 	shown := func(list func(*kadm.Client) (kadm.ListedOffsets, error), topic string, want int64) {
 		t.Helper()
 		proxy := kadm.NewClient(s.client(s.proxy))
-		s.until(ctx, fmt.Sprint("Lockstep shows ", want, " for ", topic), func() bool { all, _ := list(proxy); return all[topic][0].Offset == want })
+		s.until(ctx, fmt.Sprint("Lockstep shows ", want, " for ", topic), func() bool {
+			all, _ := list(proxy)
+			return all[topic][0].Offset == want
+		})
 	}
 	starts := func(topic string, want int64) {
 		t.Helper()

@@ -71,7 +71,12 @@ func (s *site) killInCopy(ctx context.Context, topic string, batches int64) {
 			f.left.Store(batches)
 		}
 	}}, false, topic))
-	for key, value := range map[string]string{"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0", "min.compaction.lag.ms": "0"} {
+	for key, value := range map[string]string{
+		"cleanup.policy":            "compact",
+		"segment.ms":                "100",
+		"min.cleanable.dirty.ratio": "0",
+		"min.compaction.lag.ms":     "0",
+	} {
 		require.NoError(s, content.SetConfig(ctx, s.broker, topic, key, value))
 	}
 	s.until(ctx, "the cleaner has preferred the hidden copy", func() bool {
@@ -110,7 +115,10 @@ func TestRewriteDestroysNothing(t *testing.T) {
 	const resumed, lost, during, forever, denied, fine = "safe-resumed", "safe-lost", "safe-during", "safe-forever", "safe-denied", "safe-fine"
 	key := func(n int) string { return fmt.Sprintf("%03000d", n) } // so long that the mirror merges no batches
 	for _, topic := range []string{resumed, lost, during} {
-		require.NoError(t, content.CreateTopic(ctx, all.source, topic, 1, map[string]string{"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"}))
+		require.NoError(t, content.CreateTopic(ctx, all.source, topic, 1, map[string]string{
+			"cleanup.policy":        "compact",
+			"min.compaction.lag.ms": "3600000",
+		}))
 		for i := range 12 {
 			var kvs []string
 			for n := 100 * i; n < 100*i+100; n++ {
@@ -199,7 +207,9 @@ func TestRewriteDestroysNothing(t *testing.T) {
 
 		reports := s.detach(ctx, 1, "--rewrite", "--topic", denied, "--topic", fine)
 		require.Equal(t, []ledger.DetachStep{detach.Attached, ledger.Detached}, []ledger.DetachStep{reports[0].State, reports[1].State})
-		require.Equal(t, []string{`group "safe-both" also reads topic safe-denied, which is not done: start its consumers only after that`}, reports[1].Warnings)
+		require.Equal(t, []string{
+			`group "safe-both" also reads topic safe-denied, which is not done: start its consumers only after that`,
+		}, reports[1].Warnings)
 		requireNumbers(t, from(s.dump(ctx, s.broker, fine), s.committed(ctx, "safe-both", fine).At), 1004, 1010)
 
 		s.deny(ctx, topic, kadm.OpRead) // now the check itself fails for that topic

@@ -83,9 +83,13 @@ func TestGroupsOutOfReach(t *testing.T) {
 		})
 	}
 	fails("would get every record again")
-	_, err := s.adm.CreateACLs(ctx, kadm.NewACLs().Clusters().Allow("User:ANONYMOUS").AllowHosts("*").Operations(kadm.OpAll).ResourcePatternType(kadm.ACLPatternLiteral))
+	_, err := s.adm.CreateACLs(ctx,
+		kadm.NewACLs().Clusters().Allow("User:ANONYMOUS").AllowHosts("*").Operations(kadm.OpAll).ResourcePatternType(kadm.ACLPatternLiteral))
 	require.NoError(t, err)
-	for why, rule := range map[string]*kadm.ACLBuilder{"may hide groups": kadm.NewACLs().Clusters(), `group "secret": grant Describe`: kadm.NewACLs().Groups("secret")} {
+	for why, rule := range map[string]*kadm.ACLBuilder{
+		"may hide groups":                kadm.NewACLs().Clusters(),
+		`group "secret": grant Describe`: kadm.NewACLs().Groups("secret"),
+	} {
 		rule.Deny("User:ANONYMOUS").DenyHosts("*").Operations(kadm.OpDescribe).ResourcePatternType(kadm.ACLPatternLiteral)
 		_, err := s.adm.CreateACLs(ctx, rule)
 		require.NoError(t, err)

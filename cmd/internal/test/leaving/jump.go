@@ -65,7 +65,8 @@ func LagAfterTheJump(t testing.TB, on Stage) {
 	require.EqualValues(t, 16, s.dump(ctx, s.proxy, busy)[0].Offset, "a reader from the start still gets the old offsets")
 
 	// A reader goes on from there through an election, and gets what the brokers show.
-	cl := s.client(s.proxy, kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxPartitionBytes(1), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
+	cl := s.client(s.proxy, kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.FetchMaxPartitionBytes(1), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{busy: {0: kgo.NoResetOffset().At(at)}}))
 	for i, want := range s.dump(ctx, s.broker, busy) {
 		fetches := cl.PollRecords(ctx, 1)

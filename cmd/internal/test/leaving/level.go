@@ -88,7 +88,8 @@ func SameOffsets(t testing.TB, on Stage) {
 
 	said, code := s.l.CLI(ctx, "detach", "--check", "--regex", "same-.*")
 	require.Zero(t, code)
-	const whichKeep = "The older records of " + compacted + ", " + txn + " have other offsets at the brokers, and the offsets of 1 topic stay the same."
+	const whichKeep = "The older records of " + compacted + ", " + txn +
+		" have other offsets at the brokers, and the offsets of 1 topic stay the same."
 	require.True(t, strings.HasPrefix(said, "Ready to detach: yes. No client has to stop. "+whichKeep+"\n"), said)
 	require.LessOrEqual(t, strings.Count(said, "\n"), 4)
 	reports := s.detach(ctx, 0, "--regex", "same-.*")
@@ -113,7 +114,10 @@ func SameOffsets(t testing.TB, on Stage) {
 	require.NoError(t, on.elect(txn)) // the member validates its position below the level
 	abort(kgo.TryAbort)
 	commit(kgo.TryCommit)
-	s.until(ctx, "only the partition without records is left", func() bool { w := waits(txn); return len(w) == 1 && w[0].Partition == 1 && w[0].Record })
+	s.until(ctx, "only the partition without records is left", func() bool {
+		w := waits(txn)
+		return len(w) == 1 && w[0].Partition == 1 && w[0].Record
+	})
 
 	// The running group's idle partitions have offsets that hold at the brokers.
 	stored, err := s.adm.FetchOffsets(ctx, "same-live")
@@ -204,7 +208,9 @@ func AFillIsInterrupted(t testing.TB, on Stage) {
 	s.l.WaitState(ctx, stopped, 1, "STOPPED")
 	require.Empty(t, s.dump(ctx, s.proxy, stopped))
 	require.Empty(t, s.dump(ctx, s.broker, stopped))
-	s.until(ctx, "the stopped topic is only compacted", func() bool { return strings.HasPrefix(s.configs(ctx, stopped)["cleanup.policy"], "compact ") })
+	s.until(ctx, "the stopped topic is only compacted", func() bool {
+		return strings.HasPrefix(s.configs(ctx, stopped)["cleanup.policy"], "compact ")
+	})
 
 	s.sameAtBrokers(ctx, killed)
 

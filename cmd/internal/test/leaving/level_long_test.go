@@ -86,7 +86,9 @@ func (s *site) killAt(ctx context.Context, step, topic string, ending *sync.Wait
 
 // The command dies before each of its steps. Clients go on when its hold has run out, and a second run finishes the work.
 func TestALevellingIsKilled(t *testing.T) {
-	steps := []string{"reading the ends", "levelling", "waiting until every", "reading the groups", "detaching", "committing", "letting the groups"}
+	steps := []string{
+		"reading the ends", "levelling", "waiting until every", "reading the groups", "detaching", "committing", "letting the groups",
+	}
 	setup := fakeClusters(t, &binary)
 	ctx, s, fleet := newFilledSite(t, setup, "killed-.*", 2)
 	var topics []string
@@ -162,9 +164,13 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	inputs, dir := []string{plain, txn}, t.TempDir()
 	apps := map[string]foreign.App{
 		"streams": {Framework: foreign.KafkaStreams, In: plain, Client: map[string]string{"default.dsl.store": "rocksDB"}},
-		"connect": {Framework: foreign.Connect, In: txn, Client: map[string]string{"scheduled.rebalance.max.delay.ms": "0", "isolation.level": "read_committed"}},
-		"flink":   {Framework: foreign.Flink, In: txn},
-		"spark":   {Framework: foreign.Spark, In: txn},
+		"connect": {
+			Framework: foreign.Connect,
+			In:        txn,
+			Client:    map[string]string{"scheduled.rebalance.max.delay.ms": "0", "isolation.level": "read_committed"},
+		},
+		"flink": {Framework: foreign.Flink, In: txn},
+		"spark": {Framework: foreign.Spark, In: txn},
 	}
 	for name, app := range apps {
 		app.ID = "leave-" + name

@@ -32,7 +32,16 @@ func TestMain(m *testing.M) {
 }
 
 func between(src, dst *testkafka.Cluster) Stage {
-	return Stage{program: &binary, Setup: e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, SourceBootstrap: src.Bootstrap(), DestinationBootstrap: dst.Bootstrap()}}
+	return Stage{
+		program: &binary,
+		Setup: e2e.Setup{
+			Older:                e2e.WithoutFront,
+			Source:               src,
+			Destination:          dst,
+			SourceBootstrap:      src.Bootstrap(),
+			DestinationBootstrap: dst.Bootstrap(),
+		},
+	}
 }
 
 // newSite stands between the shared clusters.

@@ -84,7 +84,9 @@ func MetadataInATranslation(t testing.TB, on Stage) {
 	s.commitWith(ctx, s.broker, "new", topic, 3, unfinished)
 	require.Equal(t, both, s.named(ctx, "--check"))
 	said, _ := s.l.CLI(ctx, "detach", "--check")
-	require.Contains(t, said, "$ kafka-consumer-groups.sh --bootstrap-server "+s.broker+" --group=behind-the-hole --topic="+topic+":0 --reset-offsets --to-current --execute\n")
+	require.Contains(t, said,
+		"$ kafka-consumer-groups.sh --bootstrap-server "+s.broker+
+			" --group=behind-the-hole --topic="+topic+":0 --reset-offsets --to-current --execute\n")
 	require.Contains(t, said, "Start the consumers of the groups that are not named above")
 
 	s.commitWith(ctx, s.broker, "behind-the-hole", topic, s.committed(ctx, "behind-the-hole", topic).At, "") // as that command does

@@ -47,7 +47,9 @@ func BothPolicies(t testing.TB, on Stage) {
 			case policies[topic] == "delete" && *c.Value != "delete" && (*c.Value != "compact" || topic == stuck && frozen):
 				on.fake.KeepControl()
 				resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-				resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ErrorCode: kerr.PolicyViolation.Code}}
+				resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{
+					{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ErrorCode: kerr.PolicyViolation.Code},
+				}
 				return resp, nil, true
 			case !req.ValidateOnly:
 				policies[topic] = *c.Value

@@ -100,7 +100,9 @@ func (s *site) sameAtBrokers(ctx context.Context, topics ...string) {
 				return false
 			}
 			have, _ := oracle.Dump(ctx, s.broker, topic, 0, oracle.ReadCommitted)
-			return slices.EqualFunc(want, have, func(a, b oracle.Rec) bool { return a.Offset == b.Offset && string(a.Value) == string(b.Value) })
+			return slices.EqualFunc(want, have, func(a, b oracle.Rec) bool {
+				return a.Offset == b.Offset && string(a.Value) == string(b.Value)
+			})
 		})
 	}
 }

@@ -45,7 +45,10 @@ func withoutATime(t *testing.T, on Stage) {
 	for range 2 {
 		at, err := content.Produce(ctx, s.broker, witness, 0, content.Batch(1, "k", "old"))
 		require.NoError(t, err)
-		s.until(ctx, "retention has run", func() bool { starts, _ := s.adm.ListStartOffsets(ctx, witness); return starts[witness][0].Offset > at })
+		s.until(ctx, "retention has run", func() bool {
+			starts, _ := s.adm.ListStartOffsets(ctx, witness)
+			return starts[witness][0].Offset > at
+		})
 	}
 	kept := s.dump(ctx, s.broker, timeless)
 	require.Equal(t, []string{"kept"}, valuesOf(kept))

@@ -46,7 +46,8 @@ func newFilledSite(t testing.TB, on Stage, topics string, instances int) (contex
 }
 
 func (s *site) client(at string, opts ...kgo.Opt) *kgo.Client {
-	return fakekafka.ClientAt(s.TB, []string{at}, append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(100*time.Millisecond))...)
+	return fakekafka.ClientAt(s.TB, []string{at},
+		append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(100*time.Millisecond))...)
 }
 
 func (s *site) until(ctx context.Context, what string, ok func() bool) {

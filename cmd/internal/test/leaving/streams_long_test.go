@@ -118,7 +118,9 @@ task.shutdown.graceful.timeout.ms=60000
 
 func (a *apps) java(args ...string) *testkafka.Process {
 	log := filepath.Join(a.TempDir(), "log")
-	p, err := testkafka.StartProcess(exec.Command("java", append([]string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", a.classPath}, args...)...), log)
+	p, err := testkafka.StartProcess(exec.Command("java", append([]string{
+		"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", a.classPath,
+	}, args...)...), log)
 	require.NoError(a, err)
 	a.Cleanup(func() {
 		_ = p.Kill()

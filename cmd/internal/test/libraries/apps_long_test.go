@@ -46,7 +46,8 @@ func TestAppsAtABroker(t *testing.T) {
 			for _, topic := range []string{app.In, app.Out} {
 				require.NoError(t, content.CreateTopic(ctx, at, topic, 2, nil))
 			}
-			cl, err := kgo.NewClient(kgo.SeedBrokers(at), kgo.DefaultProduceTopic(app.In), kgo.ConsumeTopics(app.Out), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+			cl, err := kgo.NewClient(kgo.SeedBrokers(at), kgo.DefaultProduceTopic(app.In),
+				kgo.ConsumeTopics(app.Out), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 			require.NoError(t, err)
 			defer cl.Close()
 			var inputs, outputs []string
@@ -81,9 +82,12 @@ func TestStreamsWithItsOwnProtocolGoesOnAfterSwitches(t *testing.T) {
 		return testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{"broker.session.timeout.ms": "30000"}})
 	}
 	primary, standby := start("primary"), start("standby")
-	app := foreign.App{Framework: foreign.KafkaStreams, ID: "app", In: "app-in", Out: "app-out", Dir: t.TempDir(), Client: map[string]string{
-		"group.protocol": "streams", "commit.interval.ms": "100", // the default of exactly_once_v2, which comes before the next heartbeat
-	}}
+	app := foreign.App{
+		Framework: foreign.KafkaStreams, ID: "app", In: "app-in",
+		Out: "app-out", Dir: t.TempDir(), Client: map[string]string{
+			"group.protocol": "streams", "commit.interval.ms": "100", // the default of exactly_once_v2, which comes before the next heartbeat
+		},
+	}
 	for _, topic := range []string{app.In, app.Out} {
 		require.NoError(t, content.CreateTopic(ctx, primary.Bootstrap(), topic, 2, nil))
 	}
@@ -92,7 +96,8 @@ func TestStreamsWithItsOwnProtocolGoesOnAfterSwitches(t *testing.T) {
 	p, err := app.Start(ctx, l.Bootstrap(), log)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = p.Kill() })
-	cl, err := kgo.NewClient(kgo.SeedBrokers(l.Bootstrap()), kgo.DefaultProduceTopic(app.In), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(l.Bootstrap()),
+		kgo.DefaultProduceTopic(app.In), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()),
 		kgo.ConsumeTopics(app.Out), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.MetadataMinAge(time.Second))
 	require.NoError(t, err)
 	defer cl.Close()

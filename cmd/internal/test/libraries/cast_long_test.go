@@ -63,7 +63,8 @@ func startSteady(t *testing.T) *foreign.Steady {
 		dir = filepath.Join(keep, strings.ReplaceAll(t.Name(), "/", "_"))
 		require.NoError(t, os.MkdirAll(dir, 0o755))
 	}
-	s, err := foreign.StartSteady(t.Context(), dir, append(foreign.SteadyClients(), foreign.Client{Name: feederLibrary, Driver: foreign.Golang}))
+	s, err := foreign.StartSteady(t.Context(), dir,
+		append(foreign.SteadyClients(), foreign.Client{Name: feederLibrary, Driver: foreign.Golang}))
 	require.NoError(t, err)
 	t.Cleanup(s.Close)
 	return s
@@ -72,7 +73,13 @@ func startSteady(t *testing.T) *foreign.Steady {
 // newCast has each library in each role that it can play. The names of all but the feeder begin with the prefix and a dot.
 func newCast(t *testing.T, steady *foreign.Steady, prefix, address string) *cast {
 	c := &cast{t: t, steady: steady, prefix: prefix, address: address, inspect: address}
-	c.feeder.Actor = foreign.Actor{Name: prefix + "-feeder", Library: feederLibrary, Role: foreign.Producer, Bootstrap: address, Topic: foreign.SteadyInput}
+	c.feeder.Actor = foreign.Actor{
+		Name:      prefix + "-feeder",
+		Library:   feederLibrary,
+		Role:      foreign.Producer,
+		Bootstrap: address,
+		Topic:     foreign.SteadyInput,
+	}
 	for _, l := range foreign.SteadyClients() {
 		add := func(role foreign.Role, option, title string) {
 			c.parts = append(c.parts, c.part(l, role, option, title))
@@ -259,7 +266,9 @@ func (c *cast) end(ctx context.Context) {
 			return len(c.said(p, time.Time{}, "STOPPED")) > 0 && c.settled(p)
 		}
 		fed := c.said(c.feeder, time.Time{}, "SENT", "STOPPED")
-		return fed[len(fed)-1].What == "STOPPED" && slices.ContainsFunc(c.said(p, time.Time{}, "GOT"), func(e foreign.Event) bool { return e.Number == len(fed)-1 })
+		return fed[len(fed)-1].What == "STOPPED" && slices.ContainsFunc(c.said(p, time.Time{}, "GOT"), func(e foreign.Event) bool {
+			return e.Number == len(fed)-1
+		})
 	})
 	c.stored = map[string]map[int]int{}
 	for topic, partitions := range c.topics() {

@@ -40,7 +40,8 @@ func TestLoopsOutliveTheirConnections(t *testing.T) {
 	front := newCast(t, steady, "front", ports.Addr(0))
 	for c, at := range map[*cast]*testkafka.Cluster{control: alone, front: primary} {
 		c.parts = slices.DeleteFunc(c.parts, func(p part) bool { return p.Role != foreign.Transformer })
-		c.parts = append(c.parts, c.part(foreign.Client{Name: "librdkafka", Library: "librdkafka"}, foreign.Transformer, "no-rebootstrap", "without rebootstrap"))
+		c.parts = append(c.parts,
+			c.part(foreign.Client{Name: "librdkafka", Library: "librdkafka"}, foreign.Transformer, "no-rebootstrap", "without rebootstrap"))
 		c.create(ctx, at)
 	}
 	e2e.Start(t, usersBinary(t), e2e.Setup{Source: primary, Destination: standby, Config: func(string) string {

@@ -66,7 +66,8 @@ func TestEveryLibraryReachesTheEnd(t *testing.T) {
 					for _, l := range lines {
 						if assert.Empty(t, l.Error, c.Name) && !l.Done {
 							end := ends[l.Topic]
-							assert.True(t, l.Offset == end && l.Told == end, "%s is at %d of %d in %s at level %d, which ends at %d", c.Name, l.Offset, l.Told, l.Topic, l.Session, end)
+							assert.True(t, l.Offset == end && l.Told == end, "%s is at %d of %d in %s at level %d, which ends at %d",
+								c.Name, l.Offset, l.Told, l.Topic, l.Session, end)
 						}
 					}
 				})

@@ -117,7 +117,13 @@ func matrix(t *testing.T, s setup) {
 		jobs[i].clients = append(jobs[i].clients, c)
 		jobs[i].checks = append(jobs[i].checks, &foreign.Checker{
 			Destination: dst.Bootstrap(), Proxy: l.Bootstrap(), Source: recs, Ends: ends, Brokers: brokers,
-			Job: foreign.Job{Bootstrap: l.Bootstrap(), Prefix: s.name, Mirrored: mine, Client: c.Name, Cases: slices.DeleteFunc(slices.Clone(c.Cases), func(k foreign.Case) bool { return !s.cases(k) })},
+			Job: foreign.Job{
+				Bootstrap: l.Bootstrap(),
+				Prefix:    s.name,
+				Mirrored:  mine,
+				Client:    c.Name,
+				Cases:     slices.DeleteFunc(slices.Clone(c.Cases), func(k foreign.Case) bool { return !s.cases(k) }),
+			},
 		})
 	}
 	// Subtests in parallel, and their failures told here.

@@ -63,7 +63,12 @@ func TestAHoldIsASlowFollower(t *testing.T) {
 	begin(ctx, sides[0].cast, sides[1].cast)
 
 	var stories []story
-	for _, holds := range [][]time.Duration{{3 * time.Second}, {8 * time.Second}, {6 * time.Second, 6 * time.Second, 6 * time.Second}, {longHold}} {
+	for _, holds := range [][]time.Duration{
+		{3 * time.Second},
+		{8 * time.Second},
+		{6 * time.Second, 6 * time.Second, 6 * time.Second},
+		{longHold},
+	} {
 		st := story{title: fmt.Sprintf("%.0f s", holds[0].Seconds()), from: time.Now()}
 		if len(holds) > 1 {
 			st.title = fmt.Sprintf("%d × %s", len(holds), st.title)
@@ -114,7 +119,8 @@ func withFollower(ctx context.Context, t *testing.T, steady *foreign.Steady) *si
 	add := func(name string, partitions int, replicas ...int32) {
 		topic := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: -1, ReplicationFactor: -1}
 		for p := range int32(partitions) {
-			topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: replicas})
+			topic.ReplicaAssignment = append(topic.ReplicaAssignment,
+				kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: replicas})
 		}
 		req.Topics = append(req.Topics, topic)
 	}
@@ -154,12 +160,15 @@ func withStandby(ctx context.Context, t *testing.T, steady *foreign.Steady) *sid
 	built, hosts := usersBinary(t), []string{"127.0.0.2", "127.0.0.3"}
 	var fronts []*e2e.Lockstep
 	for i, site := range []string{"primary", "standby"} {
-		fronts = append(fronts, e2e.Prepare(t, built, e2e.Setup{Source: primary, Destination: standby, Instance: site, Site: site, Config: func(string) string {
-			return fmt.Sprintf("listeners: [{address: '%s:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n"+
-				"clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]\n"+
-				"mirrors: [{name: dc1, topics: {include: ['.*']}, zero_loss: {transactions: true}}]\nlimits: {drain_timeout: 1s}\n",
-				hosts[i], ports.First, ports.First+1, ports.First+2, primary.Bootstrap(), standby.Bootstrap())
-		}}))
+		fronts = append(fronts, e2e.Prepare(t, built, e2e.Setup{
+			Source:      primary,
+			Destination: standby, Instance: site, Site: site, Config: func(string) string {
+				return fmt.Sprintf("listeners: [{address: '%s:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n"+
+					"clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]\n"+
+					"mirrors: [{name: dc1, topics: {include: ['.*']}, zero_loss: {transactions: true}}]\nlimits: {drain_timeout: 1s}\n",
+					hosts[i], ports.First, ports.First+1, ports.First+2, primary.Bootstrap(), standby.Bootstrap())
+			},
+		}))
 	}
 	for _, l := range fronts {
 		l.Launch()
@@ -255,7 +264,8 @@ func (s *side) welcome(during context.Context, done *sync.WaitGroup) {
 // describeGroup returns the input's end as Kafka's tool shows it, or -1.
 func (s *side) describeGroup(ctx context.Context) int {
 	group := s.parts[slices.IndexFunc(s.parts, func(p part) bool { return p.Role == foreign.Reader })].Group
-	out, err := clients.JavaTool(ctx, "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand", "--bootstrap-server", s.address, "--describe", "--group", group)
+	out, err := clients.JavaTool(ctx, "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
+		"--bootstrap-server", s.address, "--describe", "--group", group)
 	for line := range strings.Lines(out) {
 		if w := strings.Fields(line); len(w) > 4 && w[0] == group {
 			if end, err := strconv.Atoi(w[4]); err == nil {
@@ -325,7 +335,8 @@ func compare(t *testing.T, cluster, front *side, stories []story) string {
 		n := len(front.parts)
 		slices.Sort(backs[0])
 		slices.Sort(backs[1])
-		times += fmt.Sprintf("| %s | %.1f s | %.1f s | %.1f s | %.1f s |\n", st.title, backs[0][n/2].Seconds(), backs[1][n/2].Seconds(), backs[0][n-1].Seconds(), backs[1][n-1].Seconds())
+		times += fmt.Sprintf("| %s | %.1f s | %.1f s | %.1f s | %.1f s |\n",
+			st.title, backs[0][n/2].Seconds(), backs[1][n/2].Seconds(), backs[0][n-1].Seconds(), backs[1][n-1].Seconds())
 		backs = [2][]time.Duration{}
 	}
 	return fmt.Sprintf("Of %d clients, these had an error, or lost or doubled a record:\n\n%s\nAfter a hold's end, clients had written or read a new record within these times:\n\n%s",

@@ -150,12 +150,15 @@ func newLoginSites(ctx context.Context, t *testing.T, way loginWay) *loginSites 
 	file := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(file, []byte(canary+"lockstep"), 0o600))
 	own := fmt.Sprintf("sasl: {mechanism: PLAIN, username: lockstep, password_file: %q}", file)
-	s.survivor.Lockstep = e2e.Start(t, built, e2e.Setup{Source: s.doomed.cluster, Destination: s.survivor.cluster, Config: func(string) string {
-		return fmt.Sprintf("listeners: [{address: '%s:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n"+
-			"clusters: [{name: primary, bootstrap: [%q], %s}, {name: standby, bootstrap: [%q], %s}]\n"+
-			"mirrors: [{name: dc1, topics: {include: ['.*']}}]\nlimits: {drain_timeout: 1s}\n",
-			host, ports.First, ports.First+1, ports.First+3, ports.Addr(4), own, ports.Addr(5), own)
-	}})
+	s.survivor.Lockstep = e2e.Start(t, built, e2e.Setup{
+		Source:      s.doomed.cluster,
+		Destination: s.survivor.cluster, Config: func(string) string {
+			return fmt.Sprintf("listeners: [{address: '%s:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n"+
+				"clusters: [{name: primary, bootstrap: [%q], %s}, {name: standby, bootstrap: [%q], %s}]\n"+
+				"mirrors: [{name: dc1, topics: {include: ['.*']}}]\nlimits: {drain_timeout: 1s}\n",
+				host, ports.First, ports.First+1, ports.First+3, ports.Addr(4), own, ports.Addr(5), own)
+		},
+	})
 	return s
 }
 
@@ -215,7 +218,12 @@ func (c *cast) setPasswords(ctx context.Context, at *testkafka.Cluster, suffix s
 		if p.Login.Mechanism != scram {
 			continue
 		}
-		users = append(users, kadm.UpsertSCRAM{User: p.Login.User, Mechanism: kadm.ScramSha512, Iterations: iterations, Password: p.Login.Password + suffix})
+		users = append(users, kadm.UpsertSCRAM{
+			User:       p.Login.User,
+			Mechanism:  kadm.ScramSha512,
+			Iterations: iterations,
+			Password:   p.Login.Password + suffix,
+		})
 	}
 	made, err := adm.AlterUserSCRAMs(ctx, nil, users)
 	require.NoError(c.t, err)

@@ -31,11 +31,16 @@ func TestClientsPage(t *testing.T) {
 	}
 	const pinned = "../testkafka/clients/python/requirements.txt"
 	for name, pin := range map[string][2]string{
-		"java": {"java/pom.xml", "<kv>%s</kv>"}, "java-2.8": {"drivers.go", "\"%s\""},
-		"librdkafka": {pinned, "confluent-kafka==%s\n"}, "librdkafka-old": {"python/requirements-old.txt", "confluent-kafka==%s\n"},
-		"franz-go": {"golang/go.mod", "franz-go v%s\n"}, "sarama": {"golang/go.mod", "sarama v%s\n"}, "kafka-go": {"golang/go.mod", "kafka-go v%s\n"},
-		"kafka-python": {pinned, "kafka-python==%s\n"}, "aiokafka": {pinned, "aiokafka==%s\n"},
-		"kafkajs": {"node/package.json", "\"kafkajs\": \"%s\""},
+		"java":           {"java/pom.xml", "<kv>%s</kv>"},
+		"java-2.8":       {"drivers.go", "\"%s\""},
+		"librdkafka":     {pinned, "confluent-kafka==%s\n"},
+		"librdkafka-old": {"python/requirements-old.txt", "confluent-kafka==%s\n"},
+		"franz-go":       {"golang/go.mod", "franz-go v%s\n"},
+		"sarama":         {"golang/go.mod", "sarama v%s\n"},
+		"kafka-go":       {"golang/go.mod", "kafka-go v%s\n"},
+		"kafka-python":   {pinned, "kafka-python==%s\n"},
+		"aiokafka":       {pinned, "aiokafka==%s\n"},
+		"kafkajs":        {"node/package.json", "\"kafkajs\": \"%s\""},
 	} {
 		file, err := os.ReadFile("../../../../internal/test/foreign/" + pin[0])
 		require.NoError(t, err)

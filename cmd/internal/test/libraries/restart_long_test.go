@@ -52,9 +52,12 @@ func streamsProtocols() []string { return []string{"classic", "streams"} }
 func (a *audience) startStreams(ctx context.Context, id, address, protocol string) (end func()) {
 	log := a.steady.Log(id)
 	a.streams = append(a.streams, log)
-	app := foreign.App{Framework: foreign.KafkaStreams, ID: id, In: foreign.SteadyInput, Out: "out", Dir: a.t.TempDir(), Client: map[string]string{
-		"num.stream.threads": "2", "replication.factor": "2", "group.protocol": protocol,
-	}}
+	app := foreign.App{
+		Framework: foreign.KafkaStreams, ID: id, In: foreign.SteadyInput,
+		Out: "out", Dir: a.t.TempDir(), Client: map[string]string{
+			"num.stream.threads": "2", "replication.factor": "2", "group.protocol": protocol,
+		},
+	}
 	process, err := app.Start(ctx, address, log)
 	require.NoError(a.t, err)
 	return func() { assert.NoError(a.t, process.Stop(time.Minute)) }
@@ -66,12 +69,16 @@ func newAudience(ctx context.Context, t *testing.T, prefix, address string) *aud
 	for _, protocol := range streamsProtocols() {
 		endStreams = append(endStreams, a.startStreams(ctx, prefix+"-"+protocol, address, protocol))
 	}
-	producer, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(address, ",")...), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.MetadataMinAge(time.Second))
+	producer, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(address, ",")...),
+		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.MetadataMinAge(time.Second))
 	require.NoError(t, err)
 	var feeding sync.WaitGroup
 	feeding.Go(func() {
 		for backoff.Sleep(ctx, 250*time.Millisecond) &&
-			producer.ProduceSync(ctx, &kgo.Record{Topic: foreign.SteadyInput, Value: strconv.AppendInt(nil, a.written.Load()+1, 10)}).FirstErr() == nil {
+			producer.ProduceSync(ctx, &kgo.Record{
+				Topic: foreign.SteadyInput,
+				Value: strconv.AppendInt(nil, a.written.Load()+1, 10),
+			}).FirstErr() == nil {
 			a.written.Add(1)
 		}
 	})
@@ -95,7 +102,14 @@ func newAudience(ctx context.Context, t *testing.T, prefix, address string) *aud
 		for _, way := range ways {
 			g, name := plainGroup{library: l.Title(), commits: way}, prefix+"."+l.Name+"."+way
 			for i := range g.members {
-				g.members[i] = foreign.Actor{Name: fmt.Sprint(name, ".", i), Library: l.Name, Role: foreign.Plain, Bootstrap: address, Group: name, Option: way}
+				g.members[i] = foreign.Actor{
+					Name:      fmt.Sprint(name, ".", i),
+					Library:   l.Name,
+					Role:      foreign.Plain,
+					Bootstrap: address,
+					Group:     name,
+					Option:    way,
+				}
 				require.NoError(t, a.steady.Start(g.members[i]))
 			}
 			a.groups = append(a.groups, g)
@@ -198,7 +212,11 @@ func (a *audience) through(ctx context.Context, title string, f func()) (all []h
 	}
 	for i, log := range a.streamsLogs() {
 		log = log[len(logged[i]):]
-		all = append(all, harm{errors: strings.Count(log, "streams DIED"), callbacks: strings.Count(log, "streams REBALANCING"), restored: strings.Count(log, "streams RESTORED")})
+		all = append(all, harm{
+			errors:    strings.Count(log, "streams DIED"),
+			callbacks: strings.Count(log, "streams REBALANCING"),
+			restored:  strings.Count(log, "streams RESTORED"),
+		})
 	}
 	return all
 }
@@ -229,7 +247,11 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 
 	// All leaders are on the first broker now, and those of the standby are not. So half of the groups get another broker.
 	standby := testkafka.Start(t, testkafka.Options{Name: "standby", Brokers: 2, Props: patient("broker.session.timeout.ms", "9000")})
-	l := e2e.Start(t, usersBinary(t), e2e.Setup{Source: primary, Destination: standby, Include: []string{foreign.SteadyInput, "out", "app-.*"}})
+	l := e2e.Start(t, usersBinary(t), e2e.Setup{
+		Source:      primary,
+		Destination: standby,
+		Include:     []string{foreign.SteadyInput, "out", "app-.*"},
+	})
 	a := newAudience(ctx, t, "app", l.Bootstrap())
 	thereAndBack := func() {
 		l.Switch(ctx, "--to", "standby")
@@ -244,7 +266,10 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 
 	table := "| library | consumer | two rolling restarts | two switches | two that close connections, as with logins |\n|---|---|---|---|---|\n"
 	const ownProtocol = "exactly once, `group.protocol=streams`"
-	groups := slices.Concat(a.groups, []plainGroup{{library: "Kafka Streams 4.3.1", commits: "exactly once"}, {library: "Kafka Streams 4.3.1", commits: ownProtocol}})
+	groups := slices.Concat(a.groups, []plainGroup{
+		{library: "Kafka Streams 4.3.1", commits: "exactly once"},
+		{library: "Kafka Streams 4.3.1", commits: ownProtocol},
+	})
 	cells := func(i int) string { return fmt.Sprintf("%v | %v | %v", restart[i], switches[0][i], switches[1][i]) }
 	// How much a library that joins again reads twice or skips depends on the moment. So it may only not meet a new kind of harm.
 	known := map[string]map[int]bool{}
@@ -264,7 +289,8 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 				continue
 			}
 			for kind, n := range moved[i].counts() {
-				assert.True(t, n == 0 || rejoins(g.members[0].Library) && known[g.library][kind], "%s, %s: %s", g.library, g.commits, cells(i))
+				assert.True(t, n == 0 || rejoins(g.members[0].Library) && known[g.library][kind],
+					"%s, %s: %s", g.library, g.commits, cells(i))
 			}
 		}
 		alike = append(alike, g.commits)

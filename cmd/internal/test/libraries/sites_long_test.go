@@ -44,7 +44,10 @@ func newTwoSites(ctx context.Context, t *testing.T, doomed, keys string) *twoSit
 	s := &twoSites{cast: newCast(t, steady, "app", ports.Addr(0))}
 	var sites []*site
 	for _, name := range []string{"primary", "standby"} {
-		sites = append(sites, &site{name: name, cluster: testkafka.Start(t, testkafka.Options{Name: name, Brokers: 2, Props: patient("min.insync.replicas", "2")})})
+		sites = append(sites, &site{
+			name:    name,
+			cluster: testkafka.Start(t, testkafka.Options{Name: name, Brokers: 2, Props: patient("min.insync.replicas", "2")}),
+		})
 	}
 	s.create(ctx, sites[0].cluster)
 	s.doomed, s.survivor = sites[0], sites[1]
@@ -53,12 +56,15 @@ func newTwoSites(ctx context.Context, t *testing.T, doomed, keys string) *twoSit
 	}
 	hosts := map[*site]string{s.doomed: "127.0.0.2", s.survivor: "127.0.0.3"}
 	for _, at := range sites {
-		at.Lockstep = e2e.Prepare(t, built, e2e.Setup{Source: sites[0].cluster, Destination: sites[1].cluster, Instance: at.name, Site: at.name, Config: func(string) string {
-			return fmt.Sprintf("listeners: [{address: '%s:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n"+
-				"clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]\n"+
-				"mirrors: [{name: dc1, topics: {include: ['.*']}, %s}]\nlimits: {drain_timeout: 1s}\n",
-				hosts[at], ports.First, ports.First+1, ports.First+3, sites[0].cluster.Addr(1), sites[1].cluster.Addr(1), keys)
-		}})
+		at.Lockstep = e2e.Prepare(t, built, e2e.Setup{
+			Source:      sites[0].cluster,
+			Destination: sites[1].cluster, Instance: at.name, Site: at.name, Config: func(string) string {
+				return fmt.Sprintf("listeners: [{address: '%s:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n"+
+					"clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]\n"+
+					"mirrors: [{name: dc1, topics: {include: ['.*']}, %s}]\nlimits: {drain_timeout: 1s}\n",
+					hosts[at], ports.First, ports.First+1, ports.First+3, sites[0].cluster.Addr(1), sites[1].cluster.Addr(1), keys)
+			},
+		})
 	}
 	for _, at := range sites {
 		at.Launch()

@@ -167,7 +167,8 @@ func newMixedEstate(ctx context.Context, t *testing.T) *mixedEstate {
 	t.Setenv("AWS_REGION", "eu-west-1") // a signature needs one, and the broker's host names none
 	forTokens, keytab := e.ports(), e.kdc.Add("kafka/127.0.0.1")
 	for side, name := range []string{e2e.Primary, e2e.Standby} {
-		e.at[side] = e.broker(ctx, e.withEveryMechanism(ctx, name, forTokens.Addr(side), keytab), true, loginOf(scram, name+"-certified"), loginOf("PLAIN", name+"-plain"))
+		e.at[side] = e.broker(ctx, e.withEveryMechanism(ctx, name, forTokens.Addr(side), keytab),
+			true, loginOf(scram, name+"-certified"), loginOf("PLAIN", name+"-plain"))
 	}
 	const passing = "at: {primary: {port: %d, plaintext: %[3]t, client_logins: pass}, standby: {port: %[2]d, plaintext: %t, client_logins: pass}}"
 	swapped, swappedFront := e.front(e.frontTLS("client_auth: optional", "client_ca_file: "+e.authority))
@@ -179,12 +180,21 @@ func newMixedEstate(ctx context.Context, t *testing.T) *mixedEstate {
 	certified.Certificates = []tls.Certificate{e.ca.Certificate(t, "certified")}
 	entries := []string{`  - at: {primary: {principal: "User:bearer"}, standby: {principal: "User:bearer"}}`}
 	options := map[string][]kgo.Opt{
-		"bearer":  {kgo.SeedBrokers(tokens), kgo.DialTLSConfig(e.tls()), kgo.SASL(oauth.Auth{Token: testkafka.Token("bearer", time.Hour)}.AsMechanism())},
+		"bearer": {
+			kgo.SeedBrokers(tokens), kgo.DialTLSConfig(e.tls()),
+			kgo.SASL(oauth.Auth{Token: testkafka.Token("bearer", time.Hour)}.AsMechanism()),
+		},
 		anonymous: {kgo.SeedBrokers(open)},
 	}
 	e.allow(ctx, "bearer", "bearer", "bearer")
 	e.allow(ctx, anonymous)
-	for name, mechanism := range map[string]string{"certified": scram, "plain": "PLAIN", "oauth": "OAUTHBEARER", "kerberos": "GSSAPI", "iam": "AWS_MSK_IAM"} {
+	for name, mechanism := range map[string]string{
+		"certified": scram,
+		"plain":     "PLAIN",
+		"oauth":     "OAUTHBEARER",
+		"kerberos":  "GSSAPI",
+		"iam":       "AWS_MSK_IAM",
+	} {
 		client := "subject: CN=certified"
 		first := loginOf(mechanism, "primary-"+name)
 		second := loginOf(mechanism, "standby-"+name)
@@ -209,7 +219,8 @@ func newTenant(t *testing.T, name string, options []kgo.Opt) *tenant {
 	u := &tenant{t: t, name: name, read: map[string]bool{}}
 	client := func(more ...kgo.Opt) *kgo.Client {
 		// The library must close no connection by itself.
-		more = append(more, kgo.WithHooks(u), kgo.DefaultProduceTopic(name), kgo.ConnIdleTimeout(15*time.Minute), kgo.ProduceRequestTimeout(time.Minute))
+		more = append(more, kgo.WithHooks(u), kgo.DefaultProduceTopic(name),
+			kgo.ConnIdleTimeout(15*time.Minute), kgo.ProduceRequestTimeout(time.Minute))
 		cl, err := kgo.NewClient(append(more, options...)...)
 		require.NoError(t, err)
 		t.Cleanup(cl.Close)
@@ -243,7 +254,8 @@ func (e *mixedEstate) anyAccount(l foreign.Login) string {
 	case "GSSAPI":
 		keys = fmt.Sprintf("username: %s, kerberos: {keytab_file: %q, config_file: %q}", l.User, e.kdc.Add(l.User), e.kdc.Config)
 	case "AWS_MSK_IAM":
-		keys = fmt.Sprintf("aws: {credentials_file: %q}", e.file(l.User, "[default]", "aws_access_key_id="+l.User, "aws_secret_access_key="+l.Password))
+		keys = fmt.Sprintf("aws: {credentials_file: %q}",
+			e.file(l.User, "[default]", "aws_access_key_id="+l.User, "aws_secret_access_key="+l.Password))
 	default:
 		return e.account(l)
 	}

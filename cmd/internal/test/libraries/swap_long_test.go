@@ -86,7 +86,8 @@ func TestSlowLoginsCostNoConsumerItsGroup(t *testing.T) {
 		}}).Listen(t, ports.Addr(i), fmt.Sprint("127.0.0.2:", ports.First+i))
 		require.NoError(t, err)
 	}
-	front := fmt.Sprintf("{address: '127.0.0.2:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d, %s}", ports.First, ports.First+1, ports.First+3, r.frontTLS())
+	front := fmt.Sprintf("{address: '127.0.0.2:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d, %s}",
+		ports.First, ports.First+1, ports.First+3, r.frontTLS())
 	s := &twoSites{cast: newCast(t, startSteady(t), "app", ports.Addr(0))}
 	s.parts = slices.DeleteFunc(s.parts, func(p part) bool { return p.Role != foreign.Reader || p.Library != "java-2.8" })
 	l, at := r.stage(ctx, usersBinary(t), s, front, [2]bool{false, true}, [2]testkafka.Options{})
@@ -99,7 +100,14 @@ func TestSlowLoginsCostNoConsumerItsGroup(t *testing.T) {
 }
 
 // stage starts both clusters, one instance and the cast.
-func (r *swapRig) stage(ctx context.Context, built *e2e.Binary, s *twoSites, front string, swaps [2]bool, o [2]testkafka.Options) (_ *e2e.Lockstep, at [2]*secureSite) {
+func (r *swapRig) stage(
+	ctx context.Context,
+	built *e2e.Binary,
+	s *twoSites,
+	front string,
+	swaps [2]bool,
+	o [2]testkafka.Options,
+) (_ *e2e.Lockstep, at [2]*secureSite) {
 	s.closes = swaps[0] != swaps[1]
 	entries, known := r.enrol(s.cast, swaps)
 	for side, name := range []string{e2e.Primary, e2e.Standby} {

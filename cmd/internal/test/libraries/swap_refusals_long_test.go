@@ -46,7 +46,10 @@ func TestSwapRefusesLikeABroker(t *testing.T) {
 	ctx, r := t.Context(), newSwapRig(t)
 	logins := []foreign.Login{loginOf("PLAIN", "app"), loginOf(scram256, "app"), loginOf(scram, "app")}
 	// A front tells its clients of no end of their sessions, so the control has none either.
-	at := r.broker(ctx, testkafka.Options{Name: e2e.Standby, Props: map[string]string{secureListener + "connections.max.reauth.ms": "0"}}, true, logins...)
+	at := r.broker(ctx, testkafka.Options{
+		Name:  e2e.Standby,
+		Props: map[string]string{secureListener + "connections.max.reauth.ms": "0"},
+	}, true, logins...)
 	require.NoError(t, content.CreateTopic(ctx, at.cluster.Bootstrap(), guarded, 1, nil))
 	var passed atomic.Int64
 	watched := r.ports().Addr(0)
@@ -109,7 +112,12 @@ func (r *swapRig) loginCases(ctx context.Context, version int16, broker string, 
 		{"an unknown mechanism", false, func(w *wire) { w.handshake(version, "OAUTHBEARER") }},
 		{"two handshakes", false, func(w *wire) { w.handshake(version, "PLAIN"); right(w) }},
 		{"a handshake after the login", true, func(w *wire) { right(w); w.handshake(version, "PLAIN") }},
-		{"another user's token after the login", true, func(w *wire) { right(w); w.ask(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: other}) }},
+		{
+			"another user's token after the login", true, func(w *wire) {
+				right(w)
+				w.ask(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: other})
+			},
+		},
 		{"a delegation token", false, with(franzscram.Auth{User: "app", Pass: canary + "app", IsToken: true}.AsSha512Mechanism())},
 		{"a replayed proof", false, func(w *wire) {
 			first := r.dial(ctx, w.RemoteAddr().String())
@@ -207,7 +215,9 @@ func TestSwapFollowsItsFiles(t *testing.T) {
 func TestSwapNamesTheSiteWithAStaleFile(t *testing.T) {
 	ctx, r := t.Context(), newSwapRig(t)
 	app, key := loginOf(scram, "app"), loginOf(scram, "key")
-	at := [2]*secureSite{r.broker(ctx, testkafka.Options{Name: e2e.Primary}, false, app), r.broker(ctx, testkafka.Options{Name: e2e.Standby}, true, key)}
+	at := [2]*secureSite{
+		r.broker(ctx, testkafka.Options{Name: e2e.Primary}, false, app), r.broker(ctx, testkafka.Options{Name: e2e.Standby}, true, key),
+	}
 	require.NoError(t, content.CreateTopic(ctx, at[0].cluster.Bootstrap(), guarded, 1, nil))
 	rigs := [2]swapRig{*r, *r}
 	var l *e2e.Lockstep

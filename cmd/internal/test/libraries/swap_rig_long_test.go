@@ -134,10 +134,17 @@ func (r *swapRig) broker(ctx context.Context, o testkafka.Options, swaps bool, l
 	maps.Copy(props, o.Props)
 	o.Props, o.JVMArgs = props, append(o.JVMArgs, testkafka.LogSessions)
 	for i := range max(o.Brokers, 1) {
-		o.Listeners = append(o.Listeners, testkafka.Listener{Name: "SECURE", Broker: i + 1, Protocol: "SASL_SSL", Listen: ports.Addr(i), Advertised: ports.Addr(i)})
+		o.Listeners = append(o.Listeners, testkafka.Listener{
+			Name:       "SECURE",
+			Broker:     i + 1,
+			Protocol:   "SASL_SSL",
+			Listen:     ports.Addr(i),
+			Advertised: ports.Addr(i),
+		})
 	}
 	s.cluster = testkafka.Start(r.t, o)
-	s.item = fmt.Sprintf("{name: %s, bootstrap: [%q], tls: {enabled: true, ca_file: %q}, %s, client_logins: %s}", o.Name, s.address, r.authority, r.own, way)
+	s.item = fmt.Sprintf("{name: %s, bootstrap: [%q], tls: {enabled: true, ca_file: %q}, %s, client_logins: %s}",
+		o.Name, s.address, r.authority, r.own, way)
 	r.setSCRAM(ctx, s, salted...)
 	return s
 }
@@ -147,7 +154,9 @@ func (r *swapRig) setSCRAM(ctx context.Context, at *secureSite, logins ...foreig
 	adm, _ := adminOf(r.t, at.cluster.Addr(1))
 	for _, l := range logins { // a request may name a user only once
 		mechanism := map[string]kadm.ScramMechanism{scram256: kadm.ScramSha256, scram: kadm.ScramSha512}[l.Mechanism]
-		made, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: l.User, Mechanism: mechanism, Iterations: 4096, Password: l.Password}})
+		made, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+			{User: l.User, Mechanism: mechanism, Iterations: 4096, Password: l.Password},
+		})
 		require.NoError(r.t, err)
 		require.NoError(r.t, made.Error())
 	}
@@ -159,7 +168,8 @@ func soon() await.Poll { return await.Poll{Every: 200 * time.Millisecond, Limit:
 // pair starts one instance before two clusters, at the rig's site if it has one.
 func (r *swapRig) pair(built *e2e.Binary, at [2]*secureSite, entries []string, fronts ...string) *e2e.Lockstep {
 	return e2e.Start(r.t, built, e2e.Setup{Site: r.site, Source: at[0].cluster, Destination: at[1].cluster, Config: func(string) string {
-		return r.users(entries...) + fmt.Sprintf("listeners: [%s]\nclusters: [%s, %s]\n", strings.Join(fronts, ", "), at[0].item, at[1].item) +
+		return r.users(entries...) +
+			fmt.Sprintf("listeners: [%s]\nclusters: [%s, %s]\n", strings.Join(fronts, ", "), at[0].item, at[1].item) +
 			"mirrors: [{name: dc1, topics: {include: ['.*']}}]\nlimits: {drain_timeout: 1s}\n"
 	}})
 }
@@ -204,7 +214,9 @@ func (r *swapRig) keepsNoSecret(ctx context.Context, l *e2e.Lockstep, sites ...*
 	assert.True(r.t, strings.Contains(kept["the log"], "DEBUG"), "the log has another level")
 	for name, text := range kept {
 		assert.NotEmpty(r.t, text, name)
-		for _, secret := range []string{canary, base64.StdEncoding.EncodeToString([]byte(canary[:6])), "c=biws,", testkafka.Token("", 0)[:20], "x-amz-signature"} {
+		for _, secret := range []string{
+			canary, base64.StdEncoding.EncodeToString([]byte(canary[:6])), "c=biws,", testkafka.Token("", 0)[:20], "x-amz-signature",
+		} {
 			assert.False(r.t, strings.Contains(text, secret), "%s has %q", name, secret)
 		}
 	}

@@ -104,13 +104,27 @@ func (k *kdc) answer(request []byte) ([]byte, error) {
 func (k *kdc) reply(kind int, q messages.KDCReqBody, password []byte, key types.EncryptionKey, usage uint32) messages.KDCRepFields {
 	now := q.Till.Add(-24 * time.Hour) // The client asks for a day, by the bubble's clock.
 	part := messages.EncKDCRepPart{
-		Key: sessionKey(), Nonce: q.Nonce, Flags: types.NewKrbFlags(), AuthTime: now, StartTime: now, EndTime: now.Add(ticketLife), SRealm: realm, SName: q.SName,
+		Key:       sessionKey(),
+		Nonce:     q.Nonce,
+		Flags:     types.NewKrbFlags(),
+		AuthTime:  now,
+		StartTime: now,
+		EndTime:   now.Add(ticketLife),
+		SRealm:    realm,
+		SName:     q.SName,
 	}
 	plain, err := part.Marshal()
 	assert.NoError(k.t, err)
 	sealed, err := crypto.GetEncryptedData(plain, key, usage, 1)
 	assert.NoError(k.t, err)
-	return messages.KDCRepFields{PVNO: 5, MsgType: kind, CRealm: realm, CName: q.CName, Ticket: ticketOf(q.SName, password), EncPart: sealed}
+	return messages.KDCRepFields{
+		PVNO:    5,
+		MsgType: kind,
+		CRealm:  realm,
+		CName:   q.CName,
+		Ticket:  ticketOf(q.SName, password),
+		EncPart: sealed,
+	}
 }
 
 // ticketCache returns the file that kinit would write, in version 4 of its format.
@@ -156,7 +170,8 @@ func (newLogin maker) kerberosKeys(t *testing.T, stated []time.Duration) {
 			run(t, func(r *rig) {
 				change := func(k *kdc, password string) {
 					k.password.Store(&password)
-					r.write("krb5.conf", "[libdefaults]", "default_realm = "+realm, "udp_preference_limit = 1", "[realms]", realm+" = {", "kdc = "+k.address, "}")
+					r.write("krb5.conf", "[libdefaults]", "default_realm = "+realm, "udp_preference_limit = 1",
+						"[realms]", realm+" = {", "kdc = "+k.address, "}")
 					content, err := keytabOf(r, password).Marshal()
 					require.NoError(r, err)
 					if key == "ticket_cache_file" {

@@ -26,7 +26,8 @@ import (
 // brokersSASL gives the brokers an administrator, and Lockstep a user whose password is "first".
 func (r *rig) brokersSASL() {
 	r.write("password", "first")
-	r.plan.Fake = append(r.plan.Fake, kfake.EnableSASL(), kfake.Superuser("PLAIN", "admin", "admin"), kfake.Superuser("SCRAM-SHA-256", "lockstep", "first"))
+	r.plan.Fake = append(r.plan.Fake, kfake.EnableSASL(), kfake.Superuser("PLAIN", "admin", "admin"),
+		kfake.Superuser("SCRAM-SHA-256", "lockstep", "first"))
 	r.plan.ClusterKeys += ", sasl: {mechanism: SCRAM-SHA-256, username: lockstep, password_file: @/password}"
 	r.direct = append(r.direct, kgo.SASL(plain.Auth{User: "admin", Pass: "admin"}.AsMechanism()))
 }
@@ -35,7 +36,9 @@ func (r *rig) brokersSASL() {
 func (r *rig) setPassword(user, password string) {
 	for _, s := range r.in.Sites {
 		admin := kadm.NewClient(r.Client(r.Host, s.Cluster.Addr(0), r.direct...))
-		altered, err := admin.AlterUserSCRAMs(r.Context(), nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: password}})
+		altered, err := admin.AlterUserSCRAMs(r.Context(), nil, []kadm.UpsertSCRAM{
+			{User: user, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: password},
+		})
 		require.NoError(r, err)
 		require.NoError(r, altered.Error())
 	}

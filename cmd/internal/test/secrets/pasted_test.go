@@ -34,8 +34,13 @@ const (
 
 // pastes are secrets as they arrive in YAML, most of them without the quotes that they would need.
 func pastes() []string {
-	all := []string{fmt.Sprintf("%q", pem), pem, strings.ReplaceAll(pem, "\n", " "), "|\n" + strings.Repeat(" ", 20) + strings.ReplaceAll(pem, "\n", "\n"+strings.Repeat(" ", 20))}
-	for _, form := range []string{"C", "/C/C=", "C,C", "C: C", "C:C", "C}C", "{C", "[C", "*C", "&C", "!C", "@C", "%C", `"C`, `'C`, `"C\qC"`, "C #C", "|C", "${C}"} {
+	all := []string{
+		fmt.Sprintf("%q", pem), pem, strings.ReplaceAll(pem, "\n", " "),
+		"|\n" + strings.Repeat(" ", 20) + strings.ReplaceAll(pem, "\n", "\n"+strings.Repeat(" ", 20)),
+	}
+	for _, form := range []string{
+		"C", "/C/C=", "C,C", "C: C", "C:C", "C}C", "{C", "[C", "*C", "&C", "!C", "@C", "%C", `"C`, `'C`, `"C\qC"`, "C #C", "|C", "${C}",
+	} {
 		all = append(all, strings.ReplaceAll(form, "C", canary))
 	}
 	return all
@@ -163,7 +168,10 @@ func TestAPastedSecretIsInNoMessage(t *testing.T) {
 			}
 		}
 		// The syntax is the same for each key, but differs between a line of its own and braces.
-		for _, key := range []string{"listeners[].tls.key_file", "clusters[].sasl.password_file", "users[].client.password_file", "users[].at.NAME.sasl.password_file"} {
+		for _, key := range []string{
+			"listeners[].tls.key_file", "clusters[].sasl.password_file",
+			"users[].client.password_file", "users[].at.NAME.sasl.password_file",
+		} {
 			for _, value := range pastes() {
 				r.paste(key, value)
 				assert.NotContains(r, r.lockstep("check --offline"), canary, "%s: %s", key, value)
@@ -186,7 +194,9 @@ func TestAPastedSecretLeavesNoRunningInstance(t *testing.T) {
 
 		tlstest.Write(r, path, []byte(strings.ReplaceAll(string(text), r.path("password"), canary)))
 		r.reports("sasl.password_file: no such file", "")
-		for _, verb := range []string{"status --wide", "status --json", "check", "describe --wide", "instances", "ledger export", "verify", "acls", "rights"} {
+		for _, verb := range []string{
+			"status --wide", "status --json", "check", "describe --wide", "instances", "ledger export", "verify", "acls", "rights",
+		} {
 			said += r.lockstep(verb)
 		}
 		stored := r.readLedger()
@@ -235,9 +245,11 @@ func TestAPastedSecretInAFlagOrAClientsFile(t *testing.T) {
 		const begin = "init --force --config @/new.yaml --destination 127.0.2.1:9092 --source "
 		for value, cause := range map[string]string{canary: "no such file", "'" + pem + "'": "PEM text"} {
 			for _, line := range []string{
-				"status --token-file=", "failover --all --token-file=", "switch --check --mirror dc1 --to destination --admin 127.0.2.11:9644 --token-file=",
+				"status --token-file=", "failover --all --token-file=",
+				"switch --check --mirror dc1 --to destination --admin 127.0.2.11:9644 --token-file=",
 				begin + "127.0.1.1:9092 --cert-file=", begin + "127.0.1.1:9092 --cert-file @/a.crt --key-file=",
-				"verify --destination 127.0.2.1:9092 --destination-ca=", "verify --destination 127.0.2.1:9092 --destination-cert @/a.crt --destination-key=",
+				"verify --destination 127.0.2.1:9092 --destination-ca=",
+				"verify --destination 127.0.2.1:9092 --destination-cert @/a.crt --destination-key=",
 			} {
 				says(line+value, cause)
 			}

@@ -73,7 +73,8 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 		r.journal.mu.Lock()
 		err = a.records()
 		if err == nil { // the other rules count on a write for each record
-			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(), a.repeats(), a.shares(), a.outputs(), a.pipelines(), a.offsets())
+			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(),
+				a.repeats(), a.shares(), a.outputs(), a.pipelines(), a.offsets())
 		}
 		r.journal.mu.Unlock()
 		excuses = a.excuses

@@ -201,7 +201,8 @@ func (r *run) holdLoss(v verdict, f figures, wave string) error {
 			r.Count(plot.Excuses, "a bound counts on a record that is on its way from the window to the copy", 1)
 			still = append(still, w)
 		default:
-			return plot.Faultf("a bound on the loss is too low", "only the %s cluster has %v, but the bound is %s", on.name, &w, clock(bound))
+			return plot.Faultf("a bound on the loss is too low",
+				"only the %s cluster has %v, but the bound is %s", on.name, &w, clock(bound))
 		}
 	}
 	t.open = still
@@ -255,7 +256,8 @@ func (r *run) holdGroups(v verdict) error {
 			// The offset waits at the copy's end until the batches under the new leader epoch are written again, as a failover would (H31).
 			r.Count(plot.Excuses, "a bound counts on an offset that waits for records which an election has hidden", 1)
 		default:
-			return plot.Faultf("a bound on the groups is too low", "the application had committed %d for partition %d at %s, one cluster has %d, and the bound is %s",
+			return plot.Faultf("a bound on the groups is too low",
+				"the application had committed %d for partition %d at %s, one cluster has %d, and the bound is %s",
 				offset, p, clock(then.at), least, clock(bound))
 		}
 	}

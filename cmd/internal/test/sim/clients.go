@@ -103,7 +103,8 @@ func (c *crowd) start(ctx context.Context) {
 func (c *crowd) options(name string, more ...kgo.Opt) []kgo.Opt {
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(c.new.address + ":" + frontPort), kgo.Dialer(c.w.Net.Host(outside, name).DialContext), kgo.ClientID(name),
-		kgo.DisableClientMetrics(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.DisableClientMetrics(), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.MetadataMinAge(time.Second), kgo.UnknownTopicRetries(-1), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 	}
 	return slices.Concat(opts, c.habits(name), c.clientLog(name), more)
@@ -236,7 +237,8 @@ func (c *crowd) survives(ctx context.Context, name string, began time.Time, err 
 
 func (c *crowd) member(group string, topics ...string) []kgo.Opt {
 	opts := []kgo.Opt{
-		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.SessionTimeout(20 * time.Second), kgo.RebalanceTimeout(20 * time.Second),
+		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...),
+		kgo.SessionTimeout(20 * time.Second), kgo.RebalanceTimeout(20 * time.Second),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()), // so a reset shows as a skip
 	}
 	if c.Has("kip848") {
@@ -277,7 +279,8 @@ func (c *crowd) read(ctx context.Context, name string) {
 func (c *crowd) transform(ctx context.Context) {
 	const name = applicationGroup
 	for n := 0; ; {
-		s, err := kgo.NewGroupTransactSession(c.options(name, append(c.member(name, eventsTopic), kgo.TransactionalID(name), kgo.TransactionTimeout(transactionTimeout))...)...)
+		s, err := kgo.NewGroupTransactSession(c.options(name,
+			append(c.member(name, eventsTopic), kgo.TransactionalID(name), kgo.TransactionTimeout(transactionTimeout))...)...)
 		if err != nil {
 			panic(err) // the options are constants
 		}

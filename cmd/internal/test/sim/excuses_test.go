@@ -69,19 +69,32 @@ func TestExcusesAreTiedToTheirRecords(t *testing.T) {
 		spoil func(*run, logs)
 		fault string
 	}{
-		"the log's end is lost":        {(*auditor).writes, func(*run, logs) {}, ""},
-		"its middle is lost":           {(*auditor).writes, func(_ *run, shown logs) { delete(shown, at(0)) }, "an acknowledged record is lost"},
-		"the survivor's write is lost": {(*auditor).writes, func(_ *run, shown logs) { delete(shown, at(2)) }, "an acknowledged record is lost"},
-		"a verdict had promised it":    {(*auditor).writes, func(r *run, _ logs) { r.losses[0].since = second(6) }, "an acknowledged record is lost"},
-		"its wave was not there":       {(*auditor).writes, func(r *run, _ logs) { r.losses[0].spared = topics() }, "an acknowledged record is lost"},
+		"the log's end is lost": {(*auditor).writes, func(*run, logs) {}, ""},
+		"its middle is lost": {
+			(*auditor).writes, func(_ *run, shown logs) { delete(shown, at(0)) }, "an acknowledged record is lost",
+		},
+		"the survivor's write is lost": {
+			(*auditor).writes, func(_ *run, shown logs) { delete(shown, at(2)) }, "an acknowledged record is lost",
+		},
+		"a verdict had promised it": {
+			(*auditor).writes, func(r *run, _ logs) { r.losses[0].since = second(6) }, "an acknowledged record is lost",
+		},
+		"its wave was not there": {
+			(*auditor).writes, func(r *run, _ logs) { r.losses[0].spared = topics() }, "an acknowledged record is lost",
+		},
 
 		"a lost record was read":        {(*auditor).deliveries, read("c", 2), ""},
 		"it was read at another offset": {(*auditor).deliveries, read("c", 3), "a consumer gets a record that the log lacks"},
 
-		"an output comes again":           {(*auditor).outputs, outputs("b/4"), ""},
-		"it comes a third time":           {(*auditor).outputs, outputs("b/4", "b/5"), "the application repeats an output"},
-		"its offset had been carried":     {(*auditor).outputs, outputs("a/4"), "the application repeats an output"},
-		"both outputs are after the loss": {(*auditor).outputs, func(r *run, shown logs) { r.losses[0].until = second(15); outputs("d/4")(r, shown) }, "the application repeats an output"},
+		"an output comes again":       {(*auditor).outputs, outputs("b/4"), ""},
+		"it comes a third time":       {(*auditor).outputs, outputs("b/4", "b/5"), "the application repeats an output"},
+		"its offset had been carried": {(*auditor).outputs, outputs("a/4"), "the application repeats an output"},
+		"both outputs are after the loss": {
+			(*auditor).outputs, func(r *run, shown logs) {
+				r.losses[0].until = second(15)
+				outputs("d/4")(r, shown)
+			}, "the application repeats an output",
+		},
 
 		"a share comes again":        {(*auditor).shares, sharedAgain(1, 15), ""},
 		"the group was done with it": {(*auditor).shares, sharedAgain(0, 15), "a share group gets a record that it was done with"},

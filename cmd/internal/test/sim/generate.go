@@ -48,7 +48,8 @@ func (a *author) creation() {
 func (a *author) meddling() {
 	step := plot.NewStep("meddle", a.OneOf(world.Moments()...), a.OneOf(world.Acts()...), "none", 0)
 	if step.Args[1] == "none" || a.IntN(2) == 0 {
-		step = plot.NewStep("meddle", step.Args[0], step.Args[1], a.OneOf(world.Questions()[1:]...), 1+a.IntN([]int{300, 3000, 20000}[a.IntN(3)]))
+		step = plot.NewStep("meddle", step.Args[0], step.Args[1],
+			a.OneOf(world.Questions()[1:]...), 1+a.IntN([]int{300, 3000, 20000}[a.IntN(3)]))
 	}
 	if n := slices.IndexFunc(a.Steps, func(s plot.Step) bool { return s.Verb == "switch" }); n >= 0 {
 		a.Steps[n] = step

@@ -94,7 +94,9 @@ func isDecision(line string) bool {
 	if slices.Contains(words, "--check") {
 		return false
 	}
-	return slices.Contains([]string{"switch", "failover", "lift", "detach", "delete", "serve", "forget"}, words[1]) || slices.Contains(words, "--discard-local")
+	return slices.Contains([]string{
+		"switch", "failover", "lift", "detach", "delete", "serve", "forget",
+	}, words[1]) || slices.Contains(words, "--discard-local")
 }
 
 // obey runs the commands in a text, all at once.

@@ -50,7 +50,12 @@ func (m *staticMember) join(ctx context.Context) error {
 		return cmp.Or(err, kerr.ErrorForCode(cmp.Or(joined, &kmsg.JoinGroupResponse{}).ErrorCode))
 	}
 	m.id, m.generation = joined.MemberID, joined.Generation
-	synced, err := (&kmsg.SyncGroupRequest{Group: m.group, MemberID: m.id, Generation: m.generation, InstanceID: new(staticInstance)}).RequestWith(ctx, m.cl)
+	synced, err := (&kmsg.SyncGroupRequest{
+		Group:      m.group,
+		MemberID:   m.id,
+		Generation: m.generation,
+		InstanceID: new(staticInstance),
+	}).RequestWith(ctx, m.cl)
 	if err != nil {
 		return err
 	}
@@ -59,7 +64,12 @@ func (m *staticMember) join(ctx context.Context) error {
 
 // expect sends a heartbeat for a generation.
 func (m *staticMember) expect(ctx context.Context, generation int32, want error, otherwise string) error {
-	a, err := (&kmsg.HeartbeatRequest{Group: m.group, MemberID: m.id, Generation: generation, InstanceID: new(staticInstance)}).RequestWith(ctx, m.cl)
+	a, err := (&kmsg.HeartbeatRequest{
+		Group:      m.group,
+		MemberID:   m.id,
+		Generation: generation,
+		InstanceID: new(staticInstance),
+	}).RequestWith(ctx, m.cl)
 	if err == nil {
 		err = kerr.ErrorForCode(a.ErrorCode)
 	}
@@ -86,7 +96,10 @@ func (r *run) withStaticMember(ctx context.Context, move func() error) error {
 		return err
 	}
 	defer func() { // otherwise its session ends it
-		_, _ = (&kmsg.LeaveGroupRequest{Group: second.group, Members: []kmsg.LeaveGroupRequestMember{{MemberID: second.id}}}).RequestWith(ctx, second.cl)
+		_, _ = (&kmsg.LeaveGroupRequest{
+			Group:   second.group,
+			Members: []kmsg.LeaveGroupRequestMember{{MemberID: second.id}},
+		}).RequestWith(ctx, second.cl)
 	}()
 	return cmp.Or(
 		first.expect(ctx, first.generation, nil, "a planned switch evicts a member"),

@@ -126,7 +126,9 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 		before := len(all)
 		for _, t := range v.Troubles {
 			if t.Blocks || t.Kind == "unprotected" || strings.HasPrefix(t.Command, "lockstep recopy ") && !r.onNew {
-				all = append(all, complaint{i.site, t.Kind, fmt.Sprintf("%s says: %s: %s. `%s` %s", i.name, t.Title, t.Cause, t.Command, t.Remedy)})
+				all = append(all, complaint{
+					i.site, t.Kind, fmt.Sprintf("%s says: %s: %s. `%s` %s", i.name, t.Title, t.Cause, t.Command, t.Remedy),
+				})
 			}
 		}
 		if v.Command == "lockstep failback --all" {
@@ -210,7 +212,8 @@ func (r *run) trySwitch(ctx context.Context, at *instance, line string) (rep rep
 		rep.Outcome, rep.Why = "no report", out.String()
 	}
 	r.Note("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
-	r.Count(plot.Commands, strings.Replace(strings.TrimPrefix(line, "lockstep "), " --mirror "+mirrorName+" --json", "", 1)+": "+rep.Outcome, 1)
+	r.Count(plot.Commands,
+		strings.Replace(strings.TrimPrefix(line, "lockstep "), " --mirror "+mirrorName+" --json", "", 1)+": "+rep.Outcome, 1)
 	r.hasty.hears(at, rep, out.stdout)
 	return rep
 }
@@ -322,7 +325,9 @@ func (r *run) detach(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	for _, t := range v.Troubles {
-		r.shifted = r.shifted || t.Kind == "shifted" && slices.ContainsFunc(t.Where, func(p string) bool { return strings.HasPrefix(p, eventsTopic+"-") })
+		r.shifted = r.shifted || t.Kind == "shifted" && slices.ContainsFunc(t.Where, func(p string) bool {
+			return strings.HasPrefix(p, eventsTopic+"-")
+		})
 	}
 	r.crowd.hurry(time.Second)
 	out := r.operate(ctx, r.new.instances[0], "lockstep detach --all")

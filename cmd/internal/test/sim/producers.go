@@ -34,7 +34,8 @@ func (c *crowd) habits(name string) (opts []kgo.Opt) {
 		"new-protocol": kgo.GzipCompression(), "old-protocol": kgo.SnappyCompression(), applicationGroup: kgo.NoCompression(),
 	}[name]
 	if writes && c.Has("packed") {
-		opts = append(opts, kgo.ProducerBatchCompression(codec), kgo.ProducerBatchMaxBytes(1024), kgo.ProducerLinger(5*time.Millisecond), kgo.WithHooks(padding{}))
+		opts = append(opts, kgo.ProducerBatchCompression(codec), kgo.ProducerBatchMaxBytes(1024),
+			kgo.ProducerLinger(5*time.Millisecond), kgo.WithHooks(padding{}))
 	}
 	if writes && c.Has("hasty") {
 		opts = append(opts, kgo.ProduceRequestTimeout(time.Second))
@@ -84,7 +85,8 @@ func (c *crowd) produce(ctx context.Context, rnd *rand.Rand) {
 
 // producePlainly writes with acks=1 and without idempotence. It never retries, so nothing of it may be there twice.
 func (c *crowd) producePlainly(ctx context.Context, rnd *rand.Rand) {
-	cl := c.client(plainProducer, kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.RecordRetries(0), kgo.RecordDeliveryTimeout(30*time.Second))
+	cl := c.client(plainProducer, kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(),
+		kgo.RecordRetries(0), kgo.RecordDeliveryTimeout(30*time.Second))
 	defer cl.Close()
 	for n := 0; c.next(rnd); n++ {
 		sent := time.Now()

@@ -33,7 +33,8 @@ func (r *run) beginShares() error {
 func (c *crowd) share(ctx context.Context, name string, rnd *rand.Rand) {
 	// kfake's brokers share their locks. If the member closed its idle connection to a former leader, that one would release the
 	// records that it holds at the present one.
-	cl := c.client(name, kgo.ShareGroup(shareGroup), kgo.ConsumeTopics(eventsTopic, ordersTopic), kgo.FetchMaxWait(2*time.Second), kgo.ConnIdleTimeout(15*time.Minute))
+	cl := c.client(name, kgo.ShareGroup(shareGroup), kgo.ConsumeTopics(eventsTopic, ordersTopic),
+		kgo.FetchMaxWait(2*time.Second), kgo.ConnIdleTimeout(15*time.Minute))
 	defer cl.Close()
 	for ctx.Err() == nil {
 		fetches := cl.PollFetches(ctx)

@@ -62,7 +62,8 @@ func TestFailoverWith5000Partitions(t *testing.T) {
 	endTraffic()
 	s.source.Close()
 	o.Phone()
-	o.ShowsFirst("#verdict h1, #verdict code, .cause", `^Source unreachable for .* the slowest of 200 topics was at most .*\nlockstep failover --mirror dc1 --all\n.`)
+	o.ShowsFirst("#verdict h1, #verdict code, .cause",
+		`^Source unreachable for .* the slowest of 200 topics was at most .*\nlockstep failover --mirror dc1 --all\n.`)
 	o.picture("source-gone", false)
 	o.Click("#verdict [data-action=stop]")
 	o.Shows("dialog", "Source unreachable.*Mirroring ends for 5000 partitions of 200 topics")

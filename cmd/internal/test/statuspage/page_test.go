@@ -41,7 +41,8 @@ func (o operator) pictureFile(name string) string {
 	if *update {
 		dir = "../../../../docs/reference/status"
 	}
-	require.Equal(o.t, "0", o.Eval("document.documentElement.scrollWidth - document.documentElement.clientWidth"), "%s scrolls sideways", name)
+	require.Equal(o.t, "0", o.Eval("document.documentElement.scrollWidth - document.documentElement.clientWidth"),
+		"%s scrolls sideways", name)
 	return filepath.Join(dir, name+".png")
 }
 
@@ -64,7 +65,8 @@ func TestAFailedDrillAndADeletedTopic(t *testing.T) {
 	s.storeDrill(t, ledger.DrillResult{ID: "1", Mirror: "dc1", At: time.Unix(1e9, 0), Text: "The stop <b>hung</b>."})
 	o.Shows(".drill", "^Drill failed 2001-09-09 01:46:40.UTC: The stop <b>hung</b>.$")
 	o.ShowsFirst(".trouble h3", "Last drill failed")
-	o.Await(`fetch('metrics', {headers: {Authorization: 'Bearer look'}}).then(r => r.text())`, `(?s)drill_last_ok\S+ 0\n.*drill_last_timestamp_seconds\S+ 1e\+09`)
+	o.Await(`fetch('metrics', {headers: {Authorization: 'Bearer look'}}).then(r => r.text())`,
+		`(?s)drill_last_ok\S+ 0\n.*drill_last_timestamp_seconds\S+ 1e\+09`)
 	o.Shows("#verdict .warn h1", fmt.Sprintf(strings.TrimSuffix(ready, "$")+"; see 1 warning$", 2))
 
 	_, err := kadm.NewClient(s.client).DeleteTopic(t.Context(), s.topics[1])
@@ -100,7 +102,8 @@ func TestOnlyTheRightTokenActs(t *testing.T) {
 	o.signIn("act")
 	o.act("pause", "stops copying 25 partitions of 1 topic", "Done: 25 of 25")
 	require.NoError(t, s.write(t.Context(), s.topics[0], 3, 12))
-	o.Shows("#verdict h1", `^Not ready to fail over: 25 partitions PAUSED; a failover would lose at least 12 records, and at most the last [\d.]+ s of writes$`)
+	o.Shows("#verdict h1",
+		`^Not ready to fail over: 25 partitions PAUSED; a failover would lose at least 12 records, and at most the last [\d.]+ s of writes$`)
 	o.Shows(".trouble code", "^lockstep resume --mirror dc1 --all$")
 	o.picture("not-now", false)
 	o.act("resume", "goes on copying 25 partitions", "Done: 25 of 25")

@@ -108,7 +108,12 @@ func (s *site) storeDrill(t *testing.T, r ledger.DrillResult) {
 	require.NoError(t, err)
 	value, err := n.Encode()
 	require.NoError(t, err)
-	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: ledger.Topic, Partition: key.LedgerPartition(), Key: []byte(n.Key()), Value: value}).FirstErr())
+	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{
+		Topic:     ledger.Topic,
+		Partition: key.LedgerPartition(),
+		Key:       []byte(n.Key()),
+		Value:     value,
+	}).FirstErr())
 }
 
 // traffic writes to the first topics at a rate that rises and falls, until end is called.

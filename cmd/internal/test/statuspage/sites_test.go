@@ -47,7 +47,11 @@ func (n siteNet) DialContext(ctx context.Context, kind, addr string) (net.Conn, 
 type instance struct{ front, admin string }
 
 // twoSites starts the clusters primary and standby, with an instance next to each. keys are added to the mirror.
-func twoSites(t *testing.T, keys string, prepare ...func(primaryBroker string, link *relay.Relay)) (primary, standby instance, link *relay.Relay) {
+func twoSites(
+	t *testing.T,
+	keys string,
+	prepare ...func(primaryBroker string, link *relay.Relay),
+) (primary, standby instance, link *relay.Relay) {
 	brokers := twoBrokers(t)
 	link = &relay.Relay{}
 	t.Cleanup(link.Close)
@@ -55,7 +59,12 @@ func twoSites(t *testing.T, keys string, prepare ...func(primaryBroker string, l
 		p(brokers[0], link)
 	}
 	start := func(site, far string) instance {
-		return startNamed(t, siteNet{far: far, link: link}, named{brokers: brokers, site: site, mirrorKeys: keys, mayWait: len(prepare) > 0})
+		return startNamed(t, siteNet{far: far, link: link}, named{
+			brokers:    brokers,
+			site:       site,
+			mirrorKeys: keys,
+			mayWait:    len(prepare) > 0,
+		})
 	}
 	return start("primary", brokers[1]), start("standby", brokers[0]), link
 }
@@ -169,7 +178,8 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 	primary.write(t, 2)
 	o.Shows(buttons, "Fail over to standby…$")
 	o.Shows(".mirror .bar .badge", "^Cluster primary unreachable$")
-	require.Contains(t, o.actByName("#verdict [data-action=lost]", "Clients move to cluster standby", "switch --to standby --lost"), "Done: the clients are on standby")
+	require.Contains(t, o.actByName("#verdict [data-action=lost]", "Clients move to cluster standby", "switch --to standby --lost"),
+		"Done: the clients are on standby")
 	o.Shows(roles, "^Has no clients\nprimary\nCan’t be read\nHas the clients\nstandby$")
 	o.Await(metrics, `lockstep_cluster_readable{cluster="primary"} 0`)
 	o.Shows(buttons, "^$")
@@ -181,14 +191,16 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 	// The other site's operator takes the standby for lost.
 	api, err := admin.NewClient(network.OS{}, primary.admin, "")
 	require.NoError(t, err)
-	require.NoError(t, api.Post(t.Context(), switchover.PathSwitch, switchover.Request{To: "primary", SourceLost: true}, new(switchover.Report)))
+	require.NoError(t, api.Post(t.Context(), switchover.PathSwitch,
+		switchover.Request{To: "primary", SourceLost: true}, new(switchover.Report)))
 	link.SetDown(false)
 	o.Shows("#verdict h1", "^Both clusters take writes")
 	o.Shows(roles, "^Takes writes\nprimary\nIn use since .*\nTakes writes\nstandby\nIn use since .*$")
 	o.Shows(buttons, "^Keep the clients on primary…\nKeep the clients on standby…$")
 	o.saysNoRole()
 	o.PictureDownTo(o.pictureFile("disputed"), ".flow")
-	require.Contains(t, o.actByName("[data-action=keep][data-to=standby]", "What only cluster primary has.*failback --all. then cuts them", "switch --to standby --lost"), "Done")
+	require.Contains(t, o.actByName("[data-action=keep][data-to=standby]",
+		"What only cluster primary has.*failback --all. then cuts them", "switch --to standby --lost"), "Done")
 
 	o.Shows(roles, "^Has no clients\nprimary\nWaits for a failback\nHas the clients\nstandby$")
 	o.Await(metrics, `lockstep_mirror_late_records{mirror="dc1",partition="0",topic="orders"} 2\n`)

@@ -35,7 +35,12 @@ func company(movedApp string) switchover.Proposal {
 	moved := map[string]bool{}
 	e.MirrorOf = func(c clients.Client) string { return map[bool]string{true: "first", false: "dc1"}[moved[c.ID]] }
 	use := func(id string, kind waves.Kind, topic string) {
-		e.Uses = append(e.Uses, waves.Use{Client: clients.Client{Front: "dc1", ID: id, Host: "10.0.0.1"}, Kind: kind, Name: topic, Last: time.Now()})
+		e.Uses = append(e.Uses, waves.Use{
+			Client: clients.Client{Front: "dc1", ID: id, Host: "10.0.0.1"},
+			Kind:   kind,
+			Name:   topic,
+			Last:   time.Now(),
+		})
 		e.Topics[topic] = "dc1"
 	}
 	for i := range 30 {
@@ -60,7 +65,13 @@ func company(movedApp string) switchover.Proposal {
 		}
 	}
 	now := time.Now()
-	return switchover.Proposal{Mirror: "dc1", Watching: true, Since: now.Add(-72 * time.Hour), At: now, Plan: e.Propose([]string{"dc1", "first"}, nil, nil)}
+	return switchover.Proposal{
+		Mirror:   "dc1",
+		Watching: true,
+		Since:    now.Add(-72 * time.Hour),
+		At:       now,
+		Plan:     e.Propose([]string{"dc1", "first"}, nil, nil),
+	}
 }
 
 func TestTheGraphOf300Applications(t *testing.T) {
@@ -113,7 +124,8 @@ func TestAWaveIsSwitchedAndShownAtTwoSites(t *testing.T) {
 	o.Shows("#verdict h1", fmt.Sprintf(ready, 2))
 	const button = "[data-mirror=europe][data-action=switch]"
 	o.Shows(button, "^Switch to standby…$")
-	require.Contains(t, o.actByName(button, "Ready to switch: yes", "switch --to standby --mirror europe"), "Done: the clients are on standby")
+	require.Contains(t, o.actByName(button, "Ready to switch: yes", "switch --to standby --mirror europe"),
+		"Done: the clients are on standby")
 	o.Shows(".clients", `^The clients of europe are on standby, and the others on primary\.$`)
 	o.Shows(".move td:nth-child(-n+4)", `^europe\nstandby\n[\d.]+ s\nYes, back\ndc1 \(the rest\)\nprimary\n[\d.]+ s\n`)
 	o.Shows("#table tbody td:is(:first-child, :nth-child(2), :last-child)", "^orders\nMIRRORING\ndc1\norders-eu\nMIRRORING\neurope$")
@@ -135,7 +147,8 @@ func (o operator) height() int {
 func TestEachWaveHasOneLine(t *testing.T) {
 	o := operator{testbrowser.Start(t), t}
 	s := newSite(t, 3, true, "{name: reports, clients: {ids: [reports]}}",
-		"{name: billing, clients: {ids: [billing]}, topics: [shop00.payments]}", "{name: shop, clients: {ids: [shop]}, topics: [shop00.orders]}")
+		"{name: billing, clients: {ids: [billing]}, topics: [shop00.payments]}",
+		"{name: shop, clients: {ids: [shop]}, topics: [shop00.orders]}")
 	client := func(id string, opts ...kgo.Opt) *kgo.Client {
 		return fakekafka.ClientAt(t, []string{s.proxy}, append(opts, kgo.ClientID(id), kgo.DisableIdempotentWrite())...)
 	}
@@ -166,7 +179,8 @@ func TestEachWaveHasOneLine(t *testing.T) {
 	}
 	require.ErrorIs(t, write(client("nightly-job"), "shop00.payments"), kerr.PolicyViolation)
 	o.Shows(".move .progress", "^2 of 3 waves have moved$")
-	o.Shows(".move td:nth-child(-n+3)", `^reports\ndestination\nno topics\nbilling\ndestination\nnot copied\nshop\nsource\n[\d.]+ s\ndc1 \(the rest\)\nsource\n[\d.]+ s$`)
+	o.Shows(".move td:nth-child(-n+3)",
+		`^reports\ndestination\nno topics\nbilling\ndestination\nnot copied\nshop\nsource\n[\d.]+ s\ndc1 \(the rest\)\nsource\n[\d.]+ s$`)
 	o.Shows("[data-name=shop] .could", `^Noclient "archive" .* reads topic shop00.orders`)
 	o.Shows("[data-name=dc1] .refused", `^nightly-job .*UTC, topic "shop00.payments"$`)
 	o.Shows("#graphs .chosen", "^2 of 4 applications")
@@ -188,7 +202,8 @@ func TestEachWaveHasOneLine(t *testing.T) {
 func TestThirtyWavesFitTwoScreens(t *testing.T) {
 	var all []string
 	for i := range 30 {
-		all = append(all, fmt.Sprintf("{name: team%02d, clients: {ids: [team%02[1]d]}, topics: [%s]}", i, map[int]string{0: "shop00.orders", 1: "shop00.payments"}[i]))
+		all = append(all, fmt.Sprintf("{name: team%02d, clients: {ids: [team%02[1]d]}, topics: [%s]}",
+			i, map[int]string{0: "shop00.orders", 1: "shop00.payments"}[i]))
 	}
 	o, s := operator{testbrowser.Start(t), t}, newSite(t, 3, true, all...)
 	o.Desktop()

@@ -57,7 +57,11 @@ func createTopic(topic string, partitions int) act {
 
 func deleteTopic(topic string) act {
 	return func(ctx context.Context, c *client) error {
-		req := &kmsg.DeleteTopicsRequest{TimeoutMillis: brokerWait, TopicNames: []string{topic}, Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: &topic}}}
+		req := &kmsg.DeleteTopicsRequest{
+			TimeoutMillis: brokerWait,
+			TopicNames:    []string{topic},
+			Topics:        []kmsg.DeleteTopicsRequestTopic{{Topic: &topic}},
+		}
 		if _, err := ask(ctx, c, req, 6, func(r *kmsg.DeleteTopicsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
 			return err
 		}
@@ -72,7 +76,10 @@ func growTopic(topic string) act {
 			return err
 		}
 		n := len(t.Partitions) + 1
-		req := &kmsg.CreatePartitionsRequest{TimeoutMillis: brokerWait, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: topic, Count: int32(n)}}}
+		req := &kmsg.CreatePartitionsRequest{
+			TimeoutMillis: brokerWait,
+			Topics:        []kmsg.CreatePartitionsRequestTopic{{Topic: topic, Count: int32(n)}},
+		}
 		if _, err := ask(ctx, c, req, 3, func(r *kmsg.CreatePartitionsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
 			return err
 		}
@@ -89,7 +96,11 @@ func setConfig(topic, setting string) act {
 	}
 	return func(ctx context.Context, c *client) error {
 		req := &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{
-			{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{change}},
+			{
+				ResourceType: kmsg.ConfigResourceTypeTopic,
+				ResourceName: topic,
+				Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{change},
+			},
 		}}
 		if _, err := ask(ctx, c, req, 1, func(r *kmsg.IncrementalAlterConfigsResponse) []int16 { return []int16{r.Resources[0].ErrorCode} }); err != nil {
 			return err
@@ -109,7 +120,9 @@ func deleteRecords(topic string, partition int32, before int64) act {
 		req := &kmsg.DeleteRecordsRequest{TimeoutMillis: brokerWait, Topics: []kmsg.DeleteRecordsRequestTopic{
 			{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: partition, Offset: before}}},
 		}}
-		resp, err := ask(ctx, c, req, 2, func(r *kmsg.DeleteRecordsResponse) []int16 { return []int16{r.Topics[0].Partitions[0].ErrorCode} })
+		resp, err := ask(ctx, c, req, 2, func(r *kmsg.DeleteRecordsResponse) []int16 {
+			return []int16{r.Topics[0].Partitions[0].ErrorCode}
+		})
 		if err != nil {
 			return err
 		}

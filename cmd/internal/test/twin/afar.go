@@ -146,7 +146,8 @@ func (r *run) glance(ctx context.Context, without func(topic string) bool) (got 
 			case p.end < before.end:
 				c.differ("an offset goes back", "the client of %s is told that %s ends at %d, after %d", r.name, where, p.end, before.end)
 			case p.epoch < before.epoch && !unread(name):
-				c.differ("a leader epoch falls", "the client of %s is told the epoch %d of %s, after %d", r.name, p.epoch, where, before.epoch)
+				c.differ("a leader epoch falls", "the client of %s is told the epoch %d of %s, after %d",
+					r.name, p.epoch, where, before.epoch)
 			}
 		}
 		r.told[want.id] = t
@@ -178,7 +179,8 @@ func (r *run) refusedAfar(ctx context.Context) error {
 			return plot.Faultf("the end of a moved topic is not refused", "asking for that of %s ends with %s", name, outcome(err))
 		}
 		if got, err := r.front.configs(ctx, []string{name}); err != nil || !maps.Equal(got[name], want.configs) {
-			return plot.Faultf("the configs of a moved topic are not true", "%s has %v instead of %v: %s", name, got[name], want.configs, outcome(err))
+			return plot.Faultf("the configs of a moved topic are not true",
+				"%s has %v instead of %v: %s", name, got[name], want.configs, outcome(err))
 		}
 	}
 	for k := range r.now().offsets {

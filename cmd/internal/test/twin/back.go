@@ -92,7 +92,8 @@ func (r *run) heed(g gates, apart []string) (stay bool, _ error) {
 		return false, nil
 	}
 	if g.Ready && !r.strayed && len(unnamed) > 0 {
-		return false, plot.Faultf("no gate names a change that the way back would undo", "%s differs on the old cluster: %v", unnamed[0], g.Gates)
+		return false, plot.Faultf("no gate names a change that the way back would undo",
+			"%s differs on the old cluster: %v", unnamed[0], g.Gates)
 	}
 	r.excuse("the clients don't go back without a peer, because gate `" + reason + "` names a topic that differs")
 	return true, nil

@@ -124,7 +124,8 @@ func outcome(err error) string {
 func (c *client) topics(ctx context.Context) (map[string]kmsg.MetadataResponseTopic, error) {
 	resp, err := ask(ctx, c, kmsg.NewPtrMetadataRequest(), 12, func(r *kmsg.MetadataResponse) (codes []int16) {
 		for _, t := range r.Topics {
-			codes = append(append(codes, t.ErrorCode), codesOf(t.Partitions, func(p kmsg.MetadataResponseTopicPartition) int16 { return p.ErrorCode })...)
+			codes = append(append(codes, t.ErrorCode),
+				codesOf(t.Partitions, func(p kmsg.MetadataResponseTopicPartition) int16 { return p.ErrorCode })...)
 		}
 		return codes
 	})

@@ -114,7 +114,15 @@ func (rep report) namesUncopied(topic string) bool {
 }
 
 // judgeLost checks that neither verdict nor report has promised a record that a partition lacks.
-func (r *run) judgeLost(c *comparison, promises map[string]time.Time, topic string, partition int32, lost oracle.Rec, v verdict, rep report) {
+func (r *run) judgeLost(
+	c *comparison,
+	promises map[string]time.Time,
+	topic string,
+	partition int32,
+	lost oracle.Rec,
+	v verdict,
+	rep report,
+) {
 	for who, until := range promises {
 		then := r.since(until)[0]
 		switch {
@@ -149,14 +157,17 @@ func (r *run) judgeRecords(c *comparison, unseen map[string]change, v verdict, r
 				continue
 			}
 			where := fmt.Sprintf("%s-%d", name, i)
-			got := slices.DeleteFunc(slices.Clone(c.got.partition(name, int32(i)).records), func(r oracle.Rec) bool { return r.Offset < want.start })
+			got := slices.DeleteFunc(slices.Clone(c.got.partition(name, int32(i)).records), func(r oracle.Rec) bool {
+				return r.Offset < want.start
+			})
 			kept := min(len(got), len(want.records))
 			c.records(where, got, want.records[:kept])
 			if kept == len(want.records) {
 				for who, until := range promises {
 					then, end := r.since(until)[0], c.got.partition(name, int32(i)).end
 					if was := then.partition(name, int32(i)).end; covered && then.topics[name].id == t.id && end < was {
-						c.differ("an offset goes back although nothing is lost", "%s ends at %d, and ended at %d before the time that %s gives\n%s\n%s",
+						c.differ("an offset goes back although nothing is lost",
+							"%s ends at %d, and ended at %d before the time that %s gives\n%s\n%s",
 							where, end, was, who, v.Text, rep.Data)
 					}
 				}
@@ -184,7 +195,8 @@ func (r *run) judgeGroups(c *comparison, unseen map[string]change, v verdict) {
 			}
 			return had == has && (!had || got <= highest && (next < 0 || p.records[next].Offset >= was))
 		}) {
-			c.differ("a group is outside the verdict", "%v is at %d (has an offset: %t), and should be at %d\n%s", k, got, has, c.want.offsets[k], v.Text)
+			c.differ("a group is outside the verdict", "%v is at %d (has an offset: %t), and should be at %d\n%s",
+				k, got, has, c.want.offsets[k], v.Text)
 		}
 	}
 }
@@ -199,7 +211,8 @@ func (r *run) takesWrites(ctx context.Context, v view) error {
 			recs := r.records(name, i, 1)
 			recs.offset = p.end
 			if err := write(recs)(ctx, r.ofTopic(name).front); err != nil {
-				return plot.Faultf("after a lost source: a partition takes no writes", "a write to %s-%d ends with %s", name, i, outcome(err))
+				return plot.Faultf("after a lost source: a partition takes no writes",
+					"a write to %s-%d ends with %s", name, i, outcome(err))
 			}
 		}
 	}

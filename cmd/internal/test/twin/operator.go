@@ -67,7 +67,9 @@ func (r *run) troubles(ctx context.Context) (all []complaint, _ error) {
 			return nil, err
 		}
 		for _, t := range v.Troubles {
-			all = append(all, complaint{p, t.Kind, fmt.Sprintf("%s: %s. `%s` %s", t.Title, t.Cause, t.Command, t.Remedy), t.Blocks && !t.expires()})
+			all = append(all, complaint{
+				p, t.Kind, fmt.Sprintf("%s: %s. `%s` %s", t.Title, t.Cause, t.Command, t.Remedy), t.Blocks && !t.expires(),
+			})
 		}
 	}
 	return all, nil

@@ -142,9 +142,12 @@ func transact(r records, commit bool) act {
 		if err != nil {
 			return err
 		}
-		add := &kmsg.AddPartitionsToTxnRequest{TransactionalID: name, ProducerID: p.id, ProducerEpoch: p.epoch, Topics: []kmsg.AddPartitionsToTxnRequestTopic{
-			{Topic: r.topic, Partitions: []int32{r.partition}},
-		}}
+		add := &kmsg.AddPartitionsToTxnRequest{
+			TransactionalID: name, ProducerID: p.id,
+			ProducerEpoch: p.epoch, Topics: []kmsg.AddPartitionsToTxnRequestTopic{
+				{Topic: r.topic, Partitions: []int32{r.partition}},
+			},
+		}
 		if _, err := ask(ctx, c, add, 3, func(r *kmsg.AddPartitionsToTxnResponse) []int16 { return []int16{r.Topics[0].Partitions[0].ErrorCode} }); err != nil {
 			return err
 		}
@@ -182,7 +185,9 @@ func (c *client) writable(ctx context.Context, topic string) bool {
 // tryWrite returns the error with which a producer would give up.
 func (c *client) tryWrite(ctx context.Context, topic string, partition int) error {
 	_, err := ask(ctx, c, probe(topic, partition), 11, func(r *kmsg.ProduceResponse) []int16 {
-		return slices.DeleteFunc([]int16{r.Topics[0].Partitions[0].ErrorCode}, func(code int16) bool { return code == kerr.CorruptMessage.Code })
+		return slices.DeleteFunc([]int16{r.Topics[0].Partitions[0].ErrorCode}, func(code int16) bool {
+			return code == kerr.CorruptMessage.Code
+		})
 	})
 	return err
 }

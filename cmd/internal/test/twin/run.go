@@ -83,8 +83,17 @@ func (r *run) now() view { return r.past[len(r.past)-1].view }
 // play runs a history, and does not fail the test. Its processes end with the test.
 func (g rig) play(t testing.TB, h plot.History) plot.Outcome {
 	r := &run{
-		rig: g, History: h, began: time.Now(), plain: &client{address: g.Plain}, excused: map[string]int{},
-		unseen: map[string]change{}, deleted: map[string]bool{}, gone: map[string]bool{}, hid: map[string]bool{}, shown: map[[16]byte]topicView{}, stopped: map[string][16]byte{},
+		rig:     g,
+		History: h,
+		began:   time.Now(),
+		plain:   &client{address: g.Plain},
+		excused: map[string]int{},
+		unseen:  map[string]change{},
+		deleted: map[string]bool{},
+		gone:    map[string]bool{},
+		hid:     map[string]bool{},
+		shown:   map[[16]byte]topicView{},
+		stopped: map[string][16]byte{},
 	}
 	r.late, r.adopted = map[string][]string{}, map[string]*wave{}
 	r.deletedAt = map[string]time.Time{}

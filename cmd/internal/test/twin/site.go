@@ -53,7 +53,12 @@ type site struct {
 func newSite(t testing.TB, g rig, s plot.History) (_ *site, err error) {
 	at, c, n := &site{processes: map[string]*process{}}, g.Clusters, g.machine.net()
 	for _, name := range []string{first, second, peer} {
-		p := &process{name: name, machine: g.machine, dir: filepath.Join(g.dir, name), web: &http.Client{Transport: &http.Transport{DialContext: n.DialContext}}}
+		p := &process{
+			name:    name,
+			machine: g.machine,
+			dir:     filepath.Join(g.dir, name),
+			web:     &http.Client{Transport: &http.Transport{DialContext: n.DialContext}},
+		}
 		p.firstPort, err = g.machine.reserve(t, adminPort+1)
 		if err != nil {
 			return nil, err

@@ -166,7 +166,10 @@ func (c *client) configs(ctx context.Context, topics []string) (map[string]map[s
 	}
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, t := range topics {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: t})
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic,
+			ResourceName: t,
+		})
 	}
 	resp, err := ask(ctx, c, req, 4, func(r *kmsg.DescribeConfigsResponse) []int16 {
 		return codesOf(r.Resources, func(r kmsg.DescribeConfigsResponseResource) int16 { return r.ErrorCode })
@@ -193,7 +196,11 @@ func (c *client) offsets(ctx context.Context, counts map[string]int, timestamp i
 	for name, n := range counts {
 		t := kmsg.ListOffsetsRequestTopic{Topic: name}
 		for p := range int32(n) {
-			t.Partitions = append(t.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, Timestamp: timestamp})
+			t.Partitions = append(t.Partitions, kmsg.ListOffsetsRequestTopicPartition{
+				Partition:          p,
+				CurrentLeaderEpoch: -1,
+				Timestamp:          timestamp,
+			})
 		}
 		req.Topics, all[name] = append(req.Topics, t), make([]int64, n)
 	}
@@ -235,7 +242,9 @@ func (c *client) read(ctx context.Context, topic string, id [16]byte, partition 
 				return []int16{r.ErrorCode}
 			}
 			// Only newer metadata helps a reader that is fenced.
-			return slices.DeleteFunc([]int16{r.Topics[0].Partitions[0].ErrorCode}, func(code int16) bool { return code == kerr.FencedLeaderEpoch.Code })
+			return slices.DeleteFunc([]int16{r.Topics[0].Partitions[0].ErrorCode}, func(code int16) bool {
+				return code == kerr.FencedLeaderEpoch.Code
+			})
 		})
 		if err != nil {
 			return nil, err
@@ -294,7 +303,9 @@ func (c *client) committed(ctx context.Context, v view, hidden func(string) bool
 			}
 			continue
 		}
-		resp, err := ask(ctx, c, &kmsg.OffsetFetchRequest{Group: g.Group}, 7, func(r *kmsg.OffsetFetchResponse) []int16 { return []int16{r.ErrorCode} })
+		resp, err := ask(ctx, c, &kmsg.OffsetFetchRequest{Group: g.Group}, 7, func(r *kmsg.OffsetFetchResponse) []int16 {
+			return []int16{r.ErrorCode}
+		})
 		if err != nil {
 			return err
 		}

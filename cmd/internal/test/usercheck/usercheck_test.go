@@ -87,7 +87,10 @@ func inWorld(t *testing.T, names []string, f func(*world.World, *rig, [2]*world.
 		clusters := [2]*world.Cluster{}
 		for i, name := range []string{"old", "new"} {
 			c := w.Cluster(world.ClusterOptions{ID: name, Site: name, IP: fmt.Sprintf("127.0.%d.1", i+1), Brokers: 2, Fake: opts})
-			c.ControlKey(kmsg.SASLAuthenticate.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) { r.tokens[i].Add(1); return nil, nil, false })
+			c.ControlKey(kmsg.SASLAuthenticate.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+				r.tokens[i].Add(1)
+				return nil, nil, false
+			})
 			clusters[i], r.addrs[i], r.Own[i], r.Dial = c, c.Addr(0), w.Client(host, c.Addr(0)), host.DialContext
 		}
 		f(w, r, clusters)
@@ -196,7 +199,12 @@ func TestAPortFailsOnlyWhileItsClusterAnswers(t *testing.T) {
 		clusters[passing].Down()
 		ports := r.prover(w).Once(w.Context()).Ports
 		require.Equal(w, needs.Pending, ports[passing].State)
-		require.Equal(w, needs.Port{Side: swapping, Number: 9092, State: needs.Failed, Why: "brokers 0 and 1 share a host"}, ports[swapping])
+		require.Equal(w, needs.Port{
+			Side:   swapping,
+			Number: 9092,
+			State:  needs.Failed,
+			Why:    "brokers 0 and 1 share a host",
+		}, ports[swapping])
 	})
 }
 
@@ -205,12 +213,19 @@ func onLoopback(t *testing.T, opts ...kfake.Opt) (*rig, *kfake.Cluster) {
 	c, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1))...)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
-	return &rig{addrs: [2]string{"never-dialled.invalid:9092", c.ListenAddrs()[0]}, Options: usercheck.Options{Dial: new(net.Dialer).DialContext, Own: [2]*kgo.Client{1: {}}}}, c
+	return &rig{
+		addrs:   [2]string{"never-dialled.invalid:9092", c.ListenAddrs()[0]},
+		Options: usercheck.Options{Dial: new(net.Dialer).DialContext, Own: [2]*kgo.Client{1: {}}},
+	}, c
 }
 
 func TestATrialShowsTheClientsCertificateAndNeverLocksteps(t *testing.T) {
 	ca, dir := tlstest.NewCA(t), t.TempDir()
-	r, _ := onLoopback(t, kfake.TLS(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "broker", "127.0.0.1")}, ClientCAs: ca.Pool, ClientAuth: tls.RequireAndVerifyClientCert}))
+	r, _ := onLoopback(t, kfake.TLS(&tls.Config{
+		Certificates: []tls.Certificate{ca.Certificate(t, "broker", "127.0.0.1")},
+		ClientCAs:    ca.Pool,
+		ClientAuth:   tls.RequireAndVerifyClientCert,
+	}))
 	caCert, caKey := ca.OwnFiles(t, dir, "ca")
 	files := func(name string) string {
 		cert, key := ca.Files(t, dir, name, name)
@@ -218,8 +233,13 @@ func TestATrialShowsTheClientsCertificateAndNeverLocksteps(t *testing.T) {
 	}
 	r.clusterKeys = fmt.Sprintf(", tls: {enabled: true, ca_file: %q, %s}", caCert, files("lockstep"))
 	r.enter("app", "")
-	identity := fmt.Sprintf(", tls: {enabled: true, %s, client_auth: required, client_ca_file: c}, client_identity: {ca_cert_file: %q, ca_key_file: %q}", files("front"), caCert, caKey)
-	for keys, want := range map[string]needs.State{"": needs.Failed, ", broker_certificate: {" + files("clients") + "}": needs.Accepted, identity: needs.Accepted} {
+	identity := fmt.Sprintf(", tls: {enabled: true, %s, client_auth: required, client_ca_file: c}, client_identity: {ca_cert_file: %q, ca_key_file: %q}",
+		files("front"), caCert, caKey)
+	for keys, want := range map[string]needs.State{
+		"": needs.Failed,
+		", broker_certificate: {" + files("clients") + "}": needs.Accepted,
+		identity: needs.Accepted,
+	} {
 		r.listenerKeys = keys
 		p := r.prover(t)
 		t.Cleanup(start(t.Context(), p))
@@ -239,7 +259,9 @@ func TestAHangingTokenEndpointHoldsNoOtherTrialUp(t *testing.T) {
 	defer mute.Close()
 	const hanging = 1000 // more than get their turn within the minute below
 	for i := range hanging {
-		r.enter(fmt.Sprint("user", i), fmt.Sprintf(`sasl: {mechanism: OAUTHBEARER, oauth: {token_url: "http://%s", client_id: c%d, client_secret_file: pw}}`, mute.Addr(), i))
+		r.enter(fmt.Sprint("user", i),
+			fmt.Sprintf(`sasl: {mechanism: OAUTHBEARER, oauth: {token_url: "http://%s", client_id: c%d, client_secret_file: pw}}`,
+				mute.Addr(), i))
 	}
 	r.enter("app", key("app"))
 	p := r.prover(t)

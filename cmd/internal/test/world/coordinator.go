@@ -51,8 +51,19 @@ func coordinate(fake *kfake.Cluster) {
 	control(fake, c.describe)
 	control(fake, c.describeProducers)
 	fake.Fault(
-		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce, kmsg.AddPartitionsToTxn, kmsg.TxnOffsetCommit}, When: c.unmapped, Err: kerr.InvalidProducerIDMapping, Count: -1},
-		kfake.Fault{Keys: []kmsg.Key{kmsg.AddOffsetsToTxn, kmsg.EndTxn}, TopLevel: true, When: c.unmapped, Err: kerr.InvalidProducerIDMapping, Count: -1},
+		kfake.Fault{
+			Keys:  []kmsg.Key{kmsg.Produce, kmsg.AddPartitionsToTxn, kmsg.TxnOffsetCommit},
+			When:  c.unmapped,
+			Err:   kerr.InvalidProducerIDMapping,
+			Count: -1,
+		},
+		kfake.Fault{
+			Keys:     []kmsg.Key{kmsg.AddOffsetsToTxn, kmsg.EndTxn},
+			TopLevel: true,
+			When:     c.unmapped,
+			Err:      kerr.InvalidProducerIDMapping,
+			Count:    -1,
+		},
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: c.outdated, Err: kerr.InvalidProducerEpoch, Count: -1},
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: c.lowerEpochs, Count: -1},
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: withoutRecords, Err: kerr.InvalidRecord, Count: -1},
@@ -241,8 +252,12 @@ func (c *coordinator) producersOf(topic string, partition int32) (all []kmsg.Des
 			continue
 		}
 		p := kmsg.DescribeProducersResponseTopicPartitionActiveProducer{
-			ProducerID: id.Int(), ProducerEpoch: int32(field(window, "epoch").Int()), LastSequence: int32(field(window, "nextSeq").Int()) - 1,
-			LastTimestamp: field(h, "lastActive").Interface().(time.Time).UnixMilli(), CoordinatorEpoch: -1, CurrentTxnStartOffset: -1,
+			ProducerID:            id.Int(),
+			ProducerEpoch:         int32(field(window, "epoch").Int()),
+			LastSequence:          int32(field(window, "nextSeq").Int()) - 1,
+			LastTimestamp:         field(h, "lastActive").Interface().(time.Time).UnixMilli(),
+			CoordinatorEpoch:      -1,
+			CurrentTxnStartOffset: -1,
 		}
 		if field(h, "txid").String() != "" {
 			p.CoordinatorEpoch = 0

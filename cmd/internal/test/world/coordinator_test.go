@@ -41,7 +41,12 @@ func (p *producer) settled(try func() (code int16, _ error)) error {
 
 func (p *producer) init() error {
 	return p.settled(func() (int16, error) {
-		r, err := (&kmsg.InitProducerIDRequest{TransactionalID: new(facts), TransactionTimeoutMillis: 59997, ProducerID: p.id, ProducerEpoch: p.epoch}).RequestWith(p.Context(), p.cl)
+		r, err := (&kmsg.InitProducerIDRequest{
+			TransactionalID:          new(facts),
+			TransactionTimeoutMillis: 59997,
+			ProducerID:               p.id,
+			ProducerEpoch:            p.epoch,
+		}).RequestWith(p.Context(), p.cl)
 		if err != nil {
 			return 0, err
 		}
@@ -55,7 +60,10 @@ func (p *producer) init() error {
 func (p *producer) begin() error {
 	return p.settled(func() (int16, error) {
 		r, err := (&kmsg.AddPartitionsToTxnRequest{
-			TransactionalID: facts, ProducerID: p.id, ProducerEpoch: p.epoch, Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: facts, Partitions: []int32{0}}},
+			TransactionalID: facts,
+			ProducerID:      p.id,
+			ProducerEpoch:   p.epoch,
+			Topics:          []kmsg.AddPartitionsToTxnRequestTopic{{Topic: facts, Partitions: []int32{0}}},
 		}).RequestWith(p.Context(), p.cl)
 		if err != nil {
 			return 0, err
@@ -102,7 +110,12 @@ func (p *producer) described() kadm.DescribedTransaction {
 // commit returns when the marker is written.
 func (p *producer) commit() {
 	require.NoError(p, p.settled(func() (int16, error) {
-		r, err := (&kmsg.EndTxnRequest{TransactionalID: facts, ProducerID: p.id, ProducerEpoch: p.epoch, Commit: true}).RequestWith(p.Context(), p.cl)
+		r, err := (&kmsg.EndTxnRequest{
+			TransactionalID: facts,
+			ProducerID:      p.id,
+			ProducerEpoch:   p.epoch,
+			Commit:          true,
+		}).RequestWith(p.Context(), p.cl)
 		if err != nil || r.ErrorCode == 0 && p.described().State != "CompleteCommit" {
 			return kerr.ConcurrentTransactions.Code, err
 		}

@@ -184,16 +184,23 @@ func (u upgrader) member(m reflect.Value) kmsg.ConsumerGroupDescribeResponseGrou
 		for id, partitions := range field(m, table).Seq2() {
 			if name := u.topics("id2t").MapIndex(id); name.IsValid() {
 				a.TopicPartitions = append(a.TopicPartitions, kmsg.AssignmentTopicPartition{
-					Topic: name.String(), TopicID: id.Convert(reflect.TypeFor[[16]byte]()).Interface().([16]byte), Partitions: append([]int32{}, partitions.Interface().([]int32)...),
+					Topic:      name.String(),
+					TopicID:    id.Convert(reflect.TypeFor[[16]byte]()).Interface().([16]byte),
+					Partitions: append([]int32{}, partitions.Interface().([]int32)...),
 				})
 			}
 		}
 		return a
 	}
 	return kmsg.ConsumerGroupDescribeResponseGroupMember{
-		MemberType: 1, MemberID: field(m, "memberID").String(), MemberEpoch: int32(field(m, "memberEpoch").Int()),
-		InstanceID: field(m, "instanceID").Interface().(*string), ClientID: field(m, "clientID").String(),
-		SubscribedTopics: field(m, "subscribedTopics").Interface().([]string), SubscribedTopicRegex: new(field(m, "subscribedRegexSource").String()),
-		Assignment: assignment("lastReconciledSent"), TargetAssignment: assignment("targetAssignment"),
+		MemberType:           1,
+		MemberID:             field(m, "memberID").String(),
+		MemberEpoch:          int32(field(m, "memberEpoch").Int()),
+		InstanceID:           field(m, "instanceID").Interface().(*string),
+		ClientID:             field(m, "clientID").String(),
+		SubscribedTopics:     field(m, "subscribedTopics").Interface().([]string),
+		SubscribedTopicRegex: new(field(m, "subscribedRegexSource").String()),
+		Assignment:           assignment("lastReconciledSent"),
+		TargetAssignment:     assignment("targetAssignment"),
 	}
 }

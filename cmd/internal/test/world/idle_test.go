@@ -28,7 +28,8 @@ type counted struct {
 
 func newCounted(w *World, id string, partitions int) *counted {
 	c := &counted{Cluster: fakekafka.Start(w, kfake.ClusterID(id), kfake.NumBrokers(1)), named: map[string]int{}}
-	c.cl = fakekafka.Client(w, c.Cluster, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMaxAge(time.Hour), kgo.ProducerLinger(0))
+	c.cl = fakekafka.Client(w, c.Cluster, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMaxAge(time.Hour), kgo.ProducerLinger(0))
 	c.Control(func(req kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
 		n := 0
@@ -75,7 +76,9 @@ func (c *counted) take() map[string]int {
 func (c *counted) end(w *World, partition int32) int64 {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
-	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "idle", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: partition, CurrentLeaderEpoch: -1, Timestamp: -1}}}}
+	req.Topics = []kmsg.ListOffsetsRequestTopic{
+		{Topic: "idle", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: partition, CurrentLeaderEpoch: -1, Timestamp: -1}}},
+	}
 	resp, err := req.RequestWith(w.Context(), c.cl.SeedBrokers()[0])
 	require.NoError(w, err)
 	return resp.Topics[0].Partitions[0].Offset
@@ -90,7 +93,11 @@ func TestQuietPartitionsCostLittle(t *testing.T) {
 		_, err := kadm.NewClient(src.cl).CreateTopic(w.Context(), partitions, 1, nil, "idle")
 		require.NoError(w, err)
 		write := func(partition int32) {
-			require.NoError(w, src.cl.ProduceSync(w.Context(), &kgo.Record{Topic: "idle", Partition: partition, Value: []byte("x")}).FirstErr())
+			require.NoError(w, src.cl.ProduceSync(w.Context(), &kgo.Record{
+				Topic:     "idle",
+				Partition: partition,
+				Value:     []byte("x"),
+			}).FirstErr())
 		}
 		write(7)
 		file := filepath.Join(w.TempDir(), "lockstep.yaml")

@@ -40,7 +40,13 @@ func (w *World) Serve(site, configFile, logFile string) (*Instance, error) {
 	if err != nil {
 		return nil, err
 	}
-	i := &Instance{host: w.Net.Host(site, c.Instance.ID), log: log, reload: make(chan os.Signal, 1), ready: make(chan struct{}), done: make(chan struct{})}
+	i := &Instance{
+		host:   w.Net.Host(site, c.Instance.ID),
+		log:    log,
+		reload: make(chan os.Signal, 1),
+		ready:  make(chan struct{}),
+		done:   make(chan struct{}),
+	}
 	ctx, cancel := context.WithCancel(network.With(context.Background(), i.host))
 	i.cancel = cancel
 	audited := &auditedLog{to: log, end: cancel}

@@ -89,7 +89,8 @@ type Meddled struct {
 
 // Meddle lies in wait until end is called.
 func (w *World) Meddle(m Meddling) (end func() Meddled) {
-	cl := w.Client(w.Net.Host(m.From.o.Site, "meddler"), m.From.Addr(0), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0),
+	cl := w.Client(w.Net.Host(m.From.o.Site, "meddler"), m.From.Addr(0),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0),
 		kgo.DisableIdempotentWrite())
 	var mu sync.Mutex
 	var got Meddled

@@ -53,7 +53,9 @@ func Run(t *testing.T, o Options, f func(*World)) {
 // Client returns a client on a host. It ends with the world.
 func (w *World) Client(on *simnet.Host, bootstrap string, opts ...kgo.Opt) *kgo.Client {
 	w.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(bootstrap), kgo.Dialer(on.DialContext), kgo.DisableClientMetrics()}, opts...)...)
+	cl, err := kgo.NewClient(append([]kgo.Opt{
+		kgo.SeedBrokers(bootstrap), kgo.Dialer(on.DialContext), kgo.DisableClientMetrics(),
+	}, opts...)...)
 	require.NoError(w, err)
 	w.Cleanup(cl.Close)
 	return cl

@@ -59,7 +59,14 @@ func TestTheLossIsUnknownBesideATopicThatWaitsForAFailback(t *testing.T) {
 		var tables monitor.Tables
 		require.NoError(s, s.get(standby, "/v1/tables", &tables))
 		require.Len(s, tables.Partitions, 2)
-		require.Equal(s, monitor.PartitionRow{Mirror: "dc1", Topic: "t", State: "NOT_COPIED", LossSeconds: -1, LossRecords: -1, BytesPerSecond: -1}, tables.Partitions[1])
+		require.Equal(s, monitor.PartitionRow{
+			Mirror:         "dc1",
+			Topic:          "t",
+			State:          "NOT_COPIED",
+			LossSeconds:    -1,
+			LossRecords:    -1,
+			BytesPerSecond: -1,
+		}, tables.Partitions[1])
 
 		s.lose(standby)
 		report := s.run(primary, "switch --to primary --lost")
@@ -85,7 +92,9 @@ func TestTheLossIsUnknownBesideATopicThatWasCreatedAgain(t *testing.T) {
 func TestAFailoverNamesATopicThatNothingHasCopied(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		s.begin()
-		refuse(s.clusters[standby], &kmsg.CreateTopicsResponse{Topics: []kmsg.CreateTopicsResponseTopic{{Topic: "new", ErrorCode: kerr.PolicyViolation.Code}}})
+		refuse(s.clusters[standby], &kmsg.CreateTopicsResponse{
+			Topics: []kmsg.CreateTopicsResponseTopic{{Topic: "new", ErrorCode: kerr.PolicyViolation.Code}},
+		})
 		require.NoError(s, s.clusters[primary].CreateTopic("new", 1, nil))
 		s.writeTo(primary, "new", "never copied")
 		time.Sleep(20 * time.Second)

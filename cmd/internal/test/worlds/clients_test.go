@@ -115,7 +115,8 @@ func TestAnotherPasswordForbidsTheSwitch(t *testing.T) {
 				s.tells("status --check", 4, refused)
 				s.tells("drill", 1, refused)
 				require.NoError(s, cl.PollFetches(nil).Err(), "the client hears of no trial") //nolint:staticcheck // kgo takes nil for "don't wait"
-				require.Regexp(s, `cluster standby answers client "shop".*SASL_AUTHENTICATION_FAILED.*lockstep switch --to primary`, s.run(standby, "switch --to standby --force"))
+				require.Regexp(s, `cluster standby answers client "shop".*SASL_AUTHENTICATION_FAILED.*lockstep switch --to primary`,
+					s.run(standby, "switch --to standby --force"))
 				s.tells("status --check", 4, `cluster standby refuses clients(?s:.*)lockstep switch --to primary`)
 				s.tells("switch --to primary", 0, "Switched")
 				s.write(cl, "back")
@@ -131,7 +132,8 @@ func TestAnEqualPasswordIsProven(t *testing.T) {
 		cl := s.shop(appLogin(mechanism))
 		s.tells("status", 0, "--try-logins")
 		// Now the clusters check rights. The client is a super user, so no ACL proves its own.
-		_, err := kadm.NewClient(cl).CreateACLs(s.Context(), kadm.NewACLs().Topics("__other").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:x").Operations(kadm.OpRead))
+		_, err := kadm.NewClient(cl).CreateACLs(s.Context(),
+			kadm.NewACLs().Topics("__other").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:x").Operations(kadm.OpRead))
 		require.NoError(s, err)
 		const untried = `[^\n]*it is not known ((whether cluster standby accepts the clients' logins|whether the clients have their rights on cluster standby)(, nor )?){2}`
 		s.tells("status --check", 0, "^Ready to fail over"+untried)
@@ -182,7 +184,10 @@ func TestANeedOutlivesTheInstanceThatSawIt(t *testing.T) {
 		s.tells("status --check", 0, "")
 		s.tells("switch --to standby --check", 0, "")
 	}, func(s *twoSites) {
-		s.optsOf = [2][]kfake.Opt{{kfake.BrokerConfigs(map[string]string{key: "900000"})}, {kfake.BrokerConfigs(map[string]string{key: "300000"})}}
+		s.optsOf = [2][]kfake.Opt{
+			{kfake.BrokerConfigs(map[string]string{key: "900000"})},
+			{kfake.BrokerConfigs(map[string]string{key: "300000"})},
+		}
 	})
 }
 

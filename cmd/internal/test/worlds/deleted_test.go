@@ -20,7 +20,11 @@ import (
 func TestASwitchWaitsUntilADeletionIsNoted(t *testing.T) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
-		s := estate.Start(w, estate.Options{Shape: world.TwoSites, Topics: []string{"alpha", "beta", "gamma"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}}})
+		s := estate.Start(w, estate.Options{
+			Shape:   world.TwoSites,
+			Topics:  []string{"alpha", "beta", "gamma"},
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}},
+		})
 		s.ComesTo("status --check", 0, "of 3 topics")
 		var sure atomic.Bool
 		s.Source.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
@@ -98,7 +102,10 @@ func TestAWaveWaitsForAnInputThatIsCopiedAnew(t *testing.T) {
 				reader.Close()
 				replace(s, "alpha")
 				s.ComesTo("describe --topic alpha", 0, "FAILED")
-				s.Says("switch --mirror tools --to new", code, map[int]string{0: "Switched", exitFailed: "lockstep delete .*--topic alpha"}[code])
+				s.Says("switch --mirror tools --to new", code, map[int]string{
+					0:          "Switched",
+					exitFailed: "lockstep delete .*--topic alpha",
+				}[code])
 				if code == 0 {
 					found := world.Meddled{Record: &kgo.Record{Topic: "alpha", Value: []byte("new")}}
 					require.True(s, found.Finds(s.Context(), s.Connect("tool", s.Front("dc1"))))

@@ -72,7 +72,13 @@ func TestAnImportSkipsWhatTheClusterHas(t *testing.T) {
 				}
 				var lines []diverged.Line
 				for offset, r := range s.clusters[primary].Stored("t", 0)[:2] {
-					wrong := diverged.Record{Offset: int64(offset), Epoch: -1, Timestamp: r.Timestamp.UnixMilli(), Value: r.Value, Origin: diverged.Direct}
+					wrong := diverged.Record{
+						Offset:    int64(offset),
+						Epoch:     -1,
+						Timestamp: r.Timestamp.UnixMilli(),
+						Value:     r.Value,
+						Origin:    diverged.Direct,
+					}
 					lines = append(lines, diverged.Line{Topic: "t", Record: wrong})
 				}
 				stray := lines[1]

@@ -56,11 +56,14 @@ func (c configured) set(cl *kgo.Client, n int, names ...string) {
 			change.Op, change.Value = kmsg.IncrementalAlterConfigOpDelete, nil
 		}
 		_, err := (&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
-			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: name, Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{change},
+			ResourceType: kmsg.ConfigResourceTypeGroupConfig,
+			ResourceName: name,
+			Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{change},
 		}}}).RequestWith(c.Context(), cl)
 		require.NoError(c, err)
 		_, err = kadm.NewClient(cl).AlterClientQuotas(c.Context(), []kadm.AlterClientQuotaEntry{{
-			Entity: kadm.ClientQuotaEntity{{Type: "user", Name: &name}}, Ops: []kadm.AlterClientQuotaOp{{Key: quotaKey, Value: float64(n), Remove: n == 0}},
+			Entity: kadm.ClientQuotaEntity{{Type: "user", Name: &name}},
+			Ops:    []kadm.AlterClientQuotaOp{{Key: quotaKey, Value: float64(n), Remove: n == 0}},
 		}})
 		require.NoError(c, err)
 	}
@@ -71,7 +74,8 @@ func (c configured) has(site, name string, want int) error {
 		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: name, ConfigNames: []string{timeoutKey},
 	}}}).RequestWith(c.Context(), c.brokers[site])
 	require.NoError(c, err)
-	quotas, err := kadm.NewClient(c.brokers[site]).DescribeClientQuotas(c.Context(), true, []kadm.DescribeClientQuotaComponent{{Type: "user", MatchName: &name}})
+	quotas, err := kadm.NewClient(c.brokers[site]).DescribeClientQuotas(c.Context(),
+		true, []kadm.DescribeClientQuotaComponent{{Type: "user", MatchName: &name}})
 	require.NoError(c, err)
 	var timeout, quota int
 	if v := resp.Resources[0].Configs[0].Value; v != nil {
@@ -102,7 +106,8 @@ func TestGroupConfigsAndQuotasFollowThereAndBack(t *testing.T) {
 		c.set(front, 0, "removed")
 		time.Sleep(150 * time.Second)
 		for _, site := range []string{primary, standby} {
-			require.NoError(c, errors.Join(c.has(site, "changed", 52000), c.has(site, "new", 52000), c.has(site, "removed", 0), c.has(site, "lasting", 50000)))
+			require.NoError(c, errors.Join(c.has(site, "changed", 52000), c.has(site, "new", 52000),
+				c.has(site, "removed", 0), c.has(site, "lasting", 50000)))
 		}
 
 		c.set(front, 0, "new")
@@ -170,13 +175,15 @@ func TestASwitchGoesOnWithoutTheRightToSetQuotas(t *testing.T) {
 			fake.KeepControl()
 			resp := q.ResponseKind().(*kmsg.AlterClientQuotasResponse)
 			resp.Entries = []kmsg.AlterClientQuotasResponseEntry{{
-				ErrorCode: kerr.ClusterAuthorizationFailed.Code, Entity: []kmsg.AlterClientQuotasResponseEntryEntity{{Type: "user", Name: new("a")}},
+				ErrorCode: kerr.ClusterAuthorizationFailed.Code,
+				Entity:    []kmsg.AlterClientQuotasResponseEntryEntity{{Type: "user", Name: new("a")}},
 			}}
 			return resp, nil, true
 		})
 		c.set(c.brokers[primary], 51000, "a")
 		require.Contains(c, c.run(primary, "switch --check --to standby"),
-			"`kafka-acls.sh --bootstrap-server "+fake.Addr(0)+" --add --allow-principal User:ANONYMOUS --cluster --operation DescribeConfigs --operation AlterConfigs`")
+			"`kafka-acls.sh --bootstrap-server "+fake.Addr(0)+
+				" --add --allow-principal User:ANONYMOUS --cluster --operation DescribeConfigs --operation AlterConfigs`")
 		c.await(2*time.Minute, func() error {
 			if said, _ := c.try(standby, "status --wide"); !strings.Contains(said, "may not change") {
 				return errors.New(said)
@@ -191,7 +198,8 @@ func TestASwitchGoesOnWithoutTheRightToSetQuotas(t *testing.T) {
 func TestARevokedACLStaysRevoked(t *testing.T) {
 	runConfigured(t, []string{"a"}, func(c configured) {
 		rule := func(user string) *kadm.ACLBuilder {
-			return kadm.NewACLs().Topics("t").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:" + user).AllowHosts("*").Operations(kadm.OpRead)
+			return kadm.NewACLs().Topics("t").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:" +
+				user).AllowHosts("*").Operations(kadm.OpRead)
 		}
 		has := func(site, user string) bool {
 			found, err := kadm.NewClient(c.brokers[site]).DescribeACLs(c.Context(), rule(user))
@@ -221,7 +229,8 @@ func TestTheClusterInUseTakesNoRuleOfItsStandby(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		c := configure(s)
 		rule := func(user string) *kadm.ACLBuilder {
-			return kadm.NewACLs().Topics("t").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:" + user).AllowHosts("*").Operations(kadm.OpRead)
+			return kadm.NewACLs().Topics("t").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:" +
+				user).AllowHosts("*").Operations(kadm.OpRead)
 		}
 		for site, cl := range c.brokers {
 			_, err := kadm.NewClient(cl).CreateACLs(c.Context(), rule(site))

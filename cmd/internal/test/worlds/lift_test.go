@@ -52,9 +52,12 @@ func TestALiftLastsThroughMaintenance(t *testing.T) {
 		var r keeper.LiftReport
 		require.NoError(s, json.Unmarshal([]byte(s.run(standby, "lift --for 1h --json")), &r))
 		until := r.Clusters[0].Until
-		require.Equal(s, []keeper.LiftedCluster{{Name: primary, Lifted: true, Until: until, Other: standby, OtherAnswers: true}}, r.Clusters)
+		require.Equal(s, []keeper.LiftedCluster{
+			{Name: primary, Lifted: true, Until: until, Other: standby, OtherAnswers: true},
+		}, r.Clusters)
 		require.WithinDuration(s, time.Now().Add(time.Hour), until, time.Second)
-		require.Contains(s, s.says(primary, "lift"), "Protection returns after "+until.UTC().Format(time.RFC3339), "a plain lift shortens nothing")
+		require.Contains(s, s.says(primary, "lift"),
+			"Protection returns after "+until.UTC().Format(time.RFC3339), "a plain lift shortens nothing")
 		for range 2 { // the standby catches up between two restarts
 			time.Sleep(20 * time.Second)
 			var v verdict.Result
@@ -136,7 +139,12 @@ func TestALiftMovesNoWave(t *testing.T) {
 
 func TestALiftIsRefusedWhereItMakesNoSense(t *testing.T) {
 	runProtected(t, "", func(s *twoSites, _ map[string]*kgo.Client) {
-		for line, want := range map[string]int{"lift": exitFailed, "lift --for 0s": exitUsage, "lift --for 10000h": exitUsage, "lift --for 1h --end": exitUsage} {
+		for line, want := range map[string]int{
+			"lift":                exitFailed,
+			"lift --for 0s":       exitUsage,
+			"lift --for 10000h":   exitUsage,
+			"lift --for 1h --end": exitUsage,
+		} {
 			said, code := s.try(primary, line)
 			require.Equal(s, want, code, "%s: %s", line, said)
 		}

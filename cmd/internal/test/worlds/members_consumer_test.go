@@ -22,23 +22,25 @@ func TestW45APartitionThatIsBeingRevokedGetsNoSecondOwner(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		var revoking, early, handed atomic.Bool
 		began, release := make(chan struct{}), make(chan struct{})
-		a.join("g", "a", kgo.ServerSideBalancer(), kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, lost map[string][]int32) {
-			if len(lost) > 0 && !handed.Load() && revoking.CompareAndSwap(false, true) {
-				close(began)
-				<-release
-				_ = cl.CommitUncommittedOffsets(ctx) // a failure shows as records that are read twice
-				revoking.Store(false)
-			}
-		}))
+		a.join("g", "a", kgo.ServerSideBalancer(),
+			kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, lost map[string][]int32) {
+				if len(lost) > 0 && !handed.Load() && revoking.CompareAndSwap(false, true) {
+					close(began)
+					<-release
+					_ = cl.CommitUncommittedOffsets(ctx) // a failure shows as records that are read twice
+					revoking.Store(false)
+				}
+			}))
 		noticed := a.through(func() {
 			defer close(release)
 			defer a.at("prepared", func() {
-				a.join("g", "b", kgo.ServerSideBalancer(), kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, got map[string][]int32) {
-					if len(got) > 0 {
-						handed.Store(true)
-						early.Store(revoking.Load())
-					}
-				}))
+				a.join("g", "b", kgo.ServerSideBalancer(),
+					kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, got map[string][]int32) {
+						if len(got) > 0 {
+							handed.Store(true)
+							early.Store(revoking.Load())
+						}
+					}))
 				<-began
 			})()
 			a.moveTo("new")
@@ -112,7 +114,14 @@ func TestMembersOutlastAFrontThatStaysShut(t *testing.T) {
 			withAudience(t, estate.WithWaves(), func(a *audience) {
 				a.joinAll()
 				a.unnoticed(func() {
-					defer a.Meddle(world.Meddling{From: a.Source, To: a.Destination, Moment: "fenced", Act: "none", Question: "log ends", For: 80 * time.Second})()
+					defer a.Meddle(world.Meddling{
+						From:     a.Source,
+						To:       a.Destination,
+						Moment:   "fenced",
+						Act:      "none",
+						Question: "log ends",
+						For:      80 * time.Second,
+					})()
 					began := time.Now()
 					a.Says("switch --to new --max-pause "+pause, exit, "")
 					require.Greater(a, time.Since(began), 70*time.Second)

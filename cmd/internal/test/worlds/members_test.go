@@ -41,7 +41,8 @@ func withAudience(t *testing.T, keys string, f func(*audience)) {
 		a := &audience{Site: s, ctx: ctx, got: map[string][]int{}}
 		defer a.running.Wait()
 		defer cancel()
-		producer := s.Connect("producer", s.Front("dc1"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.MetadataMinAge(time.Second))
+		producer := s.Connect("producer", s.Front("dc1"),
+			kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.MetadataMinAge(time.Second))
 		defer producer.Close() // nothing else ends a write to a front that stays shut
 		a.running.Go(func() {
 			for n := 1; backoff.Sleep(ctx, 200*time.Millisecond); n++ {
@@ -76,7 +77,8 @@ func (a *audience) join(group, name string, opts ...kgo.Opt) *kgo.Client {
 	}
 	cl := a.Connect("reader-"+group+"-"+name, a.Front("dc1"), append([]kgo.Opt{
 		kgo.ConsumerGroup(group), kgo.ConsumeTopics("in"), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()),
-		kgo.OnPartitionsAssigned(callback("assigned")), kgo.OnPartitionsRevoked(callback("revoked")), kgo.OnPartitionsLost(callback("lost")),
+		kgo.OnPartitionsAssigned(callback("assigned")),
+		kgo.OnPartitionsRevoked(callback("revoked")), kgo.OnPartitionsLost(callback("lost")),
 	}, opts...)...)
 	a.running.Go(func() {
 		for {
@@ -280,7 +282,14 @@ func TestAGroupChangesDuringASwitch(t *testing.T) {
 						a.moveTo("new")
 					})
 					require.Regexp(a, `^(\w+ \w: (assigned|revoked)\n?)+$`, noticed)
-					for group, n := range map[string]int{"grows": 2, "eager": 2, "shrinks": 1, "starts": 1, "grows848": 2, "shrinks848": 1} {
+					for group, n := range map[string]int{
+						"grows":      2,
+						"eager":      2,
+						"shrinks":    1,
+						"starts":     1,
+						"grows848":   2,
+						"shrinks848": 1,
+					} {
 						require.Equal(a, n, a.members(a.Destination, group), group)
 					}
 				})
@@ -341,10 +350,11 @@ func TestASeatWaitsForAClientWithAShortSession(t *testing.T) {
 		a.restartAll()
 		var connects atomic.Int64 // from this Unix time on
 		host := a.Net.Host("clients", "slow")
-		a.join("g", "a", kgo.SessionTimeout(10*time.Second), kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-			backoff.Sleep(ctx, time.Until(time.Unix(connects.Load(), 0)))
-			return host.DialContext(ctx, network, address)
-		}))
+		a.join("g", "a", kgo.SessionTimeout(10*time.Second),
+			kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+				backoff.Sleep(ctx, time.Until(time.Unix(connects.Load(), 0)))
+				return host.DialContext(ctx, network, address)
+			}))
 		time.Sleep(20 * time.Second)
 		connects.Store(time.Now().Unix() + 60)
 		a.moveTo("new")

@@ -195,7 +195,10 @@ func (r *nameReader) chooseNames() {
 	}
 	writer := app()
 	require.NoError(r, writer.ProduceSync(ctx, &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "u"}).FirstErr())
-	_, err := writer.Request(ctx, &kmsg.ApiVersionsRequest{ClientSoftwareName: chosen("software"), ClientSoftwareVersion: chosen("version")})
+	_, err := writer.Request(ctx, &kmsg.ApiVersionsRequest{
+		ClientSoftwareName:    chosen("software"),
+		ClientSoftwareVersion: chosen("version"),
+	})
 	require.NoError(r, err)
 	require.Error(r, r.Connect(chosen("client"), r.Front("dc1"), kgo.SASL(renamedMechanism{login})).Ping(ctx))
 
@@ -215,7 +218,8 @@ func (r *nameReader) chooseNames() {
 		Operations(kadm.OpRead).Allow("User:"+chosen("principal")).AllowHosts("*"))
 	require.NoError(r, err)
 	_, err = admin.AlterClientQuotas(ctx, []kadm.AlterClientQuotaEntry{{
-		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: new(chosen("quota"))}}, Ops: []kadm.AlterClientQuotaOp{{Key: quotaKey, Value: 1 << 20}},
+		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: new(chosen("quota"))}},
+		Ops:    []kadm.AlterClientQuotaOp{{Key: quotaKey, Value: 1 << 20}},
 	}})
 	require.NoError(r, err)
 	r.refuseTheValue()

@@ -83,7 +83,8 @@ func TestValidatingAPositionAfterASwitchTakesOneRequest(t *testing.T) {
 
 func TestATransactionFindsItsLeadersWhileTheStopsAreStored(t *testing.T) {
 	runTwoParts(t, 1, 30, 10*time.Millisecond, func(s *twoParts) {
-		cl := s.Client(s.Net.Host("site", "transactor"), s.front, kgo.TransactionalID("app"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		cl := s.Client(s.Net.Host("site", "transactor"), s.front,
+			kgo.TransactionalID("app"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		transact := func() {
 			var records []*kgo.Record
 			for p := range int32(s.each) {

@@ -58,8 +58,11 @@ func (s *swapping) changePassword(was, next string, meanwhile func()) {
 	use("step 1", was, next)
 
 	passing := otherSite(s.at)
-	admin := s.Client(s.Net.Host(passing, "admin"), s.clusters[passing].Addr(0), kgo.SASL(plain.Auth{User: "lockstep", Pass: "own"}.AsMechanism()))
-	made, err := kadm.NewClient(admin).AlterUserSCRAMs(s.Context(), nil, []kadm.UpsertSCRAM{{User: "app", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: next}})
+	admin := s.Client(s.Net.Host(passing, "admin"), s.clusters[passing].Addr(0),
+		kgo.SASL(plain.Auth{User: "lockstep", Pass: "own"}.AsMechanism()))
+	made, err := kadm.NewClient(admin).AlterUserSCRAMs(s.Context(), nil, []kadm.UpsertSCRAM{
+		{User: "app", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: next},
+	})
 	require.NoError(s, err)
 	require.NoError(s, made.Error())
 	use("step 2", was, next)

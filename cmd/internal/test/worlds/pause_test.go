@@ -91,7 +91,9 @@ func runTwoParts(t *testing.T, topics, each int, roundTrip time.Duration, f func
 				offsets.AddOffset(s.topics[n], p, 1, -1)
 			}
 		}
-		manual := []kgo.Opt{kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.MetadataMinAge(250 * time.Millisecond)}
+		manual := []kgo.Opt{
+			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.MetadataMinAge(250 * time.Millisecond),
+		}
 		s.producer = w.Client(w.Net.Host("site", "filler"), source.Addr(0), manual...)
 		s.write(topics * each)
 		require.NoError(w, kadm.NewClient(s.producer).CommitAllOffsets(w.Context(), "readers", offsets))

@@ -76,11 +76,13 @@ func (r renamed) add(site, rules string) {
 // holds compares all ACLs and quotas of a cluster.
 func (r renamed) holds(site, want string) error {
 	adm := kadm.NewClient(r.brokers[site])
-	found, err := adm.DescribeACLs(r.Context(), kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
+	found, err := adm.DescribeACLs(r.Context(),
+		kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
 	require.NoError(r, err)
 	var got []string
 	for _, a := range found[0].Described {
-		got = append(got, strings.TrimPrefix(a.Principal, "User:")+map[bool]string{true: "+", false: "-"}[a.Permission == kmsg.ACLPermissionTypeAllow]+a.Name)
+		got = append(got, strings.TrimPrefix(a.Principal, "User:")+
+			map[bool]string{true: "+", false: "-"}[a.Permission == kmsg.ACLPermissionTypeAllow]+a.Name)
 	}
 	quotas, err := adm.DescribeClientQuotas(r.Context(), false, nil)
 	require.NoError(r, err)
@@ -137,7 +139,13 @@ func TestRenamedPrincipalsLoseNoDeny(t *testing.T) {
 		// This DENY comes after the gates.
 		r.list("a=p b=", primary, standby)
 		r.awaitCheck(primary, standby)
-		end := r.Meddle(world.Meddling{From: r.clusters[primary], To: r.clusters[standby], Moment: world.Moments()[0], Act: "none", Do: func() { r.add(primary, "b-s") }})
+		end := r.Meddle(world.Meddling{
+			From:   r.clusters[primary],
+			To:     r.clusters[standby],
+			Moment: world.Moments()[0],
+			Act:    "none",
+			Do:     func() { r.add(primary, "b-s") },
+		})
 		said, _ := r.try(primary, "switch --to standby")
 		require.True(r, end().Reached)
 		require.Regexp(r, `(?s)Given up.*DENY rules of "User:b"`, said)

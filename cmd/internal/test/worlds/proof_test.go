@@ -54,7 +54,15 @@ func TestW39SomebodyMeddlesPastTheFront(t *testing.T) {
 		t.Run(fmt.Sprint(c.act, " ", c.moment, " ", c.question, c.flags), func(t *testing.T) {
 			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
 				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
-				m := world.Meddling{From: s.Source, To: s.Destination, Moment: c.moment, Act: c.act, Topic: "alpha", Question: cmp.Or(c.question, "none"), For: time.Hour}
+				m := world.Meddling{
+					From:     s.Source,
+					To:       s.Destination,
+					Moment:   c.moment,
+					Act:      c.act,
+					Topic:    "alpha",
+					Question: cmp.Or(c.question, "none"),
+					For:      time.Hour,
+				}
 				if c.act == "create" {
 					m.Topic = "fresh"
 				}
@@ -95,7 +103,15 @@ func TestW39TheWayBackOvertakesTheLastReading(t *testing.T) {
 				s.ComesTo("status --check", 0, "of 2 topics")
 				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
 				time.Sleep(checkpointed)
-				end := s.Meddle(world.Meddling{From: s.Source, To: s.Destination, Moment: "pointed", Act: c.act, Topic: "alpha", Question: "log ends", For: 3 * time.Second})
+				end := s.Meddle(world.Meddling{
+					From:     s.Source,
+					To:       s.Destination,
+					Moment:   "pointed",
+					Act:      c.act,
+					Topic:    "alpha",
+					Question: "log ends",
+					For:      3 * time.Second,
+				})
 				out, _ := s.Run("switch --to new --json")
 				require.True(s, end().Reached, out)
 				require.Contains(s, out, c.says)
@@ -140,7 +156,8 @@ func TestW39WithoutLogDirectoriesTheAssuranceHasAReservation(t *testing.T) {
 	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
 		refuse(s.Source, &kmsg.DescribeLogDirsResponse{ErrorCode: kerr.ClusterAuthorizationFailed.Code})
 		s.ComesTo("switch --to new --check", 0, "(?s)Ready to switch: yes.*not known whether cluster old hides topics")
-		s.Says("switch --to new --json", 0, "Nothing is missing but what the mirror leaves out: any topic that Lockstep's user may not describe")
+		s.Says("switch --to new --json",
+			0, "Nothing is missing but what the mirror leaves out: any topic that Lockstep's user may not describe")
 	}, "alpha")
 }
 
@@ -166,7 +183,9 @@ func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
 				return nil, nil, false
 			}
 			answer := q.ResponseKind().(*kmsg.ListOffsetsResponse)
-			answer.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "logs", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{ErrorCode: kerr.UnknownServerError.Code}}}}
+			answer.Topics = []kmsg.ListOffsetsResponseTopic{
+				{Topic: "logs", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{ErrorCode: kerr.UnknownServerError.Code}}},
+			}
 			return answer, nil, true
 		})
 	}
@@ -187,10 +206,16 @@ func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
-				require.NoError(s, s.Source.CreateTopic("logs", 1, map[string]string{"retention.ms": "3600000", "retention.bytes": c.bytes}))
+				require.NoError(s, s.Source.CreateTopic("logs", 1, map[string]string{
+					"retention.ms":    "3600000",
+					"retention.bytes": c.bytes,
+				}))
 				writer := s.Connect("writer", s.Front("dc1"))
 				for _, age := range []time.Duration{c.age, c.age, 0} {
-					require.NoError(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: "logs", Timestamp: time.Now().Add(-age)}).FirstErr())
+					require.NoError(s, writer.ProduceSync(s.Context(), &kgo.Record{
+						Topic:     "logs",
+						Timestamp: time.Now().Add(-age),
+					}).FirstErr())
 				}
 				s.ComesTo("status --check", 0, "of 2 topics")
 				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
@@ -210,16 +235,17 @@ func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
 func TestW39ADetachedWaveDoesNotHoldUpTheNextSwitch(t *testing.T) {
 	for name, keys := range map[string]string{"translated": "", "same offsets": ", same_offsets: {enabled: true}"} {
 		t.Run(name, func(t *testing.T) {
-			onTopics(t, world.Alone, estate.WithWaves("{name: billing, clients: {ids: [biller]}, topics: [bills]}")+keys, func(s *estate.Site) {
-				biller := s.Connect("biller", s.Front("dc1"))
-				require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
-				s.Switch("billing")
-				require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
-				biller.Close()
-				s.ComesTo("detach --topic bills", 0, "Detached")
-				require.NoError(s, s.Connect("biller", s.Destination.Addr(0)).ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
-				require.Contains(s, s.Switch("dc1"), assured)
-			}, "bills", "stay")
+			onTopics(t, world.Alone, estate.WithWaves("{name: billing, clients: {ids: [biller]}, topics: [bills]}")+keys,
+				func(s *estate.Site) {
+					biller := s.Connect("biller", s.Front("dc1"))
+					require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
+					s.Switch("billing")
+					require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
+					biller.Close()
+					s.ComesTo("detach --topic bills", 0, "Detached")
+					require.NoError(s, s.Connect("biller", s.Destination.Addr(0)).ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
+					require.Contains(s, s.Switch("dc1"), assured)
+				}, "bills", "stay")
 		})
 	}
 }
@@ -245,14 +271,16 @@ func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
 			write(s, "billing-b")
 			require.NoError(s, s.Destination.CreateTopic("billing-b", 1, nil))
 			s.Says("switch --to new --json", 1, `"refused".*billing-b belongs to clients that have moved`)
-			require.NotContains(s, s.Says("switch --to new --force --json", 0, `"warnings".*billing-b belongs to clients that have moved`), "Nothing is missing")
+			require.NotContains(s, s.Says("switch --to new --force --json", 0, `"warnings".*billing-b belongs to clients that have moved`),
+				"Nothing is missing")
 		}, "billing-a", "stay")
 	})
 	t.Run("late records", func(t *testing.T) {
 		onTopics(t, world.Alone, keys, func(s *estate.Site) {
 			s.Switch("billing")
 			write(s, "billing-a")
-			s.Says("switch --mirror dc1 --json", 1, `"refused".*billing-a was written to past the front.*lockstep late append --topic billing-a`)
+			s.Says("switch --mirror dc1 --json",
+				1, `"refused".*billing-a was written to past the front.*lockstep late append --topic billing-a`)
 			s.Says("late append --topic billing-a", 0, "1 record")
 			require.Contains(s, s.Switch("dc1"), assured)
 		}, "billing-a", "stay")
@@ -260,9 +288,11 @@ func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
 }
 
 func TestW39ZeroLossNamesTheTopicsThatItCannotCover(t *testing.T) {
-	onTopics(t, world.TwoSites, `topics: {include: [".*"], exclude: [other]}, zero_loss: {topics: [".*"], transactions: true}`, func(s *estate.Site) {
-		s.ComesTo("status", 0, "Transactions are protected, except in __beats")
-		s.Lose("old")
-		s.ComesTo("switch --to new --lost --json", 0, "is missing in alpha[,.] .*In the mirrored topics, except in __beats, every transaction")
-	}, "alpha", "__beats")
+	onTopics(t, world.TwoSites, `topics: {include: [".*"], exclude: [other]}, zero_loss: {topics: [".*"], transactions: true}`,
+		func(s *estate.Site) {
+			s.ComesTo("status", 0, "Transactions are protected, except in __beats")
+			s.Lose("old")
+			s.ComesTo("switch --to new --lost --json",
+				0, "is missing in alpha[,.] .*In the mirrored topics, except in __beats, every transaction")
+		}, "alpha", "__beats")
 }

@@ -51,7 +51,11 @@ func runSwapping(t *testing.T, at string, f func(*swapping)) {
 			name, _, _ := strings.Cut(rest, "\x00")
 			how, revoked := s.revoked.Load(name)
 			closing, _ := how.(error)
-			return &kmsg.SASLAuthenticateResponse{Version: q.GetVersion(), ErrorCode: kerr.SaslAuthenticationFailed.Code, ErrorMessage: &token}, closing, revoked
+			return &kmsg.SASLAuthenticateResponse{
+				Version:      q.GetVersion(),
+				ErrorCode:    kerr.SaslAuthenticationFailed.Code,
+				ErrorMessage: &token,
+			}, closing, revoked
 		})
 		s.put("app", appPassword, primary, standby)
 		s.put("key", keySecret, primary, standby)
@@ -59,7 +63,9 @@ func runSwapping(t *testing.T, at string, f func(*swapping)) {
 		f(s)
 	}, withLogins("SCRAM-SHA-256", appPassword), func(s *twoSites) {
 		s.optsOf[0] = append(s.optsOf[0], kfake.Superuser("PLAIN", "app", appPassword))
-		s.optsOf[map[string]int{standby: 1}[at]] = []kfake.Opt{kfake.Superuser("PLAIN", "KEY1", keySecret), kfake.Superuser("PLAIN", "KEY2", keySecret)}
+		s.optsOf[map[string]int{standby: 1}[at]] = []kfake.Opt{
+			kfake.Superuser("PLAIN", "KEY1", keySecret), kfake.Superuser("PLAIN", "KEY2", keySecret),
+		}
 	})
 }
 
@@ -146,7 +152,8 @@ func TestSwappedLoginsAreProvenBothWays(t *testing.T) {
 				for _, to := range []string{standby, primary, standby} {
 					time.Sleep(12 * time.Second) // the notes come to rest
 					s.awaitCheck(standby, to)
-					require.Contains(s, s.run(standby, "switch --check --try-logins --wide --to "+to), "the users file are proven on 2 instances")
+					require.Contains(s, s.run(standby, "switch --check --try-logins --wide --to "+to),
+						"the users file are proven on 2 instances")
 					require.NotContains(s, s.run(standby, "switch --to "+to), "login")
 					s.write(cl, "on "+to)
 					s.calm()
@@ -165,7 +172,8 @@ func TestATrialOfSwappedLoginsLeavesTheClientsAlone(t *testing.T) {
 		s.open().Close()
 		var closed disconnects
 		for _, mechanism := range []string{"PLAIN", "SCRAM-SHA-256"} {
-			s.client(primary, appLogin(mechanism), kgo.WithHooks(&closed), kgo.ConnIdleTimeout(10*time.Minute), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
+			s.client(primary, appLogin(mechanism), kgo.WithHooks(&closed), kgo.ConnIdleTimeout(10*time.Minute),
+				kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
 		}
 		time.Sleep(time.Second)
 		s.run(standby, checkStandby+" --try-logins")
@@ -282,7 +290,8 @@ func TestAFailoverNeedsNoProofFromTheLostCluster(t *testing.T) {
 		said, _ := s.try(standby, "status")
 		require.Contains(s, said, `user "app" is not proven at cluster primary yet`)
 		require.NotRegexp(s, "would refuse|fails at", said)
-		require.Regexp(s, `(?ms)^Switched.*^! clients: it is not known [^\n]*whether cluster standby accepts the clients' logins`, s.run(standby, "switch --to standby --lost"))
+		require.Regexp(s, `(?ms)^Switched.*^! clients: it is not known [^\n]*whether cluster standby accepts the clients' logins`,
+			s.run(standby, "switch --to standby --lost"))
 		s.write(s.client(standby, appLogin("SCRAM-SHA-256")), "after the loss")
 	})
 }
@@ -300,7 +309,8 @@ func (s *swapping) askForCertificates(t *testing.T) *tlstest.CA {
 	cert, key := ca.Files(t, s.dir, "front", "front", instanceIP(primary))
 	authority := filepath.Join(s.dir, "authority")
 	tlstest.Write(t, authority, ca.PEM)
-	s.listenerKeys = fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q, client_auth: optional, client_ca_file: %q}", cert, key, authority)
+	s.listenerKeys = fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q, client_auth: optional, client_ca_file: %q}",
+		cert, key, authority)
 	return ca
 }
 
@@ -391,7 +401,8 @@ func TestStatusSaysThatSwappedLoginsEndWithLockstep(t *testing.T) {
 func TestAUserWithALongNameFindsItsEntry(t *testing.T) {
 	runSwapping(t, primary, func(s *swapping) {
 		name := strings.Repeat("tenant/", 30)
-		s.put("users.yaml", "users: [{client: {username: "+name+", password_file: app}, at: {primary: {sasl: {mechanism: PLAIN, username: KEY1, password_file: key}}}}]", primary, standby)
+		s.put("users.yaml", "users: [{client: {username: "+name+
+			", password_file: app}, at: {primary: {sasl: {mechanism: PLAIN, username: KEY1, password_file: key}}}}]", primary, standby)
 		s.startSwapping(primary)
 		s.startSwapping(standby)
 		s.write(s.client(primary, kgo.SASL(plain.Auth{User: name, Pass: appPassword}.AsMechanism())), "first")

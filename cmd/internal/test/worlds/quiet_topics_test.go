@@ -88,7 +88,9 @@ func TestW36AWriteToAnUnlistedTopicLeavesTheOthersQuiet(t *testing.T) {
 	runTwoParts(t, 2, 2, 10*time.Millisecond, func(s *twoParts) {
 		write := func() error {
 			q := kmsg.NewPtrProduceRequest()
-			q.Topics = []kmsg.ProduceRequestTopic{{Topic: "hidden", TopicID: [16]byte{7}, Partitions: []kmsg.ProduceRequestTopicPartition{{}}}}
+			q.Topics = []kmsg.ProduceRequestTopic{
+				{Topic: "hidden", TopicID: [16]byte{7}, Partitions: []kmsg.ProduceRequestTopicPartition{{}}},
+			}
 			_, err := q.RequestWith(s.Context(), s.producer.SeedBrokers()[0])
 			return err
 		}

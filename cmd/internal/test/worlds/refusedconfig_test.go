@@ -19,15 +19,25 @@ import (
 func TestARefusedRetentionIsAWarning(t *testing.T) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
-		s := estate.Start(w, estate.Options{Shape: world.TwoSites, Topics: []string{"alpha"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}}})
+		s := estate.Start(w, estate.Options{
+			Shape:   world.TwoSites,
+			Topics:  []string{"alpha"},
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}},
+		})
 		s.ComesTo("status --check", 0, "")
 		s.Destination.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			s.Destination.KeepControl()
 			r, resp := req.(*kmsg.IncrementalAlterConfigsRequest).Resources[0], req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-			resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: kerr.InvalidConfig.Code}}
-			return resp, nil, slices.ContainsFunc(r.Configs, func(c kmsg.IncrementalAlterConfigsRequestResourceConfig) bool { return c.Name == "retention.ms" })
+			resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{
+				{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: kerr.InvalidConfig.Code},
+			}
+			return resp, nil, slices.ContainsFunc(r.Configs, func(c kmsg.IncrementalAlterConfigsRequestResourceConfig) bool {
+				return c.Name == "retention.ms"
+			})
 		})
-		_, err := s.Admin(s.Source).AlterTopicConfigs(s.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("2592000000")}}, "alpha")
+		_, err := s.Admin(s.Source).AlterTopicConfigs(s.Context(), []kadm.AlterConfig{
+			{Name: "retention.ms", Value: new("2592000000")},
+		}, "alpha")
 		require.NoError(s, err)
 		time.Sleep(70 * time.Second) // a topic outlasts one failed sync anyway
 		require.NoError(s, s.Connect("writer", s.Front("dc1")).ProduceSync(s.Context(), &kgo.Record{Topic: "alpha", Value: []byte("after")}).FirstErr())

@@ -67,7 +67,8 @@ func TestACLsThatAreKeptForbidASwitch(t *testing.T) {
 	runWithRules(t, twelveRules()+"stays+g0 later+g0", func(r renamed) {
 		r.remove(r.brokers[primary], twelveRules())
 		time.Sleep(15 * time.Second)
-		r.refuses(primary, "switch --to standby", `(?s)"User:gone" would gain READ on group "g0".*lost at once.*User:gone ALLOW READ GROUP g0.*lockstep recover`)
+		r.refuses(primary, "switch --to standby",
+			`(?s)"User:gone" would gain READ on group "g0".*lost at once.*User:gone ALLOW READ GROUP g0.*lockstep recover`)
 
 		r.remove(r.client(primary), "later+g0")
 		r.comesTo(standby, twelveRules()+"stays+g0")
@@ -84,7 +85,8 @@ func TestARightThatIsRevokedAfterASwitchForbidsTheWayBack(t *testing.T) {
 		r.awaitCheck(standby, primary)
 		r.remove(r.client(standby), "a+x")
 		r.refuses(standby, "switch --to primary", `(?s)only cluster primary has the ACL "User:a ALLOW READ GROUP x.*`+
-			`kafka-acls.sh --bootstrap-server `+r.clusters[primary].Addr(0)+` --remove --force --allow-principal User:a --operation READ --group x`)
+			`kafka-acls.sh --bootstrap-server `+r.clusters[primary].Addr(0)+
+			` --remove --force --allow-principal User:a --operation READ --group x`)
 		r.remove(r.brokers[primary], "a+x")
 		r.switchTo(standby, primary)
 	})
@@ -110,7 +112,13 @@ func TestARightThatIsRevokedAfterTheChecksEndsTheSwitch(t *testing.T) {
 		r.switchTo(primary, standby)
 		r.awaitCheck(standby, primary)
 		revoke := func() { r.remove(r.brokers[standby], "a+x") }
-		end := r.Meddle(world.Meddling{From: r.clusters[standby], To: r.clusters[primary], Moment: world.Moments()[0], Act: "none", Do: revoke})
+		end := r.Meddle(world.Meddling{
+			From:   r.clusters[standby],
+			To:     r.clusters[primary],
+			Moment: world.Moments()[0],
+			Act:    "none",
+			Do:     revoke,
+		})
 		r.refuses(standby, "switch --to primary", `(?s)Given up.*User:a ALLOW READ GROUP x`)
 		require.True(r, end().Reached)
 	})

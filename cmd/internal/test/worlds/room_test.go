@@ -39,10 +39,12 @@ func TestASwitchWaitsForTheFillOfANewTopic(t *testing.T) {
 }
 
 func TestASwitchDoesNotWaitForALongFill(t *testing.T) {
-	onTopics(t, world.TwoSites, everyTopic+", max_bytes_per_second: 64KiB, same_offsets: {enabled: true, room: 2000000000, room_for: [a, b]}", func(s *estate.Site) {
-		s.ComesTo("status", 0, "4 partitions being filled")
-		require.NotContains(s, s.Says("switch --to new", 1, `2 topics \(a, b\) are still being filled`), "Waiting")
-	}, "a", "b")
+	onTopics(t, world.TwoSites,
+		everyTopic+", max_bytes_per_second: 64KiB, same_offsets: {enabled: true, room: 2000000000, room_for: [a, b]}",
+		func(s *estate.Site) {
+			s.ComesTo("status", 0, "4 partitions being filled")
+			require.NotContains(s, s.Says("switch --to new", 1, `2 topics \(a, b\) are still being filled`), "Waiting")
+		}, "a", "b")
 }
 
 // payAt writes a record to pay-0, in a transaction if there is an id.
@@ -229,7 +231,9 @@ func TestH35ACopyWithRecordsThatTheSourceHasDeletedIsKept(t *testing.T) {
 			s.Source.KeepControl()
 			const earliest = -2
 			asked, answer := q.(*kmsg.ListOffsetsRequest).Topics, q.ResponseKind().(*kmsg.ListOffsetsResponse)
-			answer.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "pay", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: 2}}}}
+			answer.Topics = []kmsg.ListOffsetsResponseTopic{
+				{Topic: "pay", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: 2}}},
+			}
 			return answer, nil, len(asked) == 1 && asked[0].Topic == "pay" && len(asked[0].Partitions) == 1 && asked[0].Partitions[0].Timestamp == earliest
 		})
 		s.ComesTo(checkToNew, 1, recopyAdvice+`(?s:.*)had\s+deleted`)

@@ -26,7 +26,10 @@ func onSiblings(t *testing.T, shape world.Shape, f func(*estate.Site)) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
 		f(estate.Start(w, estate.Options{Shape: shape, Topics: []string{"a", "b"}, Mirrors: []estate.Mirror{
-			{Name: "a", Keys: "topics: {include: [a]}, groups: {interval: 2s}"}, {Name: "b", Keys: "topics: {include: [b]}, groups: {interval: 2s}"},
+			{
+				Name: "a",
+				Keys: "topics: {include: [a]}, groups: {interval: 2s}",
+			}, {Name: "b", Keys: "topics: {include: [b]}, groups: {interval: 2s}"},
 		}}))
 	})
 }
@@ -52,8 +55,10 @@ func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
 		member := s.Connect("a-member", s.Front("a"), kgo.ConsumerGroup("moves"), kgo.ConsumeTopics("b"))
 		reader := s.Connect("reader", s.Front("b"), kgo.ConsumeRegex(), kgo.ConsumeTopics("^[ab]$"), kgo.FetchMaxWait(time.Second))
 		writer := s.Connect("writer", s.Front("b"))
-		require.NoError(s, errors.Join(write(writer, "a"), write(writer, "b"), member.PollFetches(s.Context()).Err(), reader.PollFetches(s.Context()).Err()))
-		s.ComesTo("switch --mirror a --check", exitFailed, `because client "reader" at \S+ of mirror b reads topic a of mirror a; client "writer" at \S+ of mirror b writes to topic a`)
+		require.NoError(s, errors.Join(write(writer, "a"), write(writer, "b"),
+			member.PollFetches(s.Context()).Err(), reader.PollFetches(s.Context()).Err()))
+		s.ComesTo("switch --mirror a --check", exitFailed,
+			`because client "reader" at \S+ of mirror b reads topic a of mirror a; client "writer" at \S+ of mirror b writes to topic a`)
 		s.ComesTo("switch --mirror a --force", 0, "Switched")
 
 		for range 10 {
@@ -62,7 +67,8 @@ func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
 		require.NoError(s, write(writer, "b"))
 		require.ErrorIs(s, pollError(s, reader), kerr.TopicAuthorizationFailed)
 		require.ErrorIs(s, pollError(s, reader), kerr.TopicAuthorizationFailed, "it is told again and again")
-		require.ErrorIs(s, pollError(s, s.Connect("late-member", s.Front("b"), kgo.ConsumerGroup("moves"), kgo.ConsumeTopics("b"))), kerr.GroupAuthorizationFailed)
+		require.ErrorIs(s, pollError(s, s.Connect("late-member", s.Front("b"), kgo.ConsumerGroup("moves"), kgo.ConsumeTopics("b"))),
+			kerr.GroupAuthorizationFailed)
 		_, err := kadm.NewClient(writer).DeleteTopic(s.Context(), "a")
 		require.ErrorIs(s, err, kerr.PolicyViolation)
 		require.Contains(s, s.Logged(0)+s.Logged(1), "client=writer")
@@ -70,7 +76,8 @@ func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
 		s.Kill(0)
 		s.Kill(1)
 		s.Serve(0)
-		require.ErrorIs(s, write(s.Connect("writer", s.Front("b")), "a"), kerr.PolicyViolation, "a new process knows it before its front opens")
+		require.ErrorIs(s, write(s.Connect("writer", s.Front("b")), "a"),
+			kerr.PolicyViolation, "a new process knows it before its front opens")
 	})
 }
 
@@ -85,7 +92,8 @@ func TestW30AForgottenShareConsumerHearsOfTheMove(t *testing.T) {
 		for range 3 {
 			require.ErrorIs(s, pollError(s, forgotten), kerr.TopicAuthorizationFailed)
 		}
-		require.ErrorIs(s, pollError(s, s.Connect("late-member", s.Front("b"), kgo.ShareGroup("moves"), kgo.ConsumeTopics("b"))), kerr.GroupAuthorizationFailed)
+		require.ErrorIs(s, pollError(s, s.Connect("late-member", s.Front("b"), kgo.ShareGroup("moves"), kgo.ConsumeTopics("b"))),
+			kerr.GroupAuthorizationFailed)
 	})
 }
 
@@ -93,7 +101,11 @@ func TestW30AForgottenWriterThroughSwitches(t *testing.T) {
 	onSiblings(t, world.Alone, func(s *estate.Site) {
 		// The second instance is far from the source, so its fences meet writes that are on their way.
 		s.Net.SetLink("front-1", "old", simnet.Link{Delay: 150 * time.Millisecond})
-		c := s.Crowd(byInitial, estate.App{ID: "b-forgotten", Writes: []string{"a"}, Stray: true}, estate.App{ID: "b-other", Writes: []string{"a"}, Stray: true})
+		c := s.Crowd(byInitial, estate.App{
+			ID:     "b-forgotten",
+			Writes: []string{"a"},
+			Stray:  true,
+		}, estate.App{ID: "b-other", Writes: []string{"a"}, Stray: true})
 		for range 10 {
 			time.Sleep(3 * time.Second)
 			s.Says("switch --mirror a --force --max-pause 20s", 0, "Switched.*Nothing is missing")
@@ -136,7 +148,8 @@ func chain() []estate.App {
 func TestW31ReadersMoveAheadOfADelayedInput(t *testing.T) {
 	onSiblings(t, world.Alone, func(s *estate.Site) {
 		c := s.Crowd(byInitial, chain()...)
-		s.ComesTo("switch --mirror b --check", exitFailed, `because client "a-application" .* reads topic b of mirror b.*lockstep switch --mirror a`)
+		s.ComesTo("switch --mirror b --check",
+			exitFailed, `because client "a-application" .* reads topic b of mirror b.*lockstep switch --mirror a`)
 		c.Waited("b-producer")
 		aheadOfInput(s, "a", "b")
 		require.Less(s, c.Waited("b-producer"), 200*time.Millisecond)
@@ -169,7 +182,8 @@ func TestASplitGroupIsRefused(t *testing.T) {
 	onSiblings(t, world.Alone, func(s *estate.Site) {
 		s.Connect("here", s.Front("a"), kgo.ConsumerGroup("both"), kgo.ConsumeTopics("b"))
 		s.Connect("there", s.Front("b"), kgo.ConsumerGroup("both"), kgo.ConsumeTopics("b"))
-		s.ComesTo("switch --mirror a --check", exitFailed, `group "both" would be split between client "there" at \S+ of mirror b and client "here"`)
+		s.ComesTo("switch --mirror a --check",
+			exitFailed, `group "both" would be split between client "there" at \S+ of mirror b and client "here"`)
 	})
 }
 

@@ -35,7 +35,9 @@ func TestTwoSitesWithClientCertificates(t *testing.T) {
 		s.listenerKeys = fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q, client_ca_file: %[3]q, client_auth: required}"+
 			", client_identity: {ca_cert_file: %[3]q, ca_key_file: %[4]q}", front, frontKey, authority, authorityKey)
 		s.brokerOpts = []kfake.Opt{kfake.TLS(&tls.Config{
-			Certificates: []tls.Certificate{ca.Certificate(t, "broker", "127.0.1.1", "127.0.2.1")}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: ca.Pool,
+			Certificates: []tls.Certificate{ca.Certificate(t, "broker", "127.0.1.1", "127.0.2.1")},
+			ClientAuth:   tls.RequireAndVerifyClientCert,
+			ClientCAs:    ca.Pool,
 			VerifyConnection: func(c tls.ConnectionState) error {
 				mu.Lock()
 				defer mu.Unlock()
@@ -44,7 +46,11 @@ func TestTwoSitesWithClientCertificates(t *testing.T) {
 			},
 		})}
 		s.clientOpts = func(site string) kgo.Opt {
-			settings := &tls.Config{RootCAs: ca.Pool, ServerName: instanceIP(site), Certificates: []tls.Certificate{ca.Certificate(t, "client-at-"+site)}}
+			settings := &tls.Config{
+				RootCAs:      ca.Pool,
+				ServerName:   instanceIP(site),
+				Certificates: []tls.Certificate{ca.Certificate(t, "client-at-"+site)},
+			}
 			return kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 				c, err := s.Net.Host(site, "client").DialContext(ctx, network, addr)
 				if err != nil {
@@ -62,7 +68,10 @@ func TestTwoSitesWithClientCertificates(t *testing.T) {
 			for site, cl := range clients {
 				s.write(cl, fmt.Sprint("at ", site, " to the ", to))
 			}
-			require.Subset(s, shown(), map[string]bool{"client-at-primary": true, "client-at-standby": true}, "after the switch to the %s", to)
+			require.Subset(s, shown(), map[string]bool{
+				"client-at-primary": true,
+				"client-at-standby": true,
+			}, "after the switch to the %s", to)
 		}
 		s.awaitCheck(standby, standby)
 		s.lose(primary)

@@ -58,7 +58,13 @@ func runTwoSites(t *testing.T, f func(*twoSites), prepare ...func(*twoSites)) {
 		for _, p := range prepare {
 			p(s)
 		}
-		s.plan = w.Install(world.Plan{Names: [2]string{primary, standby}, Instances: [2][]string{{"at-" + primary}, {"at-" + standby}}, Brokers: 1, Fake: s.brokerOpts, FakeOf: s.optsOf})
+		s.plan = w.Install(world.Plan{
+			Names:     [2]string{primary, standby},
+			Instances: [2][]string{{"at-" + primary}, {"at-" + standby}},
+			Brokers:   1,
+			Fake:      s.brokerOpts,
+			FakeOf:    s.optsOf,
+		})
 		for _, site := range s.plan.Sites {
 			s.clusters[site.Name] = site.Cluster
 		}
@@ -114,7 +120,8 @@ func (s *twoSites) client(site string, more ...kgo.Opt) *kgo.Client {
 		more = append(more, s.clientOpts(site))
 	}
 	return s.Client(s.Net.Host(site, "client"), instanceIP(site)+":9092",
-		append(more, kgo.DefaultProduceTopic("t"), kgo.ProducerLinger(0), kgo.MetadataMinAge(250*time.Millisecond), kgo.StopProducerOnDataLossDetected())...)
+		append(more, kgo.DefaultProduceTopic("t"), kgo.ProducerLinger(0),
+			kgo.MetadataMinAge(250*time.Millisecond), kgo.StopProducerOnDataLossDetected())...)
 }
 
 func (s *twoSites) lose(site string) {
@@ -168,7 +175,9 @@ func (s *twoSites) run(site, line string) string {
 }
 
 func (s *twoSites) get(site, path string, answer any) error {
-	return plot.Get(s.Context(), &http.Client{Transport: s.Net.Host(site, "operator").Transport()}, "http://"+instanceIP(site)+":9644"+path, answer)
+	return plot.Get(s.Context(), &http.Client{
+		Transport: s.Net.Host(site, "operator").Transport(),
+	}, "http://"+instanceIP(site)+":9644"+path, answer)
 }
 
 func (s *twoSites) standing(site string) (st switchover.Sites) {
@@ -245,7 +254,10 @@ func TestEachVerbWorksAtEitherSite(t *testing.T) {
 			s.awaitCheck(from, to)
 			for _, site := range []string{primary, standby} {
 				said := s.run(site, "status --wide")
-				require.Regexp(s, map[string]string{primary: "^Ready to fail over", standby: "^Moved to standby"}[from]+": (?s:.*)lockstep switch --to "+to+"(?s:.*)The clients are on "+from, said)
+				require.Regexp(s, map[string]string{
+					primary: "^Ready to fail over",
+					standby: "^Moved to standby",
+				}[from]+": (?s:.*)lockstep switch --to "+to+"(?s:.*)The clients are on "+from, said)
 				require.NotRegexp(s, "[Tt]he (source|destination)", said)
 				require.Contains(s, s.run(site, "verify"), "Both sides are equal: 2 records")
 				s.run(site, "drill")

@@ -53,7 +53,8 @@ func TestTheHeadlinesOfAMigration(t *testing.T) {
 		s.write(stray, "past the front")
 		s.write(s.client(primary), "after")
 		_, said = s.headsFor(primary, verdict.IsMoved, verdict.NotNow)
-		require.Regexp(s, "^Moved to standby, with a serious problem: 1 partition written to past the proxy(?s:.*)\n✗ 1 partition written", said)
+		require.Regexp(s, "^Moved to standby, with a serious problem: 1 partition written to past the proxy(?s:.*)\n✗ 1 partition written",
+			said)
 		var tables monitor.Tables
 		require.NoError(s, s.get(primary, "/v1/tables", &tables))
 		require.Equal(s, monitor.RowTrouble{Title: "written to past the proxy", Blocks: true}, tables.Partitions[0].Trouble)
@@ -101,14 +102,17 @@ func TestASiteThatComesBackAloneIsToldHowToOpen(t *testing.T) {
 		s.start(primary)
 		s.headsFor(primary, verdict.IsNotReady, verdict.NotNow, verdict.IsStarting)
 		_, lines := s.suggests(primary, "status")
-		require.True(s, slices.ContainsFunc(lines, func(l string) bool { return strings.HasPrefix(l, "switch --to primary --lost") }), lines)
+		require.True(s, slices.ContainsFunc(lines, func(l string) bool {
+			return strings.HasPrefix(l, "switch --to primary --lost")
+		}), lines)
 	})
 }
 
 func TestALongFirstCopyIsCopyingThroughout(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		s.mirrorKeys = ", max_bytes_per_second: 64KiB, fetch_partition_max_bytes: 64KiB"
-		cl := s.Client(s.Net.Host(primary, "writer"), s.clusters[primary].Addr(0), kgo.DefaultProduceTopic("t"), kgo.ProducerBatchCompression(kgo.NoCompression()))
+		cl := s.Client(s.Net.Host(primary, "writer"), s.clusters[primary].Addr(0),
+			kgo.DefaultProduceTopic("t"), kgo.ProducerBatchCompression(kgo.NoCompression()))
 		for range 100 {
 			s.write(cl, strings.Repeat("x", 30_000))
 		}

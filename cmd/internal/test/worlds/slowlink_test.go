@@ -27,7 +27,13 @@ type slowSite struct{ *estate.Site }
 func runSlow(t *testing.T, shape world.Shape, f func(slowSite)) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
-		s := slowSite{estate.Start(w, estate.Options{Shape: shape, Topics: []string{"far"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}}})}
+		s := slowSite{
+			estate.Start(w, estate.Options{
+				Shape:   shape,
+				Topics:  []string{"far"},
+				Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}},
+			}),
+		}
 		s.ComesTo("status --check", 0, "")
 		f(s)
 	})

@@ -43,7 +43,8 @@ func TestNothingAsksForAFailbackThatIsDone(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		s.loseARecordWithThePrimary()
 		s.bringPrimaryBack()
-		require.Regexp(s, "^Mirroring again: .* from cluster standby, which goes on taking the clients' writes", s.run(standby, "failback --all"))
+		require.Regexp(s, "^Mirroring again: .* from cluster standby, which goes on taking the clients' writes",
+			s.run(standby, "failback --all"))
 		for range 50 {
 			for _, site := range []string{standby, primary} {
 				require.NotRegexp(s, "failback|late records|serious", s.run(site, "status"), site)
@@ -90,7 +91,9 @@ func TestTheEventsOfAStandbysDay(t *testing.T) {
 				"Cluster primary answers again",
 				"Clients were switched to cluster primary",
 			}, told, site)
-			require.True(s, slices.ContainsFunc(o.Events, func(e monitor.Event) bool { return strings.HasPrefix(e.Text, "Mirroring began again after a failback") }), site)
+			require.True(s, slices.ContainsFunc(o.Events, func(e monitor.Event) bool {
+				return strings.HasPrefix(e.Text, "Mirroring began again after a failback")
+			}), site)
 		}
 	})
 }

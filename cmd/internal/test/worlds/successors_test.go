@@ -209,7 +209,10 @@ func TestW33ALivingProducerComesBackToAClusterThatHasJustStarted(t *testing.T) {
 			loading.Store(true)
 			s.clusters[primary].ControlKey(kmsg.ListTransactions.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 				s.clusters[primary].KeepControl()
-				return &kmsg.ListTransactionsResponse{Version: q.GetVersion(), ErrorCode: kerr.CoordinatorLoadInProgress.Code}, nil, loading.Load()
+				return &kmsg.ListTransactionsResponse{
+					Version:   q.GetVersion(),
+					ErrorCode: kerr.CoordinatorLoadInProgress.Code,
+				}, nil, loading.Load()
 			})
 			s.clusters[standby].Down()
 			s.failOver(primary)
@@ -251,7 +254,11 @@ func TestW33AProducerMissesTheAnswerThatMovesIt(t *testing.T) {
 	t.Parallel()
 	for name, ask := range map[string]func(x transaction) (code int16){
 		"abort": func(x transaction) int16 {
-			return twice[*kmsg.EndTxnResponse](x.twoSites, &kmsg.EndTxnRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch}).ErrorCode
+			return twice[*kmsg.EndTxnResponse](x.twoSites, &kmsg.EndTxnRequest{
+				TransactionalID: "app",
+				ProducerID:      x.id,
+				ProducerEpoch:   x.epoch,
+			}).ErrorCode
 		},
 		"InitProducerId": func(x transaction) int16 { return x.initAgain() },
 	} {
@@ -269,7 +276,12 @@ func TestW33AProducerMissesTheAnswerThatMovesIt(t *testing.T) {
 }
 
 func (x transaction) initAgain() (code int16) {
-	q := &kmsg.InitProducerIDRequest{TransactionalID: new("app"), TransactionTimeoutMillis: 60_000, ProducerID: x.id, ProducerEpoch: x.epoch}
+	q := &kmsg.InitProducerIDRequest{
+		TransactionalID:          new("app"),
+		TransactionTimeoutMillis: 60_000,
+		ProducerID:               x.id,
+		ProducerEpoch:            x.epoch,
+	}
 	return twice[*kmsg.InitProducerIDResponse](x.twoSites, q).ErrorCode
 }
 

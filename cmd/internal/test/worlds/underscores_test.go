@@ -17,7 +17,11 @@ func TestATopicWithTwoUnderscoresMoves(t *testing.T) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
 		const heartbeat, canary = "__debezium-heartbeat.shop", "__amazon_msk_canary"
-		s := estate.Start(w, estate.Options{Shape: world.TwoSites, Topics: []string{"alpha", heartbeat, canary}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}}})
+		s := estate.Start(w, estate.Options{
+			Shape:   world.TwoSites,
+			Topics:  []string{"alpha", heartbeat, canary},
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}},
+		})
 		s.ComesTo("status --check", 0, "1 topic")
 		out, _ := s.Run("check")
 		advice := regexp.MustCompile(`(?s)debezium-heartbeat.*stay\s+behind.*?("__\(\S*")`).FindStringSubmatch(out)

@@ -29,8 +29,10 @@ func inNursery(t *testing.T, shape world.Shape, moved []string, f func(nursery))
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
 		s := estate.Start(w, estate.Options{
-			Shape: shape, Topics: []string{"in", "out"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves(sinkWave, middleWave)}},
-			Fake: []kfake.Opt{kfake.AllowAutoTopicCreation(), kfake.DefaultNumPartitions(2)},
+			Shape:   shape,
+			Topics:  []string{"in", "out"},
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves(sinkWave, middleWave)}},
+			Fake:    []kfake.Opt{kfake.AllowAutoTopicCreation(), kfake.DefaultNumPartitions(2)},
 		})
 		for _, wave := range moved {
 			s.Switch(wave)
@@ -58,7 +60,10 @@ func (n nursery) create(cl *kgo.Client, topic string, partitions int32) error {
 
 // name asks for a topic as Java's consumers do.
 func (n nursery) name(id, topic string) {
-	_, err := (&kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}}).RequestWith(n.Context(), n.client(id, 0))
+	_, err := (&kmsg.MetadataRequest{
+		AllowAutoTopicCreation: true,
+		Topics:                 []kmsg.MetadataRequestTopic{{Topic: &topic}},
+	}).RequestWith(n.Context(), n.client(id, 0))
 	require.NoError(n, err)
 }
 

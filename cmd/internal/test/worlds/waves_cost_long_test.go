@@ -62,7 +62,11 @@ func costOfIdling(t *testing.T, shape world.Shape, waves int) idleCost {
 			topics = append(topics, fmt.Sprint("t", n))
 			entries = append(entries, fmt.Sprintf("{name: w%d, clients: {ids: [c%[1]d]}, topics: [t%[1]d]}", n))
 		}
-		s := estate.Start(w, estate.Options{Shape: shape, Topics: topics, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves(entries[:waves]...)}}})
+		s := estate.Start(w, estate.Options{
+			Shape:   shape,
+			Topics:  topics,
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves(entries[:waves]...)}},
+		})
 		cl := s.Connect("writer", s.Source.Addr(0), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		for _, topic := range topics {
 			require.NoError(s, cl.ProduceSync(s.Context(), &kgo.Record{Topic: topic}, &kgo.Record{Topic: topic, Partition: 1}).FirstErr())

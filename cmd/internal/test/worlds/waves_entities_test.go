@@ -85,7 +85,10 @@ func TestWhatIsSetForAMovedWaveStays(t *testing.T) {
 }
 
 func TestACLsFollowAfterAWaveHasMoved(t *testing.T) {
-	for name, further := range map[string]string{"the mirror has topics": "", "waves have all": ", {name: late, clients: {ids: [late]}, topics: ['.*']}"} {
+	for name, further := range map[string]string{
+		"the mirror has topics": "",
+		"waves have all":        ", {name: late, clients: {ids: [late]}, topics: ['.*']}",
+	} {
 		t.Run(name, func(t *testing.T) {
 			runConfiguredWaves(t, further, nil, func(c configured) {
 				r := renamed{c}

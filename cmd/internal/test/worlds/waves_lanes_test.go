@@ -21,7 +21,11 @@ func onTwoWaves(t *testing.T, f func(s *estate.Site, write func(topic string, re
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
 		keys := estate.WithWaves("{name: one, clients: {ids: [one]}, topics: [a]}", "{name: two, clients: {ids: [two]}, topics: [b]}")
-		s := estate.Start(w, estate.Options{Shape: world.Alone, Topics: []string{"a", "b"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: keys}}})
+		s := estate.Start(w, estate.Options{
+			Shape:   world.Alone,
+			Topics:  []string{"a", "b"},
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: keys}},
+		})
 		cl := s.Connect("writer", s.Source.Addr(0), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		s.ComesTo("switch --mirror one --check", 0, "Ready to switch: yes")
 		f(s, func(topic string, records, bytes int) {

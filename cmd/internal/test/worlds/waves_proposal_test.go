@@ -29,7 +29,8 @@ func TestWavesAreProposed(t *testing.T) {
 		s.Kill(1)
 		time.Sleep(90 * time.Second)
 
-		out := s.Says("waves", 0, `^    # Mirror dc1 has 5 applications to move, in 5 waves. The fronts have watched for 1m\d+s.*No front has seen group "nightly"`)
+		out := s.Says("waves", 0,
+			`^    # Mirror dc1 has 5 applications to move, in 5 waves. The fronts have watched for 1m\d+s.*No front has seen group "nightly"`)
 		require.NotRegexp(s, `[^ -~\n]`, out)
 		file, err := config.Parse([]byte("listeners: [{address: 127.0.0.1:1, broker_ports: 2-3}]\ndestination: {bootstrap: ['a:1']}\nmirrors:\n" +
 			"  - name: dc1\n    source: {bootstrap: ['b:1']}\n    topics: {include: ['.*']}\n" + out))
@@ -40,7 +41,12 @@ func TestWavesAreProposed(t *testing.T) {
 		}
 		require.Equal(s, []string{"it-s-2J", "nightly", "sink", "middle", "producer"}, names)
 		require.Regexp(s, "^"+file.Mirrors[0].Waves[0].Clients.IDs[0]+"$", odd)
-		require.Equal(s, config.Wave{Name: "middle", Clients: config.WaveClients{IDs: []string{"middle"}}, Topics: []string{"out"}, Groups: []string{"middle"}}, file.Mirrors[0].Waves[3])
+		require.Equal(s, config.Wave{
+			Name:    "middle",
+			Clients: config.WaveClients{IDs: []string{"middle"}},
+			Topics:  []string{"out"},
+			Groups:  []string{"middle"},
+		}, file.Mirrors[0].Waves[3])
 
 		s.Says("waves --watch=false", 0, "don't note")
 		time.Sleep(10 * time.Second)

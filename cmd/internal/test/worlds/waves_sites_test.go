@@ -19,7 +19,8 @@ func onBothClusters(t *testing.T, keys string, f func(*estate.Site, *estate.Crow
 	onPipeline(t, world.TwoSites, keys, func(s *estate.Site, c *estate.Crowd) {
 		keepTwoInSync(s)
 		cutOut(s, sinkWave, middleWave)
-		s.ComesTo("switch --to new --mirror middle --check", exitFailed, "reads topic out of wave middle.*lockstep switch --mirror sinks --to new")
+		s.ComesTo("switch --to new --mirror middle --check",
+			exitFailed, "reads topic out of wave middle.*lockstep switch --mirror sinks --to new")
 		c.Waited("producer")
 		s.Switch("sinks", "--to", "new")
 		s.Switch("middle", "--to", "new")
@@ -125,7 +126,8 @@ func TestWavesStayProtectedWhicheverSiteIsLost(t *testing.T) {
 			onBothClusters(t, estate.Protected, func(s *estate.Site, c *estate.Crowd) {
 				s.ComesTo("status", 0, `on cluster old: 1 topic protected now \(in\).*on cluster new: 1 topic protected now \(out\)`)
 				report := strings.Join(strings.Fields(s.FailOver(lost)), " ")
-				require.Contains(s, report, "Nothing that a front has acknowledged or shown is missing in "+map[string]string{"old": "in", "new": "out"}[lost])
+				require.Contains(s, report,
+					"Nothing that a front has acknowledged or shown is missing in "+map[string]string{"old": "in", "new": "out"}[lost])
 				require.Equal(s, 1, strings.Count(report, allWhole), report)
 				time.Sleep(30 * time.Second)
 				s.Restore(lost)

@@ -32,7 +32,8 @@ func TestStatusHasOneLineForEachWave(t *testing.T) {
 			`middle +new +[\d.]+ s[^\n]* - +yes, back to old\n`+
 			`dc1 \(the rest\) +old +[\d.]+ s[^\n]* - +yes, to new\n`)
 		require.NotContains(s, out, "Clients of")
-		require.Regexp(s, `middle +│ a wave of dc1 .* 2 MIRRORING`, s.Says("status --wide", 0, ""), "the half that copies its topics speaks for it")
+		require.Regexp(s, `middle +│ a wave of dc1 .* 2 MIRRORING`,
+			s.Says("status --wide", 0, ""), "the half that copies its topics speaks for it")
 		s.Says("list", 0, "^Lockstep has 1 mirror and 2 waves,")
 		c.End()
 
@@ -60,7 +61,11 @@ func onOneWave(t *testing.T, shape world.Shape, f func(*estate.Site)) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
 		keys := estate.WithWaves("{name: billing, clients: {ids: [billing]}, topics: ['bill.*']}", sinkWave)
-		s := estate.Start(w, estate.Options{Shape: shape, Topics: []string{"bills", "stays"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: keys}}})
+		s := estate.Start(w, estate.Options{
+			Shape:   shape,
+			Topics:  []string{"bills", "stays"},
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: keys}},
+		})
 		s.ComesTo("status --check", 0, "of 2 topics")
 		s.Switch("billing")
 		f(s)
@@ -78,7 +83,8 @@ func TestATopicThatItsWaveCannotWriteIsSerious(t *testing.T) {
 				require.NoError(s, s.Source.CreateTopic("bills-late", 2, nil))
 				direct := s.Connect("direct", s.Source.Addr(0))
 				require.NoError(s, direct.ProduceSync(s.Context(), &kgo.Record{Topic: "bills-late", Value: []byte("x")}).FirstErr())
-				out := s.ComesTo("status --check", exitNotNow, `✗ billing: 1 topic read-only for the clients that have moved \(bills-late\)`)
+				out := s.ComesTo("status --check", exitNotNow,
+					`✗ billing: 1 topic read-only for the clients that have moved \(bills-late\)`)
 				require.ErrorIs(s, writeAs(s, "billing", "bills-late"), kerr.PolicyViolation)
 
 				s.Says(regexp.MustCompile(`\$ lockstep (failover .*)`).FindStringSubmatch(out)[1], 0, "Nothing is missing")

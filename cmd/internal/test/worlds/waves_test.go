@@ -24,7 +24,11 @@ const (
 func onPipeline(t *testing.T, shape world.Shape, keys string, f func(*estate.Site, *estate.Crowd)) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
-		s := estate.Start(w, estate.Options{Shape: shape, Topics: []string{"in", "out"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves() + keys}}})
+		s := estate.Start(w, estate.Options{
+			Shape:   shape,
+			Topics:  []string{"in", "out"},
+			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves() + keys}},
+		})
 		c := s.Crowd(func(string) string { return "dc1" },
 			estate.App{ID: "producer", Writes: []string{"in"}},
 			estate.App{ID: "middle", Reads: []string{"in"}, Writes: []string{"out"}},
@@ -111,7 +115,8 @@ func TestAWaveKeepsTheSameOffsets(t *testing.T) {
 func TestAWaveThatGoesBackEvictsNoMemberOfAnother(t *testing.T) {
 	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
 		s.Switch("dc1", "--to new")
-		s.Connect("reader", s.Front("dc1"), kgo.ConsumerGroup("readers"), kgo.ConsumeTopics("bills"), kgo.HeartbeatInterval(5*time.Minute), kgo.SessionTimeout(5*time.Minute))
+		s.Connect("reader", s.Front("dc1"), kgo.ConsumerGroup("readers"), kgo.ConsumeTopics("bills"),
+			kgo.HeartbeatInterval(5*time.Minute), kgo.SessionTimeout(5*time.Minute))
 		time.Sleep(5 * time.Second)
 		members := func() int {
 			described, err := s.Admin(s.Destination).DescribeGroups(s.Context(), "readers")
@@ -131,9 +136,15 @@ func TestAWaveIsCutOutAndPutBackWithoutACopy(t *testing.T) {
 		closed := func() {
 			writer := s.Connect("writer", s.Plain())
 			defer writer.Close()
-			require.ErrorIs(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: "in", Value: []byte("x")}).FirstErr(), kerr.PolicyViolation)
+			require.ErrorIs(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: "in", Value: []byte("x")}).FirstErr(),
+				kerr.PolicyViolation)
 		}
-		for i, waves := range [][]string{{"{name: all, clients: {networks: [0.0.0.0/0]}, topics: [in, out]}"}, nil, {"{name: first, clients: {ids: [producer]}, topics: [in]}"}, nil} {
+		for i, waves := range [][]string{
+			{"{name: all, clients: {networks: [0.0.0.0/0]}, topics: [in, out]}"},
+			nil,
+			{"{name: first, clients: {ids: [producer]}, topics: [in]}"},
+			nil,
+		} {
 			s.Mirrors[0].Keys = estate.WithWaves(waves...)
 			s.Configure()
 			if i > 1 { // it dies while the partitions change hands
@@ -192,7 +203,8 @@ func TestOneCommandFailsOverAllThatHasNotMoved(t *testing.T) {
 		c.Resting.Store(true)
 		time.Sleep(10 * time.Second)
 		s.Source.Down()
-		s.Says("switch --mirror dc1 --to destination --lost", 0, "^[^G]*Switched: the clients of dc1.*middle have moved too: 2 partitions failed over.*first have moved too")
+		s.Says("switch --mirror dc1 --to destination --lost",
+			0, "^[^G]*Switched: the clients of dc1.*middle have moved too: 2 partitions failed over.*first have moved too")
 		c.Resting.Store(false)
 		before := c.Acknowledged("in")
 		time.Sleep(30 * time.Second)

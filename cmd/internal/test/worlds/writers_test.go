@@ -46,7 +46,8 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 				front := s.Front("dc1")
 				keepWriting(s, s.Connect("plain", front), "alpha")
 				withoutAcks := func() (stop func()) {
-					return keepWriting(s, s.Connect("careless", front, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()), "alpha")
+					return keepWriting(s, s.Connect("careless", front, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()),
+						"alpha")
 				}
 				stopWithoutAcks := withoutAcks()
 				keepWriting(s, s.Connect("careful", front, kgo.TransactionalID("careful")), "beta")
@@ -78,7 +79,8 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 				stopWithoutAcks()
 				withoutAcks()
 				back := there + " --back"
-				stop = keepWriting(s, s.Connect("import", s.Destination.Addr(0), kgo.TransactionalID(ledger.TransactionalIDPrefix+"late")), "beta")
+				stop = keepWriting(s, s.Connect("import", s.Destination.Addr(0), kgo.TransactionalID(ledger.TransactionalIDPrefix+"late")),
+					"beta")
 				staysClean(back)
 				stop()
 				keepWriting(s, s.Connect("stray", s.Destination.Addr(0)), "alpha")

@@ -68,7 +68,8 @@ func TestStatusWatchesWhetherTheStandbyKeepsItsRecords(t *testing.T) {
 			require.NoError(s, err)
 		}
 		unclean(s.Admin(s.Destination), "true")
-		s.ComesTo("status --wide", 0, `1 topic not protected \(in\).*cluster new allows unclean leader elections.*only 1 of 2 topics.*Transactions are not protected`)
+		s.ComesTo("status --wide", 0,
+			`1 topic not protected \(in\).*cluster new allows unclean leader elections.*only 1 of 2 topics.*Transactions are not protected`)
 		unclean(s.Admin(s.Destination), "false")
 		unclean(s.Admin(s.Source), "true")
 		s.ComesTo("status", 0, "! 1 topic with unclean leader elections on old.*"+all)

@@ -210,7 +210,8 @@ func TestStatusAndReportNameWritersWithoutAcks(t *testing.T) {
 		const named = `Writes with acks=0 are not protected: "shipper at 127.`
 		said := func(site, line string) string { return strings.Join(strings.Fields(s.run(site, line)), " ") }
 		write := func(id, topic string) {
-			s.arrives(s.send(s.client(primary, kgo.ClientID(id), kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()), topic, "is not answered"), time.Second)
+			s.arrives(s.send(s.client(primary, kgo.ClientID(id), kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()),
+				topic, "is not answered"), time.Second)
 			time.Sleep(2 * time.Second)
 		}
 		write("metrics", "other")

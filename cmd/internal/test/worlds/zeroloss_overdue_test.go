@@ -40,13 +40,23 @@ func (p *forgetful) at(site string) *kgo.Client {
 func (p *forgetful) produce(site, value string, patience time.Duration) error {
 	if p.txn != nil {
 		_, err := (&kmsg.AddPartitionsToTxnRequest{
-			TransactionalID: *p.txn, ProducerID: p.id, ProducerEpoch: p.epoch, Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}},
+			TransactionalID: *p.txn,
+			ProducerID:      p.id,
+			ProducerEpoch:   p.epoch,
+			Topics:          []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}},
 		}).RequestWith(p.Context(), p.at(site))
 		require.NoError(p, err)
 	}
 	ctx, cancel := context.WithTimeout(p.Context(), patience)
 	defer cancel()
-	b := memlog.Batch{Records: []memlog.Record{{Value: value}}, Time: time.Now().UnixMilli(), Idempotent: true, Transactional: p.txn != nil, Producer: p.id, Epoch: p.epoch}
+	b := memlog.Batch{
+		Records:       []memlog.Record{{Value: value}},
+		Time:          time.Now().UnixMilli(),
+		Idempotent:    true,
+		Transactional: p.txn != nil,
+		Producer:      p.id,
+		Epoch:         p.epoch,
+	}
 	a, err := (&kmsg.ProduceRequest{TransactionID: p.txn, TimeoutMillis: 12_000, Topics: []kmsg.ProduceRequestTopic{{
 		Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}},
 	}}}).RequestWith(ctx, p.at(site))
@@ -64,7 +74,8 @@ func TestNoOtherRecordIsAcknowledgedUnderTheSequenceOfAHeldWrite(t *testing.T) {
 		s.run(primary, "pause --topic t")
 		require.ErrorIs(s, hasty.produce(primary, "first", 300*time.Millisecond), context.DeadlineExceeded)
 		for _, site := range []string{primary, primary, standby, standby} {
-			require.ErrorIs(s, patient.produce(site, "first", time.Minute), kerr.RequestTimedOut, "the retry of an appended batch waits again")
+			require.ErrorIs(s, patient.produce(site, "first", time.Minute),
+				kerr.RequestTimedOut, "the retry of an appended batch waits again")
 		}
 		require.ErrorIs(s, late.produce(standby, "never", time.Minute), kerr.NotEnoughReplicas)
 		s.run(primary, "resume --topic t")
@@ -89,9 +100,14 @@ func TestTheRecordOfAnAbortedTransactionIsNoRetry(t *testing.T) {
 				p, late := s.forgetful(new("app")), s.forgetful(new("late"))
 				s.run(primary, "pause --topic t")
 				require.ErrorIs(s, p.produce(primary, "same", time.Minute), kerr.RequestTimedOut)
-				require.ErrorIs(s, late.produce(primary, "waits", time.Minute), kerr.RequestTimedOut, "no write of a transaction is refused")
+				require.ErrorIs(s, late.produce(primary, "waits", time.Minute),
+					kerr.RequestTimedOut, "no write of a transaction is refused")
 				s.run(primary, "resume --topic t")
-				a, err := (&kmsg.EndTxnRequest{TransactionalID: "app", ProducerID: p.id, ProducerEpoch: p.epoch}).RequestWith(s.Context(), p.at(site))
+				a, err := (&kmsg.EndTxnRequest{
+					TransactionalID: "app",
+					ProducerID:      p.id,
+					ProducerEpoch:   p.epoch,
+				}).RequestWith(s.Context(), p.at(site))
 				require.NoError(s, err)
 				require.Zero(s, a.ErrorCode)
 				require.ErrorIs(s, p.produce(primary, "same", time.Minute), kerr.OutOfOrderSequenceNumber)

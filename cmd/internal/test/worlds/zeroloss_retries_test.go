@@ -84,7 +84,11 @@ func TestW3ABatchWaitsUntilTheJournalHasItsHeader(t *testing.T) {
 		var refusing atomic.Bool
 		refusing.Store(true)
 		s.clusters[standby].Fault(kfake.Fault{
-			Keys: []kmsg.Key{kmsg.Produce}, Topic: journal.Topic, When: func(kmsg.Request) bool { return refusing.Load() }, Err: kerr.NotLeaderForPartition, Count: -1,
+			Keys:  []kmsg.Key{kmsg.Produce},
+			Topic: journal.Topic,
+			When:  func(kmsg.Request) bool { return refusing.Load() },
+			Err:   kerr.NotLeaderForPartition,
+			Count: -1,
 		})
 		done := s.send(cl, "t", "not answered")
 		s.waits(done, time.Second)

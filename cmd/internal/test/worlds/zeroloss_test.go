@@ -362,7 +362,8 @@ func TestZeroLossBeginsAndEndsWithAllFiles(t *testing.T) {
 			s.awaitCheck(site, standby)
 		}
 		restart(primary, holding)
-		require.Contains(s, strings.Join(strings.Fields(s.run(primary, "status --wide")), " "), "zero_loss begins when every instance has the same setting")
+		require.Contains(s, strings.Join(strings.Fields(s.run(primary, "status --wide")), " "),
+			"zero_loss begins when every instance has the same setting")
 		require.Less(s, s.write(s.client(primary), "one file is not enough"), 20*time.Millisecond)
 		restart(standby, holding)
 		s.awaitProtected(primary, "t")

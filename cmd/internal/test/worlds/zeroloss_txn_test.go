@@ -74,7 +74,8 @@ func (s *twoSites) transactor(site string, protocol kgo.Opt) *kgo.Client {
 func (s *twoSites) transact(cl *kgo.Client, value string) transaction {
 	s.Helper()
 	require.NoError(s, cl.BeginTransaction())
-	require.NoError(s, cl.ProduceSync(s.Context(), &kgo.Record{Topic: "left", Value: []byte(value)}, &kgo.Record{Topic: "right", Value: []byte(value)}).FirstErr())
+	require.NoError(s, cl.ProduceSync(s.Context(), &kgo.Record{Topic: "left", Value: []byte(value)},
+		&kgo.Record{Topic: "right", Value: []byte(value)}).FirstErr())
 	id, epoch, err := cl.ProducerID(s.Context())
 	require.NoError(s, err)
 	return transaction{s, cl, id, epoch}
@@ -145,7 +146,12 @@ func (s *twoSites) failOver(to string) (report string) {
 }
 
 // commitWithoutAnOwner lets no marker and no offset of the second transaction reach the mirror, and loses the site.
-func (s *twoSites) commitWithoutAnOwner(site string, protocol kgo.Opt, offset int64, first, second string) (last transaction, report string) {
+func (s *twoSites) commitWithoutAnOwner(
+	site string,
+	protocol kgo.Opt,
+	offset int64,
+	first, second string,
+) (last transaction, report string) {
 	cl, other := s.transactor(site, protocol), otherSite(site)
 	s.arrives(s.transact(cl, first).consume(offset-1).commit(), time.Second)
 	time.Sleep(2 * time.Second)

@@ -37,8 +37,9 @@ func (k *checker) advertised(ctx context.Context, dst *side, sources map[string]
 		}
 		addresses := advertisedBy(l, dst, src)
 		if closed, err := unreachable(ctx, addresses); err != nil {
-			k.add(Warn, where, what, "clients are sent to %v, which this machine can't reach (%v). If they can't either, they can't use the brokers there. "+
-				"Let the load balancer, firewalls and DNS pass each address on, and restart the instances if the file's listeners have changed", closed, err)
+			k.add(Warn, where, what,
+				"clients are sent to %v, which this machine can't reach (%v). If they can't either, they can't use the brokers there. "+
+					"Let the load balancer, firewalls and DNS pass each address on, and restart the instances if the file's listeners have changed", closed, err)
 		} else {
 			k.add(OK, where, what, "this machine can connect to what clients are told for %s", plural.Of(len(addresses), "broker"))
 		}
@@ -47,7 +48,9 @@ func (k *checker) advertised(ctx context.Context, dst *side, sources map[string]
 
 // served reports whether an instance has a lease in the cluster's ledger. s may be nil.
 func (s *side) served() bool {
-	return s != nil && s.view != nil && slices.ContainsFunc(s.view.Instances(), func(i *ledger.Instance) bool { return time.Now().Before(i.Lease) })
+	return s != nil && s.view != nil && slices.ContainsFunc(s.view.Instances(), func(i *ledger.Instance) bool {
+		return time.Now().Before(i.Lease)
+	})
 }
 
 // advertisedBy leaves out the brokers without a port, which another step reports.

@@ -65,11 +65,13 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 		}
 	}
 	if late > 0 {
-		k.add(Warn, m.Name, what, "the copy of %s will lack about %s that the source has", plural.Of(late, "new topic"), plural.Of(offsets, "record"))
+		k.add(Warn, m.Name, what, "the copy of %s will lack about %s that the source has",
+			plural.Of(late, "new topic"), plural.Of(offsets, "record"))
 	}
 	slices.Sort(whole)
 	if len(whole) > 0 {
-		k.add(OK, m.Name, what, "it does not apply to %s, such as %s, which would lack keys", plural.Of(len(whole), "compacted topic"), whole[0])
+		k.add(OK, m.Name, what, "it does not apply to %s, such as %s, which would lack keys",
+			plural.Of(len(whole), "compacted topic"), whole[0])
 	}
 	return shares
 }

@@ -16,7 +16,8 @@ func TestWhatALateBeginLeavesOut(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		src, dst := cluster(t, "S", kfake.SeedTopics(1, "orders")), cluster(t, "D")
 		cl := fakekafka.Client(t, src, kgo.ProducerBatchCompression(kgo.NoCompression()))
-		_, err := kadm.NewClient(cl).CreateTopic(t.Context(), 1, 1, map[string]*string{"cleanup.policy": kadm.StringPtr("compact")}, "orders-table")
+		_, err := kadm.NewClient(cl).CreateTopic(t.Context(), 1, 1,
+			map[string]*string{"cleanup.policy": kadm.StringPtr("compact")}, "orders-table")
 		require.NoError(t, err)
 		for range 4 {
 			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Value: make([]byte, 500_000)}).FirstErr())

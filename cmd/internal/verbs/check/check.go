@@ -192,7 +192,8 @@ func (k *checker) connect(ctx context.Context, where string, bootstrap []string,
 // explain adds a remedy to the errors that common mistakes cause.
 func explain(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%w (no answer in %s: is the address right, does the port speak TLS, is a firewall between?)", err, connectTimeout)
+		return fmt.Errorf("%w (no answer in %s: is the address right, does the port speak TLS, is a firewall between?)",
+			err, connectTimeout)
 	}
 	if errors.Is(err, kconn.ErrClosed) {
 		return err

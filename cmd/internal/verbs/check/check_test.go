@@ -91,7 +91,8 @@ func TestGroupRights(t *testing.T) {
 			resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 			return resp, nil, true
 		})
-		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "rights", "lacks READ on consumer groups [billing] of the destination")
+		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1",
+			"rights", "lacks READ on consumer groups [billing] of the destination")
 	})
 }
 

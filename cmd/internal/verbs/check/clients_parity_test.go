@@ -31,11 +31,14 @@ func TestUsersAndQuotasThatStayBehind(t *testing.T) {
 		src, dst := cluster(t, "S", kfake.SeedTopics(1, "orders")), cluster(t, "D")
 		adm := kadm.NewClient(fakekafka.Client(t, src))
 		for n := range 8 {
-			_, err := adm.AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: fmt.Sprint("u", n), Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "p"}})
+			_, err := adm.AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{
+				{User: fmt.Sprint("u", n), Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "p"},
+			})
 			require.NoError(t, err)
 		}
 		_, err := adm.AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{
-			Entity: kadm.ClientQuotaEntity{{Type: "user", Name: new("u0")}}, Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: 1e6}},
+			Entity: kadm.ClientQuotaEntity{{Type: "user", Name: new("u0")}},
+			Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: 1e6}},
 		}})
 		require.NoError(t, err)
 		c := parse(t, src, dst, "19100-19149")
@@ -55,8 +58,14 @@ func TestAMissingRightIsAWarningWithItsCommand(t *testing.T) {
 		src := cluster(t, "S", kfake.SeedTopics(1, "orders"))
 		dst := cluster(t, "D")
 		denied := kerr.ClusterAuthorizationFailed.Code
-		answer(src, kmsg.ListConfigResources, func(_ kmsg.Request, a *kmsg.ListConfigResourcesResponse) bool { a.ErrorCode = denied; return true })
-		answer(src, kmsg.DescribeClientQuotas, func(_ kmsg.Request, a *kmsg.DescribeClientQuotasResponse) bool { a.ErrorCode = denied; return true })
+		answer(src, kmsg.ListConfigResources, func(_ kmsg.Request, a *kmsg.ListConfigResourcesResponse) bool {
+			a.ErrorCode = denied
+			return true
+		})
+		answer(src, kmsg.DescribeClientQuotas, func(_ kmsg.Request, a *kmsg.DescribeClientQuotasResponse) bool {
+			a.ErrorCode = denied
+			return true
+		})
 		answer(src, kmsg.DescribeUserSCRAMCredentials, func(_ kmsg.Request, a *kmsg.DescribeUserSCRAMCredentialsResponse) bool {
 			a.ErrorCode = denied
 			return true
@@ -75,11 +84,19 @@ func TestOtherDefaultsForGroups(t *testing.T) {
 		src, dst := cluster(t, "S", kfake.SeedTopics(1, "orders")), cluster(t, "D")
 		for c, replicas := range map[*kfake.Cluster]string{src: "1", dst: "0"} {
 			answer(c, kmsg.DescribeConfigs, func(q *kmsg.DescribeConfigsRequest, a *kmsg.DescribeConfigsResponse) bool {
-				a.Resources = []kmsg.DescribeConfigsResponseResource{{ResourceName: q.Resources[0].ResourceName, Configs: []kmsg.DescribeConfigsResponseResourceConfig{{Name: "streams.num.standby.replicas", Value: &replicas}}}}
+				a.Resources = []kmsg.DescribeConfigsResponseResource{
+					{
+						ResourceName: q.Resources[0].ResourceName,
+						Configs: []kmsg.DescribeConfigsResponseResourceConfig{
+							{Name: "streams.num.standby.replicas", Value: &replicas},
+						},
+					},
+				}
 				return q.Resources[0].ResourceType == kmsg.ConfigResourceTypeGroupConfig
 			})
 		}
-		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Warn, "dc1", "group configs", `"streams.num.standby.replicas=0" in place of "1"`)
+		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Warn, "dc1",
+			"group configs", `"streams.num.standby.replicas=0" in place of "1"`)
 	})
 }
 
@@ -88,7 +105,9 @@ func TestRemoteBytesAreCounted(t *testing.T) {
 		src, dst := cluster(t, "S", kfake.SeedTopics(1, "orders")), cluster(t, "D")
 		cl := fakekafka.Client(t, src, kgo.ProducerBatchCompression(kgo.NoCompression()))
 		tier := func(c *kfake.Cluster) {
-			_, err := kadm.NewClient(fakekafka.Client(t, c)).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "remote.storage.enable", Value: new("true")}}, "orders")
+			_, err := kadm.NewClient(fakekafka.Client(t, c)).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{
+				{Name: "remote.storage.enable", Value: new("true")},
+			}, "orders")
 			require.NoError(t, err)
 		}
 		tier(src)
@@ -97,17 +116,27 @@ func TestRemoteBytesAreCounted(t *testing.T) {
 		}
 		// All records have left the disk.
 		answer(src, kmsg.DescribeLogDirs, func(_ kmsg.Request, a *kmsg.DescribeLogDirsResponse) bool {
-			a.Dirs = []kmsg.DescribeLogDirsResponseDir{{Topics: []kmsg.DescribeLogDirsResponseDirTopic{{Topic: "orders", Partitions: []kmsg.DescribeLogDirsResponseDirTopicPartition{{Size: 1000}}}}}}
+			a.Dirs = []kmsg.DescribeLogDirsResponseDir{
+				{
+					Topics: []kmsg.DescribeLogDirsResponseDirTopic{
+						{Topic: "orders", Partitions: []kmsg.DescribeLogDirsResponseDirTopicPartition{{Size: 1000}}},
+					},
+				},
+			}
 			return true
 		})
 		var code int16
 		answer(src, kmsg.ListOffsets, func(q *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResponse) bool {
-			a.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "orders", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: 20, ErrorCode: code}}}}
+			a.Topics = []kmsg.ListOffsetsResponseTopic{
+				{Topic: "orders", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: 20, ErrorCode: code}}},
+			}
 			return q.Topics[0].Partitions[0].Timestamp == -4
 		})
 		answer(dst, kmsg.CreateTopics, func(q *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsResponse) bool {
 			a.Topics = []kmsg.CreateTopicsResponseTopic{{Topic: "orders", ErrorCode: kerr.InvalidConfig.Code}}
-			return slices.ContainsFunc(q.Topics[0].Configs, func(c kmsg.CreateTopicsRequestTopicConfig) bool { return c.Name == "remote.storage.enable" })
+			return slices.ContainsFunc(q.Topics[0].Configs, func(c kmsg.CreateTopicsRequestTopicConfig) bool {
+				return c.Name == "remote.storage.enable"
+			})
 		})
 		c := parse(t, src, dst, "19100-19149")
 		fs := Run(t.Context(), c)

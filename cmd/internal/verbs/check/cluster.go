@@ -40,7 +40,8 @@ func (k *checker) versions(ctx context.Context, s *side, needs []need) {
 	for _, b := range s.meta.Brokers {
 		v, err := trial.VersionsOf(ctx, s.cl.Broker(int(b.NodeID)))
 		if err != nil {
-			k.add(Fail, s.where, "broker", "broker %d at %s:%d can't be used, though it is advertised: %v", b.NodeID, b.Host, b.Port, explain(err))
+			k.add(Fail, s.where, "broker", "broker %d at %s:%d can't be used, though it is advertised: %v",
+				b.NodeID, b.Host, b.Port, explain(err))
 			continue
 		}
 		guesses[v.VersionGuess()] = append(guesses[v.VersionGuess()], b.NodeID)
@@ -49,7 +50,8 @@ func (k *checker) versions(ctx context.Context, s *side, needs []need) {
 		}
 		for _, n := range needs {
 			if top, ok := v.LookupMaxKeyVersion(n.key); !ok || top < n.version {
-				k.add(n.level, s.where, "version", "broker %d has %s only up to v%d, v%d is wanted: %s", b.NodeID, kmsg.NameForKey(n.key), top, n.version, n.why)
+				k.add(n.level, s.where, "version", "broker %d has %s only up to v%d, v%d is wanted: %s",
+					b.NodeID, kmsg.NameForKey(n.key), top, n.version, n.why)
 			}
 		}
 	}
@@ -65,7 +67,8 @@ func (k *checker) brokerPorts(s *side) {
 		l := &k.c.Listeners[i]
 		for _, b := range s.meta.Brokers {
 			if _, ok := l.BrokerPorts.Port(b.NodeID); !ok && l.SNI == (config.SNI{}) {
-				k.add(Fail, s.where, "ports", "listeners[%d].broker_ports %s has no port for broker id %d: widen the range, also at the load balancer and in firewalls", i, l.BrokerPorts, b.NodeID)
+				k.add(Fail, s.where, "ports",
+					"listeners[%d].broker_ports %s has no port for broker id %d: widen the range, also at the load balancer and in firewalls", i, l.BrokerPorts, b.NodeID)
 			}
 		}
 	}
@@ -82,7 +85,8 @@ func (k *checker) groupTimeout(ctx context.Context, s *side) {
 	for _, name := range slices.Sorted(maps.Keys(brokers)) {
 		for key, sign := range map[string]int64{"group.min.session.timeout.ms": 1, "group.max.session.timeout.ms": -1} {
 			if v := brokers[name].Int(key); v >= 0 && sign*want < sign*v {
-				k.add(Fail, s.where, "session timeout", "instance.session_timeout is %d ms, broker %s has %s=%d: change one of them", want, name, key, v)
+				k.add(Fail, s.where, "session timeout", "instance.session_timeout is %d ms, broker %s has %s=%d: change one of them",
+					want, name, key, v)
 			}
 		}
 	}

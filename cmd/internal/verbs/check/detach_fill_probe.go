@@ -79,7 +79,8 @@ func onProbe(ctx context.Context, m *config.Mirror, dst *side, policy string, pa
 	limited, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
 	create := func() error {
-		_, err := dst.adm.CreateTopic(limited, int32(partitions), int16(cmp.Or(m.ReplicationFactor, -1)), map[string]*string{"cleanup.policy": &policy}, probeTopic)
+		_, err := dst.adm.CreateTopic(limited, int32(partitions), int16(cmp.Or(m.ReplicationFactor, -1)),
+			map[string]*string{"cleanup.policy": &policy}, probeTopic)
 		return err
 	}
 	// The brokers may still be deleting the topic of the previous probe.

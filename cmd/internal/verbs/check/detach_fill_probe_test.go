@@ -25,7 +25,8 @@ func toFill(t testing.TB, room int) (*kfake.Cluster, *config.Config) {
 func TestTheFillerIsCounted(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		_, c := toFill(t, 1e6)
-		find(t, Run(t.Context(), c), Warn, "dc1", "same_offsets", "8.5 MB of empty records for each replica, of which up to 8.5 MB lie on the disks")
+		find(t, Run(t.Context(), c), Warn, "dc1", "same_offsets",
+			"8.5 MB of empty records for each replica, of which up to 8.5 MB lie on the disks")
 
 		c.Mirrors[0].MaxBytesPerSecond = 85_000
 		find(t, Run(t.Context(), c), Warn, "dc1", "same_offsets", "after about 1m40s, under max_bytes_per_second")
@@ -50,11 +51,14 @@ func TestADestinationThatFixesThePolicy(t *testing.T) {
 		dst.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			dst.KeepControl()
 			r := q.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-			r.Resources = []kmsg.IncrementalAlterConfigsResponseResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: probeTopic, ErrorCode: kerr.PolicyViolation.Code}}
+			r.Resources = []kmsg.IncrementalAlterConfigsResponseResource{
+				{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: probeTopic, ErrorCode: kerr.PolicyViolation.Code},
+			}
 			return r, nil, true
 		})
 		found := Run(t.Context(), c)
-		find(t, found, Warn, "dc1", "same_offsets", "1 compacted topic, such as orders, because the destination doesn't let their filler be deleted")
+		find(t, found, Warn, "dc1", "same_offsets",
+			"1 compacted topic, such as orders, because the destination doesn't let their filler be deleted")
 		find(t, found, OK, "dc1", "same_offsets", "no partition is left to fill")
 	})
 }
@@ -65,7 +69,9 @@ func TestTheRightToDeleteFiller(t *testing.T) {
 		require.False(t, Failed(Run(t.Context(), c)))
 		dst.ControlKey(int16(kmsg.DeleteRecords), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			r := q.ResponseKind().(*kmsg.DeleteRecordsResponse)
-			r.Topics = []kmsg.DeleteRecordsResponseTopic{{Topic: "orders", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}}
+			r.Topics = []kmsg.DeleteRecordsResponseTopic{
+				{Topic: "orders", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}},
+			}
 			return r, nil, true
 		})
 		find(t, Run(t.Context(), c), Fail, "dc1", "rights", "lacks DELETE on 1 topic of the destination, such as orders")

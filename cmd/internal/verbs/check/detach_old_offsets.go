@@ -49,8 +49,10 @@ func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.Top
 		return strings.Join(topics, ", ")
 	}
 	if len(lost) > 0 {
-		k.add(Warn, mirror, what, "at the brokers they are not kept for %d of %s (%s). Compacted topics keep none, nor do those with transactions, with room for holes or without a fill. "+
-			"A detach adjusts groups; for offsets that are stored elsewhere, see docs/how-to/detach.md", len(lost), plural.Of(len(selected), "topic"), some(lost))
+		k.add(Warn, mirror, what,
+			"at the brokers they are not kept for %d of %s (%s). Compacted topics keep none, nor do those with transactions, with room for holes or without a fill. "+
+				"A detach adjusts groups; for offsets that are stored elsewhere, see docs/how-to/detach.md",
+			len(lost), plural.Of(len(selected), "topic"), some(lost))
 	}
 	if len(shifted) > 0 {
 		k.add(Warn, mirror, what, "at the brokers they have shifted in %s (%s): before the failover, %s brings them back",

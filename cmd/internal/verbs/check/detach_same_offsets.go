@@ -27,7 +27,13 @@ import (
 
 // sameOffsets reports what the fills that are still to come will cost. omitted has the share of each partition's offsets
 // that the mirror leaves out.
-func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *side, selected kadm.TopicDetails, omitted map[partkey.Key]float64) {
+func (k *checker) sameOffsets(
+	ctx context.Context,
+	m *config.Mirror,
+	src, dst *side,
+	selected kadm.TopicDetails,
+	omitted map[partkey.Key]float64,
+) {
 	const what = "same_offsets"
 	if !m.SameOffsets.Enabled || dst == nil || len(selected) == 0 {
 		return
@@ -83,7 +89,8 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 	}
 	// Other steps report a broker that doesn't answer.
 	if denied, _ := fill.Undeletable(ctx, dst.cl.Broker(int(dst.meta.Brokers[0].NodeID)), filled.Topics()); len(denied) > 0 {
-		k.add(Fail, m.Name, "rights", "the user lacks DELETE on %s of the destination, such as %s, and same_offsets has to delete its filler there: add the ACLs",
+		k.add(Fail, m.Name, "rights",
+			"the user lacks DELETE on %s of the destination, such as %s, and same_offsets has to delete its filler there: add the ACLs",
 			plural.Of(len(denied), "topic"), slices.Min(denied))
 	}
 	pace, basis := fillPace(ctx, m, dst, fills, total)
@@ -93,8 +100,9 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 			plural.Of(len(roomy), "topic"), plural.Of(m.SameOffsets.Room, "offset"))
 	}
 	// A warning, so that it shows without --wide.
-	k.add(Warn, m.Name, what, "before it copies, it advances %s to the source's offsets%s. That writes about %s of empty records for each replica, "+
-		"of which up to %s lie on the disks until the brokers have removed them. The last partition is mirrored after about %v, %s",
+	k.add(Warn, m.Name, what,
+		"before it copies, it advances %s to the source's offsets%s. That writes about %s of empty records for each replica, "+
+			"of which up to %s lie on the disks until the brokers have removed them. The last partition is mirrored after about %v, %s",
 		plural.Of(len(fills), "partition"), room,
 		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.Peak(fills))), roundUp(pace.Takes(total, slices.Max(fills))), basis)
 }
@@ -120,7 +128,13 @@ func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet
 }
 
 // fillTargets returns how far each partition would be filled, and which topics get room.
-func fillTargets(ctx context.Context, m *config.Mirror, src *side, due kadm.TopicsSet, omitted map[partkey.Key]float64) (map[partkey.Key]int64, []string, error) {
+func fillTargets(
+	ctx context.Context,
+	m *config.Mirror,
+	src *side,
+	due kadm.TopicsSet,
+	omitted map[partkey.Key]float64,
+) (map[partkey.Key]int64, []string, error) {
 	always, err := mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil)
 	if err != nil {
 		return nil, nil, err

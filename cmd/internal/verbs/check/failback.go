@@ -20,7 +20,13 @@ import (
 // withRecords reports on destination topics with records that this mirror didn't write. The mirror will take over those
 // that the source has mirrored from here (failback), and leave the others alone. That is as it should be for those that the
 // source still mirrors from here, as a peer finds them.
-func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *side, have kadm.TopicDetails, full map[string]map[int32]int64) {
+func (k *checker) withRecords(
+	ctx context.Context,
+	m *config.Mirror,
+	src, dst *side,
+	have kadm.TopicDetails,
+	full map[string]map[int32]int64,
+) {
 	names := slices.Sorted(maps.Keys(full))
 	there, err := ask.Topics(ctx, src.cl, names...)
 	var v *ledger.View
@@ -29,7 +35,8 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 		v, err = src.ledger(ctx)
 	}
 	if err != nil {
-		k.add(Fail, m.Name, "destination topics", "%v hold records, and the source's ledger can't be read, so it can't be told whether they are the source's (needs Read and Describe on it): %v",
+		k.add(Fail, m.Name, "destination topics",
+			"%v hold records, and the source's ledger can't be read, so it can't be told whether they are the source's (needs Read and Describe on it): %v",
 			names, err)
 		return
 	}
@@ -60,18 +67,21 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 		cut += only
 	}
 	if len(foreign) > 0 {
-		k.add(Fail, m.Name, "destination topics", "%v hold records of another origin: they will be left alone; rename or delete them, or exclude them", foreign)
+		k.add(Fail, m.Name, "destination topics",
+			"%v hold records of another origin: they will be left alone; rename or delete them, or exclude them", foreign)
 	}
 	if len(shared)+len(echoed) == 0 {
 		return
 	}
 	if !k.c.Paired() && !proxied(ctx, src) {
-		k.add(Fail, m.Name, "destination topics", "%v were mirrored by the source from here, and it is read without its Lockstep: set source.bootstrap to the addresses of that proxy",
+		k.add(Fail, m.Name, "destination topics",
+			"%v were mirrored by the source from here, and it is read without its Lockstep: set source.bootstrap to the addresses of that proxy",
 			slices.Concat(shared, echoed))
 		return
 	}
 	if len(echoed) > 0 {
-		k.add(OK, m.Name, "destination topics", "%v are mirrored by the source from here: they stay ordinary topics until the clients move there", echoed)
+		k.add(OK, m.Name, "destination topics",
+			"%v are mirrored by the source from here: they stay ordinary topics until the clients move there", echoed)
 	}
 	if len(shared) == 0 {
 		return
@@ -81,7 +91,8 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 		k.add(OK, m.Name, "destination topics", what, shared)
 		return
 	}
-	k.add(Warn, m.Name, "destination topics", what+". That cuts %s that only this side has; lockstep diverged can still export them", shared, plural.Of(cut, "offset"))
+	k.add(Warn, m.Name, "destination topics", what+". That cuts %s that only this side has; lockstep diverged can still export them",
+		shared, plural.Of(cut, "offset"))
 }
 
 // mirrorsFrom reports whether a partition of the source follows that cluster now.
@@ -118,5 +129,7 @@ func proxied(ctx context.Context, s *side) bool {
 	if err != nil {
 		return false
 	}
-	return slices.ContainsFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.Name == kconn.LockstepFeature })
+	return slices.ContainsFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool {
+		return f.Name == kconn.LockstepFeature
+	})
 }

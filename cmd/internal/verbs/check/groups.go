@@ -66,7 +66,9 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 		k.add(OK, m.Name, "groups", "consumer groups of the source that match: %d", all)
 	}
 	if all > groupsPolledInTime && errors.Is(grouprights.MayFollow(ctx, src.cl), kerr.TopicAuthorizationFailed) {
-		k.add(Warn, m.Name, "groups", "%d groups are polled in turn, so their offsets may follow by more than a second: grant the source's user Read on topic %s", all, grouprights.OffsetsTopic)
+		k.add(Warn, m.Name, "groups",
+			"%d groups are polled in turn, so their offsets may follow by more than a second: grant the source's user Read on topic %s",
+			all, grouprights.OffsetsTopic)
 	}
 }
 
@@ -87,7 +89,10 @@ func (k *checker) deniedGroups(m *config.Mirror, names []string, right, where st
 	var g errgroup.Group
 	g.SetLimit(8)
 	for i, name := range names {
-		g.Go(func() error { denied[i] = errors.Is(try(name), kerr.GroupAuthorizationFailed); return nil })
+		g.Go(func() error {
+			denied[i] = errors.Is(try(name), kerr.GroupAuthorizationFailed)
+			return nil
+		})
 	}
 	_ = g.Wait()
 	var which []string
@@ -97,6 +102,7 @@ func (k *checker) deniedGroups(m *config.Mirror, names []string, right, where st
 		}
 	}
 	if len(which) > 0 {
-		k.add(Fail, m.Name, "rights", "the user lacks %s on consumer groups %v of the "+where+": add the ACLs, or exclude them with groups.exclude", right, which[:min(len(which), 20)])
+		k.add(Fail, m.Name, "rights", "the user lacks %s on consumer groups %v of the "+where+
+			": add the ACLs, or exclude them with groups.exclude", right, which[:min(len(which), 20)])
 	}
 }

@@ -17,7 +17,8 @@ func (k *checker) lostLedger(ctx context.Context, s *side) {
 		k.lost, err = rescue.Lost(ctx, s.cl, view)
 	}
 	if err != nil {
-		k.add(Warn, s.where, "lost ledger", "it is unknown whether an earlier ledger has left topics behind, and a first start waits until it knows: %v", err)
+		k.add(Warn, s.where, "lost ledger",
+			"it is unknown whether an earlier ledger has left topics behind, and a first start waits until it knows: %v", err)
 	}
 	if len(k.lost) > 0 {
 		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost. Keep them, because they may hold the only copy "+

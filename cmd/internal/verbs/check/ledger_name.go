@@ -19,12 +19,15 @@ func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.Place) {
 	switch {
 	case at.Name != ledger.FormerTopic:
 		if former := ledger.Look(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.newest && former.Err == nil && !former.IsInternal {
-			k.add(Warn, s.where, "ledger's name", "an empty topic keeps earlier releases of Lockstep away from the name %s, %s: delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
+			k.add(Warn, s.where, "ledger's name",
+				"an empty topic keeps earlier releases of Lockstep away from the name %s, %s: delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
 		}
 	case at.Err == nil:
-		k.add(Warn, s.where, "ledger's name", "it is %s, %s: run %s before you upgrade the brokers beyond Kafka 4.4", at.Name, why, problem.Run("ledger move"))
+		k.add(Warn, s.where, "ledger's name", "it is %s, %s: run %s before you upgrade the brokers beyond Kafka 4.4",
+			at.Name, why, problem.Run("ledger move"))
 	default:
-		k.add(Warn, s.where, "ledger's name", "it will be %s, %s, because the user lacks %s: grant that before the first start", at.Name, why, rights.Ledger())
+		k.add(Warn, s.where, "ledger's name", "it will be %s, %s, because the user lacks %s: grant that before the first start",
+			at.Name, why, rights.Ledger())
 	}
 
 	const harm = "so topics that have failed over could not be rebuilt if the ledger were lost"

@@ -27,7 +27,8 @@ func TestRenamedMirror(t *testing.T) {
 		putRecord(t, dst, &ledger.Record{
 			Mirror: "old", Topic: "orders", State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "l",
 		})
-		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "ledger", `[orders] belong to mirror "old" in the ledger: was this mirror renamed?`)
+		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "ledger",
+			`[orders] belong to mirror "old" in the ledger: was this mirror renamed?`)
 	})
 }
 
@@ -40,21 +41,30 @@ func TestFailback(t *testing.T) {
 		create(t, src, "orders", 3)
 		create(t, dst, "orders", 5)
 		rec := &ledger.Record{
-			Mirror: "there", Topic: "orders", TopicID: topicID(t, src), State: epoch.StateStopped, Desired: epoch.StateStopped, StateEpoch: 1, Lineage: "l",
-			Pairs: []ledger.Pair{{Cluster: "D", TopicID: topicID(t, dst), LME: 0, LMO: 3}},
+			Mirror:     "there",
+			Topic:      "orders",
+			TopicID:    topicID(t, src),
+			State:      epoch.StateStopped,
+			Desired:    epoch.StateStopped,
+			StateEpoch: 1,
+			Lineage:    "l",
+			Pairs:      []ledger.Pair{{Cluster: "D", TopicID: topicID(t, dst), LME: 0, LMO: 3}},
 		}
 		putRecord(t, src, rec)
-		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics", "[orders] were mirrored by the source from here, and it is read without its Lockstep")
+		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics",
+			"[orders] were mirrored by the source from here, and it is read without its Lockstep")
 
 		asLockstep(t, src)
 		fs := Run(t.Context(), parse(t, src, dst, "19100-19149"))
 		require.False(t, Failed(fs), "%v", fs)
-		find(t, fs, Warn, "dc1", "destination topics", "[orders] were mirrored by the source from here: they are taken over when the mirror starts, with what both sides share. That cuts 2 offsets that only this side has")
+		find(t, fs, Warn, "dc1", "destination topics",
+			"[orders] were mirrored by the source from here: they are taken over when the mirror starts, with what both sides share. That cuts 2 offsets that only this side has")
 
 		rec.TopicID[0]++ // what the ledger speaks of is not the topic of today
 		rec.StateEpoch++
 		putRecord(t, src, rec)
-		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics", "[orders] hold records of another origin")
+		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1",
+			"destination topics", "[orders] hold records of another origin")
 	})
 }
 
@@ -79,7 +89,8 @@ func TestPeerBeforeTheFirstSwitch(t *testing.T) {
 		rec.SourceCluster = "another"
 		rec.StateEpoch++
 		putRecord(t, src, rec)
-		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics", "[orders] hold records of another origin")
+		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1",
+			"destination topics", "[orders] hold records of another origin")
 	})
 }
 

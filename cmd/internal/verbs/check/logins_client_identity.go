@@ -69,7 +69,10 @@ func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, is
 		asked := false
 		dialer := &kconn.Dialer{ClientID: clientid.Main, DialFunc: network.Of(ctx).DialContext, TLS: func(addr string) *tls.Config {
 			cfg := files.Config(addr).Clone()
-			cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { asked = true; return cert, nil }
+			cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				asked = true
+				return cert, nil
+			}
 			return cfg
 		}}
 		c, err := dialer.Init().Dial(ctx, net.JoinHostPort(b.Host, strconv.Itoa(cmp.Or(port, int(b.Port)))))
@@ -85,7 +88,8 @@ func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, is
 		}
 	}
 	if ends := issuer.Expires(); time.Until(ends) < expiryNotice {
-		return Warn, fmt.Sprintf("the brokers accept its certificates, but its authority expires at %s: replace ca_cert_file", ends.Format(time.RFC3339))
+		return Warn, fmt.Sprintf("the brokers accept its certificates, but its authority expires at %s: replace ca_cert_file",
+			ends.Format(time.RFC3339))
 	}
 	return OK, "the brokers accept its certificates"
 }

@@ -17,7 +17,11 @@ func TestIdentityIsTried(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		dir, ca := t.TempDir(), tlstest.NewCA(t)
 		broker := func(id string, auth tls.ClientAuthType) *kfake.Cluster {
-			return cluster(t, id, kfake.TLS(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "broker", "127.0.0.1")}, ClientAuth: auth, ClientCAs: ca.Pool}))
+			return cluster(t, id, kfake.TLS(&tls.Config{
+				Certificates: []tls.Certificate{ca.Certificate(t, "broker", "127.0.0.1")},
+				ClientAuth:   auth,
+				ClientCAs:    ca.Pool,
+			}))
 		}
 		c := parse(t, broker("src", tls.NoClientCert), broker("dst", tls.RequireAndVerifyClientCert), "19100-19149")
 		own := config.TLS{Enabled: true, CAFile: filepath.Join(dir, "ca.pem")}

@@ -24,7 +24,8 @@ import (
 // usually does not have them.
 func Offline(c *config.Config) []Finding {
 	k := &checker{c: c}
-	k.add(OK, "file", "config", "it is valid, with %s and %s; no cluster was asked", plural.Of(len(c.Listeners), "listener"), plural.Of(len(c.Mirrors), "mirror"))
+	k.add(OK, "file", "config", "it is valid, with %s and %s; no cluster was asked",
+		plural.Of(len(c.Listeners), "listener"), plural.Of(len(c.Mirrors), "mirror"))
 	for i := range c.Listeners {
 		where := fmt.Sprintf("listeners[%d]", i)
 		_, err := c.Listeners[i].TLS.Server(where)
@@ -126,7 +127,8 @@ func (k *checker) settings() {
 	for i := range k.c.Mirrors {
 		k.commas(&k.c.Mirrors[i])
 		if m := &k.c.Mirrors[i]; k.c.Instance.ID == "" && m.UncleanLeaderElection {
-			k.add(Warn, m.Name, "instance.id", "it is not set, and unclean_leader_election is on: after an instance is killed, failbacks and recoveries wait for its old name until you run %s. Set a name that outlives a restart",
+			k.add(Warn, m.Name, "instance.id",
+				"it is not set, and unclean_leader_election is on: after an instance is killed, failbacks and recoveries wait for its old name until you run %s. Set a name that outlives a restart",
 				problem.Run("forget"))
 		}
 	}

@@ -21,7 +21,11 @@ admin: {address: "127.0.0.1:9644", health_address: %q}
 	}
 	require.Len(t, offline("t{1,3}[^,]", "127.0.0.2:9644"), 1)
 	find(t, offline("orders,payments", ""), Warn, "m", "topics", "has a comma")
-	for health, other := range map[string]string{"0.0.0.0:9644": "admin.address", ":9092": "listeners[0].address", "127.0.0.1:9109": "listeners[0].broker_ports"} {
+	for health, other := range map[string]string{
+		"0.0.0.0:9644":   "admin.address",
+		":9092":          "listeners[0].address",
+		"127.0.0.1:9109": "listeners[0].broker_ports",
+	} {
 		find(t, offline("t", health), Fail, "file", "admin.health_address", other+" has port")
 	}
 }

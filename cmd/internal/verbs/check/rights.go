@@ -62,7 +62,8 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		lacks = append(lacks, "CREATE")
 	case trial.Refused(err):
-		k.add(Warn, s.where, "spool", "the brokers refuse to create the spool topic, so a failover may lose records that wait for an open transaction: %v", err)
+		k.add(Warn, s.where, "spool",
+			"the brokers refuse to create the spool topic, so a failover may lose records that wait for an open transaction: %v", err)
 	}
 	if _, err := ask.Topic(ctx, s.cl, sample); errors.Is(err, kerr.TopicAuthorizationFailed) {
 		lacks = append(lacks, "DESCRIBE")
@@ -76,7 +77,9 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 		}
 	}
 	if len(lacks) > 0 {
-		k.add(Warn, s.where, "spool", "the user lacks %s on topics with the prefix %s, so a failover may lose records that wait for an open transaction: grant %s", strings.Join(lacks, ", "), prefix, rights.Spool())
+		k.add(Warn, s.where, "spool",
+			"the user lacks %s on topics with the prefix %s, so a failover may lose records that wait for an open transaction: grant %s",
+			strings.Join(lacks, ", "), prefix, rights.Spool())
 	}
 }
 
@@ -98,7 +101,8 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):
 		_, refused, err := at.Try(ctx, s.adm)
 		if len(refused) > 0 && err == nil {
-			k.add(Warn, s.where, "ledger", "the brokers refuse %s for the topic %s, which will do with their defaults", strings.Join(refused, ", "), at.Name)
+			k.add(Warn, s.where, "ledger", "the brokers refuse %s for the topic %s, which will do with their defaults",
+				strings.Join(refused, ", "), at.Name)
 		}
 		switch {
 		case errors.Is(err, kerr.TopicAlreadyExists):
@@ -107,7 +111,8 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 		case err != nil:
 			return fmt.Errorf("create it: %w", err)
 		case rf < 3:
-			k.add(Warn, s.where, "ledger", "the topic %s, without which mirrors are lost, will be created with %d of 3 replicas: no more brokers are up, or destination.ledger_replication_factor says so", at.Name, rf)
+			k.add(Warn, s.where, "ledger",
+				"the topic %s, without which mirrors are lost, will be created with %d of 3 replicas: no more brokers are up, or destination.ledger_replication_factor says so", at.Name, rf)
 		}
 		return nil
 	case t.Err != nil:
@@ -115,7 +120,9 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 	}
 	for _, p := range t.Partitions.Sorted() {
 		if n := len(p.Replicas); n < 3 {
-			k.add(Warn, s.where, "ledger", "the topic %s, without which mirrors are lost, has %d of 3 replicas: raise them with kafka-reassign-partitions.sh", at.Name, n)
+			k.add(Warn, s.where, "ledger",
+				"the topic %s, without which mirrors are lost, has %d of 3 replicas: raise them with kafka-reassign-partitions.sh",
+				at.Name, n)
 			break
 		}
 	}

@@ -35,8 +35,13 @@ func TestLedgerRights(t *testing.T) {
 			r.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 			return r
 		}, Fail, "rights", `transactional ids with the prefix "lockstep-ledger-"`},
-		"topic":    {kmsg.CreateTopics, creation(kerr.TopicAuthorizationFailed.Code), Fail, "rights", "Create, Describe, DescribeConfigs, Read and Write on the topic __lockstep_ledger"},
-		"replicas": {kmsg.CreateTopics, creation(kerr.InvalidReplicationFactor.Code), Fail, "ledger", "set destination.ledger_replication_factor"},
+		"topic": {
+			kmsg.CreateTopics, creation(kerr.TopicAuthorizationFailed.Code), Fail, "rights",
+			"Create, Describe, DescribeConfigs, Read and Write on the topic __lockstep_ledger",
+		},
+		"replicas": {
+			kmsg.CreateTopics, creation(kerr.InvalidReplicationFactor.Code), Fail, "ledger", "set destination.ledger_replication_factor",
+		},
 	} {
 		bubble.Sub(t, name, func(t *bubble.T) {
 			src, dst := cluster(t, "S"), cluster(t, "D")

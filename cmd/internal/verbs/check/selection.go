@@ -24,7 +24,8 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 	defer cancel()
 	v, err := dst.ledger(ctx)
 	if err != nil {
-		k.add(Warn, m.Name, "selection", "it is unknown which topics this file would open for writes, because the ledger can't be read: %v", err)
+		k.add(Warn, m.Name, "selection", "it is unknown which topics this file would open for writes, because the ledger can't be read: %v",
+			err)
 	}
 	if err != nil || v == nil {
 		return
@@ -36,7 +37,8 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 		}
 		told = p.Topic
 		if filter.Excluded(p.Topic) && m.Topics.OnExclude != config.OnExcludeHold {
-			k.add(Warn, m.Name, "selection", "topic %s would be failed over and opened for writes, because topics.exclude matches it: set topics.on_exclude to hold to keep it read-only", p.Topic)
+			k.add(Warn, m.Name, "selection",
+				"topic %s would be failed over and opened for writes, because topics.exclude matches it: set topics.on_exclude to hold to keep it read-only", p.Topic)
 		} else {
 			k.add(Warn, m.Name, "selection", "topic %s is no longer selected: it stands still and stays read-only", p.Topic)
 		}
@@ -49,7 +51,14 @@ var topicName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 // topics.include matches nothing. A broker leaves the topics that a user may not
 // describe out of its list. Asked for a name, it refuses whether or not the topic
 // exists, so one name that the expression could match shows the missing right.
-func (k *checker) hidden(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src *side, visible kadm.TopicDetails, selected int) (found bool) {
+func (k *checker) hidden(
+	ctx context.Context,
+	m *config.Mirror,
+	filter *mirror.TopicFilter,
+	src *side,
+	visible kadm.TopicDetails,
+	selected int,
+) (found bool) {
 	names := slices.Collect(maps.Keys(visible))
 	for _, x := range m.Topics.Include {
 		one, err := mirror.NewTopicFilter([]string{x}, nil)
@@ -68,7 +77,8 @@ func (k *checker) hidden(ctx context.Context, m *config.Mirror, filter *mirror.T
 		}
 		if _, err := ask.Topic(ctx, src.cl, name); !errors.Is(err, kerr.TopicAuthorizationFailed) {
 			if selected > 0 { // otherwise the caller says that nothing is selected
-				k.add(Warn, m.Name, "topics", "%q of topics.include matches no topic of the source: correct it, unless its topics are yet to come", x)
+				k.add(Warn, m.Name, "topics",
+					"%q of topics.include matches no topic of the source: correct it, unless its topics are yet to come", x)
 			}
 			continue
 		}
@@ -77,7 +87,8 @@ func (k *checker) hidden(ctx context.Context, m *config.Mirror, filter *mirror.T
 			level = Fail
 		}
 		found = true
-		k.add(level, m.Name, "rights", "the source shows this user no topic for %q of topics.include, and hides topics that the user may not describe: grant Describe, Read and DescribeConfigs on them", x)
+		k.add(level, m.Name, "rights",
+			"the source shows this user no topic for %q of topics.include, and hides topics that the user may not describe: grant Describe, Read and DescribeConfigs on them", x)
 	}
 	return found
 }

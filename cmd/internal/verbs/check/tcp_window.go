@@ -36,7 +36,8 @@ func (k *checker) window(ctx context.Context, src, dst *side) {
 	if smallest.Bytes <= tcpwindow.Small {
 		k.add(Warn, src.where, "window", "the TCP window is small for the distance: with TLS, %v. "+more+smallest.Remedy(), smallest)
 	} else if smallest.Bytes = tcpwindow.Stock; unread {
-		k.add(Warn, src.where, "window", "%s can't be read. With its default and TLS, %v. "+more+smallest.Remedy(), tcpwindow.Setting, smallest)
+		k.add(Warn, src.where, "window", "%s can't be read. With its default and TLS, %v. "+more+smallest.Remedy(),
+			tcpwindow.Setting, smallest)
 	}
 }
 

@@ -22,7 +22,12 @@ import (
 )
 
 // topics checks the topics that the mirror selects, and returns them with their configs. It returns nil if they are unknown.
-func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) (kadm.TopicDetails, kadm.ResourceConfigs) {
+func (k *checker) topics(
+	ctx context.Context,
+	m *config.Mirror,
+	filter *mirror.TopicFilter,
+	src, dst *side,
+) (kadm.TopicDetails, kadm.ResourceConfigs) {
 	listed, err := ask.Question{All: true, Rights: true}.Ask(ctx, src.cl)
 	if err != nil {
 		k.add(Fail, m.Name, "topics", "can't be listed: %v", err)
@@ -50,7 +55,8 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.T
 			bad++
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source: add the ACLs", l, name)
 		} else if l := trial.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs); l != "" && k.c.Paired() {
-			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back: add the ACLs", l, name)
+			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back: add the ACLs",
+				l, name)
 		}
 	}
 	slices.Sort(names)
@@ -101,7 +107,8 @@ func (k *checker) sourceConfigs(ctx context.Context, m *config.Mirror, src *side
 		}
 	}
 	if limit := int64(k.c.Limits.MaxFrameBytes); largest > limit {
-		k.add(Fail, m.Name, "limits", "a topic of the source allows batches of %d bytes, limits.max_frame_bytes is %d: raise it", largest, limit)
+		k.add(Fail, m.Name, "limits", "a topic of the source allows batches of %d bytes, limits.max_frame_bytes is %d: raise it",
+			largest, limit)
 	}
 	return rcs, largest
 }
@@ -116,11 +123,13 @@ func (k *checker) requestSize(ctx context.Context, m *config.Mirror, dst *side, 
 	}
 	for _, name := range slices.Sorted(maps.Keys(brokers)) {
 		if n := brokers[name].Int(key); n >= 0 && n < largest+1<<16 {
-			k.add(Fail, m.Name, "limits", "a topic of the source allows batches of %d bytes, broker %s of the destination takes requests up to %d (%s): raise it there", largest, name, n, key)
+			k.add(Fail, m.Name, "limits",
+				"a topic of the source allows batches of %d bytes, broker %s of the destination takes requests up to %d (%s): raise it there", largest, name, n, key)
 			return
 		}
 	}
-	k.add(OK, m.Name, "limits", "batches up to %d bytes fit; topics are created with the source's max.message.bytes and open timestamp bounds", largest)
+	k.add(OK, m.Name, "limits",
+		"batches up to %d bytes fit; topics are created with the source's max.message.bytes and open timestamp bounds", largest)
 }
 
 // existing finds topics on the destination that hold records of another
@@ -181,7 +190,8 @@ func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, fou
 		}
 	}
 	if len(other) > 0 {
-		k.add(Fail, m.Name, "ledger", "%v belong to mirror %q in the ledger: was this mirror renamed? Give it that name again, or exclude them", other, name)
+		k.add(Fail, m.Name, "ledger",
+			"%v belong to mirror %q in the ledger: was this mirror renamed? Give it that name again, or exclude them", other, name)
 	}
 	k.add(OK, m.Name, "ledger", "%d of %d topics are mirrored already", len(ours), of)
 	return foreign

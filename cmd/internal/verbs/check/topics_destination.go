@@ -49,7 +49,14 @@ func (k *checker) fit(ctx context.Context, m *config.Mirror, dst *side, sources,
 }
 
 // policies finds the topics for which the destination's policies refuse what the mirror would ask.
-func (k *checker) policies(ctx context.Context, m *config.Mirror, filter mirror.ConfigFilter, dst *side, have kadm.TopicDetails, configs kadm.ResourceConfigs) {
+func (k *checker) policies(
+	ctx context.Context,
+	m *config.Mirror,
+	filter mirror.ConfigFilter,
+	dst *side,
+	have kadm.TopicDetails,
+	configs kadm.ResourceConfigs,
+) {
 	var absent kadm.ResourceConfigs
 	var compacted []string
 	for _, rc := range configs {
@@ -74,7 +81,9 @@ func (k *checker) policies(ctx context.Context, m *config.Mirror, filter mirror.
 			k.add(Warn, m.Name, "destination topics", "%v: %s; allow it there, or name it in configs.exclude", topics[why], why)
 			continue
 		}
-		k.add(Fail, m.Name, "destination topics", "%v can't be created: %s; the records need that config, so allow it there, change it on the source, or exclude the topics", topics[why], why)
+		k.add(Fail, m.Name, "destination topics",
+			"%v can't be created: %s; the records need that config, so allow it there, change it on the source, or exclude the topics",
+			topics[why], why)
 	}
 	slices.Sort(compacted)
 	if len(compacted) > 0 && trial.Refused(k.noHold) {
@@ -93,11 +102,13 @@ func (k *checker) sameTopic(ctx context.Context, m *config.Mirror, dst *side, so
 			level = Warn // it only matters for another start
 		case k.copied(source.Topic):
 		case !id.IsZero() && !p.Record.SourceTopicID.IsZero() && id != p.Record.SourceTopicID:
-			k.add(Fail, m.Name, "topics", "topic %s on the source is not the topic that was mirrored (its id is %s, not %s): it was deleted and created again, or source.bootstrap leads to another cluster", source.Topic, id, p.Record.SourceTopicID)
+			k.add(Fail, m.Name, "topics",
+				"topic %s on the source is not the topic that was mirrored (its id is %s, not %s): it was deleted and created again, or source.bootstrap leads to another cluster", source.Topic, id, p.Record.SourceTopicID)
 		}
 	}
 	if here, there := len(have.Partitions), len(source.Partitions); here > there && source.Err == nil {
-		k.add(level, m.Name, "destination topics", "topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored: add partitions on the source, delete the destination's topic, or exclude it", source.Topic, here, there)
+		k.add(level, m.Name, "destination topics",
+			"topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored: add partitions on the source, delete the destination's topic, or exclude it", source.Topic, here, there)
 	}
 }
 

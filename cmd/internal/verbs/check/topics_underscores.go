@@ -19,7 +19,8 @@ func (k *checker) underscores(m *config.Mirror, filter *mirror.TopicFilter, all 
 	topics := wide.Topics.Exclude[0]
 	rules := wide.ACLs.Exclude[0]
 	// The file has been loaded, so its expressions compile.
-	meant, _ := mirror.NewTopicFilter(m.Topics.Include, slices.DeleteFunc(slices.Clone(m.Topics.Exclude), func(x string) bool { return x == topics }))
+	meant, _ := mirror.NewTopicFilter(m.Topics.Include,
+		slices.DeleteFunc(slices.Clone(m.Topics.Exclude), func(x string) bool { return x == topics }))
 	asked, _ := mirror.NewTopicFilter(m.ZeroLoss.Covered(), nil)
 	var left, mirrored, unprotected []string
 	for _, t := range all.Sorted() {
@@ -35,12 +36,18 @@ func (k *checker) underscores(m *config.Mirror, filter *mirror.TopicFilter, all 
 		}
 	}
 	if len(left) > 0 {
-		k.add(Warn, m.Name, "selection", "%v would stay behind, because topics.exclude has %q, which is its default: to mirror them, give it %q instead", left, topics, systopic.Expression())
+		k.add(Warn, m.Name, "selection",
+			"%v would stay behind, because topics.exclude has %q, which is its default: to mirror them, give it %q instead",
+			left, topics, systopic.Expression())
 	}
 	if both := slices.Concat(left, mirrored); len(both) > 0 && m.ACLs.Enabled && slices.Contains(m.ACLs.Exclude, rules) {
-		k.add(Warn, m.Name, "selection", "the ACLs of %v are not copied, because acls.exclude has %q, which is its default: give it %q instead", both, rules, config.SystemACLs())
+		k.add(Warn, m.Name, "selection",
+			"the ACLs of %v are not copied, because acls.exclude has %q, which is its default: give it %q instead",
+			both, rules, config.SystemACLs())
 	}
 	if len(unprotected) > 0 {
-		k.add(Warn, m.Name, "zero_loss", "it doesn't protect %v, because of the two underscores: if they may lose no record, have their applications use other names", unprotected)
+		k.add(Warn, m.Name, "zero_loss",
+			"it doesn't protect %v, because of the two underscores: if they may lose no record, have their applications use other names",
+			unprotected)
 	}
 }

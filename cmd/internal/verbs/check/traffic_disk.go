@@ -60,7 +60,8 @@ func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetai
 	}
 	k.load.rated++
 	k.load.mbs += mbs
-	k.add(OK, src.where, "traffic", "about %s/s or %s a day, judging by the last minute or the last hour, whichever was busier", cost.Size(mbs*1e6), cost.PerDay(mbs))
+	k.add(OK, src.where, "traffic", "about %s/s or %s a day, judging by the last minute or the last hour, whichever was busier",
+		cost.Size(mbs*1e6), cost.PerDay(mbs))
 }
 
 // disk reports the room that the copies need. untold and unread say why the local and the remote sizes are incomplete.
@@ -157,7 +158,9 @@ func (k *checker) cost(f cost.Figures) {
 		traffic = "an assumed 10 MB/s (the real traffic is unknown)"
 	}
 	e := f.Estimate(l.mbs, l.partitions)
-	k.add(OK, where, "CPU", "about %s to mirror %s and serve one reader (%s; benchmark on %s, see docs/reference/cost.md)", e.CPU(), traffic, e.Basis, f.Machine)
-	k.add(OK, where, "memory", "about %s at the peak, for %s and default limits; slow clients can add up to %s (limits.proxy_memory)", e.Memory(), plural.Of(l.partitions, "partition"), k.c.Limits.ProxyMemory)
+	k.add(OK, where, "CPU", "about %s to mirror %s and serve one reader (%s; benchmark on %s, see docs/reference/cost.md)",
+		e.CPU(), traffic, e.Basis, f.Machine)
+	k.add(OK, where, "memory", "about %s at the peak, for %s and default limits; slow clients can add up to %s (limits.proxy_memory)",
+		e.Memory(), plural.Of(l.partitions, "partition"), k.c.Limits.ProxyMemory)
 	k.add(OK, where, "latency", "p99 from source to mirror at that traffic, without network and replication: %s", e.Latency())
 }

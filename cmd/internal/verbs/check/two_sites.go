@@ -43,9 +43,11 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	case err != nil:
 		k.add(Fail, m.Name, "topics", "%v", err)
 	case src != nil && dst != nil && src.meta.Cluster == dst.meta.Cluster:
-		k.add(Fail, m.Name, "loop", "the source and the destination are the same cluster (%s): correct the bootstrap of one", src.meta.Cluster)
+		k.add(Fail, m.Name, "loop", "the source and the destination are the same cluster (%s): correct the bootstrap of one",
+			src.meta.Cluster)
 	case !agreed:
-		k.add(Warn, m.Name, "direction", "the topics were not compared, because each cluster was put in use without the other's knowledge: %s says what to do",
+		k.add(Warn, m.Name, "direction",
+			"the topics were not compared, because each cluster was put in use without the other's knowledge: %s says what to do",
 			problem.Run("status"))
 	default:
 		if dst != nil {
@@ -72,7 +74,8 @@ func checkerInto(c *config.Config, i int) *checker {
 	for _, key := range []string{"ledger_replication_factor", "tls", "sasl"} {
 		keys = append(keys, "destination."+key, fmt.Sprintf("clusters[%d].%s", i, key))
 	}
-	words := append(keys, "the source", "cluster "+from, "the destination", "cluster "+to, "this side", "cluster "+to, "from here", "from cluster "+to)
+	words := append(keys, "the source", "cluster "+from, "the destination", "cluster "+to,
+		"this side", "cluster "+to, "from here", "from cluster "+to)
 	return &checker{c: c.Into(i), name: to, first: i == 0, words: strings.NewReplacer(words...)}
 }
 

@@ -39,7 +39,8 @@ func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side
 	}
 	k.add(OK, m.Name, what, "it covers %s, for producers with acks=all or acks=1: %v", plural.Of(len(names), "topic"), names)
 	if m.Topics.BeginAt.Late() {
-		k.add(Warn, m.Name, what, "topics.begin_at leaves older records out, so a failover's report can't confirm zero loss for such a topic")
+		k.add(Warn, m.Name, what,
+			"topics.begin_at leaves older records out, so a failover's report can't confirm zero loss for such a topic")
 	}
 	k.pastTheFronts(ctx, src, names)
 }

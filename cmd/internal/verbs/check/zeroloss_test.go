@@ -40,11 +40,20 @@ func TestTheStandbysDefaultsAreNamedBeforeTheFirstCopy(t *testing.T) {
 		level            Level
 		says             string
 	}{
-		"unclean elections":            {1, map[string]string{"unclean.leader.election.enable": "true"}, nil, "orders", Fail, unclean + " [orders], as the brokers' default"},
-		"those, and no topic yet":      {1, map[string]string{"unclean.leader.election.enable": "true"}, nil, "later", Warn, unclean + " any new topic"},
-		"one of three":                 {3, nil, nil, "orders", Warn, alone + " [orders]"},
-		"that, and no topic yet":       {3, nil, nil, "later", Warn, alone + " new topics"},
-		"the topic's own 1 is copied":  {3, map[string]string{"min.insync.replicas": "2"}, map[string]string{"min.insync.replicas": "1"}, "orders", Warn, alone},
+		"unclean elections": {
+			1,
+			map[string]string{"unclean.leader.election.enable": "true"},
+			nil,
+			"orders", Fail, unclean + " [orders], as the brokers' default",
+		},
+		"those, and no topic yet": {
+			1, map[string]string{"unclean.leader.election.enable": "true"}, nil, "later", Warn, unclean + " any new topic",
+		},
+		"one of three":           {3, nil, nil, "orders", Warn, alone + " [orders]"},
+		"that, and no topic yet": {3, nil, nil, "later", Warn, alone + " new topics"},
+		"the topic's own 1 is copied": {
+			3, map[string]string{"min.insync.replicas": "2"}, map[string]string{"min.insync.replicas": "1"}, "orders", Warn, alone,
+		},
 		"the topic's own 2 is copied":  {3, nil, map[string]string{"min.insync.replicas": "2"}, "orders", OK, ""},
 		"two of three":                 {3, map[string]string{"min.insync.replicas": "2"}, nil, "orders", OK, ""},
 		"one broker has nobody to ask": {1, nil, nil, "orders", OK, ""},

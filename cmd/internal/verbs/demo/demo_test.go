@@ -21,9 +21,12 @@ func options(t *testing.T, out io.Writer) Options {
 	ports, err := testkafka.ReservePorts(15)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
-	return Options{Out: out, Port: ports.First + 1, Look: app.Look, Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
-		return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
-	}}
+	return Options{
+		Out: out, Port: ports.First + 1, Look: app.Look,
+		Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
+			return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
+		},
+	}
 }
 
 func TestTheWholeStory(t *testing.T) {

@@ -39,14 +39,21 @@ func (d *demo) servePage(ln net.Listener) (stop func()) {
 	mux.HandleFunc("GET /demo/scene", func(w http.ResponseWriter, _ *http.Request) { answer(w, http.StatusOK, d.now()) })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost && d.now().End == "" {
-			answer(w, http.StatusConflict, control.Error{Kind: control.Refused, Cause: "the demo is giving the commands now", Remedy: "wait until its story has ended"})
+			answer(w, http.StatusConflict, control.Error{
+				Kind:   control.Refused,
+				Cause:  "the demo is giving the commands now",
+				Remedy: "wait until its story has ended",
+			})
 			return
 		}
 		lockstep.ServeHTTP(w, r)
 	})
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 	ended := make(chan struct{})
-	go func() { defer close(ended); _ = server.Serve(ln) }()
+	go func() {
+		defer close(ended)
+		_ = server.Serve(ln)
+	}()
 	return func() {
 		_ = server.Close()
 		<-ended
@@ -60,7 +67,8 @@ func addStory(r *http.Response) error {
 	}
 	defer func(body io.Closer) { _ = body.Close() }(r.Body)
 	page, err := io.ReadAll(r.Body)
-	page = bytes.Replace(page, []byte("</head>"), []byte(`<link rel="stylesheet" href="demo/assets/story.css"><script type="module" src="demo/assets/story.js"></script></head>`), 1)
+	page = bytes.Replace(page, []byte("</head>"),
+		[]byte(`<link rel="stylesheet" href="demo/assets/story.css"><script type="module" src="demo/assets/story.js"></script></head>`), 1)
 	r.Body = io.NopCloser(bytes.NewReader(page))
 	r.Header.Set("Content-Length", fmt.Sprint(len(page)))
 	return err

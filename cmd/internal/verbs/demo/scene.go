@@ -46,7 +46,13 @@ type line struct {
 }
 
 func (d *demo) firstScene() scene {
-	s := scene{Front: address(d.o.Port + frontPort), Page: "http://" + address(d.o.Port+pagePort), Ends: [2]int64{-1, -1}, Lost: -1, Doubled: -1}
+	s := scene{
+		Front:   address(d.o.Port + frontPort),
+		Page:    "http://" + address(d.o.Port+pagePort),
+		Ends:    [2]int64{-1, -1},
+		Lost:    -1,
+		Doubled: -1,
+	}
 	for _, a := range d.acts() {
 		s.Acts = append(s.Acts, line{Title: a.title, Command: "lockstep " + a.command})
 	}
@@ -61,7 +67,10 @@ func (d *demo) change(f func(*scene)) {
 
 // now returns the scene with the clients' present figures.
 func (d *demo) now() (s scene) {
-	d.change(func(own *scene) { s = *own; s.Acts = slices.Clone(own.Acts) })
+	d.change(func(own *scene) {
+		s = *own
+		s.Acts = slices.Clone(own.Acts)
+	})
 	d.clients.mu.Lock()
 	defer d.clients.mu.Unlock()
 	if s.End == "" {

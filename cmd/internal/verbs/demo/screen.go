@@ -111,7 +111,10 @@ func (s *scene) figures() string {
 // screen returns one line less than the terminal has, because the cursor needs one.
 func (s *scene) screen() []string {
 	const columns = Width - 1 // some terminals wrap a full line
-	out := slices.Concat([]string{spread(columns, styled(bold, "Lockstep")+" moves running Kafka clients, and keeps their offsets.", styled(faint, fmt.Sprint(s.Seconds, " s"))), ""}, s.diagram())
+	out := slices.Concat([]string{
+		spread(columns, styled(bold, "Lockstep")+" moves running Kafka clients, and keeps their offsets.",
+			styled(faint, fmt.Sprint(s.Seconds, " s"))), "",
+	}, s.diagram())
 
 	tone := yellow
 	if s.Verdict.State == verdict.Ready {
@@ -121,7 +124,8 @@ func (s *scene) screen() []string {
 	for _, a := range s.Acts {
 		switch {
 		case a.Result != "":
-			out = append(out, spread(columns, styled(green, "✓ ")+a.Title, styled(cyan, a.Command)), "  "+styled(faint, text.Snip(a.Result, columns-2, "…")))
+			out = append(out, spread(columns, styled(green, "✓ ")+a.Title, styled(cyan, a.Command)),
+				"  "+styled(faint, text.Snip(a.Result, columns-2, "…")))
 		case a.Begun:
 			out = append(out, spread(columns, styled(yellow, "▶ ")+styled(bold, a.Title), styled(cyan, a.Command)), "")
 		default:

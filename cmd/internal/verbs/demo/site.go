@@ -151,7 +151,10 @@ func (s *site) startInstance(ctx context.Context, c int) error {
 	life, end := context.WithCancel(ctx)
 	p := &process{end: end, ready: make(chan struct{}), ended: make(chan struct{})}
 	s.instances[c] = p
-	go func() { defer close(p.ended); p.err = s.o.Serve(life, conf, s.path(c), &s.log, p.ready) }()
+	go func() {
+		defer close(p.ended)
+		p.err = s.o.Serve(life, conf, s.path(c), &s.log, p.ready)
+	}()
 	select {
 	case <-p.ready:
 		return nil
@@ -164,7 +167,8 @@ func (s *site) startInstance(ctx context.Context, c int) error {
 // is aborted, and a change of leaders.
 func (s *site) writePast(ctx context.Context) error {
 	first := s.clusters[primary]
-	cl, err := kgo.NewClient(kgo.SeedBrokers(first.ListenAddrs()...), kgo.TransactionalID("past"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(first.ListenAddrs()...), kgo.TransactionalID("past"),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
 	if err != nil {
 		return err
 	}
@@ -185,7 +189,8 @@ func (s *site) writePast(ctx context.Context) error {
 		}
 	}
 	for p := range int32(partitions) {
-		err = errors.Join(err, first.DeleteRecords(topic, p, 101), first.MoveTopicPartition(topic, p, (first.LeaderFor(topic, p)+1)%brokers))
+		err = errors.Join(err, first.DeleteRecords(topic, p, 101),
+			first.MoveTopicPartition(topic, p, (first.LeaderFor(topic, p)+1)%brokers))
 	}
 	return err
 }

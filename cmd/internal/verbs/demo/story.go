@@ -73,7 +73,12 @@ func (d *demo) tell(pace context.Context) error {
 func (d *demo) command(ctx context.Context, verb control.Verb) error {
 	return retry(ctx, func() error {
 		var r control.Result
-		err := d.site.api.Post(ctx, "/v1/commands", control.Request{Verb: verb, Selection: control.Selection{All: true}, WaitMillis: 1000, By: "the demo"}, &r)
+		err := d.site.api.Post(ctx, "/v1/commands", control.Request{
+			Verb:       verb,
+			Selection:  control.Selection{All: true},
+			WaitMillis: 1000,
+			By:         "the demo",
+		}, &r)
 		if err == nil && (!r.Done || len(r.Partitions) < partitions) {
 			return fmt.Errorf("the %s is not done", verb)
 		}
@@ -120,7 +125,8 @@ func (d *demo) catchUp(ctx, _ context.Context) (string, error) {
 	}); err != nil {
 		return "", fmt.Errorf("the copy differs from the primary: %w", err)
 	}
-	return fmt.Sprintf("After %.1f s, all %s records are there, at the primary's offsets.", time.Since(began).Seconds(), digits(len(slices.Concat(want[:]...)))), d.count(ctx)
+	return fmt.Sprintf("After %.1f s, all %s records are there, at the primary's offsets.",
+		time.Since(began).Seconds(), digits(len(slices.Concat(want[:]...)))), d.count(ctx)
 }
 
 func (d *demo) failOver(ctx, pace context.Context) (string, error) {

@@ -79,8 +79,11 @@ func (c *clients) write(ctx context.Context) {
 	for n := 0; n%bunch != 0 || backoff.Sleep(ctx, bunch*time.Millisecond); n++ {
 		sent := time.Now()
 		c.producer.Produce(context.WithoutCancel(ctx), &kgo.Record{
-			Topic: topic, Partition: int32(n % partitions), Key: fmt.Append(nil, "customer-", n%99), Value: fmt.Appendf(nil, `{"order":%d}`, n),
-			Headers: []kgo.RecordHeader{{Key: numberHeader, Value: strconv.AppendInt(nil, int64(n), 10)}},
+			Topic:     topic,
+			Partition: int32(n % partitions),
+			Key:       fmt.Append(nil, "customer-", n%99),
+			Value:     fmt.Appendf(nil, `{"order":%d}`, n),
+			Headers:   []kgo.RecordHeader{{Key: numberHeader, Value: strconv.AppendInt(nil, int64(n), 10)}},
 		}, func(r *kgo.Record, err error) {
 			c.mu.Lock()
 			defer c.mu.Unlock()

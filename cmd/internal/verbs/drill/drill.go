@@ -90,7 +90,15 @@ func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, Silence: o.Silence,
 	}}
 	d.standIns, d.group = d.note.StandIns(), d.note.Group()
-	d.result = ledger.DrillResult{ID: d.note.ID, Mirror: o.Mirror, By: o.By, At: d.note.Began, Topics: o.Topics, Passed: true, LostRecords: -1}
+	d.result = ledger.DrillResult{
+		ID:          d.note.ID,
+		Mirror:      o.Mirror,
+		By:          o.By,
+		At:          d.note.Began,
+		Topics:      o.Topics,
+		Passed:      true,
+		LostRecords: -1,
+	}
 	if n := len(d.partitions(o.Topics)); n > o.MaxPartitions {
 		return nil, fmt.Errorf("the stand-ins would add %d partitions to each cluster: name fewer topics, or allow that with --max-partitions %[1]d", n)
 	}
@@ -131,7 +139,8 @@ func (d *drill) rehearse(ctx context.Context) {
 	if d.Journal != nil {
 		steps = append(steps, step{"protect", d.protect})
 	}
-	steps = append(steps, step{stepStop, d.stop}, step{"write", d.write}, step{"read back", d.readBack}, step{stepBack, d.failBack}, step{"verify", d.verify})
+	steps = append(steps, step{stepStop, d.stop}, step{"write", d.write},
+		step{"read back", d.readBack}, step{stepBack, d.failBack}, step{"verify", d.verify})
 	for _, s := range steps {
 		d.do(ctx, s)
 		if !d.result.Passed {
@@ -155,7 +164,8 @@ func (d *drill) do(ctx context.Context, s step) {
 		d.result.Commands.Add(problem.CommandsOf(err)...)
 		text = strings.TrimSuffix(strings.ReplaceAll(err.Error(), "\n", "; "), ".")
 		d.result.Passed = false
-		d.result.Text = cmp.Or(d.result.Text, fmt.Sprintf("The drill failed at the step %q: %s.", control.Verb(s.name).Name(), plain.Cause(text)))
+		d.result.Text = cmp.Or(d.result.Text,
+			fmt.Sprintf("The drill failed at the step %q: %s.", control.Verb(s.name).Name(), plain.Cause(text)))
 	}
 	done := ledger.DrillStep{Name: s.name, Seconds: time.Since(began).Round(time.Millisecond).Seconds(), Passed: err == nil, Text: text}
 	d.result.Steps = append(d.result.Steps, done)
@@ -272,7 +282,8 @@ func (d *drill) arrived(ctx context.Context, want kadm.Offsets) error {
 		ends, err := offsets(ctx, d.proxy, logread.HighWatermark, want.TopicsSet().Topics())
 		for _, o := range want.Sorted() {
 			if end := ends.Of(o.Topic, o.Partition).Offset; err == nil && end < o.At {
-				err = problem.Errorf("%s is mirrored up to offset %d of %d: %s names what holds the mirror back", partkey.Of(o.Topic, o.Partition), end, o.At, problem.Run("status"))
+				err = problem.Errorf("%s is mirrored up to offset %d of %d: %s names what holds the mirror back",
+					partkey.Of(o.Topic, o.Partition), end, o.At, problem.Run("status"))
 			}
 		}
 		return err

@@ -68,7 +68,8 @@ func TestADifferenceFailsWithoutQuotingRecords(t *testing.T) {
 		_, d.Source, _ = side(t, 10, "a secret")
 		_, d.Proxy, _ = side(t, 10, "another")
 		_, err := d.compareNamed(t.Context())
-		require.EqualError(t, err, "orders-0 differs from the source at offset 7 (value): `lockstep verify --mirror dc1 --topic orders` shows how")
+		require.EqualError(t, err,
+			"orders-0 differs from the source at offset 7 (value): `lockstep verify --mirror dc1 --topic orders` shows how")
 	})
 }
 
@@ -91,8 +92,14 @@ func TestGroupsThatGoBack(t *testing.T) {
 	at := func(topic string, offset int64) kadm.FetchOffsetsResponse {
 		return kadm.FetchOffsetsResponse{Fetched: kadm.OffsetResponses{topic: {0: {Offset: kadm.Offset{At: offset}}}}}
 	}
-	there := kadm.FetchOffsetsResponses{"ahead": at("orders", 5), "behind": at("orders", 30), "absent": at("orders", 1), "other": at("logs", 99)}
+	there := kadm.FetchOffsetsResponses{
+		"ahead":  at("orders", 5),
+		"behind": at("orders", 30),
+		"absent": at("orders", 1),
+		"other":  at("logs", 99),
+	}
 	here := kadm.FetchOffsetsResponses{"ahead": at("orders", 50), "behind": at("orders", 18)}
 	got := describeGroups([]string{"ahead", "behind", "absent", "other"}, []string{"orders"}, there, here).Words
-	require.Contains(t, got, `of 2 groups, "behind" would go back furthest, by 12 offsets; WARNING: offsets of 1 group, such as "absent", are missing`)
+	require.Contains(t, got,
+		`of 2 groups, "behind" would go back furthest, by 12 offsets; WARNING: offsets of 1 group, such as "absent", are missing`)
 }

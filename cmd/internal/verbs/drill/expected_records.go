@@ -47,7 +47,8 @@ func (l *log) read(r *kgo.Record) error {
 	case known && string(r.Value) != want:
 		return fmt.Errorf("%s: offset %d does not hold the record that was written there", l, r.Offset)
 	case r.Offset == l.stop && r.LeaderEpoch <= l.epoch:
-		return fmt.Errorf("%s: the first record after the failover has leader epoch %d, which is not above the source's %d", l, r.LeaderEpoch, l.epoch)
+		return fmt.Errorf("%s: the first record after the failover has leader epoch %d, which is not above the source's %d",
+			l, r.LeaderEpoch, l.epoch)
 	}
 	l.next = r.Offset + 1
 	l.epoch = r.LeaderEpoch

@@ -217,7 +217,8 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 	text := plural.Of(known, "group") + " would read nothing again"
 	switch {
 	case most > 0:
-		text = fmt.Sprintf("of %s, %s would go back furthest, by %s", plural.Of(known, "group"), problem.Quoted(worst), plural.Of(most, "offset"))
+		text = fmt.Sprintf("of %s, %s would go back furthest, by %s",
+			plural.Of(known, "group"), problem.Quoted(worst), plural.Of(most, "offset"))
 	case known == 0:
 		text = "no group's offsets were found on both sides"
 	}

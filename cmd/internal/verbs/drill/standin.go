@@ -29,7 +29,9 @@ type shape struct {
 
 // shapes reports whether a config changes how a topic fails over. A short retention would only delete the drill's records.
 func shapes(key string) bool {
-	return slices.Contains([]string{"cleanup.policy", "compression.type", "max.message.bytes", "message.timestamp.type", "min.insync.replicas"}, key)
+	return slices.Contains([]string{
+		"cleanup.policy", "compression.type", "max.message.bytes", "message.timestamp.type", "min.insync.replicas",
+	}, key)
 }
 
 func shapesOf(ctx context.Context, source *kgo.Client, topics []string) ([]shape, error) {
@@ -71,7 +73,8 @@ func (d *drill) create(ctx context.Context) (string, error) {
 			d.logs = append(d.logs, &log{topic: topic, partition: p, acked: map[int64]string{}})
 		}
 	}
-	return fmt.Sprintf("%s with %s on the source: %s%s_*", plural.Of(len(d.standIns), "stand-in topic"), plural.Of(len(d.logs), "partition"), ledger.DrillPrefix, d.result.ID), nil
+	return fmt.Sprintf("%s with %s on the source: %s%s_*",
+		plural.Of(len(d.standIns), "stand-in topic"), plural.Of(len(d.logs), "partition"), ledger.DrillPrefix, d.result.ID), nil
 }
 
 // allowed makes sure that a cluster will let the stand-ins be deleted, before any exists. Brokers tell a user's rights
@@ -83,7 +86,9 @@ func (d *drill) allowed(ctx context.Context, side string, cl *kgo.Client) error 
 	}
 	var lacks []string
 	t := p.Topic(d.standIns[0])
-	for _, op := range []kmsg.ACLOperation{kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete, kmsg.ACLOperationDescribeConfigs} {
+	for _, op := range []kmsg.ACLOperation{
+		kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete, kmsg.ACLOperationDescribeConfigs,
+	} {
 		if errors.Is(t.Err, kerr.TopicAuthorizationFailed) || len(t.AuthorizedOperations) > 0 && !slices.Contains(t.AuthorizedOperations, op) {
 			lacks = append(lacks, op.String())
 		}

@@ -110,7 +110,8 @@ func (d *drill) commit(ctx context.Context) error {
 		here, err := kadm.NewClient(d.proxy).FetchOffsets(ctx, d.group)
 		for _, l := range d.logs {
 			if o, _ := here.Lookup(l.topic, l.partition); err == nil && o.At != committed {
-				err = problem.Errorf("the group's offsets have not arrived: %s says what holds groups back", problem.Run("describe --groups"))
+				err = problem.Errorf("the group's offsets have not arrived: %s says what holds groups back",
+					problem.Run("describe --groups"))
 			}
 		}
 		return err
@@ -135,7 +136,8 @@ func (d *drill) command(ctx context.Context, r control.Request) (*control.Result
 	}
 	for _, o := range res.Partitions {
 		if o.Outcome != control.OutcomeDone {
-			return nil, fmt.Errorf("%s is still %s: %s", partkey.Of(o.Topic, o.Partition.Partition), o.State, cmp.Or(o.Text, o.Error, "Lockstep's log says why"))
+			return nil, fmt.Errorf("%s is still %s: %s", partkey.Of(o.Topic, o.Partition.Partition),
+				o.State, cmp.Or(o.Text, o.Error, "Lockstep's log says why"))
 		}
 	}
 	if !res.Done || len(res.Partitions) != len(d.logs) {

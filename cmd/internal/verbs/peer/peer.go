@@ -80,8 +80,10 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 
 	// The login passes through the first Lockstep to its destination, but TLS ends at its listener.
 	m.Source = config.Source{
-		Bootstrap: []string{join(cmp.Or(plain.SNI.BootstrapHost, plain.AdvertisedHost, plainHost), cmp.Or(plain.SNI.AdvertisedPort, plainPort))},
-		SASL:      first.Destination.SASL,
+		Bootstrap: []string{
+			join(cmp.Or(plain.SNI.BootstrapHost, plain.AdvertisedHost, plainHost), cmp.Or(plain.SNI.AdvertisedPort, plainPort)),
+		},
+		SASL: first.Destination.SASL,
 	}
 	if plain.TLS.Enabled {
 		t := first.Destination.TLS

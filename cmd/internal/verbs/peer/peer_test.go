@@ -55,7 +55,9 @@ func TestPeerSwapsTheSides(t *testing.T) {
 
 func TestWhatNoPeerCanBeMadeOf(t *testing.T) {
 	for want, x := range map[string]struct{ file, mirror, address string }{
-		"needs no peer":      {`{listeners: [{address: "h:1", broker_ports: 2-3}], clusters: [{name: a, bootstrap: "a:1"}, {name: b, bootstrap: "b:1"}], mirrors: [{name: dc1, topics: {include: [t]}}]}`, "dc1", "h:9192"},
+		"needs no peer": {
+			`{listeners: [{address: "h:1", broker_ports: 2-3}], clusters: [{name: a, bootstrap: "a:1"}, {name: b, bootstrap: "b:1"}], mirrors: [{name: dc1, topics: {include: [t]}}]}`, "dc1", "h:9192",
+		},
 		`no mirror "other"`:  {first, "other", "h:1"},
 		"is not the host":    {first, "dc1", "0.0.0.0:9092"},
 		"don't fit beside":   {first, "dc1", "h:65000"},

@@ -91,5 +91,7 @@ func needed(grants []Grant) (out []Grant) {
 
 func (g Grant) within(o Grant) bool {
 	covered := !o.Prefix && (o.Name == anyName || !g.Prefix && g.Name == o.Name) || o.Prefix && strings.HasPrefix(g.Name, o.Name)
-	return g.Kind == o.Kind && covered && !slices.ContainsFunc(g.Operations, func(op string) bool { return !slices.Contains(o.Operations, op) })
+	return g.Kind == o.Kind && covered && !slices.ContainsFunc(g.Operations, func(op string) bool {
+		return !slices.Contains(o.Operations, op)
+	})
 }

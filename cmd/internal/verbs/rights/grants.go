@@ -88,7 +88,10 @@ func Destination(m *config.Mirror) []Grant {
 func Source(m *config.Mirror) []Grant {
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Describe DescribeConfigs Read"),
-		[]Grant{named(Topic, grouprights.OffsetsTopic, "Read"), named(Topic, ledger.Topic, "Describe Read"), named(Topic, ledger.FormerTopic, "Describe Read")},
+		[]Grant{
+			named(Topic, grouprights.OffsetsTopic, "Read"), named(Topic, ledger.Topic, "Describe Read"),
+			named(Topic, ledger.FormerTopic, "Describe Read"),
+		},
 		groups(m, "Read Describe"), groups(m, groupConfigs(OnSource)),
 		[]Grant{named(Transaction, anyName, "Write Describe"), named(Cluster, "", "Describe DescribeConfigs")},
 	)

@@ -75,7 +75,8 @@ func TestCommandsAreFew(t *testing.T) {
 		head + "--group app- --group shop --resource-pattern-type prefixed --operation DescribeConfigs",
 		head + "--transactional-id '*' --operation Write --operation Describe",
 		head + "--cluster --operation Describe --operation DescribeConfigs",
-	}, Commands("source", config.Source{Bootstrap: []string{"h:1"}}, Source(mirrorOf([]string{"a", ".*"}, []string{"^app-.*$", "app-1", "shop.+"}))))
+	}, Commands("source", config.Source{Bootstrap: []string{"h:1"}},
+		Source(mirrorOf([]string{"a", ".*"}, []string{"^app-.*$", "app-1", "shop.+"}))))
 }
 
 func TestNamesStayText(t *testing.T) {
@@ -106,7 +107,8 @@ func TestMissing(t *testing.T) {
 			return kfake.ACL{Resource: kind, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: op, Allow: true}
 		}
 		c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("PLAIN", "admin", "p"),
-			kfake.User("PLAIN", "some", "p", allow(kmsg.ACLResourceTypeTopic, "*", kmsg.ACLOperationRead), allow(kmsg.ACLResourceTypeGroup, "shop", kmsg.ACLOperationRead)))
+			kfake.User("PLAIN", "some", "p", allow(kmsg.ACLResourceTypeTopic, "*", kmsg.ACLOperationRead),
+				allow(kmsg.ACLResourceTypeGroup, "shop", kmsg.ACLOperationRead)))
 		// The fake checks no right for a heartbeat of an unknown group.
 		c.ControlKey(int16(kmsg.Heartbeat), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			c.KeepControl()
@@ -117,12 +119,14 @@ func TestMissing(t *testing.T) {
 		for user, want := range map[string][]string{
 			"admin": {"Read and Describe on the group audit"},
 			"some": {
-				"DescribeConfigs on the topic orders", "Read and Describe on the group audit", "Write and Describe on all transactional ids", "Describe and DescribeConfigs on the cluster",
+				"DescribeConfigs on the topic orders", "Read and Describe on the group audit",
+				"Write and Describe on all transactional ids", "Describe and DescribeConfigs on the cluster",
 				`All on topics with the prefix "__lockstep_drill_"`, `All on groups with the prefix "__lockstep_drill_"`,
 			},
 		} {
 			cl := fakekafka.Client(t, c, kgo.SASL(plain.Auth{User: user, Pass: "p"}.AsMechanism()))
-			missing, err := Missing(t.Context(), cl, slices.Concat(Source(mirrorOf([]string{"orders"}, []string{"shop", "audit"})), Drill()))
+			missing, err := Missing(t.Context(), cl,
+				slices.Concat(Source(mirrorOf([]string{"orders"}, []string{"shop", "audit"})), Drill()))
 			require.NoError(t, err)
 			var got []string
 			for _, g := range missing {

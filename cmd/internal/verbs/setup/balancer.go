@@ -30,7 +30,8 @@ func parseHosts(values []string, names [2]string) ([]Site, error) {
 		if !named {
 			name, list = "", value
 		} else if !slices.Contains(names[:], name) {
-			return nil, fmt.Errorf("--hosts %q: there is no cluster %q, so write %s= or %s= before the machines", value, name, names[0], names[1])
+			return nil, fmt.Errorf("--hosts %q: there is no cluster %q, so write %s= or %s= before the machines",
+				value, name, names[0], names[1])
 		}
 		for host := range strings.SplitSeq(list, ",") {
 			host = strings.TrimSpace(host)
@@ -120,7 +121,10 @@ func (p *plan) balancers(c *config.Config) error {
 	}
 	named := func(host string) bool { return net.ParseIP(host) == nil }
 	// The port +0 is the one to which the client has connected.
-	text := template.Must(template.New("").Funcs(template.FuncMap{"named": named, "server": func(host string) string { return net.JoinHostPort(host, "+0") }}).Parse(balancerText))
+	text := template.Must(template.New("").Funcs(template.FuncMap{
+		"named":  named,
+		"server": func(host string) string { return net.JoinHostPort(host, "+0") },
+	}).Parse(balancerText))
 	for i := range p.sites {
 		site := &p.sites[i]
 		far := []string(nil)
@@ -131,9 +135,14 @@ func (p *plan) balancers(c *config.Config) error {
 		}
 		var b strings.Builder
 		err := text.Execute(&b, map[string]any{
-			"Site": site.Name, "Host": l.AdvertisedHost, "Health": health, "Near": site.Hosts, "Far": far,
-			"Named": slices.ContainsFunc(slices.Concat(site.Hosts, far), named), "Follow": "resolvers lockstep resolve-prefer ipv4 resolve-opts allow-dup-ip init-addr none",
-			"Binds": []string{net.JoinHostPort(bind, port), net.JoinHostPort(bind, l.BrokerPorts.String())},
+			"Site":   site.Name,
+			"Host":   l.AdvertisedHost,
+			"Health": health,
+			"Near":   site.Hosts,
+			"Far":    far,
+			"Named":  slices.ContainsFunc(slices.Concat(site.Hosts, far), named),
+			"Follow": "resolvers lockstep resolve-prefer ipv4 resolve-opts allow-dup-ip init-addr none",
+			"Binds":  []string{net.JoinHostPort(bind, port), net.JoinHostPort(bind, l.BrokerPorts.String())},
 		})
 		if err == nil {
 			site.Balancer, err = p.files.beside(name, b.String())

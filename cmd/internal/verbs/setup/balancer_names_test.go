@@ -66,7 +66,8 @@ func TestHAProxyFindsANameThatWasMissingAtItsStart(t *testing.T) {
 	var refused atomic.Int32
 	text, err := os.ReadFile(r.Sites[0].Balancer)
 	require.NoError(t, err)
-	own := strings.NewReplacer("libc,none", "none", "parse-resolv-conf", fmt.Sprint("nameserver test ", nameServer(t, host(3), &found, &refused)))
+	own := strings.NewReplacer("libc,none", "none",
+		"parse-resolv-conf", fmt.Sprint("nameserver test ", nameServer(t, host(3), &found, &refused)))
 	require.NoError(t, os.WriteFile(r.Sites[0].Balancer, []byte(own.Replace(string(text))), 0o600))
 	p, err := testkafka.StartProcess(exec.Command(haproxy, "-dW", "-f", r.Sites[0].Balancer), filepath.Join(t.TempDir(), "log"))
 	require.NoError(t, err)

@@ -169,7 +169,10 @@ func TestHAProxyPrefersItsSiteAndDropsAHungInstance(t *testing.T) {
 	}
 	closes := func(c net.Conn) {
 		t.Helper()
-		await.Poll{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(t.Context(), t, "the balancer has closed the connection", func() bool { return !echoes(c) })
+		await.Poll{
+			Every: 100 * time.Millisecond,
+			Limit: time.Minute,
+		}.Until(t.Context(), t, "the balancer has closed the connection", func() bool { return !echoes(c) })
 	}
 
 	reach("19092", "one", "two")

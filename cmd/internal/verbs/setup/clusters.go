@@ -64,7 +64,8 @@ func (p *plan) survey(ctx context.Context) error {
 			err = fmt.Errorf("%w. See %s", err, s.Doubt)
 		}
 		if err != nil {
-			return fmt.Errorf("the %s at %s can't be used: %w. Nothing was written; --offline writes the file without connecting", s.role, strings.Join(s.Login.Bootstrap, ","), err)
+			return fmt.Errorf("the %s at %s can't be used: %w. Nothing was written; --offline writes the file without connecting",
+				s.role, strings.Join(s.Login.Bootstrap, ","), err)
 		}
 		slices.Sort(s.brokers)
 	}
@@ -79,7 +80,8 @@ func (p *plan) survey(ctx context.Context) error {
 			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: add --one-way, and give --hosts only the machines next to the destination")
 		}
 		p.OneWay = true
-		p.notes = append(p.notes, "The source is older than Kafka 2.8, so nothing can be mirrored back to it. The file marks it as read_only (docs/how-to/read-only.md)")
+		p.notes = append(p.notes,
+			"The source is older than Kafka 2.8, so nothing can be mirrored back to it. The file marks it as read_only (docs/how-to/read-only.md)")
 	}
 	return nil
 }
@@ -91,7 +93,8 @@ func (p *plan) report(ctx context.Context, s *side) (Cluster, error) {
 	missing := p.needs(s)
 	switch {
 	case to.SASL.Mechanism == "AWS_MSK_IAM":
-		s.Notes = append(s.Notes, p.commands.Sprintf("IAM policies take the place of ACLs there. %s tries the rights", problem.Run("check")))
+		s.Notes = append(s.Notes,
+			p.commands.Sprintf("IAM policies take the place of ACLs there. %s tries the rights", problem.Run("check")))
 		return c, nil
 	case p.Offline:
 	case !s.enforced:

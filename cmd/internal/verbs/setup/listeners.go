@@ -53,7 +53,8 @@ func (p *plan) listeners() ([]config.Listener, error) {
 	count := roundUp(highest+1+spareIDs, 50)
 	if port+firstBrokerPort+count-1 > 65535 {
 		return nil, fmt.Errorf("broker id n gets the port %d+n, so the ids up to %d don't fit: give --address a lower port, "+
-			"or use --offline and replace broker_ports with a name for each broker (sni in docs/how-to/listeners.md)", port+firstBrokerPort, highest)
+			"or use --offline and replace broker_ports with a name for each broker (sni in docs/how-to/listeners.md)",
+			port+firstBrokerPort, highest)
 	}
 	secure, err := p.listenerTLS(host)
 	if err != nil {
@@ -98,7 +99,11 @@ func (p *plan) listenerTLS(host string) (t config.ListenerTLS, err error) {
 	case !p.src.Login.TLS.Enabled && !p.dst.Login.TLS.Enabled:
 		return t, nil
 	}
-	t = config.ListenerTLS{Enabled: true, CertFile: filepath.Join(p.files.dir, certificateName), KeyFile: filepath.Join(p.files.dir, keyName)}
+	t = config.ListenerTLS{
+		Enabled:  true,
+		CertFile: filepath.Join(p.files.dir, certificateName),
+		KeyFile:  filepath.Join(p.files.dir, keyName),
+	}
 	// Clients may already trust the certificate of an earlier run.
 	cert, _ := os.ReadFile(t.CertFile)
 	key, _ := os.ReadFile(t.KeyFile)
@@ -138,7 +143,8 @@ func selfSigned(host string) (cert, key []byte, _ error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), nil
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), nil
 }
 
 // admin adds a token if other machines can reach the admin address.
@@ -173,7 +179,8 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, fmt.Sprintf("The listeners have a self-signed certificate, so clients must trust %s. To use one that they trust already, run this again with --force, --cert-file and --key-file", front.TLS.CertFile))
 	}
 	if front.TLS.Enabled && !p.src.Login.TLS.Enabled {
-		notes = append(notes, "The listeners use TLS, although "+p.src.called()+" doesn't. Give clients that security.protocol together with the new address")
+		notes = append(notes, "The listeners use TLS, although "+p.src.called()+
+			" doesn't. Give clients that security.protocol together with the new address")
 	}
 	if !slices.Contains(p.mirror.Topics.Include, ".*") {
 		notes = append(notes, "Only some topics are mirrored. After a switch, the front's clients no longer see the others")
@@ -197,7 +204,12 @@ func (p *plan) loginNotes() []string {
 	case from.Mechanism == to.Mechanism && (p.OneWay || from.Username == to.Username):
 		return nil
 	case p.OneWay: // a read-only cluster rules a swap out
-		return []string{"The two logins are of different kinds. Clients keep theirs at a switch, so " + p.dst.called() + " must accept those of " + p.src.called()}
+		return []string{
+			"The two logins are of different kinds. Clients keep theirs at a switch, so " +
+				p.dst.called() + " must accept those of " + p.src.called(),
+		}
 	}
-	return []string{"Lockstep's logins differ between the clusters. If those of the clients do too, let Lockstep swap them before you give clients its address (docs/how-to/logins.md)"}
+	return []string{
+		"Lockstep's logins differ between the clusters. If those of the clients do too, let Lockstep swap them before you give clients its address (docs/how-to/logins.md)",
+	}
 }

@@ -31,7 +31,8 @@ func (p *plan) selectionNotes() (notes []string) {
 		case whole && ledger.OwnTopic(start):
 			notes = append(notes, fmt.Sprintf("%q is a topic of Lockstep itself, and is never mirrored", x))
 		case excluding >= 0:
-			notes = append(notes, fmt.Sprintf("%q selects nothing, because %q of topics.exclude wins. Narrow that in the file", x, topics.Exclude[excluding]))
+			notes = append(notes, fmt.Sprintf("%q selects nothing, because %q of topics.exclude wins. Narrow that in the file",
+				x, topics.Exclude[excluding]))
 		}
 	}
 	if p.bothWays && p.OneWay { // only the survey may have decided that
@@ -44,7 +45,8 @@ func (p *plan) selectionNotes() (notes []string) {
 	case !p.dst.enforced:
 		notes = append(notes, "ACLs are not copied, because "+p.dst.called()+" has no authorizer. Every client may do everything there")
 	case p.noACLs:
-		notes = append(notes, "As in MirrorMaker's file, ACLs are not copied. A switch is refused while "+p.dst.called()+" lacks the clients' rules")
+		notes = append(notes, "As in MirrorMaker's file, ACLs are not copied. A switch is refused while "+
+			p.dst.called()+" lacks the clients' rules")
 	}
 	return notes
 }

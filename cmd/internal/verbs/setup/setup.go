@@ -173,18 +173,27 @@ func newPlan(o Options) (*plan, error) {
 	}
 	if len(o.Topics) > 0 {
 		if had := f.Mirror.Topics.Include; o.MirrorMaker != "" && len(had) > 0 && !slices.Equal(had, []string{".*"}) {
-			f.Notes = append(f.Notes, fmt.Sprintf("--topics replaces the topics of %s, which are %s", o.MirrorMaker, strings.Join(had, ", ")))
+			f.Notes = append(f.Notes,
+				fmt.Sprintf("--topics replaces the topics of %s, which are %s", o.MirrorMaker, strings.Join(had, ", ")))
 		}
 		f.Mirror.Topics.Include = o.Topics
 	}
 	f.Mirror.ZeroLoss.Topics = o.ZeroLoss
 	f.Mirror.ZeroLoss.Transactions = o.ZeroLossTransactions
 	if len(f.Mirror.Topics.Include) == 0 {
-		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker), errors.New(strings.Join(f.Notes, "\n")))
+		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker),
+			errors.New(strings.Join(f.Notes, "\n")))
 	}
 	return &plan{
-		Options: o, files: files, mirror: f.Mirror, sites: sites, noACLs: f.NoACLs, bothWays: f.BothWays, notes: f.Notes,
-		src: &side{Cluster: f.Source, role: "source", name: names[0]}, dst: &side{Cluster: f.Destination, role: "destination", name: names[1]},
+		Options:  o,
+		files:    files,
+		mirror:   f.Mirror,
+		sites:    sites,
+		noACLs:   f.NoACLs,
+		bothWays: f.BothWays,
+		notes:    f.Notes,
+		src:      &side{Cluster: f.Source, role: "source", name: names[0]},
+		dst:      &side{Cluster: f.Destination, role: "destination", name: names[1]},
 	}, nil
 }
 

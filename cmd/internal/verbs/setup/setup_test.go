@@ -62,7 +62,12 @@ func TestPortsFitTheBrokers(t *testing.T) {
 		o.Address, o.OneWay = "kafka.example:9092", true
 		r, c := run(t, o)
 		require.Equal(t, []config.Listener{
-			{Address: "0.0.0.0:9092", AdvertisedHost: "kafka.example", BrokerPorts: config.PortRange{First: 9100, Last: 10149}, Cutover: "dc1"},
+			{
+				Address:        "0.0.0.0:9092",
+				AdvertisedHost: "kafka.example",
+				BrokerPorts:    config.PortRange{First: 9100, Last: 10149},
+				Cutover:        "dc1",
+			},
 		}, c.Listeners)
 		require.True(t, c.Mirrors[0].SameOffsets.Enabled)
 		require.Empty(t, r.Secrets)
@@ -84,7 +89,10 @@ func TestOneFileNamesBothClusters(t *testing.T) {
 		for standby, names := range map[bool][2]string{false: {"old", "new"}, true: {"primary", "standby"}} {
 			o.Standby = standby
 			r, c := run(t, o)
-			require.Equal(t, []config.Cluster{{Name: names[0], Bootstrap: o.Source}, {Name: names[1], Bootstrap: o.Destination}}, c.Clusters)
+			require.Equal(t, []config.Cluster{
+				{Name: names[0], Bootstrap: o.Source},
+				{Name: names[1], Bootstrap: o.Destination},
+			}, c.Clusters)
 			require.Len(t, c.Listeners, 1)
 			require.Equal(t, "cluster "+names[0], r.Clusters[0].Called)
 			require.NotContains(t, tree(t, o)["lockstep.yaml"], "instance:", "every instance can have this file")
@@ -117,8 +125,11 @@ func TestBothUsersGetTheRightsOfBothDirections(t *testing.T) {
 // secured returns the file of a client whose cluster has a certificate for another name than its address.
 func secured(t testing.TB, id, more string) string {
 	ca, dir := tlstest.NewCA(t), t.TempDir()
-	c := cluster(t, id, kfake.TLS(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, id, "*.kafka.example")}}), kfake.SeedTopics(1, id),
-		kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("SCRAM-SHA-256", "admin", "c4nary"), kfake.User("SCRAM-SHA-256", "nobody", "c4nary"))
+	c := cluster(t, id, kfake.TLS(&tls.Config{
+		Certificates: []tls.Certificate{ca.Certificate(t, id, "*.kafka.example")},
+	}), kfake.SeedTopics(1, id),
+		kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("SCRAM-SHA-256", "admin", "c4nary"),
+		kfake.User("SCRAM-SHA-256", "nobody", "c4nary"))
 	tlstest.Write(t, filepath.Join(dir, "ca.pem"), ca.PEM)
 	path := filepath.Join(dir, "client.properties")
 	tlstest.Write(t, path, fmt.Appendf(nil, `bootstrap.servers=%s
@@ -146,7 +157,12 @@ func TestSecuredClusters(t *testing.T) {
 		before := tree(t, o)
 		require.NotContains(t, before["lockstep.yaml"]+fmt.Sprint(r), "c4nary")
 		require.Equal(t, "c4nary\n", before["lockstep-secrets/source-password"])
-		for path, want := range map[string]fs.FileMode{r.Secrets: 0o700, c.Destination.SASL.PasswordFile: 0o600, c.Listeners[0].TLS.KeyFile: 0o600, c.Admin.TokenFile: 0o600} {
+		for path, want := range map[string]fs.FileMode{
+			r.Secrets:                       0o700,
+			c.Destination.SASL.PasswordFile: 0o600,
+			c.Listeners[0].TLS.KeyFile:      0o600,
+			c.Admin.TokenFile:               0o600,
+		} {
 			info, err := os.Stat(path)
 			require.NoError(t, err)
 			require.Equal(t, want, info.Mode().Perm(), path)
@@ -188,7 +204,9 @@ func TestSecuredClusters(t *testing.T) {
 
 // A name or an expression is refused, or it is in the file as it was given.
 func FuzzTextStaysText(f *testing.F) {
-	for _, seed := range []string{"007", "null", "~", "a: b # c", `orders\.[a-z]{1,3}`, "it's \"x\"", "- a", "ä&*!", "a\nadmin: {}", "1e3", "yes", "\xe0"} {
+	for _, seed := range []string{
+		"007", "null", "~", "a: b # c", `orders\.[a-z]{1,3}`, "it's \"x\"", "- a", "ä&*!", "a\nadmin: {}", "1e3", "yes", "\xe0",
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
@@ -206,7 +224,8 @@ func FuzzTextStaysText(f *testing.F) {
 func TestLoginsThatDifferLeadToTheirPage(t *testing.T) {
 	as := func(user string) string {
 		path := filepath.Join(t.TempDir(), "kcat.conf")
-		require.NoError(t, os.WriteFile(path, []byte("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.password=secret\nsasl.username="+user), 0o600))
+		require.NoError(t, os.WriteFile(path,
+			[]byte("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.password=secret\nsasl.username="+user), 0o600))
 		return path
 	}
 	notes := func(oneWay bool, destination ...string) string {

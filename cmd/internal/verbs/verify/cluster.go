@@ -125,7 +125,12 @@ func (c *cluster) fetchOnce(ctx context.Context, doubted time.Time, at partkey.K
 		return logread.Chunk{}, err
 	}
 	t.Epoch = logread.AnyEpoch
-	got, err := logread.Read(ctx, leader, logread.Query{Target: t, MaxBytes: c.maxBytes, MaxWait: 100 * time.Millisecond, Committed: true}, from, to)
+	got, err := logread.Read(ctx, leader, logread.Query{
+		Target:    t,
+		MaxBytes:  c.maxBytes,
+		MaxWait:   100 * time.Millisecond,
+		Committed: true,
+	}, from, to)
 	if err != nil {
 		return got, err
 	}

@@ -146,7 +146,12 @@ func TestScriptedEqual(t *testing.T) {
 		{"joined", logOf(batchOf(1, a), batchOf(1, b), batchOf(1, c)), logOf(batchOf(1, a, b, c)), 3, 0, 1},
 		{"joined, then the same", logOf(batchOf(1, a), batchOf(1, b), batchOf(1, c)), logOf(batchOf(1, a, b), batchOf(1, c)), 3, 1, 1},
 		{"no leader epoch", logOf(batchOf(-1, a)), logOf(batchOf(0, a)), 1, 1, 0},
-		{"start moved", logOf(batchOf(1, a), batchOf(1, b), batchOf(1, c)), &log{batches: []protocol.Batch{batchOf(1, c)}, moved: 3}, 1, 1, 0},
+		{
+			"start moved", logOf(batchOf(1, a), batchOf(1, b), batchOf(1, c)), &log{
+				batches: []protocol.Batch{batchOf(1, c)},
+				moved:   3,
+			}, 1, 1, 0,
+		},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			got, d := compareLogs(t, x.src, x.dst, nil)
@@ -164,14 +169,24 @@ func TestCompactedKeys(t *testing.T) {
 		waiting  []waitingKey
 		oneSided int64
 	}{
-		{"superseded on both", logOf(batchOf(1, one{0, "k", "1"}), batchOf(1, one{1, "k", "2"})), logOf(batchOf(1, one{1, "k", "2"})), nil, 1},
-		{"superseded in a thinned batch", logOf(batchOf(1, one{0, "k", "1"}, one{1, "k", "2"})), logOf(batchOf(1, one{1, "k", "2"})), nil, 1},
+		{
+			"superseded on both", logOf(batchOf(1, one{0, "k", "1"}), batchOf(1, one{1, "k", "2"})),
+			logOf(batchOf(1, one{1, "k", "2"})), nil, 1,
+		},
+		{
+			"superseded in a thinned batch",
+			logOf(batchOf(1, one{0, "k", "1"}, one{1, "k", "2"})), logOf(batchOf(1, one{1, "k", "2"})), nil, 1,
+		},
 		{
 			"newest missing", logOf(batchOf(1, one{0, "k", "1"}), batchOf(1, one{1, "k", "2"})), logOf(batchOf(1, one{0, "k", "1"})),
 			[]waitingKey{{offset: 1, side: onSource}},
 			1,
 		},
-		{"tombstone aged out", logOf(), logOf(batchOf(1, one{3, "k", "null"})), []waitingKey{{offset: 3, side: onDestination, tombstone: true}}, 1},
+		{
+			"tombstone aged out", logOf(), logOf(batchOf(1, one{3, "k", "null"})), []waitingKey{
+				{offset: 3, side: onDestination, tombstone: true},
+			}, 1,
+		},
 		{
 			"both lack the other's", logOf(batchOf(1, one{0, "k", "1"})), logOf(batchOf(1, one{1, "k", "2"})),
 			[]waitingKey{{offset: 1, side: onDestination}},
@@ -192,7 +207,11 @@ func TestCompactedKeys(t *testing.T) {
 		})
 	}
 	keys := newKeyTable(maphash.MakeSeed(), 1, 0, 1)
-	c := &comparison{src: newWalker(logOf(batchOf(1, one{0, "a", "1"}, one{1, "b", "1"})), 0, endless), dst: newWalker(logOf(), 0, endless), keys: keys}
+	c := &comparison{
+		src:  newWalker(logOf(batchOf(1, one{0, "a", "1"}, one{1, "b", "1"})), 0, endless),
+		dst:  newWalker(logOf(), 0, endless),
+		keys: keys,
+	}
 	_, err := c.run(t.Context())
 	require.ErrorIs(t, err, errTooManyKeys)
 }

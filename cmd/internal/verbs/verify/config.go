@@ -40,7 +40,11 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 		w.listener(&c.Listeners[max(ordinary, 0)])
 	}
 	sec, err := brokerlogin.NewSecurity("destination "+strings.Join(w.Bootstrap, ","), config.TLS{
-		Enabled: w.TLS || w.CAFile != "" || w.CertFile != "", CAFile: w.CAFile, CertFile: w.CertFile, KeyFile: w.KeyFile, ServerName: w.Name,
+		Enabled:    w.TLS || w.CAFile != "" || w.CertFile != "",
+		CAFile:     w.CAFile,
+		CertFile:   w.CertFile,
+		KeyFile:    w.KeyFile,
+		ServerName: w.Name,
 	}, c.Destination.SASL)
 	if err != nil {
 		return Options{}, fmt.Errorf("destination: %w", err)
@@ -51,7 +55,10 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 	}
 	return Options{
 		Source: src, Destination: brokerlogin.Options(on, w.Bootstrap, sec),
-		Match: func(topic string, internal bool) bool { ok, _ := f.Select(topic, internal); return ok },
+		Match: func(topic string, internal bool) bool {
+			ok, _ := f.Select(topic, internal)
+			return ok
+		},
 	}, nil
 }
 

@@ -152,13 +152,15 @@ func (p *partition) starts(ctx context.Context) (*Difference, error) {
 	case err != nil:
 		return nil, err
 	case first != nil:
-		detail := fmt.Sprintf("the destination's log begins at offset %d: it lacks offsets %d to %d, which the source still keeps", p.dst.start, first.Offset, min(p.dst.start, p.src.end)-1)
+		detail := fmt.Sprintf("the destination's log begins at offset %d: it lacks offsets %d to %d, which the source still keeps",
+			p.dst.start, first.Offset, min(p.dst.start, p.src.end)-1)
 		if x := p.dst.configs; x.expired(first.Timestamp) || x.known && x.retentionBytes >= 0 {
 			detail += fmt.Sprintf("; its retention has deleted them (retention.ms=%d, retention.bytes=%d)", x.retentionMS, x.retentionBytes)
 		}
 		return &Difference{Kind: KindStart, Offset: first.Offset, Source: first, Detail: detail}, nil
 	case due >= 0:
-		p.note("the destination has deleted offsets %d to %d; the source still has them, but they are past its retention too", due, p.dst.start-1)
+		p.note("the destination has deleted offsets %d to %d; the source still has them, but they are past its retention too",
+			due, p.dst.start-1)
 	}
 	return nil, nil
 }

@@ -168,7 +168,10 @@ func sameBytes(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equa
 // needed.
 func sameHeaders(a, b *protocol.RecordView) bool {
 	list := func(r *protocol.RecordView) (out [][2][]byte) {
-		_ = r.EachHeader(func(k, v []byte) bool { out = append(out, [2][]byte{k, v}); return true })
+		_ = r.EachHeader(func(k, v []byte) bool {
+			out = append(out, [2][]byte{k, v})
+			return true
+		})
 		return out
 	}
 	x := list(a)

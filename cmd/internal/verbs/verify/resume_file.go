@@ -64,7 +64,8 @@ func openState(path, source, destination string) (*keeper, error) {
 	}
 	switch {
 	case was.Version != stateVersion:
-		return nil, fmt.Errorf("resume file %s is of version %d, this program writes %d: remove it to start over", path, was.Version, stateVersion)
+		return nil, fmt.Errorf("resume file %s is of version %d, this program writes %d: remove it to start over",
+			path, was.Version, stateVersion)
 	case was.Source != source || was.Destination != destination:
 		return nil, fmt.Errorf("resume file %s is of the clusters %s and %s, these are %s and %s: name another one",
 			path, was.Source, was.Destination, source, destination)

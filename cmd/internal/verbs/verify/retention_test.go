@@ -33,7 +33,9 @@ func TestDestinationRetention(t *testing.T) {
 			adm, err := kadm.NewOptClient(p.opts(p.src)...)
 			require.NoError(t, err)
 			defer adm.Close()
-			_, err = adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new(fmt.Sprint(x.sourceKeeps.Milliseconds()))}}, "a")
+			_, err = adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{
+				{Name: "retention.ms", Value: new(fmt.Sprint(x.sourceKeeps.Milliseconds()))},
+			}, "a")
 			require.NoError(t, err)
 			for _, age := range []time.Duration{30 * day, 10 * day, day} {
 				p.both(&kgo.Record{Topic: "a", Key: []byte(age.String()), Value: []byte("v"), Timestamp: time.Now().Add(-age)})

@@ -65,7 +65,16 @@ func (r *run) connect(what string, opts []kgo.Opt) (*cluster, error) {
 	if err != nil {
 		return nil, fmt.Errorf("client of the %s: %w", what, err)
 	}
-	c := &cluster{what: what, cl: cl, adm: kadm.NewClient(cl), leaders: ask.Share(cl), limit: r.limit, maxBytes: answerBytes, patience: r.o.Patience, read: r.readBytes}
+	c := &cluster{
+		what:     what,
+		cl:       cl,
+		adm:      kadm.NewClient(cl),
+		leaders:  ask.Share(cl),
+		limit:    r.limit,
+		maxBytes: answerBytes,
+		patience: r.o.Patience,
+		read:     r.readBytes,
+	}
 	if r.o.Rate > 0 {
 		c.maxBytes = int32(min(answerBytes, r.o.Rate))
 	}
@@ -191,13 +200,24 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 				}})
 				continue
 			}
-			p := &partition{at: at, maxKeys: r.o.MaxKeys, caughtUp: r.o.CaughtUp, newest: r.o.Newest, report: r.add(PartitionReport{Topic: n, Partition: id})}
+			p := &partition{
+				at:       at,
+				maxKeys:  r.o.MaxKeys,
+				caughtUp: r.o.CaughtUp,
+				newest:   r.o.Newest,
+				report:   r.add(PartitionReport{Topic: n, Partition: id}),
+			}
 			p.src = half{c: r.src, configs: srcConfigs[n]}
 			p.dst = half{c: r.dst, configs: dstConfigs[n]}
 			for _, x := range []struct {
 				into *int64
 				from ask.Listed
-			}{{&p.src.start, starts[onSource]}, {&p.src.end, ends[onSource]}, {&p.dst.start, starts[onDestination]}, {&p.dst.end, ends[onDestination]}} {
+			}{
+				{&p.src.start, starts[onSource]},
+				{&p.src.end, ends[onSource]},
+				{&p.dst.start, starts[onDestination]},
+				{&p.dst.end, ends[onDestination]},
+			} {
 				l := x.from.Of(n, id)
 				if l.Err != nil {
 					p.report.Outcome = Failed

@@ -255,7 +255,10 @@ func TestOneBadTopicLeavesTheOthersCompared(t *testing.T) {
 			p.dst.KeepControl()
 			resp := *all
 			if slices.ContainsFunc(r.(*kmsg.MetadataRequest).Topics, func(t kmsg.MetadataRequestTopic) bool { return *t.Topic == "denied" }) {
-				resp.Topics = append(slices.Clone(all.Topics), kmsg.MetadataResponseTopic{Topic: new("denied"), ErrorCode: kerr.TopicAuthorizationFailed.Code})
+				resp.Topics = append(slices.Clone(all.Topics), kmsg.MetadataResponseTopic{
+					Topic:     new("denied"),
+					ErrorCode: kerr.TopicAuthorizationFailed.Code,
+				})
 			}
 			return &resp, nil, true
 		})
@@ -326,7 +329,9 @@ func TestStart(t *testing.T) {
 		cut(p.dst, 5)
 		r = p.run(Options{})
 		require.Equal(t, Equal, r.Outcome, "%+v", r)
-		require.Equal(t, []string{"the destination has deleted offsets 3 to 4; the source still has them, but they are past its retention too"}, r.Partitions[0].Notes)
+		require.Equal(t, []string{
+			"the destination has deleted offsets 3 to 4; the source still has them, but they are past its retention too",
+		}, r.Partitions[0].Notes)
 
 		forever := "-1"
 		cl, err := kgo.NewClient(p.opts(p.dst)...)

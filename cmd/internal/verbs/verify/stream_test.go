@@ -21,7 +21,9 @@ func TestRecordsThatAreWrittenAgainAreNotMissing(t *testing.T) {
 			asked, part := req.(*kmsg.FetchRequest).Topics[0], kmsg.NewFetchResponseTopicPartition()
 			part.HighWatermark, part.LastStableOffset = 1, 1
 			empty := req.ResponseKind().(*kmsg.FetchResponse)
-			empty.Topics = []kmsg.FetchResponseTopic{{Topic: asked.Topic, TopicID: asked.TopicID, Partitions: []kmsg.FetchResponseTopicPartition{part}}}
+			empty.Topics = []kmsg.FetchResponseTopic{
+				{Topic: asked.Topic, TopicID: asked.TopicID, Partitions: []kmsg.FetchResponseTopicPartition{part}},
+			}
 			return empty, nil, time.Now().Before(shown)
 		})
 		require.Equal(t, Equal, p.run(Options{Topics: []string{"t"}}).Partitions[0].Outcome)

@@ -219,7 +219,9 @@ func chainFrom(cert *x509.Certificate, certs []certBag) (chain [][]byte) {
 		next := slices.IndexFunc(certs, func(c certBag) bool {
 			// An authority that was renewed with a new key has the name of the old one.
 			otherKey := len(cert.AuthorityKeyId) > 0 && len(c.SubjectKeyId) > 0 && !bytes.Equal(cert.AuthorityKeyId, c.SubjectKeyId)
-			return bytes.Equal(c.RawSubject, cert.RawIssuer) && !otherKey && !slices.ContainsFunc(chain, func(der []byte) bool { return bytes.Equal(der, c.Raw) })
+			return bytes.Equal(c.RawSubject, cert.RawIssuer) && !otherKey && !slices.ContainsFunc(chain, func(der []byte) bool {
+				return bytes.Equal(der, c.Raw)
+			})
 		})
 		if next < 0 || bytes.Equal(cert.RawSubject, cert.RawIssuer) {
 			return chain

@@ -35,8 +35,14 @@ func subjects(file []byte) (out []string, _ error) {
 
 func TestAKeysIssuersAreNoAuthorities(t *testing.T) {
 	for name, want := range map[string][]string{
-		"key-and-entry.p12": {"broker", "clients"}, "key-and-entry.jks": {"broker", "clients"}, "authority-first.p12": {"app", "company"},
-		"openssl.p12": {"app"}, "openssl-plain.p12": {"app"}, "java8.p12": {"app"}, "keystore.jceks": {"app"}, "two-issuers.p12": {"app", "second"},
+		"key-and-entry.p12":   {"broker", "clients"},
+		"key-and-entry.jks":   {"broker", "clients"},
+		"authority-first.p12": {"app", "company"},
+		"openssl.p12":         {"app"},
+		"openssl-plain.p12":   {"app"},
+		"java8.p12":           {"app"},
+		"keystore.jceks":      {"app"},
+		"two-issuers.p12":     {"app", "second"},
 	} {
 		got, err := subjects(sample(t, name))
 		require.NoError(t, err, name)
@@ -72,7 +78,10 @@ func TestOneUnreadableAuthoritySpoilsNoOther(t *testing.T) {
 	require.NoError(t, err)
 	odd := *leaf
 	odd.Raw = []byte{0x30, 0}
-	file, err := pkcs12.Modern2023.EncodeTrustStoreEntries([]pkcs12.TrustStoreEntry{{Cert: &odd, FriendlyName: "a"}, {Cert: leaf, FriendlyName: "b"}}, "trust-secret")
+	file, err := pkcs12.Modern2023.EncodeTrustStoreEntries([]pkcs12.TrustStoreEntry{
+		{Cert: &odd, FriendlyName: "a"},
+		{Cert: leaf, FriendlyName: "b"},
+	}, "trust-secret")
 	require.NoError(t, err)
 	got, err := subjects(file)
 	require.NoError(t, err)
@@ -114,7 +123,9 @@ func TestAStringInPiecesUnderItsOwnTag(t *testing.T) {
 
 // No file makes a reader panic, and a key comes only with its own certificate.
 func FuzzStores(f *testing.F) {
-	for _, name := range []string{"keystore.jks", "truststore.jks", "openssl-plain.p12", "openssl-legacy.p12", "truststore-no-password.p12"} {
+	for _, name := range []string{
+		"keystore.jks", "truststore.jks", "openssl-plain.p12", "openssl-legacy.p12", "truststore-no-password.p12",
+	} {
 		f.Add(sample(f, name))
 	}
 	for _, name := range []string{"pbes2.key", "MD5-DES.key", "traditional.key"} {

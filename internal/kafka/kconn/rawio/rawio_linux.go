@@ -41,7 +41,8 @@ func Writev(fd int, bufs [][]byte) (int, error) {
 
 // EpollNow is epoll_wait(2) without a wait.
 func EpollNow(set int, events []unix.EpollEvent) (int, error) {
-	return result(syscall.RawSyscall6(syscall.SYS_EPOLL_PWAIT, uintptr(set), uintptr(unsafe.Pointer(unsafe.SliceData(events))), uintptr(len(events)), 0, 0, 0))
+	return result(syscall.RawSyscall6(syscall.SYS_EPOLL_PWAIT, uintptr(set),
+		uintptr(unsafe.Pointer(unsafe.SliceData(events))), uintptr(len(events)), 0, 0, 0))
 }
 
 func result(n, _ uintptr, errno syscall.Errno) (int, error) {

@@ -168,7 +168,10 @@ func words(list string) []string {
 
 // enctypes returns those of a list that gokrb5 has. As for MIT, a word may name a family, or remove with a minus.
 func enctypes(list string) (ids []int32) {
-	aes := []int32{etypeID.AES256_CTS_HMAC_SHA1_96, etypeID.AES128_CTS_HMAC_SHA1_96, etypeID.AES256_CTS_HMAC_SHA384_192, etypeID.AES128_CTS_HMAC_SHA256_128}
+	aes := []int32{
+		etypeID.AES256_CTS_HMAC_SHA1_96, etypeID.AES128_CTS_HMAC_SHA1_96,
+		etypeID.AES256_CTS_HMAC_SHA384_192, etypeID.AES128_CTS_HMAC_SHA256_128,
+	}
 	families := map[string][]int32{
 		"aes": aes, "aes-sha1": aes[:2], "aes-sha2": aes[2:], "des3": {etypeID.DES3_CBC_SHA1_KD}, "rc4": {etypeID.RC4_HMAC},
 		"default": slices.Concat(aes, []int32{etypeID.DES3_CBC_SHA1_KD, etypeID.RC4_HMAC}),

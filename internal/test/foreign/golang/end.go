@@ -30,7 +30,8 @@ func (r *run) end() error {
 // toEnd keeps the markers, which is how franz-go's users find an end.
 func (f franz) toEnd(ctx context.Context, t topic, level int) (position, told int64, _ error) {
 	isolation := []kgo.IsolationLevel{kgo.ReadUncommitted(), kgo.ReadCommitted()}[level]
-	cl, err := f.client(kgo.ConsumeTopics(t.name), kgo.KeepControlRecords(), kgo.FetchIsolationLevel(isolation), kgo.FetchMaxWait(200*time.Millisecond))
+	cl, err := f.client(kgo.ConsumeTopics(t.name), kgo.KeepControlRecords(),
+		kgo.FetchIsolationLevel(isolation), kgo.FetchMaxWait(200*time.Millisecond))
 	if err != nil {
 		return 0, 0, err
 	}
@@ -93,7 +94,12 @@ func (s saramaClient) toEnd(ctx context.Context, t topic, level int) (position, 
 
 // toEnd gets the markers as messages, because kafka-go knows no transactions.
 func (segmentio) toEnd(ctx context.Context, t topic, level int) (position, told int64, err error) {
-	r := kafka.NewReader(kafka.ReaderConfig{Brokers: bootstrap, Topic: t.name, IsolationLevel: kafka.IsolationLevel(level), MaxWait: time.Second})
+	r := kafka.NewReader(kafka.ReaderConfig{
+		Brokers:        bootstrap,
+		Topic:          t.name,
+		IsolationLevel: kafka.IsolationLevel(level),
+		MaxWait:        time.Second,
+	})
 	defer r.Close()
 	for told, err = r.ReadLag(ctx); err == nil && position < told; position = r.Offset() {
 		var m kafka.Message

@@ -146,7 +146,17 @@ func (r *run) one(ctx context.Context, c string) error {
 
 func (r *run) print(c, topic, codec string, session int, recs []rec) {
 	for _, x := range recs {
-		line(map[string]any{"client": r.name, "case": c, "topic": topic, "codec": codec, "session": session, "p": x.p, "o": x.o, "k": x.k, "v": x.v})
+		line(map[string]any{
+			"client":  r.name,
+			"case":    c,
+			"topic":   topic,
+			"codec":   codec,
+			"session": session,
+			"p":       x.p,
+			"o":       x.o,
+			"k":       x.k,
+			"v":       x.v,
+		})
 	}
 }
 

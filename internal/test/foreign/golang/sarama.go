@@ -49,7 +49,11 @@ func (s saramaClient) produce(_ context.Context, topic, codec string, values []s
 func saramaMessages(topic string, values []string) []*sarama.ProducerMessage {
 	var ms []*sarama.ProducerMessage
 	for i, v := range values {
-		ms = append(ms, &sarama.ProducerMessage{Topic: topic, Key: sarama.StringEncoder(fmt.Sprintf("k%d", i)), Value: sarama.StringEncoder(v)})
+		ms = append(ms, &sarama.ProducerMessage{
+			Topic: topic,
+			Key:   sarama.StringEncoder(fmt.Sprintf("k%d", i)),
+			Value: sarama.StringEncoder(v),
+		})
 	}
 	return ms
 }

@@ -18,8 +18,12 @@ func (segmentio) produce(ctx context.Context, topic, codec string, values []stri
 	var out []rec
 	var mu sync.Mutex // Completion runs on a goroutine for each partition
 	w := &kafka.Writer{
-		Addr: kafka.TCP(bootstrap...), Topic: topic, Balancer: &kafka.Hash{}, RequiredAcks: kafka.RequireAll, BatchTimeout: 10 * time.Millisecond,
-		Compression: map[string]kafka.Compression{"gzip": kafka.Gzip, "snappy": kafka.Snappy, "lz4": kafka.Lz4, "zstd": kafka.Zstd}[codec],
+		Addr:         kafka.TCP(bootstrap...),
+		Topic:        topic,
+		Balancer:     &kafka.Hash{},
+		RequiredAcks: kafka.RequireAll,
+		BatchTimeout: 10 * time.Millisecond,
+		Compression:  map[string]kafka.Compression{"gzip": kafka.Gzip, "snappy": kafka.Snappy, "lz4": kafka.Lz4, "zstd": kafka.Zstd}[codec],
 		Completion: func(ms []kafka.Message, err error) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -59,7 +63,9 @@ func (segmentio) consume(ctx context.Context, topic, group string, n int, _ bool
 func (segmentio) admin(ctx context.Context, create, mirrored string) (adminView, error) {
 	var v adminView
 	cl := &kafka.Client{Addr: kafka.TCP(bootstrap...), Timeout: 20 * time.Second}
-	made, err := cl.CreateTopics(ctx, &kafka.CreateTopicsRequest{Topics: []kafka.TopicConfig{{Topic: create, NumPartitions: 3, ReplicationFactor: 1}}})
+	made, err := cl.CreateTopics(ctx, &kafka.CreateTopicsRequest{
+		Topics: []kafka.TopicConfig{{Topic: create, NumPartitions: 3, ReplicationFactor: 1}},
+	})
 	if err != nil || made.Errors[create] != nil {
 		return v, errors.Join(err, made.Errors[create])
 	}
@@ -89,7 +95,9 @@ func (segmentio) admin(ctx context.Context, create, mirrored string) (adminView,
 			v.Groups = append(v.Groups, g.GroupID)
 		}
 	}
-	offs, err := cl.ListOffsets(ctx, &kafka.ListOffsetsRequest{Topics: map[string][]kafka.OffsetRequest{mirrored: {kafka.FirstOffsetOf(0), kafka.LastOffsetOf(0)}}})
+	offs, err := cl.ListOffsets(ctx, &kafka.ListOffsetsRequest{
+		Topics: map[string][]kafka.OffsetRequest{mirrored: {kafka.FirstOffsetOf(0), kafka.LastOffsetOf(0)}},
+	})
 	if err != nil {
 		return v, err
 	}

@@ -47,7 +47,10 @@ var edits = []struct{ files, find, put string }{
 	// Commands are stored with the operator's name, and a failure must replay on another machine too.
 	{"os/sys.go", "func Hostname() (name string, err error) {", `$0 if Getenv("LOCKSTEP_SCHEDULE") != "" { return "somewhere", nil }`},
 	{"os/user/lookup.go", `import "sync"`, `$0; import "os"`},
-	{"os/user/lookup.go", "func Current() (*User, error) {", `$0 if os.Getenv("LOCKSTEP_SCHEDULE") != "" { return &User{Username: "somebody"}, nil }`},
+	{
+		"os/user/lookup.go", "func Current() (*User, error) {",
+		`$0 if os.Getenv("LOCKSTEP_SCHEDULE") != "" { return &User{Username: "somebody"}, nil }`,
+	},
 }
 
 func main() {

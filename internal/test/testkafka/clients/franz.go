@@ -22,7 +22,9 @@ func franzTimestamp(ms int64) int64 { return time.Unix(0, ms*1e6).UnixMilli() }
 func FranzRead(ctx context.Context, r Read) (Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout())
 	defer cancel()
-	opts := []kgo.Opt{kgo.SeedBrokers(strings.Split(r.Bootstrap, ",")...), kgo.ClientID("franz-go"), kgo.FetchMaxWait(100 * time.Millisecond)}
+	opts := []kgo.Opt{
+		kgo.SeedBrokers(strings.Split(r.Bootstrap, ",")...), kgo.ClientID("franz-go"), kgo.FetchMaxWait(100 * time.Millisecond),
+	}
 	if r.Isolation == oracle.ReadCommitted {
 		opts = append(opts, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	}
@@ -115,7 +117,13 @@ func franzPoll(ctx context.Context, cl *kgo.Client, r Read) (res Result, last []
 			switch {
 			case errors.Is(fe.Err, context.DeadlineExceeded) || errors.Is(fe.Err, context.Canceled):
 			case errors.As(fe.Err, &lost):
-				res.Meta = append(res.Meta, Meta{What: "truncation", Partition: lost.Partition, Offset: lost.ResetTo, LeaderEpoch: -1, Message: fe.Err.Error()})
+				res.Meta = append(res.Meta, Meta{
+					What:        "truncation",
+					Partition:   lost.Partition,
+					Offset:      lost.ResetTo,
+					LeaderEpoch: -1,
+					Message:     fe.Err.Error(),
+				})
 			default:
 				return res, last, fmt.Errorf("clients: franz-go: %s-%d: %w", fe.Topic, fe.Partition, fe.Err)
 			}

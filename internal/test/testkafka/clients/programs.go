@@ -18,7 +18,12 @@ var Requirements string
 
 // Built returns a folder of the cache that has some files, by their base names, and what build has made of them. The
 // folder's name follows from the files and the key, so that clones with other sources don't take it from one another.
-func Built(ctx context.Context, kind, key string, files map[string]string, build func(ctx context.Context, dir string) error) (string, error) {
+func Built(
+	ctx context.Context,
+	kind, key string,
+	files map[string]string,
+	build func(ctx context.Context, dir string) error,
+) (string, error) {
 	key += fmt.Sprint(files)
 	sum := sha256.Sum256([]byte(key))
 	return testkafka.Once(ctx, fmt.Sprintf("%s-%x", kind, sum[:6]), key, func(ctx context.Context, dir string) error {

@@ -321,5 +321,7 @@ func BumpEpoch(ctx context.Context, c *testkafka.Cluster, topic string) error {
 			return fmt.Errorf("content: move %s-0: %w", topic, err)
 		}
 	}
-	return WaitLeader(ctx, c.Bootstrap(), topic, 0, func(q oracle.Partition) bool { return q.Addr != "" && q.Epoch > was.Epoch && len(q.Replicas) == 1 })
+	return WaitLeader(ctx, c.Bootstrap(), topic, 0, func(q oracle.Partition) bool {
+		return q.Addr != "" && q.Epoch > was.Epoch && len(q.Replicas) == 1
+	})
 }

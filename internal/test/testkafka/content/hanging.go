@@ -18,14 +18,21 @@ import (
 // HangTransaction leaves a transaction in a partition that no coordinator will ever end: a transactional batch of a
 // producer that never told its coordinator. The broker's check against just that is off meanwhile. It returns the
 // producer id and the offset; end aborts it, as an operator would.
-func HangTransaction(ctx context.Context, bootstrap, topic string, partition int32, txnID string) (pid, offset int64, end func(context.Context) error, err error) {
+func HangTransaction(
+	ctx context.Context,
+	bootstrap, topic string,
+	partition int32,
+	txnID string,
+) (pid, offset int64, end func(context.Context) error, err error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds(bootstrap)...))
 	if err != nil {
 		return 0, 0, nil, fmt.Errorf("content: %w", err)
 	}
 	defer cl.Close()
 	verification := func(on string) error {
-		_, err := kadm.NewClient(cl).AlterBrokerConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "transaction.partition.verification.enable", Value: &on}})
+		_, err := kadm.NewClient(cl).AlterBrokerConfigs(ctx, []kadm.AlterConfig{
+			{Op: kadm.SetConfig, Name: "transaction.partition.verification.enable", Value: &on},
+		})
 		return err
 	}
 	if err := verification("false"); err != nil {

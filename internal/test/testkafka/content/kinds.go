@@ -30,10 +30,12 @@ func fillValues(ctx context.Context, f *Filler) error {
 		[]record{
 			{ts: baseTime + 6, key: []byte("h1"), value: []byte("v"), headers: h(oracle.Header{Key: "a", Value: []byte("1")})},
 			{ts: baseTime + 7, key: []byte("dup"), value: []byte("v"), headers: h(
-				oracle.Header{Key: "a", Value: []byte("1")}, oracle.Header{Key: "b", Value: []byte("x")}, oracle.Header{Key: "a", Value: []byte("2")},
+				oracle.Header{Key: "a", Value: []byte("1")}, oracle.Header{Key: "b", Value: []byte("x")},
+				oracle.Header{Key: "a", Value: []byte("2")},
 			)},
 			{ts: baseTime + 8, key: nil, value: nil, headers: h(
-				oracle.Header{Key: "null", Value: nil}, oracle.Header{Key: "empty", Value: []byte{}}, oracle.Header{Key: "", Value: []byte("empty key")},
+				oracle.Header{Key: "null", Value: nil}, oracle.Header{Key: "empty", Value: []byte{}},
+				oracle.Header{Key: "", Value: []byte("empty key")},
 				oracle.Header{Key: "ключ", Value: []byte{0, 1, 0xff}},
 			)},
 		},
@@ -58,7 +60,8 @@ func fillCodecs(ctx context.Context, f *Filler) error {
 			var recs []record
 			for i := range n {
 				ts += 7
-				recs = append(recs, rec(ts, fmt.Sprintf("key-%d", i), fmt.Sprintf("codec %d record %d of %d %s", c, i, n, strings.Repeat("abc", i%30))))
+				recs = append(recs, rec(ts, fmt.Sprintf("key-%d", i),
+					fmt.Sprintf("codec %d record %d of %d %s", c, i, n, strings.Repeat("abc", i%30))))
 			}
 			if err := f.write(ctx, c, recs...); err != nil {
 				return err

@@ -94,7 +94,8 @@ func fillTransactions(ctx context.Context, f *Filler) error {
 		a.begin(), a.puts("a=committed", "a=2"), a.end(commit),
 		b.begin(), b.puts("b=aborted", "b=2"), b.puts("b=3"), b.end(abort),
 		// b aborts around c's commit; the plain record is outside of both.
-		b.begin(), b.puts("b=x1"), c.begin(), c.puts("c=d1"), plain.puts("n=2"), b.puts("b=x2"), c.puts("c=d2"), c.end(commit), b.puts("b=x3"), b.end(abort),
+		b.begin(), b.puts("b=x1"), c.begin(), c.puts("c=d1"), plain.puts("n=2"),
+		b.puts("b=x2"), c.puts("c=d2"), c.end(commit), b.puts("b=x3"), b.end(abort),
 		// a commits around b's abort, and c's two transactions follow each other without a gap.
 		a.begin(), a.puts("a=y1"), b.begin(), b.puts("b=z1", "b=z2"), b.end(abort), a.puts("a=y2"), a.end(commit),
 		c.begin(), c.puts("c=e1"), c.end(abort), c.begin(), c.puts("c=e2"), c.end(commit),

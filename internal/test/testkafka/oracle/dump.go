@@ -167,7 +167,14 @@ func readOnce(ctx context.Context, bootstrap, topic string, partition int32, iso
 }
 
 // Fetch is one fetch of one partition without a session (v12), 8 MiB and 500 ms at most.
-func Fetch(ctx context.Context, c *Conn, topic string, partition int32, offset int64, iso Isolation) (kmsg.FetchResponseTopicPartition, error) {
+func Fetch(
+	ctx context.Context,
+	c *Conn,
+	topic string,
+	partition int32,
+	offset int64,
+	iso Isolation,
+) (kmsg.FetchResponseTopicPartition, error) {
 	r := kmsg.NewPtrFetchRequest()
 	r.ReplicaID = -1
 	r.IsolationLevel = int8(iso)

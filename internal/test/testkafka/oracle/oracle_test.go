@@ -81,7 +81,12 @@ func frame(b []byte) []byte {
 // The lines of the clients tell null from empty, and so does the comparison.
 func TestNullIsNotEmpty(t *testing.T) {
 	null := oracle.Rec{TimestampType: oracle.CreateTime, Headers: []oracle.Header{{Key: "a"}}}
-	empty := oracle.Rec{TimestampType: oracle.CreateTime, Key: []byte{}, Value: []byte{}, Headers: []oracle.Header{{Key: "a", Value: []byte{}}}}
+	empty := oracle.Rec{
+		TimestampType: oracle.CreateTime,
+		Key:           []byte{},
+		Value:         []byte{},
+		Headers:       []oracle.Header{{Key: "a", Value: []byte{}}},
+	}
 	require.False(t, null.Equal(empty))
 	require.NotEmpty(t, oracle.Diff([]oracle.Rec{null}, []oracle.Rec{empty}))
 	for _, r := range []oracle.Rec{null, empty} {

@@ -28,7 +28,11 @@ func TestWhenToStop(t *testing.T) {
 		{"the writer ends while the mirror is behind", func(i int64) Sight { return at(i, min(10+50*i, 500)) }, 500, Tally{}},
 		{"the writer goes on", func(i int64) Sight { return at(10*i, 10*i+10) }, 52, Tally{Behind: 10, Rate: 100}},
 		{"the writer is faster than the mirror", func(i int64) Sight { return at(i, 2*i+10) }, 130, Tally{Behind: 140, Rate: 20}},
-		{"the logs are compared first", func(i int64) Sight { return Sight{Mine: true, Agreed: i >= 40, Position: 9, End: 5} }, 40, Tally{}},
+		{
+			"the logs are compared first", func(i int64) Sight {
+				return Sight{Mine: true, Agreed: i >= 40, Position: 9, End: 5}
+			}, 40, Tally{},
+		},
 		{"stuck", func(int64) Sight { return at(1, 5) }, 300, Tally{Behind: 4, GaveUp: "it made no progress for 30s"}},
 		{"failed", func(int64) Sight { return Sight{Mine: true, Failed: true, Trouble: "x"} }, 30, Tally{GaveUp: "it was FAILED: x"}},
 		{"hopeless", func(int64) Sight { return Sight{Mine: true, End: -1, Hopeless: "gone"} }, 0, Tally{GaveUp: "gone"}},

@@ -16,7 +16,12 @@ func TestPace(t *testing.T) {
 	require.Zero(t, see(600, 0, 0))
 	require.Zero(t, see(605, 0, 4000), "idle time is no standstill")
 	require.Equal(t, Pace{Bytes: 20_000, Offsets: 20, Gain: 40}, see(610, 200, 3800))
-	require.Equal(t, Pace{Bytes: 12_500, Offsets: 12.5, Gain: 0, Still: 6 * time.Second}, see(616, 200, 4000), "the pause of a quota lowers the rate only a little")
+	require.Equal(t, Pace{
+		Bytes:   12_500,
+		Offsets: 12.5,
+		Gain:    0,
+		Still:   6 * time.Second,
+	}, see(616, 200, 4000), "the pause of a quota lowers the rate only a little")
 	see(630, 200, 4000)
 	require.Equal(t, Pace{Gain: -10, Still: 50 * time.Second}, see(660, 200, 4300), "an old burst is forgotten")
 	require.Zero(t, see(665, 100, 4400), "a log that was cut begins anew")

@@ -42,7 +42,14 @@ func (r *Reporter) dispatch(ctx context.Context, lanes *sync.WaitGroup) {
 func (r *Reporter) markOf(p *engine.Partition) (m zeroloss.Mark, reach engine.Reach, news bool) {
 	reach, ok := p.Reach()
 	k := p.Key()
-	m = zeroloss.Mark{Topic: k.Topic, Partition: k.Partition, Token: reach.Token, Safe: reach.Safe, Stable: reach.Stable, Upto: r.upto(k, reach)}
+	m = zeroloss.Mark{
+		Topic:     k.Topic,
+		Partition: k.Partition,
+		Token:     reach.Token,
+		Safe:      reach.Safe,
+		Stable:    reach.Stable,
+		Upto:      r.upto(k, reach),
+	}
 	was, _ := r.part(k)
 	return m, reach, ok && was.Token == m.Token && (m.Safe > was.Safe || m.Stable > was.Stable || m.Upto > was.Upto)
 }

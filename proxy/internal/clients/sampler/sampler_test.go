@@ -66,12 +66,21 @@ func TestRequests(t *testing.T) {
 		return &kmsg.MetadataRequest{Version: 9, AllowAutoTopicCreation: creates, Topics: []kmsg.MetadataRequestTopic{{Topic: new("t")}}}
 	}
 	topic := func(code, ofPartition int16) kmsg.Response {
-		return &kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{Topic: new("t"), ErrorCode: code, Partitions: []kmsg.MetadataResponseTopicPartition{{ErrorCode: ofPartition}}}}}
+		return &kmsg.MetadataResponse{
+			Topics: []kmsg.MetadataResponseTopic{
+				{Topic: new("t"), ErrorCode: code, Partitions: []kmsg.MetadataResponseTopicPartition{{ErrorCode: ofPartition}}},
+			},
+		}
 	}
 	begin := &kmsg.InitProducerIDRequest{Version: 4, TransactionalID: new("sink"), TransactionTimeoutMillis: 7}
 	timeout := needs.Need{Kind: needs.TransactionTimeout, Value: 7}
 	creates := needs.Need{Kind: needs.Creates, Name: "t"}
-	large := &kmsg.JoinGroupRequest{Version: 9, Group: "g", SessionTimeoutMillis: 5, Protocols: []kmsg.JoinGroupRequestProtocol{{Metadata: make([]byte, 1<<20)}}}
+	large := &kmsg.JoinGroupRequest{
+		Version:              9,
+		Group:                "g",
+		SessionTimeoutMillis: 5,
+		Protocols:            []kmsg.JoinGroupRequestProtocol{{Metadata: make([]byte, 1<<20)}},
+	}
 	for i, c := range []struct {
 		request kmsg.Request
 		answer  kmsg.Response
@@ -88,9 +97,23 @@ func TestRequests(t *testing.T) {
 		{metadata(true), topic(kerr.UnknownTopicOrPartition.Code, 0), creates, ""},
 		{metadata(false), topic(kerr.UnknownTopicOrPartition.Code, 0), creates, unheard},
 		{metadata(true), topic(0, kerr.LeaderNotAvailable.Code), creates, unheard},
-		{metadata(false), topic(kerr.TopicAuthorizationFailed.Code, 0), needs.Need{Kind: needs.Finds, Name: "t"}, "TOPIC_AUTHORIZATION_FAILED"},
-		{&kmsg.FetchRequest{Version: 11, Topics: []kmsg.FetchRequestTopic{{Topic: "t"}}}, nil, needs.Need{Kind: needs.Reads, Name: "t"}, ""},
-		{&kmsg.ConsumerGroupHeartbeatRequest{Group: "g", ServerAssignor: new("own")}, nil, needs.Need{Kind: needs.Assignor, Name: "own"}, ""},
+		{
+			metadata(false), topic(kerr.TopicAuthorizationFailed.Code, 0),
+			needs.Need{Kind: needs.Finds, Name: "t"},
+			"TOPIC_AUTHORIZATION_FAILED",
+		},
+		{
+			&kmsg.FetchRequest{
+				Version: 11,
+				Topics:  []kmsg.FetchRequestTopic{{Topic: "t"}},
+			}, nil, needs.Need{Kind: needs.Reads, Name: "t"}, "",
+		},
+		{
+			&kmsg.ConsumerGroupHeartbeatRequest{Group: "g", ServerAssignor: new("own")},
+			nil,
+			needs.Need{Kind: needs.Assignor, Name: "own"},
+			"",
+		},
 	} {
 		talk := newTalk()
 		talk.heard[c.need] = unheard
@@ -104,7 +127,10 @@ func TestARefusalCountsOnlyIfTheBrokerSendsItAndTheClientGetsIt(t *testing.T) {
 	named := make([]kmsg.ProduceResponseTopicPartitionErrorRecord, 1)
 	answer := func(code int16) []byte {
 		p := kmsg.ProduceResponseTopicPartition{ErrorCode: code, ErrorRecords: named}
-		return (&kmsg.ProduceResponse{Version: 9, Topics: []kmsg.ProduceResponseTopic{{Topic: "orders", Partitions: []kmsg.ProduceResponseTopicPartition{p}}}}).AppendTo(nil)
+		return (&kmsg.ProduceResponse{
+			Version: 9,
+			Topics:  []kmsg.ProduceResponseTopic{{Topic: "orders", Partitions: []kmsg.ProduceResponseTopicPartition{p}}},
+		}).AppendTo(nil)
 	}
 	write := func(fromBroker, toClient int16) {
 		talk.send(protocol.KeyProduce, 9, nil)
@@ -155,12 +181,20 @@ func TestLogins(t *testing.T) {
 			talk.say(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: c.mechanism}, nil)
 			for i, token := range c.tokens {
 				require.Empty(t, talk.heard, "nothing counts before the login")
-				talk.say(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte(token)}, &kmsg.SASLAuthenticateResponse{ErrorCode: code * int16((i+1)/len(c.tokens))})
+				talk.say(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte(token)}, &kmsg.SASLAuthenticateResponse{
+					ErrorCode: code * int16((i+1)/len(c.tokens)),
+				})
 			}
-			want := needs.Need{Kind: needs.LogsIn, Login: needs.Login{Mechanism: c.mechanism, User: "a,b"}, Library: "lib 1", Value: c.oddity}
+			want := needs.Need{
+				Kind:    needs.LogsIn,
+				Login:   needs.Login{Mechanism: c.mechanism, User: "a,b"},
+				Library: "lib 1",
+				Value:   c.oddity,
+			}
 			require.Subset(t, talk.heard, map[needs.Need]string{want: refusal})
 			require.NotContains(t, fmt.Sprint(talk.heard, string(talk.sasl.token)), "secret")
-			require.Equal(t, code == 0 && want.Repeatable(), strings.Contains(string(talk.token), "secret"), "only an accepted token is repeated")
+			require.Equal(t, code == 0 && want.Repeatable(),
+				strings.Contains(string(talk.token), "secret"), "only an accepted token is repeated")
 		}
 	}
 }

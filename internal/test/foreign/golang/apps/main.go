@@ -41,7 +41,11 @@ func main() {
 		}
 		err := p.BeginTxn()
 		for i := n; i < n+2 && err == nil; i++ {
-			_, _, err = p.SendMessage(&sarama.ProducerMessage{Topic: "app.sarama", Partition: i % 3, Value: sarama.StringEncoder(fmt.Sprint(n))})
+			_, _, err = p.SendMessage(&sarama.ProducerMessage{
+				Topic:     "app.sarama",
+				Partition: i % 3,
+				Value:     sarama.StringEncoder(fmt.Sprint(n)),
+			})
 		}
 		if err == nil {
 			order()

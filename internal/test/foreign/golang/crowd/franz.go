@@ -19,7 +19,8 @@ type franz struct {
 func (f *franz) open(opts ...kgo.Opt) (err error) {
 	logger := kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, func() string { return time.Now().Format("15:04:05.000 ") + f.name + " " })
 	if os.Getenv("CROWD_PATIENT") == "1" {
-		opts = append(opts, kgo.Dialer(dialPatiently), kgo.MetadataMinAge(200*time.Millisecond), kgo.RetryTimeout(5*time.Minute), kgo.RequestRetries(1000))
+		opts = append(opts, kgo.Dialer(dialPatiently), kgo.MetadataMinAge(200*time.Millisecond),
+			kgo.RetryTimeout(5*time.Minute), kgo.RequestRetries(1000))
 		if f.group != "" {
 			opts = append(opts, kgo.AutoCommitInterval(500*time.Millisecond))
 		}

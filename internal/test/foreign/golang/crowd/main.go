@@ -55,14 +55,25 @@ func main() {
 	log.SetFlags(log.Lmicroseconds)
 	logSarama()
 	all := &crowd{
-		events: must(os.OpenFile(os.Args[1], os.O_WRONLY|os.O_APPEND, 0)), bootstrap: strings.Split(os.Args[2], ","),
-		partitions: must(strconv.Atoi(os.Args[3])), tick: must(time.ParseDuration(os.Args[4] + "ms")), burst: must(strconv.Atoi(os.Args[5])),
+		events:     must(os.OpenFile(os.Args[1], os.O_WRONLY|os.O_APPEND, 0)),
+		bootstrap:  strings.Split(os.Args[2], ","),
+		partitions: must(strconv.Atoi(os.Args[3])),
+		tick:       must(time.ParseDuration(os.Args[4] + "ms")),
+		burst:      must(strconv.Atoi(os.Args[5])),
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	for _, spec := range os.Args[6:] {
 		s := strings.Split(spec, ",")
-		c := &client{crowd: all, name: s[0], role: s[2], topic: s[3], group: s[4], next: must(strconv.Atoi(s[5])), ticks: time.Tick(all.tick)}
+		c := &client{
+			crowd: all,
+			name:  s[0],
+			role:  s[2],
+			topic: s[3],
+			group: s[4],
+			next:  must(strconv.Atoi(s[5])),
+			ticks: time.Tick(all.tick),
+		}
 		c.lib = map[string]library{"franz": &franz{client: c}, "sarama": &saramaClient{client: c}}[s[1]]
 		run := c.lib.consume
 		if c.group == "" {

@@ -48,7 +48,13 @@ func (s *saramaClient) answer() {
 }
 
 func (s *saramaClient) send(partition int32, value string, done func(int64, error)) {
-	s.producer.Input() <- &sarama.ProducerMessage{Topic: s.topic, Partition: partition, Offset: -1, Value: sarama.StringEncoder(value), Metadata: done}
+	s.producer.Input() <- &sarama.ProducerMessage{
+		Topic:     s.topic,
+		Partition: partition,
+		Offset:    -1,
+		Value:     sarama.StringEncoder(value),
+		Metadata:  done,
+	}
 }
 
 func (s *saramaClient) begin() error { return s.producer.BeginTxn() }

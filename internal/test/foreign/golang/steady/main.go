@@ -37,7 +37,16 @@ func main() {
 	for orders := bufio.NewScanner(os.Stdin); orders.Scan(); {
 		switch w := strings.Fields(orders.Text()); w[0] {
 		case "start":
-			c := &client{name: w[1], role: w[2], bootstrap: w[3], topic: w[4], group: w[5], option: w[6], input: os.Args[2], closed: &closed}
+			c := &client{
+				name:      w[1],
+				role:      w[2],
+				bootstrap: w[3],
+				topic:     w[4],
+				group:     w[5],
+				option:    w[6],
+				input:     os.Args[2],
+				closed:    &closed,
+			}
 			c.login = login{mechanism: w[7], user: w[8], password: w[9], tls: trusting(w[10])}
 			ctx, cancel := context.WithCancel(context.Background())
 			stop[c.name] = cancel
@@ -67,7 +76,15 @@ func (c *client) run(ctx context.Context, name string) {
 		}
 		return
 	}
-	play := map[string]func(context.Context) error{"produce": lib.produce, "transact": lib.transact, "transform": lib.transform, "read": lib.read, "share": lib.read, "plain": lib.plain, "pipeline": lib.plain}[c.role]
+	play := map[string]func(context.Context) error{
+		"produce":   lib.produce,
+		"transact":  lib.transact,
+		"transform": lib.transform,
+		"read":      lib.read,
+		"share":     lib.read,
+		"plain":     lib.plain,
+		"pipeline":  lib.plain,
+	}[c.role]
 	for ctx.Err() == nil {
 		if err := play(ctx); err != nil && ctx.Err() == nil {
 			c.say("ERROR", err)

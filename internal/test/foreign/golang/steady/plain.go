@@ -104,7 +104,13 @@ func (h plainHandler) ConsumeClaim(session sarama.ConsumerGroupSession, claim sa
 }
 
 func (s segmentio) plain(ctx context.Context) error {
-	c := kafka.ReaderConfig{Brokers: strings.Split(s.bootstrap, ","), GroupID: s.group, Topic: s.input, Dialer: s.dialer(), StartOffset: kafka.LastOffset}
+	c := kafka.ReaderConfig{
+		Brokers:     strings.Split(s.bootstrap, ","),
+		GroupID:     s.group,
+		Topic:       s.input,
+		Dialer:      s.dialer(),
+		StartOffset: kafka.LastOffset,
+	}
 	c.Logger = kafka.LoggerFunc(func(format string, _ ...any) { // a Reader has no callback
 		if strings.HasPrefix(format, "subscribed to topics") {
 			s.say("ASSIGNED")
@@ -116,7 +122,13 @@ func (s segmentio) plain(ctx context.Context) error {
 	r := kafka.NewReader(c)
 	defer func() { _ = r.Close() }() // the error below counts
 	// By default, a writer waits a second for a full batch, and asks for no acknowledgement.
-	w := &kafka.Writer{Addr: kafka.TCP(c.Brokers...), Topic: s.topic, BatchSize: 1, RequiredAcks: kafka.RequireAll, Transport: &kafka.Transport{ClientID: s.name}}
+	w := &kafka.Writer{
+		Addr:         kafka.TCP(c.Brokers...),
+		Topic:        s.topic,
+		BatchSize:    1,
+		RequiredAcks: kafka.RequireAll,
+		Transport:    &kafka.Transport{ClientID: s.name},
+	}
 	defer func() { _ = w.Close() }() // it has nothing left to write
 	for {
 		m, err := r.FetchMessage(ctx)

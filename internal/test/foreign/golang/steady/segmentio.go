@@ -17,7 +17,11 @@ func (s segmentio) dialer() *kafka.Dialer {
 }
 
 func (s segmentio) produce(ctx context.Context) error {
-	w := &kafka.Writer{Addr: kafka.TCP(s.bootstrap), Topic: s.topic, Transport: &kafka.Transport{ClientID: s.name, SASL: s.login.segmentio(), TLS: s.login.tls}}
+	w := &kafka.Writer{
+		Addr:      kafka.TCP(s.bootstrap),
+		Topic:     s.topic,
+		Transport: &kafka.Transport{ClientID: s.name, SASL: s.login.segmentio(), TLS: s.login.tls},
+	}
 	if s.option == "all" {
 		w.RequiredAcks = kafka.RequireAll
 	}

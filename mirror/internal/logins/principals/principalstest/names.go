@@ -29,7 +29,10 @@ func Names(t testing.TB, entries ...string) (forth, back principals.Names) {
 		list = append(list, e)
 	}
 	dir := t.TempDir()
-	c := &config.Config{UsersFile: filepath.Join(dir, "users.yaml"), Clusters: []config.Cluster{{Name: "old"}, {Name: "new", ClientLogins: config.LoginsSwap}}}
+	c := &config.Config{
+		UsersFile: filepath.Join(dir, "users.yaml"),
+		Clusters:  []config.Cluster{{Name: "old"}, {Name: "new", ClientLogins: config.LoginsSwap}},
+	}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "secret"), []byte("secret"), 0o600))
 	require.NoError(t, os.WriteFile(c.UsersFile, []byte("users: ["+strings.Join(list, ", ")+"]"), 0o600))
 	files, err := users.Open(c)
