@@ -242,7 +242,14 @@ func (f *Front) stayOn(book txnnote.Book, side epoch.Side, moving bool) *txnnote
 	if err != nil {
 		f.p.log.Error("transactional producers that have come with a switch get an error: restart them", "mirror", f.mirror, "err", err)
 	}
-	if now := book.View.Clients(book.Mirror); stay != nil && moving && !now.Moving && !now.GivenUp && stay.Attempt != now.Attempt {
+
+	now := book.View.Clients(book.Mirror)
+	if stay == nil || !moving {
+		return stay
+	}
+	newestSucceeded := !now.Moving && !now.GivenUp
+	if newestSucceeded && stay.Attempt != now.Attempt {
+		// The newest attempt of a switch is the one that brings the clients here, and the note is from another attempt.
 		return nil
 	}
 	return stay

@@ -18,14 +18,38 @@ import (
 // shows now. A login that a broker has verified never does, because the proxy keeps no credentials to repeat it with (W14).
 func (s *session) portable() bool {
 	there := s.front.routing.Load().route.topology.snap.Load().common
-	return !s.listener.CloseAtSwitch && s.keepsLogin() && !s.draining && there.covers(s.visit.offered)
+	switch {
+	case s.listener.CloseAtSwitch:
+		// The listener is configured to close all its connections at a switch.
+		return false
+	case !s.keepsLogin():
+		// The client itself must log in at the other cluster, which takes a new connection.
+		return false
+	case s.draining:
+		// The connection is about to close anyway.
+		return false
+	}
+	// The client goes on using the API versions that it has chosen here, so the other cluster must support them.
+	return there.covers(s.visit.offered)
 }
 
 // onlyWaits reports whether the broker owes nothing but answers that the front can give in its place, and no frame is under way.
 func (s *session) onlyWaits() bool {
-	if s.writing() || s.resp.midFrame() || s.asked.claim != nil || s.answers.claim != nil || len(s.held.list) > 0 {
+	switch {
+	case s.writing():
+		// Only the broker can tell what becomes of a write that it may not have handled yet.
+		return false
+	case s.resp.midFrame():
+		// The broker has sent only a part of a response.
+		return false
+	case s.asked.claim != nil || s.answers.claim != nil:
+		// A request or a response has begun to arrive, and waits for memory.
+		return false
+	case len(s.held.list) > 0:
+		// Responses are held for zero_loss, and must reach the client before any later one.
 		return false
 	}
+
 	for h := range s.openRequests {
 		if s.endOfWait(h) == nil {
 			return false

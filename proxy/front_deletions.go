@@ -59,7 +59,15 @@ func (w *witness) Takes(hdr protocol.RequestHeader) bool {
 
 func (w *witness) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	inner, ok := w.requestHandler.(framePeeker)
-	return !ok || deletes(hdr.Key) || w.notesTaking(hdr.Key) || inner.Concerns(hdr, frame)
+	if !ok {
+		// The inner handler can't tell by the frame, so it gets every request that is taken.
+		return true
+	}
+	if deletes(hdr.Key) || w.notesTaking(hdr.Key) {
+		// The witness itself notes deletions, and who takes a transactional id.
+		return true
+	}
+	return inner.Concerns(hdr, frame)
 }
 
 func (w *witness) TopicsVersion() uint64 {
@@ -219,10 +227,18 @@ func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
 	}
 	for _, t := range resp.Topics {
 		done := slices.ContainsFunc(t.Partitions, func(p kmsg.DeleteRecordsResponseTopicPartition) bool { return p.ErrorCode == 0 })
-		if !done || !d.w.copied(t.Topic) || lossnote.Transient(t.Topic) || time.Since(deletenote.Trimmed(d.w.view, t.Topic)) < lossnote.Window/2 {
-			continue
+		switch {
+		case !done:
+			// The broker has refused the deletion for every partition.
+		case !d.w.copied(t.Topic):
+			// The other cluster has no records of this topic that could be deleted too.
+		case lossnote.Transient(t.Topic):
+			// Kafka Streams deletes the records of a repartition topic all the time.
+		case time.Since(deletenote.Trimmed(d.w.view, t.Topic)) < lossnote.Window/2:
+			// The ledger has a recent note about this topic, which counts for at least another half of the window.
+		default:
+			notes = append(notes, deletenote.Trim(t.Topic, time.Now()))
 		}
-		notes = append(notes, deletenote.Trim(t.Topic, time.Now()))
 	}
 	return notes
 }

@@ -22,8 +22,19 @@ const (
 	levelShut          // nothing passes that changes the cluster
 )
 
+// passes reports whether a front at this level lets a kind of request go on to the broker.
 func (l level) passes(k switched.Kind) bool {
-	return l == levelOpen || k == switched.Harmless || l == levelClosing && (k == switched.Finishing || k == switched.Asking)
+	switch {
+	case l == levelOpen:
+		return true
+	case k == switched.Harmless:
+		// Logins, Metadata and the like pass even a front that is shut.
+		return true
+	case l == levelClosing:
+		// Clients may still commit and ask for offsets, so that they can finish their work.
+		return k == switched.Finishing || k == switched.Asking
+	}
+	return false
 }
 
 const (
@@ -131,8 +142,8 @@ func (s *session) prove() {
 	defer s.leave()
 	switch {
 	case s.req.midFrame():
-		// A broker discards half a request. The answers to earlier ones must be out first.
-		if time.Since(s.active) > fenceStall && s.fifo.len() <= s.streaming() && len(s.pending) == 0 && s.upstream.Buffered() == 0 {
+		if s.abandonedMidRequest() {
+			// A broker discards half a request when the connection closes, so the fence need not wait for the rest.
 			s.close(ReasonStalledFrame, nil)
 		}
 	case s.fifo.unproven && s.x == nil && !s.awaitsLogin(): // the first answer of a login is as good a proof
@@ -142,6 +153,21 @@ func (s *session) prove() {
 		s.fifo.push(awaited{key: protocol.KeyApiVersions, kind: respProof})
 		s.upstream.Write(frame)
 	}
+}
+
+// abandonedMidRequest reports whether a client that has sent half a request has gone silent, and is owed no response.
+func (s *session) abandonedMidRequest() bool {
+	silent := time.Since(s.active) > fenceStall
+	switch {
+	case !silent:
+		// The rest of the request may still come.
+		return false
+	case s.fifo.len() > s.streaming():
+		// Earlier requests still await their responses, which the client must get first.
+		return false
+	}
+	// While bytes of the client wait in the proxy, the silence may not be the client's fault.
+	return len(s.pending) == 0 && s.upstream.Buffered() == 0
 }
 
 // streaming returns 1 if the newest entry of the fifo is a request that the client is still sending.
@@ -183,19 +209,49 @@ func (s *session) fenced(b []byte) bool {
 	}
 	g := f.routing.Load()
 	if g.route != s.route && s.goesOnLoggingIn(b) {
+		// The front has moved, but a login that has begun goes on. kafkajs takes one that breaks off for a wrong password.
 		s.visit.held = false
 		return false
 	}
-	s.visit.held = g.route != s.route || s.visit.settling.paused || g.level != levelOpen && !g.level.admits(b) && !s.beatOverdue() ||
-		g.hold != nil && s.wouldBegin(g.hold, b) || s.awaitsSeats(b) || s.gathers(b)
+
+	s.visit.held = s.mustWaitAtFront(g, b)
 	if !s.visit.held {
 		return false
 	}
+
 	if g.level != levelOpen {
 		f.tally.waits()
 	}
 	s.watchHeartbeat(b)
 	return true
+}
+
+// mustWaitAtFront reports whether a front whose routing is g has any reason to hold the frame at the start of b back.
+func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
+	switch {
+	case g.route != s.route:
+		// The front has moved, and this connection has not yet followed. The request would reach the broker that it is leaving.
+		return true
+	case s.visit.settling.paused:
+		// Front.Settle has yet to mark this connection's open writes, and a further request could keep it from doing so.
+		return true
+	case g.level != levelOpen && !g.level.admits(b) && !s.beatOverdue():
+		// The fence is up, and stops this kind of request. Only a heartbeat of the consumer protocol that has waited too long
+		// passes anyway, or its member's session would end (W45).
+		return true
+	case g.hold != nil && s.wouldBegin(g.hold, b):
+		// A switch waits for the open transactions to end, and this request may begin a new one (W18).
+		return true
+	case s.awaitsSeats(b):
+		// The request may name a group member, and the proxy has yet to read from the ledger which id that member has on this
+		// cluster. Under its old id, the member would be evicted.
+		return true
+	case s.gathers(b):
+		// A Connect worker's SyncGroup waits for the other workers. If it formed the group alone, it would start all tasks a
+		// second time (W19).
+		return true
+	}
+	return false
 }
 
 // admits reports whether the frame at the start of b may pass. A Fetch waits, so that consumers read no more than they

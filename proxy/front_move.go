@@ -134,8 +134,8 @@ func (s *session) gateChanged() {
 	s.enter()
 	defer s.leave()
 	switch {
-	case (s.visit.held || len(s.pending) > 0 && (s.paced() || s.swaps()) && s.outdated(s.route)) && s.client.HungUp():
-		// The client may have sent these requests elsewhere by now.
+	case s.keptRequestsBack() && s.client.HungUp():
+		// The client has given up waiting, and may have sent these requests elsewhere by now.
 		s.close(ReasonClientEOF, nil)
 	case s.route == nil || !s.outdated(s.route):
 	case s.dialing != nil:
@@ -153,13 +153,38 @@ func (s *session) gateChanged() {
 	}
 }
 
+// keptRequestsBack reports whether the client has requests that wait for the front, or that a move of the front has found waiting.
+func (s *session) keptRequestsBack() bool {
+	if s.visit.held {
+		return true
+	}
+	if len(s.pending) == 0 {
+		return false
+	}
+	// Requests also wait while the broker throttles the client, and while the proxy logs in at the broker for it.
+	mayWaitForBroker := s.paced() || s.swaps()
+	return mayWaitForBroker && s.outdated(s.route)
+}
+
 // closesLast reports whether a connection stays until its client may dial the other brokers again, as it could in a rolling restart.
 // From 4.0 on, Java forgets its metadata if it has just lost all brokers, and a group's leader then begins a rebalance (W42).
 func (s *session) closesLast() bool {
 	brokers := s.route.topology.snap.Load().brokers
-	if !s.movesMembers() || s.visit.produces || s.portable() || len(brokers) < 2 {
+	switch {
+	case !s.movesMembers():
+		// Only a front at two sites lets consumers keep their place in their groups. Here the groups rebalance anyway.
+		return false
+	case s.visit.produces:
+		// The client has produced on this connection, and the delay is meant for consumers.
+		return false
+	case s.portable():
+		// The connection can stay open through the move.
+		return false
+	case len(brokers) < 2:
+		// There is no other broker that the client could dial meanwhile.
 		return false
 	}
+	// The connections that stay are those to the broker with the highest id.
 	return s.visit.wanted == slices.Max(slices.Collect(maps.Keys(brokers)))
 }
 
@@ -183,11 +208,19 @@ func (s *session) move() {
 	}
 	answers := s.resp.midFrame() || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless || k == switched.Asking }) > 0
 	writes := s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0
-	if s.loggingIn() && late < carryWait || answers && late < patience || writes && late < s.p.limits().linger() {
-		s.l.AfterFunc(movePoll, s.move)
+	switch {
+	case s.loggingIn() && late < carryWait:
+		// A login is under way, and some clients take one that breaks off for a wrong password.
+	case answers && late < patience:
+		// A response is half read, or is owed to a request that changes nothing. It gets a short time.
+	case writes && late < s.p.limits().linger():
+		// A write may be under way. It gets longer, because without the response the client can't know what became of it.
+	default:
+		// Nothing is left that is worth waiting for.
+		s.closeMoved()
 		return
 	}
-	s.closeMoved()
+	s.l.AfterFunc(movePoll, s.move)
 }
 
 // loggingIn reports whether a session must finish its login before it closes. kafkajs takes one that breaks off for a wrong

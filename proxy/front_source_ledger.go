@@ -26,7 +26,11 @@ func (f *Front) sideOf(side epoch.Side) twin {
 
 // needsNoDestination reports whether the front has something to serve before the destination's ledger has been read.
 func (f *Front) needsNoDestination() bool {
-	return f.ServesSource() || f.twin != nil && f.twin.view.Ready()
+	if f.ServesSource() {
+		return true
+	}
+	// A source with a ledger of its own can be served as soon as that ledger has been read.
+	return f.twin != nil && f.twin.view.Ready()
 }
 
 // DrainSource is [Proxy.Drain] for the mirror topics of a source that has a ledger.

@@ -78,7 +78,8 @@ func (s *session) produceAnswered(version int16, body []byte) {
 		return
 	}
 	t := &s.visit.throttle
-	t.last, t.until = d, time.Now().Add(d)
+	t.until = time.Now().Add(d)
+	t.last = d
 	s.l.AfterFunc(d, func() {
 		if !s.closed {
 			s.enter()
@@ -102,16 +103,33 @@ func (s *session) throttled() bool {
 
 // paced reports whether the client's next request must wait until the broker will read it.
 func (s *session) paced() bool {
-	return s.throttled() && !s.req.midFrame() && (s.fifo.len() > 0 || time.Now().Before(s.visit.throttle.until))
+	switch {
+	case !s.throttled():
+		return false
+	case s.req.midFrame():
+		// The rest of a request that has begun is never kept back.
+		return false
+	case s.fifo.len() > 0:
+		// Requests go one by one, because the response to the open one may begin another throttle.
+		return true
+	}
+	// The broker reads nothing until the throttle time is over.
+	return time.Now().Before(s.visit.throttle.until)
 }
 
 // Holdup names a client whose writes a fence would have to wait for, or is waiting for. It is empty if there is none. The
 // text stays the same while its cause lasts.
 func (f *Front) Holdup() string {
 	g := f.routing.Load()
-	if g.route == nil || g.level == levelOpen && time.Now().UnixNano() > f.root().throttled.Load() {
+	if g.route == nil {
+		// The front has never been open, so it has passed no write on.
 		return ""
 	}
+	if g.level == levelOpen && time.Now().UnixNano() > f.root().throttled.Load() {
+		// Before a fence, only a throttle tells that writes will take long, and no client has been throttled lately.
+		return ""
+	}
+
 	found := make(chan string, len(f.p.engine.loops))
 	n, _ := f.p.onLoops(func(l *loop) int { // a proxy that has ended has no clients
 		var texts []string
@@ -139,10 +157,20 @@ func (f *Front) Holdup() string {
 // holdup is a session's part of [Front.Holdup]. Only a throttle tells beforehand that writes will take long. A producer
 // with acks=0 hears of none, so it is found only behind the fence.
 func (s *session) holdup(g *routing) string {
-	if s.route != g.route || s.upstream == nil || s.visit.client == nil || !s.writing() {
+	switch {
+	case s.route != g.route || s.upstream == nil:
+		// The session has no broker on the route that the front has now.
+		return ""
+	case s.visit.client == nil:
+		// The client has sent no request yet.
+		return ""
+	case !s.writing():
+		// The broker has handled all its writes.
 		return ""
 	}
-	format := "a broker throttles client %s at %s, which is over its quota (producer_byte_rate or request_percentage), and has yet to read its writes"
+
+	format := "a broker throttles client %s at %s, which is over its quota (producer_byte_rate or request_percentage), " +
+		"and has yet to read its writes"
 	t, writes := &s.visit.throttle, 0
 	for a := range s.fifo.all {
 		if switched.KindOf(a.key).Changes() {

@@ -30,7 +30,15 @@ func (c *cluster) Seated(group string) bool {
 		return false
 	}
 	clients := c.seats.View.Clients(g.Mirror)
-	return clients.Attempt == g.Number || clients.Attempt == g.Number+1 && (clients.Moving || clients.GivenUp)
+	switch clients.Attempt {
+	case g.Number:
+		// The newest attempt of a switch has made the seats.
+		return true
+	case g.Number + 1:
+		// One more attempt has followed. The seats still count while it is under way, and if it has been given up.
+		return clients.Moving || clients.GivenUp
+	}
+	return false
 }
 
 // movesMembers reports whether the session's front is at two sites.

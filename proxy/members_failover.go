@@ -57,7 +57,11 @@ func (s *session) spareEvicted(x *exchange, q *seats.Request, body []byte) {
 
 // expectsEvictedStreams is for groups with group.protocol=streams, whose members a planned switch evicts too.
 func (s *session) expectsEvictedStreams() bool {
-	return s.expectsEvicted() || s.front != nil && time.Since(s.route.moved) < evictedFor
+	if s.expectsEvicted() {
+		return true
+	}
+	// There was no recent failover, but a planned switch may have moved the front's clients here lately.
+	return s.front != nil && time.Since(s.route.moved) < evictedFor
 }
 
 func (s *session) spareStreams(x *exchange, body []byte) {

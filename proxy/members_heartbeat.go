@@ -62,9 +62,21 @@ func (s *session) makeWay() {
 	s.enter()
 	defer s.leave()
 	defer func() { s.visit.urgent = false }()
-	if s.closed || s.blocked() || s.fifo.len() > 0 || s.req.midFrame() || s.resp.midFrame() || s.outdated(s.route) {
+
+	switch {
+	case s.closed:
+		return
+	case s.blocked():
+		// The heartbeat could not go on even if no held request were in its way.
+		return
+	case s.fifo.len() > 0 || s.req.midFrame() || s.resp.midFrame():
+		// An earlier request or response is still under way, and the front's own response must not overtake it.
+		return
+	case s.outdated(s.route):
+		// The front has moved, so the heartbeat too must wait until this connection has followed.
 		return
 	}
+
 	for holdsUpHeartbeat(s.pending) && s.fenced(s.pending) {
 		_, size, _ := peekKind(s.pending)
 		answer := s.answerLater(s.pending[protocol.FrameSizeLen:size])
