@@ -271,7 +271,12 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	case h.version < api.Min || h.version > api.Max:
 		return 0, h, fmt.Errorf("%w: %s version %d, offered are %d to %d", errUnknownAPI, api.Name, h.version, api.Min, api.Max)
 	}
-	if saslserver.IsSASL(h.key) && s.swaps() || h.key == protocol.KeySaslHandshake && h.version == 0 {
+
+	// Two kinds of SASL requests are buffered. A further login of a client whose login the proxy has swapped gets its response
+	// here. SaslHandshake v0 is read, because its mechanism tells how many tokens without headers follow.
+	loginAfterSwap := saslserver.IsSASL(h.key) && s.swaps()
+	rawHandshake := h.key == protocol.KeySaslHandshake && h.version == 0
+	if loginAfterSwap || rawHandshake {
 		if size > maxSmall {
 			return 0, h, fmt.Errorf("%w: %s with %d bytes", protocol.ErrFrameTooLarge, api.Name, size)
 		}
@@ -281,9 +286,10 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		}
 		return 0, h, nil
 	}
+
 	h.looked = s.looksInto(h)
 	h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr})
-	if h.taken || h.looked || s.decider(h.key) != nil || s.wantedByGate(h.key) || s.needsMember(h) {
+	if s.needsWholeRequest(&h) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
@@ -316,6 +322,26 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	return 0, h, nil
 }
 
+// needsWholeRequest reports whether a request must be buffered, whatever the guard says of it.
+func (s *session) needsWholeRequest(h *requestHead) bool {
+	switch {
+	case h.taken:
+		// The route's handler may have to change it, for example because it names a mirror topic.
+		return true
+	case h.looked:
+		// The front notes which topics and groups its clients use, and refuses those that live on the other cluster.
+		return true
+	case s.decider(h.key) != nil:
+		// With zero_loss.transactions, a transaction's offsets and its end are recorded in the journal (Z10).
+		return true
+	case s.wantedByGate(h.key):
+		// With zero_loss, the hold of the response depends on what the request says, or the request may have to be refused.
+		return true
+	}
+	// A group member's request may have to be changed, because the member has come from the other cluster.
+	return s.needsMember(*h)
+}
+
 func (s *session) rejectRequest(err error) {
 	if errors.Is(err, errUnknownAPI) {
 		s.close(ReasonUnknownAPI, err)
@@ -330,7 +356,10 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	if h.verdict == reqDivert {
 		err = s.visit.hearing.diverted.take(h, frame)
 	}
-	if err != nil && (h.verdict != reqLocal || saslserver.IsSASL(h.key)) || h.verdict == reqDivert {
+	// An ApiVersions of an unknown version gets its response even if the rest of its header can't be read.
+	malformed := err != nil && (h.verdict != reqLocal || saslserver.IsSASL(h.key))
+	if malformed || h.verdict == reqDivert {
+		// The frame does not go to this broker. A diverted SASL message has been copied for its trial at the other cluster.
 		s.l.holdFrame(-len(frame), len(frame))
 		s.l.putFrame(frame)
 		if err != nil {
@@ -370,7 +399,12 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	s.lookInto(x, h)
 	s.seatMember(x)
 	x.watchEnding()
-	x.decider, x.plain = s.decider(h.key), x.local == nil && !x.guarded && (!h.taken || !s.concerns(x))
+
+	x.decider = s.decider(h.key)
+	if x.local == nil && !x.guarded {
+		// The proxy has no response of its own, and the guard need not see the request. So only the route's handler may want it.
+		x.plain = !h.taken || !s.concerns(x)
+	}
 	if x.plain && x.decider == nil {
 		x.Forward()
 		return

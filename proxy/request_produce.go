@@ -108,7 +108,10 @@ func readProduceHead(b []byte, size int, flexible bool, version int16) (head pro
 	}
 	// A frame that ends within its timeout is the broker's to refuse.
 	withTimeout := at+2+4 <= size
-	if withTimeout && !has(2+4) || !has(2) {
+	if withTimeout && !has(2+4) { // acks and the timeout
+		return short()
+	}
+	if !has(2) { // acks alone
 		return short()
 	}
 	head.acks = int16(binary.BigEndian.Uint16(b[at:]))

@@ -23,6 +23,7 @@ type responseParser struct {
 	stash []byte // what was read of an answer that waits for room
 }
 
+// midFrame reports whether any part of a response has been read, and its end has not been handled yet.
 func (r *responseParser) midFrame() bool {
 	return r.headN > 0 || r.left > 0 || r.size > 0 || len(r.stash) > 0
 }
@@ -135,7 +136,10 @@ func (s *session) consumeAnswers(b []byte) {
 			return
 		}
 		a := s.fifo.head()
-		if bringsRecords(a.key) && a.kind != respAsk && r.headN < tailHead && a.topics != s.route.topicsVersion() {
+		forwardedFetch := bringsRecords(a.key) && a.kind != respAsk
+		if forwardedFetch && r.headN < tailHead && a.topics != s.route.topicsVersion() {
+			// The set of mirror topics has changed while the Fetch waited, and its response has not begun to stream. It is
+			// buffered, so that the handler can refuse it if it has records of a mirror topic (M3).
 			a.kind = respRewrite
 		}
 		if r.headN == 0 && a.kind != respAsk && s.withholds(a.key) {
@@ -178,7 +182,9 @@ func (s *session) consumeAnswers(b []byte) {
 		if (kind <= respTail || kind == respToken) && s.hearStreaming(a, int(size), head) {
 			kind = respRewrite
 		}
-		if kind != respStream && kind != respTail && kind != respToken && int(size) > s.p.limits().MaxFrameBytes {
+		streams := kind == respStream || kind == respTail || kind == respToken
+		if !streams && int(size) > s.p.limits().MaxFrameBytes {
+			// The limit bounds the proxy's memory, so it applies only to a response that must be buffered whole.
 			s.deliver(b[run:i])
 			s.close(ReasonFrameTooLarge,
 				fmt.Errorf("answer to key %d has %d bytes, limit %d (limits.max_frame_bytes)", a.key, size, s.p.limits().MaxFrameBytes))
@@ -239,7 +245,17 @@ const (
 // Target returns the unfilled part of the answer that is being buffered.
 func (s *session) Target(c eventloop.Conn) []byte {
 	r := &s.resp
-	if c != s.upstream || s.closed || r.size-len(r.frame) < directMin || cap(r.frame) < r.size || s.answers.claim != nil || len(r.stash) > 0 {
+	switch {
+	case c != s.upstream || s.closed:
+		return nil
+	case r.size-len(r.frame) < directMin:
+		// No response is being buffered, or too little of it is missing for a read of its own.
+		return nil
+	case cap(r.frame) < r.size:
+		// The buffer has no room for the rest.
+		return nil
+	case s.answers.claim != nil || len(r.stash) > 0:
+		// A response waits for memory, and new bytes must go behind those that are stashed for it.
 		return nil
 	}
 	return r.frame[len(r.frame):min(r.size, len(r.frame)+directMax)]

@@ -112,7 +112,9 @@ func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 		started:  time.Now(),
 		ageShare: randomShare(),
 	}
-	s.active, s.visit.wanted, s.swap = s.started, a.brokerID, s.newSwap()
+	s.active = s.started
+	s.visit.wanted = a.brokerID
+	s.swap = s.newSwap()
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
 		s.log = s.log.With("broker", a.brokerID)
@@ -178,19 +180,49 @@ func (s *session) pump() {
 	for !s.closed {
 		s.trim()
 		switch {
-		case s.waiting != nil && s.x == nil && s.fifo.len() == 0 && !s.overMark(&s.clientFull, s.client) && !s.holdsMuch():
+		case s.waiting != nil && s.mayStartExchange():
 			s.x = s.waiting
 			s.waiting = nil
 			s.x.start()
-		case len(s.pending) > 0 && s.upstream != nil && !s.blocked() && (s.req.midFrame() || !s.waits(s.pending)):
+		case len(s.pending) > 0 && s.mayConsumePending():
 			s.dropPending(s.consume(s.pending))
 		case len(s.pending) > 0 && s.unproven() && s.takeUnproven():
+			// The client has yet to log in at the proxy, and takeUnproven has dealt with its next frame.
 		case len(s.pending) > 0 && s.screened() && s.screen():
+			// Some user's password is changing, and screen has dealt with the next frame of this client's login.
 		default:
 			s.settle()
 			return
 		}
 	}
+}
+
+// mayStartExchange reports whether the turn of the waiting exchange has come.
+func (s *session) mayStartExchange() bool {
+	switch {
+	case s.x != nil || s.fifo.len() != 0:
+		// An earlier request is still open, and the client must get its responses in the order of its requests.
+		return false
+	case s.overMark(&s.clientFull, s.client):
+		// The client is slow to read, and a further response would add to what is buffered for it.
+		return false
+	case s.holdsMuch():
+		// Too many bytes of responses already wait for the other cluster to get their records (zero_loss).
+		return false
+	}
+	return true
+}
+
+// mayConsumePending reports whether the client's bytes in pending can go on now.
+func (s *session) mayConsumePending() bool {
+	switch {
+	case s.upstream == nil || s.blocked():
+		return false
+	case s.req.midFrame():
+		// The bytes continue a request that has been let in. The front and a login hold back only the start of a request.
+		return true
+	}
+	return !s.waits(s.pending)
 }
 
 // dropPending removes the bytes that have been consumed.
@@ -208,21 +240,61 @@ func (s *session) dropPending(n int) {
 
 // blocked reports whether the client's next frame has to wait.
 func (s *session) blocked() bool {
-	return s.upstream == nil || s.waiting != nil || s.x != nil || s.asked.claim != nil || s.draining || s.fifo.len()+len(s.held.list) >= s.p.limits().MaxInFlight ||
-		s.awaitsSASL() || s.unproven() || s.screened() || s.muted() || s.paced()
+	switch {
+	case s.upstream == nil:
+		// No broker is connected yet.
+		return true
+	case s.waiting != nil || s.x != nil:
+		// The proxy handles an earlier request itself, and this one must not overtake it.
+		return true
+	case s.asked.claim != nil:
+		// The request must be buffered whole, and waits for memory.
+		return true
+	case s.draining:
+		// The session only finishes its open requests, and then closes.
+		return true
+	case s.fifo.len()+len(s.held.list) >= s.p.limits().MaxInFlight:
+		// The client has as many requests without a response as one connection may have.
+		return true
+	case s.awaitsSASL():
+		// After SaslHandshake v0, only the broker's response tells whether the next frame is a bare token or a request.
+		return true
+	case s.unproven():
+		// The client has yet to log in at the proxy. Until then, only takeUnproven takes its frames (W14).
+		return true
+	case s.screened():
+		// The proxy may have to take this login over, because some user's password is changing. Only screen takes its frames.
+		return true
+	case s.muted():
+		// A response has long been held for zero_loss. Further writes would be appended, time out and be sent again.
+		return true
+	case s.paced():
+		// The broker throttles this client. A write that lay unread in the broker's socket would hold a fence up (W7).
+		return true
+	}
+	return false
 }
 
 // settle runs when pump has nothing to start. It dials the broker, closes a session that is done, or updates which
 // sides are read.
 func (s *session) settle() {
 	quiet := s.waiting == nil && s.x == nil && !s.hasQueued()
-	if s.upstream == nil && s.dialing == nil && len(s.pending) > 0 && !s.precheck() {
+
+	needsBroker := s.upstream == nil && s.dialing == nil && len(s.pending) > 0
+	if needsBroker && !s.precheck() {
+		// The client's first bytes were no Kafka request, so precheck has closed the session.
 		return
 	}
-	if s.clientEOF && (quiet && (len(s.pending) == 0 || s.upstream == nil || s.visit.held) && s.dialing == nil || s.stuck()) {
-		s.close(ReasonClientEOF, nil)
-		return
+
+	if s.clientEOF {
+		// The client has gone. What it has sent is still passed on, unless that takes so long that it would arrive late (W21).
+		finished := quiet && s.nothingToPassOn()
+		if finished || s.stuck() {
+			s.close(ReasonClientEOF, nil)
+			return
+		}
 	}
+
 	if quiet && s.fifo.len()+len(s.held.list) == 0 && !s.req.midFrame() {
 		switch {
 		case s.aged && (s.draining || len(s.pending) == 0):
@@ -237,6 +309,20 @@ func (s *session) settle() {
 		}
 	}
 	s.updateReading()
+}
+
+// nothingToPassOn reports whether pending has no bytes that must still reach a broker, now that the client has gone.
+func (s *session) nothingToPassOn() bool {
+	switch {
+	case s.dialing != nil:
+		// A broker is being dialled for the client's bytes.
+		return false
+	case len(s.pending) == 0 || s.upstream == nil:
+		// No bytes are left, or no broker is there to take them.
+		return true
+	}
+	// Requests that the front holds back are dropped, because the client may have sent them elsewhere by now.
+	return s.visit.held
 }
 
 // precheck dials the broker once the client's first bytes look like a Kafka request. It returns false if it closed the
@@ -281,8 +367,12 @@ func (s *session) updateReading() {
 	if s.upstream == nil {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
-		// A fence looks at what comes behind the request that it holds, and a login is taken from pending.
-		clientOn = clientOn || (s.visit.held || s.unproven() || s.screened()) && len(s.pending) < prebufferBytes
+		if !clientOn {
+			// A fence looks at what comes behind the request that it holds, and a login is taken from pending. So for those,
+			// reading goes on although bytes are waiting.
+			readsAhead := s.visit.held || s.unproven() || s.screened()
+			clientOn = readsAhead && len(s.pending) < prebufferBytes
+		}
 		clientOn = clientOn && !s.overMark(&s.upstreamFull, s.upstream)
 		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil && !s.holdsMuch())
 	}
@@ -324,7 +414,7 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 		return
 	}
 	s.stall.in += int64(len(b))
-	if len(s.pending) == 0 && !s.blocked() || s.req.midFrame() && len(s.pending) == 0 && s.upstream != nil {
+	if s.mayConsumeAtOnce() {
 		b = b[s.consume(b):]
 	}
 	if len(b) > 0 && !s.closed {
@@ -334,6 +424,19 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 		s.pending = append(s.pending, b...)
 		s.l.Hold(len(b))
 	}
+}
+
+// mayConsumeAtOnce reports whether the bytes that have just come from the client can go on without waiting in pending.
+func (s *session) mayConsumeAtOnce() bool {
+	switch {
+	case len(s.pending) > 0:
+		// They must not overtake the earlier bytes that wait there.
+		return false
+	case !s.blocked():
+		return true
+	}
+	// A blocked session begins no new request, but takes the rest of one that it has begun.
+	return s.req.midFrame() && s.upstream != nil
 }
 
 func (s *session) OnDrained(eventloop.Conn) {
@@ -398,9 +501,15 @@ func (s *session) look() {
 	lim := s.p.limits()
 	now := time.Now()
 	quiet := now.Sub(s.active)
-	waits := s.fifo.len()+len(s.held.list) > 0 || s.x != nil || s.waiting != nil || s.dialing != nil || s.visit.held
+
+	// A client that waits for a response, for the connection to its broker or for the front is not idle.
+	awaitsResponse := s.fifo.len()+len(s.held.list) > 0 || s.x != nil || s.waiting != nil
+	awaitsProxy := s.dialing != nil || s.visit.held
+	waits := awaitsResponse || awaitsProxy
+
 	switch {
-	case s.requests == 0 && s.dialing == nil && !s.visit.held && now.Sub(s.started) >= lim.HandshakeTimeout:
+	case s.requests == 0 && !awaitsProxy && now.Sub(s.started) >= lim.HandshakeTimeout:
+		// No first request has come in time, and the proxy is not to blame for that.
 		s.close(ReasonHandshakeTimeout, nil)
 	case s.slowConsumer(now, lim.IdleTimeout):
 		s.close(ReasonSlowConsumer, nil)
@@ -420,7 +529,11 @@ func (s *session) look() {
 // clientGone reports whether the client has closed with requests still open. A hanging broker could keep such a session
 // for a quarter of an hour, until the kernel gives up, while the client opens more and more.
 func (s *session) clientGone() bool {
-	return s.clientEOF || len(s.pending) > 0 && s.client.HungUp()
+	if s.clientEOF {
+		return true
+	}
+	// While bytes wait in pending, reading may be paused, so only the socket can tell that the client has closed.
+	return len(s.pending) > 0 && s.client.HungUp()
 }
 
 // drain makes the session take no more requests, and end when the open ones are answered.
@@ -483,7 +596,11 @@ func (s *session) openRequests(yield func(requestHead) bool) {
 		}
 	}
 	for a := range s.fifo.all {
-		if a.kind != respAsk && a.kind != respProof && a.kind != respLogin && !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {
+		if a.kind == respAsk || a.kind == respProof || a.kind == respLogin {
+			// The proxy has sent this request itself: for an exchange, for a fence or to log in.
+			continue
+		}
+		if !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {
 			return
 		}
 	}

@@ -59,10 +59,18 @@ func (s *session) stale(key int16) bool {
 // grace returns how much longer the requests that the broker has not answered may be on their way, once the client has gone. It
 // returns false if there are none, or if they must get there however long that takes.
 func (s *session) grace() (left time.Duration, bounded bool) {
-	if s.fifo.len() == 0 || s.fifo.len() == 1 && s.fifo.head().kind == respLogin || s.staleness.never {
+	switch {
+	case s.fifo.len() == 0:
+		// No request awaits a response.
 		return 0, false
-	}
-	if s.fifo.has(protocol.KeyEndTxn) {
+	case s.fifo.len() == 1 && s.fifo.head().kind == respLogin:
+		// The only open request is the proxy's own login, and none of the client's.
+		return 0, false
+	case s.staleness.never:
+		// The client has produced with acks=0. It counts those records as written, so they must arrive however late.
+		return 0, false
+	case s.fifo.has(protocol.KeyEndTxn):
+		// An EndTxn gets no time at all, because a late one could end the client's next transaction (W21).
 		return 0, true
 	}
 	return max(staleAfter-time.Since(s.active), 0), true

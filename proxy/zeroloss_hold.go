@@ -72,7 +72,11 @@ func (s *session) position() int64 {
 // gated reports whether the answer to a request must be shown to a gate. That is decided when the answer begins, so that
 // a gate which has just become active misses none.
 func (s *session) gated(key int16) bool {
-	return s.route != nil && s.route.gate != nil && held.Concerns(key) && s.route.gate.Active()
+	if s.route == nil || s.route.gate == nil {
+		return false
+	}
+	// Only responses that acknowledge or show offsets can be held, and only while zero_loss is turned on.
+	return held.Concerns(key) && s.route.gate.Active()
 }
 
 // answer sends a whole answer, whose first piece is its size and its header. It keeps none of the pieces.
@@ -174,7 +178,8 @@ func (q *heldAnswers) due() time.Time {
 
 // waits reports whether the first answer has time left. A write gets more once, if its copy is about to go on.
 func (q *heldAnswers) waits() bool {
-	a, due := q.list[0], q.due()
+	a := q.list[0]
+	due := q.due()
 	if now := time.Now(); !due.After(now) && a.Key == protocol.KeyProduce && !a.graced {
 		a.due = now.Add(a.Gate.Grace())
 		a.graced = true
@@ -204,10 +209,11 @@ func (s *session) watchHeld() {
 	if q.timer != nil {
 		q.timer()
 	}
-	q.rings, q.timer = due, s.l.AfterFunc(time.Until(due), func() {
+	q.timer = s.l.AfterFunc(time.Until(due), func() {
 		q.timer = nil
 		s.releaseHeld()
 	})
+	q.rings = due
 }
 
 // releaseHeld sends the answers that may pass, and those that have waited long enough without what is not safe.
@@ -224,7 +230,8 @@ func (s *session) releaseHeld() {
 		if pieces == nil {
 			return
 		}
-		q.list[0], q.list = nil, q.list[1:]
+		q.list[0] = nil // The array would otherwise keep the response in memory.
+		q.list = q.list[1:]
 		s.keepHeld(-len(a.head) - len(a.body) - len(a.behind))
 		s.active = time.Now()
 		s.client.Writev(append(pieces, a.behind))

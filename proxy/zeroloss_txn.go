@@ -177,7 +177,10 @@ func (r *recording) send() {
 				err = virtual.ErrExchangeOver
 			}
 		}
-		if err != nil || step.Outcome == zeroloss.Undecided && len(step.Offsets) == 0 {
+
+		// The journal has nothing to record if the broker has neither ended the transaction nor accepted an offset.
+		nothingAccepted := step.Outcome == zeroloss.Undecided && len(step.Offsets) == 0
+		if err != nil || nothingAccepted {
 			r.done(answer, err)
 			return
 		}
