@@ -93,7 +93,8 @@ func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error)
 	s.visit.offered = s.known
 	if f := s.listener.front; f != nil && f.clusterOn(s.route.side.Other()).topology.oldTransactions.Load() {
 		if i := slices.IndexFunc(resp.FinalizedFeatures, newTransactions); i >= 0 {
-			resp.FinalizedFeatures[i].MinVersionLevel, resp.FinalizedFeatures[i].MaxVersionLevel = 1, 1
+			resp.FinalizedFeatures[i].MinVersionLevel = 1
+			resp.FinalizedFeatures[i].MaxVersionLevel = 1
 			return resp.AppendTo(nil), nil
 		}
 	}

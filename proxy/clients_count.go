@@ -21,9 +21,21 @@ type visitors struct {
 // introduce counts a session at its first request that does more than ask for versions, which health checks do too.
 // start is the beginning of the request, with its size.
 func (s *session) introduce(head requestHead, start []byte) {
-	if s.visitor != nil || s.listener.inner != nil || head.key == protocol.KeyApiVersions || head.verdict == reqToken {
+	switch {
+	case s.visitor != nil:
+		// The session has been counted already.
+		return
+	case s.listener.inner != nil:
+		// The connection comes from within this process.
+		return
+	case head.key == protocol.KeyApiVersions:
+		// It may be a mere health check.
+		return
+	case head.verdict == reqToken:
+		// A bare SASL token has no header, and so no client id.
 		return
 	}
+
 	s.visitor = &clientnote.Client{Host: s.ip.String()}
 	const at = protocol.FrameSizeLen + minRequest + 2
 	if len(start) >= at { // otherwise the header came in pieces, and the address must do

@@ -31,7 +31,8 @@ func (s *session) beginHearing() {
 	h := s.visit.hearing
 	if h == nil {
 		h = &hearing{s: s, held: needs.Held{}}
-		h.To, s.visit.hearing = h, h
+		h.To = h
+		s.visit.hearing = h
 	}
 	s.endHearing()
 	h.side = s.route.side
@@ -47,7 +48,12 @@ func (h *hearing) name() {
 	}
 	h.Login.Subject = ""
 	h.Login.Listener = max(slices.Index(s.p.listeners, s.listener), 0)
-	if s.cert != nil && (s.listener.Identity != nil || s.listener.swapsAnywhere() && h.Login.Mechanism == "") {
+	if s.cert == nil {
+		return
+	}
+	// The client's own certificate matters if the brokers are shown one in its name (Listener.Identity). It also matters if the
+	// proxy swaps logins and the client has not begun SASL, because the subject then selects the user.
+	if s.listener.Identity != nil || (s.listener.swapsAnywhere() && h.Login.Mechanism == "") {
 		h.Login.Subject = tlsconf.Subject(s.cert)
 		h.SASLOutranks = s.listener.Identity == nil
 	}
@@ -114,12 +120,26 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 		return need, head, err
 	}
 	if err != nil {
-		if api, ok := protocol.LookupAPI(head.key); head.size > 0 && ok && api.Advertised() && (head.version < api.Min || head.version > api.Max) {
+		api, known := protocol.LookupAPI(head.key)
+		headerRead := head.size > 0
+		servesAPI := headerRead && known && api.Advertised()
+		if servesAPI && (head.version < api.Min || head.version > api.Max) {
+			// The request is refused because the proxy lacks this version of its API. The checks warn of such clients.
 			h.Heard(needs.Need{Kind: needs.Unserved, API: head.key, Value: int64(min(max(head.version, 0), api.Max+1))}, "")
 		}
 		return 0, head, err
 	}
-	head.sampled = head.verdict == reqToken || h.diverted != nil || head.verdict != reqLocal && h.Wants(head.key, head.size, s.active)
+
+	switch {
+	case head.verdict == reqToken || h.diverted != nil:
+		// A bare SASL token is always read, and so is each frame of a login that goes to the other cluster.
+		head.sampled = true
+	case head.verdict == reqLocal:
+		// The proxy responds to it itself, so it shows nothing that the client needs of a broker.
+		head.sampled = false
+	default:
+		head.sampled = h.Wants(head.key, head.size, s.active)
+	}
 	if whole := protocol.FrameSizeLen + min(head.size, sampler.MostBytes); head.sampled && len(b) < whole {
 		return whole, head, nil
 	}
@@ -137,7 +157,14 @@ func (h *hearing) hearRequest(head *requestHead, start []byte) {
 	} else {
 		h.Begin(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noAnswer}, frame)
 	}
-	if head.sampled && head.size > 0 && head.size <= sampler.MostBytes && (head.verdict == reqToken || head.key == protocol.KeySaslAuthenticate) && h.diverts(head.verdict == reqToken) {
+
+	// Only a SASL message that has been read whole can go to the other cluster, for a trial of the client's login.
+	readWhole := head.sampled && head.size > 0 && head.size <= sampler.MostBytes
+	if !readWhole {
+		return
+	}
+	saslMessage := head.verdict == reqToken || head.key == protocol.KeySaslAuthenticate
+	if saslMessage && h.diverts(head.verdict == reqToken) {
 		head.verdict = reqDivert
 	}
 }

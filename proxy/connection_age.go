@@ -24,8 +24,9 @@ func (s *session) overAge(lim *Limits, now time.Time) (over time.Duration, limit
 func (s *session) nextAge(lim *Limits) time.Duration {
 	over, limited := s.overAge(lim, time.Now())
 	switch {
-	case !limited || s.aged && s.draining:
-		return lim.IdleTimeout // watch runs at least this often anyway
+	case !limited, s.aged && s.draining:
+		// Nothing is due, because the age has no limit or the old session already drains. watch runs this often anyway.
+		return lim.IdleTimeout
 	case over < 0:
 		return -over
 	}
@@ -37,5 +38,8 @@ func (s *session) lookAtAge(lim *Limits, now time.Time) {
 	defer s.leave()
 	over, limited := s.overAge(lim, now)
 	s.aged = limited && over >= 0
-	s.draining = s.draining || s.aged && over >= lim.DrainTimeout
+
+	// A session that has not been idle since it reached its maximum age takes no further requests after DrainTimeout.
+	neverIdle := s.aged && over >= lim.DrainTimeout
+	s.draining = s.draining || neverIdle
 }

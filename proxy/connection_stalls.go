@@ -22,7 +22,7 @@ type stall struct {
 // paused does not count.
 func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 	st := &s.stall
-	if !s.req.midFrame() || s.upstreamFull || s.upstream == nil || s.asked.claim != nil || len(s.pending) > 0 {
+	if !s.req.midFrame() || s.holdsClientUp() {
 		st.frame = 0
 		return false
 	}
@@ -37,6 +37,20 @@ func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 		return false
 	}
 	return now.Sub(st.frameAt) >= limit
+}
+
+// holdsClientUp reports whether the proxy itself can take no more of the client's bytes, so that a delay is not the client's fault.
+func (s *session) holdsClientUp() bool {
+	switch {
+	case s.upstreamFull || s.upstream == nil:
+		// The broker is slow to read, or is not connected yet.
+		return true
+	case s.asked.claim != nil:
+		// The request waits for memory.
+		return true
+	}
+	// Bytes that the client has already sent are still waiting to be consumed.
+	return len(s.pending) > 0
 }
 
 // slowConsumer reports whether the client reads its buffered answers too slowly.

@@ -103,7 +103,13 @@ func (p *Proxy) drainQuickly() {
 	}
 	for closed := time.Now(); p.engine.Connections() > 0; <-tick.C {
 		held, _ := p.engine.Held()
-		if d := time.Since(closed); d > drainLinger || d > hurryLinger && held == 0 {
+		waited := time.Since(closed)
+		if waited > drainLinger {
+			// The clients have had their time to notice the close.
+			return
+		}
+		if waited > hurryLinger && held == 0 {
+			// No bytes are buffered any more, and the last responses have had time to reach their clients.
 			return
 		}
 	}
@@ -117,7 +123,11 @@ func (l *loop) hurry(late bool) {
 			continue
 		}
 		s.drain()
-		if !s.closed && s.onlyPolls() && (late || !s.req.midFrame()) {
+		if s.closed || !s.onlyPolls() {
+			// A session that still awaits any other response closes by itself when it has got that.
+			continue
+		}
+		if late || !s.req.midFrame() {
 			s.close(ReasonDraining, nil)
 		}
 	}

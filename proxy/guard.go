@@ -81,7 +81,8 @@ func (s *session) watchStreamed(b []byte) bool {
 		return true
 	}
 	a := s.fifo.newest()
-	a.kind, a.edit = respRewrite, edit.Then(s.noteWrites(&r.produce, a.version, true))
+	a.edit = edit.Then(s.noteWrites(&r.produce, a.version, true))
+	a.kind = respRewrite
 	return true
 }
 

@@ -36,7 +36,9 @@ func nameAll(v reflect.Value, field, kind, own string, last bool) {
 	switch v.Kind() {
 	case reflect.String:
 		v.SetString("app")
-		if last && (kinds[field] == kind || field == "ResourceName" && kind != "transaction") {
+		// The resource of a config can be a topic or a group, but no transactional id.
+		ofKind := kinds[field] == kind || (field == "ResourceName" && kind != "transaction")
+		if last && ofKind {
 			v.SetString(own)
 		}
 	case reflect.Array:
@@ -187,7 +189,9 @@ func checkGuard(t *testing.T, req kmsg.Request, kind, name string) {
 			}
 			require.NotContains(t, string(all), name)
 			require.NotContains(t, string(all), string(id[:]))
-			if kind == "topic" && req.Key() != protocol.KeyStreamsGroupHeartbeat || kmsg.Key(req.Key()) == kmsg.DeleteGroups {
+			// Topics are refused one by one, except in a StreamsGroupHeartbeat, and so are the groups of a DeleteGroups.
+			topicByTopic := kind == "topic" && req.Key() != protocol.KeyStreamsGroupHeartbeat
+			if topicByTopic || kmsg.Key(req.Key()) == kmsg.DeleteGroups {
 				require.Len(t, sent, 1, "the other entries reach the broker")
 				told := answer.AppendTo(nil)
 				require.True(t, bytes.Contains(told, []byte(name)) || bytes.Contains(told, id[:]), "the answer names what was refused")

@@ -93,7 +93,8 @@ func (p *Proxy) bind(cfg Listener) (_ *listener, err error) {
 	if f.AdvertisedFirstPort == 0 {
 		f.AdvertisedFirstPort = f.FirstPort
 	}
-	if ip := net.ParseIP(f.AdvertisedHost); f.AdvertisedHost == "" || ip != nil && ip.IsUnspecified() {
+	// An empty host, 0.0.0.0 and :: all mean "every interface", which is no address that a client could dial.
+	if ip := net.ParseIP(f.AdvertisedHost); f.AdvertisedHost == "" || (ip != nil && ip.IsUnspecified()) {
 		return nil, fmt.Errorf("listener %s: advertised host %q can't be dialled by clients: set advertised_host",
 			cfg.Address, f.AdvertisedHost)
 	}

@@ -26,7 +26,11 @@ func (s *session) beginScreening() {
 
 // screened reports whether the client's next frame belongs to screen.
 func (s *session) screened() bool {
-	return s.swap != nil && s.swap.screening && s.upstream != nil && !s.swap.passing
+	if s.swap == nil || !s.swap.screening {
+		return false
+	}
+	// Screening needs a broker, and must not block the frame that passOpening is passing on to it.
+	return s.upstream != nil && !s.swap.passing
 }
 
 // screen handles the next frame of a screened client, and returns false if that must wait.
@@ -116,16 +120,27 @@ func (s *session) leaveHalfLogin() {
 // followPassed drains a session whose login has passed before its user got a second password. The client would otherwise renew its
 // session with a password that the brokers may no longer take (KIP-368), and such a refusal is fatal to it.
 func (s *session) followPassed() {
-	w, h, table := s.swap, s.visit.hearing, s.p.users.Table()
-	if !table.ChangesPasswords() || table == w.table || h == nil || !h.Admitted() {
+	w := s.swap
+	h := s.visit.hearing
+	table := s.p.users.Table()
+	switch {
+	case !table.ChangesPasswords():
+		// No user has two passwords.
+		return
+	case table == w.table:
+		// The session has been checked against this table already.
+		return
+	case h == nil || !h.Admitted():
+		// The proxy has not seen the broker accept a login, so it doesn't know the user.
+		return
+	case !slices.Contains(users.Mechanisms(), h.Login.Mechanism):
+		// The proxy can't verify a login with this mechanism, so it could not take the next one over.
 		return
 	}
-	if !slices.Contains(users.Mechanisms(), h.Login.Mechanism) {
-		return
-	}
+
 	w.table = table
 	u := table.Find(users.ID{Username: h.Login.User})
-	s.draining = s.draining || u != nil && u.ChangesPassword()
+	s.draining = s.draining || (u != nil && u.ChangesPassword())
 }
 
 // account returns the login that the proxy makes for a client at the session's broker.

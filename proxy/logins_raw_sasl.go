@@ -107,7 +107,8 @@ func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, e
 func readsAsRequest(frame []byte) bool {
 	api, ok := protocol.LookupAPI(int16(binary.BigEndian.Uint16(frame)))
 	version := int16(binary.BigEndian.Uint16(frame[2:]))
-	return ok && api.Advertised() && version >= api.Min && version <= api.Max
+	knownKey := ok && api.Advertised()
+	return knownKey && version >= api.Min && version <= api.Max
 }
 
 // tokenBegun notes that a client's token is about to be passed on.

@@ -39,9 +39,18 @@ func (s *session) usersChanged() {
 // followUser drains a session whose credential is gone, or whose user is somebody else at this cluster now.
 func (s *session) followUser() {
 	w := s.swap
-	if w == nil || s.closed || s.listener.inner != nil || w.left != nil {
+	switch {
+	case w == nil || s.closed:
+		// The listener swaps no logins, or the session is over.
+		return
+	case s.listener.inner != nil:
+		// This session only serves another one of this proxy, which has the client and follows its user.
+		return
+	case w.left != nil:
+		// The credential is known to be gone, and the session already drains.
 		return
 	}
+
 	if s.upstream != nil && !s.swaps() { // The brokers decide about this client.
 		s.followPassed()
 		return

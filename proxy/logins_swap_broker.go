@@ -48,9 +48,17 @@ func (s *session) waits(b []byte) bool {
 // awaitsLogin begins a login if one is due, and reports whether one is under way. No request may be half written.
 func (s *session) awaitsLogin() bool { return s.swaps() && s.logsIn(s.swap.broker.soon) }
 
+// logsIn is awaitsLogin for a login that must be renewed from the given time on, or never if that is zero.
 func (s *session) logsIn(from time.Time) bool {
 	b := &s.swap.broker
-	if b.running == nil && (!b.done || !from.IsZero() && !time.Now().Before(from)) {
+	switch {
+	case b.running != nil:
+		// A login is under way already.
+	case !b.done:
+		// This connection to the broker has had no login yet.
+		s.logIn()
+	case !from.IsZero() && !time.Now().Before(from):
+		// The SASL session has a lifetime, and is due for renewal (KIP-368).
 		s.logIn()
 	}
 	return b.running != nil
@@ -78,7 +86,9 @@ func (s *session) hasQueued() bool { return s.swap != nil && len(s.swap.broker.q
 // logIn does nothing before the client's proof. It has no time limit of its own: the issuers of tokens and tickets have theirs, and
 // the broker may rightly be busy with an earlier request, such as a JoinGroup.
 func (s *session) logIn() {
-	b, u, up := &s.swap.broker, s.swap.user.Load(), s.upstream
+	b := &s.swap.broker
+	u := s.swap.user.Load()
+	up := s.upstream
 	if u == nil {
 		return
 	}
@@ -171,7 +181,12 @@ var errNoCredentials = errors.New("a switch can't wait any longer for this login
 // user's token endpoint would otherwise hold all clients back. The broker has answered the login's handshake, so it has handled all
 // earlier requests, and it will never see the later ones.
 func (s *session) yieldToFence(f *Front) {
-	if !s.swaps() || s.swap.front.Load() != f || s.listener.inner == nil && !s.hasQueued() {
+	if !s.swaps() || s.swap.front.Load() != f {
+		// The proxy makes no login for this client, or the client is another front's.
+		return
+	}
+	if s.listener.inner == nil && !s.hasQueued() {
+		// No request waits behind the front. Those of a second session (dialThrough) have passed it in the first one.
 		return
 	}
 	if heard := s.swap.broker.heard; !heard.IsZero() && time.Since(heard) > fenceStall {

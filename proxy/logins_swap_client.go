@@ -57,26 +57,57 @@ func (s *session) newSwap() *swap {
 
 // swaps reports whether the session has a broker at which it must log in for its client.
 func (s *session) swaps() bool {
-	return s.swap != nil && s.upstream != nil && (s.listener.At[s.route.side].Swap || s.swap.takenOver.Load())
+	if s.swap == nil || s.upstream == nil {
+		return false
+	}
+	// Either the listener swaps all logins at this cluster, or the proxy has taken this one over while its password changes.
+	return s.listener.At[s.route.side].Swap || s.swap.takenOver.Load()
 }
 
 // unproven reports whether the client has yet to show the proxy who it is.
 func (s *session) unproven() bool {
-	return s.swaps() && s.listener.inner == nil && s.swap.user.Load() == nil && !s.swap.passing
+	switch {
+	case !s.swaps():
+		// The proxy does not verify this client.
+		return false
+	case s.listener.inner != nil:
+		// This is a second session (dialThrough), and the first one verifies the client.
+		return false
+	case s.swap.user.Load() != nil:
+		// The client has proven who it is.
+		return false
+	}
+	// The ApiVersions that takeUnproven is passing on must not be blocked.
+	return !s.swap.passing
 }
 
 // keepsLogin reports whether the client could go on at the other cluster without logging in again.
 func (s *session) keepsLogin() bool {
-	return !s.visit.loggedIn || s.listener.At[0].Swap && s.listener.At[1].Swap && !s.unproven()
+	if !s.visit.loggedIn {
+		// The client has not begun SASL, so there is no login to repeat.
+		return true
+	}
+	// The proxy may log in there for the client only if it has verified the client here, and swaps logins there too (W14).
+	bothSwap := s.listener.At[0].Swap && s.listener.At[1].Swap
+	return bothSwap && !s.unproven()
 }
 
 // takeUnproven handles the next frame of an unproven client, and returns false if that must wait. Like a broker, it takes one at a time.
 func (s *session) takeUnproven() bool {
 	const at = protocol.FrameSizeLen
 	w, b := s.swap, s.pending
-	if w.verifying != nil || s.fifo.len() > 0 || s.x != nil || s.waiting != nil || s.draining {
+	switch {
+	case w.verifying != nil:
+		// The previous frame of the login is still being verified.
+		return false
+	case s.fifo.len() > 0 || s.x != nil || s.waiting != nil:
+		// An earlier request has no response yet.
+		return false
+	case s.draining:
+		// The session is closing, and takes no further request.
 		return false
 	}
+
 	key, least := protocol.KeySaslAuthenticate, 0
 	if !w.sasl.Bare() {
 		least = minRequest
@@ -196,9 +227,19 @@ func (s *session) hearLogin(key int16, frame []byte) func(saslserver.Result) {
 		}
 	}
 	hdr, err := protocol.ParseRequestHeader(frame)
-	if h == nil || err != nil || !saslserver.IsSASL(key) || !h.Wants(key, len(frame), s.active) {
-		return func(saslserver.Result) {}
+	ignore := func(saslserver.Result) {}
+	switch {
+	case h == nil:
+		// Nothing notes what this client relies on.
+		return ignore
+	case err != nil || !saslserver.IsSASL(key):
+		// The frame is no SASL request that can be read.
+		return ignore
+	case !h.Wants(key, len(frame), s.active):
+		// Only a sample of the requests is read, and this one is not in it.
+		return ignore
 	}
+
 	h.Begin(sampler.Request{Key: key, Version: hdr.Version, Corr: hdr.CorrelationID, Size: len(frame)}, frame)
 	return func(r saslserver.Result) {
 		if r.Frame != nil && h.Awaits(key, hdr.CorrelationID) {

@@ -47,6 +47,7 @@ func newStrictBroker(t testing.TB) *strictBroker {
 			b.got = append(b.got, h.Key)
 			b.mu.Unlock()
 			in := !shaken && time.Since(since) < sessionLife
+			firstRequest := !versions && !shaken && user == ""
 			switch {
 			case h.Key == protocol.KeySaslHandshake && !shaken && time.Since(since) >= time.Second:
 				shaken = true
@@ -70,7 +71,8 @@ func newStrictBroker(t testing.TB) *strictBroker {
 					c.Close()
 				}
 				return a.AppendTo(nil)
-			case h.Key == protocol.KeyApiVersions && (in || !versions && !shaken && user == ""):
+			case h.Key == protocol.KeyApiVersions && (in || firstRequest):
+				// A broker responds to only one ApiVersions before the login.
 				versions = true
 				return (&kmsg.ApiVersionsResponse{Version: h.Version}).AppendTo(nil)
 			case !in:
@@ -89,7 +91,7 @@ func (b *strictBroker) requests(keys ...int16) (n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, k := range b.got {
-		if slices.Contains(keys, k) || keys == nil && k != protocol.KeyApiVersions {
+		if slices.Contains(keys, k) || (keys == nil && k != protocol.KeyApiVersions) {
 			n++
 		}
 	}

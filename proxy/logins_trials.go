@@ -25,7 +25,8 @@ import (
 
 // trial describes one for a need of the session's client.
 func (h *hearing) trial(n needs.Need) trylogin.Trial {
-	s, other := h.s, h.side.Other()
+	s := h.s
+	other := h.side.Other()
 	to := s.front.clusterOn(other)
 	l := s.listener
 	cert := s.cert
@@ -75,8 +76,12 @@ func (h *hearing) LetIn(token []byte) {
 	switch {
 	case token != nil:
 		trials.Repeat(h.trial(h.LogsIn()), token)
-	case !h.triesTokens() || !h.Login.SCRAM() && !h.Login.Repeatable():
+	case !h.triesTokens():
+		// The client's own login is not tried at the other cluster.
+	case !h.Login.SCRAM() && !h.Login.Repeatable():
+		// Only logins with SCRAM, PLAIN or OAUTHBEARER can be tried.
 	case !h.protected():
+		// The login could be tried, but its secret would be less safe on the way there. The checks are told so.
 		trials.Withhold(h.trial(h.LogsIn()))
 	}
 }
@@ -86,9 +91,17 @@ func (h *hearing) tryEntrance() {
 	if h == nil || !h.Admitted() || !h.tries() {
 		return
 	}
-	s, n := h.s, h.Login.Entrance()
+	s := h.s
+	n := h.Login.Entrance()
 	at := s.listener.At[h.side.Other()]
-	if !at.Swap && (n.Mechanism != "" || at.Port != 0 || s.front.clusterOn(h.side.Other()).tlsFor(s.listener) != nil) && s.p.trials.Due(h.trialKey(n)) {
+	if at.Swap {
+		// The proxy logs in there for its clients, so the users file is tried instead.
+		return
+	}
+
+	// Without SASL, a port of its own or TLS, the client's way into the other cluster has nothing to try.
+	worthTrying := n.Mechanism != "" || at.Port != 0 || s.front.clusterOn(h.side.Other()).tlsFor(s.listener) != nil
+	if worthTrying && s.p.trials.Due(h.trialKey(n)) {
 		s.p.trials.Repeat(h.trial(n), nil)
 	}
 }
@@ -114,8 +127,15 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 		} {
 			_, _ = p.onLoops(func(l *loop) int { // a proxy that has ended has no clients
 				for s := range l.sessions {
-					// A record with acks=0 that is under way would be lost with its connection.
-					if h := s.visit.hearing; h != nil && h.Admitted() && cmp.Or(mirror, s.front.mirror) == s.front.mirror && !s.staleness.never && stays(h) && fits(s) {
+					h := s.visit.hearing
+					switch {
+					case h == nil || !h.Admitted():
+						// The proxy has not seen the broker let this client in.
+					case cmp.Or(mirror, s.front.mirror) != s.front.mirror:
+						// The client belongs to another front than the one that was asked for.
+					case s.staleness.never:
+						// The client produces with acks=0, and a record that is under way would be lost with its connection.
+					case stays(h) && fits(s):
 						h.closeForTrial(round)
 					}
 				}
@@ -159,9 +179,14 @@ type diverted struct {
 // diverts reports whether the SASL message that the client has just begun goes to the other cluster.
 func (h *hearing) diverts(bare bool) bool {
 	s := h.s
-	if h.diverted != nil || !h.triesTokens() || !h.Challengeable() || s.fifo.len() > 0 || !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.visit.client) || !h.protected() {
-		return h.diverted != nil
+	if h.diverted != nil {
+		// A login that is being diverted stays so for all its messages.
+		return true
 	}
+	if !h.mayDivert() {
+		return false
+	}
+
 	d := &diverted{bare: bare, tokens: make(chan []byte, 2)}
 	challenge := func(token []byte) { s.post(func() { s.deliver(d.answer(token)) }) }
 	// The client never hears the outcome: a refusal would be fatal, and after a success it would be logged in at the wrong cluster.
@@ -175,6 +200,27 @@ func (h *hearing) diverts(bare bool) bool {
 		h.diverted = d
 	}
 	return h.diverted != nil
+}
+
+// mayDivert reports whether the login that the client has just begun is to be tried at the other cluster.
+func (h *hearing) mayDivert() bool {
+	s := h.s
+	switch {
+	case !h.triesTokens():
+		// The client's own login is not tried at the other cluster.
+		return false
+	case !h.Challengeable():
+		// Only a SCRAM login is diverted, and only from its first message on.
+		return false
+	case s.fifo.len() > 0:
+		// The broker still owes a response, which the other cluster's challenge must not overtake.
+		return false
+	case !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.visit.client):
+		// No trial waits for a login of this client.
+		return false
+	}
+	// The client's secret must be as safe on its way to the other cluster as it is now.
+	return h.protected()
 }
 
 func (d *diverted) answer(token []byte) []byte {

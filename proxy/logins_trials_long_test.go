@@ -42,7 +42,9 @@ func kafkaWithUsers(t *testing.T, name string) (addr string) {
 	require.NoError(t, err)
 	return saslListener(t, c,
 		"listener.name.sasl.plain.sasl.jaas.config="+security+`plain.PlainLoginModule required user_both="old new" user_one="`+name+`";`,
-		"listener.name.sasl.oauthbearer.sasl.jaas.config="+security+`oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker" unsecuredValidatorRequiredScope="`+name+`";`)
+		"listener.name.sasl.oauthbearer.sasl.jaas.config="+security+
+			`oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker" unsecuredValidatorRequiredScope="`+
+			name+`";`)
 }
 
 func loginsOf(user, secret, scopes string) []sasl.Mechanism {

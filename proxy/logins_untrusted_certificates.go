@@ -30,7 +30,12 @@ func certificatesOf(tc *tls.Conn, settings *tls.Config) certificates {
 
 // subjectsShown returns those of the listener's broker_certificate at a cluster, or "".
 func (s *session) subjectsShown(to *cluster) string {
-	if s.own != nil || s.cert != nil && s.listener.Identity != nil {
+	if s.own != nil {
+		// The client is Lockstep itself, which does not come through a configured listener.
+		return ""
+	}
+	if s.cert != nil && s.listener.Identity != nil {
+		// The brokers are shown a certificate in the client's own name instead.
 		return ""
 	}
 	settings := to.tlsFor(s.listener)
@@ -58,7 +63,8 @@ func (s *session) verifyAgain() {
 	if s.certs.chain == nil {
 		return
 	}
-	was, now := s.certs.authorities, s.listener.TLS().ClientCAs
+	was := s.certs.authorities
+	now := s.listener.TLS().ClientCAs
 	s.certs.authorities = now
 	if now == was || now.Equal(was) {
 		return

@@ -227,7 +227,9 @@ func (s *session) starving(h *holding, c *claim) {
 func (p *Proxy) relieve(l *loop, need int64) {
 	var old []*session
 	for s := range l.sessions {
-		if s.asked.room+s.answers.room > 0 && s.x == nil && s.waiting == nil && time.Since(s.heldSince()) >= p.budget.patience {
+		holdsRoom := s.asked.room+s.answers.room > 0
+		inExchange := s.x != nil || s.waiting != nil // An exchange may keep its room until it ends.
+		if holdsRoom && !inExchange && time.Since(s.heldSince()) >= p.budget.patience {
 			old = append(old, s)
 		}
 	}

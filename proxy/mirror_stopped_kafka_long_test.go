@@ -22,7 +22,8 @@ func TestStoppedOverKafka(t *testing.T) {
 	testkafka.Require(t, "python3")
 	c := testkafka.Start(t, testkafka.Options{})
 	writeStoppedWithFranz(t, c.Seeds(), func(ctx context.Context, addr string, kept []int64, lmo int64) (more []int64) {
-		for _, produce := range []func(context.Context, string, string, int32, int, ...string) ([]clients.Meta, error){clients.JavaProduce, clients.PythonProduce} {
+		type producer = func(context.Context, string, string, int32, int, ...string) ([]clients.Meta, error)
+		for _, produce := range []producer{clients.JavaProduce, clients.PythonProduce} {
 			lines, err := produce(ctx, addr, "m", 0, 4)
 			require.NoError(t, err)
 			require.Len(t, lines, 4)

@@ -279,7 +279,9 @@ func FuzzProduceAcks(f *testing.F) {
 		for _, flexible := range []bool{false, true} {
 			for n := minRequest; n <= len(b); n++ {
 				_, need, err := readProduceHead(b[:n], len(b), flexible, version)
-				if err == nil && need > 0 && (need <= n || need > len(b)) {
+				// A call that asks for more bytes must ask for more than it had, and for no more than the frame has.
+				asksForMore := err == nil && need > 0
+				if asksForMore && (need <= n || need > len(b)) {
 					t.Fatalf("needs %d of %d, has %d", need, len(b), n)
 				}
 			}

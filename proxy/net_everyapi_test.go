@@ -164,7 +164,9 @@ func (c apiCall) shown(advertise protocol.AddressFunc) (want kmsg.Response, exac
 	if c.hasAddresses() {
 		mapBrokers(reflect.ValueOf(want), advertise)
 	}
-	streams := (c.api.Key == protocol.KeyFetch && c.version >= 16 || c.api.Key == protocol.KeyShareFetch) && !c.headerTags
+	// A response with records and node endpoints streams, unless tags in its header make the proxy buffer it.
+	recordsAndEndpoints := (c.api.Key == protocol.KeyFetch && c.version >= 16) || c.api.Key == protocol.KeyShareFetch
+	streams := recordsAndEndpoints && !c.headerTags
 	return want, !streams
 }
 

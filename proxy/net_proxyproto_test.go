@@ -141,7 +141,11 @@ func FuzzProxyHeader(f *testing.F) {
 			return
 		}
 		again, _, err := readProxyHeader(iotest.OneByteReader(bytes.NewReader(header)), ProxyRequired)
-		if err != nil || (src == nil) != (again == nil) || src != nil && src.String() != again.String() {
+		same := err == nil && (src == nil) == (again == nil)
+		if same && src != nil {
+			same = src.String() == again.String()
+		}
+		if !same {
 			t.Fatalf("byte by byte it is another: %v %v %v", src, again, err)
 		}
 	})

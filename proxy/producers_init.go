@@ -27,9 +27,15 @@ type takings struct {
 // takingsOn returns nil if clients can't fail over from a side. stay may be nil.
 func (f *Front) takingsOn(side epoch.Side, stay *txnnote.Stay) *takings {
 	other := f.sideOf(side.Other())
-	if f.twin == nil && side != epoch.SideSource || other.view == nil || other.writer == nil {
+	if f.twin == nil && side != epoch.SideSource {
+		// The clients are on the destination, and can't fail over to a source that has no ledger.
 		return nil
 	}
+	if other.view == nil || other.writer == nil {
+		// The proxy has no access to the other cluster's ledger, where the notes would go.
+		return nil
+	}
+
 	// All waves share the notes, as they share the coordinators.
 	t := &takings{scribe: &txnnote.Scribe{Book: other.book(f.root().mirror), Go: f.p.background, Log: f.p.log}}
 	if stay != nil {

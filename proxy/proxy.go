@@ -161,14 +161,17 @@ type Proxy struct {
 
 // New binds all ports. The caller must then call Run to serve clients, or Close to free the ports.
 func New(opts Options) (_ *Proxy, err error) {
-	if len(opts.Listeners) == 0 && opts.View == nil || len(opts.Bootstrap) == 0 {
+	// With a View, the proxy needs no listener, because Lockstep's own clients can reach it through Dialer.
+	unreachable := len(opts.Listeners) == 0 && opts.View == nil
+	if unreachable || len(opts.Bootstrap) == 0 {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")
 	}
 	p := &Proxy{
 		log: opts.Logger, names: opts.Names, users: opts.Users, refresh: opts.Refresh, fronts: map[string]*Front{},
 		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep, handshakes: eventloop.NewHandshakes(),
 	}
-	p.needs, p.trials = opts.Needs, trylogin.New(opts.Needs, p.background)
+	p.trials = trylogin.New(opts.Needs, p.background)
+	p.needs = opts.Needs
 	if p.log == nil {
 		p.log = slog.Default()
 	}
@@ -405,7 +408,8 @@ func (p *Proxy) Ready() error {
 	if p.ending.Load() {
 		return errors.New("shutting down")
 	}
-	if len(p.destination.topology.snap.Load().brokers) == 0 && !slices.ContainsFunc(slices.Collect(maps.Values(p.fronts)), (*Front).ServesSource) {
+	knowsDestination := len(p.destination.topology.snap.Load().brokers) > 0
+	if !knowsDestination && !slices.ContainsFunc(slices.Collect(maps.Values(p.fronts)), (*Front).ServesSource) {
 		return errors.New("the destination's brokers are not known yet")
 	}
 	return nil

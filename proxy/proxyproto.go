@@ -69,8 +69,11 @@ func proxyHeaderLen(b []byte) (n int, more bool, err error) {
 // parseProxyHeader returns the client's address from a whole header. It returns nil for a load balancer's health check
 // and for a family other than TCP.
 func parseProxyHeader(b []byte) (net.Addr, error) {
-	if len(b) >= proxyV2Head && strings.HasPrefix(string(b), proxyV2) && b[12] == 0x21 && b[13] == 0 {
-		return nil, nil // PROXY, unspecified family: left to the receiver, and go-proxyproto refuses it
+	isV2 := len(b) >= proxyV2Head && strings.HasPrefix(string(b), proxyV2)
+	if isV2 && b[12] == 0x21 && b[13] == 0 {
+		// The command is PROXY, and the address family is unspecified. The protocol leaves such a header to the receiver, and
+		// go-proxyproto would refuse it.
+		return nil, nil
 	}
 	h, err := proxyproto.Read(bufio.NewReader(bytes.NewReader(b)))
 	if err != nil {

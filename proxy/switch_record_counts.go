@@ -54,7 +54,8 @@ func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, err
 		for topic, c := range l.passed[side].topics {
 			passed.Topics[topic] = passed.Topics[topic].Plus(c)
 		}
-		runs[l], waits[l] = l.passed[side].run, l.writesUnderWay(side)
+		waits[l] = l.writesUnderWay(side)
+		runs[l] = l.passed[side].run
 		return 0
 	})
 	if err != nil {
@@ -171,7 +172,17 @@ func (s *session) queue(requests int64) bool {
 		}
 	}
 	exchanging := s.x != nil || s.waiting != nil
-	return !s.closed && !s.fifo.unproven && (!exchanging || later >= 0)
+	switch {
+	case s.closed:
+		return false
+	case s.fifo.unproven:
+		// The newest request is a Produce with acks=0, and no entry in the fifo stands for it yet.
+		return false
+	case exchanging:
+		// A request that the proxy handles itself has no entry that stands for it, so it must not be among the first ones.
+		return later >= 0
+	}
+	return true
 }
 
 // throughLastWrite counts the entries up to the last one whose answer proves a write.

@@ -58,7 +58,9 @@ func (p *Proxy) WatchWrites(side epoch.Side) (end func() ledger.Touched) {
 
 // beginTouching is called for each request, before the session awaits its answer.
 func (s *session) beginTouching(h requestHead) {
-	if s.fifo.len() == 0 && !s.fifo.unproven && s.x == nil && s.waiting == nil {
+	brokerDone := s.fifo.len() == 0 && !s.fifo.unproven
+	if brokerDone && s.x == nil && s.waiting == nil {
+		// The broker has handled all earlier requests, and the proxy has none in hand. So their topics can be forgotten.
 		s.touched = ledger.Touched{Topics: s.touched.Topics[:0]}
 	}
 	switch kmsg.Key(h.key) {

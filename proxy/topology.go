@@ -83,9 +83,13 @@ func newTopology(
 		return nil, fmt.Errorf("client of the %s: %w", side, err)
 	}
 	if name != "" {
-		name, log = "cluster "+name, log.With("cluster", name)
-	} else if name = "the " + side.String(); side == epoch.SideSource {
-		log = log.With("cluster", side.String())
+		log = log.With("cluster", name)
+		name = "cluster " + name
+	} else {
+		name = "the " + side.String()
+		if side == epoch.SideSource {
+			log = log.With("cluster", side.String())
+		}
 	}
 	t := &topology{
 		name:    name,

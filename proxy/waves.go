@@ -78,10 +78,17 @@ func (f *Front) sortSessions() {
 				if s.listener.front != f || s.visit.client == nil {
 					continue
 				}
-				if to := f.frontFor(*s.visit.client); to != s.front && (s.route == nil || to.routing.Load().route != nil || s.front != f) {
-					s.join(to)
-					s.gateChanged()
+				to := f.frontFor(*s.visit.client)
+				if to == s.front {
+					continue
 				}
+				if s.route != nil && to.routing.Load().route == nil && s.front == f {
+					// The mirror's own front is serving the session, and the wave's front has never been open. That one takes
+					// the session over at its first Open.
+					continue
+				}
+				s.join(to)
+				s.gateChanged()
 			}
 		})
 	}
@@ -90,7 +97,13 @@ func (f *Front) sortSessions() {
 // shared returns the route of a wave's mirror in place of the wave's first one, if the two are alike. The wave's
 // connections then stay as they are.
 func (f *Front) shared(own *route) *route {
-	if r := f.whole.routing.Load().route; r != nil && r.plain && own.plain && r.cluster == own.cluster {
+	r := f.whole.routing.Load().route
+	if r == nil {
+		// The mirror's front has never been open.
+		return own
+	}
+	// Two routes are alike if they lead to the same cluster, and neither has a handler that is specific to its front.
+	if r.plain && own.plain && r.cluster == own.cluster {
 		return r
 	}
 	return own

@@ -37,7 +37,12 @@ func (s *session) needsHomes(key int16, group string) bool {
 		return true
 	}
 	home, sure := h.Group(group)
-	return home.Away(s.route.side) || !sure && !s.joined(group)
+	if home.Away(s.route.side) {
+		// The group lives on the other cluster, or is being moved.
+		return true
+	}
+	// If only the source can tell where the group lives, the guard must ask, unless this connection has used the group here.
+	return !sure && !s.joined(group)
 }
 
 // writesAfar reports whether a fact is a write to the copy of a topic that stays. That is refused, so it is no use of the topic.
@@ -102,7 +107,8 @@ func (s *session) beforeFence(version int16) moved.Edit {
 		for _, t := range a.Topics {
 			for i, p := range t.Partitions {
 				t.Partitions[i] = kmsg.NewListOffsetsResponseTopicPartition()
-				t.Partitions[i].Partition, t.Partitions[i].ErrorCode = p.Partition, cmp.Or(p.ErrorCode, kerr.NotLeaderForPartition.Code)
+				t.Partitions[i].Partition = p.Partition
+				t.Partitions[i].ErrorCode = cmp.Or(p.ErrorCode, kerr.NotLeaderForPartition.Code)
 			}
 		}
 		return a.AppendTo(nil), nil

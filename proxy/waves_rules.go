@@ -76,8 +76,11 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 		counts := func(key int16) bool { return switched.KindOf(key).Changes() && (!aside || key != protocol.KeyProduce) }
 		sending := s.req.midFrame() || s.fifo.unproven
 		r := &s.req
-		if aside { // the rules apply to all that is still to be read of a Produce
-			sending = r.left > 0 && !r.watched || r.size > 0 && r.head.key != protocol.KeyProduce
+		if aside {
+			// The rules apply to all that is still to be read of a Produce, so only half a request of another API counts.
+			streamsOther := r.left > 0 && !r.watched
+			buffersOther := r.size > 0 && r.head.key != protocol.KeyProduce
+			sending = streamsOther || buffersOther
 		}
 		if sending {
 			s.prove()
@@ -93,7 +96,9 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 		}
 		st.round = round
 		for a := range s.fifo.all {
-			a.settles = a.proves && !aside || counts(a.key)
+			// Settle waits for the response to a write, and for one that proves an earlier Produce with acks=0 to be handled.
+			provesProduce := a.proves && !aside
+			a.settles = provesProduce || counts(a.key)
 		}
 	}
 	for a := range s.fifo.all {
@@ -109,7 +114,12 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 func (s *session) producesAside() bool {
 	r := s.rules()
 	w := &s.visit.watch
-	return r != nil && !w.missed && stayPut(r, w.facts) && stayPut(r, w.asked)
+	if r == nil || w.missed {
+		// The front notes a Produce's topics only while it has rules, so some may be unknown.
+		return false
+	}
+	// The writes that the broker has allowed count, and so do those that it has yet to allow.
+	return stayPut(r, w.facts) && stayPut(r, w.asked)
 }
 
 // stayPut reports whether the facts are all that there were, and name no write to a topic that is leaving the source.
@@ -127,8 +137,12 @@ func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 			name = ""
 			id = [16]byte([]byte(f.Name))
 		}
-		// Only the homes know a topic that is too new for the ledger.
-		if _, _, closed := r.Topic(name, id); closed || r.Homes != nil && r.Homes.Topic(name, id).Moving {
+		if _, _, closed := r.Topic(name, id); closed {
+			// The rules close the topic on the source.
+			return false
+		}
+		if r.Homes != nil && r.Homes.Topic(name, id).Moving {
+			// The topic is being moved. Only the homes know one that is too new for the ledger.
 			return false
 		}
 	}
@@ -144,7 +158,16 @@ func (s *session) withholds(key int16) bool {
 	}
 	r := f.rules.Load()
 	g := f.routing.Load()
-	return r != nil && r.Siblings && s.route.side == epoch.SideSource && (g.level == levelShut || g.route != s.route)
+	switch {
+	case r == nil || !r.Siblings:
+		// The source has no other mirror, whose topics could go on growing.
+		return false
+	case s.route.side != epoch.SideSource:
+		// The records come from the destination, so they are not ahead of the copy.
+		return false
+	}
+	// The fence is up, or the front has moved and this connection has not yet followed.
+	return g.level == levelShut || g.route != s.route
 }
 
 // withhold replaces the records of an answer that has not begun.

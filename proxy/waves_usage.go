@@ -74,7 +74,8 @@ func (s *session) brief(p *guard.Produce) {
 	p.Door = nil
 	p.Closed = nil
 	if s.rules() != nil {
-		p.Door, p.Closed = s, s.Closed()
+		p.Closed = s.Closed()
+		p.Door = s
 	} else {
 		s.visit.watch.missed = true
 	}
@@ -160,7 +161,14 @@ func (s *session) looksInto(h requestHead) bool {
 	}
 	closed := s.route.side == epoch.SideSource && len(r.Topics)+len(r.Groups) > 0
 	switch {
-	case h.key == protocol.KeyFetch && w.rules != r, h.key == protocol.KeyShareFetch, r.Homes != nil && guard.NeedsHomes(h.key, s.route.side):
+	case h.key == protocol.KeyFetch && w.rules != r:
+		// The client's fetch session may hold topics that were not seen under these rules.
+		return true
+	case h.key == protocol.KeyShareFetch:
+		// The front follows all topics of a share session, so no sample will do.
+		return true
+	case r.Homes != nil && guard.NeedsHomes(h.key, s.route.side):
+		// The request may be about a topic or a group that lives on the other cluster.
 		return true
 	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.NamesGroup(h.key):
 		return closed && guard.ChangesTopics(h.key)
@@ -215,7 +223,9 @@ func (s *session) lookInto(x *exchange, h requestHead) {
 		return
 	}
 	group, transaction := guard.Names(x.hdr, body)
-	if closed != nil && (guard.ChangesTopics(h.key) || closed.Groups[string(group)] != "") || s.needsHomes(h.key, string(group)) {
+	// The guard must see a request that may touch a topic or a group which is closed on the source, or lives on the other cluster.
+	mayTouchClosed := closed != nil && (guard.ChangesTopics(h.key) || closed.Groups[string(group)] != "")
+	if mayTouchClosed || s.needsHomes(h.key, string(group)) {
 		x.guarded = true
 	}
 	facts := []waves.Fact{{Kind: waves.Transacts, Name: string(transaction)}, {Kind: waves.Joins, Name: string(group)}}
