@@ -20,7 +20,8 @@ func (q timerQueue) Len() int           { return len(q) }
 func (q timerQueue) Less(i, j int) bool { return q[i].when.Before(q[j].when) }
 func (q timerQueue) Swap(i, j int) {
 	q[i], q[j] = q[j], q[i]
-	q[i].i, q[j].i = i, j
+	q[i].i = i
+	q[j].i = j
 }
 
 func (q *timerQueue) Push(x any) {

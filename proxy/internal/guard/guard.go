@@ -110,7 +110,8 @@ func Handle(x Exchange) {
 		houseWrites(housed)
 		return
 	}
-	body, req := x.Frame()[hdr.HeaderLen:], kmsg.RequestForKey(hdr.Key)
+	body := x.Frame()[hdr.HeaderLen:]
+	req := kmsg.RequestForKey(hdr.Key)
 	api, _ := protocol.LookupAPI(hdr.Key)
 	if most := api.MaxHandled(len(body)); len(body) > most {
 		x.Close(virtual.FaultBadFrame,

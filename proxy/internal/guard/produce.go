@@ -176,9 +176,15 @@ func (p *Produce) readNumber(b []byte) (rest []byte) {
 			p.number |= uint32(c&0x7f) << (7 * p.digits)
 		}
 		p.digits++
-		if width > 0 && p.digits < width || width == 0 && c >= 0x80 && p.digits < 5 {
+		if width > 0 && p.digits < width {
+			// A number of fixed width still lacks bytes.
 			continue
 		}
+		if width == 0 && c >= 0x80 && p.digits < 5 {
+			// A varint goes on while the high bit is set, for at most five bytes.
+			continue
+		}
+
 		n := int(int32(p.number))
 		switch {
 		case width == 2:
@@ -353,8 +359,12 @@ func (p *Produce) judge(text []byte, last *byte) {
 	case text[0] == '_' && marked(text):
 		p.current = ofTopic(string(text))
 	}
-	if p.current == nil && p.Door != nil && (p.under != p.Closed || string(p.admitted) != string(text)) {
-		p.current = p.atDoor(byID, text)
+	if p.current == nil && p.Door != nil {
+		// Most requests repeat the last topic that was admitted. It is judged again only if the rules have changed since.
+		justAdmitted := p.under == p.Closed && string(p.admitted) == string(text)
+		if !justAdmitted {
+			p.current = p.atDoor(byID, text)
+		}
 	}
 	if p.current == nil && p.further != nil {
 		p.current = p.further(byID, text)
@@ -409,7 +419,8 @@ func answerProduce(version int16, refused []refusedTopic) moved.Edit {
 		}
 		a.Topics = slices.DeleteFunc(a.Topics, func(t kmsg.ProduceResponseTopic) bool { return sent[topicRef{t.Topic, t.TopicID}] })
 		for _, t := range refused {
-			out, message := kmsg.ProduceResponseTopic{Topic: t.asked.name, TopicID: t.asked.id}, t.no.message()
+			message := t.no.message()
+			out := kmsg.ProduceResponseTopic{Topic: t.asked.name, TopicID: t.asked.id}
 			for _, partition := range t.partitions {
 				o := kmsg.NewProduceResponseTopicPartition()
 				o.Partition = partition

@@ -77,7 +77,14 @@ func (h *Headers) Feed(b []byte) {
 func (h *Headers) readHeader(b []byte) {
 	batch := h.next.Batch()
 	h.missing -= copy(batch[len(batch)-h.missing:], b)
-	if h.missing == 0 && batch.Magic() == 2 && batch.ProducerID() >= 0 && batch.Size() <= h.size && len(h.found) < maxHeaders {
+	switch {
+	case h.missing != 0:
+		// More of the header is still to come.
+	case batch.Magic() != 2 || batch.ProducerID() < 0:
+		// The batch has no producer id. Formats before version 2 never have one.
+	case batch.Size() > h.size:
+		// The batch is malformed, because it claims more bytes than the partition's records have.
+	case len(h.found) < maxHeaders:
 		h.found = append(h.found, h.next)
 	}
 }

@@ -153,7 +153,11 @@ func (s *sifter) keeps(list string, entry, a reflect.Value) bool {
 		return false
 	}
 	switch {
-	case list == "Groups", entry.Kind() != reflect.Struct || !entry.FieldByName("Topics").IsValid() || entry.FieldByName("Topics").Len() == 0:
+	case list == "Groups":
+		// A group is judged as a whole, whichever topics its entry names.
+		return true
+	case entry.Kind() != reflect.Struct || !entry.FieldByName("Topics").IsValid() || entry.FieldByName("Topics").Len() == 0:
+		// The entry has no topics of its own to judge.
 		return true
 	case !answers.IsValid(): // AlterReplicaLogDirs is asked by directory, and answered by topic
 		return s.sift(entry, a) > 0

@@ -19,8 +19,17 @@ type described struct {
 
 const untold = math.MinInt32
 
+// denies reports whether the broker has said that the client lacks the right to an operation on the topic.
 func (t described) denies(op kmsg.ACLOperation) bool {
-	return t.code == kerr.TopicAuthorizationFailed.Code || t.name != "" && t.may != untold && t.may&(1<<op) == 0
+	switch {
+	case t.code == kerr.TopicAuthorizationFailed.Code:
+		// The client may not even describe the topic.
+		return true
+	case t.name == "" || t.may == untold:
+		// The broker has not named the topic, or has not told which operations are allowed.
+		return false
+	}
+	return t.may&(1<<op) == 0
 }
 
 // describe asks over the client's connection, and creates nothing. Either all topics have a name, or none has.

@@ -35,9 +35,17 @@ func (s *IDs) Learn(topic string, id [16]byte) {
 
 // LearnFrom sees an answer before the client does, so that no client is told an id that is unknown here.
 func (s *IDs) LearnFrom(key, version int16, body []byte) {
-	if key != protocol.KeyMetadata && key != protocol.KeyDescribeTopicPartitions || !protocol.HasTopicIDs(key, version) || !marked(body) {
+	switch {
+	case key != protocol.KeyMetadata && key != protocol.KeyDescribeTopicPartitions:
+		// Clients learn topics' ids from these two APIs.
+		return
+	case !protocol.HasTopicIDs(key, version):
+		return
+	case !marked(body):
+		// None of Lockstep's names occurs in the response, so it need not be parsed.
 		return
 	}
+
 	// A client can't read an id from an answer that fails here.
 	_ = protocol.AdjustLeaderEpochs(key, version, body, func(topic string, id [16]byte, _, epoch int32) int32 {
 		s.Learn(topic, id)

@@ -150,7 +150,8 @@ func needs(key int16) kmsg.ACLOperation {
 		return kmsg.ACLOperationWrite
 	case kmsg.DeleteTopics, kmsg.DeleteRecords:
 		return kmsg.ACLOperationDelete
-	case kmsg.Fetch, kmsg.ShareFetch, kmsg.DescribeProducers, kmsg.OffsetCommit, kmsg.OffsetDelete, kmsg.AlterShareGroupOffsets, kmsg.DeleteShareGroupOffsets:
+	case kmsg.Fetch, kmsg.ShareFetch, kmsg.DescribeProducers,
+		kmsg.OffsetCommit, kmsg.OffsetDelete, kmsg.AlterShareGroupOffsets, kmsg.DeleteShareGroupOffsets:
 		return kmsg.ACLOperationRead
 	}
 	return kmsg.ACLOperationDescribe

@@ -81,8 +81,9 @@ func (l *located) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 				}
 			}
 			for i, r := range own.Resources {
-				// A broker checks the right before it looks for the topic.
-				if t, ok := truth[resource{r.ResourceType, r.ResourceName}]; ok && (r.ErrorCode == 0 || r.ErrorCode == kerr.UnknownTopicOrPartition.Code) {
+				t, livesAfar := truth[resource{r.ResourceType, r.ResourceName}]
+				// A broker checks the right before it looks for the topic, so both codes show that the client may see the configs.
+				if livesAfar && (r.ErrorCode == 0 || r.ErrorCode == kerr.UnknownTopicOrPartition.Code) {
 					own.Resources[i] = t
 				}
 			}

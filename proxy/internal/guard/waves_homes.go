@@ -145,9 +145,15 @@ func judgedGroups(req kmsg.Request) (groups []string) {
 func subjectGroup(req kmsg.Request) string { return groupOf(reflect.ValueOf(req).Elem()) }
 
 func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
-	if !home.Away(l.side) || l.asks && !home.Elsewhere(l.side) {
+	if !home.Away(l.side) {
+		// It lives on the client's own cluster, and is not being moved.
 		return nil
 	}
+	if l.asks && !home.Elsewhere(l.side) {
+		// It is being moved, but still lives here. So a request that changes nothing gets a true response.
+		return nil
+	}
+
 	later := kerr.RequestTimedOut
 	never := kerr.PolicyViolation
 	verb := "change"

@@ -76,9 +76,17 @@ func movedAway(code int16, kind, name, mirror string) *refusal {
 // ofClosed judges a topic in a request of an API. Until the switch is decided, the client is to try again.
 func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 	name, c, closed := r.Topic(name, id)
-	if !closed || key == protocol.KeyMetadata || key == protocol.KeyFetch && !c.Moved {
+	switch {
+	case !closed:
+		return nil
+	case key == protocol.KeyMetadata:
+		// Some clients fail as a whole if any topic in a Metadata response has an error.
+		return nil
+	case key == protocol.KeyFetch && !c.Moved:
+		// The topic can still be read while its switch may be given up, and while a failover brings it back.
 		return nil
 	}
+
 	later := kerr.RequestTimedOut
 	never := kerr.PolicyViolation
 	switch key {
@@ -185,7 +193,10 @@ func answerShareFetch(x Exchange, q *kmsg.ShareFetchRequest, found []*refusal, v
 		answer.TopicID = t.TopicID
 		for _, p := range t.Partitions {
 			a := kmsg.NewShareFetchResponseTopicPartition()
-			a.Partition, a.ErrorCode, a.ErrorMessage, a.Records = p.Partition, no.code, no.message(), []byte{}
+			a.Partition = p.Partition
+			a.ErrorMessage = no.message()
+			a.ErrorCode = no.code
+			a.Records = []byte{}
 			answer.Partitions = append(answer.Partitions, a)
 		}
 		own.Topics = append(own.Topics, answer)
@@ -217,7 +228,14 @@ func Allowed(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
 	whole := denies(a, kerr.GroupAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed, kerr.CoordinatorLoadInProgress)
 	code := a.FieldByName("ErrorCode")
 	unread := code.IsValid() && code.Int() != 0 // the broker has not looked at the topics
-	return slices.DeleteFunc(facts, func(f waves.Fact) bool { return whole || f.Kind.OfTopic() && (unread || denied[f.Name]) })
+	return slices.DeleteFunc(facts, func(f waves.Fact) bool {
+		if whole {
+			// The broker has denied the whole request, or has left it undecided.
+			return true
+		}
+		// A fact about a topic also needs the broker to have looked at that topic, and to have allowed it.
+		return f.Kind.OfTopic() && (unread || denied[f.Name])
+	})
 }
 
 // denies reports whether the first error code of an answer is one of some.

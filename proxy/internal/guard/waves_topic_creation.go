@@ -27,7 +27,9 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
 		}
 	}
-	if len(look.Topics) == 0 || q.Version >= createsOnRequest && !q.AllowAutoTopicCreation {
+	forbidsCreation := q.Version >= createsOnRequest && !q.AllowAutoTopicCreation
+	if len(look.Topics) == 0 || forbidsCreation {
+		// The request names no such topic, or can't create any.
 		x.Admit(nil, nil)
 		return
 	}
@@ -66,7 +68,11 @@ func (l *located) mayLiveAfar(name string) bool {
 		return no != nil
 	}
 	home, sure := l.homes.Birthplace(name)
-	return !sure || home.Away(l.side) && !home.Copied
+	if !sure {
+		// The topic has no home until its creator has claimed the name.
+		return true
+	}
+	return home.Away(l.side) && !home.Copied
 }
 
 // claim claims the topics that need it, and then calls then. The broker validates the creation first, so only a client with the

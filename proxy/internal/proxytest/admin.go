@@ -60,7 +60,8 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 		r := resp.(*kmsg.DeleteTopicsResponse)
 		for _, name := range q.TopicNames {
 			rt := kmsg.NewDeleteTopicsResponseTopic()
-			rt.Topic, rt.ErrorCode = &name, a.note(name, false)
+			rt.Topic = &name
+			rt.ErrorCode = a.note(name, false)
 			r.Topics = append(r.Topics, rt)
 		}
 		for _, t := range q.Topics {
@@ -69,28 +70,35 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 			if t.Topic != nil {
 				name = *t.Topic
 			}
-			rt.Topic, rt.TopicID, rt.ErrorCode = &name, t.TopicID, a.note(name, false)
+			rt.Topic = &name
+			rt.TopicID = t.TopicID
+			rt.ErrorCode = a.note(name, false)
 			r.Topics = append(r.Topics, rt)
 		}
 	case *kmsg.CreatePartitionsRequest:
 		r := resp.(*kmsg.CreatePartitionsResponse)
 		for _, t := range q.Topics {
 			rt := kmsg.NewCreatePartitionsResponseTopic()
-			rt.Topic, rt.ErrorCode = t.Topic, a.note(t.Topic, q.ValidateOnly)
+			rt.Topic = t.Topic
+			rt.ErrorCode = a.note(t.Topic, q.ValidateOnly)
 			r.Topics = append(r.Topics, rt)
 		}
 	case *kmsg.AlterConfigsRequest:
 		r := resp.(*kmsg.AlterConfigsResponse)
 		for _, t := range q.Resources {
 			rt := kmsg.NewAlterConfigsResponseResource()
-			rt.ResourceType, rt.ResourceName, rt.ErrorCode = t.ResourceType, t.ResourceName, a.note(t.ResourceName, q.ValidateOnly)
+			rt.ResourceType = t.ResourceType
+			rt.ResourceName = t.ResourceName
+			rt.ErrorCode = a.note(t.ResourceName, q.ValidateOnly)
 			r.Resources = append(r.Resources, rt)
 		}
 	case *kmsg.IncrementalAlterConfigsRequest:
 		r := resp.(*kmsg.IncrementalAlterConfigsResponse)
 		for _, t := range q.Resources {
 			rt := kmsg.NewIncrementalAlterConfigsResponseResource()
-			rt.ResourceType, rt.ResourceName, rt.ErrorCode = t.ResourceType, t.ResourceName, a.note(t.ResourceName, q.ValidateOnly)
+			rt.ResourceType = t.ResourceType
+			rt.ResourceName = t.ResourceName
+			rt.ErrorCode = a.note(t.ResourceName, q.ValidateOnly)
 			r.Resources = append(r.Resources, rt)
 		}
 	case *kmsg.DescribeConfigsRequest:

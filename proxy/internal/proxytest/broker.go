@@ -229,7 +229,9 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 					a.DivergingEpoch.EndOffset = end
 				}
 			}
-			if code == 0 && a.DivergingEpoch.EndOffset < 0 && (p.FetchOffset < part.Start || p.FetchOffset > part.End()) {
+			// An error or a diverging epoch is reported in place of an offset that lies outside the log.
+			epochsAgree := code == 0 && a.DivergingEpoch.EndOffset < 0
+			if epochsAgree && (p.FetchOffset < part.Start || p.FetchOffset > part.End()) {
 				code = kerr.OffsetOutOfRange.Code
 			}
 			a.ErrorCode = code
@@ -332,7 +334,8 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 	best := int64(-1)
 	for _, b := range p.Batches {
 		err := protocol.Records(b, func(r protocol.RecordView) bool {
-			at, t := b.BaseOffset()+int64(r.OffsetDelta), b.Timestamp(r)
+			at := b.BaseOffset() + int64(r.OffsetDelta)
+			t := b.Timestamp(r)
 			if at < p.Start || at >= p.high() {
 				return true
 			}

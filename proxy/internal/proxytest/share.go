@@ -106,8 +106,10 @@ func (s *ShareBroker) apply(member string, id [16]byte, acks []kmsg.ShareAcknowl
 	last := int64(-1)
 	for _, a := range acks {
 		n := int64(len(a.AcknowledgeTypes))
-		require.True(s.b.t, last < a.FirstOffset && a.FirstOffset <= a.LastOffset && (n == 1 || n == a.LastOffset-a.FirstOffset+1),
-			"%v", acks)
+		// The ranges must rise without overlapping, and each has one type for all its offsets or one for each.
+		ordered := last < a.FirstOffset && a.FirstOffset <= a.LastOffset
+		typesFit := n == 1 || n == a.LastOffset-a.FirstOffset+1
+		require.True(s.b.t, ordered && typesFit, "%v", acks)
 		last = a.LastOffset
 		for at := a.FirstOffset; at <= last; at++ {
 			if s.At(id, at).Owner != member {
@@ -147,7 +149,8 @@ func (s *ShareBroker) acknowledge(q *kmsg.ShareAcknowledgeRequest) kmsg.Response
 }
 
 func (s *ShareBroker) fetch(q *kmsg.ShareFetchRequest) kmsg.Response {
-	r, session := q.ResponseKind().(*kmsg.ShareFetchResponse), s.session(*q.MemberID, q.ShareSessionEpoch)
+	r := q.ResponseKind().(*kmsg.ShareFetchResponse)
+	session := s.session(*q.MemberID, q.ShareSessionEpoch)
 	if session == nil {
 		r.ErrorCode = kerr.ShareSessionNotFound.Code
 		return r
@@ -158,7 +161,8 @@ func (s *ShareBroker) fetch(q *kmsg.ShareFetchRequest) kmsg.Response {
 		for _, a := range t.Partitions[0].AcknowledgementBatches {
 			acks = append(acks, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(a))
 		}
-		session.topics[t.TopicID], codes[t.TopicID] = true, s.apply(*q.MemberID, t.TopicID, acks)
+		codes[t.TopicID] = s.apply(*q.MemberID, t.TopicID, acks)
+		session.topics[t.TopicID] = true
 	}
 	for _, t := range q.ForgottenTopicsData {
 		delete(session.topics, t.TopicID)
@@ -194,7 +198,9 @@ func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.Sh
 			if at >= b.BaseOffset() {
 				most--
 			}
-			if n := len(a.AcquiredRecords) - 1; n >= 0 && a.AcquiredRecords[n].LastOffset == at-1 && a.AcquiredRecords[n].DeliveryCount == o.Deliveries {
+			n := len(a.AcquiredRecords) - 1
+			if n >= 0 && a.AcquiredRecords[n].LastOffset == at-1 && a.AcquiredRecords[n].DeliveryCount == o.Deliveries {
+				// The offset continues the last range, and has been delivered as often.
 				a.AcquiredRecords[n].LastOffset = at
 			} else {
 				a.AcquiredRecords = append(a.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{

@@ -53,7 +53,11 @@ func (c *Carried) Takes(hdr protocol.RequestHeader) bool {
 
 // Concerns reports whether a frame needs Handle.
 func (c *Carried) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
-	return c.carries(hdr, frame) && !c.isOwn(hdr, frame) || c.Transactions.Concerns(hdr, frame)
+	if c.carries(hdr, frame) && !c.isOwn(hdr, frame) {
+		// The request may be that of a producer that has come from the other cluster, whose identity must be replaced.
+		return true
+	}
+	return c.Transactions.Concerns(hdr, frame)
 }
 
 // isOwn reports whether a frame is a Produce under an identity that this cluster has given, which stays pipelined.
@@ -70,15 +74,39 @@ func (c *Carried) isOwn(hdr protocol.RequestHeader, frame []byte) bool {
 		return false
 	}
 	who := q.identity()
-	return err == nil && p.Client != nil && who != *p.Client && who == who.Real() && !p.Outdated(who)
+	switch {
+	case err != nil || p.Client == nil:
+		// The id's adoption can't be read, or no producer is known to have come with this id.
+		return false
+	case who == *p.Client:
+		// This is the producer that has come, under the identity that it has brought along.
+		return false
+	case who != who.Real():
+		// The producer uses an alias of its identity, which must be undone for the broker.
+		return false
+	}
+	// A predecessor of the producer that has come must be fenced. Any other identity is this cluster's.
+	return !p.Outdated(who)
 }
 
+// carries reports whether a request names a transactional id with which a producer may have come from the other cluster.
 func (c *Carried) carries(hdr protocol.RequestHeader, frame []byte) bool {
 	if !transactional(hdr) {
 		return false
 	}
 	id := transactionalID(hdr, frame[hdr.HeaderLen:])
-	return id != "" && (c.stay.IDs[id].Client != nil || c.expectsStranger(hdr, id) || c.stay.Blind && c.mayBeAdopted(id))
+	switch {
+	case id == "":
+		return false
+	case c.stay.IDs[id].Client != nil:
+		// The switch has noted a producer that comes with this id.
+		return true
+	case c.expectsStranger(hdr, id):
+		// The cluster that clients have left did not describe its ids, so an unknown producer may still come with this one.
+		return true
+	}
+	// Such an unknown producer may have come already, and have been given an identity here.
+	return c.stay.Blind && c.mayBeAdopted(id)
 }
 
 func (c *Carried) mayBeAdopted(id string) bool {
@@ -143,7 +171,8 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 		default:
 			c.Handler.Handle(x)
 		}
-	case adopted == nil && (p.Client == nil || who != *p.Client) && !p.Outdated(who) && c.expectsStranger(x.Header(), q.TransactionalID):
+	case adopted == nil && unknownProducer(&p, who) && c.expectsStranger(x.Header(), q.TransactionalID):
+		// The producer may have come from the lost cluster with an open transaction. If it has, it must abort.
 		p.Client = &who
 		p.Broken = true
 		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, stranger: true})
@@ -164,6 +193,12 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 	}
 }
 
+// unknownProducer reports whether an identity is neither that of the producer that is known to come, nor a predecessor's.
+func unknownProducer(p *txnnote.Passage, who txnnote.Identity) bool {
+	expected := p.Client != nil && who == *p.Client
+	return !expected && !p.Outdated(who)
+}
+
 // behindItsCoordinator reports whether the end of the producer's last transaction has raised its epoch without its
 // knowledge. The transaction has timed out, or the answer to the commit was lost. Only a successor can have written under the
 // raised epoch.
@@ -173,7 +208,19 @@ func behindItsCoordinator(q *request, p txnnote.Passage) bool {
 	if _, ok := q.decoded.(*kmsg.InitProducerIDRequest); ok { // it doesn't say whether the producer has KIP-890
 		t.OwnEpoch = true
 	}
-	return len(p.Next) == 0 && q.ProducerID == p.Client.ID && p.Client.Real() == txnnote.Of(p.There) && producers.Handover{There: p.There}.Judge(t) == producers.Moves
+	switch {
+	case len(p.Next) > 0:
+		// Records were written under the raised epoch, so it is a successor's.
+		return false
+	case q.ProducerID != p.Client.ID:
+		// The request differs from the expected producer in more than its epoch.
+		return false
+	case p.Client.Real() != txnnote.Of(p.There):
+		// The expected producer doesn't call itself by the identity that its last coordinator has for it.
+		return false
+	}
+	// The state of its last transaction must explain why the coordinator's epoch is higher.
+	return producers.Handover{There: p.There}.Judge(t) == producers.Moves
 }
 
 // showing changes the identity in an answer to InitProducerId or EndTxn by [txnnote.Passage.Shown].

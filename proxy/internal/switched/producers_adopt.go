@@ -97,7 +97,8 @@ func (a *arrival) look() {
 	a.off(func(ctx context.Context) func() {
 		all, err := a.here.of.describe(ctx, id)
 		now := all[id]
-		hidden := errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || err != nil && !describes
+		// Asking again won't help if Lockstep may not describe the id, or if the brokers lack DescribeTransactions.
+		hidden := errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || (err != nil && !describes)
 		if a.stay.HeldBefore(now) {
 			a.p.Here = now
 		}
@@ -109,7 +110,11 @@ func (a *arrival) look() {
 			case err != nil && !hidden, !recalled && !taken:
 				a.x.After(arrivalPoll, a.look)
 			case a.adopted():
-			case a.stranger && (hidden || taken && startedHere(*a.p.Client, now)):
+			case a.stranger && hidden:
+				// Nothing can be learnt about this unknown producer, so it is served like one that has started here.
+				a.pass()
+			case a.stranger && taken && startedHere(*a.p.Client, now):
+				// The unknown producer has got its identity from this cluster's coordinator, so it has not moved at all.
 				a.pass()
 			case history.Fenced, a.stranger && !taken && a.p.Superseded(*a.p.Client):
 				a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
@@ -200,7 +205,12 @@ func (a *arrival) settle(current ledger.Current, now *producers.Holder) {
 
 // unused reports whether no transaction has begun here since the switch.
 func (a *arrival) unused(now *producers.Holder) bool {
-	return now.StartMillis <= 0 || a.p.Here != nil && now.StartMillis == a.p.Here.StartMillis
+	if now.StartMillis <= 0 {
+		// None has begun since the id was last taken.
+		return true
+	}
+	// The newest transaction is still the one that the coordinator had before the switch.
+	return a.p.Here != nil && now.StartMillis == a.p.Here.StartMillis
 }
 
 // abandoned reports whether Lockstep has taken the id, and no producer has used it. No adoption may be on its way.
@@ -304,7 +314,7 @@ func (a *arrival) again(done, refused func()) func() {
 					a.x.After(arrivalPoll, a.again(done, refused))
 				case a.mayBeAdopted(id):
 					done()
-				case producers.Handover{Here: a.p.Here}.Taken(now) && !a.abandoned(now) && (!a.resumed || !takenByLockstep(now)):
+				case a.takenBySuccessor(now):
 					refused()
 				default:
 					a.take(now, done, refused)
@@ -312,6 +322,22 @@ func (a *arrival) again(done, refused func()) func() {
 			}
 		})
 	}
+}
+
+// takenBySuccessor reports whether another producer has taken the id here since the switch, so that it must not be taken back.
+func (a *arrival) takenBySuccessor(now *producers.Holder) bool {
+	taken := producers.Handover{Here: a.p.Here}.Taken(now)
+	switch {
+	case !taken:
+		return false
+	case a.abandoned(now):
+		// Lockstep itself has taken the id, and no producer has used it since (W23).
+		return false
+	case a.resumed && takenByLockstep(now):
+		// Lockstep has taken the id for this very producer, and the ledger has lost that adoption (W33).
+		return false
+	}
+	return true
 }
 
 // store outlasts the request, because without the note the producer would count as fenced.

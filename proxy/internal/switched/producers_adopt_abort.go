@@ -17,7 +17,8 @@ import (
 // abort makes the producer give its transaction up. Without KIP-890, clients differ in the errors after which they ask
 // for a new identity, and some never do. So if the front can adopt the producer, it does that when the producer aborts.
 func (a *arrival) abort(adopt bool) {
-	x, key := a.x, a.x.Header().Key
+	x := a.x
+	key := x.Header().Key
 	adopt = adopt && !moved.IsStreams(x.Header())
 	switch end, _ := a.q.decoded.(*kmsg.EndTxnRequest); {
 	case !adopt:
@@ -27,8 +28,9 @@ func (a *arrival) abort(adopt bool) {
 	case key == protocol.KeyProduce && x.Header().Version < addsItsPartitions:
 		a.q.answer(x, kerr.TransactionAbortable.Code) // clients that don't know this code abort too
 		return
-	case end != nil && !end.Commit && a.q.OwnEpoch && a.history.Outcome == producers.Committed && !a.resumed:
-		a.q.answer(x, kerr.InvalidProducerIDMapping.Code) // it has given its commit up, and must not repeat the transaction
+	case end != nil && !end.Commit && a.givesUpItsCommit():
+		// The producer has given its commit up, but the commit took place. After a successful abort, it would repeat the transaction.
+		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
 		return
 	case key == protocol.KeyInitProducerID, end != nil && !end.Commit && a.q.OwnEpoch:
 		a.renew()
@@ -36,10 +38,12 @@ func (a *arrival) abort(adopt bool) {
 	case end != nil && !end.Commit:
 		x = &aborting{Exchange: x, Poster: x.(virtual.Poster), a: a}
 	}
+
 	there := a.p.Client.Real()
 	if !a.stranger && !a.behind {
 		there = txnnote.Of(a.p.There)
 	}
+	initsOrEnds := key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn
 	switch {
 	case !a.q.become(x, there, nil):
 	case !a.stranger, // it is known, or else:
@@ -48,11 +52,19 @@ func (a *arrival) abort(adopt bool) {
 		a.move(x, a.q, a.handover(a.q.TransactionalID))
 	case key == protocol.KeyProduce:
 		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
-	case !adopt && a.p.Here != nil && (key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn):
+	case !adopt && a.p.Here != nil && initsOrEnds:
+		// The coordinator still knows the id's holder of an earlier stay, and may fence this producer for it. If it does, the
+		// producer is moved instead.
 		a.Handler.Handle(&succeeding{Exchange: x, Poster: x.(virtual.Poster), a: a})
 	default: // the mirror may know more of it
 		a.Handler.Handle(x)
 	}
+}
+
+// givesUpItsCommit reports whether a producer that aborts has KIP-890, and the mirror has seen the lost cluster commit its transaction.
+// That says nothing about a resumed producer, which has worked here since.
+func (a *arrival) givesUpItsCommit() bool {
+	return a.q.OwnEpoch && a.history.Outcome == producers.Committed && !a.resumed
 }
 
 // renew serves a request that asks for a new identity. The adopted one stands in for the producer's own, so the coordinator

@@ -57,7 +57,16 @@ func (t *Transactions) undecided(hdr protocol.RequestHeader, frame []byte) bool 
 	}
 	_, taken := t.taken.Load(id)
 	o := t.handover(id)
-	return !taken && t.here.known() && (o.Here != nil || o.There != nil)
+	switch {
+	case taken:
+		// The id needs no more help, for example because a producer has taken it here.
+		return false
+	case !t.here.known():
+		// This cluster has not described its ids, so there is nothing to judge a producer by.
+		return false
+	}
+	// An id that neither cluster knew at the switch has nothing to hand over.
+	return o.Here != nil || o.There != nil
 }
 
 func (t *Transactions) handover(id string) producers.Handover {

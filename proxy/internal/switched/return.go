@@ -53,8 +53,12 @@ func (r *Return) StoppedWithin(d time.Duration) bool { return time.Since(r.at) <
 
 // Takes chooses the requests that Outgoing changes.
 func (r *Return) Takes(hdr protocol.RequestHeader) bool {
-	return r.raise > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) ||
-		moved.Concerns(r, hdr.Key, hdr.Version)
+	if r.raise > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) {
+		// A Produce may have to be renumbered, and the raised leader epochs in other requests must be lowered again (W11).
+		return true
+	}
+	// The response may have an error that is fatal to a client which has moved, and that must be replaced.
+	return moved.Concerns(r, hdr.Key, hdr.Version)
 }
 
 // TopicsVersion never changes, because the source has no mirror topics of this Lockstep.

@@ -76,7 +76,18 @@ func (h *Hold) Await(ctx context.Context, id string) bool {
 			unneeded = time.Now()
 		}
 		refused, ok := errors.AsType[*kerr.Error](err)
-		if now.Open() || need == producers.Needed || time.Since(unneeded) > commitSkew || err != nil && (!ok || !refused.Retriable) {
+		switch {
+		case now.Open():
+			// The request belongs to a transaction that is open, and that must be able to end.
+			return ctx.Err() == nil
+		case need == producers.Needed:
+			// A sink's open transaction can't end before this one has begun (W18).
+			return ctx.Err() == nil
+		case time.Since(unneeded) > commitSkew:
+			// That has been likely for longer than the sink's subtasks take to commit, so it counts as certain.
+			return ctx.Err() == nil
+		case err != nil && (!ok || !refused.Retriable):
+			// The coordinator doesn't tell, and has given no error that is worth a retry.
 			return ctx.Err() == nil
 		}
 		if !pauses.Sleep(ctx) {

@@ -57,7 +57,9 @@ func (e *Ear) LogsIn() needs.Need {
 
 // Challengeable reports whether the client has just sent the first message of a SCRAM login.
 func (e *Ear) Challengeable() bool {
-	return e.Login.SCRAM() && e.sasl.tokens == 1 && e.sasl.oddity == 0 && !e.sasl.done
+	firstMessage := e.Login.SCRAM() && e.sasl.tokens == 1 && !e.sasl.done
+	// A login with a delegation token doesn't count, nor does one whose library would not survive being diverted.
+	return firstMessage && e.sasl.oddity == 0
 }
 
 // fragile reports whether the client's library comes to harm if a SCRAM login breaks off. kafkajs takes that for a wrong password,
@@ -65,7 +67,8 @@ func (e *Ear) Challengeable() bool {
 // connected, so its transaction hangs (_maybe_send_pending_request in producer/sender.py).
 func (s *sasl) fragile() bool {
 	const kafkajsNonce = 22 // kafkajs does not name itself
-	return s.library == "" && len(s.nonce) == kafkajsNonce || strings.HasPrefix(s.library, "kafka-python ")
+	kafkajs := s.library == "" && len(s.nonce) == kafkajsNonce
+	return kafkajs || strings.HasPrefix(s.library, "kafka-python ")
 }
 
 // Token takes a SASL message of the client.
@@ -86,8 +89,7 @@ func (e *Ear) Token(token []byte) {
 			s.oddity = needs.Fragile
 		}
 	case s.tokens == 2 && e.Login.SCRAM():
-		// The broker's nonce is the client's followed by random characters (RFC 5802).
-		if rest, ok := strings.CutPrefix(attribute(token, "r="), s.nonce); s.oddity == 0 && (!ok || rest == "" || len(s.nonce) >= 8 && strings.HasPrefix(rest, s.nonce)) {
+		if rest, ok := strings.CutPrefix(attribute(token, "r="), s.nonce); s.oddity == 0 && s.wrongNonce(rest, ok) {
 			s.oddity = needs.WrongNonce
 		}
 		s.nonce = ""
@@ -97,6 +99,17 @@ func (e *Ear) Token(token []byte) {
 			s.token = slices.Clone(token)
 		}
 	}
+}
+
+// wrongNonce reports whether the nonce in the client's last SCRAM message can't be the broker's, which is the client's own followed
+// by random characters (RFC 5802). prefixed says that it begins with the client's own, and rest is what follows that.
+func (s *sasl) wrongNonce(rest string, prefixed bool) bool {
+	if !prefixed || rest == "" {
+		// The client's part or the broker's part is missing.
+		return true
+	}
+	// The client has put its own nonce in front of the broker's once more. A short one could repeat by chance.
+	return len(s.nonce) >= 8 && strings.HasPrefix(rest, s.nonce)
 }
 
 // userName bounds what a stranger may send. It keeps more than of a client id, because a name that is cut finds no entry and no ACL.
@@ -155,7 +168,13 @@ func (e *Ear) TokenAnswered(size int) {
 	s := &e.sasl
 	// The answers are counted, because a client could send its second token before the first is answered.
 	s.replies++
-	if !s.done && (e.Login.Repeatable() && s.replies == 1 && size == 0 || e.Login.SCRAM() && s.replies == 2) {
+	switch {
+	case s.done:
+	case e.Login.Repeatable() && s.replies == 1 && size == 0:
+		// The broker accepts the only token of PLAIN or OAUTHBEARER with an empty response.
+		e.admit()
+	case e.Login.SCRAM() && s.replies == 2:
+		// SCRAM ends with the broker's second message.
 		e.admit()
 	}
 	e.Forget()

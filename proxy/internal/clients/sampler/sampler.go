@@ -101,7 +101,8 @@ func (e *Ear) Wants(key int16, size int, now time.Time) bool {
 	switch key {
 	case protocol.KeyProduce: // see Writes
 		return false
-	case protocol.KeyMetadata, protocol.KeyFindCoordinator, protocol.KeyInitProducerID, protocol.KeyJoinGroup, int16(kmsg.CreateTopics), protocol.KeySaslAuthenticate:
+	case protocol.KeyMetadata, protocol.KeyFindCoordinator, protocol.KeyInitProducerID, protocol.KeyJoinGroup,
+		int16(kmsg.CreateTopics), protocol.KeySaslAuthenticate:
 		rare = true
 	}
 	taken := 0
