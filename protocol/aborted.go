@@ -29,9 +29,15 @@ func NewAbortedTxns(list []kmsg.FetchResponseTopicPartitionAbortedTransaction) *
 // Pass takes the answer's next batch and reports whether it was aborted. It returns false for control batches, which
 // the caller must drop itself.
 func (a *AbortedTxns) Pass(b Batch) bool {
-	if len(a.list) == 0 && len(a.now) == 0 || b.ProducerID() < 0 {
+	if len(a.list) == 0 && len(a.now) == 0 {
+		// No aborted transaction is open, and none is still to come.
 		return false
 	}
+	if b.ProducerID() < 0 {
+		// A batch without a producer id belongs to no transaction.
+		return false
+	}
+
 	last := b.NextOffset() - 1
 	for len(a.list) > 0 && a.list[0].FirstOffset <= last {
 		a.now[a.list[0].ProducerID] = struct{}{}

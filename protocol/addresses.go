@@ -84,13 +84,20 @@ func (p *patcher) address() {
 	at := r.off
 	host, ok := r.nullableString()
 	port := r.i32()
-	if r.err != nil || !ok || id < 0 || len(host) == 0 {
+	if r.err != nil {
 		return
 	}
-	h, n, ok := p.f(id, string(host), port)
-	if !ok || h == string(host) && n == port {
+	if !ok || id < 0 || len(host) == 0 {
+		// A null or empty host and a negative id all mean "no node".
 		return
 	}
+
+	h, n, mapped := p.f(id, string(host), port)
+	if !mapped || (h == string(host) && n == port) {
+		// The address stays as it is, so nothing needs to be copied for it.
+		return
+	}
+
 	if p.out == nil {
 		p.out = make([]byte, 0, len(r.b)+64)
 	}

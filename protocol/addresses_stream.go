@@ -51,7 +51,12 @@ func (t *TailRewriter) Feed(chunk []byte) (pass int, tail []byte, err error) {
 		if err != nil {
 			return 0, nil, err
 		}
-		if t.skim.skip > uint64(t.left) || !t.inTail && t.left == 0 {
+		if t.skim.skip > uint64(t.left) {
+			// A field claims more bytes than the body has left.
+			return 0, nil, ErrShort
+		}
+		if !t.inTail && t.left == 0 {
+			// The body has ended before its tail has begun.
 			return 0, nil, ErrShort
 		}
 		if !t.inTail {

@@ -69,7 +69,7 @@ func TestNoUnknownEpochs(t *testing.T) {
 		typ := reflect.TypeOf(kmsg.ResponseForKey(a.Key)).Elem()
 		if a.Advertised() && a.Key != 8 && a.Key != 9 && hasField(typ, "LeaderEpoch") {
 			want := a.Has(TouchEpochs) || a.Name == "DescribeQuorum" || a.Name == "OffsetForLeaderEpoch"
-			want = want || a.Key == KeyDescribeShareOffsets && a.Has(TouchOffsets)
+			want = want || (a.Key == KeyDescribeShareOffsets && a.Has(TouchOffsets))
 			require.True(t, want, a.Name)
 		}
 	}
@@ -122,7 +122,7 @@ func hasField(t reflect.Type, name string) bool {
 	case reflect.Struct:
 		for i := range t.NumField() {
 			f := t.Field(i)
-			if f.Name == name || f.IsExported() && hasField(f.Type, name) {
+			if f.Name == name || (f.IsExported() && hasField(f.Type, name)) {
 				return true
 			}
 		}

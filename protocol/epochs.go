@@ -113,8 +113,9 @@ const topicAuthorizationFailed = 29
 func (e *epochPatcher) share(key, version int16) {
 	e.span(4 + 2) // throttle, error
 	e.nullableString()
-	if version >= 2 || key == KeyShareFetch && version >= 1 {
-		e.i32() // acquisition lock timeout
+	// ShareFetch has the acquisition lock timeout from version 1 on, and ShareAcknowledge from version 2 on.
+	if version >= 2 || (key == KeyShareFetch && version >= 1) {
+		e.i32()
 	}
 	topics, _ := e.arrayLen(16 + 2)
 	for range topics {

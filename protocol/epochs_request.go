@@ -7,7 +7,15 @@ import (
 
 // HasRequestEpochs reports whether a request names its partitions' current leader epochs (KIP-320).
 func HasRequestEpochs(key, version int16) bool {
-	return key == KeyFetch && version >= 9 || key == KeyListOffsets && version >= 4 || key == KeyOffsetForLeaderEpoch && version >= 2
+	switch key {
+	case KeyFetch:
+		return version >= 9
+	case KeyListOffsets:
+		return version >= 4
+	case KeyOffsetForLeaderEpoch:
+		return version >= 2
+	}
+	return false
 }
 
 // epochLayout locates the leader epochs in a request. Each partition begins with its number and its current epoch.

@@ -56,7 +56,11 @@ func ReadFrameSize(b []byte, minSize, limit int) (size int, ok bool, err error) 
 // LooksLikeTLS reports whether b starts like a TLS alert (0x15) or handshake (0x16) record. All versions from SSL 3.0
 // to TLS 1.3 have the major version 3.
 func LooksLikeTLS(b []byte) bool {
-	return len(b) >= 3 && (b[0] == 0x15 || b[0] == 0x16) && b[1] == 0x03 && b[2] <= 0x04
+	if len(b) < 3 {
+		return false
+	}
+	alertOrHandshake := b[0] == 0x15 || b[0] == 0x16
+	return alertOrHandshake && b[1] == 0x03 && b[2] <= 0x04
 }
 
 // LooksLikeHTTP reports whether b starts with an HTTP method or "HTTP".

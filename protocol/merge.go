@@ -70,7 +70,9 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	first := list[0].headerAs(codec)
 	size, plain := 0, codec == CodecNone
 	for i, b := range list {
-		if i > 0 && !list[i-1].Adjoins(b) || !b.mergeable() {
+		// Each batch must begin where the one before it ends, and must be fit for merging even if it is the only one.
+		follows := i == 0 || list[i-1].Adjoins(b)
+		if !follows || !b.mergeable() {
 			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d",
 				ErrCorruptBatch, b.BaseOffset(), first.BaseOffset())
 		}
@@ -182,14 +184,15 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 	var value [2 * binary.MaxVarintLen32]byte
 	records := r.records[:0]
 	for i, b := range list {
-		if i > 0 && !list[i-1].Precedes(b) && !list[i-1].PrecedesAppended(b) || !b.rewritable() || b.LogAppendTime() && len(list) == 1 {
+		if !fitsSparse(list, i) {
 			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d",
 				ErrCorruptBatch, b.BaseOffset(), first.BaseOffset())
 		}
 		if !b.CheckCRC() {
 			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
 		}
-		later, further := b.BaseTimestamp()-first.BaseTimestamp(), int32(b.BaseOffset()-first.BaseOffset())
+		later := b.BaseTimestamp() - first.BaseTimestamp()
+		further := int32(b.BaseOffset() - first.BaseOffset())
 		r.records = records
 		err := r.each(b, func(rec *RecordView) error {
 			own := binary.AppendUvarint(value[:0], uint64(further+rec.OffsetDelta))
@@ -218,6 +221,23 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 	}
 	out.joined(count, latest)
 	return out, nil
+}
+
+// fitsSparse reports whether MergeSparseAs can take the batch at index i of a list.
+func fitsSparse(list []Batch, i int) bool {
+	b := list[i]
+	switch {
+	case i > 0 && !list[i-1].Precedes(b) && !list[i-1].PrecedesAppended(b):
+		// It must lie after the batch before it, and either both have LogAppendTime or neither has.
+		return false
+	case !b.rewritable():
+		// It is a control batch, is empty, or has a delete horizon.
+		return false
+	case b.LogAppendTime() && len(list) == 1:
+		// A single batch with LogAppendTime is converted by Densify.
+		return false
+	}
+	return true
 }
 
 // appendShifted appends the n records in data, whose offset deltas must be 0, 1, 2 …. It adds ms to their timestamp

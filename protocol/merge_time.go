@@ -6,7 +6,11 @@ package protocol
 // PrecedesAppended is [Batch.Precedes] for two batches with LogAppendTime. [Recoder.MergeSparseAs] takes those too, and its
 // result is then stamped log-append-time.
 func (b Batch) PrecedesAppended(next Batch) bool {
-	return b.LogAppendTime() && next.LogAppendTime() && b.NextOffset() <= next.BaseOffset() && b.rewritable() && next.rewritable()
+	if !b.LogAppendTime() || !next.LogAppendTime() {
+		return false
+	}
+	// The second batch must lie after the first, and neither may be a control batch, be empty or have a delete horizon.
+	return b.NextOffset() <= next.BaseOffset() && b.rewritable() && next.rewritable()
 }
 
 // ByAppendTime takes a result of Undensify with logAppend. If its records have different times, it returns a batch with
@@ -60,7 +64,8 @@ func (r *Recoder) EachAppendTime(b Batch, from int64, f func(Batch) bool) error 
 			}
 		}
 		if count == 0 {
-			first, at = rec.OffsetDelta, b.Timestamp(*rec)
+			at = b.Timestamp(*rec)
+			first = rec.OffsetDelta
 		}
 		last = rec.OffsetDelta
 		rec.OffsetDelta -= first
