@@ -156,12 +156,17 @@ func applications(uses []Use) []*Application {
 	}
 	for _, group := range slices.Sorted(maps.Keys(clusters)) {
 		a := by[same.of(stems[clusters[group][0]])]
-		a.Name, a.IDs = group, append(a.IDs, connectAdmin(group))
+		a.IDs = append(a.IDs, connectAdmin(group))
+		a.Name = group
 	}
 	all := make([]*Application, 0, len(by))
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		a := by[name]
-		a.IDs, a.Writes, a.Reads, a.Groups, a.Vague = sortedSet(a.IDs), sortedSet(a.Writes), sortedSet(a.Reads), sortedSet(a.Groups), sortedSet(a.Vague)
+		a.IDs = sortedSet(a.IDs)
+		a.Writes = sortedSet(a.Writes)
+		a.Reads = sortedSet(a.Reads)
+		a.Groups = sortedSet(a.Groups)
+		a.Vague = sortedSet(a.Vague)
 		if len(a.Groups) == 1 && a.Name == "consumer-"+a.Groups[0] {
 			a.Name = a.Groups[0]
 		}

@@ -19,10 +19,11 @@ func works(e *waves.Estate) bool {
 	for _, u := range e.Uses {
 		here := e.Moved[u.Front]
 		there := e.Moved[e.Topics[u.Name]]
+		sharesFromOtherSide := func(o waves.Use) bool { return o.Kind == u.Kind && o.Name == u.Name && e.Moved[o.Front] != here }
 		switch {
 		case u.Kind == waves.Writes && here != there, u.Kind.Reading() && !here && there:
 			return false
-		case !u.Kind.OfTopic() && slices.ContainsFunc(e.Uses, func(o waves.Use) bool { return o.Kind == u.Kind && o.Name == u.Name && e.Moved[o.Front] != here }):
+		case !u.Kind.OfTopic() && slices.ContainsFunc(e.Uses, sharesFromOtherSide):
 			return false
 		}
 	}

@@ -19,14 +19,16 @@ func connectIDs(uses []Use) map[string][]string {
 	onHost := map[string][]string{}
 	for _, u := range uses {
 		if u.Kind == Joins && slices.ContainsFunc(readers[u.Host], func(id string) bool { return strings.HasPrefix(id, u.Name+"-") }) {
-			clusters[u.Name], onHost[u.Host] = append(clusters[u.Name], u.ID), append(onHost[u.Host], u.Name)
+			clusters[u.Name] = append(clusters[u.Name], u.ID)
+			onHost[u.Host] = append(onHost[u.Host], u.Name)
 		}
 	}
 	task := regexp.MustCompile(`\Aconnector-(consumer|producer|dlq-producer)-`)
 	store := regexp.MustCompile(`-(configs|configs-leader|offsets|statuses)\z`)
 	for _, u := range uses {
 		for _, group := range onHost[u.Host] {
-			if task.MatchString(u.ID) || store.MatchString(u.ID) && strings.HasPrefix(u.ID, group+"-") {
+			// Every task's client on a worker's host counts. The client of a config, offset or status topic must also name the group.
+			if task.MatchString(u.ID) || (store.MatchString(u.ID) && strings.HasPrefix(u.ID, group+"-")) {
 				clusters[group] = append(clusters[group], u.ID)
 			}
 		}

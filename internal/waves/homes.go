@@ -19,14 +19,22 @@ type Home struct {
 
 // HomeOf returns the home of what belongs to a mirror whose switch has a state.
 func HomeOf(mirror string, st epoch.Switch) Home {
-	return Home{Mirror: mirror, Side: st.Side, Moving: st.Step >= epoch.SwitchFenced || st.Lost && !st.Settled()}
+	// A planned switch counts from its fence on, and a switch away from a lost source for as long as it is under way.
+	moving := st.Step >= epoch.SwitchFenced || (st.Lost && !st.Settled())
+	return Home{Mirror: mirror, Side: st.Side, Moving: moving}
 }
 
 // Elsewhere reports whether it lives on the other cluster than a side.
 func (h Home) Elsewhere(side epoch.Side) bool { return h.Mirror != "" && h.Side != side }
 
 // Away reports whether a client on a side can't change it.
-func (h Home) Away(side epoch.Side) bool { return h.Elsewhere(side) || h.Mirror != "" && h.Moving }
+func (h Home) Away(side epoch.Side) bool {
+	if h.Elsewhere(side) {
+		return true
+	}
+	// It is still on the client's cluster, but another mirror's switch may be taking it away.
+	return h.Mirror != "" && h.Moving
+}
 
 // Homes answers for one front. Only the methods with a context may block.
 type Homes interface {

@@ -148,7 +148,8 @@ func newGraph(apps []*Application, free map[string]bool) *graph {
 				g.edges = append(g.edges, nil)
 			}
 			if t, ok := nodes[topic]; ok {
-				g.edges[i], g.edges[t] = append(g.edges[i], t), append(g.edges[t], i)
+				g.edges[i] = append(g.edges[i], t)
+				g.edges[t] = append(g.edges[t], i)
 			}
 		}
 	}
@@ -264,7 +265,12 @@ func (g *graph) holder(nodes []int) (best *Holder) {
 		} else {
 			h.Topic = g.topics[without-len(g.apps)]
 		}
-		if best == nil || h.Largest < best.Largest || h.Largest == best.Largest && best.Topic == "" && h.Topic != "" {
+		switch {
+		case best == nil || h.Largest < best.Largest:
+			// Without this node, the wave falls into the smallest parts so far.
+			best = h
+		case h.Largest == best.Largest && best.Topic == "" && h.Topic != "":
+			// In a tie, a topic wins over an application.
 			best = h
 		}
 	}

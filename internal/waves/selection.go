@@ -148,8 +148,14 @@ func (s *Selection) OfGroup(group string) string {
 func (s *Selection) OfClient(c clients.Client) string {
 	host, _ := netip.ParseAddr(c.Host) // no network contains an address that is none
 	return s.first(func(w compiled) bool {
-		return matches(w.ids, c.ID) || c.Subject != "" && matches(w.subjects, c.Subject) ||
-			slices.ContainsFunc(w.networks, func(n netip.Prefix) bool { return n.Contains(host.WithZone("").Unmap()) })
+		switch {
+		case matches(w.ids, c.ID):
+			return true
+		case c.Subject != "" && matches(w.subjects, c.Subject):
+			// A client without a certificate has no subject, and must not be taken by a pattern that matches the empty text.
+			return true
+		}
+		return slices.ContainsFunc(w.networks, func(n netip.Prefix) bool { return n.Contains(host.WithZone("").Unmap()) })
 	})
 }
 

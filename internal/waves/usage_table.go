@@ -31,9 +31,15 @@ type entry struct {
 
 // Note takes a fact. It never waits for long, so an event loop may call it.
 func (t *Table) Note(c clients.Client, f Fact, at time.Time) {
-	if len(f.Name) > longestName || !f.ByID && !utf8.ValidString(f.Name) {
+	if len(f.Name) > longestName {
+		// Clients choose the names, so their length must be bounded.
 		return
 	}
+	if !f.ByID && !utf8.ValidString(f.Name) {
+		// A name must be valid text. Only a topic's id may consist of any bytes.
+		return
+	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	was, known := t.last[entry{c, f}]

@@ -129,7 +129,9 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	silent, starting := s.unwatched(f, r.Mirror)
 	inputs, coming := s.unreadyInputs(r, e)
 	found := slices.Concat(silent, s.conflicts(r, recent, true), inputs, s.conflicts(r, old, false))
-	if now.Sub(seen.Since) < leastWatch || seen.Since.IsZero() && len(seen.Uses) > 0 {
+	// Uses without the time at which the watch began mean that no instance has stored its first note yet.
+	firstNoteDue := seen.Since.IsZero() && len(seen.Uses) > 0
+	if now.Sub(seen.Since) < leastWatch || firstNoteDue {
 		found = append(found, problem.Problem{
 			Blocks: true,
 			Cause:  "the fronts have only just begun to watch, and may not have seen every group yet",
@@ -149,7 +151,9 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 		}
 	}
 	g := switchover.GateOf(found...)
-	lasts := len(recent) > 0 || len(silent) > 0 && !starting || !coming
+	// Waiting doesn't mend a recent conflict, an instance that stays silent long after its start, or an input that is stuck.
+	staysSilent := len(silent) > 0 && !starting
+	lasts := len(recent) > 0 || staysSilent || !coming
 	g.Name = "order"
 	g.Passing = g.Level == switchover.No && !lasts
 	return []switchover.Gate{g}
@@ -168,7 +172,14 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 	starting = true
 	for _, name := range append(f.siblings(mirror), mirror) {
 		for id, m := range s.View.Members(name) {
-			if i := s.View.Instance(id); m.Front && id != s.ID && i != nil && time.Now().Before(i.Lease) && !wavenote.Watches(s.View, i) {
+			i := s.View.Instance(id)
+			switch {
+			case !m.Front || id == s.ID:
+				// Only the fronts of other instances need to tell.
+			case i == nil || !time.Now().Before(i.Lease):
+				// The instance is gone.
+			case !wavenote.Watches(s.View, i):
+				// It has stored no note about its clients since its start.
 				ids[id] = true
 				starting = starting && time.Since(i.Started) < switchover.ArmLimit
 			}
@@ -210,7 +221,8 @@ func (s *Service) called(name string) string {
 }
 
 func (s *Service) describeConflict(c waves.Conflict) string {
-	who, other := clientName(c.Client)+" of "+s.called(c.Mirror), s.called(c.Other)
+	who := clientName(c.Client) + " of " + s.called(c.Mirror)
+	other := s.called(c.Other)
 	switch {
 	case c.Kind == waves.Writes:
 		return fmt.Sprintf("%s writes to topic %s of %s", who, c.Name, other)
@@ -257,7 +269,7 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 		s.View.EachOf(topic, func(p *ledger.Partition) {
 			if !p.Flows() && !slices.Contains(replaced, topic) {
 				stuck = append(stuck, partkey.Of(topic, p.Partition).String())
-				coming = coming && p.Record != nil && p.Record.State != epoch.StateFailed && p.Desired() == epoch.StateMirroring
+				coming = coming && headsForMirroring(p)
 			}
 		})
 	}
@@ -281,6 +293,11 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 	return found, coming
 }
 
+// headsForMirroring reports whether the copying of a partition will begin or resume without an operator's help.
+func headsForMirroring(p *ledger.Partition) bool {
+	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Desired() == epoch.StateMirroring
+}
+
 // dropsSoon is how long a switch waits for topics.delete_after.
 const dropsSoon = time.Minute
 
@@ -291,9 +308,12 @@ func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []strin
 	for _, f := range deletenote.All(s.View) {
 		if f.Again && e.Staying(mirror, f.Topic) && deletenote.Orphan(s.View, f.Topic) != nil {
 			m := s.Mirrors()[f.Mirror]
-			drops := m != nil && m.DeleteAfter > 0 && f.Cause != deletenote.Disaster && time.Until(f.At.Add(m.DeleteAfter)) < dropsSoon
+			// With topics.delete_after, the old copy is dropped by itself, unless the source has lost the topic in a disaster.
+			expires := m != nil && m.DeleteAfter > 0 && f.Cause != deletenote.Disaster
+			expiresSoon := expires && time.Until(f.At.Add(m.DeleteAfter)) < dropsSoon
+			aboutToGo := expiresSoon || f.Step == deletenote.Dropping
 			topics = append(topics, f.Topic)
-			coming = coming && f.Error == "" && (drops || f.Step == deletenote.Dropping)
+			coming = coming && f.Error == "" && aboutToGo
 		}
 	}
 	refused, _, _ := s.Control.Topics(control.Selection{}) // only a pattern can be wrong

@@ -58,7 +58,10 @@ func (h homes) Topic(name string, id [16]byte) waves.Home {
 			return waves.Home{}
 		}
 		return home
-	case name != "" && sel != nil && h.s.IsWave(sel.OfTopic(name)) && h.s.selects(sel.OfTopic(name), name):
+	case name == "" || sel == nil:
+		// The topic's id is unknown, or this instance knows no waves of the mirror.
+	case h.s.IsWave(sel.OfTopic(name)) && h.s.selects(sel.OfTopic(name), name):
+		// The ledger lacks the topic, but a wave names it and would mirror it.
 		return h.of(sel.OfTopic(name))
 	}
 	return waves.Home{}

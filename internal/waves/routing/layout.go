@@ -99,7 +99,22 @@ func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 func (s *Service) removed(wave string) bool {
 	mirror := wavenote.Whole(s.View, wave)
 	sel := s.Selection(mirror)
-	return mirror != wave && sel != nil && s.Selection(wave) == nil && len(wavenote.Dissenters(s.View, sel, time.Now())) == 0 && wavenote.Together(s.View, wave, mirror)
+	switch {
+	case mirror == wave:
+		// By the ledger, the name is no wave's.
+		return false
+	case sel == nil:
+		// This instance doesn't know the wave's mirror, so it can't tell which waves that has.
+		return false
+	case s.Selection(wave) != nil:
+		// This instance still has the wave.
+		return false
+	case len(wavenote.Dissenters(s.View, sel, time.Now())) > 0:
+		// A running instance has other waves in its file, and this one may be among them.
+		return false
+	}
+	// The mirror can take the wave's topics back only while both have their clients on one side, and neither is being switched.
+	return wavenote.Together(s.View, wave, mirror)
 }
 
 // putBack ends the waves that no instance has any more, once their mirror has all that was theirs.
@@ -110,11 +125,15 @@ func (s *Service) putBack(ctx context.Context) error {
 			continue
 		}
 		mirror := wavenote.Whole(view, wave)
-		// Its clients have seen the raised epochs (W11), and a partition takes writes only from the state on that has stopped it.
 		next := s.State(mirror)
 		own := s.State(wave)
 		left := len(s.Partitions(wave)) > 0
-		if next.Raise < own.Raise || left && next.Side == epoch.SideDestination && next.Seq < own.Seq {
+
+		// The wave's clients have seen its raised epochs, and would ignore the mirror's lower ones (W11).
+		raisesLess := next.Raise < own.Raise
+		// A partition takes writes only from the state on that has stopped it, so the mirror's state must not be an earlier one.
+		stateBehind := left && next.Side == epoch.SideDestination && next.Seq < own.Seq
+		if raisesLess || stateBehind {
 			next.Seq++
 			next.Raise = max(next.Raise, own.Raise)
 			if next.Side == epoch.SideDestination {

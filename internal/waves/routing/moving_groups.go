@@ -37,7 +37,9 @@ func (s *Service) NoteAlong(ctx context.Context, mirror string, keep bool, liste
 	seen := s.seen()
 	was := s.Along(mirror)
 	c := &Company{Estate: s.estate(f, mirror, seen.Uses)}
-	c.Groups, c.Read, c.Selection = c.Estate.Groups(mirror, listed...), c.Estate.Inputs(mirror), s.Selection(mirror).Digest()
+	c.Groups = c.Estate.Groups(mirror, listed...)
+	c.Read = c.Estate.Inputs(mirror)
+	c.Selection = s.Selection(mirror).Digest()
 	if keep {
 		c.Groups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.Groups, was.Groups))))
 	}
@@ -65,7 +67,12 @@ func (s *Service) Moves(mirror string) func(group string) bool {
 		noted.Along = *s.Along(mirror)
 	}
 	return func(group string) bool {
-		return used.Has(group) || noted.Has(group) || e.Named != nil && e.Named(group) == mirror
+		if used.Has(group) || noted.Has(group) {
+			// The mirror's clients use the group, or their switch has noted that it moves.
+			return true
+		}
+		// A group that the wave's patterns name moves too, even if no front has seen it.
+		return e.Named != nil && e.Named(group) == mirror
 	}
 }
 
@@ -113,9 +120,14 @@ func (s *Service) NoteEnds(ctx context.Context, m *switchover.Mirror, e *waves.E
 	both.Wait()
 	ends := wavenote.Ends{}
 	for k, end := range high.Known() {
-		// Other instances may not have read a young checkpoint yet.
 		p := s.View.Partition(k.Topic, k.Partition)
-		if p != nil && p.Record != nil && (end > p.Position() || p.Checkpoint != nil && time.Since(p.Checkpoint.At) < time.Minute) {
+		if p == nil || p.Record == nil {
+			// The partition has no copy.
+			continue
+		}
+		// Moved clients could be told a lower end if the copy lags. They could also if its checkpoint is young, because other
+		// instances may not have read that yet.
+		if end > p.Position() || (p.Checkpoint != nil && time.Since(p.Checkpoint.At) < time.Minute) {
 			ends.Add(p, min(max(stable.Of(k.Topic, k.Partition).Offset, 0), end), end)
 		}
 	}

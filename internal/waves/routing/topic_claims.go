@@ -38,15 +38,40 @@ var errContested = errors.New("a client on the other cluster has just asked for 
 
 // unnamed reports whether the mirror selects a topic that neither the ledger nor a wave has.
 func (h homes) unnamed(name string) bool {
-	s, sel := h.s, h.s.Selection(h.mirror)
-	return sel != nil && !s.View.Topic(name) && sel.OfTopic(name) == sel.Mirror() && s.selects(sel.Mirror(), name)
+	s := h.s
+	sel := s.Selection(h.mirror)
+	switch {
+	case sel == nil:
+		// This instance doesn't know the mirror.
+		return false
+	case s.View.Topic(name):
+		// The ledger has the topic, and says whose it is.
+		return false
+	case sel.OfTopic(name) != sel.Mirror():
+		// A wave names the topic, or has adopted it.
+		return false
+	}
+	return s.selects(sel.Mirror(), name)
 }
 
 // contested reports whether such topics must be claimed. With a peer they are the mirror's, because it would hear of no adoption.
 func (h homes) contested() bool {
-	s, sel, m := h.s, h.s.Selection(h.mirror), h.s.Mirrors()[h.mirror]
-	return sel != nil && m != nil && m.Peer == nil && s.Stays(sel.Mirror()) &&
-		slices.ContainsFunc(sel.Waves(), func(wave string) bool { return waves.Leaving(s.Where(wave)) })
+	s := h.s
+	sel := s.Selection(h.mirror)
+	m := s.Mirrors()[h.mirror]
+	switch {
+	case sel == nil || m == nil:
+		// This instance doesn't know the mirror.
+		return false
+	case m.Peer != nil:
+		// The second Lockstep in front of the source would not hear that a wave has adopted a topic.
+		return false
+	case !s.Stays(sel.Mirror()):
+		// The mirror's own clients have left the source too.
+		return false
+	}
+	// Clients can create a topic on both clusters only if some wave has left the source, or is leaving it.
+	return slices.ContainsFunc(sel.Waves(), func(wave string) bool { return waves.Leaving(s.Where(wave)) })
 }
 
 // Birthplace lets a moved wave without topics create none, because a console creates topics for others.

@@ -36,7 +36,15 @@ func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
 		if f.ByID {
 			name = homes{s: s}.Name([16]byte([]byte(f.Name)))
 		}
-		if name == "" || !f.ByID && !s.View.Topic(name) || ledger.DrillTopic(name) {
+		switch {
+		case name == "":
+			// The ledger has no topic with this id.
+			return ""
+		case !f.ByID && !s.View.Topic(name):
+			// It has no topic of this name, so the topic is not mirrored.
+			return ""
+		case ledger.DrillTopic(name):
+			// The topic only serves a drill, and is no application's.
 			return ""
 		}
 		return name

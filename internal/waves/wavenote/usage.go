@@ -28,7 +28,8 @@ type Seen struct {
 
 // Add takes in what another has seen.
 func (s *Seen) Add(o Seen) {
-	if s.Since.IsZero() || !o.Since.IsZero() && o.Since.Before(s.Since) {
+	// The earliest beginning of a watch counts. A zero time means that none is known.
+	if s.Since.IsZero() || (!o.Since.IsZero() && o.Since.Before(s.Since)) {
 		s.Since = o.Since
 	}
 	if o.Missed.After(s.Missed) {

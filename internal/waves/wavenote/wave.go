@@ -28,7 +28,11 @@ func Whole(v ledger.Notes, name string) string {
 func Together(v *ledger.View, a, b string) bool {
 	x := v.Switch(a)
 	y := v.Switch(b)
-	return Whole(v, a) == Whole(v, b) && x.Settled() && y.Settled() && x.Side == y.Side
+	if Whole(v, a) != Whole(v, b) {
+		// They are not parts of the same mirror.
+		return false
+	}
+	return x.Settled() && y.Settled() && x.Side == y.Side
 }
 
 // Has reports whether a topic is the business of a mirror or of one of its waves. The ledger decides, so that a topic is
@@ -47,7 +51,10 @@ func Has(v *ledger.View, s *waves.Selection, name, topic string) (has bool) {
 	case s.OfTopic(topic) == name && Together(v, holder, name):
 		return true
 	}
-	v.EachOf(topic, func(p *ledger.Partition) { has = has || p.Record != nil && p.Record.Mirror == name })
+	// The partitions change hands one by one, so any other than the first may be this mirror's or wave's.
+	v.EachOf(topic, func(p *ledger.Partition) {
+		has = has || (p.Record != nil && p.Record.Mirror == name)
+	})
 	return has
 }
 
@@ -68,7 +75,11 @@ func Dissenters(v *ledger.View, s *waves.Selection, now time.Time) (ids []string
 func Deleted(v *ledger.View, name string) bool {
 	own := v.MirrorSettings(name)
 	whole := v.MirrorSettings(Whole(v, name))
-	return own != nil && own.Deleted || whole != nil && whole.Deleted
+	if own != nil && own.Deleted {
+		return true
+	}
+	// A wave also counts as deleted when its mirror has been deleted.
+	return whole != nil && whole.Deleted
 }
 
 // Shown returns the name under which operators see a mirror or a wave. The waves of a deleted mirror are one with it again.
