@@ -58,9 +58,13 @@ func (c Chain) Truncate(n int64) Chain {
 // (LeaderEpochFileCache.truncateFromStart).
 func (c Chain) AdvanceStart(n int64) Chain {
 	i := sort.Search(len(c), func(i int) bool { return c[i].Start > n })
-	if i == 0 || i == 1 && c[0].Start == n {
-		return c
+	switch {
+	case i == 0:
+		return c // Every entry starts above n, so none collapses.
+	case i == 1 && c[0].Start == n:
+		return c // The chain starts at n already.
 	}
+
 	out := make(Chain, 0, len(c)-i+1)
 	out = append(out, Entry{Epoch: c[i-1].Epoch, Start: n})
 	return append(out, c[i:]...)

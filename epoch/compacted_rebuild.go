@@ -52,7 +52,10 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 	if s.Local {
 		n = n.AdvanceStart(b.Log.Start)
 	}
-	anew := !s.Local && (!s.Keep || b.Shadow != nil && b.Shadow.Anew)
+
+	// A shadow goes back to the source's log start if it keeps no records, or keeps those of a shadow that did.
+	fromStart := !s.Keep || (b.Shadow != nil && b.Shadow.Anew)
+	anew := !s.Local && fromStart
 	b.Shadow = &Shadow{Log: *n, Target: s.Target, Local: s.Local, Anew: anew}
 	b.Lacks = b.Lacks || s.Local
 	b = b.WithWork(n)
@@ -126,7 +129,14 @@ func (b Book) ViewLost(c CutTo) (Book, error) {
 // A source that has lost more records may end below Target for good, so a shadow is also due at sourceEnd, which is -1
 // if unknown.
 func (s *Shadow) Due(position, sourceEnd int64) bool {
-	return s != nil && !s.Local && (position >= s.Target || sourceEnd >= 0 && position >= sourceEnd)
+	switch {
+	case s == nil || s.Local:
+		return false // No shadow is being copied from the source.
+	case position >= s.Target:
+		return true
+	}
+	// The shadow is below its target, but the source may have nothing more to copy.
+	return sourceEnd >= 0 && position >= sourceEnd
 }
 
 // WantsAnew reports whether a cut to t forces the shadow to restart at the source's log start. That is so if it shares

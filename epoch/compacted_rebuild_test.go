@@ -201,7 +201,8 @@ func (w *shadowWorld) dirty(l *Log, ahead int64) (copies, foreign bool, lowest i
 		}
 		followed, front := false, int64(0)
 		for _, y := range lv {
-			followed = followed || y.P > x.P && y.id == x.id
+			laterCopy := y.P > x.P && y.id == x.id
+			followed = followed || laterCopy
 			if y.P < x.P {
 				front = y.V + 1
 			}
@@ -320,8 +321,12 @@ func (w *shadowWorld) stop() {
 	for range 10 {
 		copies, foreign, lowest := w.dirty(w.b.Log, MaxVirtualOffset)
 		copies = copies && lowest < copied
-		for _, x := range w.phys { // never mirrored: no copy of it follows
-			foreign = foreign || copies && x.Stamped && x.V >= w.top()
+		for _, x := range w.phys {
+			if foreign || !copies {
+				continue
+			}
+			// A batch above the live end was never mirrored, so no copy of it follows.
+			foreign = x.Stamped && x.V >= w.top()
 		}
 		switch {
 		case w.b.Shadow == nil && !copies && !foreign:

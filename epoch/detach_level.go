@@ -31,9 +31,13 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	case pEnd == s.PStart:
 		return l.levelEmpty()
 	}
+
 	next := *s
-	next.VStart, next.PStart, next.PEpoch = pEnd, pEnd, max(s.PEpoch, broker.At(pEnd-1))
+	next.VStart = pEnd
+	next.PStart = pEnd
+	next.PEpoch = max(s.PEpoch, broker.At(pEnd-1))
 	next.Unmarked = true // earlier releases would also send a reader in the hole past records
+
 	n := l.Join(broker.Truncate(pEnd)).clone(len(l.Spans))
 	n.Open().PEnd = pEnd
 	n.Spans = append(n.Spans, next)
@@ -81,8 +85,17 @@ func (l *Log) Skipped() int64 {
 	if s := l.Continued(); s != nil {
 		return s.VStart + s.PEnd - s.PStart
 	}
-	if n := len(l.Chain); n > 0 && open.Kind == Native && l.Lead() == 0 && l.Chain[n-1].Epoch >= open.PEpoch+open.Bump && open.Bump > 0 {
-		return min(l.Chain[n-1].Start, open.VStart) // the span's epoch begins where the span began
+
+	n := len(l.Chain)
+	if n == 0 {
+		return open.VStart // No epoch tells where the span began.
+	}
+	if open.Kind != Native || l.Lead() != 0 {
+		return open.VStart // The log is not level, so Level has left no hole.
+	}
+	if l.Chain[n-1].Epoch >= open.PEpoch+open.Bump && open.Bump > 0 {
+		// The newest epoch is the span's own. It still begins where the span began before Level moved the empty span.
+		return min(l.Chain[n-1].Start, open.VStart)
 	}
 	return open.VStart
 }

@@ -32,11 +32,14 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	if s == nil || s.Kind != Native {
 		return nil
 	}
+
+	// The chain can prove a loss only if it reaches back to the batch before the span.
 	seen := len(broker) > 0 && broker[0].Start < max(s.PStart, 1)
-	same := broker.At(s.PStart-1) == s.PEpoch || s.PStart == 0 && s.PEpoch == 0 || slices.Contains(broker, Entry{Epoch: s.PEpoch, Start: s.PStart})
+	same := s.sameLogBelow(broker)
 	if pEnd >= s.PStart && (!seen || same) {
 		return nil
 	}
+
 	least := l.NativeEpoch()
 	for i, e := range broker {
 		if e.Epoch > least {
@@ -44,6 +47,19 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 		}
 	}
 	return &Repair{P: pEnd, PEpoch: least}
+}
+
+// sameLogBelow reports whether the broker's epochs prove that the log below the native span s is still the one on which
+// s was opened.
+func (s *Span) sameLogBelow(broker Chain) bool {
+	switch {
+	case broker.At(s.PStart-1) == s.PEpoch:
+		return true // The batch before the span still has the span's epoch.
+	case s.PStart == 0 && s.PEpoch == 0:
+		return true // The span begins the log, so nothing below it can be lost.
+	}
+	// A span that Repair has opened begins where its epoch does.
+	return slices.Contains(broker, Entry{Epoch: s.PEpoch, Start: s.PStart})
 }
 
 // NativeEnd returns the virtual end of a log with the physical end pEnd. The open span must be native, and NativeLost
@@ -234,14 +250,20 @@ func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
 	case o == nil:
 		return StopStep{Do: StopLook}
 	case o.PEpoch != r.PEpoch || o.PEnd < r.PEnd:
+		// The destination has had an election, or its log has become shorter, so the reading is outdated (F6).
 		return StopStep{Do: StopRead, Again: true}
-	case o.PEnd > r.PEnd && (s.Compacted || s.Waited < patience && r.Log == nil):
-		// What lands may still count, and on a compacted topic it must be inspected, because the cleaner could keep it
-		// in place of a live record (H1). Otherwise it isn't worth appending the window again.
+	case o.PEnd > r.PEnd && s.Compacted:
+		// Writes have landed since the reading. On a compacted topic they must be inspected, because the cleaner could
+		// keep them in place of live records (H1).
+		return StopStep{Do: StopRead, Landing: true}
+	case o.PEnd > r.PEnd && s.Waited < patience && r.Log == nil:
+		// Writes have landed since the reading, and may still count. But they aren't worth a long wait, or appending
+		// the window again.
 		return StopStep{Do: StopRead, Landing: true}
 	case s.Unstable:
 		return StopStep{Do: StopWaitTxns}
 	}
+
 	e := End{V: lmo, P: r.PEnd, LivePEnd: r.Recovered.LivePEnd, Leader: r.PEpoch, Last: o.Last, Compacted: s.Compacted}
 	if s.Book.BeforeCut() {
 		e.LivePEnd = r.PEnd

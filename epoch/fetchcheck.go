@@ -137,7 +137,11 @@ func OutOfRange(position, sourceStart, sourceEnd int64) (a RangeAction, at int64
 // distance hw - PEnd counts only inside the open native span, where no dead batches lie in between (H14).
 func (l *Log) HighWatermark(last Placed, hw, knownEnd int64) int64 {
 	end := max(last.VEnd, knownEnd)
-	if n := len(l.Spans) - 1; n >= 0 && last.PEnd > last.P && last.Span == n && l.Spans[n].Kind == Native {
+	if last.PEnd <= last.P {
+		return end // The response is empty, so there is no batch to count from.
+	}
+	if open := len(l.Spans) - 1; open >= 0 && last.Span == open && l.Spans[open].Kind == Native {
+		// The last batch lies in the open native span, where each physical offset up to hw is a virtual one too.
 		end = max(end, last.VEnd+hw-last.PEnd)
 	}
 	return end

@@ -40,10 +40,14 @@ func (x *Index) Add(v, p int64) {
 	if j < len(x.s) && x.s[j].V == v {
 		return
 	}
-	if i > 0 && v-x.s[i-1].V < x.step || j < len(x.s) && x.s[j].V-v < x.step {
+
+	// A sample that lies less than a step from a neighbour is left out, to keep the index sparse.
+	nearPrevious := i > 0 && v-x.s[i-1].V < x.step
+	if nearPrevious || (j < len(x.s) && x.s[j].V-v < x.step) {
 		x.s = append(x.s[:i], x.s[j:]...)
 		return
 	}
+
 	if i == j {
 		if len(x.s) == x.max {
 			x.thin()

@@ -543,7 +543,8 @@ func (s *scenario) event(t *testing.T, line string, c *side, w words) {
 		was := c.k.losses
 		c.k.elect(arg(), true)
 		for _, x := range s.w.all {
-			x.suspect = x.suspect || x != c && c.k.losses > was
+			othersLoss := x != c && c.k.losses > was
+			x.suspect = x.suspect || othersLoss
 		}
 	case "leave":
 		c.k.leave(arg())

@@ -88,9 +88,15 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 	if i+1 == len(l.Spans) {
 		least = l.NativeEpoch()
 	}
-	if b.PEpoch >= 0 && b.PEpoch < least || i+1 < len(l.Spans) && b.PEpoch > l.Spans[i+1].PEpoch {
+	switch {
+	case b.PEpoch >= 0 && b.PEpoch < least:
+		// The batch is older than any that a client can have written in this span, as in a replica's stale tail.
+		return pl, DeadEpoch
+	case i+1 < len(l.Spans) && b.PEpoch > l.Spans[i+1].PEpoch:
+		// The batch was written after the span was closed, in the place of a tail that the destination had lost (F4c).
 		return pl, DeadEpoch
 	}
+
 	pl.V = b.P - s.PStart + s.VStart
 	pl.VEnd = pl.V + b.Count
 	pl.Epoch = b.PEpoch
@@ -165,7 +171,7 @@ func (w *Walker) Broken() bool { return w.broken }
 func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	l := w.l
 	i := w.span
-	if i < 0 || b.P < l.Spans[i].PStart || i+1 < len(l.Spans) && b.P >= l.Spans[i+1].PStart {
+	if !l.spanHoldsP(i, b.P) {
 		i = l.SpanAtP(b.P)
 		if i != w.span {
 			w.enter(i)
@@ -187,6 +193,15 @@ func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	return pl, w.chain(&b, pl.VEnd)
 }
 
+// spanHoldsP reports whether physical offset p lies in span i. A negative i stands for no span.
+func (l *Log) spanHoldsP(i int, p int64) bool {
+	if i < 0 || p < l.Spans[i].PStart {
+		return false
+	}
+	// A span ends where the next one begins, and the open span has no end.
+	return i+1 >= len(l.Spans) || p < l.Spans[i+1].PStart
+}
+
 // enter begins a span. Its chain starts at VStart, unless the reader's
 // position lies inside.
 func (w *Walker) enter(i int) {
@@ -199,6 +214,7 @@ func (w *Walker) enter(i int) {
 	}
 }
 
+// chain checks that no batch is missing before the otherwise live batch b, and moves the walker past it.
 func (w *Walker) chain(b *Batch, vEnd int64) Verdict {
 	if w.broken {
 		return Gap
@@ -206,23 +222,44 @@ func (w *Walker) chain(b *Batch, vEnd int64) Verdict {
 	ends := b.ChainEnd()
 	switch {
 	case w.loose && ends <= w.expect:
+		// By its header, the batch ends at or below the reader's position.
 		switch {
 		case b.Flags&FlagRenumbered != 0 && b.VCount == 0:
-			return Live
+			return Live // Only its records show whether it holds the position.
 		case vEnd <= w.expect:
 			return Below
 		}
-	case w.loose && (b.V <= w.expect || b.V-int64(b.Hole) <= w.expect || b.Hole == HoleMore):
+	case w.loose && b.mayReachDownTo(w.expect):
+		// This is the first live batch of the walk in this span, and it shows no gap after the reader's position.
 	case !w.loose && b.V < w.expect:
 		return Duplicate
-	case !w.loose && (b.Hole < HoleMore && b.V-int64(b.Hole) == w.expect || b.Hole == HoleMore && b.V-w.expect >= int64(HoleMore)):
+	case !w.loose && b.follows(w.expect):
+		// The batch continues the chain.
 	case b.P < w.lenient:
+		// Batches are missing before this one, but the cleaner may have removed them.
 	default:
+		// A batch of this generation was lost, and readers must not mistake its records for a hole (H2).
 		w.broken = true
 		return Gap
 	}
+
 	w.loose = false
 	w.expect = ends
 	w.end = vEnd
 	return Live
+}
+
+// mayReachDownTo reports whether b, or the hole before it, may begin at or below virtual offset v. A hole of HoleMore
+// may, because the stamp doesn't tell its size.
+func (b *Batch) mayReachDownTo(v int64) bool {
+	return b.V <= v || b.V-int64(b.Hole) <= v || b.Hole == HoleMore
+}
+
+// follows reports whether the offsets between chainEnd and b are the hole that b's stamp declares.
+func (b *Batch) follows(chainEnd int64) bool {
+	if b.Hole < HoleMore && b.V-int64(b.Hole) == chainEnd {
+		return true
+	}
+	// Of a large hole, the stamp tells only that it has at least HoleMore offsets.
+	return b.Hole == HoleMore && b.V-chainEnd >= int64(HoleMore)
 }

@@ -188,7 +188,10 @@ func (l *Log) Joined(broker Chain) Chain {
 	if s == nil || s.Kind != Native {
 		return l.Chain
 	}
-	out, least, first := l.Chain, l.NativeEpoch(), broker.At(s.PStart)
+
+	out := l.Chain
+	least := l.NativeEpoch()
+	first := broker.At(s.PStart)
 	stale := first >= s.PEpoch && first < least // the span begins with dead batches
 	if first >= 0 && !stale {
 		out = out.Assign(first+s.Bump, s.VStart)

@@ -136,9 +136,12 @@ func (l *Log) WithLiveEnd(p int64) *Log {
 // alone would mistake their older epoch for a new branch and drop the entries below it.
 func (l *Log) WithEpoch(e int32, start int64) *Log {
 	c := l.Chain.Truncate(start).Assign(e, start)
-	if len(c) == len(l.Chain) && (len(c) == 0 || c[len(c)-1] == l.Chain[len(c)-1]) && e <= l.MaxEpoch {
+	// The two chains can differ only in their length and in their newest entry.
+	sameChain := len(c) == len(l.Chain) && (len(c) == 0 || c[len(c)-1] == l.Chain[len(c)-1])
+	if sameChain && e <= l.MaxEpoch {
 		return l
 	}
+
 	n := *l
 	n.Chain = c
 	n.MaxEpoch = max(l.MaxEpoch, l.Chain.Newest(), e)

@@ -37,9 +37,13 @@ func (s *side) cutTo(t int64, moveStart bool) {
 
 // mirror does one thing: settles a doubt, delivers nothing, fetches one batch.
 func (s *side) mirror() bool {
-	if s.own == nil || s.book.State != StateMirroring && s.book.State != StateULERecovery && s.book.State != StateEpochFencing {
+	if s.own == nil {
 		return false
 	}
+	if s.book.State != StateMirroring && s.book.State != StateULERecovery && s.book.State != StateEpochFencing {
+		return false // Nothing is copied in the other states.
+	}
+
 	o, src := s.own, s.source()
 	switch {
 	case !o.ready || o.doubt || s.k.pe != s.book.Log.Open().PEpoch:

@@ -29,9 +29,14 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 	case anchor < 0:
 		anchor = e.Leader
 	}
-	if o := l.Open(); step < 0 || e.Leader < anchor || o != nil && e.Leader < o.PEpoch {
+
+	// A leader epoch never falls, so it can't be older than the batch before the span, or than the open span.
+	o := l.Open()
+	staleLeader := e.Leader < anchor || (o != nil && e.Leader < o.PEpoch)
+	if step < 0 || staleLeader {
 		return nil, fmt.Errorf("epoch: no span opens under physical epoch %d with bump step %d: stale metadata, or the destination topic was re-created", e.Leader, step)
 	}
+
 	below, t, err := l.below(e, anchor)
 	if err != nil {
 		return nil, err
@@ -51,15 +56,35 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 		n.Spans = []Span{front, n.Spans[0]}
 		n.LastGen = front.Gen
 	}
+
 	closed := len(n.Spans) - 2
 	if closed >= 0 && n.Spans[closed].Kind == Mirrored {
-		// A cut into a closed span leaves its end too high, and after a Level only that end keeps the cut batches dead.
-		if s := n.Spans[closed]; s.PEnd < 0 && e.LivePEnd > s.PStart || s.PEnd > max(e.LivePEnd, s.PStart) {
+		switch s := n.Spans[closed]; {
+		case s.PEnd < 0 && e.LivePEnd > s.PStart:
+			// The span has live batches, and has yet to record where they end.
+			n = n.WithLiveEnd(e.LivePEnd)
+		case s.PEnd > max(e.LivePEnd, s.PStart):
+			// A cut into a closed span leaves its end too high, and after a Level only that end keeps the cut batches dead.
 			n = n.WithLiveEnd(e.LivePEnd)
 		}
 	}
-	n.Open().Unmarked = e.Compacted || closed >= 0 && (n.Spans[closed].PStart == e.P || n.packedEnd(closed) == e.P-1 && e.P > 0)
+	n.Open().Unmarked = n.misleadsEarlierReleases(closed, e)
 	return n.WithEpoch(e.Leader+bump, n.Open().VStart), nil
+}
+
+// misleadsEarlierReleases reports whether the native span at e would mislead the releases that expect a batch to open
+// it. closed is the index of the span before it, or negative if there is none.
+func (l *Log) misleadsEarlierReleases(closed int, e End) bool {
+	switch {
+	case e.Compacted:
+		return true // They would take the cleaner's removal of the batch before the span for a loss (H4).
+	case closed < 0:
+		return false
+	case l.Spans[closed].PStart == e.P:
+		return true // They know no first span without a physical offset of its own.
+	}
+	// They would take a single dead record before the span for the span-opening batch (M17).
+	return l.packedEnd(closed) == e.P-1 && e.P > 0
 }
 
 // below returns l with only the spans that can stay before a native span at e, and that span's virtual start.

@@ -79,9 +79,16 @@ func (p Pair) String() string { return fmt.Sprintf("(%d, %d)", p.LME, p.LMO) }
 // For returns the part of the pair that is valid for the log id (H7). That is p itself if cluster, topic id and lineage
 // match, and a lowered pair if p names an earlier lineage of id. Otherwise it is NoPair.
 func (p Pair) For(id Identity) Pair {
-	if p.None() || p.Cluster != id.Cluster || p.TopicID != id.TopicID && (id.OwnTopicID == "" || p.TopicID != id.OwnTopicID) {
+	switch {
+	case p.None():
+		return NoPair()
+	case p.Cluster != id.Cluster:
+		return NoPair() // The pair is about another cluster's log.
+	case p.TopicID != id.TopicID && (id.OwnTopicID == "" || p.TopicID != id.OwnTopicID):
+		// The pair names neither the id that Lockstep shows nor the brokers' own (W1), so it is about another topic.
 		return NoPair()
 	}
+
 	if p.Lineage == id.Lineage {
 		return p
 	}
@@ -99,7 +106,8 @@ func (p Pair) below(q Pair) bool {
 	if p.None() || q.None() {
 		return p.None() && !q.None()
 	}
-	return p.LMO < q.LMO || p.LMO == q.LMO && p.LME < q.LME
+	// The offset decides, and the epoch breaks a tie.
+	return p.LMO < q.LMO || (p.LMO == q.LMO && p.LME < q.LME)
 }
 
 // ValidPair returns the largest pair that is valid for id, or NoPair.

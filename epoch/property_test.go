@@ -429,7 +429,8 @@ func (w *world) drain() {
 		if len(w.inflight) > 0 {
 			w.land(w.inflight[0])
 			w.inflight = w.inflight[1:]
-		} else if pos, spans := w.pos, len(w.l.Spans); true {
+		} else {
+			pos, spans := w.pos, len(w.l.Spans)
 			w.fetch()
 			if pos == w.pos && spans == len(w.l.Spans) && w.pos >= w.srcEnd {
 				break

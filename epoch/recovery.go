@@ -71,8 +71,11 @@ func (d DeadBehind) Any() bool { return d.SameBelow+d.Foreign > 0 }
 func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	top := b.V + max(b.Count, b.VCount, 1) - 1
 	switch {
-	case b.Control || b.Stamped && b.Flags&FlagHidden != 0:
-	case !b.Stamped || b.Flags&^KnownFlags != 0 || c.At(b.V) != b.Epoch || c.At(top) != b.Epoch:
+	case b.Control:
+		// The cleaner never removes a live record in favour of a marker.
+	case b.Stamped && b.Flags&FlagHidden != 0:
+		// A hidden batch is Lockstep's own, and displaces no live record.
+	case !c.sameBranch(&b, top):
 		d.Foreign++
 	case b.V < from:
 		d.SameBelow++
@@ -83,6 +86,16 @@ func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 		d.SameAhead++
 		d.AheadEnd = max(d.AheadEnd, top+1)
 	}
+}
+
+// sameBranch reports whether b copies records of the branch of the source's log that c describes. top is the virtual
+// offset of its last record.
+func (c Chain) sameBranch(b *Batch, top int64) bool {
+	if !b.Stamped || b.Flags&^KnownFlags != 0 {
+		return false // Without a stamp that this version understands, the batch's origin is unknown.
+	}
+	// Another branch has other leader epochs at the same offsets.
+	return c.At(b.V) == b.Epoch && c.At(top) == b.Epoch
 }
 
 // Recovered is the result of a recovery. The owner continues at Position. If NewGeneration is set, it first stores
@@ -169,8 +182,13 @@ func (r *Recovery) cpSpan() int {
 		if s.Kind != Mirrored || s.Gen != cp.Gen {
 			continue
 		}
-		if cp.P <= s.PStart || i+1 < len(r.l.Spans) && cp.P > r.l.Spans[i+1].PStart || cp.ChainEnd <= s.VStart || cp.V > r.l.vLimit(i) {
-			return -1
+		switch {
+		case cp.P <= s.PStart:
+			return -1 // The checkpoint's batch lies before the span.
+		case i+1 < len(r.l.Spans) && cp.P > r.l.Spans[i+1].PStart:
+			return -1 // The next span begins below the batch's end, as it does after the loss of a tail.
+		case cp.ChainEnd <= s.VStart || cp.V > r.l.vLimit(i):
+			return -1 // The batch lies outside of the span's virtual offsets, as it does after a cut.
 		}
 		return i
 	}
@@ -212,9 +230,9 @@ func (r *Recovery) Next() (from, to int64, ok bool) {
 		r.anchored = false
 		r.verified = false
 		v := s.VStart
-		if cp := r.in.Checkpoint; !r.distrust && r.cpSpan() == r.span && cp.P <= min(to, r.end) && cp.P > r.in.PStart {
+		if r.canStartAtCheckpoint(to) {
 			r.anchored = true
-			from = cp.P - 1
+			from = r.in.Checkpoint.P - 1
 		}
 		if from >= to {
 			continue
@@ -226,10 +244,26 @@ func (r *Recovery) Next() (from, to int64, ok bool) {
 	return 0, 0, false
 }
 
+// canStartAtCheckpoint reports whether the read of the current span, which ends at physical offset to, can begin with
+// the checkpoint's batch.
+func (r *Recovery) canStartAtCheckpoint(to int64) bool {
+	cp := r.in.Checkpoint
+	switch {
+	case r.distrust:
+		return false // The log has contradicted the checkpoint.
+	case r.cpSpan() != r.span:
+		return false // There is no checkpoint in this span.
+	}
+	// The batch must be among those that count, and retention must not have removed it.
+	return cp.P <= min(to, r.end) && cp.P > r.in.PStart
+}
+
 // Feed takes the next batch of the range. Batches outside of it are ignored.
 func (r *Recovery) Feed(b Batch) {
 	if r.w == nil {
-		if r.found && b.P == r.last.P && b.Gen == r.last.Gen && b.VCount > 0 {
+		// The reading is over. But the caller may feed the last live batch again, with its VCount (Recovered.NeedVCount).
+		isLast := r.found && b.P == r.last.P && b.Gen == r.last.Gen
+		if isLast && b.VCount > 0 {
 			r.live(b)
 		}
 		return
@@ -289,15 +323,18 @@ func (r *Recovery) live(b Batch) {
 // dead counts b in DeadBehind if the cleaner could keep it in place of a live record (H1). end is the virtual end of
 // the live batches before b.
 func (r *Recovery) dead(b Batch, end int64) {
-	if b.Control || b.Flags&FlagHidden != 0 || r.span == 0 && !r.found {
-		return // b can't displace a live record
+	switch {
+	case b.Control || b.Flags&FlagHidden != 0:
+		return // Neither a marker nor a hidden batch can displace a live record.
+	case r.span == 0 && !r.found:
+		return // No live record lies before b, so it can displace none.
 	}
+
 	d := &r.out.Dead
 	c := r.l.Chain
 	top := b.V + max(b.Count, 1) - 1
-	same := b.Stamped && b.Flags&^KnownFlags == 0 && c.At(b.V) == b.Epoch && c.At(top) == b.Epoch
 	switch {
-	case !same:
+	case !c.sameBranch(&b, top):
 		d.Foreign++
 	case b.V < end:
 		d.SameBelow++
@@ -313,16 +350,23 @@ func (r *Recovery) dead(b Batch, end int64) {
 // Result returns the outcome. Call it when Next has no more ranges.
 func (r *Recovery) Result() Recovered {
 	o := r.out
-	cp, cpSpan := r.in.Checkpoint, r.cpSpan()
+	cp := r.in.Checkpoint
+	cpSpan := r.cpSpan()
 	switch {
 	case len(r.l.Spans) == 0:
 		return r.verdict(o)
 	case r.found:
 		o.Basis = BasisLog
-		o.VEnd, o.Position, o.LivePEnd, o.ChainEnd = o.Last.VEnd, o.Last.VEnd, o.Last.PEnd, r.last.ChainEnd()
+		o.VEnd = o.Last.VEnd
+		o.Position = o.Last.VEnd
+		o.LivePEnd = o.Last.PEnd
+		o.ChainEnd = r.last.ChainEnd()
 		o.Open = r.last.Flags&FlagOpen != 0
 		o.NeedVCount = r.last.Flags&FlagRenumbered != 0 && r.last.VCount == 0
-		if cp != nil && cpSpan == o.Last.Span && !r.distrust && cp.P == o.Last.PEnd && cp.ChainEnd == o.ChainEnd {
+
+		trusted := cp != nil && cpSpan == o.Last.Span && !r.distrust
+		if trusted && cp.P == o.Last.PEnd && cp.ChainEnd == o.ChainEnd {
+			// The checkpoint describes the last live batch. It knows the batch's true end, and the offsets skipped after it.
 			o.NeedVCount = false
 			o.VEnd = max(o.VEnd, cp.V)
 			o.Position = max(o.VEnd, min(cp.Position, r.cpLimit(cpSpan)))
@@ -333,18 +377,37 @@ func (r *Recovery) Result() Recovered {
 	default:
 		r.withoutLive(&o, cp, cpSpan)
 	}
+
 	o.LastChainEnd = o.ChainEnd
-	if open := len(r.l.Spans) - 1; o.Basis == BasisSpan || o.Basis == BasisLog && o.Last.Span != open || o.Basis == BasisCheckpoint && cpSpan != open {
-		o.ChainEnd = r.l.Spans[open].VStart // the open generation has no batch yet
+	if open := len(r.l.Spans) - 1; o.noBatchIn(open, cpSpan) {
+		// The open generation has no batch yet, and the hole of its first one counts from the span's start.
+		o.ChainEnd = r.l.Spans[open].VStart
 	}
 	if r.l.Open().Kind == Native {
 		o.ChainEnd = o.VEnd
 	}
-	if o.Basis == BasisSpan || o.Basis == BasisLog && r.l.Spans[o.Last.Span].Kind == Native {
-		o.LastChainEnd = o.VEnd
+	switch {
+	case o.Basis == BasisSpan:
+		o.LastChainEnd = o.VEnd // No batch is left to take a chain end from.
+	case o.Basis == BasisLog && r.l.Spans[o.Last.Span].Kind == Native:
+		o.LastChainEnd = o.VEnd // A client wrote the last live batch, so it has no stamp to take a chain end from.
 	}
 	o.LastEpoch = r.l.Chain.Truncate(o.Position).Newest()
 	return r.verdict(o)
+}
+
+// noBatchIn reports whether the recovery knows of no live batch in the open span. cpSpan is the checkpoint's span.
+func (r *Recovered) noBatchIn(open, cpSpan int) bool {
+	switch r.Basis {
+	case BasisSpan:
+		return true // No span has a live batch left.
+	case BasisLog:
+		return r.Last.Span != open
+	case BasisCheckpoint:
+		return cpSpan != open
+	default:
+		return false
+	}
 }
 
 // withoutLive finds the position when no live batch is left. It trusts a span's start or the checkpoint only if
@@ -364,7 +427,10 @@ func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 		o.Position = max(o.Position, v)
 	}
 	o.VEnd = o.Position
-	if cpSpan >= 0 && cp.P <= r.in.PStart && cp.P <= r.in.PEnd && cp.V >= o.VEnd {
+
+	// The checkpoint stands in for its batch if retention has removed that batch, but not if the log has lost it.
+	expired := cpSpan >= 0 && cp.P <= r.in.PStart && cp.P <= r.in.PEnd
+	if expired && cp.V >= o.VEnd {
 		o.Basis = BasisCheckpoint
 		o.VEnd = cp.V
 		o.ChainEnd = cp.ChainEnd
@@ -375,9 +441,7 @@ func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 
 func (r *Recovery) verdict(o Recovered) Recovered {
 	s := r.l.Open()
-	cp := r.in.Checkpoint
-	// If the checkpoint's batch is missing, it was lost, unless the cleaner may have removed it.
-	o.Lost = s != nil && r.in.PEnd < s.PStart || cp != nil && (cp.P > r.in.PEnd || r.distrust && cp.P > r.in.CleanedBelow)
+	o.Lost = r.lostTail(s)
 	switch {
 	case s == nil:
 		o.Why = "nothing was ever mirrored"
@@ -400,6 +464,21 @@ func (r *Recovery) verdict(o Recovered) Recovered {
 	return o
 }
 
+// lostTail reports whether the destination has lost the end of its log. open is the open span, or nil.
+func (r *Recovery) lostTail(open *Span) bool {
+	cp := r.in.Checkpoint
+	switch {
+	case open != nil && r.in.PEnd < open.PStart:
+		return true // The log ends below the offset at which the span was opened.
+	case cp == nil:
+		return false
+	case cp.P > r.in.PEnd:
+		return true // The log ends below a batch that was confirmed.
+	}
+	// If the checkpoint's batch is missing, it was lost, unless the cleaner may have removed it.
+	return r.distrust && cp.P > r.in.CleanedBelow
+}
+
 // Skip raises the position to where the owner has got without writing a batch. Markers and aborted records leave
 // nothing in the log, and a checkpoint can describe them only after a mirrored batch. After a failback the last live
 // batch may be one that a client wrote, or lie below the cut.
@@ -408,7 +487,17 @@ func (r *Recovery) verdict(o Recovered) Recovered {
 // which it was noted, and only if the log is certain up to that one's start: bound is the physical offset below which
 // it is. Count the dead batches first, because those among the skipped offsets get no live copy.
 func (r *Recovered) Skip(l *Log, bound int64, own Checkpoint) {
-	if o := l.Open(); own.Gen < 0 && own.Under == o.Gen && bound >= o.PStart && !r.Lost && own.Position > r.Position {
-		r.Position, r.Open, r.LastEpoch = own.Position, own.Open, l.Chain.Truncate(own.Position).Newest()
+	switch o := l.Open(); {
+	case own.Gen >= 0:
+		// The owner knows a mirrored batch, so a checkpoint can describe what was skipped after it.
+	case own.Under != o.Gen:
+		// The position was noted in another generation, and a cut may have lowered it since.
+	case bound < o.PStart || r.Lost:
+		// Batches below the generation's start may be missing, and their records must not be skipped.
+	case own.Position > r.Position:
+		lastEpoch := l.Chain.Truncate(own.Position).Newest()
+		r.Position = own.Position
+		r.Open = own.Open
+		r.LastEpoch = lastEpoch
 	}
 }

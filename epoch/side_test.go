@@ -162,9 +162,15 @@ func (s *side) gen() int16 {
 // STOPPED partition does whenever the leader epoch has changed; until then the
 // proxy refuses Produce and Fetch.
 func (s *side) settle() {
-	if s.book.Log.Open() == nil || s.book.State != StateStopped && (!s.book.BeforeCut() || s.book.State == StateStopping) {
+	switch {
+	case s.book.Log.Open() == nil:
 		return
+	case s.book.State == StateStopped:
+		// Clients write to the native span.
+	case !s.book.BeforeCut() || s.book.State == StateStopping:
+		return // The open span is mirrored, or a stop is under way.
 	}
+
 	r := s.book.Log.NativeLost(s.k.leader().epochs, s.k.leader().end())
 	if r == nil {
 		return

@@ -274,7 +274,9 @@ func (h *hist) op(name string, c *side) {
 	case "sync":
 		c.k.sync()
 	case "logstart":
-		if lv := c.live(); h.move && len(lv) > 0 && (c.book.State == StateStopped || c.book.State == StateUnknown) {
+		lv := c.live()
+		writable := c.book.State == StateStopped || c.book.State == StateUnknown
+		if h.move && len(lv) > 0 && writable {
 			x := lv[h.n(len(lv), "batch")]
 			for _, y := range lv {
 				for _, id := range y.ids {

@@ -72,7 +72,9 @@ func Allowed(from, to State) bool {
 // AllowedBack is like Allowed, but also lets a retry or `recover` return from FAILED to the previous state. Neither
 // returns to an earlier one, because a second alignment could cut mirrored records (F13).
 func AllowedBack(from, previous, to State) bool {
-	if from == StateFailed && to == previous && previous.Valid() && previous != StateStopped {
+	retry := from == StateFailed && to == previous
+	if retry && previous.Valid() && previous != StateStopped {
+		// A retry returns to whichever state has failed, and a STOPPED partition can't have failed.
 		return true
 	}
 	return Allowed(from, to)

@@ -81,7 +81,9 @@ func (s Switch) Next() Switch {
 		s.Step = SwitchArmed
 		s.Attempt++
 	case SwitchHeld:
-		s.Step, s.Side, s.Lost = SwitchSettled, s.Side.Other(), false
+		s.Step = SwitchSettled
+		s.Side = s.Side.Other()
+		s.Lost = false
 	default:
 		s.Step++
 	}
@@ -114,10 +116,16 @@ func (s Switch) SourceLost() Switch {
 // returns false for a state that is not news, and for a leader that disagrees about where the clients are.
 func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	side := theirs.Side.Other()
-	joins := s.Leader == "" && s.Settled() && theirs.Step == SwitchArmed && (s.Seq == 0 || s.Side == side)
+
+	// This side takes a leader only when that one begins an attempt, and while it has no attempt or leader of its own.
+	invited := s.Leader == "" && s.Settled() && theirs.Step == SwitchArmed
+	// Both must agree on where the clients are, unless this side has never stored a state.
+	agrees := s.Seq == 0 || s.Side == side
+	joins := invited && agrees
 	if !joins && (s.Leader != leader || theirs.Seq <= s.LeaderSeq) {
-		return s, false
+		return s, false // The state is not the leader's, or has been taken over already.
 	}
+
 	if s.Side == SideDestination && side == SideSource && s.Step != SwitchHeld {
 		s.Keep = s.Seq // the clients have left without a fence
 	}
@@ -132,15 +140,27 @@ func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 
 // Passes reports whether a registered instance's fronts pass requests on to Side. leased says that the instance has
 // read the ledger lately. A settled front needs no lease, because no attempt can go on without its acknowledgement.
-func (s Switch) Passes(leased bool) bool { return s.Settled() || s.Step == SwitchArmed && leased }
+func (s Switch) Passes(leased bool) bool { return s.Settled() || (s.Step == SwitchArmed && leased) }
 
 // Writable reports whether clients may write to a STOPPED partition. mark is the Seq under which a switch stopped it,
 // or 0 if an operator did. The mark makes the answer right even if s is older than the partition's record.
 func (s Switch) Writable(mark int64) bool {
-	return s.Step < SwitchFenced && (mark == 0 || s.Side == SideDestination && s.Seq >= mark)
+	switch {
+	case s.Step >= SwitchFenced:
+		return false // Nobody writes behind the fence.
+	case mark == 0:
+		return true // An operator's failover holds wherever the fronts point.
+	}
+	// The switch that stopped the partition must have brought the clients here, and s must not be older than that stop.
+	return s.Side == SideDestination && s.Seq >= mark
 }
 
 // Restarts reports whether a stopped partition with this mark is to be mirrored again.
 func (s Switch) Restarts(mark int64) bool {
-	return s.Settled() && s.Side == SideSource && s.Keep < mark && mark <= s.Seq
+	if !s.Settled() || s.Side != SideSource {
+		return false // The clients use the destination, or an attempt is under way.
+	}
+	// Only an operator starts a partition with a mark up to Keep, which may hold records that the source lacks. A mark
+	// above Seq comes from a switch that s doesn't know yet.
+	return s.Keep < mark && mark <= s.Seq
 }

@@ -73,7 +73,8 @@ func (x *Truncation) Diverging(epoch int32, end int64) {
 	x.begin()
 	x.ask = -1
 	c := x.Chain.Truncate(x.t)
-	if end >= 0 && epoch >= 0 && epoch == c.Newest() && end >= x.t {
+	newestEpoch := end >= 0 && epoch >= 0 && epoch == c.Newest() // The source knows the newest local epoch, and its end.
+	if newestEpoch && end >= x.t {
 		return // the source has all records of that epoch
 	}
 	t, again := c.TruncateTo(epoch, end, x.t)
