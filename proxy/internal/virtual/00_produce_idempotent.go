@@ -15,8 +15,11 @@ import (
 // transaction, or nil. Brokers refuse more than one batch for a partition.
 func (s *stoppedPart) idempotentBatch() protocol.Batch {
 	b, rest, err := protocol.NextBatch(s.p.Records)
-	if err != nil || len(rest) > 0 || b.ProducerID() < 0 || b.IsTransactional() {
-		return nil
+	switch {
+	case err != nil || len(rest) > 0:
+		return nil // The records are not exactly one readable batch.
+	case b.ProducerID() < 0 || b.IsTransactional():
+		return nil // The producer is not idempotent, or has a transaction.
 	}
 	return b
 }
@@ -50,8 +53,18 @@ func (f *produce) admit(s *stoppedPart) {
 // of earlier batches. If one of those is written again, the later ones must be too, or the broker would refuse the gap for good.
 func (f *produce) mirrored(s *stoppedPart, stop *producers.Stop, b protocol.Batch) (v int64, ok bool) {
 	v, ok = stop.Written(b)
-	return v, ok && f.q.Acks != 0 && stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())) &&
-		(stop.Whole(b) || !f.h.order.Follows(f.arrivalOf(s, stop, b), b))
+	switch {
+	case !ok:
+		return v, false // The stop doesn't know the batch as one that was mirrored.
+	case f.q.Acks == 0:
+		return v, false // The producer gets no response, and so sends no batch again.
+	case !stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())):
+		return v, false // The destination has lost the batch since the stop (H4).
+	case stop.Whole(b):
+		return v, true // The stop knows every batch that the producer may send again.
+	}
+	// If an earlier batch that the stop had forgotten has come, this one must be written again behind it.
+	return v, !f.h.order.Follows(f.arrivalOf(s, stop, b), b)
 }
 
 func (f *produce) arrivalOf(s *stoppedPart, stop *producers.Stop, b protocol.Batch) producers.Arrival {

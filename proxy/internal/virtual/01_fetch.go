@@ -141,7 +141,9 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 	q := &protocol.FetchRequest{}
 	q.Reset(f.q.Version)
 	q.MaxWaitMillis = int32(max(wait, 0) / time.Millisecond)
-	q.MinBytes, q.IsolationLevel, q.Rack = f.q.MinBytes, isolation, f.rack()
+	q.Rack = f.rack()
+	q.MinBytes = f.q.MinBytes
+	q.IsolationLevel = isolation
 	q.MaxBytes = min(f.q.MaxBytes, f.upstreamMax())
 	f.asked = max(f.asked, q.MaxBytes)
 	q.SessionID = 0
@@ -219,12 +221,24 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 			a.CurrentLeaderEpoch = pe
 		}
 	}
-	// If p.tried is set, the joined chain has already judged the epoch. The broker would judge wrongly: unlike the
-	// ledger, it forgets an epoch that has no records left.
-	if p.log != nil && !p.decided() && !p.tried && asksBroker(p.log.Log, p.lastEpoch) && p.p >= p.log.Log.Open().PStart {
+	if p.brokerChecksLastEpoch() {
 		a.LastFetchedEpoch = p.lastEpoch - p.log.Log.Open().Bump
 	}
 	return a
+}
+
+// brokerChecksLastEpoch reports whether the Fetch to the broker must carry the client's last fetched epoch.
+func (p *fetchPart) brokerChecksLastEpoch() bool {
+	switch {
+	case p.log == nil || p.decided():
+		return false // The proxy already has its response for the partition.
+	case p.tried:
+		// The joined chain has already judged the epoch. The broker would judge wrongly: unlike the ledger, it forgets an
+		// epoch that has no records left.
+		return false
+	}
+	// Only the broker knows where the epochs of the open native span end, and it can judge only a read within that span.
+	return asksBroker(p.log.Log, p.lastEpoch) && p.p >= p.log.Log.Open().PStart
 }
 
 // answered decides, when every partition has been judged, between an answer and
@@ -246,15 +260,23 @@ func (f *fetch) answered() {
 			moved = true
 		}
 	}
+
 	left := f.deadline.Sub(f.h.now())
 	switch {
-	case again: // a partition causes this at most once for each reason
-		f.again()
-	case left <= 0 || f.spent > maxFetchRead || f.throttle > 0 || !held && !moved && !f.hurried:
-		f.reply()
+	case again:
+		f.again() // A partition causes this at most once for each reason.
+	case left <= 0:
+		f.reply() // The client's wait is over.
+	case f.spent > maxFetchRead:
+		f.reply() // This Fetch has read enough, and the next one goes on with the search for a live batch.
+	case f.throttle > 0:
+		f.reply() // The client is over its quota, and must learn how long to wait.
+	case !held && !moved && !f.hurried:
+		f.reply() // The broker was given all the client's time, and had nothing to show.
 	case moved:
-		f.again()
+		f.again() // All batches were hidden, and live ones may follow at once.
 	default:
+		// A batch may not be shown yet, or this round has cut the broker's wait short.
 		f.x.After(min(left, heldPause), f.again)
 	}
 }
@@ -271,7 +293,8 @@ func (f *fetch) again() {
 	f.held = f.held[:0]
 	// The old answers point into released buffers. They must not supply a partition that the broker leaves out next
 	// time.
-	f.resp.Topics, f.ruResp.Topics = f.resp.Topics[:0], f.ruResp.Topics[:0]
+	f.resp.Topics = f.resp.Topics[:0]
+	f.ruResp.Topics = f.ruResp.Topics[:0]
 	f.plan()
 }
 

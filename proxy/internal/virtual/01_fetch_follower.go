@@ -69,7 +69,9 @@ func (r *reader) boundsAt(p *ledger.Partition, at int64, cb func(code int16)) {
 			cb(retryLater)
 			return
 		}
-		r.start, r.end, r.bounded = c.start, frozen(p, c.hw), true
+		r.start = c.start
+		r.end = frozen(p, c.hw)
+		r.bounded = true
 		r.private = newChart(spansOf(p), -1)
 		cb(0)
 	})
@@ -118,10 +120,13 @@ func (f *fetch) referred(p *fetchPart, raw protocol.FetchPartition) {
 func (f *fetch) referBack(done func()) {
 	stuck := f.stuckParts()
 	_, hi, ok := f.x.UpstreamVersion(protocol.KeyMetadata)
-	if len(stuck) == 0 || !ok || hi < 4 || muted(f.x) { // below version 4 Metadata may create topics
+	harmless := ok && hi >= 4 // Below version 4, a Metadata request may create topics.
+	if len(stuck) == 0 || !harmless || muted(f.x) {
+		// No partition needs its leader, or the broker can't be asked who that is.
 		done()
 		return
 	}
+
 	q := kmsg.NewPtrMetadataRequest()
 	q.Version = min(hi, 9)
 	q.AllowAutoTopicCreation = false
@@ -152,10 +157,18 @@ func (f *fetch) referBack(done func()) {
 // broker that may be their follower.
 func (f *fetch) stuckParts() (stuck map[partkey.Key]*fetchPart) {
 	for _, p := range f.parts {
-		if p.log == nil || p.absent || p.passed || p.outcome != outAnswer || p.answer.ErrorCode != retryLater {
-			continue
+		switch {
+		case p.log == nil || p.absent:
+			continue // The proxy doesn't serve it as a mirror partition, or the response leaves it out.
+		case p.passed:
+			continue // The error is the broker's own.
+		case p.outcome != outAnswer || p.answer.ErrorCode != retryLater:
+			continue // The client is not told to try again.
 		}
-		if c := f.x.State().cursors[p.partKey]; f.q.Rack != "" || c != nil && c.referral.follower {
+
+		// The broker may be a follower if the client names its rack, or if a look-up has found that it doesn't lead.
+		c := f.x.State().cursors[p.partKey]
+		if f.q.Rack != "" || (c != nil && c.referral.follower) {
 			if stuck == nil {
 				stuck = map[partkey.Key]*fetchPart{}
 			}

@@ -30,11 +30,13 @@ func (f *fetch) brokerWait() time.Duration {
 			continue
 		}
 		switch s := nativeSpan(p.log.Log); {
-		case s != nil && (p.offset < s.VStart && p.p >= s.PStart || p.astray(p.p)):
+		case s != nil && p.standsBeforeHole(s):
+			// The reader gets a marker at once, unless its client would hand that to the application.
 			if !f.deliversMarkers() {
 				wait = min(wait, 0)
 			}
 		case !p.decided() && !p.hurried && p.behindLastRecord(maxOffset) >= 0:
+			// The reader has had all records, and only the source's last markers lie ahead of it.
 			wait = min(wait, 0)
 			p.hurried = true
 		case p.log.Record != nil && p.log.Record.State == epoch.StateStopping:
@@ -43,6 +45,15 @@ func (f *fetch) brokerWait() time.Duration {
 	}
 	f.hurried = wait < left
 	return wait
+}
+
+// standsBeforeHole reports whether the reader must get over a hole before the open native span s, or inside it.
+func (p *fetchPart) standsBeforeHole(s *epoch.Span) bool {
+	if p.offset < s.VStart && p.p >= s.PStart {
+		return true // Its offset lies below the span, but no record is left to read there.
+	}
+	// It has passed over dead batches inside the span.
+	return p.astray(p.p)
 }
 
 // deliversMarkers reports whether the client may be kafka-go's Reader, which hands markers to its application like records.
@@ -56,9 +67,15 @@ func (f *fetch) deliversMarkers() bool {
 // if it stands in none.
 func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out pick) int64 {
 	s := p.log.Log.Open()
-	if p.otherLeader || out.held || out.full || out.next < s.PStart || raw.HighWatermark < s.PStart {
-		return -1
+	switch {
+	case p.otherLeader:
+		return -1 // Under a later leader, records may have been written again where this view has a hole.
+	case out.held || out.full:
+		return -1 // A batch may still follow, which can't be shown yet or has no room in the response.
+	case out.next < s.PStart || raw.HighWatermark < s.PStart:
+		return -1 // The read, or the broker's high watermark, has not reached the open span, so records may lie before it.
 	}
+
 	if s.Kind == epoch.Mirrored {
 		// A rebuild may bring back records that the cleaner has removed here, so readers wait for it.
 		if p.offset < s.VStart && out.next >= raw.HighWatermark && p.log.Record.Shadow == nil {
@@ -177,8 +194,11 @@ func (p *fetchPart) sendOver(c *cursor, out pick, v int64) protocol.Batch {
 func (p *fetchPart) onlyEmptied(out pick) bool {
 	native := nativeSpan(p.log.Log)
 	for i := range out.batches {
-		if s := &out.batches[i]; s.at.VEnd > p.offset && s.batch.NumRecords() > 0 || native != nil && s.at.P >= native.PStart {
-			return false
+		switch s := &out.batches[i]; {
+		case s.at.VEnd > p.offset && s.batch.NumRecords() > 0:
+			return false // The reader gets records.
+		case native != nil && s.at.P >= native.PStart:
+			return false // In the open native span, the broker itself sends what follows an emptied batch.
 		}
 	}
 	return true

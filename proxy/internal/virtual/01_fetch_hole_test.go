@@ -100,7 +100,8 @@ func TestH11RecordsAndMarkersLeadToEveryEnd(t *testing.T) {
 			for level := range int8(2) {
 				position, high, _ := readByRecords(t, b, 11, level)
 				require.Equal(t, []int64{c.end, c.end}, []int64{position, high})
-				if position, _, markers := readByRecords(t, b, 10, level); c.own {
+				position, _, markers := readByRecords(t, b, 10, level)
+				if c.own {
 					require.Zero(t, markers, "kafka-go would deliver a record that nobody has written")
 					require.Equal(t, h.Live[len(h.Live)-1].End, position)
 				} else {

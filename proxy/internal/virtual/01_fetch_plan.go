@@ -130,9 +130,14 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 	}
 	fs := st.sessions[q.SessionID]
 	switch {
-	case fs == nil && (mirrored || !st.hasPassed || st.passedVersion != version):
-		// This is either a broker's session that may now hold a mirror partition, or a session of the proxy that ended
-		// with its connection.
+	case fs == nil && mirrored:
+		// The session is not the proxy's, and only the proxy may keep one with a mirror partition (M3).
+		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
+	case fs == nil && !st.hasPassed:
+		// The broker has opened no session on this connection, so this may be one of the proxy's that ended with its connection.
+		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
+	case fs == nil && st.passedVersion != version:
+		// The mirror topics have changed since the broker opened its session, which may now hold a mirror partition.
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	case fs == nil:
 		return sessionPlan{forward: true}
@@ -213,9 +218,17 @@ func (f *fetch) inTime(p *fetchPart, lookup func(p *fetchPart, done func()), don
 func (f *fetch) blind(p *fetchPart) {
 	c := f.x.State().cursors[p.partKey]
 	l := p.log.Log
-	if c == nil || p.currentEpoch >= 0 || p.lastEpoch >= 0 || c.bump >= l.Bump || c.next.v != p.offset {
-		return
+	switch {
+	case c == nil:
+		return // The connection has not read the partition before.
+	case p.currentEpoch >= 0 || p.lastEpoch >= 0:
+		return // The reader sends an epoch, by which it learns of a cut.
+	case c.bump >= l.Bump:
+		return // No cut has raised the epoch shown since its last Fetch.
+	case c.next.v != p.offset:
+		return // It doesn't go on where its last Fetch ended.
 	}
+
 	if s := l.Open(); s.Kind == epoch.Mirrored && s.VStart < p.offset && f.h.count.Blind != nil {
 		f.h.count.Blind(p.partKey.Topic, p.partKey.Partition)
 	}
@@ -240,13 +253,26 @@ func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) 
 // resume reads on where the connection's last answer ended, or else seeks.
 func (f *fetch) resume(p *fetchPart, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
-	if m, ok := c.find(p.offset); ok && (f.rounds > 0 || m.p == c.far || !p.astray(m.p)) {
+	if m, ok := c.find(p.offset); ok && f.mayResumeAt(p, c, m.p) {
 		p.p = m.p
 		p.chain = m.chain
 		done()
 		return
 	}
 	f.inTime(p, f.seek, done)
+}
+
+// mayResumeAt reports whether the read may begin at physical offset at, which the cursor has kept for the client's offset.
+func (f *fetch) mayResumeAt(p *fetchPart, c *cursor, at int64) bool {
+	switch {
+	case f.rounds > 0:
+		return true // A later round of the same request goes on behind the dead batches that it has passed over.
+	case at == c.far:
+		return true // The last request could not read past all the dead batches, so this one must not begin before them again.
+	}
+	// An offset behind dead batches in the open native span holds for one request only. After an unclean election,
+	// clients' records may lie in their place.
+	return !p.astray(at)
 }
 
 // seek looks up the physical offset to read from.

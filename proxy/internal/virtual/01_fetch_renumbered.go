@@ -42,8 +42,11 @@ func (p *fetchPart) fill(r *protocol.Recoder, out *pick, room room) (err error) 
 		var whole bool
 		if s.slow == nil {
 			whole = room.take(s.to - s.from)
-		} else if whole, err = p.restore(r, s, &room); err != nil {
-			s.slow = nil
+		} else {
+			whole, err = p.restore(r, s, &room)
+			if err != nil {
+				s.slow = nil
+			}
 		}
 		if !whole {
 			out.stopAt(i, s.slow != nil)
@@ -72,7 +75,8 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bo
 	add := func(one protocol.Batch) bool {
 		whole = room.take(len(one))
 		if whole {
-			s.slow, s.at.VEnd = append(s.slow, one...), one.NextOffset()
+			s.slow = append(s.slow, one...)
+			s.at.VEnd = one.NextOffset()
 		}
 		return whole
 	}

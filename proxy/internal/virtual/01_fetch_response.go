@@ -26,9 +26,10 @@ func (f *fetch) judge() {
 			next()
 		case !p.mirror:
 			p.outcome = outNothing
-			if _, became := f.h.mirrorTopic(p.topic, p.id); became { // it just became one, so its offsets are physical (M3)
+			if _, became := f.h.mirrorTopic(p.topic, p.id); became {
+				// The topic has just become a mirror topic, so the response has physical offsets (M3).
 				p.fail(retryLater)
-			} else if a := &p.answer; a.ErrorCode != 0 || len(a.Records) > 0 || a.Diverging.Set || a.PreferredReplica >= 0 {
+			} else if endsWait(&p.answer) {
 				p.outcome = outAnswer
 			}
 			f.count(p)
@@ -37,6 +38,12 @@ func (f *fetch) judge() {
 			f.judgePart(p, next)
 		}
 	}, f.answered)
+}
+
+// endsWait reports whether a broker's response for a partition has something that the client must get at once: an error,
+// records, a diverging epoch, or a referral to another replica.
+func endsWait(a *protocol.FetchPartition) bool {
+	return a.ErrorCode != 0 || len(a.Records) > 0 || a.Diverging.Set || a.PreferredReplica >= 0
 }
 
 // collect assigns the broker's answers to the partitions.
@@ -111,11 +118,15 @@ func (f *fetch) judgePart(p *fetchPart, done func()) {
 // passError hands on an error of the broker: authorisation, unknown topic, not
 // leader, fenced.
 func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger.Partition) {
-	if raw.ErrorCode == kerr.UnknownLeaderEpoch.Code && !p.unfenced && now != nil && p.currentEpoch >= 0 && p.currentEpoch <= now.Log.Chain.Newest() {
+	epochRefused := raw.ErrorCode == kerr.UnknownLeaderEpoch.Code && !p.unfenced
+	if epochRefused && p.chainReachesEpoch(now) {
+		// The proxy shows the chain's newest epoch even while that is ahead of the broker's own plus the bump. So the client's
+		// epoch is right, and the next round doesn't let the broker check it.
 		p.unfenced = true
 		p.failAgain()
 		return
 	}
+
 	p.fail(raw.ErrorCode)
 	if l := raw.CurrentLeader; l.Set && now != nil {
 		if l.Epoch >= 0 {
@@ -125,6 +136,12 @@ func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger
 	}
 }
 
+// chainReachesEpoch reports whether the client has sent a current leader epoch that is not above the newest one in the
+// ledger's chain. now is nil if the partition can't be served.
+func (p *fetchPart) chainReachesEpoch(now *ledger.Partition) bool {
+	return now != nil && p.currentEpoch >= 0 && p.currentEpoch <= now.Log.Chain.Newest()
+}
+
 // moved reports whether the ledger has changed so that the broker's answer can't be used, and sets the outcome if so. A
 // long poll may outlast a cut (M3). The client's position may then lie on the lost branch, so it must learn the new
 // leader epoch first.
@@ -132,7 +149,9 @@ func (p *fetchPart) moved(now *ledger.Partition) bool {
 	if now.Log == p.log.Log {
 		return false
 	}
-	cut, respanned := now.Log.Bump != p.log.Log.Bump, spansOf(now) != spansOf(p.log)
+
+	cut := now.Log.Bump != p.log.Log.Bump
+	respanned := spansOf(now) != spansOf(p.log)
 	p.log = now
 	switch {
 	case cut && p.currentEpoch >= 0:
@@ -353,6 +372,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		}
 		last = s.to
 	}
+
 	c.deadPE = max(c.deadPE, out.deadPE)
 	p.outcome = outNothing
 	to := f.hole(p, c, raw, out)
@@ -360,10 +380,15 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		pieces = f.overEmptied(p, &out, end)
 		to = -1
 	}
+
+	// The reader gets no batch, and none was held back or left out for lack of room.
+	noBatches := len(pieces) == 0 && !out.held && !out.full
 	switch {
 	case len(pieces) == 0 && to >= 0:
+		// The reader stands in a hole, and a marker takes it to the hole's end.
 		pieces = append(pieces, p.sendOver(c, out, to))
-	case len(pieces) == 0 && !out.held && !out.full && p.behindLastRecord(raw.HighWatermark) >= 0:
+	case noBatches && p.behindLastRecord(raw.HighWatermark) >= 0:
+		// The reader has had all records, but the source's log ends in markers or aborted records, which are not copied (H11).
 		end = p.behindLastRecord(raw.HighWatermark)
 		pieces = append(pieces, p.overMarkers(c, out, end))
 	case len(pieces) > 0:
@@ -389,6 +414,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 	case p.astray(p.p):
 		c.lose()
 	}
+
 	p.sided = c.ru
 	p.answer = protocol.FetchPartition{
 		Partition: p.partition, PreferredReplica: -1, Records: pieces,

@@ -137,7 +137,8 @@ func (fs *fetchSession) record(a answered) bool {
 	if sp == nil {
 		return true
 	}
-	must := a.data || a.always || sp.hw != a.hw || sp.logStart != a.logStart
+	offsetsChanged := sp.hw != a.hw || sp.logStart != a.logStart
+	must := a.data || a.always || offsetsChanged
 	sp.hw = a.hw
 	sp.logStart = a.logStart
 	if a.failed {

@@ -175,12 +175,13 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		next()
 		return
 	}
-	if _, ok := physicalEpoch(p, l.current); !ok || p.Log.Bump != l.log.Log.Bump && l.current >= 0 {
+	if fencedSince(l.log, p, l.current) {
 		l.fail(kerr.FencedLeaderEpoch.Code)
 		next()
 		return
 	}
-	if spansOf(p) != spansOf(l.log) { // stopped, or started again, meanwhile
+	if spansOf(p) != spansOf(l.log) {
+		// The partition was stopped, or started again, meanwhile.
 		l.fail(retryLater)
 		next()
 		return
@@ -204,6 +205,16 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 			f.turn(l, rd, raw, next)
 		})
 	}, next)
+}
+
+// fencedSince reports whether a client's current leader epoch is outdated under the snapshot now. The broker was asked under
+// the snapshot was.
+func fencedSince(was, now *ledger.Partition, current int32) bool {
+	if _, ok := physicalEpoch(now, current); !ok {
+		return true // The epoch lies below all that were shown under the present bump.
+	}
+	// The epoch shown has risen meanwhile, so the broker's check of the client's epoch no longer holds.
+	return now.Log.Bump != was.Log.Bump && current >= 0
 }
 
 // turn chooses the translation by the kind of timestamp that the client sent.
@@ -270,9 +281,15 @@ func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, 
 	if l.timestamp != protocol.TimestampEarliest {
 		return 0, false
 	}
-	first, s := l.log.Log.Spans[0], nativeSpan(l.log.Log)
+
+	first := l.log.Log.Spans[0]
+	s := nativeSpan(l.log.Log)
 	v, known := f.h.startKnown(l.key, l.log, physical)
-	return v, known && physical <= first.PStart && (s == nil || v < s.VStart)
+	if !known || physical > first.PStart {
+		return v, false // The start needs a look-up, or batches have been deleted from the front of the log.
+	}
+	// Within the open native span, only the broker knows the start's epoch.
+	return v, s == nil || v < s.VStart
 }
 
 // startInNative answers when the first live offset v lies in the open native span. The broker's epoch belongs to a dead

@@ -17,12 +17,16 @@ type progress struct {
 // latest answers with the virtual end below the broker's high watermark hw. A mirrored span has no open transactions,
 // so both isolation levels get the same end there, unless the source has told a moved client more.
 func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) {
-	if s := l.log.Log.Continued(); s != nil && l.isolation != 0 && s.PStart <= hw && hw < s.PEnd {
-		v := l.log.Log.NativeAt(hw) // a transaction is open since before the log was levelled
+	s := l.log.Log.Continued()
+	belowLevel := s != nil && s.PStart <= hw && hw < s.PEnd
+	if belowLevel && l.isolation != 0 {
+		// A transaction is open since before the log was levelled, so the last stable offset lies in the span before the level.
+		v := l.log.Log.NativeAt(hw)
 		l.answer(v, -1, l.log.Log.Chain.At(v))
 		next()
 		return
 	}
+
 	p := l.snapshotAt(hw)
 	r.tail(p, hw, func(e ends, code int16) {
 		end, known := l.endAt(p, hw, e.virtual)

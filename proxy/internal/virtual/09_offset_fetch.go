@@ -29,7 +29,11 @@ func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline
 	ask(x, q, func(r *kmsg.OffsetFetchResponse) {
 		g := h.fetchedOffsets(q, r)
 		switch {
-		case len(g.all) == 0 || !g.unsure() && h.detach.DetachVersion() == version:
+		case len(g.all) == 0:
+			// The response names no mirror partition.
+			g.convert(x, false, func() { replyKmsg(x, r) })
+		case !g.unsure() && h.detach.DetachVersion() == version:
+			// It is known whose offsets the groups store, and no detach has changed that since the broker was asked.
 			g.convert(x, false, func() { replyKmsg(x, r) })
 		case h.now().Before(deadline):
 			x.After(rereadPoll, func() { h.fetchOffsets(x, q, deadline) })
@@ -61,7 +65,9 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 		refuse := func(code int16) {
 			for _, t := range r.Topics {
 				for i := range t.Partitions {
-					t.Partitions[i].Offset, t.Partitions[i].ErrorCode = -1, code // versions below 2 have no other field
+					// Versions below 2 have no other field for the error.
+					t.Partitions[i].Offset = -1
+					t.Partitions[i].ErrorCode = code
 				}
 			}
 			r.ErrorCode = code

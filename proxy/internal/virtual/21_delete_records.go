@@ -99,7 +99,9 @@ func (f *deleteRecords) look(d *deletion, next func()) {
 			v, _ = f.h.shownStart(d.key, r.chart(d.log), d.log.Record, p, v) // code tells of an error
 			d.start = start
 			d.code = code
-			d.inHole = code == 0 && d.v > start && v != d.v && f.h.putTrim != nil
+			// If the start moves to an offset that the remaining records wouldn't tell, it must be stored in the ledger.
+			movesStart := code == 0 && d.v > start
+			d.inHole = movesStart && v != d.v && f.h.putTrim != nil
 			next()
 		})
 	})

@@ -113,10 +113,15 @@ const maxEpochSteps = 8
 // id and epoch on the other cluster (W5). librdkafka restarts a partition's sequence only if they differ from the ones
 // that it last used there (rd_kafka_toppar_producer_serve), and dies of the broker's refusal otherwise.
 func ReplyWithUnusedID(x Exchange, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) {
-	if behind := q.ProducerEpoch - r.ProducerEpoch; r.ErrorCode != 0 || r.ProducerID != q.ProducerID || behind < 0 || behind >= maxEpochSteps {
+	// An epoch of the same id, up to the producer's own, may have been in use on the other cluster.
+	behind := q.ProducerEpoch - r.ProducerEpoch
+	maybeUsed := r.ErrorCode == 0 && r.ProducerID == q.ProducerID && behind >= 0
+	if !maybeUsed || behind >= maxEpochSteps {
+		// The epoch need not rise, or that would take too many round trips.
 		replyKmsg(x, r)
 		return
 	}
+
 	next := *q
 	next.ProducerEpoch = r.ProducerEpoch
 	ask(x, &next, func(a *kmsg.InitProducerIDResponse) {

@@ -63,13 +63,23 @@ func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest
 	for _, t := range q.Topics {
 		for _, asked := range t.Partitions {
 			p := h.partition(partkey.Of(t.Topic, asked.Partition), [16]byte{})
-			if waited < completeWait && p.Prepared() && p.Record.State == epoch.StateMirroring && h.clientsOf(p).Of(p).Due() && !h.switches.Complete(p) {
+			if waited < completeWait && h.awaitsLastCheckpoint(p) {
 				x.After(rereadPoll, func() { h.awaitComplete(x, q, waited+rereadPoll) })
 				return
 			}
 		}
 	}
 	h.lookUpEpochs(x, q)
+}
+
+// awaitsLastCheckpoint reports whether a switch has been decided for a partition, which may be nil, while the view can't tell yet
+// where its copy ends.
+func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
+	if !p.Prepared() || p.Record.State != epoch.StateMirroring {
+		return false // No switch has prepared a stop for it, or it is no longer being mirrored.
+	}
+	// The last checkpoint lies in another ledger partition than the decision, so the view may read it later.
+	return h.clientsOf(p).Of(p).Due() && !h.switches.Complete(p)
 }
 
 func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest) {
@@ -96,8 +106,11 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.asked < l.log.Log.Chain.Newest() {
 					p.LeaderEpoch = s.PEpoch
 					l.anchor = s
-				} else if l.ending = h.aboutToEnd(l); l.ending {
-					p.LeaderEpoch = l.log.Log.Open().PEpoch
+				} else {
+					l.ending = h.aboutToEnd(l)
+					if l.ending {
+						p.LeaderEpoch = l.log.Log.Open().PEpoch
+					}
 				}
 				l.ended = !l.native && h.justEnded(l)
 			}
@@ -125,14 +138,21 @@ func (h *Handlers) justEnded(l *epochLookup) bool {
 	found, end := l.log.Log.EndOffsetFor(l.asked, epoch.MaxVirtualOffset)
 	native := nativeSpan(l.log.Log)
 	left := l.log.Record.Left
-	return native != nil && found == l.asked && end == native.VStart && left != nil && h.now().Sub(left.At) < validating
+
+	endedByStop := native != nil && found == l.asked && end == native.VStart
+	return endedByStop && left != nil && h.now().Sub(left.At) < validating
 }
 
 // aboutToEnd reports whether a client asks for an epoch that the stop of a planned switch will end. It gets the answer that it
 // would get after the stop. An epoch without records would otherwise be unknown until then, and franz-go pays seconds for a retry.
 func (h *Handlers) aboutToEnd(l *epochLookup) bool {
 	log := l.log.Log
-	return h.switches != nil && l.asked >= max(log.Chain.Newest(), 0) && l.asked < log.Shown(log.Open().PEpoch) && h.switches.Complete(l.log)
+	if h.switches == nil {
+		return false
+	}
+	// The stop will end the chain's newest epoch, and all that lie between it and the epoch shown.
+	endedByStop := l.asked >= max(log.Chain.Newest(), 0) && l.asked < log.Shown(log.Open().PEpoch)
+	return endedByStop && h.switches.Complete(l.log)
 }
 
 // prepare asks the questions that the partitions have in common (lookup_bounds.go).
@@ -179,7 +199,8 @@ func (f *epochLookups) index() {
 		for j := range t.Partitions {
 			k := partkey.Of(t.Topic, t.Partitions[j].Partition)
 			if ls := asked[k]; len(ls) > 0 {
-				ls[0].raw, asked[k] = &t.Partitions[j], ls[1:]
+				ls[0].raw = &t.Partitions[j]
+				asked[k] = ls[1:]
 			}
 		}
 	}
@@ -216,21 +237,24 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		next()
 		return
 	}
-	if _, ok := physicalEpoch(now, l.current); !ok || now.Log.Bump != l.log.Log.Bump && l.current >= 0 {
+	if fencedSince(l.log, now, l.current) {
 		l.code = kerr.FencedLeaderEpoch.Code
 		next()
 		return
 	}
 	if l.ending {
-		l.epoch, l.end = l.log.Log.Chain.Newest(), l.log.Position()
+		l.epoch = l.log.Log.Chain.Newest()
+		l.end = l.log.Position()
 		if l.epoch < 0 {
 			l.epoch = l.asked
 		}
 		next()
 		return
 	}
-	above := raw.EndOffset < 0          // the requested epoch, less the bump, is above the broker's own
-	if spansOf(now) != spansOf(l.log) { // stopped, or started again, meanwhile
+
+	above := raw.EndOffset < 0 // The requested epoch, less the bump, is above the broker's own.
+	if spansOf(now) != spansOf(l.log) {
+		// The partition was stopped, or started again, meanwhile.
 		l.code = retryLater
 		next()
 		return

@@ -31,10 +31,15 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
 		})
 		_, sink := producers.SinkOf(q.TransactionalID)
+		sinkCommits := q.Commit && sink
+		// The transaction's records are here, but the journal of zero loss doesn't vouch for it.
+		onlyMirrored := there.Outcome == producers.Committed && fate != zeroloss.FateWhole
 		switch {
 		case fate == zeroloss.FateUnread:
 			r.ErrorCode = kerr.CoordinatorLoadInProgress.Code
-		case q.Commit && sink && there.Outcome == producers.Committed && fate != zeroloss.FateWhole && h.outranMirror(x, q.TransactionalID, there):
+		case sinkCommits && onlyMirrored && h.outranMirror(x, q.TransactionalID, there):
+			// The sink's job may have read records that were never mirrored, and would skip the new records at their offsets.
+			// So the coordinator's refusal stands (W5).
 		case q.Commit && there.Outcome == producers.Committed:
 			// This is the source's answer. The next transaction is the one to be aborted.
 			r.ErrorCode = 0

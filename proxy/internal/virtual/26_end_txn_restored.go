@@ -30,9 +30,13 @@ type shortfall struct {
 func shortOf(view View, commit time.Time) (near, far *shortfall) {
 	view.Each(func(p *ledger.Partition) {
 		r := p.Record
-		if r == nil || r.State != epoch.StateStopped || r.Left == nil || ledger.DrillTopic(p.Topic) {
-			return
+		switch {
+		case r == nil || r.State != epoch.StateStopped || r.Left == nil:
+			return // The partition has not been failed over.
+		case ledger.DrillTopic(p.Topic):
+			return // A drill's stand-in topic is stopped on purpose, so it doesn't count.
 		}
+
 		since, may := r.Left.MayLack()
 		switch {
 		case !may || since.Sub(commit) >= clockSlack:

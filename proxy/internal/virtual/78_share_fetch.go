@@ -103,8 +103,19 @@ func (f *shareFetch) servable(p *sharePart) bool {
 	if out := f.keptOut(p); out || p.topic == "" {
 		return !out
 	}
+
 	now := f.h.shareLog(p)
-	return now != nil && len(p.parked) == 0 && !rebuilt(now) && !f.h.rewriting(p.topic) && (f.h.switches == nil || !f.h.switches.Provisional(now))
+	switch {
+	case now == nil:
+		return false // The ledger is not known for sure, so no batch can be judged.
+	case len(p.parked) > 0:
+		return false // The member has locked batches of which the ledger has yet to tell whether they are live.
+	case rebuilt(now) || f.h.rewriting(p.topic):
+		return false // A rebuild, a stop or a detach may be writing batches that are dead now and will be live (M12).
+	}
+	// A switch that may still be given up could take the newest records back (W15), and readers from a lost source
+	// must wait for the stop (W35).
+	return f.h.switches == nil || !f.h.switches.Provisional(now)
 }
 
 // fetches reports whether the request asks for records.
@@ -137,8 +148,11 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 					kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
 			}
 		}
+
+		// A request names a partition to acknowledge its records, or to add it to the broker's session.
 		due := p.wanted && !sated && f.servable(p)
-		if len(entry.AcknowledgementBatches) > 0 || due && fetches && !p.fetched {
+		joins := due && fetches && !p.fetched
+		if len(entry.AcknowledgementBatches) > 0 || joins {
 			t := inTopic(&up.Topics, named, p.id, kmsg.ShareFetchRequestTopic{TopicID: p.id})
 			t.Partitions = append(t.Partitions, entry)
 			p.fetched = true
@@ -157,7 +171,8 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 
 // take begins the work on the broker's answer.
 func (f *shareFetch) take(r *kmsg.ShareFetchResponse) {
-	f.r, f.answered = r, f.h.now()
+	f.answered = f.h.now()
+	f.r = r
 	if r.ErrorCode != 0 {
 		f.end() // it is not known which partitions the broker's session has now
 		r.Topics = nil
@@ -269,7 +284,11 @@ func (f *shareFetch) reply() {
 		}
 	}
 	for _, p := range f.left {
-		if !told[p] && f.acks[p] == nil && p.topic != "" && f.h.shareLog(p) == nil {
+		if told[p] || f.acks[p] != nil {
+			continue // The partition is in the response already, or the client has acknowledged records of it.
+		}
+		if p.topic != "" && f.h.shareLog(p) == nil {
+			// The ledger is not known for sure for this mirror partition, so the client must try again.
 			tell(p, p.emptyAnswer(retryLater))
 		}
 	}

@@ -38,7 +38,8 @@ func (p *sharePart) serve(a *kmsg.ShareFetchResponseTopicPartition, room *room) 
 		if err != nil || !room.take(len(b)) {
 			break
 		}
-		n, end = n+len(b), b.NextOffset()
+		n += len(b)
+		end = b.NextOffset()
 	}
 	a.Records = s.records[:n]
 	a.AcquiredRecords = nil
@@ -93,9 +94,16 @@ func (f *shareFetch) giveBack(p *sharePart) []acknowledgement {
 	if s == nil {
 		return nil
 	}
-	if now := f.h.shareLog(p); p.wanted && now != nil && spansOf(now) == s.spans && f.servable(p) {
-		return nil
+
+	switch now := f.h.shareLog(p); {
+	case !p.wanted:
+		// The member has taken the partition out of its session.
+	case now == nil || spansOf(now) != s.spans:
+		// The ledger is not known for sure, or its spans have changed, so the records may no longer be live.
+	case f.servable(p):
+		return nil // The member will get the surplus with its next requests.
 	}
+
 	var acks []acknowledgement
 	for _, r := range s.ranges {
 		acks = append(acks, acknowledgement{FirstOffset: r.FirstOffset, LastOffset: r.LastOffset, AcknowledgeTypes: []int8{ackRelease}})

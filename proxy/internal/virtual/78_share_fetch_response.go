@@ -85,7 +85,9 @@ func fateOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Placed, fat
 	if p == nil {
 		return epoch.Placed{}, fateOpen
 	}
-	l, open := p.Log, p.Log.Open()
+
+	l := p.Log
+	open := l.Open()
 	placed, verdict := l.Classify(e)
 	switch {
 	case verdict == epoch.Invalid:
@@ -113,7 +115,8 @@ func (f *shareFetch) decode(done func()) {
 	for _, g := range f.got {
 		for i := range g.batches {
 			if b := &g.batches[i]; b.renumbered() {
-				b.batch, jobs = bytes.Clone(b.batch), append(jobs, b)
+				b.batch = bytes.Clone(b.batch)
+				jobs = append(jobs, b)
 			}
 		}
 	}
@@ -215,7 +218,11 @@ func (s *sorter) show(run translate.Run) (some bool) {
 		p := r.FirstOffset
 		v := run.V + r.FirstOffset - run.P
 		n := r.LastOffset - r.FirstOffset + 1
-		if i := len(s.runs) - 1; i >= 0 && s.runs[i].V+s.runs[i].N == v && s.runs[i].P+s.runs[i].N == p && s.shown[i].DeliveryCount == r.DeliveryCount {
+
+		// A range joins the last one if it continues that in both logs, and its records were delivered as often.
+		i := len(s.runs) - 1
+		continues := i >= 0 && s.runs[i].V+s.runs[i].N == v && s.runs[i].P+s.runs[i].N == p
+		if continues && s.shown[i].DeliveryCount == r.DeliveryCount {
 			s.runs[i].N = s.runs[i].N + n
 			s.shown[i].LastOffset = v + n - 1
 		} else {

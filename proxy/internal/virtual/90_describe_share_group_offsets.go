@@ -75,7 +75,9 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 		refuse(groupWaits)
 		return
 	}
-	key, open := shareStart{k, spansOf(p), physical}, p.Log.Open()
+
+	key := shareStart{k, spansOf(p), physical}
+	open := p.Log.Open()
 	v, known := d.h.shareStarts.get(key)
 	switch {
 	case known:
@@ -117,7 +119,8 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 // The broker has already subtracted the hidden records that were acknowledged, and doesn't say how many those are. So the
 // result may be too low for a while. It is never 0 for that reason, because a mirror takes such a group for done.
 func shareLag(p *ledger.Partition, lag, physical, virtual int64) int64 {
-	l, open := p.Log, p.Log.Open()
+	l := p.Log
+	open := l.Open()
 	lead := l.Lead()
 	switch end := endBelow(p, maxOffset); {
 	case open.Kind == epoch.Native && virtual < open.VStart:

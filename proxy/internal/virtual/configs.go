@@ -48,13 +48,16 @@ func (h *Handlers) deadBehindLive(topic string) bool {
 // refuseConfig returns the error for one change of a topic's config, or code 0. If lowers is set, the change may lower
 // max.message.bytes.
 func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code int16, message string) {
-	if guarded[name] || name == maxMessageBytes && lowers {
+	// A running mirror relies on the guarded configs, and its batches must still fit into max.message.bytes.
+	if guarded[name] || (name == maxMessageBytes && lowers) {
 		code, message = h.notStopped(topic, "changing "+name)
 		if code != 0 {
 			return code, message
 		}
 	}
-	if name == "cleanup.policy" && strings.Contains(value, "compact") && h.view.Topic(topic) && h.deadBehindLive(topic) {
+
+	compacts := name == "cleanup.policy" && strings.Contains(value, "compact")
+	if compacts && h.view.Topic(topic) && h.deadBehindLive(topic) {
 		return kerr.PolicyViolation.Code,
 			problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, and compaction would keep the wrong ones: "+
 				"%s removes them", topic, problem.Run("detach --topic", topic, "--rewrite")).Words

@@ -111,7 +111,8 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 		if !o.old && d.InJump(o.partition, p.Log, *o.offset) {
 			continue
 		}
-		o.log, o.given = p.Log, *o.offset
+		o.log = p.Log
+		o.given = *o.offset
 		if !toBrokers {
 			o.move = ledger.MoveNote.Find(g.h.detach, g.h.detach.MoveID(o.topic, o.group))
 		}

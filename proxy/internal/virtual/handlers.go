@@ -105,10 +105,13 @@ func (h *Handlers) Wait() { h.work.wait() }
 // Takes chooses the requests that have a handler or are edited, once there is a
 // mirror topic. Producer ids are marked before that too, as producers keep them.
 func (h *Handlers) Takes(hdr protocol.RequestHeader) bool {
-	if hdr.Key == protocol.KeyShareFetch && h.shareGate.used() {
-		return true
+	switch {
+	case hdr.Key == protocol.KeyShareFetch && h.shareGate.used():
+		return true // Once the hold of zero loss has been active, the proxy keeps the share sessions of all topics (Z9).
+	case !h.view.Any() && hdr.Key != protocol.KeyInitProducerID:
+		return false // Without a mirror topic, only producer ids need a change.
 	}
-	return (h.view.Any() || hdr.Key == protocol.KeyInitProducerID) && (h.handlerOf(hdr.Key) != nil || h.edits(hdr))
+	return h.handlerOf(hdr.Key) != nil || h.edits(hdr)
 }
 
 func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []byte) {

@@ -61,14 +61,18 @@ func (a *atlas) chartUnder(k partkey.Key, p *ledger.Partition, pe int32) *chart 
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	c, known := a.charts[k]
+	current := known && c.spans == set
 	switch {
-	case known && c.spans == set && pe >= 0 && pe < c.leader:
-		return newChart(set, pe)
-	case known && c.spans == set && pe <= c.leader:
+	case current && pe >= 0 && pe < c.leader:
+		return newChart(set, pe) // What an earlier leader tells must not mislead the reads from the later one.
+	case current && pe <= c.leader:
 		return c
 	}
+
 	c = newChart(set, pe)
-	if a.charts == nil || !known && len(a.charts) >= maxCharts {
+	full := !known && len(a.charts) >= maxCharts
+	if a.charts == nil || full {
+		// A full atlas starts afresh, which costs only reads.
 		a.charts = map[partkey.Key]*chart{}
 	}
 	a.charts[k] = c

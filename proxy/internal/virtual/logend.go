@@ -154,13 +154,18 @@ func follows(b epoch.Batch, end int64) bool {
 // finds only dead batches.
 func (r *reader) lastLive(p *ledger.Partition, low, hi, stride int64, cb func(h hit, ok bool, code int16)) {
 	l := p.Log
-	for i := l.SpanAtP(hi - 1); i >= 0; i = l.SpanAtP(hi - 1) { // skip the dead ends of closed spans
-		if s := l.Spans[i]; s.PEnd < 0 || hi <= s.PEnd || hi <= low {
-			break
-		} else if hi = s.PEnd; s.PEnd > s.PStart {
-			break
+	// Skip the dead ends of closed spans.
+	for i := l.SpanAtP(hi - 1); i >= 0; i = l.SpanAtP(hi - 1) {
+		s := l.Spans[i]
+		if s.PEnd < 0 || hi <= s.PEnd || hi <= low {
+			break // No known dead end lies below hi, or nothing is left to search.
+		}
+		hi = s.PEnd
+		if s.PEnd > s.PStart {
+			break // The span has live batches, which end here.
 		}
 	}
+
 	c := r.chart(p)
 	hi = c.skipBack(hi)
 	if hi <= low || len(l.Spans) == 0 || hi <= l.Spans[0].PStart {
@@ -266,16 +271,27 @@ func (r *reader) derivedStart(p *ledger.Partition, cb func(v int64, code int16))
 // reader in that hole has missed nothing, and must not be reset. The first batch's stamp tells the hole.
 func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	r.virtualStart(p, func(start int64, code int16) {
-		if code == 0 && v < start && start == p.Log.Open().VStart && v >= max(p.Log.Skipped(), p.Log.Start) {
-			start = v // the hole of a levelling
-		}
-		if code != 0 || v >= start || v < p.Log.Start || start-v > int64(epoch.HoleMore) {
+		if code != 0 {
 			cb(start, code)
 			return
 		}
+
+		belowOpenSpan := v < start && start == p.Log.Open().VStart
+		if belowOpenSpan && v >= max(p.Log.Skipped(), p.Log.Start) {
+			start = v // The reader stands in the hole that a levelling has left before that span.
+		}
+
+		// Offsets below the source's log start are really gone, and a stamp proves no hole that is larger than HoleMore.
+		mayBeInHole := v < start && v >= p.Log.Start && start-v <= int64(epoch.HoleMore)
+		if !mayBeInHole {
+			cb(start, code)
+			return
+		}
+
 		r.firstLive(p, r.start, r.end, func(h hit, ok bool, code int16) {
-			if ok && h.head.Stamped && h.at.V == start && v >= start-int64(h.head.Hole) {
-				start = v
+			stampedAtStart := ok && h.head.Stamped && h.at.V == start
+			if stampedAtStart && v >= start-int64(h.head.Hole) {
+				start = v // The reader stands in the hole before the first batch.
 			}
 			cb(start, code)
 		})
@@ -286,10 +302,7 @@ func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code
 // not reached v, a lower bound will do: a reader of new records must not depend
 // on the remote storage that holds the oldest ones.
 func (r *reader) startFor(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
-	end := endBelow(p, maxOffset)
-	span := p.Log.SpanAtV(v)
-	sample, sampled := r.chart(p).floor(v)
-	kept := end.ok && end.p >= r.start && v >= end.v || span >= 0 && p.Log.Spans[span].PStart >= r.start || sampled && sample.P >= r.start
+	kept := r.retains(p, v)
 	r.optional = kept
 	r.startAt(p, v, func(start int64, code int16) {
 		r.optional = false
@@ -298,6 +311,21 @@ func (r *reader) startFor(p *ledger.Partition, v int64, cb func(start int64, cod
 		}
 		cb(start, code)
 	})
+}
+
+// retains reports whether it is known, without a read, that retention has not reached virtual offset v.
+func (r *reader) retains(p *ledger.Partition, v int64) bool {
+	end := endBelow(p, maxOffset)
+	span := p.Log.SpanAtV(v)
+	sample, sampled := r.chart(p).floor(v)
+	switch {
+	case end.ok && end.p >= r.start && v >= end.v:
+		return true // The offset lies at or behind a known end of the log, which the log start has not passed.
+	case span >= 0 && p.Log.Spans[span].PStart >= r.start:
+		return true // The broker still has the whole span that holds the offset.
+	}
+	// The broker still has a live batch that begins at or below the offset.
+	return sampled && sample.P >= r.start
 }
 
 // startKnown returns the virtual log start if it is known without a read.

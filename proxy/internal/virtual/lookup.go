@@ -20,7 +20,8 @@ type hit struct {
 // gets false and code 0.
 func (r *reader) firstLive(lp *ledger.Partition, from, to int64, cb func(h hit, ok bool, code int16)) {
 	var found hit
-	l, c := lp.Log, r.chart(lp)
+	l := lp.Log
+	c := r.chart(lp)
 	dead := from
 	r.scan(l, c.skip(from), to, probeBytes, func(b protocol.Batch, e epoch.Batch) bool {
 		at, live, ahead := place(l, e)
@@ -84,14 +85,21 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 			cb(max(lo, at), 0)
 			return
 		}
+
 		// Most readers that a switch brings stand at the end, and a search for each would keep the others waiting.
-		if end := endBelow(p, hi); end.ok && i+1 == len(l.Spans) && end.p >= lo && end.v <= v && v <= end.position {
+		end := endBelow(p, hi)
+		endsInSpan := end.ok && i+1 == len(l.Spans) && end.p >= lo
+		if endsInSpan && end.v <= v && v <= end.position {
 			cb(end.p, 0)
 			return
 		}
+
 		f := &search{r: r, log: p, chart: r.chart(p), v: v, lo: lo, loEnd: lo, hi: hi, cb: cb}
 		f.guess = s.PStart + v - s.VStart
-		if known, ok := f.chart.floor(v); ok && known.V >= s.VStart && known.P > lo && known.P < hi {
+		known, ok := f.chart.floor(v)
+		inSpan := ok && known.V >= s.VStart
+		if inSpan && known.P > lo && known.P < hi {
+			// An earlier read has found a live batch at or below v within the range, so the search begins there.
 			f.lo = known.P
 			f.loEnd = known.P
 			f.guess = known.P + v - known.V

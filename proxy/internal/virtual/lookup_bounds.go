@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -58,9 +59,14 @@ func survey(readers []*reader, done func()) {
 func (r *reader) stillSurveyed(now *ledger.Partition) {
 	if was := r.surveyed; was != nil && (was.Record != now.Record || was.Log != now.Log) {
 		s := nativeSpan(now.Log)
-		r.bounded = r.bounded && was.Prepared() && s != nil && s.PStart == r.end && now.Log.NativeEpoch() == r.leader
+		r.bounded = r.bounded && was.Prepared() && r.endsAt(s, now.Log)
 	}
 	r.surveyed = nil
+}
+
+// endsAt reports whether s, the open native span of l or nil, begins where the reader saw the log end, and under the same leader.
+func (r *reader) endsAt(s *epoch.Span, l *epoch.Log) bool {
+	return s != nil && s.PStart == r.end && l.NativeEpoch() == r.leader
 }
 
 // listed holds the answers to ListOffsets that have no error.

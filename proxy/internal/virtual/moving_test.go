@@ -38,7 +38,10 @@ type follower struct {
 
 func (c *follower) refresh(h *proxytest.History) {
 	now := c.b.h.shownEpoch("m", [16]byte{}, 0, h.Part.Epoch)
-	c.validate = c.validate || c.old && c.last >= 0 && now > c.current
+	if !c.validate {
+		// An old consumer validates when the leader epoch has risen, if it has a record whose epoch it can ask about.
+		c.validate = c.old && c.last >= 0 && now > c.current
+	}
 	c.current = now
 }
 

@@ -82,9 +82,13 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 	add := func(c *nativeCheck) {
 		c.code = 0
 		s := nativeSpan(c.log.Log)
-		if s == nil || s.PStart == 0 || !anew && recent(x.State().cursor(c.key, c.log).sound, now) {
-			return
+		switch {
+		case s == nil || s.PStart == 0:
+			return // No native span is open, or nothing lies below it that could be lost.
+		case !anew && recent(x.State().cursor(c.key, c.log).sound, now):
+			return // The broker has just confirmed the span on this connection.
 		}
+
 		c.code = kerr.UnknownServerError.Code
 		asked[c.key] = append(asked[c.key], c)
 		if len(asked[c.key]) > 1 {
@@ -245,7 +249,9 @@ func answeredEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicParti
 // nativeEpoch returns the epoch that ListOffsets shows for physical offset p. In the open native span it is the
 // broker's epoch plus the bump. Elsewhere it comes from the chain.
 func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
-	if s := nativeSpan(l); s != nil && p >= s.PStart && v >= s.VStart && pe >= 0 {
+	s := nativeSpan(l)
+	inNativeSpan := s != nil && p >= s.PStart && v >= s.VStart
+	if inNativeSpan && pe >= 0 {
 		return max(pe+s.Bump, l.Chain.Newest())
 	}
 	return l.Chain.At(v)
@@ -259,8 +265,11 @@ func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 	}
 	s := p.Log.Spans[i]
 	v := at - s.PStart + s.VStart
-	if s.PEnd >= 0 && at >= s.PEnd || i+1 < len(p.Log.Spans) && v >= p.Log.Spans[i+1].VStart {
-		return -1, false
+	switch {
+	case s.PEnd >= 0 && at >= s.PEnd:
+		return -1, false // The offset lies behind the live batches of a closed span.
+	case i+1 < len(p.Log.Spans) && v >= p.Log.Spans[i+1].VStart:
+		return -1, false // The next span has taken over that virtual offset, so the record was cut.
 	}
 	return v, true
 }

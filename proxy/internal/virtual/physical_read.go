@@ -39,7 +39,8 @@ type patience struct {
 
 // mayWait reports whether the exchange has time for a wait of d.
 func (r *reader) mayWait(d time.Duration) bool {
-	w, now := &r.x.State().patience, r.h.now()
+	w := &r.x.State().patience
+	now := r.h.now()
 	if w.until.IsZero() {
 		w.until = now.Add(lookupPatience)
 		r.x.OnEnd(func() { *w = patience{} })

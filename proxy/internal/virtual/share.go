@@ -132,7 +132,11 @@ func (c *shareCall) begin() {
 // outdated reports whether a partition's topic has become a mirror topic, has ceased to be one, or has got another id.
 func (c *shareCall) outdated(p *sharePart) bool {
 	topic, _ := c.h.mirrorTopic("", p.shown)
-	return topic != p.topic || topic != "" && (topicIDs{c.h}).Own(p.shown) != p.id
+	if topic != p.topic {
+		return true // The topic has become a mirror topic, or has ceased to be one.
+	}
+	// The id that the client uses for a mirror topic now stands for another id at the brokers.
+	return topic != "" && (topicIDs{c.h}).Own(p.shown) != p.id
 }
 
 // valid reports whether the session may go on.

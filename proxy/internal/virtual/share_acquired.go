@@ -81,9 +81,15 @@ func (h held) physical(acks []acknowledgement) (out []acknowledgement, code int1
 	last := int64(-1)
 	for _, a := range acks {
 		n := int64(len(a.AcknowledgeTypes))
-		if a.FirstOffset <= last || a.LastOffset < a.FirstOffset || a.LastOffset > epoch.MaxVirtualOffset || n != 1 && n != a.LastOffset-a.FirstOffset+1 {
-			return nil, kerr.InvalidRequest.Code
+		switch {
+		case a.FirstOffset <= last || a.LastOffset < a.FirstOffset:
+			return nil, kerr.InvalidRequest.Code // The ranges must ascend, and must not overlap.
+		case a.LastOffset > epoch.MaxVirtualOffset:
+			return nil, kerr.InvalidRequest.Code // No record can have such an offset.
+		case n != 1 && n != a.LastOffset-a.FirstOffset+1:
+			return nil, kerr.InvalidRequest.Code // A range has one type for all its offsets, or one for each.
 		}
+
 		last = a.LastOffset
 		claims := func(from, to int64) bool {
 			return slices.ContainsFunc(typesOf(a, from, to), func(t int8) bool { return t != ackGap })

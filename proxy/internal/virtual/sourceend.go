@@ -14,7 +14,12 @@ import (
 // up to which the caller has seen the log's records.
 func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
 	switch cp := p.Checkpoint; {
-	case cp == nil || p.Record == nil || cp.P > hw || p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored:
+	case cp == nil || p.Record == nil:
+		// No checkpoint tells how far the mirror has come.
+	case cp.P > hw:
+		// The checkpoint counts batches that readers can't get from this broker yet.
+	case p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored:
+		// The log shown doesn't follow the source now, because it is being rebuilt or has been failed over.
 	case cp.V <= reached && cp.Stands(p.Record): // a new generation must not lower the end until its first checkpoint (H31)
 		return cp.V, cp.Position
 	case checkpointOf(p) != nil:

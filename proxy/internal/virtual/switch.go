@@ -45,7 +45,13 @@ func (h *Handlers) mayOpen(p *ledger.Partition, asked time.Time) bool {
 	if role.Due() {
 		h.switches.Want(p)
 	}
-	return role.Opening() || c.Here && (!h.readSince(asked) || h.view.Partition(p.Topic, p.Partition) != p)
+	if role.Opening() {
+		// A fence is up, a switch that the view has yet to read has marked the partition, or it is being stopped for clients
+		// that are here.
+		return true
+	}
+	// The clients are here, and the view may lack the partition's newest record, or has got one since p was taken.
+	return c.Here && (!h.readSince(asked) || h.view.Partition(p.Topic, p.Partition) != p)
 }
 
 // stopsWait bounds how long after a switch's decision a request waits for the stops of all partitions. One of them may have
@@ -89,12 +95,17 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 		name, ok := f.h.mirrorTopic(t.Name, t.ID)
 		for i := 0; ok && i < len(t.Partitions); i++ {
 			p := f.h.snapshot(partkey.Of(name, t.Partitions[i].Partition), t.ID)
-			waits = waits || p != nil && f.h.levelling(p)
+			if !waits && p != nil && f.h.levelling(p) {
+				waits = true // A detach holds the writes until every instance knows the partition's level.
+			}
 			if p == nil || f.h.writable(p) {
 				continue
 			}
+
 			role := f.h.clientsOf(p).Of(p)
-			waits = f.mayOpen(p) && !role.Leaving() || waits
+			if f.mayOpen(p) && !role.Leaving() {
+				waits = true // A switch is about to open the partition, and no fence waits for this response.
+			}
 			if waited == 0 && role.Due() && !f.h.switches.Provisional(p) {
 				due = append(due, partkey.Of(name, p.Partition))
 			}
@@ -152,15 +163,21 @@ func ledElsewhere(t kmsg.OffsetForLeaderEpochResponseTopic) bool {
 // seconds.
 func (f *produce) aheadOfFence(p *ledger.Partition) bool {
 	x, ok := f.x.(Fronter)
-	return ok && x.Front() != "" && x.Front() == p.Record.Mirror && f.h.clientsOf(p).Of(p).Draining()
+	throughFront := ok && x.Front() != "" && x.Front() == p.Record.Mirror
+	return throughFront && f.h.clientsOf(p).Of(p).Draining()
 }
 
 // mayOpen is Handlers.mayOpen from the moment at which the request first saw that clients are here.
 func (f *produce) mayOpen(p *ledger.Partition) bool {
 	c := f.h.clientsOf(p)
-	if x, ok := f.x.(Fronter); ok && x.Front() == p.Record.Mirror && c.Unfenced && !c.Here {
-		return true // the front is about to hear that its clients have left, and the client must live to follow it
+	x, ok := f.x.(Fronter)
+	throughFront := ok && x.Front() == p.Record.Mirror
+	if throughFront && c.Unfenced && !c.Here {
+		// The clients have left this cluster without a fence. The front is about to hear that, and the client must live to
+		// follow it.
+		return true
 	}
+
 	if f.pointed.IsZero() && c.Here {
 		f.pointed = f.h.now()
 	}
@@ -196,9 +213,13 @@ func sequenceOf(s *stoppedPart) (sequence, bool) {
 
 func (r *retries) expect(s *stoppedPart) {
 	now, ok := sequenceOf(s)
-	if was, waits := (*r)[s.key]; !ok || waits && now.behind(was) {
-		return
+	switch was, waits := (*r)[s.key]; {
+	case !ok:
+		return // The batch has no sequence number, so the broker can't reject its retry.
+	case waits && now.behind(was):
+		return // An earlier batch of the producer was refused too, and must come first.
 	}
+
 	if *r == nil {
 		*r = retries{}
 	}

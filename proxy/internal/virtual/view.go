@@ -39,8 +39,11 @@ func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	if of < 0 {
 		of = cp.Under
 	}
-	if limit, ok := cutAt(p.Log, of); ok && cp.V > limit || !ok && cp.V > last.VStart {
-		return nil
+	switch limit, ok := cutAt(p.Log, of); {
+	case ok && cp.V > limit:
+		return nil // A cut has closed its generation below the checkpoint.
+	case !ok && cp.V > last.VStart:
+		return nil // Its generation is gone, and the open span begins below the checkpoint.
 	}
 	return cp
 }

@@ -63,9 +63,13 @@ func (s *shareGate) used() bool {
 // watchGate has the exchange tell what it withholds.
 func (f *shareFetch) watchGate() {
 	x, ok := f.x.(Withholder)
-	h, session, group := f.h, f.s, f.who().group
+	h := f.h
+	session := f.s
+	group := f.who().group
 	f.told = ok && x.OnWithheld(func(w hold.Withheld) {
-		s, now, key := &h.shareGate, h.now(), shareKey{topicIDs{h}.Own(w.ID), w.Partition}
+		s := &h.shareGate
+		now := h.now()
+		key := shareKey{topicIDs{h}.Own(w.ID), w.Partition}
 		if p := session.parts[key]; p != nil {
 			p.withheld = &withheld{w, now}
 		}
@@ -89,10 +93,18 @@ func (f *shareFetch) keptOut(p *sharePart) bool {
 	if !s.seen.Load() {
 		return false
 	}
+
 	n := zeroloss.Need{Key: partkey.Of("", p.partition), ID: p.shown}
-	if lag := s.gate.Lag(&n); p.withheld != nil || lag >= parkedFor || lag >= zeroloss.LagsAfter && (!f.told || !s.gate.End(&n).Known) {
+	switch lag := s.gate.Lag(&n); {
+	case p.withheld != nil:
+		return true // The member has already locked records that the front has withheld.
+	case lag >= parkedFor:
+		return true // The copy has stood still for as long as a lock lasts, so withheld records would be handed out again.
+	case lag >= zeroloss.LagsAfter && (!f.told || !s.gate.End(&n).Known):
+		// The copy lags, and the proxy would not hear what the front withholds, or it is unknown where the safe records end.
 		return true
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	key := groupPart{f.who().group, p.shareKey}
