@@ -49,7 +49,14 @@ func (c *Checkpoint) Shown(r *Record) int64 {
 // Stands reports whether the offsets from V to Position still hold no record in the log of r. That is a fact about the source's log, so
 // it outlasts the generations that the checkpoint names. Only a cut ends it.
 func (c *Checkpoint) Stands(r *Record) bool {
-	return c.Lineage == r.Lineage && r.Shadow == nil && c.StateEpoch >= r.CutAt && r.Log.Chain.At(c.Position-1) == c.LastEpoch
+	switch {
+	case c.Lineage != r.Lineage:
+		return false // The checkpoint describes another history of the log.
+	case r.Shadow != nil || c.StateEpoch < r.CutAt:
+		return false // The log is being rebuilt, or has been cut since the checkpoint.
+	}
+	// Another leader epoch at the last of those offsets would mean another branch of the source's log.
+	return r.Log.Chain.At(c.Position-1) == c.LastEpoch
 }
 
 // Key is the checkpoint's key in the ledger topic.

@@ -56,13 +56,29 @@ func (v *View) Filling(p *Partition) *Fill {
 
 // UnderWay reports whether a partition's copy has yet to begin behind the filler. f may be nil.
 func (f *Fill) UnderWay(p *Partition) bool {
-	return f != nil && p.Record != nil && (p.Log.Open() == nil || f.Anew && f.AwaitsRoom(p.Log.Open(), 0))
+	switch {
+	case f == nil || p.Record == nil:
+		return false
+	case p.Log.Open() == nil:
+		return true // The first span opens only when the fill is done.
+	}
+	// A log that is copied again with room has a span already, which must first move behind the filler.
+	return f.Anew && f.AwaitsRoom(p.Log.Open(), 0)
 }
 
 // AwaitsRoom reports whether the owner of a log with the given open span and [Partition.Lead] has yet to give it room, or to
 // say why it doesn't. f may be nil.
 func (f *Fill) AwaitsRoom(open *epoch.Span, lead int64) bool {
-	return f != nil && f.Kept == "" && open.Kind == epoch.Mirrored && (f.Room == 0 && lead < 0 || f.Anew && open.PStart < f.Target)
+	switch {
+	case f == nil || f.Kept != "":
+		return false // The log has had no fill, or the owner has said why it leaves the copy to the operator.
+	case open.Kind != epoch.Mirrored:
+		return false // The log has been failed over, so it is not copied again.
+	case f.Room == 0 && lead < 0:
+		return true // The log has no room, and holes have left the brokers' offsets behind the source's.
+	}
+	// A log that is copied again with room lacks that room while its open span begins below the fill's target.
+	return f.Anew && open.PStart < f.Target
 }
 
 // Tight reports whether less than a tenth of the room is left at the given [Partition.Lead]. f may be nil.
@@ -106,9 +122,13 @@ func (v *View) Fill(topic string, partition int32) *Fill {
 	key := RecordKey(topic, partition)
 	found, _ := parts.(*sync.Map).Load(key)
 	f, _ := found.(*Fill)
-	if own := v.TopicIDs(topic).Own; f == nil || !own.IsZero() && !f.TopicID.IsZero() && own != f.TopicID {
+	switch own := v.TopicIDs(topic).Own; {
+	case f == nil:
 		return nil
+	case !own.IsZero() && !f.TopicID.IsZero() && own != f.TopicID:
+		return nil // The fill was for an earlier topic of the same name.
 	}
+
 	h, err := HolesNote.Shared(v, key)
 	if err != nil {
 		h = &Holes{TopicID: f.TopicID, Kept: "the ledger's note about its holes can't be read"}
@@ -132,8 +152,11 @@ func (p *Partition) Lead() (lead int64, ok bool) {
 	}
 	s := p.Log.Open()
 	cp := p.Checkpoint
-	if cp == nil || cp.Lineage != p.Record.Lineage || s.Kind != epoch.Mirrored || cp.Under != s.Gen {
-		return p.Log.Lead(), true
+	switch {
+	case cp == nil || cp.Lineage != p.Record.Lineage:
+		return p.Log.Lead(), true // This log has no checkpoint, so only the open span's start tells.
+	case s.Kind != epoch.Mirrored || cp.Under != s.Gen:
+		return p.Log.Lead(), true // The checkpoint was not made under the open span.
 	}
 	return max(cp.P, s.PStart) - max(cp.Position, s.VStart), true
 }

@@ -11,8 +11,11 @@ import (
 // for holes never has the source's offsets. f may be nil.
 func (f *Fill) Shifted(p *Partition) bool {
 	lead, known := p.Lead()
-	if f == nil || f.Room > 0 || !known || lead < 0 {
-		return false
+	switch {
+	case f == nil || f.Room > 0:
+		return false // The log was not filled to have the source's offsets.
+	case !known || lead < 0:
+		return false // The lead is unknown, or holes have left the brokers' offsets below the source's.
 	}
 	// A later hole can take a shift back, but not for the records in between.
 	return lead > 0 || slices.ContainsFunc(p.Log.Spans, func(s epoch.Span) bool { return s.PStart > s.VStart })

@@ -59,10 +59,16 @@ type Detachment struct {
 const HoldFor = 30 * time.Second
 
 // Keeps reports whether the topic leaves with its offsets, so that the proxy goes on serving it.
-func (d Detachment) Keeps() bool { return d.Step == Levelling || d.Step == Detached && d.Same != nil }
+func (d Detachment) Keeps() bool {
+	// Only a detach that keeps the offsets levels the logs, and it leaves Same behind.
+	return d.Step == Levelling || (d.Step == Detached && d.Same != nil)
+}
 
 // Unfinished reports whether a command is at work on the topic, or has been interrupted.
-func (d Detachment) Unfinished() bool { return d.Step != "" && d.Step != Detached || d.Hold != "" }
+func (d Detachment) Unfinished() bool {
+	midway := d.Step != "" && d.Step != Detached // The topic is neither attached nor detached.
+	return midway || d.Hold != ""
+}
 
 // Holds reports whether clients must wait now.
 func (d Detachment) Holds(now time.Time) bool { return d.Hold != "" && now.Sub(d.seen) < HoldFor }
@@ -79,8 +85,11 @@ func (d Detachment) SameFrom(partition int32) int64 {
 // Lockstep, so it can mean what it means at the brokers. A group that is behind is shown such an offset, and its lag
 // doesn't count the jump (H26).
 func (d Detachment) InJump(partition int32, l *epoch.Log, offset int64) bool {
-	if partition < 0 || int(partition) >= len(d.Skipped) || offset <= d.Skipped[partition] || offset >= d.SameFrom(partition) {
-		return false
+	switch {
+	case partition < 0 || int(partition) >= len(d.Skipped):
+		return false // The partition's log has not jumped.
+	case offset <= d.Skipped[partition] || offset >= d.SameFrom(partition):
+		return false // The offset is an old one, or lies behind the jump.
 	}
 	return l.Open().VStart == d.Same[partition] && l.Lead() == 0 // an unclean election can take the jump back
 }
@@ -188,8 +197,11 @@ func (v *View) Detachment(topic string) Detachment {
 	}
 	found, _ := v.index.moves.detached.topics.Load(topic)
 	d, ok := found.(*Detachment)
-	if !ok || !d.TopicID.IsZero() && d.TopicID != v.TopicIDs(topic).Own {
+	switch {
+	case !ok:
 		return Detachment{}
+	case !d.TopicID.IsZero() && d.TopicID != v.TopicIDs(topic).Own:
+		return Detachment{} // An earlier topic of the same name was detached.
 	}
 	return *d
 }

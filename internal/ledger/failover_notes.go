@@ -51,7 +51,12 @@ func (o *StopOrder) AtFence() bool { return o.LookOnly && o.By.Verb == VerbFence
 // Matcher returns a function that reports whether the order means a topic.
 func (o *StopOrder) Matcher() (func(topic string) bool, error) {
 	if o.Regex == "" {
-		return func(t string) bool { return len(o.Topics) == 0 && !DrillTopic(t) || slices.Contains(o.Topics, t) }, nil
+		return func(t string) bool {
+			if len(o.Topics) == 0 && !DrillTopic(t) {
+				return true // An order that names no topic means all, except for a drill's stand-ins.
+			}
+			return slices.Contains(o.Topics, t)
+		}, nil
 	}
 	re, err := regexp.Compile("^(?:" + o.Regex + ")$")
 	if err != nil {

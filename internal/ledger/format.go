@@ -107,12 +107,21 @@ func (l layout) neededBy(v reflect.Value) (format int) {
 	case reflect.Struct:
 		for _, f := range l.fields {
 			x := v.Field(f.index)
-			if empty := x.IsZero() || (x.Kind() == reflect.Slice || x.Kind() == reflect.Map) && x.Len() == 0; !empty {
+			if !isUnset(x) {
 				format = max(format, f.since, f.inner.neededBy(x))
 			}
 		}
 	}
 	return format
+}
+
+// isUnset reports whether a field's value is omitted from its JSON, and so needs no newer format.
+func isUnset(x reflect.Value) bool {
+	if x.IsZero() {
+		return true
+	}
+	// A slice or map without elements is omitted too, even if it is not nil.
+	return (x.Kind() == reflect.Slice || x.Kind() == reflect.Map) && x.Len() == 0
 }
 
 // marshal encodes a pointer to a kind's stored type, and fills in its format.

@@ -97,7 +97,9 @@ func ParseKey(b []byte) (Key, error) {
 	if id, ok := strings.CutPrefix(s, aclsPrefix); ok {
 		mirror, num, _ := strings.Cut(id, "/")
 		n, err := strconv.Atoi(num)
-		if mirror == "" || err != nil || n < 0 || n >= ACLShards || strconv.Itoa(n) != num {
+		validShard := err == nil && n >= 0 && n < ACLShards
+		// A number such as "01" or "+1" would give a shard a second key.
+		if mirror == "" || !validShard || strconv.Itoa(n) != num {
 			return Key{}, errors.New("ledger key " + strconv.Quote(s) + ": want a//mirror/shard")
 		}
 		return Key{Kind: KindACLs, ID: id}, nil

@@ -52,7 +52,14 @@ func (p *Partition) Stopped() bool {
 
 // Flows reports whether the partition, which may be nil, is being copied.
 func (p *Partition) Flows() bool {
-	return p != nil && p.Record != nil && p.Record.Shadow == nil && (p.Record.State == epoch.StateMirroring || p.Record.State == epoch.StateEpochFencing)
+	switch {
+	case p == nil || p.Record == nil:
+		return false
+	case p.Record.Shadow != nil:
+		return false // The log shown stands still while it is being rebuilt.
+	}
+	// EPOCH_FENCING only raises the epoch shown, and then goes on mirroring.
+	return p.Record.State == epoch.StateMirroring || p.Record.State == epoch.StateEpochFencing
 }
 
 // Tail returns the owner's published tail if it matches this snapshot. Otherwise the result's Known is false.

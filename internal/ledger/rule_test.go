@@ -43,10 +43,12 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 			"internal/control/select.go", "mirror/status_uncopied_topics.go",
 		}},
 		"compare times with View.Since": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
-		"ask View.Role or View.Clients, and add a column to the table in internal/switchover/sites if need be": {`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
-			"internal/status/monitor", "internal/zeroloss/keeper",
-			"internal/ledger", "internal/waves/wavenote", "internal/switchover", "mirror",
-		}},
+		"ask View.Role or View.Clients, and add a column to the table in internal/switchover/sites if need be": {
+			`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
+				"internal/status/monitor", "internal/zeroloss/keeper",
+				"internal/ledger", "internal/waves/wavenote", "internal/switchover", "mirror",
+			},
+		},
 		"ask the attempt's otherSide, which attempt.New has chosen for the installation's shape": {`\.Paired\(\)`, []string{
 			"cmd/internal/app", "cmd/internal/cli", "cmd/internal/verbs/check",
 			"cmd/internal/clients/parity", "cmd/internal/verbs/peer", "internal/config",

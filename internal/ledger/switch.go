@@ -93,13 +93,22 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 		delete(s.proposals, k)
 		return
 	}
+
 	s.proposals[k] = seq
-	if now := s.state(k.id); seq < now.Seq || seq == now.Seq && offset >= now.offset {
-		return
+	switch now := s.state(k.id); {
+	case seq < now.Seq:
+		return // The proposal is for an earlier state.
+	case seq == now.Seq && offset >= now.offset:
+		return // Of the proposals for one state, the first in the ledger counts (W8).
 	}
+
 	next, err := switchNote.Read(n)
-	if err == nil && (next.Seq != seq || next.Side > epoch.SideDestination || next.Step > epoch.SwitchHeld) {
-		err = fmt.Errorf("ledger entry %q holds no known state", n.Key())
+	if err == nil {
+		// The value must have the Seq that its key names, and a side and a step that this release knows.
+		known := next.Seq == seq && next.Side <= epoch.SideDestination && next.Step <= epoch.SwitchHeld
+		if !known {
+			err = fmt.Errorf("ledger entry %q holds no known state", n.Key())
+		}
 	}
 	if err != nil {
 		next = &Switch{Switch: epoch.Switch{Seq: seq, Step: epoch.SwitchFenced}, Err: err}
@@ -201,8 +210,11 @@ func (p *Partition) Prepared() bool {
 
 // Mark returns the [Origin.Mark] of the partition's newest command.
 func (p *Partition) Mark() int64 {
-	if p == nil || p.Command == nil || p.Record == nil || p.Command.Seq < p.Record.CommandSeq {
+	switch {
+	case p == nil || p.Command == nil || p.Record == nil:
 		return 0
+	case p.Command.Seq < p.Record.CommandSeq:
+		return 0 // The owner has handled a newer command, so this one has landed late and doesn't count.
 	}
 	return p.Command.By.Mark
 }

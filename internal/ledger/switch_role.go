@@ -55,7 +55,8 @@ func (c Clients) Of(p *Partition) sites.Partition {
 	r := c.Under(p.Mark())
 	r.State = p.Record.State
 	if p.Command != nil {
-		r.Asked, r.Pending = p.Command.Desired, p.Pending()
+		r.Asked = p.Command.Desired
+		r.Pending = p.Pending()
 		r.Prepared = r.Mark > 0 && p.Command.By.Prepared
 	}
 	return r
@@ -66,7 +67,8 @@ func (v *View) Role(p *Partition) sites.Partition { return v.Clients(p.Record.Mi
 
 // Held reports whether a switch keeps clients from writing to a STOPPED partition, which may be nil. It takes no lock.
 func (v *View) Held(p *Partition) bool {
-	return p != nil && p.Record != nil && p.Record.State == epoch.StateStopped && v.Role(p).Held()
+	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
+	return stopped && v.Role(p).Held()
 }
 
 // Due is [sites.Partition.Due] for a partition that may be nil. It takes no lock.
@@ -90,6 +92,17 @@ func (v *View) Provisional(p *Partition) bool {
 	if v.Due(p) {
 		return p.Command.By.Lost
 	}
-	return p.Mark() > 0 && (epoch.Book{Log: &p.Record.Log}).BeforeCut() && v.Role(p).Undecided() &&
-		slices.ContainsFunc(p.Record.Pairs, func(pair Pair) bool { return pair.Cluster == p.Record.SourceCluster && pair.Unsettled != nil })
+
+	switch {
+	case p.Mark() <= 0:
+		return false // The newest command is no switch's.
+	case !(epoch.Book{Log: &p.Record.Log}).BeforeCut():
+		return false // The open span is mirrored, so the stop has not been stored, or has been undone.
+	case !v.Role(p).Undecided():
+		return false // The stop is final.
+	}
+	// The stop's pair tells whether it has appended records behind an open transaction.
+	return slices.ContainsFunc(p.Record.Pairs, func(pair Pair) bool {
+		return pair.Cluster == p.Record.SourceCluster && pair.Unsettled != nil
+	})
 }

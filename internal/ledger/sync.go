@@ -36,8 +36,13 @@ func (c Current) View() *View { return c.view }
 func (v *View) Since(t time.Time) (Current, bool) {
 	read := v.fresh.Load()
 	asked := v.synced.Load()
-	if read != nil && (read.After(t) || asked != nil && asked.After(t)) {
-		return Current{v}, true
+	switch {
+	case read == nil:
+		// A ledger partition is still loading, or the view may not be used.
+	case read.After(t):
+		return Current{v}, true // The view's own fetches have reached the ledger's end since.
+	case asked != nil && asked.After(t):
+		return Current{v}, true // The view has reached the ends that the leaders told a later Sync.
 	}
 	return Current{}, false
 }
@@ -105,7 +110,8 @@ func (r *reader) reachEnds(ctx context.Context) error {
 	v.mu.Lock()
 	for p := range v.parts {
 		f := &v.parts[p]
-		read[p], led[f.leader] = f.position, append(led[f.leader], logread.Target{Topic: v.name, Partition: int32(p), Epoch: -1})
+		read[p] = f.position
+		led[f.leader] = append(led[f.leader], logread.Target{Topic: v.name, Partition: int32(p), Epoch: -1})
 	}
 	v.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, v.opts.Lease/4)

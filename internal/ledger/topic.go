@@ -147,8 +147,10 @@ func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
 	name, err := choose(ctx, adm, f, o)
 	free := f.absent() && !f.internal
 	switch {
-	case f.denied() && o.absent(): // the brokers may still tell whether the hidden topic exists
-		if all, _ := adm.ValidateCreateTopics(ctx, 1, int16(own.Replicas), nil, FormerTopic); errors.Is(all[FormerTopic].Err, kerr.TopicAlreadyExists) {
+	case f.denied() && o.absent():
+		// The brokers may still tell whether the hidden topic exists.
+		all, _ := adm.ValidateCreateTopics(ctx, 1, int16(own.Replicas), nil, FormerTopic)
+		if errors.Is(all[FormerTopic].Err, kerr.TopicAlreadyExists) {
 			return former, err
 		}
 		return own, nil
@@ -170,8 +172,11 @@ func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
 // error if the brokers refuse that, as they would then refuse those releases.
 func HoldFormerName(ctx context.Context, adm *kadm.Client, rf int) error {
 	_, err := adm.CreateTopic(ctx, 1, int16(rf), nil, FormerTopic)
-	if err == nil || errors.Is(err, kerr.TopicAlreadyExists) || denied(err) || trial.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor) {
-		return nil
+	switch {
+	case err == nil || errors.Is(err, kerr.TopicAlreadyExists):
+		return nil // The name is held.
+	case denied(err) || trial.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor):
+		return nil // The brokers would refuse an earlier release too.
 	}
 	return fmt.Errorf("create topic %s: %w", FormerTopic, err)
 }

@@ -166,9 +166,13 @@ func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 	v := r.v
 	names := Names()
 	r.skip--
-	if v.opts.Topic != "" || r.skip >= 0 && !v.Gone() {
-		names = []string{v.name}
+	switch {
+	case v.opts.Topic != "":
+		names = []string{v.name} // The view reads a given topic, whether or not that is the cluster's ledger.
+	case r.skip >= 0 && !v.Gone():
+		names = []string{v.name} // The user may not describe the other name, and brokers log each denial.
 	}
+
 	md, err := askFor(ctx, r.cl, names...)
 	if err != nil {
 		return nil, err

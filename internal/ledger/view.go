@@ -479,10 +479,19 @@ func (v *View) markFresh() {
 			oldest = at
 		}
 	}
-	if oldest.IsZero() || v.opts.Guard != nil && !v.vouched || v.halted() != nil {
-		v.fresh.Store(nil) // the zero time means that a partition is still loading
+
+	switch {
+	case oldest.IsZero():
+		v.fresh.Store(nil) // A partition is still loading.
+		return
+	case v.opts.Guard != nil && !v.vouched:
+		v.fresh.Store(nil) // The guard has yet to rule out that this ledger stands in for a lost one.
+		return
+	case v.halted() != nil:
+		v.fresh.Store(nil) // The topic is gone, or the other name holds a ledger too.
 		return
 	}
+
 	if was := v.fresh.Load(); was != nil && oldest.Sub(*was) > timing.UnheardAfter {
 		v.resumed.Store(new(time.Now())) // first, or SilentAt could see neither the silence nor its end
 	}

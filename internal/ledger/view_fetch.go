@@ -420,7 +420,8 @@ func (v *View) take(s *stretch, sent time.Time) (moved bool) {
 		}
 	}
 	atEnd := st.position >= s.stable
-	moved = s.next > s.from || atEnd && st.loading != nil
+	finishesLoading := atEnd && st.loading != nil
+	moved = s.next > s.from || finishesLoading
 	if st.loading == nil {
 		v.apply(s.changes)
 	} else {

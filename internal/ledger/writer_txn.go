@@ -172,7 +172,9 @@ func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 		req.Commit = true
 		err := w.ask(ctx, n, req, func(r kmsg.Response) error {
 			err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode)
-			unclear = unclear || err != nil && !refused(err)
+			if !unclear && err != nil && !refused(err) {
+				unclear = true // The coordinator may have stored the commit in spite of this error.
+			}
 			return err
 		})
 		unclear = unclear || errors.Is(err, errNoAnswer)

@@ -65,11 +65,17 @@ func (x *Export) Covers(earlier *Export) bool {
 	for _, e := range x.Entries {
 		has[e.Key] = true
 	}
-	return earlier.Format == x.Format && earlier.Cluster == x.Cluster && !x.Remembered && !slices.ContainsFunc(earlier.Entries,
-		func(e ledger.Entry) bool {
-			k, _ := ledger.ParseKey([]byte(e.Key))
-			return k.Kind == ledger.KindRecord && !has[e.Key]
-		})
+
+	switch {
+	case earlier.Format != x.Format || earlier.Cluster != x.Cluster:
+		return false // The earlier export is of another format, or of another cluster's ledger.
+	case x.Remembered:
+		return false // The entries come from an instance's memory, and not from the brokers.
+	}
+	return !slices.ContainsFunc(earlier.Entries, func(e ledger.Entry) bool {
+		k, _ := ledger.ParseKey([]byte(e.Key))
+		return k.Kind == ledger.KindRecord && !has[e.Key]
+	})
 }
 
 // imported is a record of an export that the ledger lacks.
@@ -195,10 +201,14 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 // judge reads what was written after the export, and fails unless the record describes that too. It adds the source's
 // later leader epochs to the record.
 func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust bool) error {
-	if int(p.Partition) >= len(logs) || !p.record.TopicID.IsZero() && p.record.TopicID != logs[p.Partition].TopicID {
+	// The partition is gone, or its topic has been created again under the same name.
+	gone := int(p.Partition) >= len(logs)
+	if gone || (!p.record.TopicID.IsZero() && p.record.TopicID != logs[p.Partition].TopicID) {
 		return errors.New("the brokers no longer have the topic that the export describes")
 	}
-	at, l := logs[p.Partition], p.record.Work()
+
+	at := logs[p.Partition]
+	l := p.record.Work()
 	if at.err != nil {
 		return at.err
 	}

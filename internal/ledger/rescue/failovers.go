@@ -100,7 +100,10 @@ func ReadStops(ctx context.Context, cl *kgo.Client) (Stops, error) {
 		switch err := json.Unmarshal(e.Value, s); {
 		case s.Format > stopFormat:
 			return nil, fmt.Errorf("the entry %q of topic %s: %w", e.Key, ledger.StopsTopic, ledger.ErrNewer)
-		case err == nil && s.key() == e.Key && s.Log.Open() != nil && s.Log.Validate() == nil:
+		case err != nil || s.key() != e.Key:
+			// The entry is no description, or not the one that its key names.
+		case s.Log.Open() != nil && s.Log.Validate() == nil:
+			// Only a description with a valid log can rebuild a partition.
 			all.put(s)
 		}
 	}
@@ -141,7 +144,7 @@ func (all Stops) follow(r *ledger.Record, due changes) {
 		} else if s.End < 0 && s.precedes(l) { // otherwise the record is the older one
 			ended := *s
 			ended.End = max(open.PStart, s.Span.PStart)
-			if i := l.SpanAtP(s.Span.PStart) + 1; i < len(l.Spans) && (i == 0 || l.Spans[i-1].PStart < s.Span.PStart || l.Spans[i-1].Bump == s.Span.Bump) {
+			if i := l.SpanAtP(s.Span.PStart) + 1; s.endsAtSpan(l, i) {
 				ended.End = l.Spans[i].PStart
 			}
 			if open.Kind == epoch.Mirrored {
@@ -166,6 +169,19 @@ func (all Stops) follow(r *ledger.Record, due changes) {
 	}
 }
 
+// endsAtSpan reports whether the described span has ended where span i of l begins. That is the first span with a higher
+// physical start.
+func (s *Stop) endsAtSpan(l *epoch.Log, i int) bool {
+	switch {
+	case i >= len(l.Spans):
+		return false // No span begins above the described one.
+	case i == 0 || l.Spans[i-1].PStart < s.Span.PStart:
+		return true // The log no longer has the described span, and no other begins in its place.
+	}
+	// A span begins at the same offset, but only one with the same bump is the described one.
+	return l.Spans[i-1].Bump == s.Span.Bump
+}
+
 // write stores the changes, and creates their topic with the replication factor rf if it is missing.
 func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
 	if len(due) == 0 {
@@ -187,7 +203,8 @@ func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
 		}
 	}
 	// A write may land twice, and without a producer id it can be given up at any time.
-	cl, err := kgo.NewClient(append(slices.Clone(dest.Opts()), kgo.DisableIdempotentWrite(), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	opts := append(slices.Clone(dest.Opts()), kgo.DisableIdempotentWrite(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return err
 	}

@@ -48,7 +48,10 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 	creating.Go(func() { s.createAhead(ctx, rf) })
 	failing := false
 	for pauses := backoff.New(200*time.Millisecond, time.Minute); ; {
-		if working == nil && pause == nil && (!k.loaded || len(k.due) > 0) {
+		// Only one job runs at a time, and none in the pause after a failure. It reads the stored descriptions, or writes
+		// those that are due.
+		idle := working == nil && pause == nil
+		if idle && (!k.loaded || len(k.due) > 0) {
 			working = k.start(ctx, rf)
 		}
 		select {
@@ -162,7 +165,11 @@ func (k *keeper) see(topic string, partition int32, p *ledger.Partition) {
 	if k.hasLeft(topic) {
 		k.away[topic] = true
 		k.stops.drop(at, k.due)
-	} else if k.stops.follow(p.Record, k.due); k.stops[at] != nil {
+		return
+	}
+
+	k.stops.follow(p.Record, k.due)
+	if k.stops[at] != nil {
 		k.ids[topic] = at.topic
 	}
 }

@@ -150,7 +150,10 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	maps.DeleteFunc(topics, func(name string, t kadm.TopicDetail) bool {
 		known := 0
 		view.EachOf(name, func(*ledger.Partition) { known++ })
-		return t.IsInternal || ledger.Owns(name) || strings.HasPrefix(name, "__lockstep") || known >= len(t.Partitions)
+		if t.IsInternal || ledger.Owns(name) || strings.HasPrefix(name, "__lockstep") {
+			return true // Kafka's and Lockstep's own topics are not searched.
+		}
+		return known >= len(t.Partitions) // The ledger has an entry for each of its partitions.
 	})
 	if len(topics) == 0 {
 		return nil, nil
@@ -181,7 +184,10 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	for _, places := range []int64{fewPlaces, manyPlaces} {
 		var doubtful []*physical
 		for i, name := range names {
-			if by[i] == nil && unknown(view, name) && (was[name] || view.Topic(name)) {
+			withoutRecord := by[i] == nil && unknown(view, name)
+			if withoutRecord && (was[name] || view.Topic(name)) {
+				// The ledger has no record of the topic, but a sign or a mark of a loss shows that it was mirrored. So all
+				// its partitions are lost, and none needs to be read.
 				by[i] = logs[name]
 			}
 			if by[i] == nil {
@@ -246,7 +252,12 @@ func raisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails)
 	}
 	for _, g := range adm.FetchManyOffsets(ctx, groups.Groups()...) {
 		g.Fetched.Each(func(o kadm.OffsetResponse) {
-			if p, ok := topics[o.Topic].Partitions[o.Partition]; ok && o.Err == nil && p.LeaderEpoch >= 0 && o.LeaderEpoch > p.LeaderEpoch+epoch.BumpStep/2 {
+			p, ok := topics[o.Topic].Partitions[o.Partition]
+			if !ok || o.Err != nil || p.LeaderEpoch < 0 {
+				return // The group's leader epoch can't be compared with the partition's.
+			}
+			if o.LeaderEpoch > p.LeaderEpoch+epoch.BumpStep/2 {
+				// Only a stop's bump takes the epoch that clients see so far above the broker's.
 				out[o.Topic] = true
 			}
 		})

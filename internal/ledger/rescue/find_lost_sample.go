@@ -100,7 +100,8 @@ func (l *physical) stamped(ctx context.Context, places int64) (stamped bool, _ e
 			return errEnough
 		})
 		// Old message formats, records that retention has just removed and slow remote storage say nothing either way.
-		if !slices.ContainsFunc([]error{nil, errEnough, logread.ErrBroken, logread.ErrWithheld, kerr.OffsetOutOfRange}, func(e error) bool { return errors.Is(err, e) }) {
+		inconclusive := []error{nil, errEnough, logread.ErrBroken, logread.ErrWithheld, kerr.OffsetOutOfRange}
+		if !slices.ContainsFunc(inconclusive, func(e error) bool { return errors.Is(err, e) }) {
 			return false, err
 		}
 	}

@@ -62,7 +62,8 @@ func (s Site) Rebuild(ctx context.Context, topics map[string]Origin, asIs bool) 
 			x := &part{Outcome: Outcome{Topic: name, Partition: p.Partition}}
 			by[i] = append(by[i], x)
 			if int(p.Partition) < len(logs[name]) && ledger.ID(details.Topic(name).ID) == p.Lost().TopicID {
-				x.at, x.stops = logs[name][p.Partition], stops.Of(p.Lost().TopicID, p.Partition)
+				x.at = logs[name][p.Partition]
+				x.stops = stops.Of(p.Lost().TopicID, p.Partition)
 			}
 		})
 	}
@@ -104,7 +105,10 @@ func (x *part) read(ctx context.Context) (err error) {
 		switch {
 		case h.Flags&epoch.FlagHidden != 0:
 			err = recoder.Records(b, func(rec protocol.RecordView) bool {
-				if o := (epoch.Opening{}); json.Unmarshal(rec.Value, &o) == nil && o.V == 1 && o.Key() == string(rec.Key) && o.LMO == h.V {
+				var o epoch.Opening
+				readable := json.Unmarshal(rec.Value, &o) == nil && o.V == 1
+				if readable && o.Key() == string(rec.Key) && o.LMO == h.V {
+					// The value fits the record's key and the batch's stamp, so a stop has written it to open its span.
 					stop = &o
 				}
 				return false
@@ -147,12 +151,15 @@ func (out *Rebuilt) add(view *ledger.View, parts []*part, from Origin, asIs bool
 			note(x.log)
 		}
 	}
+
+	stateUnknown := !stopped && !mirrored // No partition tells whether the topic was failed over or still mirrored.
 	for _, x := range parts {
 		switch {
 		case x.Problem != "":
-		case asIs && (x.at == nil || !stopped && !mirrored):
+		case asIs && (x.at == nil || stateUnknown):
+			// The partition is gone, or nothing is known of its topic. So it gets no record, and its mark is deleted.
 			out.released = append(out.released, ledger.Entry{Key: ledger.RecordKey(x.Topic, x.Partition)})
-		case x.log == nil && !stopped && !mirrored:
+		case x.log == nil && stateUnknown:
 			x.Problem = "it holds nothing of Lockstep's, and no other partition tells the topic's state"
 		case from.Mirror == "":
 			x.Problem = "the configuration doesn't tell the topic's mirror: name that with --mirror"
@@ -185,7 +192,9 @@ func (x *part) record(from Origin, othersStopped bool) *ledger.Record {
 		r.Lineage = rand.Text()
 		return r
 	case x.log.Open().Kind == epoch.Native:
-		r.Log, r.Lineage, r.Checked = *x.log, x.stop.Lineage, x.log.Open().PEpoch
+		r.Log = *x.log
+		r.Lineage = x.stop.Lineage
+		r.Checked = x.log.Open().PEpoch
 	default:
 		r.Log = *x.log
 		r.Lineage = rand.Text()

@@ -89,7 +89,8 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	if err := ledger.EnsureNamed(ctx, adm, ledger.Topic, len(former.Partitions[0].Replicas)); err != nil {
 		return false, err
 	}
-	if lacks := trial.Lacking(ledger.Look(ctx, adm, ledger.Topic, 0).TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lacks != "" {
+	created := ledger.Look(ctx, adm, ledger.Topic, 0)
+	if lacks := trial.Lacking(created.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lacks != "" {
 		return false, fmt.Errorf("the user lacks %s on topic %s: grant that", lacks, ledger.Topic)
 	}
 	if err := m.follow(ctx, func(ctx context.Context) error { return m.copy(ctx, ledger.ID(former.ID)) }); err != nil {

@@ -114,13 +114,19 @@ func (r *replay) add(b epoch.Batch, stop *epoch.Opening) error {
 		return fmt.Errorf("a rewrite or a newer release has written the batch at the brokers' offset %d", b.P)
 	case r.gen < 0 || later(b.Gen, r.gen):
 		return r.generation(b)
-	case s.Kind == epoch.Native && r.removed && b.Gen == r.gen && r.end() == s.VStart:
+	case s.Kind == epoch.Native && r.beginsAfterDeletion(s, b):
 		// An earlier release may have copied the log, deleted what was in front and opened another span.
 		return errNoDescription
 	default:
 		r.continued(b)
 	}
 	return nil
+}
+
+// beginsAfterDeletion reports whether b, a batch of the latest generation, follows batches that the brokers have removed, while
+// the open span s has had no live record.
+func (r *replay) beginsAfterDeletion(s *epoch.Span, b epoch.Batch) bool {
+	return r.removed && b.Gen == r.gen && r.end() == s.VStart
 }
 
 func (r *replay) live(b epoch.Batch, v int64, e int32) {
@@ -133,7 +139,10 @@ func (r *replay) live(b epoch.Batch, v int64, e int32) {
 	default:
 		r.pieces = append(r.pieces, piece{v, v + b.VCount, e})
 	}
-	r.chainEnd, r.livePEnd, r.high = v+b.Count, b.PEnd(), max(r.high, v+b.VCount)
+
+	r.chainEnd = v + b.Count
+	r.livePEnd = b.PEnd()
+	r.high = max(r.high, v+b.VCount)
 	r.removed = false
 	r.stray = false
 	r.deadAt = -1
@@ -141,7 +150,11 @@ func (r *replay) live(b epoch.Batch, v int64, e int32) {
 
 // continued takes a batch that begins no generation, by the rules of epoch.Walker.
 func (r *replay) continued(b epoch.Batch) {
-	if s, hole := r.open(), b.V-r.chainEnd; s.Kind == epoch.Mirrored && s.Gen == b.Gen && s.PEpoch == b.PEpoch && hole >= 0 && !r.broken {
+	s := r.open()
+	hole := b.V - r.chainEnd
+	ofOpenSpan := s.Kind == epoch.Mirrored && s.Gen == b.Gen && s.PEpoch == b.PEpoch
+	// A batch below the chain's end is a duplicate, and no batch counts behind a gap (H2).
+	if ofOpenSpan && hole >= 0 && !r.broken {
 		r.broken = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole)
 		if !r.broken {
 			r.live(b, b.V, b.Epoch)
@@ -204,9 +217,15 @@ func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 
 // begin opens a span, and cuts everything at and above its virtual start.
 func (r *replay) begin(s epoch.Span) error {
-	if s.VStart > r.end() && (r.stray || r.assumed) || r.assumed && s.VStart <= r.pieces[0].v {
+	switch {
+	case s.VStart > r.end() && (r.stray || r.assumed):
+		// The span begins above the live records, and clients have written batches whose true offsets are unknown.
+		return errNoDescription
+	case r.assumed && s.VStart <= r.pieces[0].v:
+		// The span would cut all records that were found, although their offsets are only assumed.
 		return errNoDescription
 	}
+
 	if r.assumed {
 		r.assumed = false
 		r.doubt = errNoDescription.Error()
@@ -242,7 +261,8 @@ func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 		return nil, nil //nolint:nilnil // the brokers' offsets are right, and need no log
 	case s.Kind == epoch.Native && r.base != nil:
 		return r.base, nil
-	case s.Kind == epoch.Mirrored && r.base != nil && r.livePEnd == s.PStart && r.next < pEnd:
+	case s.Kind == epoch.Mirrored && r.base != nil && r.onlyRemoved(s, pEnd):
+		// The description tells where the span began, but no batch is left to tell how far it has come.
 		return nil, errNoBatches
 	case s.Kind == epoch.Native:
 		l := r.stop.Log(s.PStart, s.PEpoch)
@@ -271,4 +291,9 @@ func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 		return nil, err
 	}
 	return l.WithLiveEnd(r.livePEnd), nil
+}
+
+// onlyRemoved reports whether the open span s has shown no live batch, although the log ends at pEnd, above all that was read.
+func (r *replay) onlyRemoved(s *epoch.Span, pEnd int64) bool {
+	return r.livePEnd == s.PStart && r.next < pEnd
 }
