@@ -60,9 +60,13 @@ func (s *Stop) Visitor(id int64) int64 { return visiting(id, s.Generation) }
 // cluster's producer of the same id, would else lose a batch.
 func (s *Stop) Written(b protocol.Batch) (offset int64, ok bool) {
 	p := s.Producers[ofClient(b.ProducerID())]
-	if p == nil || b.ProducerID() < 0 || b.IsTransactional() || b.IsControl() {
-		return -1, false
+	switch {
+	case p == nil || b.ProducerID() < 0:
+		return -1, false // The stop knows no such producer, or the batch names none.
+	case b.IsTransactional() || b.IsControl():
+		return -1, false // A transaction is judged as a whole, by Recall.
 	}
+
 	sent := batchOf(b)
 	for _, had := range p.Batches {
 		sent.Offset = had.Offset

@@ -48,11 +48,20 @@ func (s Sink) NeededBy(open []string, epoch int16) Need {
 	var sibling, own bool
 	for _, id := range open {
 		o, ok := SinkOf(id)
-		// An id that is taken for the first time names its checkpoint, which all sinks of a job share.
-		if ok && epoch == 0 && (o.Number == s.Number || o.Prefix == s.Prefix && o.Number > s.Number) {
-			return Needed
+		if !ok {
+			continue
 		}
-		if ok && o.Prefix == s.Prefix {
+
+		// An id that is taken for the first time names its checkpoint, which all sinks of a job share.
+		if epoch == 0 {
+			switch {
+			case o.Number == s.Number:
+				return Needed // The open transaction is committed only when the same checkpoint is complete.
+			case o.Prefix == s.Prefix && o.Number > s.Number:
+				return Needed // The sink has gone on to a later checkpoint, which this subtask has yet to reach.
+			}
+		}
+		if o.Prefix == s.Prefix {
 			sibling = true
 			own = own || o.Subtask == s.Subtask
 		}

@@ -26,10 +26,18 @@ func (h *Holder) numbers(t Txn) bool { return h != nil && h.ProducerID == t.Prod
 // is reports whether t's producer is the holder. The end of a transaction may have raised the epoch without the
 // producer's knowledge.
 func (h *Holder) is(t Txn) bool {
-	if !h.numbers(t) || h.Epoch < t.Epoch {
-		return false
+	switch {
+	case !h.numbers(t) || h.Epoch < t.Epoch:
+		return false // This coordinator has not given the producer its id and epoch.
+	case h.Epoch == t.Epoch:
+		return true
+	case h.vacant():
+		return true // Lockstep has raised the epoch to end a transaction, and no successor has come since.
+	case h.Epoch-t.Epoch != 1:
+		return false // The end of one transaction doesn't explain such an epoch.
 	}
-	return h.Epoch == t.Epoch || h.vacant() || h.Epoch-t.Epoch == 1 && (h.aborted() || h.committed() && t.OwnEpoch)
+	// An abort may raise the epoch by one. A commit does so only if each transaction has its own epoch (KIP-890).
+	return h.aborted() || (h.committed() && t.OwnEpoch)
 }
 
 // Handover holds what both clusters said about one transactional id when clients were switched (W5).
@@ -60,8 +68,11 @@ func (o Handover) Judge(t Txn) Ruling {
 	case o.There.is(t), o.Blind && o.Here.numbers(t):
 		return Moves
 	case !o.Here.is(t):
-		if o.Here.numbers(t) || o.There.numbers(t) && o.There.Epoch > t.Epoch {
-			return Zombie
+		switch {
+		case o.Here.numbers(t):
+			return Zombie // The coordinator here has the same producer id, under an epoch that is not this producer's.
+		case o.There.numbers(t) && o.There.Epoch > t.Epoch:
+			return Zombie // The other cluster has given the producer id to a successor, with a later epoch.
 		}
 		return Stays
 	case o.There != nil && o.Here.StartMillis > 0 && o.There.StartMillis > o.Here.StartMillis:
@@ -96,7 +107,14 @@ func (o Handover) own(t Txn) *Holder {
 // Uncommitted reports whether the transaction of a producer that moves has certainly not been committed.
 func (o Handover) Uncommitted(t Txn) bool {
 	h := o.own(t)
-	return !o.Blind && (!h.committed() || t.OwnEpoch && h.Epoch == t.Epoch)
+	switch {
+	case o.Blind:
+		return false // The cluster that clients left may have committed it.
+	case !h.committed():
+		return true
+	}
+	// With KIP-890 a commit raises the epoch. So if the producer has the holder's epoch, the commit was an earlier transaction's.
+	return t.OwnEpoch && h.Epoch == t.Epoch
 }
 
 // TimeoutMillis returns the producer's transaction timeout, or 0 if it is not known.

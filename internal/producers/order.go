@@ -53,10 +53,17 @@ type arrival struct {
 func (o *Order) Admits(who Arrival, b protocol.Batch, next bool, now time.Time) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	a, ok := o.of[who]
-	if a.known || len(who.Topic) > maxTopicName || !ok && !o.hasRoom(now) {
-		return true
+	switch {
+	case a.known:
+		return true // The broker knows the producer, and checks the order itself.
+	case len(who.Topic) > maxTopicName:
+		return true // The broker refuses such a name, so it must take up no memory here.
+	case !ok && !o.hasRoom(now):
+		return true // The memory is bounded, so further producers pass unguarded.
 	}
+
 	if !ok || a.epoch != b.ProducerEpoch() {
 		a = arrival{epoch: b.ProducerEpoch(), since: now.Unix(), lowest: b.BaseSequence()}
 	}
@@ -65,12 +72,25 @@ func (o *Order) Admits(who Arrival, b protocol.Batch, next bool, now time.Time) 
 		a.lowest = first
 	}
 	a.refused = slices.DeleteFunc(a.refused, func(s int32) bool { return later(s, first) })
-	admitted := next && len(a.refused) == 0 || first == 0 || slices.Contains(a.refused, first)
+	admitted := isOldest(first, next, a.refused)
 	if !admitted {
 		a.refused = append(a.refused[max(len(a.refused)-2*keptBatches, 0):], first)
 	}
 	o.of[who] = a
 	return admitted
+}
+
+// isOldest reports whether a batch with the given first sequence can have overtaken no other. next is as for [Order.Admits],
+// and refused holds the first sequences of the refused batches that are not later than this one.
+func isOldest(first int32, next bool, refused []int32) bool {
+	switch {
+	case next && len(refused) == 0:
+		return true // It follows the last batch that was mirrored, and no batch up to this one has been refused.
+	case first == 0:
+		return true // It is the first batch of the producer's epoch.
+	}
+	// It has returned after a refusal, and no earlier batch has come in between.
+	return slices.Contains(refused, first)
 }
 
 // later compares sequences, which wrap at 2^31.

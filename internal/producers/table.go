@@ -127,9 +127,14 @@ type Table struct {
 func (t *Table) Observe(b protocol.Batch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.next == 0 || b.BaseOffset() < t.next || b.ProducerID() >= 0 && !b.IsTransactional() {
+
+	// The headers that are saved ahead change if the batch replaces what was known from its offset on, or if an
+	// idempotent producer without transactions has written it.
+	replaces := t.next == 0 || b.BaseOffset() < t.next
+	if replaces || (b.ProducerID() >= 0 && !b.IsTransactional()) {
 		t.ahead.changed(b.BaseOffset())
 	}
+
 	if base := b.BaseOffset(); base < t.next {
 		t.set.cut(base)
 		t.sweptAt = min(t.sweptAt, base)

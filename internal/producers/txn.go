@@ -91,15 +91,20 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 				h.ActiveMillis = max(h.ActiveMillis, b.Time)
 			}
 		}
-		switch last := p.last(); {
-		case !slices.ContainsFunc(p.Batches, func(b Batch) bool { return b.Kind == Transactional && b.Epoch == t.Epoch }) && !t.endedBy(last):
+
+		last := p.last()
+		wrote := slices.ContainsFunc(p.Batches, func(b Batch) bool { return b.Kind == Transactional && b.Epoch == t.Epoch })
+		switch {
+		case !wrote && !t.endedBy(last):
 			// The transaction did not write to this partition.
 		case last.Kind == Commit && t.endedBy(last) && s.has(last):
-			// With a shared epoch, a marker from before the coordinator's newest
-			// transaction began is an earlier transaction's, or the clocks differ.
 			here = true
 			h.CommitMillis = max(h.CommitMillis, last.Time)
-			confirmed = confirmed || p.Coordinator != nil && p.Coordinator.Committed && last.Time >= p.Coordinator.StartMillis
+			// With a shared epoch, a marker from before the coordinator's newest
+			// transaction began is an earlier transaction's, or the clocks differ.
+			if c := p.Coordinator; c != nil && c.Committed && last.Time >= c.StartMillis {
+				confirmed = true
+			}
 		case last.Kind != Abort:
 			missing = true
 		}
@@ -125,8 +130,11 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 func (t Txn) raisedByItsCommit(stops iter.Seq[*Stop]) bool {
 	for s := range stops {
 		if p := s.Producers[ofClient(t.ProducerID)]; p != nil && len(p.Batches) > 1 {
-			data, marker := p.Batches[len(p.Batches)-2], p.last()
-			if data.Kind == Transactional && data.Epoch == t.Epoch && marker.Kind == Commit && marker.Epoch == t.Epoch+1 {
+			data := p.Batches[len(p.Batches)-2]
+			marker := p.last()
+			ownData := data.Kind == Transactional && data.Epoch == t.Epoch
+			if ownData && marker.Kind == Commit && marker.Epoch == t.Epoch+1 {
+				// The marker that commits the transaction's batch has the next epoch, as only KIP-890 writes it.
 				return true
 			}
 		}

@@ -6,8 +6,11 @@ import "github.com/lockstep-kafka/lockstep/epoch"
 // that ledger's book. An installation in two parts has noted the stays on both clusters in the other one.
 func OfCluster(own, other Book) (Book, epoch.Side) {
 	earlier, _ := other.Stay(epoch.SideSource) // whoever asks own for its stay hears of an error that matters
-	if later, err := own.Stay(epoch.SideDestination); earlier != nil && err == nil && (later == nil || later.Attempt < earlier.Attempt) {
-		return other, epoch.SideSource
+	switch later, err := own.Stay(epoch.SideDestination); {
+	case earlier == nil || err != nil:
+		// The other book has no stay on this cluster, or the own book can't be read to compare with it.
+	case later == nil || later.Attempt < earlier.Attempt:
+		return other, epoch.SideSource // The other book has the only stay, or the newer one.
 	}
 	return own, epoch.SideDestination
 }

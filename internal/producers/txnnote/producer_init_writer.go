@@ -112,7 +112,10 @@ func (b Book) PutLatest(ctx context.Context, log *slog.Logger, s Stay, current f
 		if !b.View.Fresh() {
 			continue
 		}
-		if had := b.Latest(nil); had != nil && !had.At.Before(s.At) || b.tryNotes(ctx, log, latestNote.New(b.Mirror, latest{s})) {
+		if had := b.Latest(nil); had != nil && !had.At.Before(s.At) {
+			return // The ledger has this stay already, or a later one.
+		}
+		if b.tryNotes(ctx, log, latestNote.New(b.Mirror, latest{s})) {
 			return
 		}
 	}

@@ -66,8 +66,11 @@ const unseenSlack = 2 * time.Second
 
 // HeldBefore reports whether a holder stands in for a Here that was not seen, because its last transaction is older than the stay.
 func (s *Stay) HeldBefore(now *producers.Holder) bool {
-	_, unseen := s.IDs[""]
-	return unseen && now != nil && now.StartMillis > 0 && now.StartMillis < s.At.Add(-unseenSlack).UnixMilli()
+	if _, unseen := s.IDs[""]; !unseen || now == nil {
+		return false // The cluster did describe its ids at the switch, or the id has no holder.
+	}
+	// A holder that has begun no transaction has no time to compare.
+	return now.StartMillis > 0 && now.StartMillis < s.At.Add(-unseenSlack).UnixMilli()
 }
 
 // Passage describes one transactional id.
@@ -132,11 +135,18 @@ func (p Passage) Outdated(i Identity) bool {
 	if p.Client == nil || i == *p.Client {
 		return false
 	}
+
 	at := i.Real()
-	if at != i && i.ID == p.Client.ID { // the alias tells it from the holder here
-		return p.claimed(i)
+	switch {
+	case at != i && i.ID == p.Client.ID:
+		return p.claimed(i) // The alias tells it from the holder here.
+	case p.claimed(i):
+		return true // It has an id of the producer that has come, and no later epoch.
+	case !p.Replaced || p.Here == nil:
+		return false // The producer that has come has replaced no holder here.
 	}
-	return p.claimed(i) || p.Replaced && p.Here != nil && at.ID == p.Here.ProducerID && at.Epoch <= p.Here.Epoch
+	// It is the holder that was replaced, or a predecessor of that one.
+	return at.ID == p.Here.ProducerID && at.Epoch <= p.Here.Epoch
 }
 
 // Superseded reports whether the cluster that clients have left gave a later epoch of an identity to the producer that has come.
@@ -171,7 +181,8 @@ func (l Leaving) fromLost(here *producers.Holder) Passage {
 	there := Identity{ID: nobody}
 	switch {
 	case l.started != nil:
-		p.Client, there = l.started, l.started.Real()
+		p.Client = l.started
+		there = l.started.Real()
 	case l.Adoption != nil:
 		p.Client = &l.Adoption.Client
 		there = l.Adoption.Broker
@@ -185,11 +196,18 @@ func (l Leaving) fromLost(here *producers.Holder) Passage {
 	switch {
 	case here == nil, p.Client == nil:
 	case p.Client.Real().ID != here.ProducerID:
-		p.Replaced = l.started != nil || !was.Broken && was.There != nil && here.StartMillis <= was.There.StartMillis
+		// The producer is later than the holder here if it has started on the lost cluster, or if that holder has been
+		// idle since the clients left.
+		p.Replaced = l.started != nil || was.idleSince(here)
 	case l.started != nil && *l.started != there: // both clusters have the same id, and only the alias tells the two producers apart
 		p.Replaced = was.Client != nil && *was.Client == Of(here)
 	}
 	return p
+}
+
+// idleSince reports whether no transaction was left open at the switch that p describes, and the holder has begun none since.
+func (p Passage) idleSince(h *producers.Holder) bool {
+	return !p.Broken && p.There != nil && h.StartMillis <= p.There.StartMillis
 }
 
 // Arrive returns the id's passage to a cluster on which here holds it.
