@@ -30,7 +30,18 @@ type compaction struct {
 func (p *Pipeline) FoundBehind(dst conns.Leader, from, to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.compacted && p.flowing && p.inflight == nil && p.suspect == nil && p.dst == dst && p.expected == from {
+	switch {
+	case !p.compacted:
+	// Only the log cleaner could keep another writer's record in place of a mirrored one (H1).
+	case !p.flowing:
+	// The owner reads the log again before a halted pipeline goes on.
+	case p.inflight != nil:
+	// The range may hold the batch in flight.
+	case p.suspect != nil:
+	// The owner has yet to inspect an earlier range.
+	case p.dst != dst || p.expected != from:
+	// The leader has changed, or the pipeline has written, since the range was found.
+	default:
 		p.suspect = &Stretch{From: from, To: to, V: p.tail.Position}
 		p.wake()
 	}
@@ -47,8 +58,15 @@ func (p *Pipeline) prepared() bool {
 
 // switchDue reports whether the shadow is far enough to replace the shown log. mu is held.
 func (p *Pipeline) switchDue() bool {
-	return p.shadowing() && p.prepared() && p.rec.Shadow.Due(p.tail.Position, p.stats.SourceEnd) &&
-		(p.tail.Position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second)
+	if !p.shadowing() || !p.prepared() {
+		return false // There is no shadow, or the end of the shown log is not known yet.
+	}
+	if !p.rec.Shadow.Due(p.tail.Position, p.stats.SourceEnd) {
+		return false // The shadow has reached neither its target nor the source's end.
+	}
+	// A shadow below its target replaces the shown log only if the source has lost records. The owner asks the source about
+	// that at most once a second.
+	return p.tail.Position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second
 }
 
 // HoldWrites keeps a flowing pipeline from sending until release is called, for the switch to a shadow. It returns nil
@@ -72,7 +90,11 @@ func (p *Pipeline) HoldWrites() (release func()) {
 // A record that was copied early may have had a tombstone that the mirror never saw (M26). mu is held.
 func (p *Pipeline) lateCopy() {
 	began := p.rec.CopyFrom
-	if !p.compacted || began.IsZero() || p.caught.After(began) || p.caughtOnce.After(began) {
+	if !p.compacted || began.IsZero() {
+		return
+	}
+	if p.caught.After(began) || p.caughtOnce.After(began) {
+		// The copy has caught up before, under this owner or a former one.
 		return
 	}
 	if took := time.Since(began); epoch.TombstonesMissed(true, took.Milliseconds(), p.keepTombs.Milliseconds()) {

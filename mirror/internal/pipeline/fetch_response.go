@@ -47,7 +47,8 @@ func (p *Pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *k
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.trickle, p.handy = due.trickle, due.trickle != nil && due.trickle.near
+	p.trickle = due.trickle
+	p.handy = due.trickle != nil && due.trickle.near
 	due.source = p.took(q.token, q.spec, a, buf, now) || due.source
 	p.trickle = nil
 	p.noteWork(due)
@@ -68,8 +69,13 @@ func (p *Pipeline) noteWork(due *wakeUps) {
 // took takes in an answer without an error, unless the position has been reset since the request. It reports whether
 // the source's metadata is out of date. mu is held.
 func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
-	if p.token != token || !p.flowing || p.todo.question != nil || p.fetchOffset() != spec.offset {
-		return false
+	switch {
+	case p.token != token || !p.flowing:
+		return false // Since the request, the position was reset, the leader has changed, or the pipeline has halted.
+	case p.todo.question != nil:
+		return false // The source has objected to the end of the log, and the owner must look into that first.
+	case p.fetchOffset() != spec.offset:
+		return false // The response doesn't continue what the pipeline has.
 	}
 	p.sourceTry = 0
 	p.stats.LastFetch = now

@@ -110,7 +110,10 @@ func (f *fetcher) run(ctx context.Context) {
 		f.markAwaited(asked, f, nil)
 		f.pace.done(asked, last, time.Now())
 		turn++
-		if kind == fetchAll && last >= 0 && !levels.uncommitted && !f.pace.forBacklog() { // the answer may have been full, so the following partitions go first next time
+		// A response with records may have been full, so the partitions after the last one that got any go first next time.
+		// A request that only took a turn in between, for suspects, READ_UNCOMMITTED or a limited backlog, leaves that order alone.
+		mayBeFull := kind == fetchAll && last >= 0
+		if mayBeFull && !levels.uncommitted && !f.pace.forBacklog() {
 			turn = asked[last].at + 1
 		}
 		if err != nil {
@@ -144,7 +147,11 @@ func (f *fetcher) run(ctx context.Context) {
 		}
 		if last >= 0 || time.Since(sent) >= wait {
 			idle = 0
-		} else if idle++; idle > hasty { // the broker doesn't wait for records, so the loop would spin
+			continue
+		}
+		idle++
+		if idle > hasty {
+			// The broker doesn't wait for records, so the loop would spin.
 			backoff.SleepOrWake(ctx, min(wait, fault.PauseMin), f.wake)
 		}
 	}
@@ -417,18 +424,24 @@ func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.refillAt = 0
 	switch {
-	case !p.flowing || p.src.Broker != broker || p.todo.question != nil || p.todo.err != nil:
-		return fetchSpec{}, 0, fetchNot
+	case !p.flowing || p.src.Broker != broker:
+		return fetchSpec{}, 0, fetchNot // The pipeline is halted, or another broker leads the partition.
+	case p.todo.question != nil || p.todo.err != nil:
+		return fetchSpec{}, 0, fetchNot // The owner must first deal with the source's objection, or with an error.
 	case p.shadowing() && !p.prepared():
-		return fetchSpec{}, 0, fetchNot
+		return fetchSpec{}, 0, fetchNot // The owner has yet to prepare the rebuild of a compacted partition.
 	case now.Before(p.sourceWait):
-		return fetchSpec{}, 0, fetchWaits
+		return fetchSpec{}, 0, fetchWaits // The partition backs off.
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
-		return fetchSpec{}, 0, fetchFull
+		return fetchSpec{}, 0, fetchFull // The source has cast doubt on the end of the log, so the writes must end first.
 	}
 	spec := fetchSpec{offset: p.walk.Position, current: p.src.Epoch, lastEpoch: p.walk.Epoch, id: p.src.ID, asked: now}
 	spec.first = p.walk.Epoch < 0 && p.stats.LastFetch.IsZero()
-	full := p.queued >= limit || len(p.queue) >= maxQueue || p.crowded() && now.Sub(p.stats.LastFetch) < heardEvery
+	full := p.queued >= limit || len(p.queue) >= maxQueue
+	if !full && p.crowded() {
+		// Small batches wait in the source, so that they come together and can be merged. An occasional fetch tells the lag.
+		full = now.Sub(p.stats.LastFetch) < heardEvery
+	}
 	if w := p.runningWindow(); w != nil {
 		// A full window without a spool takes nothing undecided, but must still hear
 		// when the last stable offset moves.

@@ -77,7 +77,10 @@ func (f *fetcher) measure(list []asked, took, rtt time.Duration) {
 	each := perTrip(f.brought, took, rtt)
 	atHand := f.behind
 	f.skipped = f.fit > 0 && slices.ContainsFunc(list, func(a asked) bool { return a.spec.lags && !a.fed })
-	full := f.fit > 0 && (f.heavy.p != nil || f.skipped || f.brought >= max(int(f.fit), leastAnswer)) && f.brought >= largeBatch/2
+	// The fetcher has a backlog if a distant broker's response has left records behind, and was not small. It has left some if a
+	// partition has more to come, if a lagging partition got nothing, or if it has reached its size limit.
+	leftBehind := f.heavy.p != nil || f.skipped || f.brought >= max(int(f.fit), leastAnswer)
+	full := f.fit > 0 && leftBehind && f.brought >= largeBatch/2
 	f.setBehind(full)
 	if !full {
 		f.fit = max(f.fit, leastAnswer)

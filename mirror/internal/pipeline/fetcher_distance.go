@@ -47,7 +47,13 @@ func (d *distance) learn(rtt, farAway time.Duration, needed bool) (news bool) {
 // all answers alike, and load does not. So it sends small requests until one is quick, or two in a row confirm the shortest.
 // It closes the connection at an error.
 func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) error {
-	for alike, began := 0, time.Now(); most > 0 && alike < 2 && c.RTT() > near && time.Since(began) < soundFor; most-- {
+	for alike, began := 0, time.Now(); most > 0 && alike < 2; most-- {
+		if c.RTT() <= near {
+			break // One quick response proves that the broker is near.
+		}
+		if time.Since(began) >= soundFor {
+			break // The caller's real requests must not wait any longer.
+		}
 		shortest := c.RTT()
 		sent := time.Now()
 		if _, err := c.Request(ctx, kmsg.NewPtrApiVersionsRequest()); err != nil {
@@ -66,7 +72,10 @@ func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) err
 func (f *fetcher) learnDistance(ctx context.Context, c *kconn.Conn, way *distance) error {
 	protected := f.level == priority.Protected
 	backlog := f.behind || f.brought >= trickleBytes
-	if backlog && !protected && !way.near && !way.far && !f.ws.isFar(f.broker) {
+	// Small requests measure the round trip if a backlog depends on it, unless this or another connection knows the distance.
+	needsDistance := backlog && !protected
+	known := way.near || way.far
+	if needsDistance && !known && !f.ws.isFar(f.broker) {
 		if err := sound(ctx, c, f.ws.Tuning.FarAway, soundings); err != nil {
 			return err
 		}

@@ -95,7 +95,13 @@ func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Tim
 	}
 	p := c.reader.Permit(now, has[backlog] && !has[hurried], most)
 	due := p.Backlog
-	if p.Limited && (has[hurried] || has[live] && c.forBacklog()) { // the two kinds of requests take turns
+	switch {
+	case !p.Limited:
+	case has[hurried]:
+		// Somebody waits for a hurried partition, so the backlog doesn't get this request.
+		p.Backlog = false
+	case has[live] && c.forBacklog():
+		// The last request was for the backlog, and the two kinds of requests take turns.
 		p.Backlog = false
 	}
 	if has[hurried] {

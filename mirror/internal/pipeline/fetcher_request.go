@@ -185,7 +185,9 @@ func (f *fetcher) handOut(
 			a.p.leftOut(a.token)
 			due.source = true
 		}
-		if session == &f.session && f.mayKeep && session.AtEnd(i) && a.p.fallQuiet(f, a, now) {
+		// A partition at the source's end falls quiet, if it has nothing left to do and the fetch session can keep it.
+		canKeep := session == &f.session && f.mayKeep
+		if canKeep && session.AtEnd(i) && a.p.fallQuiet(f, a, now) {
 			session.Keep(i)
 			f.sleepers[partkey.Of(a.p.topic, a.p.partition)] = sleeper{a.p, a.token, now}
 		}

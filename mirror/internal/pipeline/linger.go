@@ -88,8 +88,11 @@ func batchesUpTo(records []byte, end int64) int {
 // last one. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 	p.gathered.Pressed = p.backlogged() && p.mayPress()
-	if p.gathered.Pressed && c.Batch == nil && p.gathered.Size() > 0 && p.skipped.Next == 0 {
-		p.skipped = c // the next batch may be merged across it
+	// In a backlog, batches are merged across markers and aborted records. So the first such chunk behind the gathered batches
+	// is held back, because the next batch may be merged across it.
+	mergesAcross := p.gathered.Pressed && c.Batch == nil
+	if mergesAcross && p.gathered.Size() > 0 && p.skipped.Next == 0 {
+		p.skipped = c
 		return nil
 	}
 	if !p.merging || p.unmerged || !p.gathered.Wants(c) {
@@ -141,7 +144,8 @@ func (p *Pipeline) flushBatches() error {
 		base:  c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS,
 		open: open, openAt: open, size: size, merged: len(batches), buf: buf,
 	}
-	c.Stamp.Gen, c.Stamp.Hole = p.gen, p.gathered.Hole(it.base, it.count)
+	c.Stamp.Gen = p.gen
+	c.Stamp.Hole = p.gathered.Hole(it.base, it.count)
 	buf.Retain()
 	p.queue = append(p.queue, it)
 	p.queued += size
@@ -159,8 +163,10 @@ func (p *Pipeline) flushBatches() error {
 
 // endGathering follows the last chunk of an answer. mu is held.
 func (p *Pipeline) endGathering() error {
-	if p.trickle != nil && p.txns.window == nil && p.skipped.Next == 0 && p.awaitsWrite() && !tooMuchToLinger(p.answers) {
-		return nil
+	// The batches of a small response may linger, unless the source has transactions or skipped offsets follow them.
+	mayLinger := p.trickle != nil && p.txns.window == nil && p.skipped.Next == 0
+	if mayLinger && p.awaitsWrite() && !tooMuchToLinger(p.answers) {
+		return nil // They have to wait for an earlier write anyway, and the next responses can add to them meanwhile.
 	}
 	return p.flush()
 }

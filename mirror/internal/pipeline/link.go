@@ -84,7 +84,8 @@ func (l *link) lanes(givesWay bool) int {
 
 // changeLink calls change with the link's lock held, and has the partitions shared out again if that is due.
 func (f *fetcher) changeLink(change func(*link)) {
-	l, givesWay := f.link, f.ws.givesWay(f.level)
+	l := f.link
+	givesWay := f.ws.givesWay(f.level)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	had := l.lanes(givesWay)

@@ -36,12 +36,19 @@ func (l *link) sawAnswer(bytes int, took, rtt time.Duration, now time.Time) {
 	}
 }
 
-// limit returns the window if that is what limits a backlog. One below twice laneBytes was never tried with further connections.
+// limit returns the window if that is what limits a backlog.
 func (l *link) limit(now time.Time) (none tcpwindow.Window) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.kept < 0.8 || now.Sub(l.heard) > evidenceFor || l.window.Bytes < 2*laneBytes || l.window.Bytes > tcpwindow.Small {
-		return none
+	switch {
+	case l.kept < 0.8:
+		return none // Connections have slowed down beside others, so the bandwidth may be the limit.
+	case now.Sub(l.heard) > evidenceFor:
+		return none // The backlog is over.
+	case l.window.Bytes < 2*laneBytes:
+		return none // So small a window was never tried with further connections.
+	case l.window.Bytes > tcpwindow.Small:
+		return none // So large a window is not worth a warning.
 	}
 	return l.window
 }

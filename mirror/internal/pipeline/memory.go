@@ -16,7 +16,8 @@ type Memories [priority.Levels]Memory
 // SetLimit allows each priority limit bytes, and as many again for its windows. It must precede their use.
 func (all *Memories) SetLimit(limit int64) {
 	for i := range all {
-		all[i].Limit, all[i].Windows.Limit = limit, limit
+		all[i].Limit = limit
+		all[i].Windows.Limit = limit
 	}
 }
 
@@ -90,13 +91,19 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 	return context.Cause(ctx)
 }
 
-// reserve counts n bytes for a range, if they are free now. Ranges that lie ahead can't be written yet. So they yield to waiting answers,
-// and leave a part of the memory to the urgent ranges, for which they wait.
+// reserve counts n bytes for a range, if they are free now. A range is urgent if others that were fetched ahead wait for it.
 func (m *Memory) reserve(n int64, urgent bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.used+n > m.Limit || !urgent && (len(m.waiting) > 0 || m.used+n > m.Limit-m.Limit/8) {
+	switch {
+	case m.used+n > m.Limit:
 		return false
+	case urgent:
+	// It may take all that is free.
+	case len(m.waiting) > 0:
+		return false // A range that lies ahead can't be written yet, so it yields to waiting responses.
+	case m.used+n > m.Limit-m.Limit/8:
+		return false // The last eighth is left to the urgent ranges, for which those that lie ahead wait.
 	}
 	m.used += n
 	return true

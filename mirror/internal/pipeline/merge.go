@@ -6,12 +6,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 )
 
-// merges reports whether batches may be merged. There are two exceptions apart from KeepBatches. After an unclean
-// election on the source, a cut inside a merged batch would hide its earlier records until they are mirrored again. And
-// in a shadow, a downstream mirror that stands between two merged batches would have to go back to the first, because a
-// batch can only be appended whole (F8). That is the lesser evil only with a slow destination or a long backlog. mu is held.
+// merges reports whether batches may be merged. mu is held.
 func (p *Pipeline) merges() bool {
-	return !p.ws.Tuning.KeepBatches && !p.ws.Unclean(p.topic) && (!p.shadowing() || p.gathered.Eager >= chunks.Compressed || p.backlogged())
+	switch {
+	case p.ws.Tuning.KeepBatches:
+		return false // The operator has turned merging off.
+	case p.ws.Unclean(p.topic):
+		// After an unclean election on the source, a cut inside a merged batch would hide its earlier records until they are
+		// mirrored again.
+		return false
+	case p.shadowing():
+		// A downstream mirror that stands between two merged batches would have to go back to the first, because a batch can
+		// only be appended whole (F8). That is the lesser evil only with a slow destination or a long backlog.
+		return p.gathered.Eager >= chunks.Compressed || p.backlogged()
+	}
+	return true
 }
 
 // Merges reports whether batches that the owner appends may be merged.
@@ -29,12 +38,25 @@ const longQueue = 64
 // source's traffic may cost money. mu is held.
 func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
 	p.gathered.Eager = eager
-	if !p.regathered && len(p.queue) >= longQueue && p.trip()*time.Duration(len(p.queue)) >= 4*pressingLag && p.mayPress() && p.parted() {
-		p.regathered = true // markers or holes have kept these apart, before anything was known of the destination
+	// The queue is far behind if its round trips take several times the lag from which batches are merged across markers.
+	farBehind := !p.regathered && len(p.queue) >= longQueue && p.trip()*time.Duration(len(p.queue)) >= 4*pressingLag
+	if farBehind && p.mayPress() && p.parted() {
+		// Markers or holes have kept these batches apart, before anything was known of the destination.
+		p.regathered = true
 		p.dropQueue()
 	}
-	if eager < chunks.Compressed || p.refetched || len(p.queue) < longQueue || !p.merges() || p.unmerged || p.txns.window != nil {
-		return
+
+	switch {
+	case eager < chunks.Compressed:
+		return // The destination is not slow enough.
+	case p.refetched:
+		return // The queue has been fetched again once already.
+	case len(p.queue) < longQueue:
+		return // A short queue is written sooner than it is fetched again.
+	case !p.merges() || p.unmerged:
+		return // The batches would not be merged the second time either.
+	case p.txns.window != nil:
+		return // The queue is filled from the window of the source's transactions, and not from responses.
 	}
 	if it := p.queue[0]; it.merged == 0 && !it.logTime && p.gathered.Wants(chunks.Chunk{Batch: it.batch}) {
 		p.refetched = true
@@ -57,13 +79,17 @@ func (p *Pipeline) trip() time.Duration { return min(p.trips[0], p.trips[1]) }
 // small reports whether an item would gain by being merged. mu is held.
 func (p *Pipeline) small(it *item) bool {
 	run := chunks.Run{Eager: p.gathered.Eager, Pressed: p.mayPress(), Times: p.gathered.Times}
-	return (!it.logTime || run.Pressed && run.Times) && it.size <= chunks.MergeMax/2 && run.Wants(chunks.Chunk{Batch: it.batch})
+	if it.logTime && (!run.Pressed || !run.Times) {
+		return false // Batches with LogAppendTime are merged only if their records may get a header that all proxies understand.
+	}
+	return it.size <= chunks.MergeMax/2 && run.Wants(chunks.Chunk{Batch: it.batch})
 }
 
 // parted reports whether markers, holes or their times lie between the small batches at the head of a long queue. mu is held.
 func (p *Pipeline) parted() bool {
 	a, b := p.queue[0], p.queue[1]
-	return p.small(a) && p.small(b) && a.epoch == b.epoch && (a.vEnd < b.base || a.logTime)
+	mergeable := p.small(a) && p.small(b) && a.epoch == b.epoch
+	return mergeable && (a.vEnd < b.base || a.logTime)
 }
 
 // crowded reports whether further batches had better stay in the source or in the window for now. Only those that come
@@ -71,13 +97,28 @@ func (p *Pipeline) parted() bool {
 // Each queued batch also delays all later records by a round trip, so one is enough where the source is quick. mu is held.
 func (p *Pipeline) crowded() bool {
 	n := len(p.queue)
-	enough := n >= shortQueue || n > 0 && p.inflight != nil && p.handy && p.txns.window == nil
-	return enough && p.merging && !p.unmerged && p.queued <= n*chunks.MergeMax/2 && p.small(p.queue[0]) && p.small(p.queue[n-1])
+	// The source is quick if its last response was small and came from a near broker, and no transaction holds records back.
+	quickSource := p.handy && p.txns.window == nil
+	oneIsEnough := n > 0 && p.inflight != nil && quickSource
+	switch {
+	case n < shortQueue && !oneIsEnough:
+		return false // The writer could run out of batches before the next response comes.
+	case !p.merging || p.unmerged:
+		return false // Batches that come together would not be merged anyway.
+	case p.queued > n*chunks.MergeMax/2:
+		return false // On average, the queued batches are too large to gain by merging.
+	}
+	// The first and the last batch stand for the whole queue.
+	return p.small(p.queue[0]) && p.small(p.queue[n-1])
 }
 
 // mayPress reports whether records may get the header that merging across markers takes. mu is held.
 func (p *Pipeline) mayPress() bool {
-	return p.merging && !p.unmerged && (p.compacted || !p.ws.Tuning.NoNewHeaders)
+	if !p.merging || p.unmerged {
+		return false
+	}
+	// A topic that is to be read at the brokers later gets no new headers, unless it is compacted.
+	return p.compacted || !p.ws.Tuning.NoNewHeaders
 }
 
 // backlogged reports whether the round trips of separate batches would keep the partition behind. Quick writes add up to that as

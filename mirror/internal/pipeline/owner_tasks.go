@@ -89,7 +89,8 @@ func (p *Pipeline) Needs() Needs {
 	if p.unexamined != nil {
 		n.Chore = p.examine
 	}
-	n.Inspect, n.Prepare = p.suspect, p.shadowing() && !p.prepared()
+	n.Inspect = p.suspect
+	n.Prepare = p.shadowing() && !p.prepared()
 	if p.todo.start > p.log.Start {
 		n.LogStart = p.todo.start
 	}
@@ -180,7 +181,8 @@ func (p *Pipeline) Advance(d Done) {
 	if d.Prepared != nil {
 		p.shown = *d.Prepared
 	}
-	if d.Prepared != nil || d.Switched && p.flowing {
+	// Readers get a new end when a rebuild begins, which is that of the shown log, and when the shadow has replaced that log.
+	if d.Prepared != nil || (d.Switched && p.flowing) {
 		p.publish()
 	}
 	if p.flowing {

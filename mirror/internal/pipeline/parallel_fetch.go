@@ -138,10 +138,17 @@ func (r *reader) look() (_ fetchSpec, stable int64, _ fetchState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	spec, _, state := p.nextFetch(r.f.broker, r.truncates, aheadQueue, time.Now())
-	if p.token != r.token || p.Priority() != r.f.level || state == fetchWaits || spec.asked.IsZero() {
-		return spec, 0, fetchNot
+	switch {
+	case p.token != r.token:
+		return spec, 0, fetchNot // The position was reset or the leader has changed, so the ranges don't count any more.
+	case p.Priority() != r.f.level:
+		return spec, 0, fetchNot // The partition belongs to the fetchers of another priority now.
+	case state == fetchWaits || spec.asked.IsZero():
+		return spec, 0, fetchNot // The pipeline backs off, or names no position to fetch at.
 	}
-	spec.uncommitted, spec.urgent, spec.rank = false, false, p.rank(spec.offset, time.Now())
+	spec.uncommitted = false
+	spec.urgent = false
+	spec.rank = p.rank(spec.offset, time.Now())
 	return spec, max(p.stats.SourceEnd, r.marks.stable), state
 }
 
@@ -167,7 +174,12 @@ func (r *reader) step(ctx context.Context) bool {
 		if state == fetchFull && r.memory().Waiting() == 0 {
 			patience = aheadFor
 		}
-		return r.flying > 0 || (r.plan.Len() > 0 || state == fetchFull) && time.Since(r.moved) < patience
+		if r.flying > 0 {
+			return true // Responses are still to come.
+		}
+		// Without a request under way, the reader waits only for the pipeline to take more, and not for ever.
+		awaitsPipeline := r.plan.Len() > 0 || state == fetchFull
+		return awaitsPipeline && time.Since(r.moved) < patience
 	}
 }
 
@@ -175,8 +187,11 @@ func (r *reader) step(ctx context.Context) bool {
 func (r *reader) passOn(q *rangeRequest, spec fetchSpec) {
 	defer r.forget(q)
 	checked := q.spec.offset == spec.offset && q.spec.lastEpoch == spec.lastEpoch
-	if q.To <= spec.offset || !checked && !ranges.Continues(q.answer.RecordBatches, spec.offset, spec.lastEpoch) {
-		return
+	if q.To <= spec.offset {
+		return // The pipeline has all of the range already.
+	}
+	if !checked && !ranges.Continues(q.answer.RecordBatches, spec.offset, spec.lastEpoch) {
+		return // Neither the broker nor the batches' leader epoch proves that the range continues the log (M33).
 	}
 	r.join(q)
 	a, m := q.answer, r.marks
@@ -207,7 +222,13 @@ func (r *reader) askMore(ctx context.Context, spec fetchSpec, stable int64) {
 			end = 0
 		}
 		next := r.plan.Next(spec.offset, end)
-		if next == nil || r.flying > 0 && (r.flying >= share || !free) || !r.ask(ctx, next, spec) {
+		switch {
+		case next == nil:
+			return // There is no further range to ask for now.
+		case r.flying > 0 && (r.flying >= share || !free):
+			return // Beyond its first request, a reader keeps to its share of the connections, and to the room on the link.
+		}
+		if !r.ask(ctx, next, spec) {
 			return
 		}
 	}
@@ -275,8 +296,12 @@ func (r *reader) received(q *rangeRequest) bool {
 	return q.To <= q.answer.LastStableOffset // old brokers may send more (KAFKA-9807), which higher marks would call committed
 }
 
+// plain reports whether a partition's response has neither an error nor a diverging epoch. It accepts nil.
 func plain(a *fetchsession.Answer) bool {
-	return a != nil && a.ErrorCode == 0 && a.DivergingEpoch.Epoch < 0 && a.DivergingEpoch.EndOffset < 0
+	if a == nil || a.ErrorCode != 0 {
+		return false
+	}
+	return a.DivergingEpoch.Epoch < 0 && a.DivergingEpoch.EndOffset < 0
 }
 
 func (r *reader) forget(q *rangeRequest) {

@@ -12,8 +12,14 @@ func (r *reader) join(q *rangeRequest) {
 	size := q.Size
 	for last := q; len(q.answer.AbortedTransactions) == 0; {
 		next := r.requests[r.plan.After(last.Range)]
-		if next == nil || size+next.Size > chunks.MergeMax || len(next.answer.AbortedTransactions) > 0 || !ranges.Adjoins(last.whole(), next.whole()) {
-			break
+		if next == nil || size+next.Size > chunks.MergeMax {
+			break // No range follows, or it would not fit into one merged batch.
+		}
+		if len(next.answer.AbortedTransactions) > 0 {
+			break // Only the records are joined, so its list of aborted transactions would be lost.
+		}
+		if !ranges.Adjoins(last.whole(), next.whole()) {
+			break // It may be of another log, after an election on the source (M33).
 		}
 		run = append(run, next)
 		size += next.Size

@@ -343,7 +343,10 @@ func (p *Pipeline) settled() {
 		close(p.idle)
 		p.idle = nil
 	}
-	if !p.flowing || p.todo.question != nil || p.suspect != nil || p.switchDue() {
-		p.wake()
+	switch {
+	case !p.flowing:
+		p.wake() // The owner of a halted pipeline waits for the last write to end.
+	case p.todo.question != nil || p.suspect != nil || p.switchDue():
+		p.wake() // The owner can now ask the source, inspect another writer's batches, or switch to the shadow.
 	}
 }

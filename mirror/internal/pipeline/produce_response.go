@@ -137,7 +137,8 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	p.expected = p.tail.P
 	p.produceTry = 0
 	p.cutOff = cutOff{}
-	p.stats.LastAppend, p.trips = now, [2]time.Duration{p.trips[1], now.Sub(p.takenAt)}
+	p.stats.LastAppend = now
+	p.trips = [2]time.Duration{p.trips[1], now.Sub(p.takenAt)}
 	p.exposure.Wrote(nil)
 	p.stats.Bytes += int64(it.size)
 	p.stats.Records += it.vEnd - it.base

@@ -143,15 +143,18 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	if c.Batch == nil {
 		// The chunk only moves the position, so it extends the previous item of the same epoch.
 		if n := len(p.queue); n > 0 && p.queue[n-1].epoch == c.Epoch {
-			p.queue[n-1].next, p.queue[n-1].openAt = c.Next, c.Open
+			p.queue[n-1].next = c.Next
+			p.queue[n-1].openAt = c.Open
 			return nil
 		}
 		it.openAt = c.Open
 		p.queue = append(p.queue, it)
 		return nil
 	}
-	c.Stamp.Gen, c.Stamp.Hole = p.gen, p.gathered.Hole(c.Base, c.Count)
-	it.batch, it.size = c.Batch, c.Batch.Size()
+	c.Stamp.Gen = p.gen
+	c.Stamp.Hole = p.gathered.Hole(c.Base, c.Count)
+	it.batch = c.Batch
+	it.size = c.Batch.Size()
 	it.open = c.Stamp.Flags&epoch.FlagOpen != 0
 	it.openAt = it.open
 	it.logTime = c.Stamp.Flags&epoch.FlagLogAppend != 0
@@ -175,8 +178,11 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 // was given up. mu is held.
 func (p *Pipeline) advance() {
 	moved := false
-	for p.todo.err == nil && len(p.queue) > 0 && p.inflight == nil && p.queue[0].batch == nil {
+	for p.todo.err == nil && len(p.queue) > 0 && p.inflight == nil {
 		it := p.queue[0]
+		if it.batch != nil {
+			break // Only the destination's response moves the position over a batch.
+		}
 		if !p.knownEpoch(it) {
 			break
 		}
@@ -217,12 +223,11 @@ func (p *Pipeline) knownEpoch(head *item) bool {
 	return false
 }
 
-// take hands the next batch to the writer for broker, if one may be sent now. It hands out nothing once the partition
-// is about to fail, because an earlier batch may be missing. It locks mu.
+// take hands the next batch to the writer for broker, if one may be sent now. It locks mu.
 func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Leader, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.flowing || p.todo.err != nil || p.inflight != nil || p.switches || p.suspect != nil || p.dst.Broker != broker || now.Before(p.writeWait) || p.switchDue() {
+	if !p.maySend(broker, now) {
 		return nil, conns.Leader{}, false
 	}
 	p.advance()
@@ -245,8 +250,15 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	if it.alone && room < roomForOne {
 		return nil, conns.Leader{}, false // it waits until it can be the first batch of a request
 	}
-	if !it.ready || it.size > room || !p.knownEpoch(it) || p.producers.Holds(it.vEnd) {
-		return nil, conns.Leader{}, false
+	switch {
+	case !it.ready:
+		return nil, conns.Leader{}, false // The batch is still being re-encoded or merged.
+	case it.size > room:
+		return nil, conns.Leader{}, false // It doesn't fit into this request.
+	case !p.knownEpoch(it):
+		return nil, conns.Leader{}, false // The ledger must name a leader epoch before its first batch is written.
+	case p.producers.Holds(it.vEnd):
+		return nil, conns.Leader{}, false // With zero_loss, its producers' headers are stored first, so that retries are known (W3).
 	}
 	p.pop()
 	if p.mayShow >= 0 && it.vEnd > p.mayShow {
@@ -256,6 +268,29 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	p.sentAt = p.expected
 	p.takenAt = now
 	return it, p.dst, true
+}
+
+// maySend reports whether the pipeline may send any batch to a broker now. mu is held.
+func (p *Pipeline) maySend(broker int32, now time.Time) bool {
+	switch {
+	case !p.flowing:
+		return false // The pipeline is halted.
+	case p.todo.err != nil:
+		return false // The partition is about to fail, and an earlier batch may be missing.
+	case p.inflight != nil:
+		return false // A second batch could land although the one in flight has failed (M21).
+	case p.switches:
+		return false // The owner is replacing the shown log of a compacted partition with its rebuilt copy, the shadow.
+	case p.suspect != nil:
+		return false // The owner must first inspect what another writer has put into the compacted log (H1).
+	case p.dst.Broker != broker:
+		return false // Another broker leads the partition.
+	case now.Before(p.writeWait):
+		return false // The partition backs off after a refused write.
+	case p.switchDue():
+		return false // The owner can switch to the shadow only while no write is in flight.
+	}
+	return true
 }
 
 // epochsEnd returns the end of the queued batches that follow the item in the same epoch, so that take publishes once

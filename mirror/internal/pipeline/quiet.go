@@ -140,7 +140,8 @@ func (p *Pipeline) unfinished() string {
 	switch end := p.stats.SourceHigh; {
 	case !p.flowing:
 		return "it is halted"
-	case len(p.queue) > 0, p.inflight != nil, p.drain, p.txns.window != nil, p.tail.Position != end, p.walk.Position != end, p.stats.SourceEnd != end:
+	case len(p.queue) > 0, p.inflight != nil, p.drain, p.txns.window != nil,
+		p.tail.Position != end, p.walk.Position != end, p.stats.SourceEnd != end:
 		return "it has records to copy"
 	case p.todo.err != nil, p.todo.question != nil, p.suspect != nil, p.unexamined != nil, p.shadowing(), p.spooling():
 		return "it needs its owner"
@@ -168,9 +169,17 @@ func (p *Pipeline) Spooling() bool {
 func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.seats[fetcherSeat].loop != &f.brokerLoop || p.voucher != nil || p.token != q.token || !p.stats.LastFetch.Equal(now) ||
-		p.walk.Position != q.spec.offset || p.unfinished() != "" {
-		return false
+	switch {
+	case p.seats[fetcherSeat].loop != &f.brokerLoop:
+		return false // Another fetcher has the pipeline now.
+	case p.voucher != nil:
+		return false // It is quiet already.
+	case p.token != q.token || !p.stats.LastFetch.Equal(now):
+		return false // It has not taken this response, or its position has been reset since the request.
+	case p.walk.Position != q.spec.offset:
+		return false // The fetch session would keep asking at another offset than the pipeline's.
+	case p.unfinished() != "":
+		return false // It has work left.
 	}
 	p.voucher = &f.voucher
 	// all are empty, but hold memory

@@ -63,7 +63,8 @@ func (s *slowPool) next() (slowJob, bool) {
 	}
 	line := s.jobs[level]
 	j := line[0]
-	line[0], s.jobs[level] = slowJob{}, line[1:]
+	line[0] = slowJob{}
+	s.jobs[level] = line[1:]
 	s.waiting--
 	if s.waiting > 0 {
 		s.wake.Wake() // another worker may help
@@ -164,5 +165,8 @@ func (p *Pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, er
 	}
 	p.queued += out.Size() - it.size
 	it.free() // the source's bytes are no longer needed
-	it.batch, it.buf, it.size, it.ready = out, buf, out.Size(), true
+	it.batch = out
+	it.buf = buf
+	it.size = out.Size()
+	it.ready = true
 }

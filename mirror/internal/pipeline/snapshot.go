@@ -108,7 +108,11 @@ func (p *Pipeline) snapshot() Snapshot {
 	if s.Caught.Before(s.Vouched) {
 		s.Vouched = s.Caught
 	}
-	if behind := p.flowing && p.walk.Position < p.stats.SourceEnd; behind && (!s.Busy || p.ranged && p.queued < aheadQueue/2) {
+	// The source's TCP window can be the limit only if the partition lags and the destination keeps up. The queue is then empty,
+	// or short while ranges are fetched in parallel.
+	behind := p.flowing && p.walk.Position < p.stats.SourceEnd
+	destKeepsUp := !s.Busy || (p.ranged && p.queued < aheadQueue/2)
+	if behind && destKeepsUp {
 		s.TCPWindow = p.ws.linkTo(laneKey{broker: p.src.Broker, level: p.Priority()}).limit(time.Now())
 	}
 	if p.shadowing() && p.prepared() {

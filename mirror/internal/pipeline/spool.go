@@ -77,15 +77,22 @@ func (p *Pipeline) spoolErr() error {
 // spoolJob is what has to be done about the spool now, or nil. mu is held.
 func (p *Pipeline) spoolJob() func(context.Context) error {
 	t := &p.txns
-	if p.ws.Spools == nil || t.window == nil && t.spool.start >= t.spool.end {
+	if p.ws.Spools == nil {
 		return nil
+	}
+	if t.window == nil && t.spool.start >= t.spool.end {
+		return nil // There is no window to write, and no entry to trim.
 	}
 	_, size := t.window.Spooled()
 	switch now := time.Now(); {
 	case now.Before(t.spool.retryAt):
+	// The spool rests after a failure.
 	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
-		return p.trimSpool // comes first, so that a spool which can't be trimmed doesn't grow
-	case t.window != nil && size < p.ws.Tuning.SpoolMaxBytes && (t.window.Full() || p.spoolDue(now)):
+		return p.trimSpool // This comes first, so that a spool which can't be trimmed doesn't grow.
+	case t.window == nil || size >= p.ws.Tuning.SpoolMaxBytes:
+	// There is nothing to write, or the spool has reached its limit.
+	case t.window.Full() || p.spoolDue(now):
+		// The window is out of memory, or has batches that must not stay in memory alone any longer (R4).
 		return func(ctx context.Context) error {
 			p.spill(ctx)
 			return nil

@@ -110,7 +110,8 @@ func (p *Pipeline) LeaderStays() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.flowing && p.txns.window != nil {
-		p.txns.safe, p.txns.written = p.txns.written, p.logEnd()
+		p.txns.safe = p.txns.written
+		p.txns.written = p.logEnd()
 	}
 }
 
@@ -169,10 +170,11 @@ func (p *Pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 // held, and the pipeline flows.
 func (p *Pipeline) queueReleased() {
 	room := min(int(p.ws.Tuning.FetchPartitionMaxBytes), chunks.MergeMaxFar) // more would leave a small batch over each time
-	for w := p.runningWindow(); w != nil && p.queued < room && len(p.queue) < maxQueue && !p.crowded(); {
-		if p.drain || p.todo.question != nil || p.todo.err != nil || p.shadowing() && !p.prepared() || p.queued > 0 && p.memory().exhausted() {
-			return
-		}
+	w := p.runningWindow()
+	if w == nil {
+		return
+	}
+	for p.takesReleased(room) {
 		batches, size, missing := w.Read(p.walk.Position, w.Limit(), room)
 		if missing != nil && p.txns.wanted == nil {
 			p.txns.wanted = missing
@@ -194,6 +196,25 @@ func (p *Pipeline) queueReleased() {
 			return
 		}
 	}
+}
+
+// takesReleased reports whether the queue, which has room for so many bytes, takes more from the window now. mu is held.
+func (p *Pipeline) takesReleased(room int) bool {
+	switch {
+	case p.queued >= room || len(p.queue) >= maxQueue:
+		return false // The queue is full.
+	case p.crowded():
+		return false // Small batches wait in the window, so that they are queued together and can be merged.
+	case p.drain || p.todo.question != nil:
+		return false // The source has cast doubt on the end of the log, so these records may be cut.
+	case p.todo.err != nil:
+		return false // The partition is about to fail.
+	case p.shadowing() && !p.prepared():
+		return false // The owner has yet to prepare the rebuild of a compacted partition.
+	case p.queued > 0 && p.memory().exhausted():
+		return false // Queued batches are copies, so without free memory only an empty queue gets any.
+	}
+	return true
 }
 
 func joinBatches(to []byte, batches []protocol.Batch) []byte {
@@ -239,8 +260,11 @@ func (p *Pipeline) Leftover(ctx context.Context, at window.Start, restore bool) 
 	if p.txns.parked != nil {
 		p.unpark()
 	}
-	if !p.txns.window.Covers(at.Offset) || restore && p.owes(at.Offset) {
-		p.setWindow(nil)
+	switch {
+	case !p.txns.window.Covers(at.Offset):
+		p.setWindow(nil) // The window doesn't continue the log.
+	case restore && p.owes(at.Offset):
+		p.setWindow(nil) // The spool has records that were promised to be safe, and that this window lacks (Z3).
 	}
 	restore = restore && p.txns.window == nil
 	p.mu.Unlock()

@@ -259,7 +259,12 @@ type brokerLoop struct {
 }
 
 func (l *brokerLoop) init(ws *Workers, k laneKey, addr string) {
-	l.ws, l.broker, l.level, l.addr, l.wake, l.routed = ws, k.broker, k.level, addr, make(jobs.Wake, 1), l
+	l.ws = ws
+	l.broker = k.broker
+	l.level = k.level
+	l.addr = addr
+	l.wake = make(jobs.Wake, 1)
+	l.routed = l
 }
 
 func (l *brokerLoop) setParts(ps []*Pipeline) {
@@ -284,7 +289,8 @@ func (l *brokerLoop) partitions() []*Pipeline {
 func (l *brokerLoop) awakeParts() []*Pipeline {
 	if now := l.awake.Now(); now != l.listed {
 		clear(l.sorted) // it must not keep removed partitions alive
-		l.listed, l.sorted = now, sortParts(l.awake.Active(l.sorted[:0]))
+		l.sorted = sortParts(l.awake.Active(l.sorted[:0]))
+		l.listed = now
 	}
 	return l.sorted
 }

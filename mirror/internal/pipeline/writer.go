@@ -262,8 +262,8 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse, eager chunks.Eage
 			for range list { // brokers mostly answer in the order of the request
 				s := &list[at]
 				at = (at + 1) % len(list)
-				if s.done || s.p.partition != rp.Partition || v >= 13 && rt.TopicID != s.at.ID || v < 13 && rt.Topic != s.p.topic {
-					continue
+				if s.done || s.p.partition != rp.Partition || !s.isOf(rt, v) {
+					continue // This batch has had its response, or was sent to another partition.
 				}
 				s.done = true
 				s.p.settle(s.it, rp, eager, &due)
@@ -273,6 +273,14 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse, eager chunks.Eage
 		}
 	}
 	return due, left
+}
+
+// isOf reports whether the batch was sent to a topic of a Produce response. From version 13 on, that names topics by their ids.
+func (s *sent) isOf(rt *kmsg.ProduceResponseTopic, version int16) bool {
+	if version >= 13 {
+		return rt.TopicID == s.at.ID
+	}
+	return rt.Topic == s.p.topic
 }
 
 // roundTrips is the mean time that a writer's requests take beyond moving their bytes.

@@ -109,8 +109,11 @@ func (w *wakeUps) combine(ws *Workers, all []fed) {
 	defer ws.mu.Unlock()
 	for _, first := range slices.Clone(w.writers) {
 		host := ws.writers[first]
-		if first.lane != 0 || first.level != priority.Ordinary || host == nil || !host.idle.Load() {
-			continue
+		if first.lane != 0 || first.level != priority.Ordinary {
+			continue // Only a broker's first writer of the ordinary priority takes other writers' batches along.
+		}
+		if host == nil || !host.idle.Load() {
+			continue // The other writers' batches would have to wait for it.
 		}
 		beside := func(k laneKey) bool { return k != first && k.firstLane() == first }
 		var guests []*Pipeline

@@ -82,13 +82,20 @@ type Reach struct {
 func (p *Pipeline) Reach(cp *ledger.Checkpoint) (r Reach, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.flowing || p.shadowing() || p.suspect != nil || p.dst.Epoch != p.log.Open().PEpoch {
-		return r, false
+	switch {
+	case !p.flowing || p.shadowing():
+		return r, false // The pipeline is halted, or writes a rebuilt copy that readers don't see yet.
+	case p.suspect != nil:
+		return r, false // The cleaner might keep another writer's records in place of mirrored ones (H1).
+	case p.dst.Epoch != p.log.Open().PEpoch:
+		return r, false // The destination has had an election, and batches of its new leader epoch are dead (H31).
 	}
 	// Offsets without a record count only if a new owner would know of them, or it would give them to other records.
 	t := p.tail
 	stored := max(t.VEnd, p.log.Open().VStart, p.log.Start)
-	if cp != nil && cp.StateEpoch >= p.rec.CutAt && cp.V == t.VEnd && cp.P == t.P {
+	// The checkpoint tells a new owner of them, if it is from after the last cut and names the same last batch.
+	sinceCut := cp != nil && cp.StateEpoch >= p.rec.CutAt
+	if sinceCut && cp.V == t.VEnd && cp.P == t.P {
 		stored = max(stored, cp.Position)
 	}
 	stored = min(stored, t.Position)

@@ -49,7 +49,12 @@ func (p *Pipeline) Priority() priority.Level { return priority.Level(p.standing.
 // copiesOld reports whether the pipeline copies a log from far back. One that has merely fallen behind doesn't, because the
 // clients that wait for it bound its lag. mu is held.
 func (p *Pipeline) copiesOld() bool {
-	return p.shadowing() || (p.reached.IsZero() || p.standing.recopies) && p.stats.SourceEnd-p.fetchOffset() > liveLag
+	if p.shadowing() {
+		return true // A compacted partition is being rebuilt.
+	}
+	// A first copy, or a repeated one, counts until it has reached the source's end or is close to it.
+	neverCaughtUp := p.reached.IsZero() || p.standing.recopies
+	return neverCaughtUp && p.stats.SourceEnd-p.fetchOffset() > liveLag
 }
 
 // prioritize belongs to every change of what decides the priority. Batches that are queued stay in the memory that they have.
