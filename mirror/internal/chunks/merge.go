@@ -77,15 +77,27 @@ func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
 		differ &^= epoch.FlagOpen
 	}
 	switch codec := c.Batch.Codec(); {
-	case r.size+c.Batch.Size() > r.most() || last.Epoch != c.Epoch || differ != 0 || first.Base < r.Bound && c.Base >= r.Bound:
-		return false, false
+	case r.size+c.Batch.Size() > r.most():
+		return false, false // The merged batch would be too large.
+	case last.Epoch != c.Epoch || differ != 0:
+		return false, false // One stamp has only one leader epoch and one set of flags.
+	case first.Base < r.Bound && c.Base >= r.Bound:
+		return false, false // The merged batch would lie across the bound.
 	case codec != r.codec && !worthMerging(stronger(r.codec, codec), max(r.largest, c.Batch.Size()), r.Eager):
-		return false, false
+		return false, false // The batches are too large to be worth compressing with the stronger of the two codecs.
 	case !r.sparse && last.Batch.Adjoins(c.Batch):
-		return true, false
+		return true, false // The merged batch has no holes.
 	}
-	return (r.sparse || Holed(c) || compacted || r.Pressed) && c.Next-first.Base <= MergeOffsets &&
-		(last.Batch.Precedes(c.Batch) || last.Batch.PrecedesAppended(c.Batch)), true
+
+	// The merged batch would have holes, so each of its records would get a header.
+	renumberedAnyway := r.sparse || Holed(c)
+	if !renumberedAnyway && !compacted && !r.Pressed {
+		return false, true // Only a compacted topic or a pressed run is worth that.
+	}
+	if c.Next-first.Base > MergeOffsets {
+		return false, true // It would cover too many offsets.
+	}
+	return last.Batch.Precedes(c.Batch) || last.Batch.PrecedesAppended(c.Batch), true
 }
 
 // stronger returns the codec that compresses better. With the other one, a merged batch could outgrow its parts, and so
@@ -110,7 +122,9 @@ func (r *Run) Size() int { return r.size }
 
 // Add gathers c. sparse is what Joins has said.
 func (r *Run) Add(c Chunk, sparse bool) {
-	r.list, r.size, r.sparse = append(r.list, c), r.size+c.Batch.Size(), sparse
+	r.list = append(r.list, c)
+	r.size += c.Batch.Size()
+	r.sparse = sparse
 	r.codec = stronger(r.codec, c.Batch.Codec())
 	r.largest = max(r.largest, c.Batch.Size())
 }
@@ -161,8 +175,13 @@ func Small(c Chunk) bool { return (&Run{}).Wants(c) }
 
 // Wants is like Small, but considers how slow the destination is.
 func (r *Run) Wants(c Chunk) bool {
-	if c.Batch == nil || c.Batch.HasDeleteHorizon() || c.Batch.LogAppendTime() && (!r.Pressed || !r.Times) {
-		return false
+	switch {
+	case c.Batch == nil:
+		return false // The chunk only skips offsets.
+	case c.Batch.HasDeleteHorizon():
+		return false // Its header says when the cleaner may remove its tombstones, and a merged batch would lose that.
+	case c.Batch.LogAppendTime() && (!r.Pressed || !r.Times):
+		return false // Its append time would have to move into its records, which takes a pressed run and proxies that know of that.
 	}
 	return worthMerging(c.Batch.Codec(), c.Batch.Size(), r.Eager)
 }

@@ -69,8 +69,12 @@ func (d *Reader) CopyClean(
 		// mirrored next without the stop.
 		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
 		switch _, v := w.Next(x); {
-		case v == epoch.Live || v == epoch.Hidden || x.Control || x.P < own.PStart:
-		case same && x.V >= w.V(): // its live copy will follow
+		case v == epoch.Live || v == epoch.Hidden || x.Control:
+		// Live batches, padding and transaction markers displace no live record.
+		case x.P < own.PStart:
+		// The batch lies before the copy.
+		case same && x.V >= w.V():
+			// Its live copy will follow.
 		default:
 			clean = false
 			shared = shared && same && x.V >= own.VStart

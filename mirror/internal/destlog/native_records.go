@@ -75,11 +75,14 @@ func (d *Reader) Look(
 	o := &epoch.StopOpened{PEpoch: dst.Epoch, Last: -1}
 	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
 		o.Last = l.Spans[i].PEpoch // the last batch is live
-	} else if err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
-		o.Last = b.PartitionLeaderEpoch()
-		return nil
-	}); err != nil {
-		return nil, err
+	} else {
+		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
+			o.Last = b.PartitionLeaderEpoch()
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
 	}
 	// The leader's own epoch ends at its log end, above the high watermark. Only the leader of that epoch answers.
 	_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, dst.Epoch)

@@ -35,8 +35,11 @@ func (d *Reader) PurgeEnd(
 	from := max(s.PStart, ph.Start)
 	if s.Kind == epoch.Native {
 		from = max(from, s.PStart+l.Start-1-s.VStart)
-	} else if from, err = d.bisect(ctx, c, l, dst, from, hi, l.Start-1); err != nil {
-		return 0, false, err
+	} else {
+		from, err = d.bisect(ctx, c, l, dst, from, hi, l.Start-1)
+		if err != nil {
+			return 0, false, err
+		}
 	}
 	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, ph.End, func(raw protocol.Batch) error {
 		b := logread.Header(raw)

@@ -134,7 +134,9 @@ func (d *Reader) anchor(
 			Under:     cp.Under,
 		}, nil
 	}
-	if o := l.Open(); d.Compacted && !m.Known && cp == nil && o != nil && o.Kind == epoch.Mirrored {
+	// Without a tail or a checkpoint, the open generation of a compacted log may hold dead batches that nobody has inspected (H1).
+	uninspected := d.Compacted && !m.Known && cp == nil
+	if o := l.Open(); uninspected && o != nil && o.Kind == epoch.Mirrored {
 		ph.Bound = min(ph.Bound, o.PStart)
 	}
 	return d.walkBack(ctx, c, l, dst, ph)
@@ -209,7 +211,8 @@ func (d *Reader) walkBack(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 					if err != nil {
 						return fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", b.P, err)
 					}
-					found.V, found.Position = b.V+n, b.V+n
+					found.V = b.V + n
+					found.Position = found.V
 				}
 			}
 			return nil
@@ -273,12 +276,17 @@ func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Ch
 	case m.Known:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
 	case cp == nil:
-	case got.Basis == epoch.BasisLog && got.VEnd == cp.V && got.Position < cp.Position && cp.Stands(rec):
-		// The checkpoint's last batch has been written again since (H31).
+	case endsAtCheckpoint(got, cp) && got.Position < cp.Position && cp.Stands(rec):
+		// The checkpoint's last batch has been written again since (H31). The offsets behind it still hold no record.
 		got.Position = cp.Position
 		got.Open = cp.Open
 		got.LastEpoch = cp.LastEpoch
 	default:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: cp.Gen, Under: cp.Under, Position: cp.Position, Open: cp.Open})
 	}
+}
+
+// endsAtCheckpoint reports whether a reading has found a last live batch in the log, with the checkpoint's virtual end.
+func endsAtCheckpoint(got *epoch.Recovered, cp *ledger.Checkpoint) bool {
+	return got.Basis == epoch.BasisLog && got.VEnd == cp.V
 }

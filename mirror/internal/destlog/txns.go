@@ -46,7 +46,10 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 	// Only markers tell the time: producers choose the timestamps of their records.
 	oldest := time.Now().UnixMilli()
 	newest := int64(0)
-	for step := int64(64); err == nil && at > ph.Start && len(sought) > 0 && newest-oldest < longestTxn.Milliseconds(); step *= 2 {
+	for step := int64(64); err == nil && at > ph.Start && len(sought) > 0; step *= 2 {
+		if newest-oldest >= longestTxn.Milliseconds() {
+			break // The search has gone back further than a transaction is expected to last.
+		}
 		from := max(ph.Start, at-step)
 		open := map[int64]int64{}
 		ended := map[int64]bool{}

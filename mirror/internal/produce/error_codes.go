@@ -27,7 +27,8 @@ func OutcomeOf(code int16) Outcome {
 		return OK
 	case kerr.NotEnoughReplicas.Code, kerr.ThrottlingQuotaExceeded.Code:
 		return Refused
-	case kerr.MessageTooLarge.Code, kerr.RecordListTooLarge.Code, kerr.InvalidTimestamp.Code, kerr.InvalidRecord.Code, kerr.CorruptMessage.Code,
+	case kerr.MessageTooLarge.Code, kerr.RecordListTooLarge.Code,
+		kerr.InvalidTimestamp.Code, kerr.InvalidRecord.Code, kerr.CorruptMessage.Code,
 		kerr.PolicyViolation.Code, kerr.TopicAuthorizationFailed.Code, kerr.ClusterAuthorizationFailed.Code,
 		kerr.UnsupportedCompressionType.Code, kerr.UnsupportedForMessageFormat.Code, kerr.InvalidRequiredAcks.Code,
 		kerr.UnsupportedVersion.Code, kerr.InvalidTopicException.Code:

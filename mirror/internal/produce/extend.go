@@ -30,9 +30,12 @@ func (l Log) Extend(ctx context.Context, end int64, raw protocol.Batch) (base in
 		}
 		return unsure
 	})
+	// A lower offset means that the destination has lost the end of its log.
+	lostEnd := base < end
 	// A batch that lands in between is dead, which matters only on a compacted topic, whose cleaner could keep it in
 	// place of a live one (H1).
-	if err == nil && (base < end || base > end && l.Compacted) {
+	deadBetween := base > end && l.Compacted
+	if err == nil && (lostEnd || deadBetween) {
 		err = fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, end)
 	}
 	return base, err

@@ -37,7 +37,8 @@ func (r *Replay) Take(e Entry, at int64) bool {
 	switch {
 	case e.continues(r.w) && e.From == r.w.end:
 	case e.Floor <= r.Start.Offset && e.passes(r.Start.Offset, r.Start.Epoch):
-		r.longest, r.w = r.Window(), New(r.Pool, r.Budget, r.Start, false)
+		r.longest = r.Window()
+		r.w = New(r.Pool, r.Budget, r.Start, false)
 		r.w.txns.gated = r.Gated
 	case e.continues(r.w):
 	case e.continues(r.longest):
@@ -73,8 +74,12 @@ func (r *Replay) Again() bool {
 
 // Window returns the result, which is nil if no entry joined the destination's log.
 func (r *Replay) Window() *Window {
-	if l := r.longest; r.Longest && l != nil && l.end > r.w.end && l.epoch >= r.w.epoch {
-		return l
+	l := r.longest
+	if !r.Longest || l == nil {
+		return r.w
+	}
+	if l.end > r.w.end && l.epoch >= r.w.epoch {
+		return l // The earlier window reaches further, and the later one has no newer leader epoch that would outdate it.
 	}
 	return r.w
 }
@@ -116,5 +121,9 @@ func (e Entry) continues(w *Window) bool {
 
 // leaves reports whether the entry has a newer epoch than a window, at an offset that both have. It accepts nil.
 func (e Entry) leaves(w *Window) bool {
-	return w != nil && w.start.Offset < e.From && e.From < w.end && e.epochBelow(w.end) > w.epoch
+	if w == nil {
+		return false
+	}
+	beginsInside := w.start.Offset < e.From && e.From < w.end
+	return beginsInside && e.epochBelow(w.end) > w.epoch
 }

@@ -84,7 +84,8 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 // othersOpen reports whether another producer than this one has an open transaction.
 func (x *txns) othersOpen(producer int64) bool {
 	_, own := x.open[producer]
-	return len(x.open) > 1 || len(x.open) == 1 && !own
+	// A producer has at most one open transaction, so only a single one can be its own.
+	return len(x.open) > 1 || (len(x.open) == 1 && !own)
 }
 
 // hides reports whether a batch's records are aborted or held back.

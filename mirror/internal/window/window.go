@@ -236,7 +236,8 @@ func (w *Window) store(b protocol.Batch, room int, now time.Time) {
 		n++
 	}
 	s := &w.segments[n-1]
-	s.data, s.next = append(s.data, b...), b.NextOffset()
+	s.data = append(s.data, b...)
+	s.next = b.NextOffset()
 }
 
 // free releases the segments that end at or below an offset.
@@ -294,7 +295,11 @@ const overlapLasts = 30 * time.Second
 // Otherwise a READ_COMMITTED Fetch will do: it returns once for each commit, with
 // the whole transaction, and not once for each batch (T7).
 func (w *Window) Urgent(now time.Time) bool {
-	return now.Sub(w.crossed) < overlapLasts || w.end < w.high && now.Sub(w.grew) >= Patience
+	if now.Sub(w.crossed) < overlapLasts {
+		return true // Lately, a batch has come behind another producer's open transaction.
+	}
+	// Without an overlap, it is urgent only once records below the high watermark have stayed unfetched for too long.
+	return w.end < w.high && now.Sub(w.grew) >= Patience
 }
 
 // Limit is the offset below which batches may be shown: the first record of a transaction whose marker is missing stays
@@ -330,7 +335,15 @@ func (w *Window) AwaitsAny(producers map[int64]bool) bool {
 // Idle reports whether the source has had no transaction since a time, and all
 // earlier ones are on the destination.
 func (w *Window) Idle(since time.Time) bool {
-	return w.whole && len(w.txns.open) == 0 && w.stable >= w.end && w.lastTxn.next <= w.start.Offset && w.lastTxn.at.Before(since)
+	switch {
+	case !w.whole || len(w.txns.open) > 0:
+		return false // A transaction is open, or one from before the window may be.
+	case w.stable < w.end:
+		return false // The source doesn't call all of the window stable yet.
+	case w.lastTxn.next > w.start.Offset:
+		return false // The destination has not confirmed the last transactional batch yet.
+	}
+	return w.lastTxn.at.Before(since)
 }
 
 // Backlogged reports whether most bytes or more at and behind offset wait for
@@ -353,7 +366,8 @@ func (w *Window) Full() bool {
 	if w.budget.Used() <= w.budget.Limit {
 		return false
 	}
-	share, limit := min(ownShare, w.budget.Limit), w.Limit()
+	share := min(ownShare, w.budget.Limit)
+	limit := w.Limit()
 	for i := len(w.segments) - 1; i >= 0 && w.segments[i].from >= limit && share >= 0; i-- {
 		share -= int64(len(w.segments[i].data))
 	}
@@ -388,8 +402,11 @@ func (w *Window) Read(from, to int64, most int) (out []protocol.Batch, size int,
 			if b.NextOffset() <= from {
 				continue
 			}
-			if b.BaseOffset() >= to || size > 0 && size+len(b) > most {
+			if b.BaseOffset() >= to {
 				return false
+			}
+			if size > 0 && size+len(b) > most {
+				return false // Only the first batch may exceed the limit.
 			}
 			if w.txns.hides(b) {
 				b = holeFor(b)

@@ -50,7 +50,7 @@ func (s source) markerOf(offset int) int {
 
 func (s source) committed() (offsets []int64) {
 	for i, e := range s {
-		if m := s.markerOf(i); e.producer < 0 || m > i && s[m].commit {
+		if m := s.markerOf(i); e.producer < 0 || (m > i && s[m].commit) {
 			offsets = append(offsets, int64(i))
 		}
 	}
@@ -69,7 +69,10 @@ func (s source) answer(from int64, n int, committed bool) Answer {
 			a.Aborted = append(a.Aborted, kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: e.producer, FirstOffset: int64(i)})
 		}
 	}
-	for ; n > 0 && a.End < a.High && (!committed || a.End < a.Stable); n-- {
+	for ; n > 0 && a.End < a.High; n-- {
+		if committed && a.End >= a.Stable {
+			break // A READ_COMMITTED response ends at the last stable offset.
+		}
 		a.Records = append(a.Records, s[a.End].batch(int(a.End))...)
 		a.End++
 	}
@@ -123,7 +126,9 @@ func TestWindowHistories(t *testing.T) {
 				}
 			},
 			"fetch": func(t *rapid.T) {
-				require.True(t, w.Add(log.answer(w.End(), rapid.IntRange(1, 6).Draw(t, "batches"), !w.Unstable() || rapid.Bool().Draw(t, "committed")), time.Time{}))
+				batches := rapid.IntRange(1, 6).Draw(t, "batches")
+				committed := !w.Unstable() || rapid.Bool().Draw(t, "committed")
+				require.True(t, w.Add(log.answer(w.End(), batches, committed), time.Time{}))
 			},
 			"show": func(t *rapid.T) {
 				more, end := read(w, spool, position, min(w.Limit(), position+rapid.Int64Range(1, 6).Draw(t, "offsets")))

@@ -36,7 +36,8 @@ func (w *Window) Release(runs []zeroloss.Run) {
 func (w *Window) Settle(keeps func(r zeroloss.Run, end int64) bool) {
 	x := &w.txns
 	for id, t := range x.open {
-		if keeps(zeroloss.Run{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}, w.end) {
+		run := zeroloss.Run{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}
+		if keeps(run, w.end) {
 			delete(x.open, id)
 		}
 	}
