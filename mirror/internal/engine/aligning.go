@@ -309,9 +309,14 @@ func (p *aligning) alignCut(
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	// A start that is in doubt is left to the running partition, which asks again.
-	if begun := p.begunThere(); !anew && begun >= 0 && start != begun && p.mayHide(ctx, b.Log, min(al.Local.VEnd, b.Log.Open().VStart), start) == nil {
-		b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
+	// The log start follows the source's, unless the log begins anew there anyway. The records below the offset at which the source's
+	// own copy has begun are kept, because the source has not deleted them. If that offset is unknown, all records are kept.
+	begun := p.begunThere()
+	if !anew && begun >= 0 && start != begun {
+		// A start that is in doubt is left to the running partition, which asks again.
+		if p.mayHide(ctx, b.Log, min(al.Local.VEnd, b.Log.Open().VStart), start) == nil {
+			b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
+		}
 	}
 	b.Log = p.raised(b.Log, src.Epoch, dst.Epoch)
 	// If nothing but filler was ever written, the cut takes nothing from any reader, so there is no need to wait
@@ -337,10 +342,12 @@ func (p *aligning) alignCut(
 		t.VEnd = o.VStart
 	}
 	// All records of a new topic have its first leader's epoch, so the first one needs no ledger write of its own.
-	if untouched && start == 0 && early != nil && early.from == src && early.end > 0 {
+	// askAhead learns the source's end only from a leader of epoch 0.
+	firstLeaderHasRecords := early != nil && early.from == src && early.end > 0
+	if untouched && start == 0 && firstLeaderHasRecords {
 		b.Log = b.Log.WithEpoch(src.Epoch, start)
 	}
-	t.OpenAt = !anew && (step.Same > step.T && len(step.Pair.LeftOut()) > 0 || step.Pair.Part() && step.Holder == epoch.HeldByUs)
+	t.OpenAt = !anew && txnMaySpanCut(step)
 	if step.Shadow {
 		s := epoch.ShadowStart{From: start, Target: o.VStart, PEnd: end, PEpoch: dst.Epoch}
 		b, t, err = p.besideAt(ctx, nil, b, s, dst, destlog.Ends{End: end})
@@ -406,11 +413,24 @@ func (p *aligning) alignCut(
 	p.aligned = time.Now()
 	p.mu.Unlock()
 	// A topic that was filled may get its own policy back, and one that is now bound to its source may get that one's id.
-	if c := p.eng.Configs; c != nil && (untouched && p.compacted && end > 0 || !untouched && anew || c.ShowsOtherID(p.topic, src.ID)) {
-		c.SyncSoon()
+	if c := p.eng.Configs; c != nil {
+		wasFilled := untouched && p.compacted && end > 0
+		logReplaced := !untouched && anew
+		if wasFilled || logReplaced || c.ShowsOtherID(p.topic, src.ID) {
+			c.SyncSoon()
+		}
 	}
 	if untouched {
 		p.goOn()
 	}
 	return nil
+}
+
+// txnMaySpanCut reports whether a transaction may be open at the offset at which a step cuts the log.
+func txnMaySpanCut(step epoch.AlignStep) bool {
+	if step.Same > step.T && len(step.Pair.LeftOut()) > 0 {
+		return true // A transaction that the failover left out has lowered the cut (R7), which may now lie inside another one.
+	}
+	// The failover of this log itself may have kept only a part of a transaction.
+	return step.Pair.Part() && step.Holder == epoch.HeldByUs
 }

@@ -30,7 +30,7 @@ func TestH10StartWaitsForInstances(t *testing.T) {
 		b.write(1)
 		taken := int64(0)
 		b.store.setWaiting(func(p *ledger.Partition, _ bool) []string {
-			if taken > p.RecordOffset || taken == p.RecordOffset && taken > 0 {
+			if taken > p.RecordOffset || (taken == p.RecordOffset && taken > 0) {
 				return nil
 			}
 			return []string{"x"}

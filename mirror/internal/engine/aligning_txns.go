@@ -47,7 +47,9 @@ func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoc
 		if err != nil {
 			return err
 		}
-		l, agreed, leftOut := al.Book.Log, step.T, step.Pair.LeftOut()
+		l := al.Book.Log
+		agreed := step.T
+		leftOut := step.Pair.LeftOut()
 		for _, t := range leftOut {
 			if t.First >= agreed {
 				break

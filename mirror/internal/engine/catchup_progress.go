@@ -50,8 +50,13 @@ const measureLife = 1500 * time.Millisecond
 // fetchesAnswered reports whether the source's present leader answers the
 // partition's fetches. mu is held.
 func (p *Partition) fetchesAnswered(s pipeline.Snapshot) bool {
-	return s.Flowing && s.Error == "" && !s.Asking && s.Verified == p.src.Epoch &&
-		time.Since(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
+	switch {
+	case !s.Flowing || s.Error != "":
+		return false // The pipeline is halted, or has had an error since its last success.
+	case s.Asking || s.Verified != p.src.Epoch:
+		return false // The present leader has objected to the end of the log, or has not accepted it yet.
+	}
+	return time.Since(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 }
 
 // measuredEnd returns the source's last known end, -1 if there is none, and
@@ -82,8 +87,12 @@ func (p *Partition) holdsBack(cmd *ledger.Command) bool {
 	switch {
 	case cmd.By.Prepared && r.State != epoch.StateStopped && r.State != epoch.StateStopping:
 		return p.holdsPrepared(cmd)
-	case !cmd.CatchUp, p.eng.Mirror != r.Mirror, r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
-		return false
+	case !cmd.CatchUp:
+		return false // The command doesn't ask for that.
+	case p.eng.Mirror != r.Mirror:
+		return false // The partition belongs to another mirror, so this engine copies nothing for it.
+	case r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
+		return false // An earlier command has stopped the partition, or is stopping it.
 	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).Under(cmd.By.Mark).Awaited():
 		// A failover doesn't wait for a partition that has not begun. If the source returns, its clients must not wait for that.
 		return false
@@ -131,7 +140,9 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	if h := p.probe.high; h.at.After(heard) && left.Offset >= left.SourceEnd {
 		heard = h.at
 	}
-	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && !fellBack && e != nil && e.Checkpoint != nil {
+	// An owner that has no time of its own takes the checkpoint's, unless the log has been further than it is now.
+	useCheckpoint := heard.IsZero() && !fellBack
+	if e := p.eng.Store.Partition(p.topic, p.partition); useCheckpoint && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp
 	}
 	left.Heard = heard.UTC()
@@ -159,7 +170,7 @@ func (p *Partition) Sight(refused string) catchup.Sight {
 		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.Carrying(),
 		Agreed:  p.fetchesAnswered(s) && !p.shadowing(),
 		Failed:  p.rec.State == epoch.StateFailed,
-		Excused: p.dst.Known && p.dst.Broker < 0 || p.filling.getsOn(),
+		Excused: (p.dst.Known && p.dst.Broker < 0) || p.filling.getsOn(), // The destination has no leader, or the log is being filled.
 		Trouble: cmp.Or(s.Error, p.rec.Error),
 	}
 	x.Position = max(x.Position, s.InHand)
@@ -223,7 +234,9 @@ func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.Record) {
 	e.rouseUnheard()
 	for _, p := range e.Active() {
 		p.mu.Lock()
-		if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered(p.look()) {
+		r := p.rec
+		follows := r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping // Only such a partition has a lag.
+		if follows && !p.fetchesAnswered(p.look()) {
 			parts = append(parts, p)
 			recs = append(recs, r)
 		}

@@ -119,7 +119,12 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 		t.Helper()
 		for end := time.Now().Add(patience); ; time.Sleep(3 * time.Millisecond) {
 			m.meta()
-			if !advised(m) && m.rec().State == epoch.StateMirroring && m.content() == src.content() && (!compacted || m.rec().Shadow == nil && len(m.deadBehind()) == 0) {
+			same := !advised(m) && m.rec().State == epoch.StateMirroring && m.content() == src.content()
+			if same && !compacted {
+				break
+			}
+			if same && m.rec().Shadow == nil && len(m.deadBehind()) == 0 {
+				// A compacted log must also be rebuilt, and have no dead record behind a live one.
 				break
 			}
 			if time.Now().After(end) {

@@ -50,7 +50,8 @@ func begunState(r *ledger.Record) bool {
 func accepts(state, desired ledger.State) bool {
 	switch desired {
 	case epoch.StatePaused:
-		return state == epoch.StateMirroring || state == epoch.StateEpochFencing || state == epoch.StatePausing || state == epoch.StatePaused
+		return state == epoch.StateMirroring || state == epoch.StateEpochFencing ||
+			state == epoch.StatePausing || state == epoch.StatePaused
 	case "", epoch.StateMirroring, epoch.StateStopped:
 		return true
 	}
@@ -73,8 +74,13 @@ func (p *Partition) command() *ledger.Command {
 // pendingCommand returns the newest command, unless the record has already acknowledged it. mu is held.
 func (p *Partition) pendingCommand() *ledger.Command {
 	s := p.eng.Store.Partition(p.topic, p.partition)
-	if s == nil || s.Err != nil || s.Command == nil || p.rec == nil || s.Command.Seq <= p.rec.CommandSeq {
-		return nil
+	switch {
+	case s == nil || s.Err != nil || s.Command == nil:
+		return nil // The ledger has no command, or its entry can't be used.
+	case p.rec == nil:
+		return nil // The partition has not begun, so it can't obey anything.
+	case s.Command.Seq <= p.rec.CommandSeq:
+		return nil // The record has acknowledged the command.
 	}
 	return s.Command
 }
@@ -95,8 +101,11 @@ func (p *Partition) stepDue() bool {
 	if p.stepping != "" && p.stepping != p.rec.State {
 		return true
 	}
-	if is[pausing](p.state) || is[stopping](p.state) || p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
-		return false
+	if is[pausing](p.state) || is[stopping](p.state) {
+		return false // The transition that is under way must end first.
+	}
+	if p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
+		return false // The partition belongs to another mirror.
 	}
 	_, ok := nextState(p.rec.State, p.rec.Desired)
 	return ok
@@ -118,7 +127,9 @@ func (p *Partition) obey(ctx context.Context) error {
 	}
 	leaves := p.leaves(cmd)
 	due := p.watchDue()
-	again := cmd != nil && cmd.Desired == epoch.StateStopped && p.rec.Log.Open() != nil && p.forLostSource(cmd.By.Mark)
+	// A switch away from a lost source stops a partition again, even if it is still STOPPED from an earlier failover.
+	stops := cmd != nil && cmd.Desired == epoch.StateStopped
+	again := stops && p.rec.Log.Open() != nil && p.forLostSource(cmd.By.Mark)
 	st := p.asStopped()
 	p.mu.Unlock()
 	refused := ""
@@ -205,7 +216,9 @@ func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
 	if cmd.DiscardLocal && !cmd.Recover && r.State == epoch.StateLogAlignment {
 		r.DiscardLocal = true // the topic has got records of its own since it was announced
 	}
-	if again && r.State == epoch.StateFailed && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
+	// A retry takes a FAILED partition back to the state in which it has failed.
+	retries := again && r.State == epoch.StateFailed
+	if retries && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
 		r.State = r.Previous
 		r.Error = ""
 		r.Retries = 0

@@ -227,7 +227,9 @@ func randomShadows(t testing.TB, seed uint64) {
 			writes()
 		}
 		looks()
-		if waiting == 0 && b.rec().State == epoch.StateMirroring && b.rec().Shadow == nil && b.rec().Cleaner == nil && b.content() == a.content() && len(b.deadBehind()) == 0 {
+		settled := waiting == 0 && b.rec().State == epoch.StateMirroring
+		rebuilt := settled && b.rec().Shadow == nil && b.rec().Cleaner == nil
+		if rebuilt && b.content() == a.content() && len(b.deadBehind()) == 0 {
 			break
 		}
 		if time.Now().After(end) {

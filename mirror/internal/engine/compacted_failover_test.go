@@ -118,8 +118,10 @@ func TestH1StopLooksBetweenGenerations(t *testing.T) {
 				b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
 					s, ok := x.ReadStamp()
 					switch {
-					case !ok || s.V != v || s.Flags&epoch.FlagHidden != 0 || landed == c.land && c.copied:
-						return 0, false
+					case !ok || s.V != v || s.Flags&epoch.FlagHidden != 0:
+						return 0, false // This is not the batch under test.
+					case landed == c.land && c.copied:
+						return 0, false // All dead copies have landed, and the live one may follow.
 					case landed == c.land:
 						return kerr.NotEnoughReplicas.Code, true
 					}

@@ -179,7 +179,9 @@ func (p *running) prepare(ctx context.Context) error {
 // shown log it still has, because the epoch chain is kept up to there.
 func (p *running) switchOver(ctx context.Context) error {
 	p.mu.Lock()
-	rec, src, shown := p.rec, p.src, p.look().Shown
+	rec := p.rec
+	src := p.src
+	shown := p.look().Shown
 	due := p.pipe.Needs().Switch
 	p.mu.Unlock()
 	if !due { // the destination has changed its leader meanwhile
@@ -283,8 +285,13 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 	}
 	p.caughtOnce = last
 	p.mu.Unlock()
-	if last.IsZero() || rec.Shadow != nil || r.hasRestart || r.rebuild != nil && !r.rebuild.keep {
-		return
+	switch {
+	case last.IsZero():
+		return // This is still the first copy.
+	case rec.Shadow != nil:
+		return // A rebuild is under way already.
+	case r.hasRestart, r.rebuild != nil && !r.rebuild.keep:
+		return // This recovery has the whole log copied again anyway.
 	}
 	if away := time.Since(last); epoch.TombstonesMissed(p.compacted, away.Milliseconds(), p.keepTombs.Milliseconds()) {
 		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is rebuilt",
@@ -332,7 +339,9 @@ func (p *recovering) givenUpBefore(
 // records (H1).
 func (p *running) inspect(ctx context.Context) error {
 	p.mu.Lock()
-	s, dst, chain := p.look().Suspect, p.dst, p.rec.Work().Chain
+	s := p.look().Suspect
+	dst := p.dst
+	chain := p.rec.Work().Chain
 	p.mu.Unlock()
 	var dead *rebuild
 	awaits := int64(0)
@@ -344,7 +353,9 @@ func (p *running) inspect(ctx context.Context) error {
 			}
 			d := deadBehind(chain, b, s.From, s.V)
 			dead = dead.merge(d)
-			if d == nil && b.P >= s.From && b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0 {
+			// Mirrored records that need no rebuild are harmless only once their live copies have followed, so those are awaited.
+			mirrored := b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0
+			if d == nil && b.P >= s.From && mirrored {
 				awaits = max(awaits, b.V+max(b.Count, b.VCount, 1))
 			}
 			return nil
@@ -373,8 +384,13 @@ func (p *running) inspect(ctx context.Context) error {
 // batches below physical offset p are ignored.
 func deadBehind(chain epoch.Chain, b epoch.Batch, p, v int64) *rebuild {
 	same := b.Stamped && chain.At(b.V) == b.Epoch
-	if b.P < p || b.Control || b.Stamped && b.Flags&epoch.FlagHidden != 0 || same && b.V >= v {
+	switch {
+	case b.P < p:
 		return nil
+	case b.Control, b.Stamped && b.Flags&epoch.FlagHidden != 0:
+		return nil // A transaction marker or Lockstep's own padding displaces no live record.
+	case same && b.V >= v:
+		return nil // The mirror has yet to copy the same records, so their live copies will follow.
 	}
 	return &rebuild{keep: same, from: b.V}
 }

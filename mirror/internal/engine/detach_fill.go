@@ -193,7 +193,8 @@ func (f *filler) allowed(ctx context.Context, p *Partition) (bool, error) {
 
 // room returns the room that a partition gets.
 func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
-	if p.compacted || f.RoomFor != nil && f.RoomFor.Match(p.topic) {
+	// A compacted topic, and one that the configuration names, gets room without a look for holes.
+	if p.compacted || (f.RoomFor != nil && f.RoomFor.Match(p.topic)) {
 		return f.Room, nil
 	}
 	if f.View.HadHoles(p.topic) { // the samples may miss rare transactions
@@ -212,8 +213,11 @@ func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
 func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledger.Fill, err error) {
 	if was := f.noteOf(p); was != nil {
 		note = *was
-	} else if note.Room, err = f.room(ctx, p); err != nil {
-		return note, err
+	} else {
+		note.Room, err = f.room(ctx, p)
+		if err != nil {
+			return note, err
+		}
 	}
 	if p.filling.first == nil || p.filling.start != start {
 		first, err := fill.FirstAt(ctx, f.Source, p.topic, p.partition, start)
@@ -247,7 +251,7 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 	}
 	note.TopicID = id
 	note.At = min(end, note.Target)
-	if was := f.noteOf(p); was == nil || *was != note && (was.Target != note.Target || time.Since(p.filling.noted) > fillNotes) {
+	if was := f.noteOf(p); p.filling.noteDue(was, note) {
 		if err := f.Writer.PutNotes(ctx, ledger.FillNote.New(ledger.RecordKey(p.topic, p.partition), note)); err != nil {
 			return end, false, err
 		}
@@ -290,6 +294,20 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 		p.eng.Configs.SyncSoon() // a compacted topic has yet to get the policy for this
 	}
 	return end, err == nil && end >= note.Target, err
+}
+
+// noteDue reports whether a fill's note must replace the one in the ledger, which may be nil.
+func (s *fillState) noteDue(stored *ledger.Fill, note ledger.Fill) bool {
+	switch {
+	case stored == nil:
+		return true
+	case *stored == note:
+		return false
+	case stored.Target != note.Target:
+		return true // The fill leads to another offset now.
+	}
+	// Mere progress is written only now and then.
+	return time.Since(s.noted) > fillNotes
 }
 
 // onlyFiller deletes what an interrupted fill has left in a log without spans. It returns the log's end, and false if the
@@ -335,8 +353,13 @@ func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64,
 // offsets.
 func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int64) (done bool, err error) {
 	f := p.eng.filler
-	if !f.wanted(p.topic) || f.noteOf(p.Partition) == nil || p.compacted || rec.Cut != nil && rec.Cut.End > rec.Cut.From {
-		return true, nil
+	switch {
+	case !f.wanted(p.topic) || f.noteOf(p.Partition) == nil:
+		return true, nil // The topic gets no fills, or this log has never had one.
+	case p.compacted:
+		return true, nil // Brokers may refuse to delete the filler of a compacted topic, so only its new logs are filled.
+	case rec.Cut != nil && rec.Cut.End > rec.Cut.From:
+		return true, nil // The fill would delete the records that a failback has cut.
 	}
 	broker, target, err := ask.Leader(ctx, f.Dest.For(ctx), p.topic, p.partition)
 	if err != nil {
@@ -367,8 +390,15 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 // doesn't know (KAFKA-15591, W20), and librdkafka dies of the refusal. A stop tries once, and goes on in any case. prime
 // reports whether the log must be read again.
 func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record) bool {
-	if p.eng.filler == nil || p.primed || p.compacted || st.Read == nil || st.Read.PEnd > 0 || st.Book.BeforeCut() {
-		return false
+	switch {
+	case p.eng.filler == nil || p.primed:
+		return false // This engine writes no filler, or the stop has had its one try.
+	case p.compacted:
+		return false // Brokers may refuse to delete the filler of a compacted topic.
+	case st.Read == nil || st.Read.PEnd > 0:
+		return false // The log has not been read yet, or has had a record.
+	case st.Book.BeforeCut():
+		return false // Mirroring has not begun.
 	}
 	start := st.Book.Log.Start
 	end := st.Read.Recovered.Position

@@ -61,20 +61,25 @@ func (p *Partition) seekRoom(s pipeline.Snapshot) {
 // undisturbed reports whether the clients are on the source, and nobody is about to change that. mu is held.
 func (p *Partition) undisturbed() bool {
 	c := p.eng.store.Clients(p.rec.Mirror)
-	return c.Err == nil && !c.Here && !c.Moving && p.pendingCommand() == nil
+	onSource := c.Err == nil && !c.Here
+	return onSource && !c.Moving && p.pendingCommand() == nil
 }
 
 // makesRoom reports whether the partition's position stands still for step 3. mu is held.
 func (p *Partition) makesRoom() bool {
 	r, ok := p.state.(*recovering)
-	return ok && r.regen != nil && r.regen.room != nil && r.regen.room.emptied
+	if !ok || r.regen == nil {
+		return false
+	}
+	return r.regen.room != nil && r.regen.room.emptied
 }
 
 // askForRoom halts the partition only if it is likely to begin anew.
 func (p *running) askForRoom(ctx context.Context) error {
 	p.mu.Lock()
 	p.short = false
-	src, confirmed := p.src, p.fetchesAnswered(p.look())
+	src := p.src
+	confirmed := p.fetchesAnswered(p.look())
 	p.mu.Unlock()
 	turns := p.eng.filler.places[priority.Of(ctx)].turns
 	if !confirmed || !enter(ctx, turns) {
@@ -122,7 +127,8 @@ func (p *Partition) planRoom(ctx context.Context, src conns.Leader) *ledger.Fill
 func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.Fill) (ledger.Fill, error) {
 	f := p.eng.filler
 	p.mu.Lock()
-	rec, position := p.rec, p.pipe.Snapshot().Tail.Position
+	rec := p.rec
+	position := p.pipe.Snapshot().Tail.Position
 	p.mu.Unlock()
 	switch {
 	case !f.Anew:
@@ -154,7 +160,9 @@ func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.F
 	if start > firstShown(&rec.Log) || end < position {
 		return note, fill.KeptError("the copy had records that the source had deleted")
 	}
-	note.Room, note.At, note.Target = f.Room, read, max(end+f.Room, read+1)
+	note.Room = f.Room
+	note.At = read
+	note.Target = max(end+f.Room, read+1)
 	return note, nil
 }
 

@@ -236,7 +236,8 @@ func New(o Options) *Engine {
 		e.src = conns.NewPool(o.Source)
 		e.dst = conns.NewPool(o.Dest)
 	}
-	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
+	e.ends.src = conns.NewEnds(e.src)
+	e.ends.dst = conns.NewEnds(e.dst)
 	e.workers = pipeline.NewWorkers(e.workersConfig())
 	if beside != nil {
 		e.workers.Join(beside)

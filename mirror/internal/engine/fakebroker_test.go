@@ -380,7 +380,9 @@ func (b *fakeBroker) produce(r *kmsg.ProduceRequest) (kmsg.Response, error) {
 			a := kmsg.NewProduceResponseTopicPartition()
 			a.Partition, a.BaseOffset = p.Partition, -1
 			batch, rest, err := protocol.NextBatch(append([]byte(nil), p.Records...))
-			if err != nil || len(rest) > 0 || batch.BaseOffset() != 0 || !batch.CheckCRC() && !b.corrupt || batch.HasHoles() || batch.IsTransactional() {
+			malformed := err != nil || len(rest) > 0 || batch.BaseOffset() != 0
+			damaged := !malformed && !batch.CheckCRC() && !b.corrupt
+			if malformed || damaged || batch.HasHoles() || batch.IsTransactional() {
 				b.t.Errorf("a broker would refuse this batch: %v", err)
 				a.ErrorCode = kerr.InvalidRecord.Code
 			} else {
@@ -456,12 +458,14 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 			a.ErrorCode = fenced(p.CurrentLeaderEpoch, l)
 			last := p.LastFetchedEpoch
 			e, end := l.chain.EndOffsetFor(last, l.end())
+			checksEpoch := r.Version >= 12 && last >= 0
+			unknownEpoch := end < 0 && (len(l.chain) > 0 || last > l.epoch)
+			diverges := end >= 0 && (e < last || end < p.FetchOffset)
 			switch {
 			case a.ErrorCode != 0:
-			case r.Version >= 12 && last >= 0 && end < 0 && (len(l.chain) > 0 || last > l.epoch),
-				p.FetchOffset < l.start:
+			case checksEpoch && unknownEpoch, p.FetchOffset < l.start:
 				a.ErrorCode = kerr.OffsetOutOfRange.Code
-			case r.Version >= 12 && last >= 0 && end >= 0 && (e < last || end < p.FetchOffset):
+			case checksEpoch && diverges:
 				a.HighWatermark = l.end()
 				a.LastStableOffset = l.end()
 				a.LogStartOffset = l.start
@@ -488,7 +492,8 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 				a.RecordBatches = []byte{}
 				for _, x := range l.batches {
 					if x.NextOffset() > p.FetchOffset && x.BaseOffset() < limit {
-						if room := min(int(p.PartitionMaxBytes), int(r.MaxBytes)-used) - len(a.RecordBatches); b.cuts && len(x) > room && used+len(a.RecordBatches) > 0 {
+						room := min(int(p.PartitionMaxBytes), int(r.MaxBytes)-used) - len(a.RecordBatches)
+						if b.cuts && len(x) > room && used+len(a.RecordBatches) > 0 {
 							if len(a.RecordBatches) > 0 {
 								a.RecordBatches = append(a.RecordBatches, x[:max(room, 0)]...)
 							}
@@ -504,7 +509,8 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 					a.RecordBatches = b.garble(p.Partition, a.RecordBatches)
 				}
 				used += len(a.RecordBatches)
-				some = some || len(a.RecordBatches) > 0 || r.IsolationLevel == 1 && a.LastStableOffset < p.FetchOffset
+				aboveStable := r.IsolationLevel == 1 && a.LastStableOffset < p.FetchOffset
+				some = some || len(a.RecordBatches) > 0 || aboveStable
 			}
 			some = some || a.ErrorCode != 0
 			rt.Partitions = append(rt.Partitions, a)

@@ -326,7 +326,10 @@ func TestRequestTooLarge(t *testing.T) {
 		large.Store(true)
 		small.Store(true)
 		r.dst.onProduce = func(_ partkey.Key, _ *fakeLog, b protocol.Batch) (int16, bool) {
-			if small.Load() && vOf(b) == 0 || large.Load() && len(b) > 1<<20 {
+			if small.Load() && vOf(b) == 0 {
+				return -1, true
+			}
+			if large.Load() && len(b) > 1<<20 {
 				return -1, true
 			}
 			return 0, false

@@ -32,14 +32,21 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	if is[complete](p.state) || p.due() {
 		return groups.Bounds{}, groups.Stopped
 	}
-	resting := p.everRan && (is[failed](p.state) || is[idle](p.state) && p.rec.State == epoch.StatePaused)
-	if !s.Flowing && !resting || p.rec.Work().Open().Kind != epoch.Mirrored {
-		return groups.Bounds{}, groups.NotReady
+	// A partition that has failed or is paused still knows where its log ends, if it has run under this owner.
+	paused := is[idle](p.state) && p.rec.State == epoch.StatePaused
+	resting := p.everRan && (is[failed](p.state) || paused)
+	if !s.Flowing && !resting {
+		return groups.Bounds{}, groups.NotReady // The end of the log is not known now.
+	}
+	if p.rec.Work().Open().Kind != epoch.Mirrored {
+		return groups.Bounds{}, groups.NotReady // The log still ends in what clients have written here.
 	}
 	refill := p.refill()
 	// No group may be clamped to an end that is about to come back. It isn't if the source has deleted the next record, and
 	// the partition then stands still until the groups' sync has let the new start pass.
-	if at := s.Tail.Position; at < refill.To && at >= s.SourceStart && (s.SourceEnd < 0 || at < s.SourceEnd) {
+	at := s.Tail.Position
+	sourceHasNext := at >= s.SourceStart && (s.SourceEnd < 0 || at < s.SourceEnd)
+	if at < refill.To && sourceHasNext {
 		return groups.Bounds{}, groups.NotReady
 	}
 	if p.shadowing() { // groups follow the shown log until the switch (H15)
@@ -77,8 +84,11 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	if was := st.Book.Log.Open(); was == nil || was.Kind == epoch.Native || l.Open() == nil {
 		return true // nothing was mirrored since clients last wrote here, so their commits stand
 	}
-	if p.eng.LastGroups == nil || p.groupsDone != nil && p.groupsDone.Opened == st.Opened {
-		if to := min(p.pipe.Snapshot().AllowedStart, l.Open().VStart); !p.keepsStart.Load() && p.mayHide(ctx, l, p.pipe.Snapshot().Tail.VEnd, to) == nil {
+	synced := p.groupsDone != nil && p.groupsDone.Opened == st.Opened
+	if p.eng.LastGroups == nil || synced {
+		// The log start follows the source's, unless the source has lost most of its records at once.
+		to := min(p.pipe.Snapshot().AllowedStart, l.Open().VStart)
+		if !p.keepsStart.Load() && p.mayHide(ctx, l, p.pipe.Snapshot().Tail.VEnd, to) == nil {
 			*l = *l.AdvanceStart(to)
 		}
 		return true
@@ -104,7 +114,9 @@ func (p *Partition) lastBounds(final groups.Bounds, since time.Time) groups.Boun
 		s.SourceStart = l.Start
 		s.AllowedStart = l.Start
 	}
-	final.Refill, final.TopicID, final.Replaced = p.refill(), p.rec.SourceTopicID, p.replaced()
+	final.Refill = p.refill()
+	final.TopicID = p.rec.SourceTopicID
+	final.Replaced = p.replaced()
 	final.Following = since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 	final.NextStart = heldStart(s, l)
 	final.Omitted = omitted(s, l)

@@ -21,7 +21,7 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 	switch {
 	case l.Known:
 		p.goneSince = time.Time{}
-		if mirrored := p.mirroredID(); p.copying() && !l.ID.IsZero() && !mirrored.IsZero() && l.ID != mirrored {
+		if mirrored := p.mirroredID(); p.copying() && knownToDiffer(l.ID, mirrored) {
 			p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s",
 				l.ID, mirrored, topics.Choices(p.topic)))
 		}
@@ -40,6 +40,9 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 	}
 	p.wake.Wake()
 }
+
+// knownToDiffer reports whether two topic ids prove that they are of different topics. A zero id is unknown, and proves nothing.
+func knownToDiffer(a, b ledger.ID) bool { return !a.IsZero() && !b.IsZero() && a != b }
 
 // setDest applies new metadata of the destination.
 func (p *Partition) setDest(l conns.Leader) {

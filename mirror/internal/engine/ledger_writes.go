@@ -27,8 +27,11 @@ func (p *Partition) trying(r *ledger.Record) {
 // acted as the owner, and the state in memory is out of date (M20). mu is held.
 func (p *Partition) foreign() bool {
 	s := p.eng.Store.Partition(p.topic, p.partition)
-	if p.rec == nil || s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {
-		return false
+	if p.rec == nil || s == nil || s.Record == nil {
+		return false // There are no two records to compare.
+	}
+	if s.Record.StateEpoch <= p.rec.StateEpoch {
+		return false // The ledger's record is no newer than this owner's.
 	}
 	have, err := s.Record.Encode()
 	if err != nil {
@@ -45,7 +48,8 @@ func (p *Partition) foreign() bool {
 // superseded is like foreign, but false for an idle or closed partition, which another mirror may rightly have taken
 // over.
 func (p *Partition) superseded() bool {
-	return !is[idle](p.state) && !is[closed](p.state) && !p.idleOnly && p.foreign()
+	inCharge := !is[idle](p.state) && !is[closed](p.state) && !p.idleOnly
+	return inCharge && p.foreign()
 }
 
 // supersededBy is the error that ends the partition here.
@@ -79,7 +83,8 @@ func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledg
 	next := base.Next()
 	change(next)
 	// A log that has become compacted in its first generation has hidden nothing, and each later one is looked at as it begins.
-	next.Plain = !p.compacted || next.Plain && (base.State != epoch.StateMirroring || len(base.Log.Spans) > 1)
+	inFirstGeneration := base.State == epoch.StateMirroring && len(base.Log.Spans) <= 1
+	next.Plain = !p.compacted || (next.Plain && !inFirstGeneration)
 	if !next.State.Valid() {
 		return fmt.Errorf("ledger: state %q is invalid, so nothing is written: this is a bug in Lockstep", next.State)
 	}
@@ -129,7 +134,7 @@ func (p *Partition) reload() (moved bool) {
 	if is[running](p.state) {
 		p.failIfRecreated()
 	}
-	if was.State == s.Record.State && was.Lineage == s.Record.Lineage && reflect.DeepEqual(&was.Log, s.Log) && reflect.DeepEqual(was.Shadow, s.Record.Shadow) && slices.Equal(was.Pairs, s.Record.Pairs) {
+	if sameLogAndState(was, s) {
 		return false
 	}
 	if s, ok := p.state.(interface{ forgetCut() }); ok {
@@ -140,6 +145,15 @@ func (p *Partition) reload() (moved bool) {
 		p.doubt(regen{why: "ledger", force: true})
 	}
 	return true
+}
+
+// sameLogAndState reports whether the ledger's entry has the same state and the same logs as an earlier record.
+func sameLogAndState(was *ledger.Record, now *ledger.Partition) bool {
+	return was.State == now.Record.State &&
+		was.Lineage == now.Record.Lineage &&
+		reflect.DeepEqual(&was.Log, now.Log) &&
+		reflect.DeepEqual(was.Shadow, now.Record.Shadow) &&
+		slices.Equal(was.Pairs, now.Record.Pairs)
 }
 
 func genOf(l *epoch.Log) int16 {

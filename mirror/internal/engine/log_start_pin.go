@@ -23,8 +23,15 @@ func Pin(v *ledger.View, r *ledger.Record, offset, physical int64) *ledger.Note 
 
 // pinEmptied pins the start of a log of which a cut at t will leave no record. physical is the broker's log start.
 func (p *aligning) pinEmptied(ctx context.Context, l *epoch.Log, physical, t int64) error {
-	if s := l.Open(); p.eng.filler == nil || s == nil || s.Kind != epoch.Native || physical <= l.Spans[0].PStart || physical < s.PStart || l.NativeAt(physical) < t {
-		return nil
+	switch s := l.Open(); {
+	case p.eng.filler == nil:
+		return nil // This engine writes no such notes.
+	case s == nil || s.Kind != epoch.Native:
+		return nil // The log doesn't end in what clients have written.
+	case physical <= l.Spans[0].PStart:
+		return nil // The broker has deleted nothing of the log.
+	case physical < s.PStart || l.NativeAt(physical) < t:
+		return nil // The broker may still have records below the cut.
 	}
 	p.mu.Lock()
 	rec := p.rec

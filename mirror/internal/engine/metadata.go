@@ -48,7 +48,7 @@ func (e *Engine) FirstSource(c *Cluster) {
 // Distrust drops the metadata of earlier topics of a name, before a partition begins with these ids.
 func (e *Engine) Distrust(topic string, source, dest ledger.ID) {
 	without := func(c *Cluster, id ledger.ID) *Cluster {
-		if c == nil || c.Topics[topic] == nil || c.Topics[topic].ID.IsZero() || id.IsZero() || c.Topics[topic].ID == id {
+		if c == nil || c.Topics[topic] == nil || !knownToDiffer(c.Topics[topic].ID, id) {
 			return c
 		}
 		next := *c
@@ -58,7 +58,8 @@ func (e *Engine) Distrust(topic string, source, dest ledger.ID) {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.source, e.dest = without(e.source, source), without(e.dest, dest)
+	e.source = without(e.source, source)
+	e.dest = without(e.dest, dest)
 }
 
 // follow takes newer metadata of a cluster. Quiet partitions hear of it only if something has changed. mu is held.
@@ -136,17 +137,30 @@ func overlay[V any](old, newer map[string]V, keys map[string]bool) map[string]V 
 }
 
 func (c *Cluster) equal(o *Cluster) bool {
-	return c != nil && o != nil && maps.Equal(c.Brokers, o.Brokers) &&
+	if c == nil || o == nil {
+		return false
+	}
+	return maps.Equal(c.Brokers, o.Brokers) &&
 		maps.EqualFunc(c.Unsure, o.Unsure, func(error, error) bool { return true }) &&
 		maps.EqualFunc(c.Topics, o.Topics, func(a, b *TopicMeta) bool {
-			return a == b || a != nil && b != nil && a.ID == b.ID && slices.Equal(a.Partitions, b.Partitions)
+			if a == b {
+				return true
+			}
+			if a == nil || b == nil {
+				return false
+			}
+			return a.ID == b.ID && slices.Equal(a.Partitions, b.Partitions)
 		})
 }
 
 // Sure reports whether the snapshot is reliable for a topic, which may mean that
 // the topic does not exist.
 func (c *Cluster) Sure(topic string) bool {
-	return c != nil && c.Unsure[topic] == nil && (c.Only == nil || c.Only[topic])
+	if c == nil || c.Unsure[topic] != nil {
+		return false // There is no snapshot, or the cluster has returned an error for the topic.
+	}
+	// A snapshot of only some topics says nothing about the others.
+	return c.Only == nil || c.Only[topic]
 }
 
 // TopicMeta is one topic of a Cluster. ID is zero when the cluster has no

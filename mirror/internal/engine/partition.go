@@ -234,14 +234,30 @@ func (p *Partition) begin() bool {
 func (p *Partition) Poke() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c, completed := p.state.(*complete)
-	if p.rec != nil && (completed && c.next() != nil || p.command() != nil || p.superseded() || p.holdDue() || p.pipe.Needs().Chore != nil) {
+	if p.rec != nil && p.needsWaking() {
 		p.wake.Wake()
 	}
 	// A switch prepares a stop for every partition, and all that follow changes would still be looking at them behind its fence.
 	if _, quiet := p.member.Quiet(); !quiet || p.isPending() || !p.awaitsSwitch() {
 		p.notePending()
 	}
+}
+
+// needsWaking reports whether the ledger or the passing of time has given the partition's goroutine work. mu is held.
+func (p *Partition) needsWaking() bool {
+	switch c, completed := p.state.(*complete); {
+	case completed && c.next() != nil:
+		return true // Another command has replaced the stop for which a switch has halted the partition.
+	case p.command() != nil:
+		return true // There is a command to obey.
+	case p.superseded():
+		return true // Another instance has written the partition's record, so this owner must quit (M20).
+	case p.holdDue():
+		return true // The log cleaner is held off for a rebuild, and that must be renewed.
+	case p.pipe.Needs().Chore != nil:
+		return true // The pipeline has I/O for the goroutine to do, such as writing the spool.
+	}
+	return false
 }
 
 // checkpoint returns the current checkpoint. ok is false if it has not changed since the last call, or if none may be
@@ -259,9 +275,16 @@ func (p *Partition) position(s pipeline.Snapshot, final, clean bool) (cp ledger.
 	if p.rec == nil || p.rec.Work().Open() == nil || p.live == nil {
 		return cp, false
 	}
-	paused := is[idle](p.state) && p.everRan && p.rec.State == epoch.StatePaused || is[complete](p.state)
-	if !s.Flowing && !paused && (!final || !is[closed](p.state) || !clean) || s.Suspect != nil || p.awaits > s.Tail.Position && !p.shadowing() {
-		return cp, false
+	paused := is[idle](p.state) && p.everRan && p.rec.State == epoch.StatePaused
+	resting := paused || is[complete](p.state)
+	closedCleanly := final && is[closed](p.state) && clean
+	switch {
+	case !s.Flowing && !resting && !closedCleanly:
+		return cp, false // The pipeline has halted, and the log may not end at its tail.
+	case s.Suspect != nil:
+		return cp, false // A new owner would read on from the checkpoint, and miss another writer's batches before it (H1).
+	case p.awaits > s.Tail.Position && !p.shadowing():
+		return cp, false // A new owner takes a checkpoint as proof that all dead batches before it have live copies (H1).
 	}
 	cp = ledger.Checkpoint{
 		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: s.Tail.Gen, Under: s.Tail.Under,
@@ -290,9 +313,13 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	}
 	// On a compacted topic the time counts even if nothing else is new, because a mirror that was away for
 	// long may have missed tombstones (M26).
-	if p.compacted && (s.Vouched.IsZero() || s.Vouched.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero()) {
-		cp.CaughtUp = p.saved.CaughtUp
-	} else if p.compacted {
+	switch {
+	case !p.compacted:
+	case s.Vouched.IsZero():
+		cp.CaughtUp = p.saved.CaughtUp // This owner has no time to tell yet.
+	case s.Vouched.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero():
+		cp.CaughtUp = p.saved.CaughtUp // The time has moved too little to be worth a write by itself.
+	default:
 		cp.CaughtUp = s.Vouched
 	}
 	if cp == p.saved {
@@ -313,17 +340,26 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 // caughtUpEarlier returns the time of the stored checkpoint if cp merely continues that, and otherwise zero. So an owner that
 // has not reached the source yet doesn't erase what the one before has measured. mu is held.
 func (p *Partition) caughtUpEarlier(cp ledger.Checkpoint) time.Time {
-	if old := p.usable(p.rec); old != nil && old.StateEpoch >= p.rec.CutAt && old.Position <= cp.Position && p.rec.Shadow == nil {
-		return old.CaughtUp
+	old := p.usable(p.rec)
+	switch {
+	case old == nil:
+		return time.Time{}
+	case old.StateEpoch < p.rec.CutAt || old.Position > cp.Position:
+		return time.Time{} // The log has been cut or has fallen back since, so it may lack what it had at that time.
+	case p.rec.Shadow != nil:
+		return time.Time{} // The compacted log is being copied again.
 	}
-	return time.Time{}
+	return old.CaughtUp
 }
 
 // quiesce stops fetching and writing, and waits for the write in flight. It reports whether the outcome of every write
 // is known.
 func (p *Partition) quiesce(ctx context.Context) bool {
 	p.mu.Lock()
-	sure := p.pipe.Halt() || is[idle](p.state) && p.everRan || is[complete](p.state)
+	// The pipeline knows its writes if it has flowed until now, or was halted for a pause or a switch.
+	flowed := p.pipe.Halt()
+	paused := is[idle](p.state) && p.everRan
+	sure := flowed || paused || is[complete](p.state)
 	p.state = &closed{}
 	p.mu.Unlock()
 	return sure && p.pipe.Drain(ctx)

@@ -127,8 +127,13 @@ func (p *Partition) audit(since active.Cursor) string {
 	defer p.eng.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, quiet := p.member.Quiet(); !quiet || p.rec == nil || is[closed](p.state) || p.due() {
-		return ""
+	switch _, quiet := p.member.Quiet(); {
+	case !quiet:
+		return "" // It has become active meanwhile.
+	case p.rec == nil || is[closed](p.state):
+		return "" // It has not begun, or has ended here.
+	case p.due():
+		return "" // A switch has been decided, and stops such partitions in turns.
 	}
 	src := p.eng.source.Leader(p.topic, p.partition)
 	dst := p.eng.dest.Leader(p.topic, p.partition)

@@ -75,7 +75,9 @@ func (p *recovering) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
 	r := p.regen.merge(regen{}) // a copy, because the steps below add to it
-	dst, rec, l := p.dst, p.rec, p.rec.Work()
+	dst := p.dst
+	rec := p.rec
+	l := p.rec.Work()
 	m := p.written()
 	suspect := p.pipe.Snapshot().Suspect
 	p.mu.Unlock()
@@ -118,7 +120,9 @@ func (p *recovering) step(ctx context.Context) error {
 		p.nowCompacted(r, rec)
 		var anchor *epoch.Checkpoint
 		got, anchor, err = p.reread(ctx, c, l, dst, ph, cp, m)
-		if err == nil && p.compacted && !m.Known && !r.hasRestart {
+		// A new owner of a compacted log looks for dead batches that still lack a live copy (H1), unless the log starts over.
+		inheritsLog := !m.Known && !r.hasRestart
+		if err == nil && p.compacted && inheritsLog {
 			err = p.givenUpBefore(ctx, c, l, dst, ph, cp, &got)
 		}
 		if err != nil {
@@ -163,7 +167,9 @@ func (p *recovering) step(ctx context.Context) error {
 	}
 	fresh := genOf(next) != genOf(l)
 	state := epoch.StateMirroring
-	if r.ule || rec.State == epoch.StateULERecovery || rec.State == epoch.StateFailed && rec.Previous == epoch.StateULERecovery {
+	// A cut of live records leads to ULE_RECOVERY. One that a new owner or a failure has interrupted goes on.
+	interrupted := rec.State == epoch.StateULERecovery || (rec.State == epoch.StateFailed && rec.Previous == epoch.StateULERecovery)
+	if r.ule || interrupted {
 		state = epoch.StateULERecovery
 	}
 	if fresh || lost || rec.State != state {
@@ -173,13 +179,17 @@ func (p *recovering) step(ctx context.Context) error {
 			p.slog.Info("new generation", "why", r.why, "gen", o.Gen, "v", o.VStart, "p", o.PStart, "epoch", o.PEpoch)
 		}
 		err := p.put(ctx, func(rec *ledger.Record) {
-			cut := fresh && (r.hasCut || r.hasRestart) && rec.Shadow == nil
-			restarted := fresh && r.hasRestart && rec.Shadow == nil
+			// While the record has a shadow, a cut or a restart concerns only that, and not the log that readers see.
+			renewsShown := fresh && rec.Shadow == nil
+			cut := renewsShown && (r.hasCut || r.hasRestart)
+			restarted := renewsShown && r.hasRestart
 			epochstate.Set(rec, b)
 			if cut {
 				rec.CutAt = rec.StateEpoch
 			}
-			if p.compacted && (r.rebuild != nil || fresh && r.hasRestart) {
+			// The copy of a compacted log is timed, because it may miss tombstones if it takes too long (M26).
+			copiesAgain := r.rebuild != nil || (fresh && r.hasRestart)
+			if p.compacted && copiesAgain {
 				rec.CopyFrom = time.Now().UTC()
 			}
 			if restarted {
@@ -212,12 +222,17 @@ func (p *recovering) step(ctx context.Context) error {
 		done.Window = pipeline.ParkWindow
 	}
 	p.mu.Lock()
-	if fresh && r.hasRestart || r.rebuild != nil && !r.rebuild.keep {
-		p.awaits = 0 // no live record precedes the dead batches any more
+	switch {
+	case fresh && r.hasRestart:
+		p.awaits = 0 // The log starts over, so no live record precedes the dead batches any more.
+	case r.rebuild != nil && !r.rebuild.keep:
+		p.awaits = 0 // The whole log is rebuilt, which has the same effect.
 	}
 	p.pipe.Advance(done)
 	p.mu.Unlock()
-	if !m.Known && b.Shadow == nil && !r.hasCut && !r.hasRestart {
+	// A new owner takes up what earlier ones have left in the spool. That continues only a log that is neither cut nor rebuilt.
+	logContinues := b.Shadow == nil && !r.hasCut && !r.hasRestart
+	if !m.Known && logContinues {
 		if err := p.pipe.RestoreWindow(ctx, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
 			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
 		}
@@ -382,7 +397,8 @@ func (p *recovering) continued(
 	} else if !r.hasCut {
 		// The span begins lower if it replaces an empty one, but only markers and aborted records lie in between. Readers
 		// have passed those, the spool goes on behind them, and the source may not be there to send them again (Z3).
-		vs, n.Chain = cut, l.Chain.Truncate(cut)
+		vs = cut
+		n.Chain = l.Chain.Truncate(cut)
 	}
 	t.Epoch = n.Chain.Newest()
 	// The position never lies below the source's log start. A fetch at the start also returns a batch that begins below

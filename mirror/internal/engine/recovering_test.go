@@ -45,7 +45,7 @@ func TestH25LandedBatchIsKept(t *testing.T) {
 				}
 				// The followers catch up only after more looks than one try of a recovery takes.
 				r.dst.listed = func(*kmsg.ListOffsetsRequest) {
-					if writes.Load() > 2 || writes.Load() == 2 && looks.Add(1) > 7 {
+					if writes.Load() > 2 || (writes.Load() == 2 && looks.Add(1) > 7) {
 						r.dst.with("t", 0, func(l *fakeLog) { l.lagging = 0 })
 					}
 				}

@@ -188,8 +188,11 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 			read.To = now.Expected
 			delete(w.read, p)
 		}
-		if !dst.Known || dst.Broker < 0 || now.InFlight || !now.LastAppend.Before(since) {
-			continue
+		if !dst.Known || dst.Broker < 0 {
+			continue // There is no leader to ask.
+		}
+		if now.InFlight || !now.LastAppend.Before(since) {
+			continue // The partition is busy, so the responses to its own writes tell of other writers.
 		}
 		b := w.brokers[dst.Addr]
 		if b == nil {
@@ -321,7 +324,8 @@ func (w *watch) take(ctx context.Context, b *brokerWatch) {
 		switch {
 		case b.session.AtEnd(i):
 			b.session.Keep(i)
-			b.kept[p.Key()], w.keeper[p] = p, b
+			b.kept[p.Key()] = p
+			w.keeper[p] = b
 			delete(w.open, p)
 			w.count(p, 1)
 		case told && high > q.Offset:

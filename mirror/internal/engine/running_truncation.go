@@ -16,7 +16,8 @@ import (
 // askSource finds out whether the mirrored log must be cut, and acts on the result.
 func (p *running) askSource(ctx context.Context) error {
 	p.mu.Lock()
-	a, now := p.pipe.Needs().Question, p.look()
+	a := p.pipe.Needs().Question
+	now := p.look()
 	t := now.Tail
 	l := p.rec.Work()
 	src := p.src

@@ -22,13 +22,19 @@ const acceptLife = 10 * time.Minute
 // cutsMuch reports whether a cut takes more than an unclean election does, whose new leader has only lagged. That is a
 // whole log, or most of a long one.
 func cutsMuch(lost, shown int64) bool {
-	return lost >= shown && lost >= 10 || 2*lost > shown && lost >= 10_000
+	wholeLog := lost >= shown && lost >= 10
+	mostOfLongLog := 2*lost > shown && lost >= 10_000
+	return wholeLog || mostOfLongLog
 }
 
 // lossAccepted reports whether an operator has just asked the partition to follow its source's loss.
 func (p *Partition) lossAccepted() bool {
 	e := p.eng.Store.Partition(p.topic, p.partition)
-	return e != nil && e.Command != nil && e.Command.Recover && e.Command.DiscardLocal && time.Since(e.Command.At) < acceptLife
+	if e == nil || e.Command == nil {
+		return false
+	}
+	// The command is `recover --discard-local`, and an old one must not allow a later loss.
+	return e.Command.Recover && e.Command.DiscardLocal && time.Since(e.Command.At) < acceptLife
 }
 
 // lostMuch returns the failure of a partition that keeps such records. first is what else must be done to follow.
@@ -40,8 +46,14 @@ func (p *Partition) lostMuch(what, first string) error {
 
 // mayCut returns an error if a step would take much of a log that shows the offsets from start to end.
 func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
-	if step.Do != epoch.TruncULE && step.Do != epoch.TruncShadow && !step.NeedsULE || !cutsMuch(end-max(step.T, start), end-start) || p.lossAccepted() {
-		return nil
+	cutsLive := step.Do == epoch.TruncULE || step.Do == epoch.TruncShadow || step.NeedsULE
+	switch {
+	case !cutsLive:
+		return nil // The step takes no record that clients have seen, nor would it if unclean elections were followed.
+	case !cutsMuch(end-max(step.T, start), end-start):
+		return nil // It takes no more than an unclean election does.
+	case p.lossAccepted():
+		return nil // An operator has allowed it.
 	}
 	first := ""
 	if step.NeedsULE {
@@ -55,7 +67,14 @@ func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
 func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (err error) {
 	start := epochstate.ShownStart(l)
 	swept := false
-	if p.eng.Swept != nil && end > start && 2*(to-start) > end-start && !lossnote.Transient(p.topic) && !p.lossAccepted() {
+	hidesMost := end > start && 2*(to-start) > end-start
+	switch {
+	case p.eng.Swept == nil || !hidesMost:
+	case lossnote.Transient(p.topic):
+	// The topic's application deletes its records as soon as it has read them.
+	case p.lossAccepted():
+	// An operator has allowed the loss.
+	default:
 		swept, err = p.eng.Swept(ctx, p.topic)
 	}
 	p.keepsStart.Store(swept)

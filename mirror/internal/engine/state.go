@@ -144,8 +144,9 @@ func (p *Partition) enter(why string) {
 	case epoch.StateStopped, epoch.StateStopping, epoch.StateFailed, epoch.StatePausing, epoch.StatePaused:
 		copies = false
 	}
-	// The partition may belong to another mirror now.
-	rests := p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" || copies && p.idleOnly
+	// The partition rests if it belongs to another mirror now, or if it would copy a topic that this mirror doesn't select.
+	otherMirror := p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != ""
+	rests := otherMirror || (copies && p.idleOnly)
 	if rests || !copies || !p.mayFail() {
 		p.pipe.Fail(nil) // a failure that waits concerns only a state that goes on copying
 	}

@@ -25,8 +25,11 @@ func (p *Partition) Measure(r *judged.Reading, now time.Time) {
 
 // measureAt runs under the locks of the partition and its pipeline.
 func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exposure.Meter, now time.Time) {
-	high, position := s.SourceHigh, p.knownPosition(s)
-	r.Heard, r.Fetched, r.Rate = s.LastFetch, s.LastFetch, meter.Rate(s.Bytes, now)
+	high := s.SourceHigh
+	position := p.knownPosition(s)
+	r.Rate = meter.Rate(s.Bytes, now)
+	r.Heard = s.LastFetch
+	r.Fetched = s.LastFetch
 	if h := p.probe.high; h.at.After(r.Heard) {
 		r.Heard = h.at
 		high = h.offset
@@ -77,6 +80,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 
 // blame says which cluster keeps the partition from mirroring, if one does. mu is held.
 func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destination string) {
+	sourceResponds := p.src.Known && !p.probe.high.stale
 	switch {
 	case refusal != nil:
 		return "", refusal.Error()
@@ -84,8 +88,8 @@ func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destinati
 		return "", "they have no leader there: a broker is down, or its disk is full or broken"
 	case p.src.Known && p.src.Broker < 0:
 		return cmp.Or(s.Error, "they have no leader there"), ""
-	case is[recovering](p.state) && p.src.Known && !p.probe.high.stale && s.Error != p.rec.Error:
-		return "", s.Error // a recovery reads the destination's log
+	case is[recovering](p.state) && sourceResponds && s.Error != p.rec.Error:
+		return "", s.Error // A recovery reads the destination's log, so an error that the record doesn't have yet comes from there.
 	}
 	return s.Error, ""
 }

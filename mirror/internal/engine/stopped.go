@@ -96,7 +96,9 @@ func (p *stopped) watch(ctx context.Context) error {
 
 // watchDue reports whether the destination has a leader epoch that watch has not checked. mu is held.
 func (p *Partition) watchDue() bool {
-	return p.dst.Known && p.dst.Broker >= 0 && p.dst.Epoch > p.rec.Checked && p.rec.Log.Open() != nil
+	// A partition without a leader can't be read, and one without a span has nothing to lose.
+	hasLeader := p.dst.Known && p.dst.Broker >= 0
+	return hasLeader && p.dst.Epoch > p.rec.Checked && p.rec.Log.Open() != nil
 }
 
 // A start first closes the topic to clients' writes, and after a failed start it stays closed until an operator stops
@@ -154,7 +156,8 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 		switch step := al.Rehearse(); step.Do {
 		case epoch.AlignReadPair:
 			r := p.eng.SourceLedger(ctx, p.topic, p.partition)
-			al.Record, al.Discard = &r, discard || p.leftEmpty(rec, &r, src.ID)
+			al.Record = &r
+			al.Discard = discard || p.leftEmpty(rec, &r, src.ID)
 		case epoch.AlignReadLocal: // no pair says that the logs share anything
 			if replaced(rec, source, src.ID) {
 				return problem.Say("the source has deleted this topic and created it again, so the old records exist only here: %s drops them",
@@ -183,7 +186,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 
 // replaced reports whether the source has another topic than the one that a record names.
 func replaced(rec *ledger.Record, source string, id ledger.ID) bool {
-	return rec.SourceCluster == source && !rec.SourceTopicID.IsZero() && !id.IsZero() && id != rec.SourceTopicID
+	return rec.SourceCluster == source && knownToDiffer(rec.SourceTopicID, id)
 }
 
 var errNotKnown = errors.New("the clusters, or the source's partition, are not known yet")
@@ -219,5 +222,11 @@ func (p *Partition) leftEmpty(rec *ledger.Record, theirs *epoch.SourceRecord, id
 	self, source := p.eng.Clusters()
 	theyCopied := theirs != nil && theirs.From == self && theirs.TopicID == epochstate.IDText(id)
 	weCopied := slices.ContainsFunc(rec.Pairs, func(pair ledger.Pair) bool { return pair.Cluster == source && pair.TopicID == id })
-	return (theyCopied || weCopied) && !replaced(rec, source, id) && p.eng.store.Clients(rec.Mirror).Unfenced
+	switch {
+	case !theyCopied && !weCopied:
+		return false // Neither log is a copy of the other.
+	case replaced(rec, source, id):
+		return false // The source has created the topic again, so the old records exist only here.
+	}
+	return p.eng.store.Clients(rec.Mirror).Unfenced
 }

@@ -147,8 +147,10 @@ func (p *stopping) step(ctx context.Context) error {
 // raised, and the step counts from the highest of those (W11). If the clients have been away since this log was last
 // written, the source's own stop has raised them by a step that nobody here may have seen. mu is held.
 func (p *Partition) bumpStep(away bool) int32 {
-	step, c := p.eng.Tuning.BumpStep, p.eng.store.Clients(p.rec.Mirror)
-	seen, shown := max(p.src.Epoch, p.rec.Log.Chain.Newest())+c.Raise, p.rec.Log.Shown(p.dst.Epoch)
+	step := p.eng.Tuning.BumpStep
+	c := p.eng.store.Clients(p.rec.Mirror)
+	seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + c.Raise
+	shown := p.rec.Log.Shown(p.dst.Epoch)
 	switch open := p.rec.Log.Open(); {
 	case p.lead() > 0 && open != nil && open.Kind == epoch.Mirrored: // mirroring has mostly taken the step already
 		return max(seen+step-shown, 0)
@@ -204,15 +206,19 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 			}
 			v := l.NativeEnd(ph.End)
 			r.Recovered = epoch.Recovered{VEnd: v, Position: v}
-		} else if r.Recovered, _, err = p.reread(ctx, c, l, dst, ph, cp, m); err != nil {
-			return err
-		} else if p.compacted {
-			err = p.dest.GivenUp(ctx, c, l, dst, ph, 0, &r.Recovered)
+		} else {
+			r.Recovered, _, err = p.reread(ctx, c, l, dst, ph, cp, m)
 			if err != nil {
 				return err
 			}
-			if awaits > r.Recovered.Position {
-				r.Recovered.Dead.SameAhead++ // this owner has seen such a dead batch earlier in the log
+			if p.compacted {
+				err = p.dest.GivenUp(ctx, c, l, dst, ph, 0, &r.Recovered)
+				if err != nil {
+					return err
+				}
+				if awaits > r.Recovered.Position {
+					r.Recovered.Dead.SameAhead++ // This owner has seen such a dead batch earlier in the log.
+				}
 			}
 		}
 		m.Passed(l, ph, rec, cp, &r.Recovered)

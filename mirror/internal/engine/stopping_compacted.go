@@ -235,7 +235,8 @@ type localCopy struct {
 // run copies the rest of the shown log. It returns what a re-read of the copy would find, except that the position is
 // that of the shown log.
 func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
-	view, gen := &x.rec.Log, x.rec.Shadow.Log.Open().Gen
+	view := &x.rec.Log
+	gen := x.rec.Shadow.Log.Open().Gen
 	x.out = epoch.Recovered{Basis: epoch.BasisLog, VEnd: x.st.Position, ClosedV: -1}
 	if err := x.findSpares(ctx); err != nil {
 		return nil, err
@@ -255,7 +256,8 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 			return fault.New(fault.Destination, "the destination's batch with offset %d can't be read: %w", base, err)
 		}
 		var run chunks.Run // it merges the append times again, and so stamps them as such
-		if err := uncopied(chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { run.Add(c, run.Size() > 0) })); err != nil || run.Size() == 0 {
+		stop := chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { run.Add(c, run.Size() > 0) })
+		if err := uncopied(stop); err != nil || run.Size() == 0 {
 			return err
 		}
 		return x.append(ctx, &run, is.open, gen, rec)

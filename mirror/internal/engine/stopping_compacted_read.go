@@ -28,8 +28,13 @@ import (
 func (x *localCopy) spare(raw protocol.Batch) (at spares.Place, ok bool, _ error) {
 	b := logread.Header(raw)
 	view := &x.rec.Log
-	if !b.Stamped || b.Flags&epoch.FlagHidden != 0 || raw.NumRecords() == 0 || b.P < view.Open().PStart || view.Chain.At(max(b.V, view.Start)) != b.Epoch {
-		return at, false, nil
+	switch {
+	case !b.Stamped || b.Flags&epoch.FlagHidden != 0 || raw.NumRecords() == 0:
+		return at, false, nil // The batch holds no mirrored record.
+	case b.P < view.Open().PStart:
+		return at, false, nil // It lies before the end of the shown log.
+	case view.Chain.At(max(b.V, view.Start)) != b.Epoch:
+		return at, false, nil // The shown log has another leader epoch at that offset, and so other records.
 	}
 	err := destlog.CountV(raw, &b)
 	return spares.Place{P: b.P, V: b.V, VEnd: b.V + max(b.Count, b.VCount)}, b.V < view.Open().VStart, err
@@ -167,7 +172,8 @@ func (r *restorer) shownIn(records []byte, view *epoch.Log, from int64, openAt m
 			if err != nil {
 				return nil, next, err
 			}
-			shown, openAt[out.NextOffset()] = append(shown, out...), b.Flags&epoch.FlagOpen != 0
+			shown = append(shown, out...)
+			openAt[out.NextOffset()] = b.Flags&epoch.FlagOpen != 0
 		}
 	}
 	return shown, next, nil

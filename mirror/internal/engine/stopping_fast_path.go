@@ -31,8 +31,11 @@ type cleanEnd struct {
 // cleanEnd returns the zero value unless the partition is clean. mu is held.
 func (p *Partition) cleanEnd() cleanEnd {
 	s := p.pipe.Snapshot()
-	if !p.undoubted(&s) || s.Expected == 0 && max(s.Tail.Position, p.rec.Log.Start) > 0 { // the stop writes filler (W20)
+	if !p.undoubted(&s) {
 		return cleanEnd{}
+	}
+	if s.Expected == 0 && max(s.Tail.Position, p.rec.Log.Start) > 0 {
+		return cleanEnd{} // The source has had records and this log never has, so the stop must write filler (W20).
 	}
 	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected, s.Window.Open}
 }
@@ -40,11 +43,26 @@ func (p *Partition) cleanEnd() cleanEnd {
 // undoubted reports whether the log is known to end at the pipeline's tail, and nothing waits to be written. mu is held.
 func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 	switch open := p.rec.Log.Open(); {
-	case p.rec.State != epoch.StateMirroring && p.rec.State != epoch.StateStopping,
-		!p.everRan, len(p.tries) > 0, p.rec.Shadow != nil, p.awaits > s.Tail.Position,
-		open == nil, open.Kind != epoch.Mirrored, open.PEpoch != p.dst.Epoch, destlog.Reachable(p.rec, p.dst) != nil,
-		s.Busy, s.Window.Open && !s.Window.Drained, s.Suspect != nil, p.pipe.Written().Unsure >= 0, p.pipe.Needs().Err != nil:
+	case p.rec.State != epoch.StateMirroring && p.rec.State != epoch.StateStopping:
 		return false
+	case !p.everRan:
+		return false // This owner has not found the end of the log yet.
+	case len(p.tries) > 0:
+		return false // A write to the ledger has failed, and may have landed.
+	case p.rec.Shadow != nil, p.awaits > s.Tail.Position:
+		return false // The compacted log is being rebuilt, or has dead batches that still lack their live copies (H1).
+	case open == nil, open.Kind != epoch.Mirrored:
+		return false // Mirroring has not begun.
+	case open.PEpoch != p.dst.Epoch, destlog.Reachable(p.rec, p.dst) != nil:
+		return false // The destination has had an election, or its log can't be reached.
+	case s.Busy, s.Window.Open && !s.Window.Drained:
+		return false // Batches are queued or in flight, or the window still has records or an open transaction.
+	case s.Suspect != nil:
+		return false // Another writer's batches have not been inspected.
+	case p.pipe.Written().Unsure >= 0:
+		return false // The outcome of a write is unknown.
+	case p.pipe.Needs().Err != nil:
+		return false // The partition is about to fail.
 	}
 	return true
 }
@@ -52,12 +70,22 @@ func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 // stopClean begins the stop of a switch without a ledger write, if the partition is clean. mu is held.
 func (p *Partition) stopClean(cmd *ledger.Command) bool {
 	v := p.probe.stop
-	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 || v.Seq != cmd.Seq {
-		return false
+	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 {
+		return false // There is no stop, or it is not that of a switch.
+	}
+	if v.Seq != cmd.Seq {
+		return false // What is known about catching up belongs to another command.
 	}
 	p.look()
-	if !is[complete](p.state) && (!is[running](p.state) || p.forLostSource(cmd.By.Mark) || !v.Asked || v.Why != "") {
-		return false
+	switch {
+	case is[complete](p.state):
+	// The partition has been halted with all that the switch needs.
+	case !is[running](p.state):
+		return false // The pipeline doesn't flow, so its tail may not be the end of the log.
+	case p.forLostSource(cmd.By.Mark):
+		return false // A lost source can't confirm that the copy has everything.
+	case !v.Asked || v.Why != "":
+		return false // The source has not told its end, or catching up was given up.
 	}
 	at := p.cleanEnd()
 	if at == (cleanEnd{}) || at.tail.Position < p.probe.high.offset { // the spool may have what is missing
@@ -124,7 +152,7 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	m := destlog.Written{Known: true, Tail: at.tail, Unsure: -1}
 	ph := destlog.Ends{End: at.end, Bound: at.end}
 	// The log start matters only if more than the last batch is read. If retention has taken that, the read fails.
-	if at.end > 0 && (p.compacted || at.tail.Gen != l.Open().Gen || at.tail.P != at.end) {
+	if at.end > 0 && (p.compacted || !at.endsInOpenGeneration(l)) {
 		ph.Start, err = p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest)
 		if err != nil {
 			return nil, err
@@ -157,6 +185,11 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		}
 		return nil
 	})
+}
+
+// endsInOpenGeneration reports whether the last batch of the physical log is a live one of the open generation of l.
+func (at cleanEnd) endsInOpenGeneration(l *epoch.Log) bool {
+	return at.tail.Gen == l.Open().Gen && at.tail.P == at.end
 }
 
 // Stopping reports whether the partition is STOPPING or complete, which the ledger may not say.

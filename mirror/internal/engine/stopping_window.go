@@ -144,7 +144,8 @@ func (x *windowCopy) run(ctx context.Context) error {
 			return x.p.spoolBlocks(err)
 		}
 		var list []chunks.Chunk
-		if stop := chunks.Walk(&x.walk, -1, records, nil, func(c chunks.Chunk) { list = append(list, c) }); stop.Kind != chunks.StopNone || len(list) == 0 {
+		stop := chunks.Walk(&x.walk, -1, records, nil, func(c chunks.Chunk) { list = append(list, c) })
+		if stop.Kind != chunks.StopNone || len(list) == 0 {
 			return fault.New(fault.SourceData, "the fetched batches don't join the log at offset %d", x.walk.Position)
 		}
 		for _, c := range list {
@@ -195,7 +196,8 @@ func (x *windowCopy) flush(ctx context.Context) error {
 		return nil
 	}
 	c, parts := x.gathered.Take()
-	c.Stamp.Gen, c.Stamp.Hole = x.log.Open().Gen, x.gathered.Hole(c.Base, c.Count)
+	c.Stamp.Gen = x.log.Open().Gen
+	c.Stamp.Hole = x.gathered.Hole(c.Base, c.Count)
 	raw := c.Batch
 	var err error
 	if c.Slow || parts != nil {
@@ -229,8 +231,13 @@ func (x *windowCopy) flush(ctx context.Context) error {
 // withLiveEnd notes p as the physical end of the live batches in the mirrored span that a stop has closed. That tells
 // the proxy whether the topic may become compacted (M17). Readers skip what follows, so p must lie in that span.
 func withLiveEnd(l *epoch.Log, p int64) *epoch.Log {
-	if n := len(l.Spans); n < 2 || l.Spans[n-2].Kind != epoch.Mirrored || l.Spans[n-2].PEnd >= 0 || p <= l.Spans[n-2].PStart {
-		return l
+	switch n := len(l.Spans); {
+	case n < 2 || l.Spans[n-2].Kind != epoch.Mirrored:
+		return l // No mirrored span has been closed.
+	case l.Spans[n-2].PEnd >= 0:
+		return l // The end of its live batches is noted already.
+	case p <= l.Spans[n-2].PStart:
+		return l // The last live batch lies before that span.
 	}
 	return l.WithLiveEnd(p)
 }

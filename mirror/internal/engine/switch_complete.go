@@ -45,18 +45,27 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 		return false, false
 	}
 	end := s.Tail.Position
-	if !d.Lost() {
+	switch {
+	case !d.Lost():
 		end = p.drainedEnd(d)
-	} else if p.pipe.Spooling() || p.protected() || p.eng.Journal != nil && p.eng.Journal.Decides() {
-		return false, false // the stop decides what it keeps of these, and zero_loss reports on that before the decision
+	case p.pipe.Spooling():
+		return false, false // Without the source, only the stop can decide what it keeps of the window and the spool.
+	case p.protected(), p.eng.Journal != nil && p.eng.Journal.Decides():
+		return false, false // The stop decides what it keeps, and zero_loss reports on that before the switch's decision.
 	}
+
+	// Waiting for a partition that is not ready yet is of use only while the source is there.
 	switch {
 	case end == completenote.StopsFirst, s.Tail.Position > end:
-		return false, false
-	case s.Tail.Position < max(end, s.SourceHigh) && !d.Lost(), !p.undoubted(&s), p.state.next() != nil, !d.Lost() && !p.fetchesAnswered(s):
-		return false, !d.Lost()
-	case p.bumpStep(false) > 0: // its readers would have to find their leader twice
-		return false, false
+		return false, false // The switch wants the partition stopped before its decision, or the copy reaches beyond the source's end.
+	case s.Tail.Position < max(end, s.SourceHigh) && !d.Lost():
+		return false, !d.Lost() // The last records are still to be copied.
+	case !p.undoubted(&s), p.state.next() != nil:
+		return false, !d.Lost() // The end of the log is in doubt, or the partition has work left.
+	case !d.Lost() && !p.fetchesAnswered(s):
+		return false, !d.Lost() // The source's present leader has not confirmed the copy lately.
+	case p.bumpStep(false) > 0:
+		return false, false // The stop would raise the leader epoch, so readers would have to find their leader twice.
 	}
 	p.pipe.HaltQuietly()
 	if now := p.pipe.Snapshot(); now.Tail != s.Tail || !p.undoubted(&now) {
@@ -67,7 +76,9 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 	if v.Asked {
 		p.probe.high = heardEnd{offset: end, at: d.Read}
 	}
-	p.probe.stop, p.state, p.audited = v, &complete{p, v.Seq, time.Now()}, audited{}
+	p.state = &complete{p, v.Seq, time.Now()}
+	p.probe.stop = v
+	p.audited = audited{}
 	if !d.Quiet(p.topic) || p.isPending() {
 		p.notePending()
 	}
@@ -76,7 +87,11 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 
 // mayComplete reports whether the partition runs, and its stop would have nothing to mend. mu is held.
 func (p *Partition) mayComplete() bool {
-	return is[running](p.state) && p.rec.Shadow == nil && p.rec.Cleaner == nil && !p.rec.Lacks
+	if !is[running](p.state) {
+		return false
+	}
+	// A compacted partition must not be in a rebuild, have the log cleaner held off, or lack values that the source has.
+	return p.rec.Shadow == nil && p.rec.Cleaner == nil && !p.rec.Lacks
 }
 
 // Quiet reports whether the partition would be complete and stored at once, if the source ends at its checkpoint.
@@ -85,8 +100,22 @@ func (p *Partition) Quiet() bool {
 	defer p.mu.Unlock()
 	s := p.look()
 	e := p.eng.Store.Partition(p.topic, p.partition)
-	return p.mayComplete() && e != nil && e.Record != nil && e.Position() == s.Tail.Position && s.SourceHigh <= s.Tail.Position &&
-		max(s.SourceStart, s.AllowedStart) <= p.rec.Log.Start && p.undoubted(&s) && p.state.next() == nil && p.fetchesAnswered(s) && p.bumpStep(false) == 0
+	switch {
+	case !p.mayComplete():
+		return false
+	case e == nil || e.Record == nil || e.Position() != s.Tail.Position:
+		return false // The ledger doesn't have the partition's position yet.
+	case s.SourceHigh > s.Tail.Position:
+		return false // The source has more to copy.
+	case max(s.SourceStart, s.AllowedStart) > p.rec.Log.Start:
+		return false // The log start has yet to follow the source's.
+	case !p.undoubted(&s) || p.state.next() != nil:
+		return false // The end of the log is in doubt, or the partition has work left.
+	case !p.fetchesAnswered(s):
+		return false // The source's present leader has not confirmed the copy lately.
+	}
+	// A stop that raises the leader epoch must come before the decision.
+	return p.bumpStep(false) == 0
 }
 
 // drainedEnd returns where the source's log ends behind the fence, or [completenote.StopsFirst]. mu is held.
@@ -165,10 +194,14 @@ func (p *Partition) permitDue() {
 		return
 	}
 	cmd := p.eng.Store.Partition(p.topic, p.partition).Command
-	if v := p.probe.stop; v.Seq != cmd.Seq || !v.Asked && v.Why == "" {
+	// The permit is made anew if it is for another command, or has neither the source's end nor a reason why that is missing.
+	v := p.probe.stop
+	saysNothing := !v.Asked && v.Why == ""
+	if v.Seq != cmd.Seq || saysNothing {
 		p.probe.stop = failover.Permit{Seq: cmd.Seq}
 		if d := completenote.Of(p.eng.store, p.rec.Mirror, cmd.At); d != nil && !d.Lost() && p.drainedEnd(d) != completenote.StopsFirst {
-			p.probe.stop.Asked, p.probe.high = true, heardEnd{offset: p.drainedEnd(d), at: d.Read}
+			p.probe.high = heardEnd{offset: p.drainedEnd(d), at: d.Read}
+			p.probe.stop.Asked = true
 		}
 	}
 	p.probe.stop.Released = true

@@ -135,7 +135,11 @@ func (s *site) holdsAll() {
 		s.meta()
 		return s.partition(func(p *Partition) bool {
 			now := p.look()
-			return now.Flowing && !p.shadowing() && now.InHand == end && now.Verified == newest && (!now.Window.Open || now.Window.Whole)
+			if !now.Flowing || p.shadowing() {
+				return false
+			}
+			whole := !now.Window.Open || now.Window.Whole
+			return now.InHand == end && now.Verified == newest && whole
 		})
 	})
 }

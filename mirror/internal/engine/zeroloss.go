@@ -42,7 +42,11 @@ func historyOf(r *ledger.Record) string { return r.Lineage + "/" + strconv.Forma
 
 // protected reports whether clients may be waiting for the partition. mu is held.
 func (p *Partition) protected() bool {
-	return p.eng.Journal != nil && p.rec != nil && p.rec.State != epoch.StateStopped && p.eng.Journal.Protects(p.topic)
+	if p.eng.Journal == nil || p.rec == nil {
+		return false
+	}
+	// Clients write to a STOPPED partition here, so nobody waits for its copy.
+	return p.rec.State != epoch.StateStopped && p.eng.Journal.Protects(p.topic)
 }
 
 // tellDemand gives the partition its priority. That needs no claim, because clients wait for the claim too. mu is held.
@@ -60,13 +64,22 @@ func (p *Partition) tellDemand() {
 
 // claimDue reports whether the partition needs a claim. mu is held.
 func (p *Partition) claimDue() bool {
-	return p.protected() && (p.claimed.token == 0 || p.claimed.history != historyOf(p.rec) || p.eng.Journal.Voided(p.Key(), p.claimed.token))
+	switch {
+	case !p.protected():
+		return false
+	case p.claimed.token == 0:
+		return true // It has no claim.
+	case p.claimed.history != historyOf(p.rec):
+		return true // The log has been cut or replaced since the claim.
+	}
+	return p.eng.Journal.Voided(p.Key(), p.claimed.token)
 }
 
 // claimFirst reports whether a claim must come before the log is read. A former owner that was only frozen could otherwise
 // promise a batch behind the end that is found, which the next generation hides (Z2). mu is held.
 func (p *Partition) claimFirst() bool {
-	if !is[recovering](p.state) && !is[stopping](p.state) || !p.claimDue() {
+	readsLog := is[recovering](p.state) || is[stopping](p.state)
+	if !readsLog || !p.claimDue() {
 		return false
 	}
 	return p.claimed.failing.IsZero() || time.Since(p.claimed.failing) < claimPatience
@@ -148,6 +161,18 @@ func (p *Partition) unwritten() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.eng.store.Clients(p.rec.Mirror)
-	return p.protected() && p.rec.Log.Open() == nil && p.rec.Lineage != "" &&
-		c.Err == nil && !c.Here && !c.Moving && !c.Unfenced && (c.Attempt == 0 || time.Since(c.Since) > timing.Lease+timing.LateWrite)
+	switch {
+	case !p.protected():
+		return false
+	case p.rec.Log.Open() != nil || p.rec.Lineage == "":
+		return false // The partition is not new here.
+	case c.Err != nil:
+		return false // It is not known where the clients are.
+	case c.Here || c.Moving:
+		return false // They are on this cluster, or a switch is under way.
+	case c.Unfenced:
+		return false // They have left this cluster without a fence, so some may still write here.
+	}
+	// After a switch, an instance may act on its old view until its lease ends, and its last write may take a while to land.
+	return c.Attempt == 0 || time.Since(c.Since) > timing.Lease+timing.LateWrite
 }
