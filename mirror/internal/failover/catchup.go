@@ -150,7 +150,11 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 		for p := range held {
 			p.Heard(ends)
 		}
-		if len(ends.Silent) > 0 || c.plan.Round(ends.At, c.sights(recs, held, ends)) && len(all) == len(recs) {
+		// The partitions stop when they have caught up and no other has joined the stop during the round. They stop at once if the
+		// source is silent, because a failover must not wait for a source that is gone.
+		silent := len(ends.Silent) > 0
+		caughtUp := !silent && c.plan.Round(ends.At, c.sights(recs, held, ends)) && len(all) == len(recs)
+		if silent || caughtUp {
 			if len(ends.Silent) == 0 && ends.Err == nil && !c.carried(ctx) {
 				continue
 			}
@@ -208,7 +212,12 @@ func (c *catchUp) gather(ctx context.Context) {
 	view := c.s.co.View
 	var awaited []*ledger.Partition
 	c.eachBusy(func(e *ledger.Partition) {
-		if r := e.Record; r != nil && r.Mirror == c.s.Name && r.State != epoch.StateStopped && !ledger.DrillTopic(e.Topic) {
+		r := e.Record
+		if r == nil || r.Mirror != c.s.Name {
+			return // The partition is not of this mirror.
+		}
+		// No command is expected for a partition that is STOPPED, nor for the stand-in topic of a drill.
+		if r.State != epoch.StateStopped && !ledger.DrillTopic(e.Topic) {
 			awaited = append(awaited, e)
 		}
 	})
@@ -218,7 +227,8 @@ func (c *catchUp) gather(ctx context.Context) {
 		changed := view.Changed()
 		awaited = slices.DeleteFunc(awaited, func(e *ledger.Partition) bool {
 			e = view.Partition(e.Topic, e.Partition)
-			return e == nil || e.Command != nil && e.Command.At.Equal(c.at)
+			// The wait for a partition ends when it is gone, or has the command of this stop.
+			return e == nil || (e.Command != nil && e.Command.At.Equal(c.at))
 		})
 		if len(awaited) == 0 {
 			return
@@ -237,8 +247,12 @@ func (c *catchUp) gather(ctx context.Context) {
 	}
 }
 
+// concerns reports whether a partition is of this mirror, and has this stop's command to catch up first.
 func (c *catchUp) concerns(e *ledger.Partition) bool {
-	return e.Record != nil && e.Record.Mirror == c.s.Name && e.Command != nil && e.Command.CatchUp && e.Command.At.Equal(c.at)
+	if e.Record == nil || e.Record.Mirror != c.s.Name {
+		return false
+	}
+	return e.Command != nil && e.Command.CatchUp && e.Command.At.Equal(c.at)
 }
 
 // members returns the records of the stop's partitions whose ends count, and the partitions that wait here, with their
@@ -253,10 +267,15 @@ func (c *catchUp) members() (recs []*ledger.Record, held map[Partition]int64) {
 	var own []*ledger.Record
 	for _, r := range recs {
 		p := c.s.Host.Partition(r.Topic, r.Partition)
-		if cmd := heldStop(p); cmd != nil && cmd.At.Equal(c.at) && (c.drained != nil || !cmd.By.Prepared) {
-			held[p] = cmd.Seq
-			own = append(own, r)
+		cmd := heldStop(p)
+		if cmd == nil || !cmd.At.Equal(c.at) {
+			continue // The partition doesn't wait here for this stop.
 		}
+		if c.drained == nil && cmd.By.Prepared {
+			continue // A prepared stop waits until its switch has drained the fronts.
+		}
+		held[p] = cmd.Seq
+		own = append(own, r)
 	}
 	if c.plan.Fenced { // the ends are final, so nobody waits for the others' writers
 		recs = own

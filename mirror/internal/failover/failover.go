@@ -79,7 +79,12 @@ type Source interface {
 type Topics interface {
 	Now(ctx context.Context) error
 	CarryConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string)
-	CarryDeletions(ctx context.Context, o *ledger.StopOrder, found map[string]kadm.TopicDetail, patience time.Duration) (kept map[string]string, _ error)
+	CarryDeletions(
+		ctx context.Context,
+		o *ledger.StopOrder,
+		found map[string]kadm.TopicDetail,
+		patience time.Duration,
+	) (kept map[string]string, _ error)
 	Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, left map[string]string)
 	Cluster() string
 	Names() []string
@@ -204,7 +209,9 @@ func New(o Options) *Coordinator {
 
 // Add must be called before [Coordinator.Run] and [Coordinator.ProducerNotes].
 func (co *Coordinator) Add(s Mirror) {
-	s.co, s.admin, s.log = co, kadm.NewClient(s.Client), co.Logger.With("mirror", s.Name)
+	s.co = co
+	s.admin = kadm.NewClient(s.Client)
+	s.log = co.Logger.With("mirror", s.Name)
 	s.surveyed = new(atomic.Pointer[quietTopics])
 	co.mirrors = append(co.mirrors, &s)
 	co.saver.mirrors[&s] = &tables{copied: map[Partition]int64{}, changed: map[Partition]bool{}}

@@ -57,8 +57,11 @@ func (c *catchUp) carry(ctx context.Context) {
 				kinds[confignote.KindKey(c.s.Entities[i].Kind())] = err.Error()
 			}
 		}
-		if ctx.Err() != nil || len(missed.Topics)+len(kinds) == 0 && missed.ACLs == "" {
+		if ctx.Err() != nil {
 			return
+		}
+		if len(missed.Topics)+len(kinds) == 0 && missed.ACLs == "" {
+			return // Everything was taken over, so there is nothing to report.
 		}
 		c.s.log.Warn("a failover could not take over all of the source's configs and ACLs",
 			"topics", missed.Topics, "acls", missed.ACLs, "others", kinds)

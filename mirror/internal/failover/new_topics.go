@@ -159,7 +159,7 @@ func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
 	if err != nil {
 		return nil, err
 	}
-	if id := resp.Cluster; id != "" && (id == w.co.ClusterID() || w.s.Topics.Cluster() != "" && id != w.s.Topics.Cluster()) {
+	if id := resp.Cluster; w.isWrongCluster(id) {
 		return nil, fmt.Errorf("source.bootstrap leads to another cluster, %s", id)
 	}
 	w.found, _ = w.s.Topics.Select(resp.Topics)
@@ -170,6 +170,18 @@ func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
 		}
 	}
 	return out, nil
+}
+
+// isWrongCluster reports whether the cluster id in a response shows that it has not come from the mirror's source.
+func (w *orderWork) isWrongCluster(id string) bool {
+	switch {
+	case id == "":
+		return false // The response names no cluster.
+	case id == w.co.ClusterID():
+		return true // It is the destination itself.
+	}
+	// Any other cluster is wrong only if the source's id is known.
+	return w.s.Topics.Cluster() != "" && id != w.s.Topics.Cluster()
 }
 
 // bringIn starts to mirror the partitions that the stop missed, and gives them the stop command too.
@@ -276,10 +288,16 @@ func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*l
 		if r.Mirror != o.Mirror && r.State != epoch.StateStopped {
 			return nil, false
 		}
-		if o.LookOnly || r.Desired == epoch.StateStopped || e.Pending() || c != nil && !c.At.Before(o.At) {
-			continue
+		switch {
+		case o.LookOnly:
+		// The order has new partitions mirrored, but not stopped.
+		case r.Desired == epoch.StateStopped:
+		// The partition has obeyed a stop already.
+		case e.Pending(), c != nil && !c.At.Before(o.At):
+		// A stop would replace a command that is not obeyed yet, or that is no older than the order.
+		default:
+			parts = append(parts, r)
 		}
-		parts = append(parts, r)
 	}
 	return parts, whole
 }

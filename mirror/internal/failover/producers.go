@@ -96,10 +96,14 @@ func (c *sourceTxns) since(ctx context.Context, at time.Time, fence int64) map[i
 		return nil
 	}
 	defer c.turn.End()
-	if !at.After(c.good) || fence != 0 && fence == c.fence {
+	// The last result serves a stop that is no later than it. Behind one fence nothing changes, so it serves all of those too.
+	sameFence := fence != 0 && fence == c.fence
+	if !at.After(c.good) || sameFence {
 		return c.found
 	}
-	c.good, c.fence, c.found = time.Now(), fence, map[int64]*producers.Coordinator{}
+	c.good = time.Now()
+	c.fence = fence
+	c.found = map[int64]*producers.Coordinator{}
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
 	all, err := c.s.admin.DescribeTransactions(ctx)
@@ -162,8 +166,12 @@ func (co *Coordinator) expireStops(ctx context.Context, now time.Time) error {
 		case unread != nil || now.Sub(stop.At) < producers.Retention:
 		case p == nil:
 			err = co.Writer.PutNotes(ctx, n.Tombstone())
-		case p.Record == nil || p.Record.State == epoch.StateStopping || p.Pending() || co.View.Note(n.Subject, n.ID) != n:
-			// A new stop's note must not be overwritten.
+		case p.Record == nil:
+		// Without its record, it is not known whether the partition is being stopped.
+		case p.Record.State == epoch.StateStopping || p.Pending():
+		// A new stop may be about to write its note, which must not be overwritten.
+		case co.View.Note(n.Subject, n.ID) != n:
+			// The note has changed since it was listed, and a new stop's note must not be overwritten.
 		case len(stop.Producers) > 0:
 			stop.Producers = nil
 			err = co.Writer.PutNotes(ctx, ledger.ProducersNote.New(n.ID, *stop))

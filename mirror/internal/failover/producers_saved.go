@@ -35,12 +35,25 @@ type savedTable struct {
 
 // describes reports whether s is about the log that a partition has now. Either may be nil.
 func (s *savedTable) describes(p *ledger.Partition) bool {
-	return s != nil && topics.Bound(p) && s.Lineage == p.Record.Lineage && s.CutAt == p.Record.CutAt
+	if s == nil || !topics.Bound(p) {
+		return false
+	}
+	// The log must have been neither replaced nor cut since.
+	return s.Lineage == p.Record.Lineage && s.CutAt == p.Record.CutAt
 }
 
 // overtakes reports whether s reaches further than another table, because a later owner was quicker to save. s may be nil.
 func (s *savedTable) overtakes(other *savedTable) bool {
-	return s != nil && s.Lineage == other.Lineage && s.CutAt >= other.CutAt && s.Next > other.Next && (other.left || s.At.After(other.At))
+	switch {
+	case s == nil:
+		return false
+	case s.Lineage != other.Lineage || s.CutAt < other.CutAt:
+		return false // It is about another log, or from before a cut that the other table knows of.
+	case s.Next <= other.Next:
+		return false // It reaches no further.
+	}
+	// The times tell which owner was the later one, unless the other table was copied only after its partition had left.
+	return other.left || s.At.After(other.At)
 }
 
 // withSaved returns a table together with what the partition's earlier owner saved, or has yet to save.

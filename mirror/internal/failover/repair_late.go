@@ -44,9 +44,18 @@ func (s *Mirror) watched() (recs []*ledger.Record) {
 	if s.Topics.Deleted() {
 		return nil
 	}
-	view, mine := s.co.View, s.co.Owned.Mine()
+	view := s.co.View
+	mine := s.co.Owned.Mine()
 	view.Each(func(e *ledger.Partition) {
-		if r := e.Record; mine[e.Home] && latenote.Stopped(r) && !view.Held(e) && r.Mirror == s.Name && time.Since(r.Left.At) < s.WatchAfterStop {
+		switch r := e.Record; {
+		case !mine[e.Home]:
+		// Another instance owns the partition.
+		case !latenote.Stopped(r):
+		// It is not STOPPED, or doesn't know where it has left its source.
+		case view.Held(e):
+		// A switch still keeps clients from writing to it here.
+		case r.Mirror == s.Name && time.Since(r.Left.At) < s.WatchAfterStop:
+			// It belongs to this mirror, and has stopped recently enough.
 			recs = append(recs, r)
 		}
 	})
@@ -108,7 +117,8 @@ func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.Record, mo
 		return err
 	}
 	for _, r := range recs {
-		if bare[r.Topic] || theirs != nil && latenote.FailedBack(w.s.co.ClusterID(), r, theirs.Partition(r.Topic, r.Partition)) {
+		// The source mirrors the topic if it is read past its proxy and has it as a mirror topic, or if its ledger shows the failback.
+		if bare[r.Topic] || (theirs != nil && latenote.FailedBack(w.s.co.ClusterID(), r, theirs.Partition(r.Topic, r.Partition))) {
 			moved[r] = latenote.Seen{Stop: r.Left.At, Over: true}
 		}
 	}

@@ -28,8 +28,15 @@ func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, mov
 	defer cancel()
 	for r, seen := range moved {
 		was := latenote.SeenOf(s.co.View, r)
-		if seen.From != was.From || was.End > was.From || seen.End <= seen.From || seen.End-seen.From > destlog.MaxMarkers {
-			continue
+		switch {
+		case seen.From != was.From:
+			continue // The offset at which the logs part has changed, and that must be stored.
+		case was.End > was.From:
+			continue // Late records have been counted already.
+		case seen.End <= seen.From:
+			continue // The source has nothing behind the stop.
+		case seen.End-seen.From > destlog.MaxMarkers:
+			continue // The tail is too long to be read for this.
 		}
 		tail := latenote.Seen{Stop: seen.Stop, From: seen.From, End: seen.End}
 		if known[r.Key()] == tail || s.onlyAborts(ctx, ends.Leaders[partkey.Of(r.Topic, r.Partition)], r, tail) {
@@ -43,7 +50,9 @@ func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Recor
 	next := tail.From
 	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, l.Of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
-			if b.BaseOffset() != next || !b.IsControl() || b.NumRecords() != 1 || b.IsCommitMarker() {
+			// A gap before a marker may have held a record.
+			follows := b.BaseOffset() == next
+			if !follows || !isAbortMarker(b) {
 				return errors.New("no abort marker")
 			}
 			next++
@@ -51,4 +60,9 @@ func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Recor
 		})
 	})
 	return err == nil && next == tail.End
+}
+
+// isAbortMarker reports whether a batch is a single marker that commits nothing.
+func isAbortMarker(b protocol.Batch) bool {
+	return b.IsControl() && b.NumRecords() == 1 && !b.IsCommitMarker()
 }

@@ -44,7 +44,11 @@ func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, mark int64) (dr
 		d := completenote.Of(view, s.Name, at)
 		drained = d != nil && s.undecided(d)
 		role := view.Clients(s.Name).Under(mark)
-		return drained || role.Role() != sites.Unknown && !role.Completing()
+		if drained {
+			return true
+		}
+		// An unknown role doesn't show that the attempt has ended.
+		return role.Role() != sites.Unknown && !role.Completing()
 	})
 	return drained
 }
@@ -66,7 +70,8 @@ func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Perm
 	}
 	for limit := time.Now().Add(completeWait); ; {
 		waiting = slices.DeleteFunc(waiting, func(p Partition) bool {
-			v.Seq, v.Trimmed = held[p], trimmed[p.Key().Topic]
+			v.Seq = held[p]
+			v.Trimmed = trimmed[p.Key().Topic]
 			ok, soon := p.Complete(c.drained, v)
 			if ok {
 				done = append(done, p)
@@ -110,11 +115,20 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	}
 	shapes := c.s.shapers()
 	for _, p := range parts {
-		if p.Standing() != Stored || err != nil || synced != nil && synced.Behind[p.Key()] || shapes(p.Key().Topic) {
-			c.stopFirst(p)
+		switch {
+		case p.Standing() != Stored:
+			c.stopFirst(p) // It is complete no more, or the ledger lacks its position or its log start.
+		case err != nil, synced != nil && synced.Behind[p.Key()]:
+			c.stopFirst(p) // A group's offset may not be in step, which only the report of a stop can say.
+		case shapes(p.Key().Topic):
+			c.stopFirst(p) // Its topic needs the source's configs back before clients write, and gets them only once it is STOPPED.
 		}
 	}
-	c.rouse(func(topic string) bool { return err != nil || synced != nil && !synced.Quiet[topic] || shapes(topic) })
+	// A topic is quiet no more if its groups may not be in step, or if it needs those configs back first.
+	c.rouse(func(topic string) bool {
+		groupsInDoubt := err != nil || (synced != nil && !synced.Quiet[topic])
+		return groupsInDoubt || shapes(topic)
+	})
 	note := c.answer(synced)
 	if note == nil {
 		c.rouse(func(string) bool { return true })
@@ -158,7 +172,8 @@ func (c *catchUp) store(ctx context.Context, parts []Partition) {
 
 // answer makes the note about all partitions that this instance owns, or returns nil if it can't.
 func (c *catchUp) answer(synced *groups.Completion) *ledger.Note {
-	out, mine := completenote.Complete{At: c.at, Except: map[string][]int32{}}, c.s.co.Owned.Mine()
+	out := completenote.Complete{At: c.at, Except: map[string][]int32{}}
+	mine := c.s.co.Owned.Mine()
 	if synced != nil && !synced.Report.Heard.IsZero() {
 		out.Groups = &synced.Report
 	}

@@ -39,7 +39,8 @@ func (s *Mirror) followDue(ctx context.Context) {
 // stopDue begins with the topics that were written to lately. The rest goes by ledger partitions, because each of those
 // costs a transaction in every turn that it is part of.
 func (s *Mirror) stopDue(ctx context.Context) {
-	view, mine := s.co.View, s.co.Owned.Mine()
+	view := s.co.View
+	mine := s.co.Owned.Mine()
 	drained, _ := completenote.DrainedNote.Value(view, s.Name) // it only decides the order
 	due := func(written bool) (parts []*ledger.Partition) {
 		for topic := range view.Topics() {

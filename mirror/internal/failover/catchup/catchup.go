@@ -132,7 +132,9 @@ func (p *Plan[K]) see(now time.Time, k K, s Sight) *partition {
 		x.progressed = x.progressed.Add(min(max(s.Carrying-x.carrying, 0), now.Sub(x.progressed)))
 	}
 	x.carrying = s.Carrying
-	if s.Position != x.position || s.Excused || s.Agreed && x.Behind == 0 {
+	// A partition is not stalled while its position moves, while it has an excuse, or while it has nothing left to copy.
+	caughtUp := s.Agreed && x.Behind == 0
+	if s.Position != x.position || s.Excused || caughtUp {
 		x.position = s.Position
 		x.progressed = now
 	}
