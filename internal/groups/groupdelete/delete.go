@@ -67,7 +67,9 @@ func ShareOffsets(ctx context.Context, cl *kgo.Client, group string, topics []st
 		return nil
 	}
 	describe := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}}
-	if left, err := describe.RequestWith(ctx, cl); err == nil && len(left.Groups) == 1 && left.Groups[0].ErrorCode == 0 && len(left.Groups[0].Topics) == 0 {
+	left, err := describe.RequestWith(ctx, cl)
+	described := err == nil && len(left.Groups) == 1 && left.Groups[0].ErrorCode == 0
+	if described && len(left.Groups[0].Topics) == 0 {
 		_, _ = kadm.NewClient(cl).DeleteGroups(ctx, group) // an empty group that stays does no harm
 	}
 	return nil

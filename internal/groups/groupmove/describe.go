@@ -65,7 +65,8 @@ func classic(d kmsg.DescribeGroupsResponseGroup) Group {
 		// Some clients name a version whose later fields they don't write. The topics come first.
 		var subscription kmsg.ConsumerMemberMetadata
 		var assignment kmsg.ConsumerMemberAssignment
-		_, _ = subscription.ReadFrom(m.ProtocolMetadata), assignment.ReadFrom(m.MemberAssignment)
+		_ = subscription.ReadFrom(m.ProtocolMetadata)
+		_ = assignment.ReadFrom(m.MemberAssignment)
 		g.topics = append(g.topics, subscription.Topics...)
 		for _, t := range assignment.Topics {
 			g.owned.Add(t.Topic, t.Partitions...)

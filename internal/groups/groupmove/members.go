@@ -55,7 +55,10 @@ func (g Group) Denied() bool { return errors.Is(g.err, kerr.TopicAuthorizationFa
 
 // MayRead reports whether the group reads a selected topic, or doesn't tell.
 func (g Group) MayRead(topic func(string) bool) bool {
-	return g.hidden && len(g.topics) == 0 || slices.ContainsFunc(g.topics, topic)
+	if g.hidden && len(g.topics) == 0 {
+		return true // The group doesn't tell its topics, so it may read any.
+	}
+	return slices.ContainsFunc(g.topics, topic)
 }
 
 // Among reports whether sorted groups have one of some name.
@@ -147,7 +150,8 @@ func LackOffsets(ctx context.Context, cl *kgo.Client, groups []Group, topic func
 		for _, g := range some {
 			r := fetched[g.Name]
 			r.Fetched.KeepFunc(func(o kadm.OffsetResponse) bool { return o.Err == nil && o.At >= 0 })
-			owned, failed := g.owned, ofGroup(g.Name, r.Err)
+			owned := g.owned
+			failed := ofGroup(g.Name, r.Err)
 			if g.hidden && failed == nil { // it is taken to own all of the topics for which it has committed
 				owned, failed = allPartitions(ctx, cl, r.CommittedPartitions().Topics())
 			}

@@ -104,7 +104,14 @@ func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
 	for name, offsets := range ours {
 		offsets.KeepFunc(func(o kadm.Offset) bool {
 			there, ok := theirs[name].Lookup(o.Topic, o.Partition)
-			return !ok || there.At < 0 || there.At < o.At || there.At > o.At && untouched(name, there)
+			switch {
+			case !ok || there.At < 0:
+				return true // The cluster that the group returns to has no offset.
+			case there.At < o.At:
+				return true // The group has read further in From.
+			}
+			// A higher offset in To is set back only if it is still that of the stop. Otherwise the group has gone on reading there.
+			return there.At > o.At && untouched(name, there)
 		})
 	}
 	return gone

@@ -88,11 +88,14 @@ func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(
 	for name, of := range ours {
 		beginAtEnd(ctx, from, name, of, theirs[name])
 		of.Each(func(o kadm.Offset) {
-			switch end := ends.Of(o.Topic, o.Partition); {
-			case end.Err == nil && (o.At == epoch.MaxVirtualOffset || o.Metadata == noLag && o.At < end.Offset):
+			end := ends.Of(o.Topic, o.Partition)
+			beginsAtEnd := o.At == epoch.MaxVirtualOffset
+			doneBeforeEnd := o.Metadata == noLag && o.At < end.Offset // The group has no lag, but its stored start is behind.
+			switch {
+			case end.Err == nil && (beginsAtEnd || doneBeforeEnd):
 				o.At = end.Offset
 				of[o.Topic][o.Partition] = o
-			case o.At == epoch.MaxVirtualOffset: // the partition is newer than the reading
+			case beginsAtEnd: // The partition is newer than the reading of the ends.
 				of.Delete(o.Topic, o.Partition)
 			}
 		})

@@ -158,8 +158,10 @@ func carrySharesBack(ctx context.Context, w Way) (Offsets, error) {
 func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, there kadm.Offsets) {
 	var asked, atEnd bool
 	starts.Each(func(o kadm.Offset) {
-		if had, ok := there.Lookup(o.Topic, o.Partition); o.At >= 0 || ok && had.At >= 0 {
-			return
+		had, ok := there.Lookup(o.Topic, o.Partition)
+		startsThere := ok && had.At >= 0
+		if o.At >= 0 || startsThere {
+			return // One of the clusters has a start.
 		}
 		if !asked {
 			atEnd, _ = sharereset.AtEnd(ctx, cl, group) // the other cluster's config decides then

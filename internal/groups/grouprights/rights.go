@@ -41,7 +41,8 @@ func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (Hidden, er
 		req := kmsg.NewPtrFindCoordinatorRequest()
 		req.CoordinatorKey = name
 		resp, err := req.RequestWith(ctx, cl)
-		if err == nil && resp.ErrorCode == kerr.GroupAuthorizationFailed.Code || errors.Is(err, kerr.GroupAuthorizationFailed) {
+		deniedInResponse := err == nil && resp.ErrorCode == kerr.GroupAuthorizationFailed.Code
+		if deniedInResponse || errors.Is(err, kerr.GroupAuthorizationFailed) {
 			hidden = append(hidden, expr)
 		} else if _, answered := errors.AsType[*kerr.Error](err); err != nil && !answered {
 			return nil, fmt.Errorf("find the coordinator of group %s: %w", problem.Quoted(name), err)

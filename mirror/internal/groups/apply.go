@@ -86,8 +86,13 @@ func (s *Sync) settle(names []string, x pass) {
 			if e.skips > 0 {
 				s.ahead[name] = true
 			}
-			if r := e.reason; r != Synced && r != Moved && r != Null && r != Garbled && !e.part.stopped {
-				s.open[name] = true
+			switch e.reason {
+			case Synced, Moved, Null, Garbled:
+				// Nothing is left to write until one of the two offsets changes.
+			default:
+				if !e.part.stopped {
+					s.open[name] = true
+				}
 			}
 		})
 		s.forgetGone(g)
@@ -134,7 +139,8 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		e.unsure = at.code != 0
 		if !e.unsure {
 			e.see(at.Offset, g.members)
-			own = own || !e.follows && e.dst.At >= 0 && e.dst.At != e.src.At
+			committedHere := !e.follows && e.dst.At >= 0 && e.dst.At != e.src.At // The offset is a client's, and no copy.
+			own = own || committedHere
 		}
 	})
 	j := job{g: g}
@@ -148,14 +154,20 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			e.mark(DeniedHere, now)
 			continue
 		}
-		// A group that is used here keeps all its offsets.
-		if e.src.At == -1 && !e.untold() && (own || g.members || e.dst.At < 0) {
+
+		goneOnSource := e.src.At == -1 && !e.untold()
+		usedHere := own || g.members
+		if goneOnSource && (usedHere || e.dst.At < 0) {
+			// The source's deletion doesn't follow: a group that is used here keeps all its offsets, or there is none to delete.
 			e.claim(false)
 		}
+
 		d := s.decideEntry(g, e, x)
 		if !p.bounds.Local {
 			e.skips = 0
-			if d.Reason == Moved || d.Reason == Active && e.src.At >= 0 {
+			blockedByMembers := d.Reason == Active && e.src.At >= 0
+			if d.Reason == Moved || blockedByMembers {
+				// The offset here stays although it differs from the source's, so the group may skip records after a failover.
 				e.skips = p.bounds.skips(e.src, e.dst)
 			}
 		}
@@ -163,10 +175,17 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		if text == nil && e.meta == metaHash(at.meta) {
 			text = at.meta
 		}
-		if d.Reason == Synced && !d.Commit && !g.share && !p.bounds.Local && !g.members { // offsets of share groups don't expire
-			stale := e.ours && now.Unix()-e.written >= int64(groupRewrite/time.Second)
-			d.Commit = metaHash(at.meta) != e.meta && e.text != nil || stale
+
+		// An offset that is in step may have to be committed again. That is not so for a share group, whose offsets don't expire,
+		// nor after a failover or while the group has members here, because clients commit then.
+		inStep := d.Reason == Synced && !d.Commit
+		rewritable := !g.share && !p.bounds.Local && !g.members
+		if inStep && rewritable {
+			mayExpire := e.ours && now.Unix()-e.written >= int64(groupRewrite/time.Second)
+			metadataDiffers := metaHash(at.meta) != e.meta && e.text != nil
+			d.Commit = metadataDiffers || mayExpire
 		}
+
 		switch {
 		case !d.Commit:
 			e.looked = s.cycles
@@ -198,9 +217,13 @@ func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
 			return d
 		}
 	}
-	p, k := e.part, e.known(g.members, x.Order)
-	// The gates of a switch go by the ledger, and the groups that they have let pass must not skip.
-	if x.fenced && e.src.At >= 0 && !g.members && p.copies.Has(g.name) {
+
+	p := e.part
+	k := e.known(g.members, x.Order)
+	copyable := e.src.At >= 0 && !g.members // The source has an offset, and no member here is in the way of a commit.
+	if x.fenced && copyable && p.copies.Has(g.name) {
+		// The ledger calls this offset a copy. The gates of a switch go by the ledger, and the groups that they have let pass
+		// must not skip records.
 		k.Claim = Sources
 	}
 	cut := p.Cut(e.looked, e.dst)
@@ -208,10 +231,14 @@ func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
 		cut = -1 // its offset was looked up in the log as it is now
 	}
 	d := Decide(e.src, e.dst, k, &p.bounds, cut)
-	if end, ok := s.gate.ends[p.Key]; ok && d.Reason == EpochUnknown && end.epoch >= 0 && e.src.Epoch > end.epoch && e.src.At > end.offset {
-		// The source has neither the offset nor the epoch, so waiting would not help.
+
+	end, told := s.gate.ends[p.Key]
+	beyondSourceEnd := end.epoch >= 0 && e.src.Epoch > end.epoch && e.src.At > end.offset
+	if told && d.Reason == EpochUnknown && beyondSourceEnd {
+		// The source's log has neither the offset nor the leader epoch, so waiting for the epoch would not help.
 		d = Decide(Offset{e.src.At, -1}, e.dst, k, &p.bounds, cut)
 	}
+
 	if g.share && d.Commit {
 		d.To.Epoch = -1
 		if d.To == e.dst {

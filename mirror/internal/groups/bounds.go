@@ -75,27 +75,35 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 		p.bounds = b
 		p.moved = cycle
 	}
+
 	at := cutSince(p.seen, b.Log, p.end, b.Rebuild)
 	upTo := int64(-1)
-	if p.seen == nil || at < 0 && p.stopped && !b.Exact {
+	resumed := p.stopped && !b.Exact // The partition was failed over, and is mirrored again.
+	if p.seen == nil || (at < 0 && resumed) {
+		// No earlier look shows a cut, but the ledger tells whether a failback has cut what clients wrote here.
 		at, upTo = nativeCutOf(b.Log)
 	}
-	if p.stopped && !b.Exact {
+	if resumed {
 		p.stopped = false
 		p.began = cycle
 		p.recalled = false
-		// the report may have been an answer that was not stored
+		// The report may hold an unstored response to `lockstep groups sync`, so that request counts as open again.
 		p.report = nil
 		p.answered = 0
 	}
-	if r := b.Refill; at >= 0 && r != p.refill && r.From <= at && at < r.To {
-		at = r.To
+
+	inRefill := b.Refill.From <= at && at < b.Refill.To
+	if at >= 0 && b.Refill != p.refill && inRefill {
+		// The records up to the end of a new refill come back at the same offsets, so groups among them keep theirs (R7).
+		at = b.Refill.To
 	}
 	p.refill = b.Refill
+
 	if at >= 0 {
 		p.cuts = append(p.cuts, groupCut{at, upTo, cycle})
 		if len(p.cuts) > cutsKept {
-			p.cuts[1].at, p.cuts[1].upTo = min(p.cuts[0].at, p.cuts[1].at), -1
+			p.cuts[1].at = min(p.cuts[0].at, p.cuts[1].at)
+			p.cuts[1].upTo = -1
 			p.cuts = p.cuts[1:]
 		}
 	}
@@ -107,7 +115,14 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 func (p *Part) Cut(looked int32, dst Offset) int64 {
 	cut := int64(-1)
 	for _, c := range p.cuts {
-		if c.cycle > looked && (cut < 0 || c.at < cut) && (c.upTo < 0 || dst.At <= c.upTo) {
+		switch {
+		case c.cycle <= looked:
+			// The offset has been compared with the log since this cut.
+		case cut >= 0 && c.at >= cut:
+			// A cut that is at least as low has been found already.
+		case c.upTo >= 0 && dst.At > c.upTo:
+			// The log had not reached the offset before this cut, so the commit is not about the records that were cut.
+		default:
 			cut = c.at
 		}
 	}

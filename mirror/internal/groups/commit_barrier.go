@@ -117,7 +117,14 @@ type standing struct {
 
 // givenUp reports whether the partition has been stuck for too long.
 func (st *standing) givenUp(now time.Time) bool {
-	return !st.stuck.IsZero() && (now.Sub(st.stuck) >= StuckLimit || st.failed && now.Sub(st.stuck) >= stallLimit)
+	switch {
+	case st.stuck.IsZero():
+		return false // It is not stuck.
+	case now.Sub(st.stuck) >= StuckLimit:
+		return true
+	}
+	// A partition that has failed or has no leader is given up sooner.
+	return st.failed && now.Sub(st.stuck) >= stallLimit
 }
 
 // track notes a partition's progress towards the source's end. A retry that fails
@@ -127,7 +134,10 @@ func (st *standing) track(r Reach, end int64, now time.Time) {
 		*st = standing{paused: true, target: unknownEnd, inHand: r.InHand}
 		return
 	}
-	if r.InHand >= end || r.InHand != st.inHand && r.Motion == Moving {
+
+	progressed := r.InHand != st.inHand && r.Motion == Moving
+	if r.InHand >= end || progressed {
+		// The partition has caught up or is being copied again, so a stop waits for it again.
 		st.lost = false
 	}
 	if r.InHand != st.inHand || r.InHand >= end || r.Motion >= Ending {
@@ -179,13 +189,27 @@ func (t *offsetGate) hold(g *group, x pass, now time.Time) {
 
 // newest returns a round whose ends have not been asked for.
 func (t *offsetGate) newest(now time.Time) *round {
-	n := len(t.rounds)
-	if n == 0 || !t.rounds[n-1].asked.IsZero() && n < maxRounds && t.rounds[n-1].holds() {
+	if t.needsNewRound() {
 		t.rounds = append(t.rounds, &round{offsets: map[*group][]heldOffset{}, starts: map[*Part]int64{}, since: now})
 	}
 	r := t.rounds[len(t.rounds)-1]
 	r.asked = time.Time{}
 	return r
+}
+
+// needsNewRound reports whether further offsets get a round of their own, instead of joining the newest one.
+func (t *offsetGate) needsNewRound() bool {
+	n := len(t.rounds)
+	switch {
+	case n == 0:
+		return true
+	case t.rounds[n-1].asked.IsZero():
+		return false // The source has yet to tell its ends for the newest round, so they will cover these offsets too.
+	case n >= maxRounds:
+		return false // Another round would take too much memory.
+	}
+	// Offsets that join a round make it wait for newer ends, which would delay what it holds already.
+	return t.rounds[n-1].holds()
 }
 
 // observe notes which partitions are excused.
@@ -214,11 +238,17 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 			t.standings[k] = st
 		}
 		st.paused = r.Motion == Paused
-		if r.Motion == Resting || r.Motion == Ended && !r.Switched {
+		failedOver := r.Motion == Ended && !r.Switched
+		if r.Motion == Resting || failedOver {
+			// A partition that is rebuilt, or stopped without a switch, won't catch up soon, and must not hold all groups back.
 			st.excused = true
 			st.target = unknownEnd
 		}
-		t.recovering = t.recovering || st.excused && r.Motion == Moving || !st.lost && r.Motion == Stalled
+
+		// The source's ends could end the excuse of a partition that is catching up, or begin that of a stalled one.
+		catchingUp := st.excused && r.Motion == Moving
+		stalled := !st.lost && r.Motion == Stalled
+		t.recovering = t.recovering || catchingUp || stalled
 		t.running = t.running || r.Motion != Ended
 	}
 }
@@ -229,17 +259,31 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 	// A stopped partition counts only for the partitions that are stopped with it.
 	stops := map[int64]bool{}
 	for k, r := range reach {
-		if p := s.find(k.Topic, k.Partition); r.Stop != 0 && (r.Motion != Ended || p != nil && x.scope(p)) {
-			stops[r.Stop] = true
+		p := s.find(k.Topic, k.Partition)
+		switch {
+		case r.Stop == 0:
+			// No stop command concerns the partition.
+		case r.Motion != Ended:
+			stops[r.Stop] = true // The stop is still under way.
+		case p != nil && x.scope(p):
+			stops[r.Stop] = true // The partition is STOPPED, but this pass writes its offsets.
 		}
 	}
 	keys := slices.DeleteFunc(slices.Collect(maps.Keys(reach)), func(k partkey.Key) bool {
-		return reach[k].Quiet || reach[k].Motion == Ended && !stops[reach[k].Stop]
+		if reach[k].Quiet {
+			return true // A switch has found its copy at the source's end already.
+		}
+		return reach[k].Motion == Ended && !stops[reach[k].Stop]
 	})
+
 	ends := s.src.listOffsets(ctx, keys, latest)
-	if ctx.Err() != nil || len(ends) == 0 && len(keys) > 0 {
+	if ctx.Err() != nil {
 		return
 	}
+	if len(ends) == 0 && len(keys) > 0 {
+		return // The source has told no end at all, so the round stays as it is and is asked for again.
+	}
+
 	s.dropCutEnds(ctx, ends, x)
 	t.ends = ends
 	t.passedOver = nil
@@ -267,14 +311,17 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 	}
 	s.findOvertaken(ctx, need)
 	if n := len(t.rounds); n > 0 && t.rounds[n-1].asked.IsZero() {
-		t.rounds[n-1].asked, t.rounds[n-1].needs = s.now(), need
+		newest := t.rounds[n-1]
+		newest.asked = s.now()
+		newest.needs = need
 	}
 }
 
 // release lets through the rounds whose partitions have passed. It waits a
 // little for a new round, and asks the source nothing unless it answers.
 func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Duration) {
-	t, now := &s.gate, s.now()
+	t := &s.gate
+	now := s.now()
 	if !answers { // the backlog after an outage must hold groups, so the outage excuses nothing
 		for _, st := range t.standings {
 			st.stuck = time.Time{}
@@ -298,7 +345,12 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 	}
 	for until := time.Now().Add(wait); ; backoff.Sleep(ctx, gateWait/4) {
 		worst := s.passRounds(s.reach(), x)
-		if len(t.rounds) == 0 || worst >= Ending || ctx.Err() != nil || !time.Now().Before(until) {
+		switch {
+		case len(t.rounds) == 0:
+			return // All rounds have passed.
+		case worst >= Ending:
+			return // The newest round needs a partition that is STOPPING or STOPPED, and so mirrors nothing more.
+		case ctx.Err() != nil, !time.Now().Before(until):
 			return
 		}
 	}
@@ -319,8 +371,15 @@ func (s *Sync) passRounds(reach map[partkey.Key]Reach, x pass) (worst Motion) {
 		}
 	}
 	for i, r := range s.gate.rounds {
-		// A partition that stops mirrors nothing more, so its start has no reason to pass before its groups do.
-		s.passStarts(r, func(p *Part, start int64) bool { return i < passed || i < jumps && overtakes(p, start) && !p.stopped })
+		s.passStarts(r, func(p *Part, start int64) bool {
+			if i < passed {
+				return true // The whole round passes.
+			}
+			// If a round needs only partitions that stand still until their log starts pass, those starts go ahead of its offsets.
+			// A partition that stops mirrors nothing more, so its start has no reason to pass before its groups do.
+			jumpsAhead := i < jumps && overtakes(p, start)
+			return jumpsAhead && !p.stopped
+		})
 	}
 	s.letThrough(passed, x)
 	return worst

@@ -61,7 +61,8 @@ func newCluster(opts []kgo.Opt) (*cluster, error) {
 	// those of topics that are not mirrored.
 	v.SetMaxKeyVersion(int16(kmsg.OffsetFetch), 9)
 	v.SetMaxKeyVersion(int16(kmsg.OffsetCommit), 9)
-	cl, err := transit.NewClient(append(append([]kgo.Opt{}, opts...), kgo.MaxVersions(v), kgo.RequestRetries(3), kgo.RetryTimeout(groupRetryTimeout))...)
+	opts = append(append([]kgo.Opt{}, opts...), kgo.MaxVersions(v), kgo.RequestRetries(3), kgo.RetryTimeout(groupRetryTimeout))
+	cl, err := transit.NewClient(opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -159,8 +160,11 @@ func (c *cluster) locate(ctx context.Context, groups []string) (at map[int32][]s
 // can't be reached.
 func (c *cluster) forget(group string, err error) {
 	var ke *kerr.Error
-	if errors.Is(err, context.Canceled) || errors.As(err, &ke) && !errors.Is(err, kerr.NotCoordinator) && !errors.Is(err, kerr.CoordinatorNotAvailable) {
-		return
+	switch {
+	case errors.Is(err, context.Canceled):
+		return // The request was given up here, which says nothing about the coordinator.
+	case errors.As(err, &ke) && !errors.Is(err, kerr.NotCoordinator) && !errors.Is(err, kerr.CoordinatorNotAvailable):
+		return // The broker has responded with an error that leaves it the coordinator.
 	}
 	c.mu.Lock()
 	delete(c.coords, group)

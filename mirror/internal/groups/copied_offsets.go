@@ -89,7 +89,12 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	names := map[groupreport.Hash]string{}
 	for name, l := range s.here.groups {
-		if w := s.plan.watched[name]; w == nil && s.o.Match(name) || w != nil && w.share == l.share {
+		switch w := s.plan.watched[name]; {
+		case w == nil && s.o.Match(name):
+			// The mirror selects the group, although the source may no longer list it.
+			names[groupreport.HashOf(name)] = name
+		case w != nil && w.share == l.share:
+			// Both clusters have the same kind of group under that name.
 			names[groupreport.HashOf(name)] = name
 		}
 	}
@@ -157,8 +162,7 @@ func (s *Sync) keptCopies(p *Part) map[groupreport.Hash]int64 {
 func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	groups := map[*Part]map[groupreport.Hash]int64{}
 	for _, p := range s.unsettled() {
-		due := stopping[p] || stopping == nil && (p.local() || mirrored(p) && !s.now().Before(s.copiesDue))
-		if due && p.unsaved && !ledger.DrillTopic(p.Topic) {
+		if s.copiesNoteDue(p, stopping) && p.unsaved && !ledger.DrillTopic(p.Topic) {
 			if kept := s.keptCopies(p); kept != nil {
 				groups[p] = kept
 			}
@@ -183,11 +187,13 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	changed := map[*Part]*groupreport.Copies{}
 	for p, of := range groups {
 		var stop *groupreport.Stop
-		if p.local() || stopping[p] && p.report.Stop != nil { // a complete one has no stop yet
+		if p.local() || (stopping[p] && p.report.Stop != nil) {
+			// The note names the partition's stop. One that is complete and waits for a switch's decision has no stop yet.
 			stop = groupreport.StopOf(p.bounds.Log)
 		}
 		c := groupreport.NewCopies(of, stop)
-		if reflect.DeepEqual(c, p.copies) || p.copies == nil && len(of) == 0 && !p.inherits {
+		needless := p.copies == nil && len(of) == 0 && !p.inherits // It names no group, and has no earlier note to replace.
+		if reflect.DeepEqual(c, p.copies) || needless {
 			p.unsaved = false
 			continue
 		}
@@ -196,6 +202,20 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 		}
 	}
 	return changed
+}
+
+// copiesNoteDue reports whether a change of a partition's note is to be written now. stopping is nil except in a stop's last sync.
+func (s *Sync) copiesNoteDue(p *Part, stopping partSet) bool {
+	switch {
+	case stopping[p]:
+		return true // A failback may read the note right after the stop.
+	case stopping != nil:
+		return false // A stop writes only the notes of its own partitions.
+	case p.local():
+		return true // An offset has arrived after the stop, and a failback may read the note at any time.
+	}
+	// While a partition is mirrored, its note keeps to copiesRate.
+	return mirrored(p) && !s.now().Before(s.copiesDue)
 }
 
 // saveCopies writes the notes that have changed. Those of the stopping partitions can't wait, because a failback may

@@ -175,11 +175,14 @@ func (b *Bounds) above(c Offset, cut int64) bool {
 	if cut >= 0 && c.At > cut && c.Epoch <= b.Log.Chain.At(cut-1) {
 		return true // what comes at the cut is of a later epoch, also if none has come yet
 	}
-	// One in the newest epoch and above the end known may be valid: either the
-	// end lags, or the next epoch to come will tell.
 	e, end := b.Log.EndOffsetFrom(c.Epoch, b.Start, b.Position)
-	return e >= 0 && c.At > end && c.Epoch != b.Log.Chain.Newest() ||
-		e < 0 && c.Epoch <= b.Log.MaxEpoch // it was here, and is not in the chain any more
+	if e < 0 {
+		// The log lacks the commit's leader epoch. If it has had that epoch before, then its records were cut.
+		return c.Epoch <= b.Log.MaxEpoch
+	}
+	// The commit lies beyond the end of its leader epoch. In the newest epoch it may be valid all the same: either the
+	// known end lags, or the next epoch to come will tell.
+	return c.At > end && c.Epoch != b.Log.Chain.Newest()
 }
 
 // Decision is what to do about one group's offset of one partition. To commit no offset is to delete it.
@@ -217,7 +220,9 @@ func Decide(src, dst Offset, k *Known, b *Bounds, cut int64) Decision {
 	case remove:
 		return Decision{true, noOffset, why}
 	}
-	if why == Synced || why == Moved && b.Local {
+	movedAfterStop := why == Moved && b.Local
+	if why == Synced || movedAfterStop {
+		// Nothing is committed, but the caller learns where the source's offset lies in this log.
 		return Decision{To: to, Reason: why}
 	}
 	return Decision{Reason: why}

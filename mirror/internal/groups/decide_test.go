@@ -350,10 +350,13 @@ func (w *groupWorld) sync() {
 		// Never a step back but above a cut, or to where the source's group continues,
 		// which an end that lags does not change (M23). A client's commit goes back only
 		// if the source's group has moved after the last look before it.
-		fell := (w.commit.At < was.At || d.To.At < b.End) && (!w.own || !w.ownIsLast)
+		sourceIsLower := w.commit.At < was.At || d.To.At < b.End
+		clientHasLastWord := w.own && w.ownIsLast
+		fell := sourceIsLower && !clientHasLastWord
 		lost := was.At > common(w.dstRead, w.mine)
-		cutBelow := cut >= 0 && was.At > cut // without epoch it can't be told better
-		if d.To.At < was.At && !fell && !lost && (was.Epoch >= 0 || !cutBelow) {
+		maybeCut := was.Epoch < 0 && cut >= 0 && was.At > cut // Without an epoch it can't be told better.
+		mayGoBack := fell || lost || maybeCut
+		if d.To.At < was.At && !mayGoBack {
 			w.t.Fatalf("%+v went back to %+v: source %+v, last %+v, bounds %+v", was, d.To, w.commit, e.last, b)
 		}
 		w.dst, w.own = d.To, false
@@ -364,7 +367,10 @@ func (w *groupWorld) sync() {
 		e.inStep(timeZero, d.To)
 		// H13 (i): nothing of the log here is skipped that the group had not read
 		// there, if its commit has an epoch.
-		if read := common(w.read, w.mine); w.commit.Epoch >= 0 && w.commit.At == int64(len(w.read)) && d.To.At > read && w.commit.At > 0 && w.read[len(w.read)-1].epoch == w.commit.Epoch {
+		read := common(w.read, w.mine)
+		afterLastRead := w.commit.At > 0 && w.commit.At == int64(len(w.read))
+		skips := w.commit.Epoch >= 0 && afterLastRead && d.To.At > read
+		if skips && w.read[len(w.read)-1].epoch == w.commit.Epoch {
 			w.t.Fatalf("%+v skips from %d on: source %+v, chain %v", d.To, read, w.commit, w.log.Chain)
 		}
 	}
@@ -385,8 +391,11 @@ func (w *groupWorld) settle() {
 	w.part.Look(Bounds{Log: w.log, End: end, Position: end, Verified: w.verified}, 0, w.cycle)
 	d := Decide(w.commit, w.dst, w.compare().known(false, Order{}), &w.part.bounds, w.part.Cut(w.entry.looked, w.dst))
 	valid := common(w.read, w.src) == w.commit.At
-	if !valid || d.Reason == Moved && w.own && w.ownIsLast {
-		return
+	switch {
+	case !valid:
+		return // The source has lost records that the group had read.
+	case d.Reason == Moved && w.own && w.ownIsLast:
+		return // A client has committed here after the source's last commit.
 	}
 	if d.Reason != Synced || d.To.At != w.commit.At {
 		w.t.Fatalf("%+v here, %+v there: %+v, chain %v, end %d, verified %d", w.dst, w.commit, d, w.log.Chain, end, w.verified)

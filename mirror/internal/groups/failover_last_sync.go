@@ -126,14 +126,23 @@ func (s *Sync) finish(ctx context.Context) {
 			p.reason = Stopped
 			p.stopped = true
 			p.since = s.now().Unix()
-			p.report, parts[p] = &report{complete: true}, true
+			p.report = &report{complete: true}
+			parts[p] = true
 		}
 	}
 	s.outdate(resumed)
 	s.prune(false)
 	s.mu.Unlock()
+
 	asked := s.syncNow(ctx, parts, last, true)
-	for try := 1; last.fenced && try < fencedTries && (!asked || parts.unfinished()) && s.fenced(); try++ {
+	// Behind the fence of a switch the sync is tried again, because an offset that comes later is of no use to the clients.
+	for try := 1; last.fenced && try < fencedTries; try++ {
+		if asked && !parts.unfinished() {
+			break // The source has responded for all groups, and another try would improve no report.
+		}
+		if !s.fenced() {
+			break // The fence has ended, so no client waits for this sync any more.
+		}
 		backoff.Sleep(ctx, time.Duration(try)*fencedPace)
 		asked = s.syncNow(ctx, parts, last, true)
 	}
@@ -179,7 +188,10 @@ func (ps partSet) has(p *Part) bool { return ps[p] }
 // syncNow reads all groups if the source answers, commits the newest offsets that
 // the gate allows, and brings the partitions' reports up to date. It reports whether the source has answered for all.
 func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool) bool {
-	x.scope = func(p *Part) bool { return parts[p] || x.quiet[p.Topic] && mirrored(p) }
+	x.scope = func(p *Part) bool {
+		// A switch's last sync also covers its quiet topics, whose partitions are still mirrored.
+		return parts[p] || (x.quiet[p.Topic] && mirrored(p))
+	}
 	var starts map[*Part]int64
 	var beside sync.WaitGroup
 	asking, cancel := context.WithCancel(ctx)
@@ -225,9 +237,13 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return parts[p] })
 	}
 	waiting := false
-	if n := len(s.gate.rounds); n > 0 && err == nil && !x.Force && len(x.only) == 0 && !s.gate.rounds[n-1].asked.IsZero() {
+	rounds := len(s.gate.rounds)
+	wholeSync := err == nil && !x.Force && len(x.only) == 0 // It has asked the source for all groups, and has not bypassed the gate.
+	if rounds > 0 && wholeSync && !s.gate.rounds[rounds-1].asked.IsZero() {
+		// Some offsets still wait for their groups' output. They are written later, if the partitions reach the ends that the
+		// source has told for the newest round.
 		waiting = true
-		s.late = append(s.late, lateRound{maps.Clone(parts), maps.Clone(s.gate.rounds[n-1].needs)})
+		s.late = append(s.late, lateRound{maps.Clone(parts), maps.Clone(s.gate.rounds[rounds-1].needs)})
 	}
 	for p := range parts {
 		r := p.report
@@ -279,7 +295,8 @@ func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
 // for all of them. An error means that it answers nothing.
 func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 	limit := lastSource
-	if s.contact.down || s.o.Gone != nil && s.o.Gone() {
+	if s.contact.down || (s.o.Gone != nil && s.o.Gone()) {
+		// The source was silent before, or an operator has declared it lost, so the stop hardly waits for it.
 		limit = lastDown
 	}
 	var there listed

@@ -124,7 +124,8 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 	case d.Commit: // only the leader epoch differs
 		reason = Synced
 	case reason == Moved && e.skips > 0:
-		row.Skips, row.Error = e.skips, groupreport.WouldSkip(e.skips)
+		row.Skips = e.skips
+		row.Error = groupreport.WouldSkip(e.skips)
 	}
 	if e.held && e.read.At >= 0 {
 		if v, _ := e.part.bounds.valid(e.read.Offset); e.part.bounds.clamp(v).At != e.dst.At {
@@ -175,7 +176,10 @@ func (s *Sync) restore(p *Part) {
 		e.dst = Offset{max(row.Here, -1), -1}
 		e.compared = row.Here != groupreport.Unknown
 		e.skips = row.Skips
-		e.ours = e.compared && (row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At)
+		// The reported offset counts as the one that the stop has left here, unless it is unknown or can't be a copy: the source
+		// has released no offset, nothing is owed, and it lies above any that is held.
+		mayBeCopy := row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At
+		e.ours = e.compared && mayBeCopy
 		e.last.dst = e.dst
 		e.owed = row.Owed
 		switch e.reason {

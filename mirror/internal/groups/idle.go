@@ -94,10 +94,17 @@ func (s *Sync) lasts(r rest) bool {
 // observe lets a gate at which nothing waits see the partitions' states, at most once in retryPause. It returns the
 // reach if the source's ends could change who is excused, and otherwise nil.
 func (s *Sync) observe() map[partkey.Key]Reach {
-	t, now := &s.gate, s.now()
-	if now.Sub(t.observed) < retryPause || s.lasts(t.rest) && (!t.recovering || !s.busy.Load()) {
+	t := &s.gate
+	now := s.now()
+	if now.Sub(t.observed) < retryPause {
 		return nil
 	}
+	if s.lasts(t.rest) && (!t.recovering || !s.busy.Load()) {
+		// No partition's state has changed. The source's ends would change no excuse either, or the source has no group
+		// that they could hold back.
+		return nil
+	}
+
 	next := s.newRest(len(t.standings))
 	reach := s.reach()
 	t.observe(reach, now)

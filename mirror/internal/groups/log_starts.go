@@ -50,9 +50,17 @@ func (s *Sync) passStarts(r *round, keep func(p *Part, start int64) bool) {
 func (s *Sync) passUnread() {
 	var read partSet
 	for _, r := range s.gate.rounds {
-		if r.unscreened.IsZero() || s.contact.heard.Before(r.unscreened) || s.plan.done != s.plan.cycle || s.plan.misses() || s.feed.gap.Load() {
-			continue
+		switch {
+		case r.unscreened.IsZero():
+			continue // All log starts of this round have been looked at.
+		case s.contact.heard.Before(r.unscreened):
+			continue // A commit from before the newest of them may still be unread.
+		case s.plan.done != s.plan.cycle:
+			continue // A sweep over all groups is under way, and may find an offset.
+		case s.plan.misses(), s.feed.gap.Load():
+			continue // Commits may have been missed, which only a sweep will find.
 		}
+
 		if read == nil {
 			read = partSet{}
 			for _, g := range s.groups {

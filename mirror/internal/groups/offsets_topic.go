@@ -221,8 +221,11 @@ func (s *Sync) heed(records []*kgo.Record, open openCommits) {
 		if s.knows(name, h) && (!hinted || old.key != h.key) {
 			continue
 		}
-		if g := s.groups[name]; g == nil && !hinted && !s.o.Match(name) || g != nil && g.reason == Denied {
-			continue
+		switch g := s.groups[name]; {
+		case g == nil && !hinted && !s.o.Match(name):
+			continue // The group is new, and the mirror doesn't select it.
+		case g != nil && g.reason == Denied:
+			continue // The source's user may not describe the group, so a read would fail.
 		}
 		switch {
 		case !r.Attrs.IsTransactional():
@@ -247,21 +250,27 @@ func (s *Sync) addHint(name string, h hint) {
 // parseCommit reads a record of the offsets topic. Keys of versions 0 and 1 are
 // commits, and the others hold the groups' membership.
 func parseCommit(key, value []byte) (group string, h hint, ok bool) {
+	if len(key) < 2 || key[0] != 0 || key[1] > 1 {
+		return "", h, false // The key doesn't begin with the version 0 or 1.
+	}
 	var k kmsg.OffsetCommitKey
-	if len(key) < 2 || key[0] != 0 || key[1] > 1 || k.ReadFrom(key) != nil {
+	if k.ReadFrom(key) != nil {
 		return "", h, false
 	}
+
 	h = hint{key: partkey.Of(k.Topic, k.Partition), at: -1}
 	var v kmsg.OffsetCommitValue
 	if v.ReadFrom(value) == nil {
-		h.at, h.meta = v.Offset, metaHash(&v.Metadata)
+		h.at = v.Offset
+		h.meta = metaHash(&v.Metadata)
 	}
 	return k.Group, h, true
 }
 
 // knows reports whether the hinted commit has been read. mu is held.
 func (s *Sync) knows(name string, h hint) bool {
-	g, p := s.groups[name], s.find(h.key.Topic, h.key.Partition)
+	g := s.groups[name]
+	p := s.find(h.key.Topic, h.key.Partition)
 	if g == nil || p == nil {
 		return false
 	}

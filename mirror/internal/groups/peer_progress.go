@@ -55,13 +55,18 @@ func (s *Sync) publishReach(ctx context.Context) {
 	var idle rest
 	var reach map[partkey.Key]Reach
 	for next := pace; ctx.Err() == nil; s.restPublisher(ctx, next) {
-		if !s.busy.Load() && !s.fenced() || s.lasts(idle) || s.ownsAll() {
-			continue
+		switch {
+		case !s.busy.Load() && !s.fenced():
+			continue // The source has no selected group and no switch waits, so nobody needs the reach.
+		case s.lasts(idle):
+			continue // Nothing has changed since the last turn.
+		case s.ownsAll():
+			continue // No other instance has a partition.
 		}
-		// the others may have only quiet topics
+
 		own := toldReach{}
 		lowest := int32(ledger.Partitions)
-		shared := s.fenced()
+		shared := s.fenced() // Behind a fence the other instances may have only quiet topics, which the reach leaves out.
 		idle = s.newRest(len(reach))
 		reach = s.fencedReach()
 		for k, r := range reach {

@@ -145,9 +145,12 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	}
 	fed := s.feed.live.Load()
 	p.again = s.feed.gap.Swap(false) || p.again
-	begin := whole || len(p.sweep) == 0 && (p.again || now.Sub(p.began) >= s.o.Interval)
+	// The next sweep begins when the last one has ended, and commits may have been missed or the interval has passed.
+	sweepDue := p.again || now.Sub(p.began) >= s.o.Interval
+	begin := whole || (len(p.sweep) == 0 && sweepDue)
 	picked := map[string]bool{} // true for the sweep's groups
-	if begin || !fed && p.stale(now) {
+	if begin || (!fed && p.stale(now)) {
+		// A sweep needs a fresh list of the groups. Without the offsets topic, only such a list shows new groups in between.
 		added, err := s.watchListed(s.listOn(ctx, s.src, askLimit, s.acceptedSince(whole, time.Nanosecond)))
 		if err != nil {
 			return err
@@ -197,7 +200,12 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	}
 	// The verdict vouches for this time, so it passes no commit that a listing, a sweep, a hint or a poll has yet to find.
 	known = earlier(known, p.lastLap)
-	if answered && p.whole && !p.misses() && !s.feed.gap.Load() && known.After(s.contact.heard) {
+	switch {
+	case !answered || !p.whole:
+		// A coordinator has not responded, or a broker has not listed its groups.
+	case p.misses() || s.feed.gap.Load():
+		// There may be commits that only a sweep will find.
+	case known.After(s.contact.heard):
 		s.contact.heard = known
 	}
 	return nil

@@ -33,8 +33,9 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 			continue
 		}
 		age := now.Sub(g.rechecked)
-		// A share group's offsets have to be looked up in the log.
-		due := budget > 0 && age >= turn && (!g.share || age >= s.o.Interval)
+		// A share group's offsets have to be looked up in the log, so it gets a turn only once in an interval.
+		itsTurn := age >= turn && (!g.share || age >= s.o.Interval)
+		due := budget > 0 && itsTurn
 		if due || s.here.groups[name].active != g.members || s.vanished(g) {
 			names = append(names, name)
 			budget -= len(g.entries)

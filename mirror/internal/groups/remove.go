@@ -98,7 +98,11 @@ func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Part) (
 
 // forgetGone forgets the offsets of a group that neither follow the source any more nor wait for anything. mu is held.
 func (s *Sync) forgetGone(g *group) {
-	g.entries = slices.DeleteFunc(g.entries, func(e entry) bool { return e.absent && e.reason == Null && !e.held && !e.follows && !e.owed })
+	g.entries = slices.DeleteFunc(g.entries, func(e entry) bool {
+		gone := e.absent && e.reason == Null && !e.follows // The source has no such offset, and no copy of it is left here.
+		waits := e.held || e.owed                          // It has yet to pass the gate, or to be written after a stop.
+		return gone && !waits
+	})
 	if len(g.entries) == 0 && g.reason == 0 {
 		delete(s.groups, g.name)
 	}

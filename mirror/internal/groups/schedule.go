@@ -102,7 +102,13 @@ func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 				*next = 0
 				wrapped = true
 			}
-			if w := p.watched[p.names[*next]]; w != nil && (!fed || w.share || w.failed) && want(w) {
+			w := p.watched[p.names[*next]]
+			switch {
+			case w == nil:
+				// The group has been forgotten since the names were sorted.
+			case fed && !w.share && !w.failed:
+				// The offsets topic tells when this group commits.
+			case want(w):
 				names = append(names, p.names[*next])
 				budget -= max(w.offsets, groupCost)
 			}

@@ -98,9 +98,13 @@ func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetch
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
 			p := s.find(ts[i].Topic, a.Partition)
-			if p == nil || !scope(p) || a.ErrorCode != 0 || a.Offset < 0 {
-				continue
+			if p == nil || !scope(p) {
+				continue // This pass doesn't cover the partition.
 			}
+			if a.ErrorCode != 0 || a.Offset < 0 {
+				continue // The destination has told no start offset.
+			}
+
 			v, err := s.virtual(ctx, name, p, a.Offset)
 			if err != nil {
 				return err

@@ -49,11 +49,17 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 	blank := s.keepStarts(name, ts, x)
 	topics := []string{}
 	w := s.plan.watch(name)
-	if len(blank) == 0 || s.now().Before(w.notAtEnd) && !x.fenced {
+	switch {
+	case len(blank) == 0:
 		return nil
+	case s.now().Before(w.notAtEnd) && !x.fenced:
+		return nil // The group was lately found not to begin at the end. Only a switch's last sync asks again so soon.
 	}
+
 	atEnd, err := sharereset.AtEnd(ctx, s.src.cl, name)
-	if err == nil && !atEnd || errors.Is(err, kerr.GroupAuthorizationFailed) { // the gates of a switch name the missing right
+	beginsElsewhere := err == nil && !atEnd
+	if beginsElsewhere || errors.Is(err, kerr.GroupAuthorizationFailed) {
+		// No start is assumed. If the user may not read the group's config, the gates of a switch name the missing right.
 		w.notAtEnd = s.now().Add(resetLife)
 		return nil
 	}
@@ -70,7 +76,8 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 		if end := ends.Of(p.Topic, p.Partition); err != nil || end.Err != nil {
 			a.ErrorCode = kerr.CoordinatorNotAvailable.Code
 		} else {
-			a.Offset, assumed[p] = end.Offset, end.Offset
+			a.Offset = end.Offset
+			assumed[p] = end.Offset
 		}
 	}
 	return assumed
@@ -97,12 +104,18 @@ func (s *Sync) keepStarts(
 			if g != nil && g.share {
 				e = g.entry(p)
 			}
+
+			startKnown := e != nil && e.read.At >= 0 && !e.outdated
 			switch {
-			case a.Offset == -1 && e != nil && e.read.At >= 0 && !e.outdated:
-				a.Offset = e.read.At
+			case a.Offset == -1 && startKnown:
+				a.Offset = e.read.At // A start of -1 is no deletion, so the one that was read before stays.
 			case a.Offset == -1:
 				blank[p] = a
-			case e != nil && g.starts != nil && (!g.assumes(e) || a.Offset == e.src.At):
+			case e == nil || g.starts == nil:
+				// No start has been assumed.
+			case g.assumes(e) && a.Offset != e.src.At:
+				// The source tells a real start now, but the assumed one counts until the gate has released that.
+			default:
 				delete(g.starts.assumed, p)
 			}
 		}

@@ -72,7 +72,9 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	parts := partSet{}
 	for name, entries := range copies {
 		_, exists := listed[name]
-		if !exists && missing == nil || !slices.ContainsFunc(entries, func(e *entry) bool { return !e.told || e.read.At >= 0 }) {
+		deleted := !exists && missing == nil // Every broker has listed its groups, and none has this one.
+		mayHaveOffset := func(e *entry) bool { return !e.told || e.read.At >= 0 }
+		if deleted || !slices.ContainsFunc(entries, mayHaveOffset) {
 			gone[name] = true
 			for _, e := range entries {
 				parts[e.part] = true
@@ -89,8 +91,11 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	maps.DeleteFunc(gone, func(name string, _ bool) bool {
 		return !slices.ContainsFunc(copies[name], func(e *entry) bool { return same[e.part.Topic] })
 	})
-	if err != nil || !goesOn && !lossnote.Several(len(gone), len(copies)) {
+	if err != nil {
 		return nil, err
+	}
+	if !goesOn && !lossnote.Several(len(gone), len(copies)) {
+		return nil, nil // Without the groups of deleted topics, too few are gone to count as a loss.
 	}
 	return gone, nil
 }
@@ -104,8 +109,9 @@ func (s *Sync) noteLoss(ctx context.Context, lost map[string]bool) error {
 		Count:   len(lost),
 		Example: quote(slices.Min(slices.Collect(maps.Keys(lost)))),
 	}
-	if known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups); known != nil && !known.Accepted && l.At.Sub(known.At) < lossnote.Window {
-		return nil
+	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
+	if known != nil && !known.Accepted && l.At.Sub(known.At) < lossnote.Window {
+		return nil // These groups belong to a recent loss that is noted, and about which no operator has decided.
 	}
 	s.log.Error("the source has lost many groups at once, so their offsets are kept here", "groups", l.Count, "example", l.Example)
 	return s.putNotes(ctx, l.Note())

@@ -137,7 +137,15 @@ func (e *entry) see(dst Offset, members bool) {
 }
 
 // untold reports whether nothing is known of the source's offset that may be acted on.
-func (e *entry) untold() bool { return !e.told || e.outdated || e.held && e.src.At == -1 }
+func (e *entry) untold() bool {
+	switch {
+	case !e.told:
+		return true // The source has not responded for it yet.
+	case e.outdated:
+		return true // Its response dates from before the partition's last stop.
+	}
+	return e.held && e.src.At == -1 // Its first commit still waits at the gate.
+}
 
 // known is what the rule needs to know of an offset.
 func (e *entry) known(members bool, order Order) *Known {
@@ -162,8 +170,17 @@ func (e *entry) known(members bool, order Order) *Known {
 // settled tells whether only Sync.recheck has to look at it: the source's offset is what
 // was synced, whole, and nothing was cut since.
 func (e *entry) settled() bool {
-	return e.reason == Synced && e.ours && e.last.src == e.src && e.dst.At == e.src.At && e.text == nil &&
-		e.looked >= e.part.began && e.part.Cut(e.looked, e.dst) < 0
+	switch {
+	case e.reason != Synced || !e.ours:
+		return false // The last comparison has not left it in step.
+	case e.last.src != e.src:
+		return false // The gate has released a newer offset since.
+	case e.dst.At != e.src.At || e.text != nil:
+		return false // The destination has another offset, such as the log's end, or may still lack the metadata.
+	case e.looked < e.part.began:
+		return false // It has not been compared since the partition began to be mirrored, or began again.
+	}
+	return e.part.Cut(e.looked, e.dst) < 0
 }
 
 var metaSeed = maphash.MakeSeed()
@@ -203,7 +220,9 @@ func (g *group) add(p *Part, cycle int32, now time.Time) *entry {
 // echo reports whether the source's offset only repeats the one here, because the way back copies it. It would make a
 // group that skips records look as if it were in step, so the offset that the stop has found counts instead.
 func (e *entry) echo() bool {
-	return e.part.local() && e.part.echoes && e.dst.At >= 0 && e.unread == 0
+	mirroredBack := e.part.local() && e.part.echoes
+	// There is an echo only of an offset that exists here. One that the source could not tell last time is read all the same.
+	return mirroredBack && e.dst.At >= 0 && e.unread == 0
 }
 
 // take notes what the source answered, and reports whether that is news. swept says

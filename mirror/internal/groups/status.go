@@ -96,8 +96,10 @@ func (s *Sync) shown(e *entry) Reason {
 		return e.unread
 	case e.reason == Synced && s.health.blind:
 		return NoAnswerHere
-	case e.held && (e.src.At == -1 || e.reason == Synced && s.health.held >= heldShown):
-		return OutputBehind
+	case e.held && e.src.At == -1:
+		return OutputBehind // The group's first offset waits at the gate, so none has been copied yet.
+	case e.held && e.reason == Synced && s.health.held >= heldShown:
+		return OutputBehind // An older offset is in step, but the gate has been holding newer ones back for a while.
 	case e.reason == Synced && e.missed() > 0:
 		return BeforeBegin
 	}

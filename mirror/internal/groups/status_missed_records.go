@@ -23,7 +23,8 @@ func (e *entry) missed() int64 {
 func (s *Sync) findMisses() []verdict.Trouble {
 	omits := false
 	for _, p := range s.unsettled() {
-		omits = omits || p.bounds.Omitted > 0 && !p.stopped
+		// The source may still have records below the start of a copy that is being mirrored.
+		omits = omits || (p.bounds.Omitted > 0 && !p.stopped)
 	}
 	if !omits {
 		return nil

@@ -32,7 +32,8 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 	for name := range s.ahead {
 		g, found := s.groups[name], false
 		for i := 0; g != nil && i < len(g.entries); i++ {
-			e, sum := &g.entries[i], &sums[count(g.members)]
+			e := &g.entries[i]
+			sum := &sums[count(g.members)]
 			found = found || e.skips > 0
 			if e.skips == 0 || e.part.stopped {
 				continue

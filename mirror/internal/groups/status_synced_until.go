@@ -48,7 +48,7 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	}
 	// Only a whole sweep finds every commit of a new partition. In a recopy, a cycle may find no partition at all, and the verdict
 	// would take its time for that of the new copies.
-	unread := s.uncopied() || len(s.topics) == 0 && len(s.plan.watched) > 0
+	unread := s.uncopied() || (len(s.topics) == 0 && len(s.plan.watched) > 0)
 	if unread {
 		c.Safe = time.Time{}
 	}
@@ -116,7 +116,9 @@ func (s *Sync) stuck() (why string, lost bool) {
 			if !e.unwritten() {
 				continue
 			}
-			lost = lost || e.dst.At < 0 && e.ours
+			if e.dst.At < 0 && e.ours {
+				lost = true // The destination has had a copy of this offset, and has none now.
+			}
 			if why != "" && name >= first {
 				continue
 			}
@@ -171,11 +173,13 @@ func (s *Sync) Sums() []verdict.Group {
 		}
 		for i := range g.entries {
 			e := &g.entries[i]
-			again, lag := max(e.read.At-e.dst.At, 0), e.lag()
+			again := max(e.read.At-e.dst.At, 0)
+			lag := e.lag()
 			if e.dst.At < 0 || e.part.stopped {
 				again, lag = -1, -1
 			}
-			sum.Again, sum.Lag = verdict.Add(sum.Again, again), verdict.Add(sum.Lag, lag)
+			sum.Again = verdict.Add(sum.Again, again)
+			sum.Lag = verdict.Add(sum.Lag, lag)
 			if reason == Synced {
 				reason = s.shown(e)
 			}

@@ -44,7 +44,11 @@ func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 		delete(parts, p)
 		names.Merge(r.Names)
 		r.unsaved = false
-		if len(r.Behind)+r.Unlisted > 0 || r.Heard.IsZero() || last.fenced && !r.Asked {
+
+		behind := len(r.Behind)+r.Unlisted > 0
+		unconfirmed := last.fenced && !r.Asked // Behind the fence, the source has not responded for all groups.
+		if behind || r.Heard.IsZero() || unconfirmed {
+			// An offset is not in step, or may not be: it is not known up to when the source's commits were read, or some are unread.
 			x.result.Behind[p.Key] = true
 			continue
 		}
@@ -95,7 +99,12 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 				p.report = &report{}
 			}
 			p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition) // an earlier try of the stop may not have stored its note
-			p.bounds, p.reason, p.stopped, p.since, parts[p] = b, Stopped, true, s.now().Unix(), true
+			now := s.now().Unix()
+			p.bounds = b
+			p.reason = Stopped
+			p.stopped = true
+			p.since = now
+			parts[p] = true
 			asker[p] = x
 		}
 	}

@@ -58,7 +58,15 @@ func (s *Sync) gather(ctx context.Context, x pass) {
 	}
 	expected := 0
 	for k, r := range s.fencedReach() {
-		if p := s.find(k.Topic, k.Partition); r.Mine && r.Motion != Ended && (p == nil || !p.stopped) {
+		p := s.find(k.Topic, k.Partition)
+		switch {
+		case !r.Mine:
+			// Another instance syncs its groups.
+		case r.Motion == Ended:
+			// It is STOPPED already.
+		case p != nil && p.stopped:
+			// It has had its last sync.
+		default:
 			expected++
 		}
 	}
@@ -91,8 +99,9 @@ func (s *Sync) awaitWaiting(ctx context.Context, patience time.Duration, enough 
 
 // unfinished reports whether another try could improve a partition's report.
 func (ps partSet) unfinished() bool {
+	unwritten := func(o groupreport.Offset) bool { return o.Owed || o.State == NoAnswerHere.String() }
 	for p := range ps {
-		if !p.report.Asked || slices.ContainsFunc(p.report.Behind, func(o groupreport.Offset) bool { return o.Owed || o.State == NoAnswerHere.String() }) {
+		if !p.report.Asked || slices.ContainsFunc(p.report.Behind, unwritten) {
 			return true
 		}
 	}
@@ -160,8 +169,13 @@ func (s *Sync) releaseFenced(ctx context.Context, x pass) {
 		}
 		reach = s.withPeers(s.fencedReach())
 		s.passRounds(reach, x)
-		if len(s.gate.rounds) == 0 || last.needs.hopeless(reach) || ctx.Err() != nil || !s.fenced() || time.Now().After(until) {
-			return
+		switch {
+		case len(s.gate.rounds) == 0:
+			return // All offsets have passed.
+		case last.needs.hopeless(reach):
+			return // The output that they wait for will never arrive.
+		case ctx.Err() != nil, !s.fenced(), time.Now().After(until):
+			return // The fence has ended, or the time is over.
 		}
 	}
 }
@@ -169,7 +183,13 @@ func (s *Sync) releaseFenced(ctx context.Context, x pass) {
 // hopeless reports whether a partition has stopped short of the end that is needed.
 func (n needs) hopeless(reach map[partkey.Key]Reach) bool {
 	for k, end := range n {
-		if r := reach[k]; end != unknownEnd && (r.Motion == Ended || r.Motion == Ending && r.Mine) {
+		switch r := reach[k]; {
+		case end == unknownEnd:
+			// The source has not told its end, so the partition may have all that is needed.
+		case r.Motion == Ended:
+			return true
+		case r.Motion == Ending && r.Mine:
+			// It is STOPPING, and mirrors nothing more. Another instance's may be further than that instance has told yet.
 			return true
 		}
 	}

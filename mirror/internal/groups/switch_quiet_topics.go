@@ -66,7 +66,13 @@ func (s *Sync) inStep(topics map[string]bool) map[string]bool {
 	}
 	if s.outcomes != nil {
 		for _, o := range s.outcomes.Committed() {
-			if g, p := s.groups[o.Group], s.find(o.Topic, o.Partition); p != nil && s.o.Match(o.Group) && (g == nil || g.entry(p) == nil || g.entry(p).src.At < o.Offset) {
+			g := s.groups[o.Group]
+			p := s.find(o.Topic, o.Partition)
+			if p == nil || !s.o.Match(o.Group) {
+				continue // This instance doesn't sync that offset.
+			}
+			if g == nil || g.entry(p) == nil || g.entry(p).src.At < o.Offset {
+				// By the journal of zero_loss, a transaction has committed an offset that the gate has not released yet.
 				delete(topics, o.Topic)
 			}
 		}

@@ -257,7 +257,7 @@ func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.passUnread()
 	s.release(ctx, x, !s.contact.down, gateWait)
 	todo, err := s.recheck(ctx)
-	if err == nil && (cut || len(s.open) > 0 && (whole || s.here.stale(s.now()))) {
+	if err == nil && s.needsListing(cut, whole) {
 		err = s.listHereSince(ctx, s.acceptedSince(cut || whole, s.here.life()))
 	}
 	if err != nil {
@@ -270,6 +270,18 @@ func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	slices.Sort(todo)
 	s.apply(ctx, slices.Compact(todo), x)
 	return srcErr
+}
+
+// needsListing reports whether a cycle must list the destination's groups before it commits.
+func (s *Sync) needsListing(cut, whole bool) bool {
+	switch {
+	case cut:
+		return true // Groups that only the destination has may stand above the cut (H13).
+	case len(s.open) == 0:
+		return false // No group has anything to commit.
+	}
+	// The listing tells which groups have members here, and those are left alone.
+	return whole || s.here.stale(s.now())
 }
 
 // idle is the cycle of an instance that mirrors nothing now.
@@ -479,7 +491,8 @@ func (s *Sync) due() (todo []string) {
 // After a cut their commits may stand above it (H13).
 func (s *Sync) onlyHere() (out []string) {
 	for name, l := range s.here.groups {
-		if s.groups[name] == nil && !l.share && !l.active && s.o.Match(name) {
+		idleConsumers := !l.share && !l.active // It is no share group, and has no members.
+		if s.groups[name] == nil && idleConsumers && s.o.Match(name) {
 			out = append(out, name)
 		}
 	}

@@ -131,7 +131,8 @@ func (r *groupRig) cycle() {
 // state is a group's offset as describe has it.
 func (r *groupRig) state(group, topic string, p int32) Status {
 	for _, x := range r.s.Status("m", func(_, g, _ string) bool { return g == group }) {
-		if x.Topic == topic && x.Partition == p || x.Partition < 0 {
+		wholeGroup := x.Partition < 0
+		if (x.Topic == topic && x.Partition == p) || wholeGroup {
 			return x
 		}
 	}

@@ -29,9 +29,13 @@ func among(sorted []string, name string) bool {
 func (s *Sync) letLeave() {
 	now := s.left()
 	was := s.departed.Load()
-	if was == nil && len(now) == 0 || was != nil && slices.Equal(*was, now) {
-		return
+	switch {
+	case was == nil && len(now) == 0:
+		return // No group has left so far.
+	case was != nil && slices.Equal(*was, now):
+		return // The same groups have left as at the last call.
 	}
+
 	s.departed.Store(&now)
 	s.plan.again = true
 	s.mu.Lock()

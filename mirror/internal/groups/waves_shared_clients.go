@@ -40,7 +40,8 @@ func NewCommon(source, destination []kgo.Opt, waves bool) (_ *Common, err error)
 		for _, side := range []*cluster{c.src, c.dst} {
 			side.fetches = &coalesce.Lines[int32, *smallFetch]{Linger: fetchLinger}
 		}
-		c.urgentSrc.coordinators, c.urgentDst.coordinators = c.src.coordinators, c.dst.coordinators
+		c.urgentSrc.coordinators = c.src.coordinators
+		c.urgentDst.coordinators = c.dst.coordinators
 	}
 	return c, nil
 }
