@@ -59,11 +59,21 @@ func FailedOver(v *ledger.View, topic string) bool {
 	found, all := false, true
 	v.EachOf(topic, func(p *ledger.Partition) {
 		found = true
-		r, c := p.Record, p.Command
-		all = all && r != nil && r.State == epoch.StateStopped && r.Desired != epoch.StateMirroring &&
-			(!p.Pending() || c.Desired != epoch.StateMirroring)
+		all = all && staysStopped(p)
 	})
 	return found && all
+}
+
+// staysStopped reports whether a partition is STOPPED, and no failback is about to start it.
+func staysStopped(p *ledger.Partition) bool {
+	switch r := p.Record; {
+	case r == nil || r.State != epoch.StateStopped:
+		return false
+	case r.Desired == epoch.StateMirroring:
+		return false // Its owner has taken up a failback.
+	}
+	// A failback may also be asked for by a command that the owner has not obeyed yet.
+	return !p.Pending() || p.Command.Desired != epoch.StateMirroring
 }
 
 // Fence says what a planned stop could not take over from its source.

@@ -91,7 +91,10 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 	for n, s := range shards {
 		id := entitiesID(kind, mirror, n)
 		switch old, _ := entitiesNote.Shared(v, id); { // ReadEntities has failed for one that can't be read
-		case old == nil && s.Set == nil, old != nil && old.From == s.From && old.Set.equal(s.Set) && old.Was.equal(s.Was):
+		case old == nil && s.Set == nil:
+			// The shard is empty, and has no note to remove.
+		case old != nil && old.equal(&s):
+			// The ledger has the shard as it is.
 		case s.Set == nil:
 			notes = append(notes, entitiesNote.Tombstone(id))
 		default:
@@ -99,6 +102,11 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 		}
 	}
 	return notes
+}
+
+// equal reports whether two notes say the same.
+func (e *Entities) equal(other *Entities) bool {
+	return e.From == other.From && e.Set.equal(other.Set) && e.Was.equal(other.Was)
 }
 
 func (v Values) equal(other Values) bool { return maps.EqualFunc(v, other, maps.Equal) }

@@ -48,7 +48,9 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		c.Begun = c.Begun || r.Begun()
 		running = running || r.State != epoch.StateStopped
 		role := v.Role(p)
-		c.Follows, c.Overtaken = c.Follows || role.Follows(), c.Overtaken || role.Awaited() && role.Pending
+		c.Follows = c.Follows || role.Follows()
+		// A switch has brought clients who want to write here, and the owner has yet to obey the partition's newest command.
+		c.Overtaken = c.Overtaken || (role.Awaited() && role.Pending)
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.By.Mark == 0 {
 			c.Stop = cmd.At
 		}

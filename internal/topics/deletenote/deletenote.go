@@ -130,7 +130,14 @@ func (f *Fate) Over() bool { return f != nil && (f.Step == Ending || f.Step == E
 
 // About reports whether the note says that the source has deleted the original of c. f may be nil.
 func (f *Fate) About(c Copy) bool {
-	return f != nil && f.Step != Unreadable && !f.Over() && c.Begun && f.Here == c.Here && f.Source == c.Source
+	switch {
+	case f == nil || f.Step == Unreadable:
+		return false
+	case f.Over():
+		return false // The copy that the note is about is gone.
+	}
+	// The ids tell the note's copy from a later topic of the same name.
+	return c.Begun && f.Here == c.Here && f.Source == c.Source
 }
 
 // Orphan returns the note of a topic that the source has deleted, while nobody has decided about its copy. For any

@@ -30,5 +30,9 @@ func CallOffRecopy(topic string) *ledger.Note { return recopyNote.Tombstone(topi
 // Recopied reports whether the copy that a record describes may have been deleted by a command.
 func Recopied(v *ledger.View, r *ledger.Record, now time.Time) bool {
 	n, err := recopyNote.Shared(v, r.Topic)
-	return err != nil || n != nil && n.Here == r.TopicID && now.Sub(n.At) < recopyLife
+	if err != nil {
+		return true // A note that can't be read may be about this copy.
+	}
+	aboutThisCopy := n != nil && n.Here == r.TopicID
+	return aboutThisCopy && now.Sub(n.At) < recopyLife
 }

@@ -17,7 +17,7 @@ const Window = time.Hour
 
 // Much reports whether a source that lacks lost of all its things has had a disaster. That is more than half of them, or
 // at least ten that are also a tenth.
-func Much(lost, all int) bool { return 2*lost > all || lost >= 10 && 10*lost >= all }
+func Much(lost, all int) bool { return 2*lost > all || (lost >= 10 && 10*lost >= all) }
 
 // Kind is what a source has lost. Topics and records have no note here: the former have their fate, and partitions that
 // lack the latter are FAILED.
@@ -82,7 +82,12 @@ func Holds(v ledger.Notes, mirror string, k Kind, lost, all int) bool {
 // Open returns a mirror's losses about which no operator has decided.
 func Open(v ledger.Notes, mirror string, now time.Time) (open []*Loss) {
 	for _, k := range []Kind{Groups, ACLs, GroupConfigs, Quotas} {
-		if l := Of(v, mirror, k); l != nil && !l.Accepted && (k != Groups || now.Sub(l.At) < groupsLife) {
+		switch l := Of(v, mirror, k); {
+		case l == nil || l.Accepted:
+			// Nothing was lost, or an operator has called the loss intended.
+		case k == Groups && now.Sub(l.At) >= groupsLife:
+			// The offsets that were kept have expired, so nothing is left to decide.
+		default:
 			open = append(open, l)
 		}
 	}

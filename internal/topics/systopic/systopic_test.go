@@ -37,7 +37,8 @@ func TestTheExamplesLeaveOutJustThese(t *testing.T) {
 	files, _ := filepath.Glob("../../../deploy/helm/examples/*.yaml")
 	for _, file := range append(files, "../../../deploy/lockstep.yaml") {
 		text, err := os.ReadFile(file)
-		if err != nil || strings.Contains(string(text), `include: [".*"]`) && !strings.Contains(string(text), Expression()) {
+		includesAll := strings.Contains(string(text), `include: [".*"]`)
+		if err != nil || (includesAll && !strings.Contains(string(text), Expression())) {
 			t.Errorf("%s must exclude %s (%v)", file, Expression(), err)
 		}
 	}

@@ -31,7 +31,11 @@ func AtMost(r *ledger.Record, offset, physical int64) Trim {
 
 // Holds reports whether t says anything while the broker's log starts at physical. t may be nil.
 func (t *Trim) Holds(r *ledger.Record, physical int64) bool {
-	return t != nil && r != nil && t.TopicID == r.TopicID && physical <= t.Physical
+	if t == nil || r == nil {
+		return false
+	}
+	// A trim says nothing about a later topic of the same name, nor once the broker's log start has passed it.
+	return t.TopicID == r.TopicID && physical <= t.Physical
 }
 
 // Start returns the log start that clients see, from the broker's and from the one that the records give. t may be nil.

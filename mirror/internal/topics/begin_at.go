@@ -35,7 +35,14 @@ type beginning struct {
 
 // mayBeginLate reports whether a topic could get a point. A compacted topic would lack keys.
 func (s *Syncer) mayBeginLate(name string, configs topicrules.Configs) bool {
-	return s.o.Begin != nil && !ledger.DrillTopic(name) && s.o.Begin.Topics.Match(name) && configs != nil && !configs.Compacted()
+	switch {
+	case s.o.Begin == nil:
+		return false // The mirror begins at the source's log start.
+	case ledger.DrillTopic(name), !s.o.Begin.Topics.Match(name):
+		return false // The setting doesn't apply to this topic.
+	}
+	// A topic whose configs are unknown may be compacted.
+	return configs != nil && !configs.Compacted()
 }
 
 // decideBeginnings returns nil once this instance has all points of the mirror.
@@ -83,7 +90,8 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 	if err != nil {
 		return nil, err
 	}
-	view, self := s.local.View, s.local.Instance.ClusterID()
+	view := s.local.View
+	self := s.local.Instance.ClusterID()
 	returned := map[string]bool{}
 	failedOver := false
 	if followed, _ := s.theirs.Followed(); followed != nil {
@@ -94,7 +102,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 		theirs.Each(func(e *ledger.Partition) {
 			if r := e.Record; r != nil && r.SourceCluster == self {
 				returned[e.Topic] = true
-				failedOver = failedOver || r.State == epoch.StateStopped && !ledger.DrillTopic(e.Topic)
+				failedOver = failedOver || (r.State == epoch.StateStopped && !ledger.DrillTopic(e.Topic))
 			}
 		})
 	}
@@ -104,10 +112,20 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 	}
 	for _, name := range sortedKeys(l.Found) {
 		t := l.Found[name]
-		if p, err := beginnote.Here.Get(view, name); err != nil || p != nil && p.Cluster == l.Cluster && p.TopicID == ledger.ID(t.ID) {
-			continue // an earlier try has got this far, or may have
-		}
-		if t.Err == nil && s.mayBeginLate(name, l.Configs[name]) && !before.Match(name) && !view.Topic(name) && !returned[name] && !l.Bare[name] {
+		switch p, err := beginnote.Here.Get(view, name); {
+		case err != nil:
+			// An earlier try may have stored a point, which can't be read.
+		case p != nil && p.Cluster == l.Cluster && p.TopicID == ledger.ID(t.ID):
+			// An earlier try has stored a point for this very topic.
+		case t.Err != nil, !s.mayBeginLate(name, l.Configs[name]):
+			// The source reports an error for the topic, or topics.begin_at can't apply to it. So it is copied whole.
+		case before.Match(name), view.Topic(name):
+			// The mirror has selected the topic before, or the ledger has it already, so its beginning is decided.
+		case returned[name]:
+			// The source has mirrored the topic from here, so this is its way back.
+		case l.Bare[name]:
+			// The source's topic is itself a copy, and is read past its proxy, so its offsets are not those that clients see (H18).
+		default:
 			names = append(names, name)
 		}
 	}
@@ -164,13 +182,16 @@ func (s *Syncer) placeBeginning(ctx context.Context, t *Topic, began bool) error
 	if err := s.awaitHome(ctx, t); err != nil {
 		return err
 	}
-	if !began && len(t.taken) == 0 && s.begin.err != nil && s.mayBeginLate(name, t.Configs) {
-		return s.begin.err
+
+	isNew := !began && len(t.taken) == 0 // No copy has begun, and the destination has no records under this name.
+	if isNew && s.begin.err != nil && s.mayBeginLate(name, t.Configs) {
+		return s.begin.err // The topic may get a point, and this instance doesn't know all points yet.
 	}
+
 	// A failback must know where the source's copy has begun, or it would take that for a deletion and follow it.
 	returns := t.taken != nil
 	view.EachOf(name, func(e *ledger.Partition) {
-		returns = returns || e.Record != nil && e.Record.State.Active() && !Bound(e)
+		returns = returns || awaitsCut(e)
 	})
 	followed, _ := s.theirs.Followed()
 	if !returns || followed == nil {
@@ -188,13 +209,22 @@ func (s *Syncer) placeBeginning(ctx context.Context, t *Topic, began bool) error
 	return s.local.Writer.PutNotes(ctx, beginnote.There.New(name, *p))
 }
 
+// awaitsCut reports whether a partition has been started, and its log has yet to be aligned with the source's.
+func awaitsCut(e *ledger.Partition) bool {
+	return e.Record != nil && e.Record.State.Active() && !Bound(e)
+}
+
 // lacksKeys warns of a topic that has become compacted after its copy has left out records.
 func (s *Syncer) lacksKeys(t *Topic) (warnings []string) {
 	if !t.Configs.Compacted() || beginnote.Here.Find(s.local.View, t.Source.Topic) == nil {
 		return nil
 	}
 	s.local.View.EachOf(t.Source.Topic, func(e *ledger.Partition) {
-		if warnings == nil && Bound(e) && e.Log.Start > 0 && e.Log.Start == beginnote.Of(s.local.View, e.Record) {
+		if warnings != nil || !Bound(e) {
+			return // One warning is enough, and only a partition that follows the source counts.
+		}
+		if e.Log.Start > 0 && e.Log.Start == beginnote.Of(s.local.View, e.Record) {
+			// The log still starts at its point, so the records below that were left out and not deleted.
 			warnings = []string{
 				`the topic is compacted now, and its copy lacks the keys that were last written before topics.begin_at: see "Start a topic anew" in docs/troubleshooting.md`,
 			}

@@ -125,7 +125,8 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		return err
 	}
 	if !fit.at.IsZero() {
-		if err := s.noteRefused(ctx, name, note, slices.DeleteFunc(sortedKeys(d.Refused), func(k string) bool { return slices.Contains(facts.Implied(), k) })); err != nil {
+		refused := slices.DeleteFunc(sortedKeys(d.Refused), func(k string) bool { return slices.Contains(facts.Implied(), k) })
+		if err := s.noteRefused(ctx, name, note, refused); err != nil {
 			return err
 		}
 	}
@@ -173,9 +174,19 @@ func (s *Syncer) filling(topic string) bool {
 	view.EachOf(topic, func(p *ledger.Partition) {
 		f := view.Fill(topic, p.Partition)
 		noted = noted || f != nil
-		due = due || p.Record != nil && p.Log.Open() == nil && (s.o.Rules.Fills || f != nil) || f != nil && f.At == ledger.FillerIsBack
+		due = due || s.fillDue(p, f)
 	})
 	return noted && due
+}
+
+// fillDue reports whether a partition has filler to delete, or is about to. f is its note about the fill, or nil.
+func (s *Syncer) fillDue(p *ledger.Partition, f *ledger.Fill) bool {
+	beforeFirstSpan := p.Record != nil && p.Log.Open() == nil
+	if beforeFirstSpan && (s.o.Rules.Fills || f != nil) {
+		return true // Nothing is mirrored into it yet, and its fill is to come or has begun.
+	}
+	// A broker's crash can bring deleted filler back (H29).
+	return f != nil && f.At == ledger.FillerIsBack
 }
 
 // outdated reports whether a look has configs that the source has changed since. Another instance may have applied the
@@ -218,7 +229,9 @@ func (f *configFit) compare(last configFit, now topicrules.Configs, p topicrules
 		if !ok && time.Since(last.at) > SpreadTime {
 			was, ok = last.altered[k]
 		}
-		if ok && unbroken && was == p.Alter[k] && now[k].Value != was { // the plan for a fill also repeats values that are in force
+		setAgain := ok && unbroken && was == p.Alter[k] // The plan sets a value that the topic had after the last sync.
+		if setAgain && now[k].Value != was {
+			// Somebody has taken the value back. The plan alone doesn't show that, because for a fill it repeats values in force.
 			gone = append(gone, fmt.Sprintf("%s=%s", k, was))
 		}
 	}
@@ -265,10 +278,16 @@ func (s *Syncer) Unfit(topic string, since time.Time) []string {
 		return nil
 	}
 	why := "the topic to get the configs that mirroring needs"
-	if asked, _, err := s.rounds.Newest(); asked.Before(since) {
+	asked, _, err := s.rounds.Newest()
+	if asked.Before(since) {
 		s.unfit.Store(topic, since)
 		s.refits.Wake()
-	} else if err = cmp.Or(err, s.Err(topic)); err != nil { // the sync tries again by itself
+		return []string{why}
+	}
+
+	// A sync has begun since then. If it has failed, it tries again by itself.
+	err = cmp.Or(err, s.Err(topic))
+	if err != nil {
 		why += ": " + err.Error()
 	}
 	return []string{why}

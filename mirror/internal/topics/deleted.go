@@ -103,8 +103,11 @@ func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID)
 	if err != nil {
 		return err
 	}
-	if c := deletenote.CopyOf(now.View(), topic); c.Begun || c.Records > 0 && c.Source != source {
-		return nil
+	switch c := deletenote.CopyOf(now.View(), topic); {
+	case c.Begun:
+		return nil // A copy has begun in the topic.
+	case c.Records > 0 && c.Source != source:
+		return nil // The ledger has announced a copy of a later topic of that name.
 	}
 	if err := s.local.deleteByID(ctx, topic, ledger.ID(have.ID)); err != nil {
 		s.log.Warn("an empty topic stays, although the source has deleted it", "topic", topic, "err", err)
@@ -127,8 +130,11 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 		return *much
 	}
 	for name := range names {
-		if ledger.DrillTopic(name) || !r.means(name) || !s.o.Filter.Match(name) || s.Deleted() {
-			continue
+		switch {
+		case ledger.DrillTopic(name), !r.means(name):
+			continue // This review is not about the topic.
+		case !s.o.Filter.Match(name), s.Deleted():
+			continue // The mirror doesn't select the topic, or mirrors nothing any more, so its absence from the list proves nothing.
 		}
 		l := lifeOf(s.local.View, name)
 		if !s.answersFor(l) {
@@ -168,7 +174,11 @@ func (s *Syncer) due(l life, cause deletenote.Cause, r review) bool {
 	if s.o.DeleteAfter <= 0 || cause == deletenote.Disaster || !l.Stop.IsZero() {
 		return false
 	}
-	return r.fenced && cause == deletenote.ByClient || l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
+	if r.fenced && cause == deletenote.ByClient {
+		return true // The clients are about to move here, and must not find a topic again that they have deleted.
+	}
+	// Any other deletion follows when it has been noted for topics.delete_after.
+	return l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
 }
 
 // sourceID returns the id of the source's topic that the ledger names.
@@ -204,8 +214,11 @@ func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, lis
 	}
 	// A Lockstep in front of the source may have begun to show another id for the same topic.
 	r := s.theirs.Record(ctx, l.Topic, 0, listed)
-	if r.Reading != epoch.Absent && r.Reading != epoch.Present || r.OwnTopicID == epochstate.IDText(was) {
-		return Doubtful
+	switch {
+	case r.Reading != epoch.Absent && r.Reading != epoch.Present:
+		return Doubtful // The source's ledger can't be read, so it may still be the same topic.
+	case r.OwnTopicID == epochstate.IDText(was):
+		return Doubtful // The source's brokers still have the topic under the id that the ledger here names.
 	}
 	return Other
 }
@@ -215,7 +228,9 @@ func (s *Syncer) restarting(topic string, present ledger.ID) bool {
 	tied := false
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if r := e.Record; r != nil && r.SourceTopicID != present {
-			tied = tied || Bound(e) || r.State != epoch.StateStopped && !r.DiscardLocal
+			// A partition of the earlier topic ties the copy to it while it follows that topic, or starts without --discard-local.
+			keepsRecords := r.State != epoch.StateStopped && !r.DiscardLocal
+			tied = tied || Bound(e) || keepsRecords
 		}
 	})
 	return !tied
@@ -275,7 +290,10 @@ func (s *Syncer) Notice(source Listing) {
 		shape, sure := source(name)
 		side := compare(shape, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
 		restored := Reason(t.Err) == ledgerLost && !s.local.View.Lost(name)
-		if restored || sure && (side == Absent || side == Other || side == Grown && t.Err == nil) {
+		replaced := side == Absent || side == Other // The source has deleted the topic, and may have created it again.
+		grown := side == Grown && t.Err == nil      // A topic that is mirrored has new partitions.
+		changed := sure && (replaced || grown)
+		if restored || changed {
 			s.Soon()
 			return
 		}
@@ -307,12 +325,21 @@ func (s *Syncer) NoticeNew(all kadm.TopicDetails) {
 // asks the source only if the newest sync did not find that topic.
 func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
 	n := len(listed.Partitions)
-	if t := s.State().Topics[listed.Topic]; t != nil && t.missed.IsZero() && t.Source.ID == listed.ID && len(t.Source.Partitions) >= n {
-		return false
+	t := s.State().Topics[listed.Topic]
+	found := t != nil && t.missed.IsZero()
+	if found && t.Source.ID == listed.ID && len(t.Source.Partitions) >= n {
+		return false // The newest sync has found the same topic.
+	}
+
+	side, partitions := askAll(ctx, s.o.Client, []string{listed.Topic}).of(listed.Topic, ledger.ID(listed.ID), 0)
+	switch side {
+	case Absent, Other:
+		return true
+	case Unknown:
+		return false // The brokers' responses prove nothing.
 	}
 	// Without topic ids, only a smaller number of partitions betrays the other topic.
-	side, partitions := askAll(ctx, s.o.Client, []string{listed.Topic}).of(listed.Topic, ledger.ID(listed.ID), 0)
-	return side == Absent || side == Other || side != Unknown && int(partitions) < n
+	return int(partitions) < n
 }
 
 // CarryDeletions notes the source's deletions for an order, given the selected topics that the source has just listed.
@@ -356,7 +383,8 @@ func (s *Syncer) CarryDeletions(
 	}
 	// A regular sync may just have begun to delete a copy. The switch must see that end, or it would miss a new topic of that name.
 	for _, f := range deletenote.All(s.local.View) {
-		if (f.Step == deletenote.Dropping || f.Step == deletenote.Ending) && f.Error == "" && f.Mirror == s.o.Name && match(f.Topic) {
+		underWay := (f.Step == deletenote.Dropping || f.Step == deletenote.Ending) && f.Error == ""
+		if underWay && f.Mirror == s.o.Name && match(f.Topic) {
 			drop = append(drop, *f)
 		}
 	}

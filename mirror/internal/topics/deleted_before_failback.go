@@ -21,8 +21,15 @@ import (
 // originals returns the source's notes about those deletions.
 func (s *Syncer) originals(theirs *ledger.View) []*deletenote.Fate {
 	return slices.DeleteFunc(deletenote.All(theirs), func(f *deletenote.Fate) bool {
-		// Only a switch proves that no client uses the topic here any more.
-		return !f.Switched || !f.Barred(theirs) || !theirs.Clients(f.Mirror).Here || f.Source.IsZero() || !s.o.Filter.Match(f.Topic)
+		switch {
+		case !f.Switched || !f.Barred(theirs) || !theirs.Clients(f.Mirror).Here:
+			// Only a switch proves that no client uses the topic here any more. So the clients must have deleted it after their
+			// switch to the source, and must still be there.
+			return true
+		case f.Source.IsZero():
+			return true // Without an id, the original can't be told from another topic of its name.
+		}
+		return !s.o.Filter.Match(f.Topic)
 	})
 }
 
@@ -42,7 +49,11 @@ func (s *Syncer) originalsDue() map[ledger.ID]bool {
 
 // follows reports whether the deletion of an original is one that follows, because a client has made it through a front.
 func (s *Syncer) follows(theirs *ledger.View, f *deletenote.Fate) bool {
-	return s.o.DeleteAfter > 0 && (!deletenote.Witnessed(theirs, f.Topic, f.Source).IsZero() || !deletenote.Witnessed(theirs, f.Topic, f.Here).IsZero())
+	if s.o.DeleteAfter <= 0 {
+		return false // No deletion follows without topics.delete_after.
+	}
+	// The front may have noted the deletion under the topic's id on either cluster.
+	return !deletenote.Witnessed(theirs, f.Topic, f.Source).IsZero() || !deletenote.Witnessed(theirs, f.Topic, f.Here).IsZero()
 }
 
 // isOriginal reports whether a topic here is such an original, and has no records yet. The source's topic of that name is
@@ -67,8 +78,11 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 		return
 	}
 	for _, f := range s.originals(theirs) {
-		if l := lifeOf(s.local.View, f.Topic); l.stage != None && l.stage != Ended && (l.stage != Following || l.Here != f.Source) {
-			continue
+		l := lifeOf(s.local.View, f.Topic)
+		unrecorded := l.stage == None || l.stage == Ended
+		takenOver := l.stage == Following && l.Here == f.Source // Some partitions of the original may still lack their records.
+		if !unrecorded && !takenOver {
+			continue // The ledger has another topic under this name, or the original is past its take-over.
 		}
 		if s.follows(theirs, f) && !s.local.View.Topic(f.Topic) && !s.inTheWay(f.Topic, r) {
 			continue
@@ -81,7 +95,8 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 		for p := range have.Partitions {
 			if s.local.View.Partition(f.Topic, p) == nil && s.local.Owned.Has(ledger.PartitionOf(f.Topic, p)) {
 				rec := s.record(partkey.Of(f.Topic, p), &Topic{Source: *have, taken: map[int32]bool{p: true}})
-				rec.TopicID, rec.Log = f.Source, *epoch.Adopt(nil, 0)
+				rec.TopicID = f.Source
+				rec.Log = *epoch.Adopt(nil, 0)
 				first = append(first, rec)
 			}
 		}
@@ -100,9 +115,15 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 	kept := map[string]string{}
 	began := time.Now()
 	for _, f := range s.originals(theirs) {
-		if !r.means(f.Topic) || s.local.View.Topic(f.Topic) || !s.follows(theirs, f) || s.inTheWay(f.Topic, r) {
-			continue
+		switch {
+		case !r.means(f.Topic):
+			continue // This review is not about the topic.
+		case s.local.View.Topic(f.Topic):
+			continue // The original has got records, so it is treated like any copy.
+		case !s.follows(theirs, f), s.inTheWay(f.Topic, r):
+			continue // The original stays for now, and keepOriginals gives it records.
 		}
+
 		here := func() Side {
 			side, _ := askAll(ctx, s.local.Client, []string{f.Topic}).of(f.Topic, f.Source, 0)
 			return side

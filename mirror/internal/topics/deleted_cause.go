@@ -83,9 +83,15 @@ func (s *Syncer) lostMuch(r review) bool {
 	lost, all := 0, 0
 	for name := range s.local.View.Topics() {
 		l := lifeOf(s.local.View, name)
-		if l.stage != Following && l.stage != Held || ledger.DrillTopic(name) || !s.o.Filter.Match(name) || !s.answersFor(l) {
-			continue
+		switch {
+		case l.stage != Following && l.stage != Held:
+			continue // Only a copy counts that follows the source, or is to follow it again.
+		case ledger.DrillTopic(name), !s.o.Filter.Match(name):
+			continue // It is not among the topics that the mirror is configured for.
+		case !s.answersFor(l):
+			continue // This source can't tell whether it was deleted, as when the copy is of another cluster.
 		}
+
 		t, listed := r.found[name]
 		noted := l.note.About(l.Copy)
 		switch {

@@ -111,8 +111,12 @@ func (lc *Local) suspects(notes []*deletenote.Fate, polled *Listing) map[string]
 		if f.Step == deletenote.Ended {
 			continue
 		}
-		if l := lifeOf(lc.View, f.Topic); f.Step != deletenote.Orphaned || l.stage == Own && lc.Owned.Has(deletenote.Home(f.Topic)) {
-			out[f.Topic] = l
+		l := lifeOf(lc.View, f.Topic)
+		switch {
+		case f.Step != deletenote.Orphaned:
+			out[f.Topic] = l // The copy is to be deleted, or its records are to be removed.
+		case l.stage == Own && lc.Owned.Has(deletenote.Home(f.Topic)):
+			out[f.Topic] = l // An operator has kept the copy by a failover, so the note's owner removes the note.
 		}
 	}
 	if polled == nil {
@@ -172,7 +176,9 @@ func (lc *Local) settle(ctx context.Context, work map[string]life) error {
 			home := lc.Owned.Has(deletenote.Home(l.Topic))
 			f := Facts{Source: l.unasked(), Ledger: l.stage}
 			var partitions int32
-			if l.stage == Own || home && l.stage != Ending {
+			// Any instance may have to record new partitions of a failed-over topic. For other topics only the note's owner asks
+			// the destination, unless the copy is known to be gone.
+			if l.stage == Own || (home && l.stage != Ending) {
 				said, err := asked.Get(ctx, func() (witnesses, error) { return askAll(ctx, lc.Client, sortedKeys(work)), nil })
 				if err != nil {
 					return err
@@ -271,16 +277,16 @@ func (lc *Local) forget(ctx context.Context, l life) error {
 	view, f := lc.View, *l.note
 	var old []*ledger.Partition
 	view.EachOf(l.Topic, func(e *ledger.Partition) {
-		// A view that lags may show the note of an earlier topic beside the records of a later one.
-		if e.Record != nil && !f.Here.IsZero() && e.Record.TopicID == f.Here ||
-			f.Step == deletenote.Ending && (e.Record == nil || e.Record.TopicID.IsZero() || f.Here.IsZero()) {
+		if endsWith(&f, e) {
 			old = append(old, e)
 		}
 	})
 	if now := deletenote.Of(view, l.Topic); now == nil || *now != f {
 		return nil
 	}
-	last := len(old) == 0 || len(old) == 1 && old[0].Partition == 0
+
+	onlyFirstLeft := len(old) == 1 && old[0].Partition == 0
+	last := len(old) == 0 || onlyFirstLeft
 	finishes := last && f.Step == deletenote.Ending && lc.Owned.Has(deletenote.Home(l.Topic))
 	if finishes {
 		if err := lc.dropLeftovers(ctx, f); err != nil {
@@ -299,6 +305,19 @@ func (lc *Local) forget(ctx context.Context, l life) error {
 	}
 	f.Step = deletenote.Ended
 	return lc.renote(ctx, l, &f)
+}
+
+// endsWith reports whether a partition's record is about the copy whose end f notes. A view that lags may show the note of an
+// earlier topic beside the records of a later one.
+func endsWith(f *deletenote.Fate, e *ledger.Partition) bool {
+	switch {
+	case e.Record != nil && !f.Here.IsZero() && e.Record.TopicID == f.Here:
+		return true // The record and the note name the same topic id.
+	case f.Step != deletenote.Ending:
+		return false // The records are not being removed now, so this one may be about a later topic.
+	}
+	// While the records are being removed, those go too whose topic id can't be compared with the note's.
+	return e.Record == nil || e.Record.TopicID.IsZero() || f.Here.IsZero()
 }
 
 // remove ends a partition that this instance owns, and deletes its entries.

@@ -17,7 +17,9 @@ import (
 // has taken to the source, because they may know a newer topic of that name there.
 // One that a reader has only named counts as new, because its writers will move here.
 func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error {
-	view, name, want := s.local.View, t.Source.Topic, ledger.ID(t.Source.ID)
+	view := s.local.View
+	name := t.Source.Topic
+	want := ledger.ID(t.Source.ID)
 	if c := view.Clients(s.o.Name); c.Attempt > 0 && !c.Here {
 		all = true
 	}
@@ -37,12 +39,17 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 		}
 		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: after the upgrade, set topics.source_ids to all", "topic", name)
 		want = ledger.ID{}
-	case !began && t.taken != nil && (len(t.taken) > 0 || !s.unwritten(view, name)):
-		want = ledger.ID{}
+	case !began && s.knownToClients(view, name, t.taken):
+		want = ledger.ID{} // The topic keeps the destination's own id.
 	}
-	if want == noted || began && noted.IsZero() && want == view.TopicIDs(name).Own {
+
+	switch {
+	case want == noted:
 		return nil
+	case began && noted.IsZero() && want == view.TopicIDs(name).Own:
+		return nil // The source shows the id that the brokers here have, and clients see that one without a note.
 	}
+
 	n := ledger.TopicIDNote.New(name, want)
 	if want.IsZero() {
 		n = n.Tombstone()
@@ -52,6 +59,19 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 		s.log.Info("clients see the source's topic id from now on", "topic", name, "id", want)
 	}
 	return err
+}
+
+// knownToClients reports whether clients may know a topic under the destination's id, because it exists here before it is
+// mirrored. taken is as in [Topic].
+func (s *Syncer) knownToClients(view *ledger.View, topic string, taken map[int32]bool) bool {
+	switch {
+	case taken == nil:
+		return false // The destination has no such topic yet.
+	case len(taken) > 0:
+		return true // It holds records.
+	}
+	// An empty topic counts as new if the brokers have created it only because a reader has named it.
+	return !s.unwritten(view, topic)
 }
 
 // copies reports whether all partitions of a topic are bound to the source topic

@@ -15,7 +15,16 @@ import (
 // of which of the source's topics it is, and which id it shows. The others follow its record, whatever their own look has found.
 func (s *Syncer) announced(t *Topic) bool {
 	first := s.local.View.Partition(t.Source.Topic, 0)
-	return s.local.Owned.Has(deletenote.Home(t.Source.Topic)) || first != nil && (first.Record == nil || Begun(first) || first.Record.SourceTopicID == ledger.ID(t.Source.ID))
+	switch {
+	case s.local.Owned.Has(deletenote.Home(t.Source.Topic)):
+		return true // This instance owns partition 0.
+	case first == nil:
+		return false // The owner of partition 0 has not decided yet.
+	case first.Record == nil || Begun(first):
+		return true // The copy has begun. A record that can't be read counts as begun.
+	}
+	// The announcement must be of the same topic as this instance has found, and not of another one of that name.
+	return first.Record.SourceTopicID == ledger.ID(t.Source.ID)
 }
 
 // records writes the first ledger record of each new partition that this instance
@@ -80,7 +89,11 @@ func (s *Syncer) dropStrays(ctx context.Context, t *Topic) error {
 // switch would miss a partition that is added now, and that one might wait for a lost source for ever.
 func (s *Syncer) overtaken(listed time.Time) bool {
 	c := s.local.View.Clients(s.o.Name)
-	return c.Lost || c.Here && !c.Moving && listed.Before(c.Since)
+	if c.Lost {
+		return true // The switch expects no response from the source.
+	}
+	switchedHere := c.Here && !c.Moving
+	return switchedHere && listed.Before(c.Since)
 }
 
 // record builds a partition's first ledger record. Clients see no data until a
@@ -117,7 +130,10 @@ func Begun(e *ledger.Partition) bool {
 // Bound reports whether a record ties the topic to the source and the mirror that it names. It doesn't while it is
 // STOPPED, nor before a new start has cut the log.
 func Bound(e *ledger.Partition) bool {
-	return e != nil && e.Record != nil && e.Record.State.Active() && !(epoch.Book{Log: &e.Record.Log}).BeforeCut()
+	if e == nil || e.Record == nil {
+		return false
+	}
+	return e.Record.State.Active() && !(epoch.Book{Log: &e.Record.Log}).BeforeCut()
 }
 
 // MirroredEnd returns a source offset up to which a partition has surely been
@@ -139,6 +155,10 @@ func Discarded(view *ledger.View, topic string) bool {
 
 // holdsCleaner reports whether a partition of the topic has suspended compaction.
 func holdsCleaner(view *ledger.View, topic string) (holds bool) {
-	view.EachOf(topic, func(e *ledger.Partition) { holds = holds || e.Record != nil && e.Record.Cleaner != nil })
+	view.EachOf(topic, func(e *ledger.Partition) {
+		if e.Record != nil && e.Record.Cleaner != nil {
+			holds = true
+		}
+	})
 	return holds
 }

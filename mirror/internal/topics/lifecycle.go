@@ -24,9 +24,13 @@ type life struct {
 func lifeOf(view *ledger.View, topic string) life {
 	l := life{Copy: deletenote.CopyOf(view, topic)}
 	l.note = deletenote.Of(view, topic) // after the records, because it is written before they are removed
-	switch f := l.note; {
-	case f.Over() && (f.Step == deletenote.Ending || !l.Here.IsZero() && l.Here == f.Here):
+	f := l.note
+	copyGone := f.Over()
+	switch {
+	case copyGone && f.Step == deletenote.Ending:
 		l.stage = Ending
+	case copyGone && !l.Here.IsZero() && l.Here == f.Here:
+		l.stage = Ending // The note calls the records removed, but the view still has some of that very copy.
 	case f.About(l.Copy) && f.Step == deletenote.Dropping:
 		l.stage = Dropping
 	case l.Begun && !l.Follows:
@@ -95,7 +99,10 @@ func (lc *Local) noteEnd(ctx context.Context, l life) error {
 // Leaving reports whether a topic's partitions must not run, because their records are being removed.
 func (lc *Local) Leaving(topic string) bool {
 	f := deletenote.Of(lc.View, topic)
-	return Discarded(lc.View, topic) || f != nil && f.Step == deletenote.Ending
+	if Discarded(lc.View, topic) {
+		return true // Its drill has ended.
+	}
+	return f != nil && f.Step == deletenote.Ending
 }
 
 // Outlived reports whether a sync's picture of a topic is of an earlier topic than the one that r is about.
@@ -104,7 +111,14 @@ func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
 		return false
 	}
 	f := deletenote.Of(lc.View, r.Topic)
-	return t.rested || r.SourceTopicID != ledger.ID(t.Source.ID) || f.Over() && !f.Here.IsZero() && f.Here == ledger.ID(t.Dest.ID)
+	switch {
+	case t.rested:
+		return true // The sync found a STOPPED topic, so a record that has not begun is about a later one.
+	case r.SourceTopicID != ledger.ID(t.Source.ID):
+		return true // The source's topic had another id at that sync.
+	}
+	// The copy that the sync found on the destination has been deleted since.
+	return f.Over() && !f.Here.IsZero() && f.Here == ledger.ID(t.Dest.ID)
 }
 
 // firstBump returns the bump with which a topic's copy begins. A second copy keeps the id that clients know, and they

@@ -60,7 +60,8 @@ func (s *Syncer) continues(ctx context.Context, topic string) (bool, error) {
 	mirrored := map[int32]int64{} // noted before the source is asked, because they grow
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if Bound(e) {
-			active, mirrored[e.Partition] = append(active, e), MirroredEnd(e)
+			active = append(active, e)
+			mirrored[e.Partition] = MirroredEnd(e)
 		}
 	})
 	if len(active) == 0 {
@@ -72,6 +73,10 @@ func (s *Syncer) continues(ctx context.Context, topic string) (bool, error) {
 	}
 	return !slices.ContainsFunc(active, func(e *ledger.Partition) bool {
 		end := ends.Of(topic, e.Partition)
-		return e.Record.State == epoch.StateFailed || end.Err == nil && end.Offset < mirrored[e.Partition]
+		if e.Record.State == epoch.StateFailed {
+			return true // The partition may have failed because the source has another log now.
+		}
+		// A log that ends below what was mirrored from it can't continue the copy.
+		return end.Err == nil && end.Offset < mirrored[e.Partition]
 	}), nil
 }

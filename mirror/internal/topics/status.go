@@ -77,8 +77,10 @@ func (s *Syncer) Failed() (rows []Status) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}
 		c := s.local.View.Clients(s.o.Name)
-		if row.Reason == fault.Loop && c.Unfenced && (s.State().At.Before(c.Since) || !s.KnownEcho(name)) {
-			continue // the source has failed over since that sync, so it may no longer mirror the topic from here
+		loopAfterFailover := row.Reason == fault.Loop && c.Unfenced
+		if loopAfterFailover && (s.State().At.Before(c.Since) || !s.KnownEcho(name)) {
+			// The source has failed over since that sync, by the time or by its ledger. It may no longer mirror the topic from here.
+			continue
 		}
 		if Elsewhere(t.Err) {
 			row.State = StateExcluded
@@ -124,8 +126,16 @@ func (s *Syncer) Unmirrored() []Status {
 // Unselected reports whether a partition stands still because its topic is no
 // longer selected.
 func (s *Syncer) Unselected(r *ledger.Record) bool {
-	return r != nil && r.Mirror == s.o.Name && r.State != epoch.StateStopped && !ledger.DrillTopic(r.Topic) &&
-		!s.o.Filter.Match(r.Topic) && !s.o.Filter.Stops(r.Topic)
+	switch {
+	case r == nil || r.Mirror != s.o.Name:
+		return false // The partition is not this mirror's.
+	case r.State == epoch.StateStopped:
+		return false // It is failed over, and needs no mirror.
+	case ledger.DrillTopic(r.Topic):
+		return false // The expressions never apply to a drill's topic.
+	}
+	// A topic that topics.exclude fails over doesn't stand still.
+	return !s.o.Filter.Match(r.Topic) && !s.o.Filter.Stops(r.Topic)
 }
 
 // Reason returns the metric label for a topic's error.
@@ -146,7 +156,8 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 	var excluded []*ledger.Partition
 	mine := s.local.Owned.Mine()
 	s.local.View.Each(func(e *ledger.Partition) {
-		if e.Record != nil && e.Record.Mirror == s.o.Name && mine[e.Home] && s.o.Filter.Stops(e.Topic) {
+		ofThisMirror := e.Record != nil && e.Record.Mirror == s.o.Name
+		if ofThisMirror && mine[e.Home] && s.o.Filter.Stops(e.Topic) {
 			excluded = append(excluded, e)
 		}
 	})
@@ -156,8 +167,8 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 	for _, e := range excluded {
 		r := e.Record
 		desired := cmp.Or(r.Desired, r.State)
-		if c := e.Command; e.Pending() {
-			desired = cmp.Or(c.Desired, desired)
+		if e.Pending() {
+			desired = cmp.Or(e.Command.Desired, desired)
 		}
 		if desired == epoch.StateStopped {
 			continue
@@ -263,7 +274,13 @@ func (s *Syncer) Displaces(topic string) bool {
 	is := ledger.ID(t.Source.ID)
 	// A source that mirrors the topic from here shows it under an id of this cluster.
 	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
-	return l.stage == Own && !is.IsZero() && !l.Source.IsZero() && !slices.Contains(known, is)
+	switch {
+	case l.stage != Own:
+		return false // The topic here is not failed over.
+	case is.IsZero() || l.Source.IsZero():
+		return false // Without topic ids, the two topics can't be told apart.
+	}
+	return !slices.Contains(known, is)
 }
 
 // Bars reports whether the source has a selected topic that is not mirrored, because it was deleted here after its

@@ -84,14 +84,19 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	var g errgroup.Group
 	g.SetLimit(atOnce)
 	for _, name := range names {
-		if prev := old[name]; prev != nil && was.look == l && was.owned == owned && s.unchanged(prev) {
+		prev := old[name]
+		sameInputs := was.look == l && was.owned == owned // The last sync had the same look, and the same ledger partitions.
+		if prev != nil && sameInputs && s.unchanged(prev) {
 			next[name] = prev
 			continue
 		}
+
 		t := &Topic{Source: found[name], Configs: src[name]}
 		next[name] = t
-		if prev := old[name]; prev != nil && prev.Err == nil && prev.Dest != nil && (prev.Source.ID == t.Source.ID || s.begun(name)) {
-			t.Dest = prev.Dest // its partitions keep running if this sync fails for it
+		wasReady := prev != nil && prev.Err == nil && prev.Dest != nil
+		if wasReady && (prev.Source.ID == t.Source.ID || s.begun(name)) {
+			// The source's topic is the same, or its copy has begun. Its partitions keep running if this sync fails for it.
+			t.Dest = prev.Dest
 		}
 		g.Go(func() error {
 			t.Err = s.ensure(ctx, t, src[name], known, bare, l.Listed)
@@ -107,7 +112,14 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		return err
 	}
 	for name, t := range old {
-		if next[name] == nil && (t.missed.IsZero() || t.missed.Equal(l.Began)) && !s.Deleted() && s.o.Filter.Match(name) {
+		switch {
+		case next[name] != nil:
+			// The source still has the topic.
+		case !t.missed.IsZero() && !t.missed.Equal(l.Began):
+			// An earlier look has lacked it too, so it is gone.
+		case s.Deleted() || !s.o.Filter.Match(name):
+			// The list lacks it because the mirror no longer selects it.
+		default:
 			gone := *t
 			gone.missed = l.Began
 			next[name] = &gone
@@ -195,7 +207,10 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 			"topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md",
 			name, was, s.State().Cluster)
 	}
-	if by := s.mirroredBy(name); by != "" && by != s.o.Name && (s.o.Kin == nil || !s.o.Kin(by)) {
+	by := s.mirroredBy(name)
+	byAnother := by != "" && by != s.o.Name
+	if byAnother && (s.o.Kin == nil || !s.o.Kin(by)) {
+		// A topic may change hands only between the waves of one mirror.
 		return refuse("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)
 	}
 	have, err := s.destination(ctx, name)
@@ -267,14 +282,18 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 	if have != nil {
 		f.Destination = compare(&Shape{ID: ledger.ID(have.ID)}, l.Here, 0)
 	}
+
+	listedBeforeNote := l.note != nil && listed.Before(l.note.At)
+	noCopy := !l.Begun && have == nil
 	switch {
-	case l.note != nil && f.Source == Same && listed.Before(l.note.At) && l.stage != Retired:
-		f.Source = Unknown // the list may be older than the deletion
+	case listedBeforeNote && f.Source == Same && l.stage != Retired:
+		f.Source = Unknown // The list may be older than the deletion that the ledger notes.
 	case l.stage == Retired && l.note.Mirror != s.o.Name && f.Source == Other:
-		f.Ledger = Ended // the note bars only the topic of another source
-	case !l.Begun && have == nil && l.stage != Retired && s.Echoes(ctx, l.Topic, listed):
-		f.Source = Echo
-	case l.stage == Following && f.Source == Same && t.Source.ID == (kadm.TopicID{}) && len(t.Source.Partitions) > int(l.Partitions):
+		f.Ledger = Ended // The note bars only the topic of another source.
+	case noCopy && l.stage != Retired && s.Echoes(ctx, l.Topic, listed):
+		f.Source = Echo // The source's topic is a copy of one that this cluster had, so it must not be mirrored back.
+	case l.stage == Following && f.Source == Same && t.grownWithoutID(l.Partitions):
+		// Without a topic id, more partitions may mean another topic of the same name.
 		same, err := s.continues(ctx, l.Topic)
 		if err != nil {
 			t.onlyRecorded(l)
@@ -285,6 +304,11 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 		}
 	}
 	return f, nil
+}
+
+// grownWithoutID reports whether the source's topic has no id, and more partitions than the ledger has recorded.
+func (t *Topic) grownWithoutID(recorded int32) bool {
+	return t.Source.ID == (kadm.TopicID{}) && len(t.Source.Partitions) > int(recorded)
 }
 
 // rest plans a topic that is STOPPED, and changes nothing on the destination.
@@ -304,10 +328,17 @@ func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm
 
 // closeNote removes the note about a deletion, once every partition belongs to a copy of the source's present topic.
 func (s *Syncer) closeNote(ctx context.Context, l life) error {
-	whole := l.note != nil && l.note.Err() == nil && l.Begun && s.local.Owned.Has(deletenote.Home(l.Topic))
-	if whole {
-		s.local.View.EachOf(l.Topic, func(e *ledger.Partition) { whole = whole && Begun(e) })
+	switch {
+	case l.note == nil || l.note.Err() != nil:
+		return nil // There is no note, or one that can't be read and so must stay.
+	case !l.Begun:
+		return nil // No new copy has begun.
+	case !s.local.Owned.Has(deletenote.Home(l.Topic)):
+		return nil // Another instance looks after the note.
 	}
+
+	whole := true
+	s.local.View.EachOf(l.Topic, func(e *ledger.Partition) { whole = whole && Begun(e) })
 	if !whole {
 		return nil
 	}

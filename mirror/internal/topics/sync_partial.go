@@ -54,12 +54,23 @@ func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
 	if len(names) == 0 {
 		return true
 	}
-	if was.Err != nil || !s.reusable(l) || s.Deleted() || slices.ContainsFunc(names, func(name string) bool {
+
+	unready := func(name string) bool {
 		t := was.Topics[name]
-		return t == nil || t.Err != nil || t.Dest == nil || !t.missed.IsZero()
-	}) {
-		return false
+		if t == nil || t.Err != nil {
+			return true // The last sync doesn't know the topic, or has not got through with it.
+		}
+		return t.Dest == nil || !t.missed.IsZero() // Its copy isn't ready, or the source no longer lists it.
 	}
+	switch {
+	case was.Err != nil, !s.reusable(l):
+		return false // The last sync has failed, or its look is out of date.
+	case s.Deleted():
+		return false // The mirror has been deleted, which concerns all its topics.
+	case slices.ContainsFunc(names, unready):
+		return false // A topic needs more than its configs.
+	}
+
 	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client, s.local.Client)
 	defer cancel()
 	slices.Sort(names)

@@ -228,7 +228,8 @@ func TestRefusedInheritedConfigIsAWarning(t *testing.T) {
 			code, words := kerr.PolicyViolation.Code, new("a week at most")
 			switch q := q.(type) {
 			case *kmsg.CreateTopicsRequest:
-				if q.Topics[0].Topic == "t" && slices.ContainsFunc(q.Topics[0].Configs, func(c kmsg.CreateTopicsRequestTopicConfig) bool { return c.Name == "retention.ms" }) {
+				isRetention := func(c kmsg.CreateTopicsRequestTopicConfig) bool { return c.Name == "retention.ms" }
+				if q.Topics[0].Topic == "t" && slices.ContainsFunc(q.Topics[0].Configs, isRetention) {
 					return &kmsg.CreateTopicsResponse{
 						Version: q.Version,
 						Topics:  []kmsg.CreateTopicsResponseTopic{{Topic: "t", ErrorCode: code, ErrorMessage: words}},

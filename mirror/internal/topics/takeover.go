@@ -162,7 +162,11 @@ func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 	}
 	self := s.local.Instance.ClusterID()
 	return slices.ContainsFunc(parts, func(p *ledger.Partition) bool {
-		return p.Record != nil && p.Record.SourceCluster == self && !theirs.Clients(p.Record.Mirror).Here && theirs.Fronted(p.Record.Mirror, now)
+		if p.Record == nil || p.Record.SourceCluster != self {
+			return false // The source doesn't mirror this partition from here.
+		}
+		// The mirror that copies from here has a front, and its clients have not moved to the other cluster.
+		return !theirs.Clients(p.Record.Mirror).Here && theirs.Fronted(p.Record.Mirror, now)
 	})
 }
 
@@ -179,7 +183,13 @@ func (s *Syncer) Echoes(ctx context.Context, topic string, since time.Time) bool
 	}
 	r := s.theirs.Record(ctx, topic, 0, since)
 	self := s.local.Instance.ClusterID()
-	return r.Reading == epoch.Present && (r.From == self || slices.Contains(r.Path, self)) && (r.State.Active() || s.fronted(s.local.View, topic))
+	switch {
+	case r.Reading != epoch.Present:
+		return false // The source's ledger shows no record of the topic.
+	case r.From != self && !slices.Contains(r.Path, self):
+		return false // The source's copy doesn't come from here, neither directly nor over other clusters.
+	}
+	return r.State.Active() || s.fronted(s.local.View, topic)
 }
 
 // Elsewhere reports whether a topic is left alone because the source mirrors it from here, or because it was deleted

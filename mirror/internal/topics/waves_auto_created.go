@@ -38,9 +38,17 @@ func neverWritten(ctx context.Context, cl *kgo.Client, t *kadm.TopicDetail) (boo
 func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
 	name := t.Source.Topic
 	theirs, _ := s.theirs.Followed()
-	if view := s.local.View; theirs == nil || view.Topic(name) || !view.Clients(s.o.Name).Here || len(wavenote.WaveNote.All(theirs)) == 0 {
-		return nil
+	switch view := s.local.View; {
+	case theirs == nil:
+		return nil // No ledger of the source is being read, and only that could note such a topic.
+	case view.Topic(name):
+		return nil // The topic is a mirror topic here already.
+	case !view.Clients(s.o.Name).Here:
+		return nil // This mirror's clients are on the source, so a copy here shuts none of them out.
+	case len(wavenote.WaveNote.All(theirs)) == 0:
+		return nil // Without waves, all clients are on one cluster.
 	}
+
 	now, err := s.theirs.Sync(ctx, theirs, time.Now())
 	if err != nil || wavenote.UnwrittenNote.Find(now, name) == nil {
 		return err
