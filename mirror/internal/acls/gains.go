@@ -209,7 +209,11 @@ func (c *comparison) tryUnguarded(m move, unguarded []pattern) {
 
 // known reports whether a gain was found already that would be told in the same words.
 func (c *comparison) known(m move, rule ledger.ACL) bool {
-	return c.blamed[rule] || m.guess != nil && c.doubted[*m.guess]
+	if c.blamed[rule] {
+		return true // A certain gain names this rule already.
+	}
+	// Each guess about a user's principals is told only once, whatever the rule.
+	return m.guess != nil && c.doubted[*m.guess]
 }
 
 // try notes a gain if a rule causes one for some operation on a sample of a pattern.

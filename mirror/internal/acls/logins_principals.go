@@ -45,7 +45,8 @@ func NewRenamedPlan(n principals.Names, want, have, memory []ledger.ACL, held fu
 	for _, r := range want {
 		r.Wanted = true
 		r.Added = false
-		noted[bare(r)], denied[of("", r)] = r, denies(r)
+		noted[bare(r)] = r
+		denied[of("", r)] = denies(r)
 	}
 	for _, r := range p.Memory {
 		r.Wanted = noted[bare(r)].Wanted

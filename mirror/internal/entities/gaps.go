@@ -84,7 +84,8 @@ func denied(err error) bool {
 // lasting reports whether asking again would get the same error.
 func lasting(err error) bool {
 	answer, answered := errors.AsType[*kerr.Error](err)
-	return answered && !answer.Retriable || errors.Is(err, errUnsupported)
+	refused := answered && !answer.Retriable
+	return refused || errors.Is(err, errUnsupported)
 }
 
 // unread is the reason for a cluster that won't tell its values.

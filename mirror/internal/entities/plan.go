@@ -75,7 +75,9 @@ func (k *Kind) plan(f facts) *plan {
 	}
 	for entity := range f.unknown {
 		if set := f.memory.Set[entity]; set != nil {
-			p.memory.Set[entity], p.memory.Was[entity] = set, f.memory.Was[entity]
+			was := f.memory.Was[entity]
+			p.memory.Set[entity] = set
+			p.memory.Was[entity] = was
 		}
 	}
 	return p
@@ -87,13 +89,30 @@ func (k *Kind) ours(f facts) Values {
 	ours := Values{}
 	for entity, values := range f.here {
 		for key, v := range values {
-			returned := !f.Runs && f.Copied.Has(entity, key, v) && k.selects(entity) && k.leaves(entity, key) == nil
-			if !f.unknown[entity] && (returned || f.memory.Set.Has(entity, key, v) || f.memory.Was.Has(entity, key, v)) {
+			returned := k.returned(&f, entity, key, v)
+			switch {
+			case f.unknown[entity]:
+				// A cluster has not told the entity's values, so none of them may be changed.
+			case returned:
 				ours.Put(entity, key, v)
+			case f.memory.Set.Has(entity, key, v), f.memory.Was.Has(entity, key, v):
+				ours.Put(entity, key, v) // Lockstep has set the value, and nobody has changed it since (I40).
 			}
 		}
 	}
 	return ours
+}
+
+// returned reports whether a value of the destination is the original of a copy on the source, and now follows that copy.
+func (k *Kind) returned(f *facts, entity, key, v string) bool {
+	switch {
+	case f.Runs:
+		return false // The source's Lockstep still copies from here, so the original leads.
+	case !f.Copied.Has(entity, key, v):
+		return false // The source's Lockstep has not copied this value.
+	}
+	// It follows only if this mirror would copy such a value.
+	return k.selects(entity) && k.leaves(entity, key) == nil
 }
 
 // wanted returns the source's values that the destination is to get from Lockstep.
@@ -111,7 +130,8 @@ func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
 			_, set := f.here[entity][key]
 			mine, isOurs := ours[entity][key]
 			why := k.leaves(entity, key)
-			if why == nil && k.modest && set && !isOurs {
+			ownValueWins := k.modest && set && !isOurs // Somebody else has set the key on the destination, and this kind yields to that.
+			if why == nil && ownValueWins {
 				why = &reason{
 					cause:  "the destination keeps its own value in place of %s",
 					remedy: "delete that value there if the source's is to apply",
@@ -158,8 +178,11 @@ func (p *plan) without(entity, key string) {
 		if was, ok := p.memory.Was[entity][key]; ok {
 			p.memory.Set[entity][key] = was
 			delete(p.memory.Was[entity], key)
-		} else if delete(p.memory.Set[entity], key); len(p.memory.Set[entity]) == 0 {
-			delete(p.memory.Set, entity)
+		} else {
+			delete(p.memory.Set[entity], key)
+			if len(p.memory.Set[entity]) == 0 {
+				delete(p.memory.Set, entity)
+			}
 		}
 	}
 	c = c.Without(key)

@@ -110,7 +110,12 @@ func (q quotas) selects(entity string) bool {
 	case q.names.Differ(): // no entry has one of Lockstep's users
 		principal, ok := q.names.AtSource(principals.User + name)
 		return ok && !q.names.Excluded(q.Exclude, principal)
-	case (name == q.User || name == q.SourceUser) && name != anonymous && w[clientID] == "":
+	}
+
+	// A quota for Lockstep's user alone is meant for Lockstep. One that also names a client id may be an application's, and
+	// the anonymous user is that of all clients without a login.
+	lockstepsUser := name == q.User || name == q.SourceUser
+	if lockstepsUser && name != anonymous && w[clientID] == "" {
 		return false
 	}
 	return !topicrules.Matches(q.Exclude, principals.User+name)

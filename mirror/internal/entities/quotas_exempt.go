@@ -35,7 +35,14 @@ func (q quotas) ranks(id string) []string {
 // reachesLockstep reports whether an entity's quota may apply to Lockstep's connections to the destination.
 func (q quotas) reachesLockstep(w whom) bool {
 	_, byAddress := w[address]
-	return !byAddress && (w[user] == "" || w[user] == q.User) && (w[clientID] == "" || slices.Contains(clientid.Own(), w[clientID]))
+	switch {
+	case byAddress:
+		return false // Only quotas for users and client ids count here.
+	case w[user] != "" && w[user] != q.User:
+		return false // The quota is for another user.
+	}
+	// The quota is for any client id, or for one of Lockstep's.
+	return w[clientID] == "" || slices.Contains(clientid.Own(), w[clientID])
 }
 
 // exempt adds the quotas by which Lockstep keeps the limits that it would have without the wanted ones.

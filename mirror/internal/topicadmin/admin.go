@@ -98,8 +98,11 @@ func (a *Admin) configure(ctx context.Context, w Wish, d *Topic) (*Topic, error)
 		return nil, err
 	}
 	d.Refused, err = a.apply(ctx, w, plan)
-	// Confluent Cloud lets a topic go from delete to both policies only by way of compact.
-	if both := plan.Alter["cleanup.policy"]; trial.Refused(err) && !d.Configs.Compacted() && strings.Contains(both, "compact") && strings.Contains(both, "delete") {
+
+	both := plan.Alter["cleanup.policy"]
+	refusedUncompacted := trial.Refused(err) && !d.Configs.Compacted()
+	if refusedUncompacted && strings.Contains(both, "compact") && strings.Contains(both, "delete") {
+		// Confluent Cloud lets a topic go from delete to both policies only by way of compact.
 		plan.Alter = maps.Clone(plan.Alter)
 		plan.Alter["cleanup.policy"] = "compact"
 		d.Refused, err = a.apply(ctx, w, plan)
@@ -328,7 +331,9 @@ func served(ctx context.Context, p *ask.Picture, topic string) {
 		ends := p.Offsets(ctx, logread.HighWatermark, left)
 		left = slices.DeleteFunc(left, func(k partkey.Key) bool {
 			err := ends.Of(topic, k.Partition).Err
-			return !errors.Is(err, kerr.NotLeaderForPartition) && !errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.LeaderNotAvailable)
+			return !errors.Is(err, kerr.NotLeaderForPartition) &&
+				!errors.Is(err, kerr.UnknownTopicOrPartition) &&
+				!errors.Is(err, kerr.LeaderNotAvailable)
 		})
 		if len(left) == 0 || !pauses.Sleep(ctx) {
 			return

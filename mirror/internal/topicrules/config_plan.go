@@ -65,15 +65,26 @@ const fillPolicy = "delete,compact"
 
 // ForFill reports whether the topic has the policy that only its fill needs.
 func (f Facts) ForFill() bool {
-	return f.Source.Compacted() && !f.Source.deletes() && f.Set["cleanup.policy"] == fillPolicy && f.Topic["cleanup.policy"].Value == fillPolicy
+	if !f.Source.onlyCompacted() {
+		return false // Only a topic whose policy lacks delete needs another one for its fill.
+	}
+	// Lockstep has set that policy, and it is still in force.
+	return f.Set["cleanup.policy"] == fillPolicy && f.Topic["cleanup.policy"].Value == fillPolicy
 }
+
+// onlyCompacted reports whether the cleanup policy is compact without delete. Brokers refuse DeleteRecords on such a topic.
+func (c Configs) onlyCompacted() bool { return c.Compacted() && !c.deletes() }
 
 // allowFill adds delete to the policy of a compacted topic while it is filled. Retention would then take records of its
 // other partitions. So that is switched off one change earlier, and comes back one change later.
 func (f Facts) allowFill(want map[string]string) {
-	if !f.Source.Compacted() || f.Source.deletes() || !f.Filling && !f.ForFill() {
-		return
+	switch {
+	case !f.Source.onlyCompacted():
+		return // The topic takes DeleteRecords as it is.
+	case !f.Filling && !f.ForFill():
+		return // No filler is left to delete, and the topic has its own policy.
 	}
+
 	want["retention.ms"] = "-1"
 	want["retention.bytes"] = "-1"
 	if f.Filling && f.Topic["retention.ms"].Value == "-1" && f.Topic["retention.bytes"].Value == "-1" {
@@ -84,7 +95,7 @@ func (f Facts) allowFill(want map[string]string) {
 // together makes a change of a filled topic's policy or retention name both. Two instances that change one each could
 // otherwise leave it with delete and a limit.
 func (f Facts) together(p Plan, want map[string]string) {
-	if !f.Rules.Fills || !f.Source.Compacted() || f.Source.deletes() {
+	if !f.Rules.Fills || !f.Source.onlyCompacted() {
 		return
 	}
 	changes := func(key string) bool {
@@ -118,8 +129,10 @@ func (f Facts) Implied() []string {
 // needs reports whether the brokers could change, refuse or wrongly clean mirrored records without a key's change.
 func (f Facts) needs(key string) bool {
 	switch key {
-	case "retention.ms", "retention.bytes": // see together
-		return f.Source.Compacted() && !f.Source.deletes() && (f.Rules.Fills || f.Set["cleanup.policy"] == fillPolicy)
+	case "retention.ms", "retention.bytes":
+		// While a compacted topic has the policy for its fill, a limit would delete its records: see together.
+		mayHaveFillPolicy := f.Rules.Fills || f.Set["cleanup.policy"] == fillPolicy
+		return f.Source.onlyCompacted() && mayHaveFillPolicy
 	case formerBound:
 		return !f.Defaults.splitsBound()
 	}
@@ -139,19 +152,26 @@ func (f Facts) restore() Plan {
 	p := Plan{Alter: map[string]string{}}
 	for _, k := range overridden() {
 		have, known := f.Topic[k]
-		hidden := k == formerBound && have.Value == "" // as Kafka 4 shows it
-		if !known || have.Dynamic && have.Value != f.Set[k] && !hidden {
-			continue
+		if !known {
+			continue // The destination's brokers have no such config.
 		}
+		hidden := k == formerBound && have.Value == "" // Kafka 4 doesn't show this value.
+		if have.Dynamic && have.Value != f.Set[k] && !hidden {
+			continue // Somebody else has set this value.
+		}
+
 		want, wanted := f.afterFailover(k, have)
 		inherited, inherits := f.Defaults[k]
 		switch {
-		case !wanted || inherits && want == inherited:
+		case !wanted, inherits && want == inherited:
+			// The topic needs no value of its own, because the source has none, or the brokers' default is the same.
 			if have.Dynamic {
 				p.Drop = append(p.Drop, k)
 			}
-		case want.Value != have.Value || want.Dynamic && !have.Dynamic:
+		case want.Value != have.Value:
 			p.Alter[k] = want.Value
+		case want.Dynamic && !have.Dynamic:
+			p.Alter[k] = want.Value // The value is the same, but the source's topic has it set, and this one only inherits it.
 		}
 	}
 	return p
@@ -168,8 +188,11 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 	case "retention.bytes":
 		keep := number(src.Value)
 		room := number(have.Value) - number(src.Value)
-		if !have.Dynamic || room < 0 || room > 0 && keep <= 0 {
-			return have, true
+		switch {
+		case !have.Dynamic || room < 0:
+			return have, true // Mirroring has added no room for dead batches to the source's limit.
+		case room > 0 && keep <= 0:
+			return have, true // Mirroring adds room only to a positive limit, so this value has another origin.
 		}
 		// The room was rounded up. Whole segments of dead batches go on counting, so their room stays.
 		room -= max(f.Source.Int("segment.bytes"), 1)
@@ -229,8 +252,16 @@ func Join(own, inherited map[string]string) Configs {
 func Returned(have Configs, theirs map[string]string, f ConfigFilter) map[string]string {
 	out := map[string]string{}
 	for k, v := range theirs {
-		if have[k] == (Entry{v, true}) && (f.follows(k) || (k == minInSync || slices.Contains(tierConfigs(), k)) && f.Selects(k)) {
+		switch {
+		case have[k] != (Entry{v, true}):
+			// The topic here has another value than was copied, or only inherits it.
+		case f.follows(k):
 			out[k] = v
+		case k == minInSync || slices.Contains(tierConfigs(), k):
+			// These keys follow by rules of their own, if the expressions select them.
+			if f.Selects(k) {
+				out[k] = v
+			}
 		}
 	}
 	return out
@@ -260,5 +291,11 @@ func (c Configs) CleanerOff() bool {
 
 // Purgeable reports whether only DeleteRecords frees a topic's space, and brokers accept it there.
 func (c Configs) Purgeable() bool {
-	return c != nil && (c.deletes() || !c.Compacted()) && c.Retention() == Retention{Unlimited, Unlimited}
+	switch {
+	case c == nil:
+		return false // The configs are unknown.
+	case !c.deletes() && c.Compacted():
+		return false // Brokers refuse DeleteRecords on a topic that is only compacted.
+	}
+	return c.Retention() == Retention{Unlimited, Unlimited}
 }

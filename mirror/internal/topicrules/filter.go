@@ -60,7 +60,9 @@ func (f *TopicFilter) Match(topic string) bool {
 	if ledger.DrillTopic(topic) {
 		return f.drills != nil && f.drills(topic)
 	}
-	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ledger.OwnTopic(topic) && f.has(topic)
+	selected := Matches(f.include, topic) && !Matches(f.exclude, topic)
+	// Lockstep's own topics are never mirrored, and a filter from [Within] knows only some topics.
+	return selected && !ledger.OwnTopic(topic) && f.has(topic)
 }
 
 func (f *TopicFilter) has(topic string) bool { return f.within == nil || f.within(topic) }

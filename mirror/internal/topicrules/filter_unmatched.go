@@ -22,16 +22,23 @@ func IdleIncludes(f *TopicFilter, names []string) (idle []Idle) {
 		if slices.ContainsFunc(names, f.include[i].MatchString) {
 			continue
 		}
-		found, word := Idle{Expression: x}, longestWord(x)
+		found := Idle{Expression: x}
+		word := longestWord(x)
 		for _, name := range names {
 			left := !systopic.Is(name, false) && !Matches(f.include, name) && !f.Excluded(name)
-			if left && (found.Like == "" || name < found.Like) && len(word) >= 4 && edits(word, strings.ToLower(name)) <= min(len(word)/4, 2) {
+			first := found.Like == "" || name < found.Like // Of several such topics, the first by name is told.
+			if left && first && nearlyIn(word, name) {
 				found.Like = name
 			}
 		}
 		idle = append(idle, found)
 	}
 	return idle
+}
+
+// nearlyIn reports whether a word occurs in a name but for a typing error or two. A short word would occur in too many.
+func nearlyIn(word, name string) bool {
+	return len(word) >= 4 && edits(word, strings.ToLower(name)) <= min(len(word)/4, 2)
 }
 
 // operators matches the parts of an expression that are not plain text.
@@ -56,7 +63,7 @@ func edits(word, name string) int {
 			if word[i] == name[j] {
 				n = above[j]
 			} else if i > 0 && j > 0 && word[i] == name[j-1] && word[i-1] == name[j] {
-				n = min(n, older[j-1]+1)
+				n = min(n, older[j-1]+1) // Two neighbouring letters are swapped.
 			}
 			row = append(row, n)
 		}

@@ -100,9 +100,15 @@ func (d Destination) Trim(want map[string]string, src Configs) {
 func Excluded(src, dst Configs, f ConfigFilter) (texts []string) {
 	for _, g := range governingConfigs(src) {
 		there, here := src[g.key].Value, dst[g.key].Value
-		if f.follows(g.key) || there == "" || there == here || dst != nil && here == "" {
-			continue
+		switch {
+		case f.follows(g.key):
+			continue // The filter doesn't hold the key back.
+		case there == "" || there == here:
+			continue // The source has no such config, or both clusters have the same value.
+		case dst != nil && here == "":
+			continue // The destination has told its configs, and has no such key.
 		}
+
 		by := "configs.include"
 		if Matches(f.exclude, g.key) {
 			by = "configs.exclude"

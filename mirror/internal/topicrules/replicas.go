@@ -31,15 +31,22 @@ func (f Facts) minInSync() int64 {
 	if f.Replicas.Here == 0 || !f.Rules.Filter.Selects(minInSync) {
 		return 0
 	}
-	if have.Dynamic && have.Value != f.Set[minInSync] && (!src.Dynamic || number(have.Value) != n) {
-		return 0
+	setByOperator := have.Dynamic && have.Value != f.Set[minInSync]
+	if setByOperator && (!src.Dynamic || number(have.Value) != n) {
+		return 0 // The operator's value wins, unless it is just the one that follows from the source topic's own.
 	}
+
 	inherited := have
 	if have.Dynamic || f.Topic == nil {
 		inherited = f.Defaults[minInSync]
 	}
-	if !src.Dynamic && (n == 1 || !inherited.Dynamic && number(inherited.Value) >= n) {
-		return 0
+	switch {
+	case src.Dynamic:
+		return n // The source's topic has the key set, so the copy gets it too.
+	case n == 1:
+		return 0 // No default is lower.
+	case !inherited.Dynamic && number(inherited.Value) >= n:
+		return 0 // The destination's default is known, and is high enough.
 	}
 	return n
 }

@@ -29,7 +29,9 @@ func (f Facts) tierKeys() (keys []string) {
 		return nil
 	}
 	for _, k := range tierConfigs() {
-		if _, known := f.Defaults[k]; (known || len(f.Defaults) == 0) && f.Source[k].Value != "" && f.Rules.Filter.Selects(k) {
+		_, listed := f.Defaults[k]
+		knownHere := listed || len(f.Defaults) == 0 // If the destination's defaults are unknown, it may know any key.
+		if knownHere && f.Source[k].Value != "" && f.Rules.Filter.Selects(k) {
 			keys = append(keys, k)
 		}
 	}
@@ -58,7 +60,13 @@ func (f Facts) tier(want, set map[string]string) {
 	// Brokers refuse a retention below the local one.
 	for _, whole := range []string{"retention.bytes", "retention.ms"} {
 		local := f.Topic["local."+whole].Value
-		if _, follows := want["local."+whole]; !follows && f.Topic.Tiered() && local != "" && local != sameAsWhole && limit(want[whole]) < limit(local) {
+		_, follows := want["local."+whole]
+		switch {
+		case follows:
+			// The local retention follows the source's, which fits the source's retention.
+		case !f.Topic.Tiered() || local == "" || local == sameAsWhole:
+			// The topic has no local retention of its own.
+		case limit(want[whole]) < limit(local):
 			want["local."+whole] = sameAsWhole
 		}
 	}

@@ -46,7 +46,13 @@ func (d Destination) replaceFormerBound(want, set map[string]string) {
 // sourceBound returns the value of a newer key that does here what the source does.
 func (f Facts) sourceBound(key string) (Entry, bool) {
 	src, ok := f.Source[key]
-	if old := f.Source[formerBound]; old.Value != "" && limit(src.Value) == math.MaxInt64 && (!ok || limit(old.Value) < math.MaxInt64) {
+	switch old := f.Source[formerBound]; {
+	case old.Value == "":
+		// The source doesn't have the former key.
+	case limit(src.Value) != math.MaxInt64:
+		// The newer key sets a bound, which wins.
+	case !ok || limit(old.Value) < math.MaxInt64:
+		// The source goes by the former key: its brokers lack the newer one, or only the former one sets a bound.
 		src, ok = old, true
 	}
 	if limit(src.Value) == math.MaxInt64 {
