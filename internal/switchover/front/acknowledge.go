@@ -41,12 +41,18 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 		case e.By == c:
 			ack = e.ack
 		case st.Settled() && e.Step == epoch.SwitchSettled && e.At == d.inUse():
-			ack, ack.Seq = e.ack, st.Seq
+			ack = e.ack
+			ack.Seq = st.Seq
 		}
+
+		// The acknowledgement names a client whose writes hold up the present fence, or would hold up the next one.
 		told := ack
-		if fencing := st.Step == epoch.SwitchFenced && ack.Seq < st.Seq; d.front != nil && ack.Error == "" && (fencing || st.Settled()) {
+		fencing := st.Step == epoch.SwitchFenced && ack.Seq < st.Seq
+		takesPart := d.front != nil && ack.Error == ""
+		if takesPart && (fencing || st.Settled()) {
 			told.Error = d.front.Holdup()
 		}
+
 		var with []*ledger.Note
 		if e.touched != nil && e.By == c {
 			with = append(with, e.touched.Note(d.mirror, d.ID))

@@ -87,7 +87,6 @@ func (d *driver) run(ctx context.Context) {
 // facts reads the ledgers. worked is when the front last showed each cluster and could read its ledger.
 func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 	f := sites.Facts{Voucher: d.voucher(d.mirror)}
-	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.InUseFor }
 	for h := range d.Ledgers {
 		c := h.Cluster
 		// Each of these is asked before the state is read, which is then at least as new.
@@ -104,11 +103,25 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 		}
 		site.Ready = site.Ready && (c == sites.Second || !d.blind())
 		site.Unreadable = st.Err != nil
-		site.UsedLately = recent(worked[c]) || recent(d.served(c)) || st.Side == epoch.SideDestination && recent(st.At)
+		site.UsedLately = d.usedLately(c, worked[c], st)
 		f.States[c] = st.Switch
 		f.Sites[c] = site
 	}
 	return f
+}
+
+// usedLately reports whether a cluster has had clients without a long break (W24). st is the state in its ledger.
+func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch) bool {
+	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.InUseFor }
+	switch {
+	case recent(worked):
+		return true // This front has just passed clients to it.
+	case recent(d.served(c)):
+		return true // Some front has just noted in its ledger that it does so.
+	}
+
+	// A state that has the clients on it counts too, while it is new.
+	return st.Side == epoch.SideDestination && recent(st.At)
 }
 
 // blind reports whether something has left the first cluster, and only the second one's ledger could say what to close for that.
@@ -199,10 +212,14 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 		d.abandon(ctx) // it may have missed the fence
 		d.awaitStopped(ctx, d.Halves[c.At])
 	}
-	// This comes before transactions are held back and ARMED is acknowledged, so that no client waits for it.
-	if to := d.Halves[c.At.Other()]; armed && to != nil && !d.fenced && (d.shown || d.front == nil) {
+
+	// This comes before transactions are held back and ARMED is acknowledged, so that no client waits for it. A front that is shut
+	// skips it, because its clients are waiting already.
+	shut := d.fenced || (d.front != nil && !d.shown)
+	if to := d.Halves[c.At.Other()]; armed && to != nil && !shut {
 		to.Copier().ReadAhead(ctx, d.mirror)
 	}
+
 	if d.front == nil || ctx.Err() != nil {
 		d.fenced = d.fenced && d.front != nil
 		return nil

@@ -24,16 +24,25 @@ func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.No
 	var due ledger.Heard
 	own := d.Stored(d.mirror, c)
 	leading := d.Stored(d.mirror, c.Other())
+	fencedByOther := own.Step == epoch.SwitchFenced && own.Leader != "" && !d.Halves[c].Foreign(own)
+	armedByOther := leading.Step == epoch.SwitchArmed && leading.Leader == "" && !leading.Lost
 	switch {
-	case own.Step == epoch.SwitchFenced && own.Leader != "" && !d.Halves[c].Foreign(own) && acked == own.Seq:
+	case fencedByOther && acked == own.Seq:
+		// The front has put the fence of the other ledger's attempt into effect, so the last changes are due.
 		due = ledger.Heard{Attempt: own.Attempt, Seq: own.LeaderSeq}
-	case own.Settled() && leading.Step == epoch.SwitchArmed && leading.Leader == "" && !leading.Lost:
+	case own.Settled() && armedByOther:
+		// The other ledger leads a planned attempt, which needs the members before it copies ARMED into this ledger.
 		due = ledger.Heard{Attempt: leading.Attempt, Seq: leading.Seq}
 	}
+
 	again := due.Attempt == call.answered.Attempt
-	if due.Seq == 0 || again && due.Seq <= call.answered.Seq {
-		return nil, call
+	switch {
+	case due.Seq == 0:
+		return nil, call // No attempt is asking.
+	case again && due.Seq <= call.answered.Seq:
+		return nil, call // The front has responded to this state already.
 	}
+
 	if !again || own.Settled() {
 		call.version = 0
 	}

@@ -45,7 +45,8 @@ func (d *driver) voidProofs(ctx context.Context, c sites.Course) (provable bool)
 		return false
 	}
 	stay, err := d.second.Book(d.mirror).Stay(epoch.SideSource)
-	provable = err == nil && d.front != nil && c.Step == epoch.SwitchSettled && c.At == sites.First
+	atRestOnSource := c.Step == epoch.SwitchSettled && c.At == sites.First
+	provable = err == nil && d.front != nil && atRestOnSource
 	if stay != nil {
 		for _, p := range stay.IDs {
 			provable = provable && p.Client == nil
@@ -80,7 +81,9 @@ func (s *Service) dropProofs(ctx context.Context, mirror string, own bool) (err 
 	}
 	defer s.proving.End()
 	for _, name := range append(s.second.Siblings(mirror), mirror) {
-		if name == mirror && !own || !s.second.AtRest(name) {
+		// A file is void too once a sibling of its mirror leaves the source, because the front then needs the ledger.
+		ownIsVoid := name == mirror && !own
+		if ownIsVoid || !s.second.AtRest(name) {
 			err = errors.Join(err, s.dropProof(name))
 		}
 	}

@@ -36,7 +36,10 @@ func (s *Service) Sites() switchover.Sites {
 		if states[c].Claim > states[c.Other()].LeaderSeq {
 			x.Claimed = s.Stored(s.Whole, c).At
 		}
-		if moved := s.lastMove(c, states[c].Claim); moved > 0 && states.Says(c) == c && states[c].Settled() && x.Readable {
+		moved := s.lastMove(c, states[c].Claim)
+		broughtByClaim := moved > 0 && states.Says(c) == c
+		if broughtByClaim && states[c].Settled() && x.Readable {
+			// A `switch --lost` has moved clients to this cluster, and no attempt is under way now.
 			x.FailedOver = !x.Claimed.IsZero() && states[c].Seq-moved < thereAndBack
 			acks := s.Halves[c].View.Members(s.Whole)
 			// This instance has read the claim, even if its front is shut and has acknowledged nothing.
@@ -63,11 +66,22 @@ func (s *Service) Sites() switchover.Sites {
 
 // awaitsFailback reports whether a partition that the clients have left on c without a fence does not follow yet.
 func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
-	return st.Unfenced && st.Side == epoch.SideSource && slices.ContainsFunc(d.Halves[c.Other()].Partitions(d.mirror),
-		func(there *ledger.Partition) bool {
-			here := d.Halves[c].View.Partition(there.Topic, there.Partition)
-			return there.Mark() > 0 && there.Stopped() && (here == nil || here.Record != nil && here.Stopped() && here.Mark() <= st.Keep)
-		})
+	if !st.Unfenced || st.Side != epoch.SideSource {
+		return false // The clients have not left without a fence, or are back.
+	}
+
+	return slices.ContainsFunc(d.Halves[c.Other()].Partitions(d.mirror), func(there *ledger.Partition) bool {
+		here := d.Halves[c].View.Partition(there.Topic, there.Partition)
+		switch {
+		case there.Mark() <= 0 || !there.Stopped():
+			return false // No switch has failed it over on the other cluster.
+		case here == nil:
+			return true // Nothing has been mirrored into it on c yet.
+		}
+
+		// Only an operator starts a STOPPED partition whose mark is at most Keep.
+		return here.Record != nil && here.Stopped() && here.Mark() <= st.Keep
+	})
 }
 
 // lastMove returns the newest claim in c's ledger that may have moved clients, or 0. newest is the newest of all.

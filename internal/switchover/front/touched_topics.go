@@ -22,13 +22,21 @@ func (w *watch) follow(c sites.Course, begin func(epoch.Side) func() ledger.Touc
 		t := w.end()
 		w.end = nil
 		t.Seq = c.Seq
-		if known && c.Step == epoch.SwitchFenced && c.By == w.armed.By && c.Seq == w.armed.Seq+1 {
+
+		// Any other state in between may have let writes pass that the watch has not seen.
+		followsArmed := c.By == w.armed.By && c.Seq == w.armed.Seq+1
+		if known && c.Step == epoch.SwitchFenced && followsArmed {
 			return &t
 		}
 	}
-	if known && w.settled && c.Step == epoch.SwitchArmed && !c.Lost && begin != nil {
-		w.armed, w.end = c, begin(c.At.Side())
+
+	// A watch begins with a planned attempt, if this process has run since before it.
+	plannedBegins := known && c.Step == epoch.SwitchArmed && !c.Lost
+	if plannedBegins && w.settled && begin != nil {
+		w.end = begin(c.At.Side())
+		w.armed = c
 	}
+
 	if known {
 		w.settled = c.Step == epoch.SwitchSettled
 	}

@@ -104,11 +104,18 @@ func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 	s[c] = own.Switch
 	s[c.Other()] = theirs.Switch
 	switch {
-	case own.Err != nil || theirs.Err != nil || !theirs.Settled() || !d.Born(d.mirror, c):
-		return next, false, false
+	case own.Err != nil || theirs.Err != nil:
+		return next, false, false // A state can't be read.
+	case !theirs.Settled():
+		return next, false, false // An attempt is under way, and only decisions are copied here.
+	case !d.Born(d.mirror, c):
+		return next, false, false // The wave is not cut out of its mirror in this ledger yet.
 	case own.Seq == 0 && theirs.Seq == 0:
+		// Both ledgers are empty. Only the whole mirror gets a first state, in the first cluster's ledger, and only if the second
+		// ledger is known to have no sign of an earlier move.
 		next.Switch = sites.Start()
-		return next, d.mirror == d.Whole && c == sites.First && d.Halves[sites.Second].View.Fresh() && d.untouched(), false
+		getsFirstState := d.mirror == d.Whole && c == sites.First
+		return next, getsFirstState && d.Halves[sites.Second].View.Fresh() && d.untouched(), false
 	}
 	next.Switch, due = s.Copy(c, d.Names[c.Other()])
 	next.By = theirs.By
@@ -122,6 +129,14 @@ func (d *driver) untouched() bool {
 	for _, name := range *d.named.Load() {
 		copies = append(copies, d.Halves[sites.Second].Partitions(name)...)
 	}
-	return !slices.ContainsFunc(d.Halves[sites.First].View.All(), lost) && !slices.ContainsFunc(d.Halves[sites.Second].View.All(), lost) &&
-		(len(copies) == 0 || slices.ContainsFunc(copies, func(x *ledger.Partition) bool { return !x.Stopped() }))
+
+	switch {
+	case slices.ContainsFunc(d.Halves[sites.First].View.All(), lost), slices.ContainsFunc(d.Halves[sites.Second].View.All(), lost):
+		return false // A ledger has lost a partition's entries, and may have lost a switch's state with them.
+	case len(copies) == 0:
+		return true // Nothing is mirrored yet.
+	}
+
+	// If every copy is STOPPED, an operator has failed the mirror over without a switch.
+	return slices.ContainsFunc(copies, func(x *ledger.Partition) bool { return !x.Stopped() })
 }

@@ -78,8 +78,18 @@ func (p Partition) Due() bool {
 
 // Opening reports whether a partition that takes no writes may do so in a moment.
 func (p Partition) Opening() bool {
-	stops := p.State == epoch.StateStopping || p.State == epoch.StateStopped || p.Mark > 0 && p.Asked == epoch.StateStopped && p.Pending
-	return p.fenced() || p.Role() == Unknown || p.here() && stops
+	switch {
+	case p.fenced():
+		return true // A switch is behind its fence, and may be decided or given up at any moment.
+	case p.Role() == Unknown:
+		return true // The state that has marked the partition is not read yet, and may have brought the clients.
+	case !p.here():
+		return false // The clients are on the source.
+	}
+
+	// The clients are here, so the partition takes their writes once it has failed over.
+	switchAskedToStop := p.Mark > 0 && p.Asked == epoch.StateStopped && p.Pending
+	return p.State == epoch.StateStopping || p.State == epoch.StateStopped || switchAskedToStop
 }
 
 // Leaving reports whether its clients are behind the fence of a switch to the source.
@@ -87,7 +97,9 @@ func (p Partition) Leaving() bool { return p.here() && p.fenced() }
 
 // Draining reports whether it takes the writes that have passed a front before that fence, which waits for their answers.
 func (p Partition) Draining() bool {
-	return p.here() && p.under.Step == epoch.SwitchFenced && !p.under.Lost && p.State.Writable() && p.Role().rights().written
+	// A switch from a lost cluster expects no responses, and in HELD all of them have come.
+	fenceWaits := p.here() && p.under.Step == epoch.SwitchFenced && !p.under.Lost
+	return fenceWaits && p.State.Writable() && p.Role().rights().written
 }
 
 // Undecided reports whether a switch that may still be given up has stopped it.
@@ -109,11 +121,27 @@ func (p Partition) Kept() bool {
 
 // Follows reports whether it is a copy of the source's partition, or will be one again.
 func (p Partition) Follows() bool {
-	return p.State != epoch.StateStopped && !p.Due() || !p.here() && (p.Role().rights().returns || p.Mark > 0 && p.Asked == epoch.StateMirroring)
+	switch {
+	case p.State != epoch.StateStopped && !p.Due():
+		return true // It has not failed over, and no switch has decided that it will.
+	case p.here():
+		return false // It has failed over or is about to, and the clients use it.
+	case p.Role().rights().returns:
+		return true // It starts again by itself, because the clients are on the source.
+	}
+
+	// Otherwise it follows only if a switch has already ordered it to start.
+	return p.Mark > 0 && p.Asked == epoch.StateMirroring
 }
 
 // MayCut reports whether a log that was never mirrored into may be cut to what the source has. If the clients have left it
 // without a fence, only an operator's failback allows that.
 func (p Partition) MayCut() bool {
-	return !p.under.Unfenced || p.here() || p.Role() == Own && p.Asked == epoch.StateMirroring
+	leftWithoutFence := p.under.Unfenced && !p.here()
+	if !leftWithoutFence {
+		return true
+	}
+
+	// The log may have records that the source lacks, so the start must be an operator's command.
+	return p.Role() == Own && p.Asked == epoch.StateMirroring
 }

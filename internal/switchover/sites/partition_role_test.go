@@ -39,6 +39,12 @@ func TestRolesAgreeWithTheReleases(t *testing.T) {
 		stopped := p.State == epoch.StateStopped
 		here, armed := st.Side == epoch.SideDestination, st
 		armed.Step = epoch.SwitchArmed
+		startOrdered := mark > 0 && p.Asked == epoch.StateMirroring
+		startsAgain := !here && (mark > st.Keep || startOrdered)
+		operatorStarts := p.Asked == epoch.StateMirroring && mark == 0
+		stopOrdered := mark > 0 && p.Asked == epoch.StateStopped && p.Pending
+		stops := stopOrdered || stopped || p.State == epoch.StateStopping
+		stopsForClients := here && stops
 		for name, both := range map[string][2]bool{
 			"held":      {p.Held(), stopped && !st.Writable(mark)},
 			"awaited":   {p.Awaited(), mark > 0 && st.Writable(mark)},
@@ -46,10 +52,9 @@ func TestRolesAgreeWithTheReleases(t *testing.T) {
 			"undecided": {p.Undecided(), mark > st.Keep && (!here || st.Seq < mark)},
 			"restarts":  {p.Restarts(), st.Restarts(mark)},
 			"kept":      {p.Kept(), stopped && !st.Writable(mark) && st.Settled() && mark <= st.Keep},
-			"follows":   {p.Follows(), !stopped || !here && (mark > st.Keep || mark > 0 && p.Asked == epoch.StateMirroring)},
-			"may cut":   {p.MayCut(), !st.Unfenced || here || p.Asked == epoch.StateMirroring && mark == 0},
-			"opening": {p.Opening(), st.Step >= epoch.SwitchFenced || mark > st.Seq ||
-				here && (mark > 0 && p.Asked == epoch.StateStopped && p.Pending || stopped || p.State == epoch.StateStopping)},
+			"follows":   {p.Follows(), !stopped || startsAgain},
+			"may cut":   {p.MayCut(), !st.Unfenced || here || operatorStarts},
+			"opening":   {p.Opening(), st.Step >= epoch.SwitchFenced || mark > st.Seq || stopsForClients},
 		} {
 			if both[0] != both[1] {
 				t.Fatalf("%s is %v for %+v", name, both[0], p)
@@ -60,9 +65,15 @@ func TestRolesAgreeWithTheReleases(t *testing.T) {
 
 func TestNoPartitionIsBothWrittenAndCut(t *testing.T) {
 	for p := range eachPartition {
-		written := p.State == epoch.StateStopped && !p.Held() || p.Draining()
-		if written && (p.Restarts() || p.Follows() || p.Undecided() || p.Kept()) || p.Kept() && p.Restarts() {
-			t.Fatalf("%+v", p)
+		open := p.State == epoch.StateStopped && !p.Held()
+		written := open || p.Draining()
+		switch {
+		case written && (p.Restarts() || p.Follows()):
+			t.Fatalf("%+v", p) // The mirror would cut what clients write.
+		case written && (p.Undecided() || p.Kept()):
+			t.Fatalf("%+v", p) // Clients would write although the stop may be undone, or although they have left.
+		case p.Kept() && p.Restarts():
+			t.Fatalf("%+v", p) // It would start without the operator for whom it is kept.
 		}
 	}
 }
@@ -75,8 +86,15 @@ func TestADuePartitionFollowsNobodyAndTakesNoWritesW35(t *testing.T) {
 			continue
 		}
 		found++
-		if p.Follows() || p.Restarts() || p.Draining() || p.Role() == Unknown || p.here() && p.Pending && !p.Opening() {
-			t.Fatalf("%+v", p)
+		switch {
+		case p.Follows() || p.Restarts():
+			t.Fatalf("%+v", p) // The source would still steer it.
+		case p.Draining():
+			t.Fatalf("%+v", p) // It would take writes before its stop.
+		case p.Role() == Unknown:
+			t.Fatalf("%+v", p) // It would be due under a state that is not read yet.
+		case p.here() && p.Pending && !p.Opening():
+			t.Fatalf("%+v", p) // Its clients would not know that it is about to take writes.
 		}
 	}
 	if found == 0 {

@@ -66,7 +66,10 @@ func (s States) Later() (c Cluster, ok bool) {
 // MayHave reports whether c's ledger has the clients on c, and the other ledger is not known to be the later one.
 func (s States) MayHave(c Cluster) bool {
 	later, ordered := s.Later()
-	return s[c].Seq > 0 && s.Says(c) == c && (!ordered || later == c)
+	if s[c].Seq <= 0 || s.Says(c) != c {
+		return false // The ledger is empty, or has the clients on the other cluster.
+	}
+	return !ordered || later == c
 }
 
 // Covers reports whether the mirror's state in one ledger also stands for a wave that is cut out only in the other ledger. mirror
@@ -82,8 +85,12 @@ func Start() epoch.Switch { return epoch.Switch{Seq: 1, Side: epoch.SideDestinat
 
 // Agreed reports whether both ledgers are settled, and have the clients on c.
 func (s States) Agreed(c Cluster) bool {
-	_, ok := s.Later()
-	return ok && s[c].Settled() && s[c.Other()].Settled() && s.Says(c) == c && s.Says(c.Other()) == c
+	if _, ordered := s.Later(); !ordered {
+		return false // Neither ledger is the later one, so the clients' place is in dispute.
+	}
+
+	settled := s[c].Settled() && s[c.Other()].Settled()
+	return settled && s.Says(c) == c && s.Says(c.Other()) == c
 }
 
 // Arm begins a planned attempt in the ledger of to. The ledgers must have agreed on the other cluster.
@@ -105,7 +112,8 @@ func (s States) Claim(to Cluster, now int64) epoch.Switch {
 }
 
 func (s States) lead(c Cluster, next epoch.Switch) epoch.Switch {
-	own, theirs := s[c], s[c.Other()]
+	own := s[c]
+	theirs := s[c.Other()]
 	next.Seq = max(own.Seq, theirs.LeaderSeq) + 1
 	next.Attempt = max(own.Attempt, theirs.Attempt) + 1
 	next.Leader = ""
@@ -116,15 +124,27 @@ func (s States) lead(c Cluster, next epoch.Switch) epoch.Switch {
 // Copy returns the state with which c's ledger follows the other one, whose cluster is named leader. It returns false
 // if there is nothing to follow. A copy never brings clients to a cluster, because only an attempt prepares its topics.
 func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
-	own, theirs := s[c], s[c.Other()]
+	own := s[c]
+	theirs := s[c.Other()]
 	side := theirs.Side.Other()
-	if later, ok := s.Later(); !ok || later == c || theirs.Seq == 0 || theirs.Leader != "" && !s.Behind(c) {
-		return own, false
+	switch later, ordered := s.Later(); {
+	case !ordered:
+		return own, false // Neither ledger is the later one, which only an operator can settle (W25).
+	case later == c:
+		return own, false // This ledger has the later state.
+	case theirs.Seq == 0:
+		return own, false // The other ledger is empty.
+	case theirs.Leader != "" && !s.Behind(c):
+		return own, false // The other state is itself a copy, and this ledger has not lost the original.
 	}
-	here := own.Side == epoch.SideDestination || c == First && own.Seq == 0
+
+	// The clients begin on the first cluster, so an empty ledger there has them too.
+	initial := c == First && own.Seq == 0
+	here := own.Side == epoch.SideDestination || initial
 	if side == epoch.SideDestination && (!here || s.Behind(c)) {
-		return own, false
+		return own, false // The copy would bring the clients here, or this ledger lacks states and can't tell.
 	}
+
 	if here && side == epoch.SideSource {
 		own.Unfenced = own.Step != epoch.SwitchHeld
 		if own.Unfenced {
@@ -145,10 +165,16 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 // Raise returns what, by c's ledger, a front adds to the leader epochs of the cluster with the clients (W11). The
 // exceptions are for states that an installation in two parts has left, where only the source's epochs were raised.
 func (s States) Raise(c Cluster) int32 {
-	switch own, theirs := s[c], s[c.Other()]; {
-	case c == Second && own.Side == epoch.SideDestination && own.Leader == "" && own.Claim == 0:
+	own := s[c]
+	theirs := s[c.Other()]
+	ledWithoutClaim := own.Leader == "" && own.Claim == 0
+	copyOrEmpty := own.Leader != "" || own.Seq == 0
+	switch {
+	case c == Second && own.Side == epoch.SideDestination && ledWithoutClaim:
+		// The clients are on the second cluster, and a raise in such a state is meant for the first one's epochs.
 		return 0
-	case c == First && theirs.Side == epoch.SideSource && (own.Leader != "" || own.Seq == 0):
+	case c == First && theirs.Side == epoch.SideSource && copyOrEmpty:
+		// The second ledger has sent the clients back to the first cluster, and may be the only one that has the raise.
 		return max(own.Raise, theirs.Raise)
 	default:
 		return own.Raise

@@ -76,7 +76,10 @@ func (w Way) command(c problem.Command) problem.Command {
 		switch c[i] {
 		case "--mirror":
 			i++
-			if w.Whole != "" && i < len(c) && c[i] != w.Whole && !slices.Contains(c, "--source-lost") {
+
+			// Only a wave's name stays in the command, unless the source is lost: that switch takes all waves along.
+			namesWave := w.Whole != "" && i < len(c) && c[i] != w.Whole
+			if namesWave && !slices.Contains(c, "--source-lost") {
 				rest = append(rest, "--mirror", c[i])
 			}
 		case "--back":
