@@ -35,8 +35,11 @@ func (s *leader) awaited(mirror string, lost bool) map[string]ledger.Member {
 		}
 	}
 	for id, m := range members {
-		if m.Front || len(siblings) > 0 && s.View.Instance(id) == nil { // such an instance is so new that the view has only its note
-			out[id] = m
+		switch {
+		case m.Front:
+			out[id] = m // A registered front is awaited even if its lease has expired (W6).
+		case len(siblings) > 0 && s.View.Instance(id) == nil:
+			out[id] = m // The instance is so new that the view has only its note, and it may have a sibling's front.
 		}
 	}
 	return out

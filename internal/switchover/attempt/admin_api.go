@@ -103,9 +103,13 @@ func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
 		Force: asked.Force, AbortTransactions: asked.AbortTransactions, DiscardLocal: asked.DiscardLocal,
 		MaxPause: cmp.Or(time.Duration(asked.MaxPauseMillis)*time.Millisecond, switchover.DefaultMaxPause),
 	}}
-	if asked.To == s.Name(sites.First) || asked.To == "" && (asked.Back || asked.DestinationLost) {
+
+	// The older flags name a direction, which counts only without --to.
+	backByFlag := asked.To == "" && (asked.Back || asked.DestinationLost)
+	if asked.To == s.Name(sites.First) || backByFlag {
 		r.To = sites.First
 	}
+
 	l := s.leaders[r.To]
 	switch arrives := r.To == l.Cluster; {
 	case asked.To != "" && asked.To != s.Name(r.To):
@@ -117,10 +121,13 @@ func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
 		return nil, r, badRequest("nothing needs to be discarded on the way to "+l.called(r.To), "leave out --discard-local")
 	case asked.MaxPauseMillis < 0 || asked.MaxPauseMillis > longestPause.Milliseconds():
 		return nil, r, badRequest("--max-pause is out of range", "choose at most "+longestPause.String())
-	case r.Lost && arrives && (r.Mirror == s.Whole || l.IsWave(r.Mirror)): // the mirror's claim lifts the hold, so it comes first
-		all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
-		if i := slices.IndexFunc(all, l.otherSide(nil).claims); i >= 0 {
-			r.Mirror = cmp.Or(all[i], r.Mirror)
+	case r.Lost && arrives:
+		if r.Mirror == s.Whole || l.IsWave(r.Mirror) {
+			// A failover takes the mirror and all its waves along. The mirror's claim lifts the hold, so it comes first.
+			all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
+			if i := slices.IndexFunc(all, l.otherSide(nil).claims); i >= 0 {
+				r.Mirror = cmp.Or(all[i], r.Mirror)
+			}
 		}
 	}
 	return l, r, nil
@@ -133,7 +140,9 @@ func badRequest(cause, remedy string) error {
 // reporter returns the half that has led a switch's newest attempt towards a cluster, or towards either if to is empty.
 func (s *Service) reporter(mirror, to string) (*leader, string, error) {
 	l, r, err := s.leaderOf(switchover.Request{Mirror: mirror, To: to})
-	if states := s.States(r.Mirror); to == "" && (states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt) {
+	states := s.States(r.Mirror)
+	firstLedLast := states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt
+	if to == "" && firstLedLast {
 		l = s.leaders[sites.First]
 	}
 	return l, r.Mirror, err

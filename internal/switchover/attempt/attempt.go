@@ -120,7 +120,8 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	a.st.By = r.By
 	a.st.LimitMillis = switchover.ArmLimit.Milliseconds()
 	if !r.Lost {
-		a.st.LimitMillis, a.ahead = (switchover.ArmLimit + r.MaxPause).Milliseconds(), a.readProducersAhead(ctx)
+		a.ahead = a.readProducersAhead(ctx)
+		a.st.LimitMillis = (switchover.ArmLimit + r.MaxPause).Milliseconds()
 	}
 	if err := a.other.arm(ctx, a, p); err != nil {
 		return nil, switchover.Unavailable(err)
@@ -174,8 +175,10 @@ func (s *leader) abandon(ctx context.Context, mirror string, attempt int64, why 
 	for {
 		st := s.State(mirror)
 		switch {
-		case st.Attempt != attempt || st.Settled() || st.Leader != "" && !s.Foreign(st):
-			return nil
+		case st.Attempt != attempt || st.Settled():
+			return nil // The attempt has been decided or given up.
+		case st.Leader != "" && !s.Foreign(st):
+			return nil // A copy of the other site's later state has replaced the attempt.
 		case st.Leader != "":
 			return errors.New("the Lockstep in front of the source decides this switch: cancel it there")
 		}

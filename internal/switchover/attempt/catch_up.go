@@ -283,7 +283,10 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 		if failed && a.force && !a.st.Lost {
 			a.goWithout(keyOf(p))
 		}
-		return obeyed && p.Stopped() || failed && a.force
+		if obeyed && p.Stopped() {
+			return true
+		}
+		return failed && a.force // A forced switch does not wait for a partition whose stop has failed.
 	})
 	a.complete = slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool { return !a.isComplete(p) })
 	return err
@@ -307,11 +310,14 @@ func (a *arrival) await(
 		for left = a.commands[passed:]; len(left) > 0; left, passed = left[1:], passed+1 {
 			switch p := view.Partition(left[0].Topic, left[0].Partition); {
 			case !a.awaits(p):
-			case p.Record != nil && !a.given[keyOf(p)].IsZero() && a.given[keyOf(p)] != p.Record.TopicID: // the command went with the earlier copy
+			case p.Record == nil:
+				return false // Its record is missing or can't be read, so nothing shows how far it has come.
+			case !a.given[keyOf(p)].IsZero() && a.given[keyOf(p)] != p.Record.TopicID:
+				// The destination's topic has been created again, and the command went with the earlier copy.
 				anew = true
 				return true
-			case p.Record == nil || !a.isComplete(p) && !done(p, p.Record.CommandSeq >= left[0].Seq):
-				return false
+			case !a.isComplete(p) && !done(p, p.Record.CommandSeq >= left[0].Seq):
+				return false // Its owner has not got there yet.
 			}
 		}
 		return silent == nil
@@ -327,25 +333,42 @@ func (a *arrival) await(
 	return a.s.heldUp(a.m.Mirror, partkey.Of(left[0].Topic, left[0].Partition), what)
 }
 
-// awaits reports whether the attempt waits for a partition, which may be nil. One that has not begun has no records, and
-// without its source no owner may ever run it.
+// awaits reports whether the attempt waits for a partition, which may be nil.
 func (a *arrival) awaits(p *ledger.Partition) bool {
-	return p != nil && !a.without.has(keyOf(p)) && (!a.st.Lost || p.Record == nil || p.Record.Begun())
+	switch {
+	case p == nil:
+		return false
+	case a.without.has(keyOf(p)):
+		return false // A forced switch goes on without it.
+	case a.st.Lost && p.Record != nil && !p.Record.Begun():
+		return false // It has no records, and without its source no owner may ever run it.
+	}
+	return true
 }
 
 // taken returns the partitions that this attempt has stopped.
 func (a *arrival) taken() []*ledger.Partition {
 	return slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool {
-		return p.Mark() != a.st.Seq || !p.Stopped() || p.Record.Left == nil || a.without.has(keyOf(p))
+		switch {
+		case p.Mark() != a.st.Seq || !p.Stopped():
+			return true // It is not STOPPED by a command of this attempt.
+		case p.Record.Left == nil:
+			return true // It was stopped before its first alignment, so it is no copy of the source.
+		}
+		return a.without.has(keyOf(p)) // A forced switch goes on without it.
 	})
 }
 
 // checkGroups reads the result of the groups' last sync, which the stop has run.
 func (a *arrival) checkGroups(ctx context.Context) error {
 	exists := func(p *ledger.Partition) bool { return a.st.Lost || a.still.Of[keyOf(p)] != nil }
-	if a.m.Group == nil || !a.stopsLater() && !slices.ContainsFunc(a.taken(), exists) { // a wave may only read, or the source has deleted its topics
-		return nil
+	switch {
+	case a.m.Group == nil:
+		return nil // The mirror leaves groups alone.
+	case !a.stopsLater() && !slices.ContainsFunc(a.taken(), exists):
+		return nil // No partition moves: a wave may only read, or the source has deleted its topics.
 	}
+
 	a.groups = a.s.Control.GroupsAtStop(ctx, a.taken(), a.answers.Groups()...)
 	behind := map[string]bool{}
 	apart := map[string]bool{}
@@ -387,7 +410,8 @@ func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
 	records := int64(0)
 	names := make([]string, len(groups))
 	for i, group := range groups {
-		names[i], records = problem.Name(group, 200), records+skips[group]
+		names[i] = problem.Name(group, 200)
+		records += skips[group]
 	}
 	rewind := groupreport.RewindCommand(mirror, groups)
 	if cluster != "" {

@@ -51,7 +51,10 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	p := s.plan(ctx, r, m)
 	doubt(p.check)
 	s.noteSkipping(ctx, p)
-	if ctx.Err() == nil && !r.Lost && !r.DiscardLocal && r.MaxPause == switchover.DefaultMaxPause && r.To == s.away(p.st) {
+
+	// The status shows the newest check that has run to its end, without options, for the direction that is possible.
+	withoutOptions := !r.Lost && !r.DiscardLocal && r.MaxPause == switchover.DefaultMaxPause
+	if ctx.Err() == nil && withoutOptions && r.To == s.away(p.st) {
 		s.mu.Lock()
 		s.checks[r.Mirror] = checked{*p.check, p.st.Seq + around, of}
 		s.mu.Unlock()
@@ -135,7 +138,10 @@ func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates 
 		return c
 	}
 	e := s.estimate(m, gates)
-	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, switchover.Yes(s.called(r.To), gates)+" "+e.String()
+	c.Verdict = switchover.Yes(s.called(r.To), gates) + " " + e.String()
+	c.Ready = true
+	c.PauseMillis = e.pause.Milliseconds()
+	c.Waits = e.Waits
 	if e.pause > r.MaxPause && !r.Lost {
 		c.Gates = append(c.Gates,
 			switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.shut(), r.MaxPause),
@@ -189,7 +195,8 @@ func (s *leader) stateGate(r request) switchover.Gate {
 	case !s.View.Fresh():
 		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster),
 			problem.Say("look at %s", problem.Run("status")))
-	case here.Err != nil || there.Err != nil && !r.Lost:
+	case here.Err != nil || (there.Err != nil && !r.Lost):
+		// A switch from a lost cluster needs only this ledger's state, and a planned one needs both.
 		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(),
 			problem.Say("run the release that wrote it; %s shows the releases", problem.Run("instances")))
 	case r.Lost && (here.Leader != "" || other.claims(r.Mirror)):
@@ -203,7 +210,8 @@ func (s *leader) stateGate(r request) switchover.Gate {
 	case !s.obeyed().View.Fresh():
 		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()),
 			problem.Say("if that cluster is lost, run %s", lost))
-	case !here.Settled() && !s.Foreign(here) || !there.Settled():
+	case (!here.Settled() && !s.Foreign(here)) || !there.Settled():
+		// One of the ledgers has an attempt under way. One that another installation leads is left to other.obstacle.
 		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
 			"wait for its end, which its --max-pause bounds")
 	}

@@ -112,17 +112,23 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 
 // noteMoving keeps the partitions that will take the clients' writes. A forced switch goes without one that failed before its end.
 func (a *arrival) noteMoving(c comparison) {
-	a.moving, a.orphans = map[string][]*ledger.Partition{}, a.s.orphans(a.m.Mirror)
+	a.orphans = a.s.orphans(a.m.Mirror)
+	a.moving = map[string][]*ledger.Partition{}
 	for name, t := range a.quiet {
 		a.moving[name] = t.parts
 	}
 	for _, p := range a.takenOrComplete() {
-		if end, _ := c.end(keyOf(p)); a.force && p.Stopped() && p.Position() < end && p.Record.Causes.LeftFailed {
+		if end, _ := c.end(keyOf(p)); a.force && failedBefore(p, end) {
 			a.goWithout(keyOf(p))
 		} else {
 			a.moving[p.Topic] = append(a.moving[p.Topic], p)
 		}
 	}
+}
+
+// failedBefore reports whether a partition has stopped short of the source's end because it was FAILED.
+func failedBefore(p *ledger.Partition, end int64) bool {
+	return p.Stopped() && p.Position() < end && p.Record.Causes.LeftFailed
 }
 
 // differs explains why a copy ends elsewhere than its original.
@@ -143,8 +149,13 @@ func (a *arrival) differs(k partkey.Key, c comparison) error {
 // newest returns a partition as this attempt's stop has left it, or else as it was.
 func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 	p := a.s.View.Partition(was.Topic, was.Partition)
-	if p == nil || p.Record == nil || p.Record.Left == nil || !p.Stopped() || p.Record.TopicID != was.Record.TopicID {
+	switch {
+	case p == nil || p.Record == nil:
 		return was
+	case p.Record.Left == nil || !p.Stopped():
+		return was // No stop has stored yet where the copy ended.
+	case p.Record.TopicID != was.Record.TopicID:
+		return was // The record is about a later topic of that name.
 	}
 	return p
 }
@@ -190,7 +201,11 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 		p.Echo = c.echoes[name]
 		p.Waived = a.without.has(k)
 		p.End, p.Read = c.end(k)
-		if was := a.atFence(k); was != nil && p.Read && p.End > was.Log && !t.Replaced {
+
+		// The ends of a topic that was created again can't be compared with those of its predecessor.
+		was := a.atFence(k)
+		grewBehindFence := was != nil && p.Read && p.End > was.Log
+		if grewBehindFence && !t.Replaced {
 			p.Grown = p.End - was.Log
 			grown[k] = p.Grown
 		}

@@ -83,7 +83,8 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completen
 // retired reports whether clients have deleted the copy of this very topic. Without ids, it may be a later one of that name.
 func retired(f *deletenote.Fate, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
-	return f.Over() && f.Cause == deletenote.Retired && !id.IsZero() && f.Source == id
+	deletedByClients := f.Over() && f.Cause == deletenote.Retired
+	return deletedByClients && !id.IsZero() && f.Source == id
 }
 
 // siblingWith returns the one that has a topic, or "".

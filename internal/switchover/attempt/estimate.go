@@ -64,8 +64,13 @@ func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last swit
 		m.RebalanceMillis = max(m.RebalanceMillis, g.RebalanceMillis)
 	}
 	trip := time.Duration(m.RoundTripMicros) * time.Microsecond
-	e.pause = basePause + time.Duration(min(partitions, ledger.Partitions))*transactionPause + time.Duration(partitions-quiet)*partitionPause +
-		time.Duration(quiet)*quietPause + time.Duration(stops)*stopPause + time.Duration(m.TransactionalIDs)*idPause + pauseTrips*trip
+	e.pause = basePause +
+		time.Duration(min(partitions, ledger.Partitions))*transactionPause +
+		time.Duration(partitions-quiet)*partitionPause +
+		time.Duration(quiet)*quietPause +
+		time.Duration(stops)*stopPause +
+		time.Duration(m.TransactionalIDs)*idPause +
+		pauseTrips*trip
 	e.basis = "as estimated for " + plural.Of(partitions, "partition")
 	// An open transaction is taken to last as long again as it has so far.
 	drain := millis(m.OpenMillis)
@@ -120,8 +125,11 @@ func (s *leader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimat
 	all := s.Partitions(m.Mirror)
 	busy := map[string]bool{}
 	for _, p := range all {
-		if !p.Flows() || p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter {
-			busy[p.Topic] = true
+		switch {
+		case !p.Flows():
+			busy[p.Topic] = true // A partition that is not being copied never counts as quiet.
+		case p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter:
+			busy[p.Topic] = true // A recent checkpoint suggests that clients write to it.
 		}
 	}
 	quiet := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] }))

@@ -90,8 +90,12 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 		for _, p := range all {
 			switch {
 			case !st.Clients().Of(p).Restarts() || p.Desired() != epoch.StateStopped:
-				if p.Record.State == epoch.StateLogAlignment || p.Record.State == epoch.StateStopped && p.Desired() != epoch.StateStopped {
+				// It needs no start. Those that are starting count, because only so many may align at a time.
+				switch {
+				case p.Record.State == epoch.StateLogAlignment:
 					aligning++
+				case p.Record.State == epoch.StateStopped && p.Desired() != epoch.StateStopped:
+					aligning++ // Its owner has yet to obey the start.
 				}
 			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= restartPause:
 			case p.Prepared() || st.Why != "": // the attempt was given up

@@ -48,8 +48,13 @@ func (f *finalEnds) goOnFrom(v *survey, t *ledger.Touched, view *ledger.View) {
 	f.unlisted = unlisted
 	maps.DeleteFunc(v.quiet, func(name string, q *quietTopic) bool { return topics[name] || view.TopicVersion(name) != q.version })
 	for k, end := range v.ends.Of {
-		if topics[k.Topic] || end.Stable != end.Log || v.quiet != nil && v.quiet[k.Topic] == nil {
-			f.stale = append(f.stale, k)
+		switch {
+		case topics[k.Topic]:
+			f.stale = append(f.stale, k) // A client has touched the topic.
+		case end.Stable != end.Log:
+			f.stale = append(f.stale, k) // A transaction was open, or records were not replicated yet.
+		case v.quiet != nil && v.quiet[k.Topic] == nil:
+			f.stale = append(f.stale, k) // The topic is not quiet, so somebody may write to it past the fronts.
 		}
 	}
 }
@@ -83,7 +88,12 @@ func (s *leader) finalEnds(m *switchover.Mirror, cl *kgo.Client, w without) *fin
 
 // quiet reports whether the checkpoint of a partition, which may be nil, stands at the source's log end.
 func quiet(p *ledger.Partition, end int64) bool {
-	return p.Flows() && p.Position() == end && (p.Checkpoint == nil || !p.Checkpoint.Open)
+	if !p.Flows() || p.Position() != end {
+		return false // It is not being copied, or its copy ends elsewhere.
+	}
+
+	// While a transaction of the source is open there, its marker is still to come.
+	return p.Checkpoint == nil || !p.Checkpoint.Open
 }
 
 // get returns log ends that were read after the markers of all ended transactions. The caller may delete partitions from them.
@@ -131,7 +141,10 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 		ending, _ := kadm.NewClient(cl).ListTransactions(ctx, nil, []string{"PrepareCommit", "PrepareAbort"})
 		maps.DeleteFunc(ending, func(id string, _ kadm.ListedTransaction) bool {
 			_, was := awaited[id]
-			return !first && !was || strings.HasPrefix(id, ledger.TransactionalIDPrefix)
+			if !first && !was {
+				return true // It has ended since the first list.
+			}
+			return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Lockstep's own transactions don't count.
 		})
 		awaited = ending
 		if len(awaited) == 0 {

@@ -36,7 +36,10 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 		Client: m.Source,
 		Wanted: func(k partkey.Key) bool {
 			p := s.View.Partition(k.Topic, k.Partition)
-			return p.Flows() && p.Record.Mirror == m.Mirror && !ledger.DrillTopic(k.Topic) && m.Topic(k.Topic)
+			if !p.Flows() || p.Record.Mirror != m.Mirror {
+				return false // This mirror is not copying it.
+			}
+			return !ledger.DrillTopic(k.Topic) && m.Topic(k.Topic)
 		},
 		IDs: s.knownIDs,
 		Count: func(ctx context.Context) bypass.Counts {
@@ -48,7 +51,13 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 		c.Client = m.Destination
 		c.Wanted = func(k partkey.Key) bool {
 			p := s.View.Partition(k.Topic, k.Partition)
-			return p != nil && p.Record != nil && p.Record.State == epoch.StateStopped && p.Record.Mirror == m.Mirror && !ledger.DrillTopic(k.Topic)
+			if p == nil || p.Record == nil {
+				return false
+			}
+
+			// The clients leave the destination, where they write to the mirror's partitions that have failed over.
+			failedOver := p.Record.State == epoch.StateStopped && p.Record.Mirror == m.Mirror
+			return failedOver && !ledger.DrillTopic(k.Topic)
 		}
 	}
 	var reuse time.Duration

@@ -73,7 +73,13 @@ type shape struct {
 // otherConfigs returns the keys that one of two topics sets, and whose values differ.
 func (a *shape) otherConfigs(b *shape) (keys []string) {
 	for key, value := range a.configs.Values {
-		if other, known := b.configs.Values[key]; known && value != other && (a.configs.Own[key] || b.configs.Own[key]) {
+		other, known := b.configs.Values[key]
+		if !known || value == other {
+			continue
+		}
+
+		// If neither topic sets the key, only the brokers' defaults differ.
+		if a.configs.Own[key] || b.configs.Own[key] {
 			keys = append(keys, key)
 		}
 	}

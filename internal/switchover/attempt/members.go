@@ -129,7 +129,8 @@ func (a *attempt) hearFronts(ctx context.Context) error {
 	for _, id := range slices.Sorted(maps.Keys(there.Fronts(a.m.Mirror))) {
 		if !there.View.UntilSwitch(ctx, func() bool {
 			h := there.View.Heard(a.m.Mirror, id)
-			return h.Attempt == a.st.Attempt && h.Seq >= a.st.Seq || !there.Fronts(a.m.Mirror)[id].Front
+			responded := h.Attempt == a.st.Attempt && h.Seq >= a.st.Seq
+			return responded || !there.Fronts(a.m.Mirror)[id].Front // A front that has left the ledger will never respond.
 		}) {
 			return unanswered([]string{id})
 		}

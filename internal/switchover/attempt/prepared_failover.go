@@ -60,7 +60,8 @@ func preparedFor(p *ledger.Partition, seq int64) bool {
 
 // adopt has the arrival wait for a partition's prepared stop.
 func (a *arrival) adopt(p *ledger.Partition) {
-	a.commands, a.given[keyOf(p)] = append(a.commands, *p.Command), p.Record.TopicID
+	a.commands = append(a.commands, *p.Command)
+	a.given[keyOf(p)] = p.Record.TopicID
 }
 
 // drain adopts the prepared stops, and lets their owners go on. It returns the time that all stops of the attempt share.
@@ -111,13 +112,28 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 // mayStopLater reports whether a partition's source is stable, and the destination still has its log under the leader that has
 // confirmed its records. Its owner may hear of a deletion or an election only seconds later.
 func mayStopLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bool {
-	end, id := there.Of[keyOf(p)], ledger.ID(there.Topics.Topics[p.Topic].ID)
-	if here == nil || end == nil || end.Stable != end.Log || !id.IsZero() && id != p.Record.SourceTopicID {
-		return false
+	end := there.Of[keyOf(p)]
+	id := ledger.ID(there.Topics.Topics[p.Topic].ID)
+	switch {
+	case here == nil || end == nil:
+		return false // The destination has not listed its topics, or the source's end was not read.
+	case end.Stable != end.Log:
+		return false // The source has an open transaction, or records that are not replicated.
+	case !id.IsZero() && id != p.Record.SourceTopicID:
+		return false // The source's topic has been created again.
 	}
+
 	t := here.Topics[p.Topic]
 	is, listed := t.Partitions[p.Partition]
-	return listed && is.Err == nil && is.Leader >= 0 && ledger.ID(t.ID) == p.Record.TopicID && is.LeaderEpoch == p.Log.Open().PEpoch
+	switch {
+	case !listed || is.Err != nil || is.Leader < 0:
+		return false // The destination lacks the partition, or has no leader for it.
+	case ledger.ID(t.ID) != p.Record.TopicID:
+		return false // The destination's topic has been created again.
+	}
+
+	// Batches that were written under a later leader epoch than their span's are dead (F4a).
+	return is.LeaderEpoch == p.Log.Open().PEpoch
 }
 
 func (a *arrival) tellDrained(ctx context.Context, d *completenote.Drained) error {
@@ -141,7 +157,10 @@ func (a *arrival) isComplete(p *ledger.Partition) bool {
 		return false
 	}
 	end := a.still.Of[keyOf(p)]
-	return a.st.Lost || end != nil && p.Position() >= end.Log
+	if a.st.Lost {
+		return true // A lost source has no end that the copy could be held against.
+	}
+	return end != nil && p.Position() >= end.Log
 }
 
 // stopsWait is how long a report waits for the next of the stops that follow the decision.
@@ -156,7 +175,12 @@ func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*led
 		if len(parts) < before {
 			moved = time.Now()
 		}
-		if len(parts) == 0 || time.Since(moved) > stopsWait || !backoff.Sleep(ctx, switchover.QuickPause+min(time.Duration(len(parts))*200*time.Microsecond, 2*time.Second)) {
+		if len(parts) == 0 || time.Since(moved) > stopsWait {
+			return parts
+		}
+
+		pause := switchover.QuickPause + min(time.Duration(len(parts))*200*time.Microsecond, 2*time.Second)
+		if !backoff.Sleep(ctx, pause) {
 			return parts
 		}
 	}
@@ -217,7 +241,10 @@ func (s *leader) stillDue(parts []*ledger.Partition) []*ledger.Partition {
 // concludeFor concludes the arrival that a peer has ordered. An instance that has not seen it only waits, and tells its id.
 func (s *leader) concludeFor(ctx context.Context, m *switchover.Mirror, st ledger.Switch) arrived {
 	a := s.following.Load()
-	if a == nil || a.m.Mirror != m.Mirror || a.st.Attempt != st.Attempt || !s.following.CompareAndSwap(a, nil) {
+
+	// Only one call takes the arrival, so that it is concluded once.
+	seenHere := a != nil && a.m.Mirror == m.Mirror && a.st.Attempt == st.Attempt
+	if !seenHere || !s.following.CompareAndSwap(a, nil) {
 		s.awaitDue(ctx, s.Partitions(m.Mirror))
 		return arrived{Instance: s.ID}
 	}

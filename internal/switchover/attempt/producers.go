@@ -64,7 +64,8 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 	}
 	stay := &txnnote.Stay{Attempt: a.st.Attempt, At: time.Now().UTC()}
 	if listens {
-		stay.Blind, stay.IDs = !tells, a.passages(ctx, &h, final, here, there, !tells)
+		stay.IDs = a.passages(ctx, &h, final, here, there, !tells)
+		stay.Blind = !tells
 	} else if err != nil { // a cluster that has just started may still be loading them
 		stay.Blind = true
 		stay.IDs = a.passages(ctx, &h, final, nil, nil, true)
@@ -148,9 +149,17 @@ func (a *attempt) passages(
 			p.Broken = true
 			p.Next = nil
 		}
-		// An id that has expired on both clusters is forgotten. But a cluster that has come back empty must not forget whom it had fenced.
-		if p.Here != nil || (lost || l.Holder != nil) && p.There != nil || l.Adoption != nil || p.Client != nil && takenLately(id) {
-			out[id] = p
+
+		// An id that has expired on both clusters is forgotten.
+		switch {
+		case p.Here != nil:
+			out[id] = p // The cluster that clients go to knows the id.
+		case (lost || l.Holder != nil) && p.There != nil:
+			out[id] = p // The cluster that they leave knows it, or can't tell whether it still does.
+		case l.Adoption != nil:
+			out[id] = p // Lockstep has taken it for a moved producer during the stay that ends now.
+		case p.Client != nil && takenLately(id):
+			out[id] = p // It can't have expired yet. A cluster that has come back empty must not forget whom it had fenced.
 		}
 	}
 	return out

@@ -76,9 +76,14 @@ func (a *attempt) openTransactions(
 	wanted := a.s.Concerns(a.m)
 	named := map[partkey.Key]bool{}
 	for _, t := range listed.Sorted() {
-		// One that has only offsets so far may go on to any topic.
 		topics := slices.DeleteFunc(t.Topics.Topics(), func(topic string) bool { return topic == offsetsTopic })
-		if t.State == ongoing && (len(topics) == 0 && !a.bystanders[t.TxnID] || slices.ContainsFunc(topics, func(topic string) bool { return wanted(topic, false) })) {
+		if t.State != ongoing {
+			continue
+		}
+
+		// One that has only offsets so far may go on to any topic, unless only other mirrors' clients use its id.
+		mayWriteAnywhere := len(topics) == 0 && !a.bystanders[t.TxnID]
+		if mayWriteAnywhere || slices.ContainsFunc(topics, func(topic string) bool { return wanted(topic, false) }) {
 			names = append(names, "transaction "+problem.Quoted(t.TxnID))
 			t.Topics.Each(func(topic string, partition int32) { named[partkey.Of(topic, partition)] = true })
 		}
@@ -113,7 +118,8 @@ func (a *attempt) openTransactions(
 // before Kafka 3.0.
 func describeTransactions(ctx context.Context, cl *kgo.Client, states ...string) (all kadm.DescribedTransactions, tells bool, err error) {
 	versions, err := ask.Versions().RequestWith(ctx, cl)
-	if err != nil || !slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == kmsg.ListTransactions.Int16() }) {
+	isListTransactions := func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == kmsg.ListTransactions.Int16() }
+	if err != nil || !slices.ContainsFunc(versions.ApiKeys, isListTransactions) {
 		return nil, false, err
 	}
 	err = ask.Persist(ctx, func() (err error) {

@@ -47,7 +47,15 @@ func (x *producersAhead) holds(k partkey.Key, now ends.Cluster) bool {
 		return false
 	}
 	was, is := x.ends.Of[k], now.Of[k]
-	return was != nil && is != nil && was.Log == is.Log && was.Epoch == is.Epoch && x.ends.Topics.Topics[k.Topic].ID == now.Topics.Topics[k.Topic].ID
+	switch {
+	case was == nil || is == nil:
+		return false // One of the readings lacks the partition.
+	case was.Log != is.Log || was.Epoch != is.Epoch:
+		return false // The log has another end, or has had an election.
+	}
+
+	// A topic that was created again may have reached the same end with other producers.
+	return x.ends.Topics.Topics[k.Topic].ID == now.Topics.Topics[k.Topic].ID
 }
 
 // sequences asks the leaders on the cluster that clients leave how many records each producer has written in its epoch.

@@ -57,7 +57,8 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	}
 	r.State = st.State()
 	r.Way = s.Way()
-	if m := s.Mirrors()[mirror]; r.Outcome == switchover.Switched && !r.Back && m != nil && m.Arrival != nil {
+	movedToDestination := r.Outcome == switchover.Switched && !r.Back
+	if m := s.Mirrors()[mirror]; movedToDestination && m != nil && m.Arrival != nil {
 		r.Refused, r.Awaited = m.Arrival(r.At)
 	}
 	for _, p := range r.Refused {
@@ -74,7 +75,12 @@ func (s *leader) opening(mirror string, st ledger.Switch) bool {
 		since = me.Started
 	}
 	return time.Since(since) < stopsWait && slices.ContainsFunc(s.Partitions(mirror), func(p *ledger.Partition) bool {
-		return s.View.Due(p) || p.Partition == 0 && confignote.Restoring(s.View, p.Topic)
+		if s.View.Due(p) {
+			return true // The partition has yet to fail over.
+		}
+
+		// Its topic may still have the configs that mirroring needed. Partition 0 stands for the topic.
+		return p.Partition == 0 && confignote.Restoring(s.View, p.Topic)
 	})
 }
 

@@ -22,7 +22,8 @@ func TestALossHasATimeOrSaysWhatToGoBy(t *testing.T) {
 		"For partition t-0, t-1" + unknown +
 			"each one's last record; the oldest is 1970-01-01 00:00:03.000 UTC.": {{Timestamp: 4000}, {Timestamp: 3000}},
 
-		"For partition t-0" + unknown + "a partition's last record, and count an empty one as lost. Offsets that are known to be missing: 5.": {{Timestamp: -1, SourceEnd: 5}},
+		"For partition t-0" + unknown + "a partition's last record, and count an empty one as lost. " +
+			"Offsets that are known to be missing: 5.": {{Timestamp: -1, SourceEnd: 5}},
 	} {
 		var parts []*ledger.Partition
 		for i := range lefts {

@@ -34,7 +34,9 @@ func (a *arrival) told(failed error) arrived {
 		}
 	}
 	got.Warnings = append(warnings(a.found, &got.Commands), a.Warnings...)
-	stop, assurance, rest := plural.Of(len(parts), "partition")+" failed over", "", a.rest(parts)
+	stop := plural.Of(len(parts), "partition") + " failed over"
+	assurance := ""
+	rest := a.rest(parts)
 	switch {
 	case len(a.m.Waves.Waves()) > 0 && len(parts)+len(a.without) == 0:
 		stop = noTopic
@@ -134,9 +136,16 @@ func (a *attempt) backlogBefore() (text string) {
 		if r.Doing != "catch up" || r.Check == nil {
 			return
 		}
-		if i := slices.IndexFunc(r.Check.Gates, func(g switchover.Gate) bool {
-			return g.CatchUpMillis > 0 && (g.Limited || r.Back && g.Level != switchover.OK)
-		}); i >= 0 {
+		i := slices.IndexFunc(r.Check.Gates, func(g switchover.Gate) bool {
+			switch {
+			case g.CatchUpMillis <= 0:
+				return false // The gate has measured no backlog.
+			case g.Limited:
+				return true // The mirror was at its limit of bytes per second.
+			}
+			return r.Back && g.Level != switchover.OK // On the way back, the peer has warned of its backlog.
+		})
+		if i >= 0 {
 			text = ". Before the switch, " + r.Check.Gates[i].Text
 		}
 	})

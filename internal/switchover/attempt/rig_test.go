@@ -97,8 +97,12 @@ func (r *rig) settled(side epoch.Side) {
 	r.eventually("the clients are on the "+side.String(), func() bool {
 		p := r.partition()
 		for _, i := range []*instance{r.owner, r.other} {
-			if st := i.State(testMirror); p == nil || !i.showing(side) || !st.Settled() || !i.View.Fresh() || i.instancesGate(testMirror, false).Level != switchover.OK {
+			st := i.State(testMirror)
+			if p == nil || !i.showing(side) || !st.Settled() {
 				return false
+			}
+			if !i.View.Fresh() || i.instancesGate(testMirror, false).Level != switchover.OK {
+				return false // The next switch would be refused.
 			}
 		}
 		if side == epoch.SideDestination {
@@ -305,7 +309,13 @@ type linkConn struct {
 
 func (c linkConn) Write(b []byte) (int, error) {
 	t := c.l.trap.Load()
-	if c.l.cut.Load() || t != nil && bytes.Contains(b, []byte(t.text)) && c.l.trap.CompareAndSwap(t, nil) && !t.run() {
+	if c.l.cut.Load() {
+		return 0, &net.OpError{Op: "write", Err: errCut}
+	}
+
+	// Only the write that takes the trap away runs it.
+	trapped := t != nil && bytes.Contains(b, []byte(t.text)) && c.l.trap.CompareAndSwap(t, nil)
+	if trapped && !t.run() {
 		return 0, &net.OpError{Op: "write", Err: errCut}
 	}
 	return c.Conn.Write(b)

@@ -79,7 +79,8 @@ func New(halves [2]*routing.Service, o front.Options) *Service {
 		}
 		return &peer{alone: alone{s: l}, Peer: m.Peer}
 	}
-	s.leaders, s.peers = [2]*leader{l, l}, admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.orderedByPeer)}
+	s.peers = admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.orderedByPeer)}
+	s.leaders = [2]*leader{l, l}
 	return s
 }
 

@@ -48,6 +48,19 @@ type answer struct {
 
 func (a *answer) failure() problem.Text { return problem.Text{Words: a.Error, Commands: a.Commands} }
 
+// understood reports whether an order has a form that this release knows.
+func (o *order) understood() bool {
+	switch {
+	case o.Leader == "":
+		return false // Every order names its sender's cluster.
+	case o.State == nil:
+		return true // It only asks for the gates.
+	}
+
+	// Another release may have further sides or steps.
+	return o.State.Side <= epoch.SideDestination && o.State.Step <= epoch.SwitchHeld
+}
+
 // follow takes an order.
 func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
 	m, err := s.Mirror(o.Mirror)
@@ -56,7 +69,7 @@ func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
 		return a, err
 	case !s.View.Fresh():
 		err = errors.New("it can't read its ledger")
-	case o.Leader == "" || o.State != nil && (o.State.Side > epoch.SideDestination || o.State.Step > epoch.SwitchHeld):
+	case !o.understood():
 		err = errors.New("it does not know this state: run the same release on both sides")
 	case o.State == nil:
 		err = s.introduce(ctx, m, o, &a)
@@ -93,11 +106,15 @@ func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a
 
 func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *answer) error {
 	st, err := s.adopt(ctx, m, o)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case o.State.Side == epoch.SideDestination && o.State.Settled() && st.Leader == "" && st.Side == epoch.SideSource:
-		s.dismiss(ctx, m.Mirror) // the clients have left in a failover, which no state here has followed
+	}
+
+	leaderHasClients := o.State.Side == epoch.SideDestination && o.State.Settled()
+	switch {
+	case leaderHasClients && st.Leader == "" && st.Side == epoch.SideSource:
+		// The clients have left in a failover, which no state here has followed. Their members are still in the groups here.
+		s.dismiss(ctx, m.Mirror)
 		return nil
 	case o.State.Settled():
 		if o.Arrive && (o.Instance == "" || o.Instance == s.ID) {
@@ -149,7 +166,8 @@ func (s *leader) adopt(ctx context.Context, m *switchover.Mirror, o order) (ledg
 				return st, err
 			}
 		}
-		if err := s.Store(ctx, m.Mirror, ledger.Switch{Switch: next, By: o.By, Why: o.Why}); err != nil && !errors.Is(err, ledger.ErrOvertaken) {
+		err := s.Store(ctx, m.Mirror, ledger.Switch{Switch: next, By: o.By, Why: o.Why})
+		if err != nil && !errors.Is(err, ledger.ErrOvertaken) {
 			return st, err
 		}
 	}

@@ -33,7 +33,8 @@ func (o otherHalf) ask(ctx context.Context, m *switchover.Mirror, asked order) (
 	asked.Leader = o.s.Names[c.Other()]
 	asked.follow = func(own epoch.Switch) (epoch.Switch, bool) {
 		var states sites.States
-		states[c], states[c.Other()] = own, *asked.State
+		states[c] = own
+		states[c.Other()] = *asked.State
 		return states.Copy(c, asked.Leader)
 	}
 	a, err := o.other.follow(ctx, asked)
@@ -96,7 +97,8 @@ func (s *leader) unpaired() (ids []string) {
 
 func (o otherHalf) arm(ctx context.Context, a *attempt, p *plan) error {
 	s, next := o.s, &a.st.Switch
-	a.st.Peer, a.returning = true, s.wereHere(a.m.Mirror)
+	a.returning = s.wereHere(a.m.Mirror)
+	a.st.Peer = true
 	if !a.req.Lost {
 		*next = p.states.Arm(s.Cluster)
 		a.seats = seating.New(seating.Options{
@@ -181,9 +183,13 @@ func (s *leader) noteReturn(ctx context.Context, m *switchover.Mirror, seq int64
 	noted := returnnote.Ends{}
 	for k := range here.Of {
 		p := s.View.Partition(k.Topic, k.Partition)
-		// A stop before the first alignment leaves the log as it was.
-		if p == nil || p.Record == nil || !p.Record.Begun() || p.Mark() != seq || p.Stopped() && p.Record.Left == nil {
-			noted[k.Topic] = nil
+		switch {
+		case p == nil || p.Record == nil || !p.Record.Begun():
+			noted[k.Topic] = nil // Nothing is known to have been mirrored into it.
+		case p.Mark() != seq:
+			noted[k.Topic] = nil // The state seq has not stopped it.
+		case p.Stopped() && p.Record.Left == nil:
+			noted[k.Topic] = nil // A stop before the first alignment leaves the log as it was.
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(here.Of), partkey.Compare) {
@@ -205,7 +211,15 @@ func (s *leader) noteReturn(ctx context.Context, m *switchover.Mirror, seq int64
 // wereHere reports whether the clients have been on this half's cluster before, or may have been.
 func (s *leader) wereHere(mirror string) bool {
 	stay, err := s.Book(mirror).Stay(epoch.SideDestination)
-	return s.Cluster == sites.First || stay != nil || err != nil || mirror != s.Whole && s.wereHere(s.Whole)
+	switch {
+	case s.Cluster == sites.First:
+		return true // The clients begin on the first cluster.
+	case stay != nil || err != nil:
+		return true // A switch to this cluster has noted their stay, or its note can't be read.
+	}
+
+	// A wave's clients may have been here with the whole mirror, before the wave was cut out.
+	return mirror != s.Whole && s.wereHere(s.Whole)
 }
 
 func (o otherHalf) leaving(a *attempt) (txnnote.Book, epoch.Side) {
@@ -225,7 +239,8 @@ func (s *leader) jointClaim(m *switchover.Mirror) (j joint) {
 	for states := range s.fronts.EachStates {
 		j.seq = max(j.seq, states.Claim(s.Cluster, time.Now().UnixMilli()).Seq)
 		j.raise = max(j.raise, raiseAbove(m, states))
-		stayed, moved = stayed || states.Says(s.Cluster) == s.Cluster, moved || states.Says(s.Cluster) != s.Cluster
+		stayed = stayed || states.Says(s.Cluster) == s.Cluster
+		moved = moved || states.Says(s.Cluster) != s.Cluster
 	}
 	j.moves = moved
 	if s.Cluster != sites.First || !stayed || !moved {

@@ -27,7 +27,8 @@ type checked struct {
 func (s *leader) keepChecked(ctx context.Context, mirror string) {
 	s.EachState(ctx, mirror, func(ctx context.Context, st ledger.Switch) {
 		// The first pause leaves the clusters to the clients that are just moving.
-		for pauses := backoff.New(2*time.Second, checkEveryAtMost); st.Settled() && backoff.Sleep(ctx, s.checkPause(mirror, pauses.Next())); {
+		pauses := backoff.New(2*time.Second, checkEveryAtMost)
+		for st.Settled() && backoff.Sleep(ctx, s.checkPause(mirror, pauses.Next())) {
 			if r := s.regular(mirror, st); s.HasFront(mirror) && r.To == s.away(st) {
 				_, _ = s.check(ctx, r) // it fails only for an unknown mirror
 			}
@@ -46,7 +47,9 @@ func (s *leader) regular(mirror string, st ledger.Switch) request {
 
 // Checks returns a half's newest check of each mirror that has a front, for the direction that is possible. It asks no cluster.
 func (s *Service) Checks(half sites.Cluster) []switchover.Check {
-	l, out, driven := s.leaders[half], []switchover.Check{}, s.Fronts.Driven()
+	l := s.leaders[half]
+	driven := s.Fronts.Driven()
+	out := []switchover.Check{}
 	for _, mirror := range l.View.Switched() {
 		c, _ := l.lastCheck(mirror)
 		if l.HasFront(mirror) && slices.Contains(driven, mirror) {

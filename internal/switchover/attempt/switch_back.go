@@ -71,8 +71,10 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 		case e.Log == 0:
 		case !s.View.Topic(k.Topic):
 			own[k.Topic] = true
-		case p == nil || p.Record == nil || p.Record.Mirror == m.Mirror && writtenHere(p.Record, e.Log):
-			written[k.Topic] = true
+		case p == nil || p.Record == nil:
+			written[k.Topic] = true // The ledger has no record of this partition, so its records don't count as mirrored.
+		case p.Record.Mirror == m.Mirror && writtenHere(p.Record, e.Log):
+			written[k.Topic] = true // Clients have written to it since its failover.
 		}
 	}
 	l.written = slices.Sorted(maps.Keys(written))
@@ -100,7 +102,8 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 			return fmt.Errorf("topic %s has been written here meanwhile", switchover.Some(l.written))
 		}
 		if len(l.own) > 0 { // the gates can't have seen those that were written since
-			if err := got.unlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.Some(l.own))); err != nil {
+			err := got.unlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.Some(l.own)))
+			if err != nil {
 				return err
 			}
 		}

@@ -50,13 +50,34 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		}
 		c := deletenote.CopyOf(a.s.View, name)
 		t, exists := there[name]
-		deleted := (c.Records == 0 || c.Follows && c.Mirror == a.m.Mirror) && a.m.Topic(name) && !ledger.DrillTopic(name) && (!exists || ledger.ID(t.ID) != c.Source)
-		if deleted || exists && (!c.Begun || int(c.Records) < len(t.Partitions)) {
+
+		// The mirror must follow a deletion, and set up a topic or partitions that are new.
+		if a.deletedOnSource(name, c, t, exists) || (exists && lacksPartitions(c, t)) {
 			a.s.Control.LookAtFence(ctx, a.m.Mirror)
 			break
 		}
 	}
 	return ctx.Err()
+}
+
+// deletedOnSource reports whether the mirror has yet to follow the deletion of a topic. c is its copy, and t is the topic that the
+// source has under that name, if one exists.
+func (a *arrival) deletedOnSource(name string, c deletenote.Copy, t kadm.TopicDetail, exists bool) bool {
+	followsSource := c.Follows && c.Mirror == a.m.Mirror
+	switch {
+	case c.Records != 0 && !followsSource:
+		return false // The copy has failed over, or is another mirror's.
+	case !a.m.Topic(name) || ledger.DrillTopic(name):
+		return false // The switch does not move this topic.
+	}
+
+	// Another id shows that the topic was deleted and created again.
+	return !exists || ledger.ID(t.ID) != c.Source
+}
+
+// lacksPartitions reports whether a copy has not begun, or has fewer partitions than the source's topic.
+func lacksPartitions(c deletenote.Copy, t kadm.TopicDetail) bool {
+	return !c.Begun || int(c.Records) < len(t.Partitions)
 }
 
 // echoes finds the source's copies of this cluster's own topics, of which clients will find the originals here. A Lockstep in front
@@ -74,7 +95,10 @@ func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool
 	}
 	echoes := map[string]bool{}
 	for topic, t := range there {
-		echoes[topic] = !ledger.ID(t.ID).IsZero() && t.ID == here[topic].ID && len(t.Partitions) <= len(here[topic].Partitions) && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
+		// A copy has no more partitions than its original. The source's ledger is read only for a topic that looks like one.
+		sameID := !ledger.ID(t.ID).IsZero() && t.ID == here[topic].ID
+		looksCopied := sameID && len(t.Partitions) <= len(here[topic].Partitions)
+		echoes[topic] = looksCopied && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
 	}
 	return echoes, nil
 }
@@ -112,13 +136,18 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 	}
 	var deleted, created, grown []string
 	for _, f := range deletenote.All(s.View) {
-		if t, ok := there[f.Topic]; ok && f.Cause == deletenote.Retired && f.Mirror == m.Mirror && ledger.ID(t.ID) == f.Source {
+		// Clients have deleted the topic here, and the source still has the very topic of which it was the copy.
+		t, onSource := there[f.Topic]
+		deletedHere := onSource && f.Cause == deletenote.Retired && f.Mirror == m.Mirror
+		if deletedHere && ledger.ID(t.ID) == f.Source {
 			deleted = append(deleted, f.Topic)
 		}
 	}
 	for name := range there {
-		// The mirror may not have noticed a deletion at the brokers yet.
-		if _, ok := here[name]; !peer && !ok && s.View.Topic(name) && !slices.Contains(deleted, name) {
+		// The mirror may not have noticed a deletion at the brokers yet. With a peer, the topics here were not listed.
+		_, listed := here[name]
+		goneHere := !peer && !listed
+		if goneHere && s.View.Topic(name) && !slices.Contains(deleted, name) {
 			deleted = append(deleted, name)
 		}
 	}

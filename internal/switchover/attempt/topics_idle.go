@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
@@ -27,9 +28,9 @@ func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *
 	there := v.ends.Topics.Topics[name]
 	all := true
 	view.EachOf(name, func(p *ledger.Partition) {
-		end, start := v.ends.Of[keyOf(p)], starts.Of(name, p.Partition)
-		all = all && preparedFor(p, v.seq+1) && p.Record.Mirror == v.mirror && p.Log.Open() != nil && mayStopLater(p, v.ends, v.here) &&
-			quiet(p, end.Log) && start.Err == nil && start.Offset <= p.Log.Start
+		end := v.ends.Of[keyOf(p)]
+		start := starts.Of(name, p.Partition)
+		all = all && v.quietPartition(p, end, start)
 		t.parts = append(t.parts, p)
 		t.homes[p.Home] = true
 	})
@@ -37,6 +38,21 @@ func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *
 		return nil
 	}
 	return t
+}
+
+// quietPartition reports whether a partition needs no work behind the fence. end and start are those of the source's log.
+func (v *survey) quietPartition(p *ledger.Partition, end *ends.End, start logread.Offset) bool {
+	switch {
+	case !preparedFor(p, v.seq+1) || p.Record.Mirror != v.mirror:
+		return false // It has no prepared stop for this attempt's fence.
+	case p.Log.Open() == nil || !mayStopLater(p, v.ends, v.here):
+		return false // Its copy is not certain enough for a stop after the decision.
+	case !quiet(p, end.Log):
+		return false // Its checkpoint does not stand at the source's end.
+	}
+
+	// If the source has deleted records, the copy's log start has yet to follow.
+	return start.Err == nil && start.Offset <= p.Log.Start
 }
 
 // partitions returns those of the mirror that are not in a quiet topic.

@@ -70,7 +70,9 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 		}
 		if w.PauseMillis > 0 { // otherwise they were here before
 			if r.ZeroLossText == "" { // it is about all waves, so it stands once
-				r.ZeroLoss, r.ZeroLossText, r.Data = w.ZeroLoss, w.ZeroLossText, strings.TrimSpace(w.ZeroLossText+" "+r.Data)
+				r.ZeroLoss = w.ZeroLoss
+				r.ZeroLossText = w.ZeroLossText
+				r.Data = strings.TrimSpace(w.ZeroLossText + " " + r.Data)
 			}
 			data := strings.Join(strings.Fields(strings.Replace(w.Data, w.ZeroLossText, "", 1)), " ")
 			r.Data = strings.TrimSpace(fmt.Sprintf("%s The clients of %s have moved too: %s", r.Data, w.Mirror, data))
@@ -95,7 +97,13 @@ func (a *attempt) formerWaves() []string {
 	view := a.s.View
 	return slices.DeleteFunc(view.Switched(), func(name string) bool {
 		whole := wavenote.Whole(view, name)
-		return whole == name || whole != wavenote.Whole(view, a.m.Mirror) || a.m.Waves.Has(name) || view.Clients(name).Here
+		switch {
+		case whole == name || whole != wavenote.Whole(view, a.m.Mirror):
+			return true // It is no wave of this mirror.
+		case a.m.Waves.Has(name):
+			return true // The configuration still has it, so the failover takes it along.
+		}
+		return view.Clients(name).Here // Its clients have moved already.
 	})
 }
 
@@ -104,15 +112,19 @@ func (a *attempt) formerWaves() []string {
 func (s *leader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	view, siblings := s.View, s.Siblings(m.Mirror)
+	view := s.View
+	siblings := s.Siblings(m.Mirror)
 	underWay := func(p *ledger.Partition) bool {
 		return p.Record.Begun() && !p.Stopped() && p.Record.State != epoch.StateFailed
 	}
 	view.Until(ctx, func() bool {
 		return !slices.ContainsFunc(siblings, func(name string) bool {
 			st := s.State(name)
-			comes := m.Waves.Has(name)
-			return (st.Lost || comes && st.Side == epoch.SideSource) && slices.ContainsFunc(s.Partitions(name), underWay)
+
+			// A wave of this mirror is taken along, even if its own attempt has not begun yet.
+			takenAlong := m.Waves.Has(name) && st.Side == epoch.SideSource
+			failsOver := st.Lost || takenAlong
+			return failsOver && slices.ContainsFunc(s.Partitions(name), underWay)
 		})
 	})
 }

@@ -94,7 +94,9 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	if a.req.To == sites.Second {
 		noting.Go(func() error { return a.s.NoteEnds(ctx, a.m, c.Estate) })
 	} else {
-		from, to, meet, commit = to, from, a.outrankInputs, func() error { return a.carryBack(ctx, c, places) }
+		from, to = to, from
+		meet = a.outrankInputs
+		commit = func() error { return a.carryBack(ctx, c, places) }
 		for topic := range c.Estate.Topics {
 			if c.Estate.Staying(a.m.Mirror, topic) { // the fronts see only a sample of what is read, and no epoch may fall
 				c.Read[topic] = false
@@ -132,7 +134,10 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 // stayingWith returns the other mirror with which a topic stays, or "". That may not have seen the topic yet.
 func (a *escort) stayingWith(c *routing.Company, topic string) string {
 	of := c.Estate.Topics[topic]
-	if sel := a.m.Waves; of == "" && sel != nil && a.req.To == sites.Second && a.m.Whole(topic) {
+	sel := a.m.Waves
+	ownerUnknown := of == "" && sel != nil
+	if ownerUnknown && a.req.To == sites.Second && a.m.Whole(topic) {
+		// The mirror selects the topic on the source, but has not seen it yet. So the configuration must tell its wave.
 		of = sel.OfTopic(topic)
 	}
 	if moved, sibling := c.Estate.Moved[of]; of == a.m.Mirror || moved || !sibling {
@@ -144,7 +149,10 @@ func (a *escort) stayingWith(c *routing.Company, topic string) string {
 // copies reports whether the destination has a partition of the source's topic, and not one of an earlier topic of that name.
 func (a *escort) copies(k partkey.Key, source *ask.Picture) bool {
 	p := a.s.View.Partition(k.Topic, k.Partition)
-	return p != nil && p.Record != nil && p.Record.Begun() && copies(p.Record, source.Topic(k.Topic))
+	if p == nil || p.Record == nil {
+		return false
+	}
+	return p.Record.Begun() && copies(p.Record, source.Topic(k.Topic))
 }
 
 // awaitInputs waits until every instance can serve the clients' positions. That takes a checkpoint, because a position may lie in
@@ -194,7 +202,8 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 				o.At = min(o.At, e.High)
 				o.LeaderEpoch = -1
 			}
-			of[o.Topic][o.Partition], needs[k] = o, max(needs[k], o.At)
+			of[o.Topic][o.Partition] = o
+			needs[k] = max(needs[k], o.At)
 		})
 	}
 	view := a.s.View
@@ -275,7 +284,8 @@ func (a *escort) outrankInputs(ctx context.Context, c *routing.Company, offsets 
 		if err != nil {
 			return fmt.Errorf("the leader epochs of the topics that the clients read are not known: %w", err)
 		}
-		epochs[i].Topics, epochs[i].Of = p, map[partkey.Key]*ends.End{}
+		epochs[i].Topics = p
+		epochs[i].Of = map[partkey.Key]*ends.End{}
 		p.Topics.EachPartition(func(d kadm.PartitionDetail) {
 			epochs[i].Of[partkey.Of(d.Topic, d.Partition)] = &ends.End{Epoch: d.LeaderEpoch}
 		})
