@@ -61,7 +61,8 @@ func GateOf(found ...problem.Problem) Gate {
 	var causes, remedies []string
 	var commands problem.Commands
 	for _, p := range found {
-		causes, remedies = append(causes, p.Cause), append(remedies, commands.Keep(p.ToDo()))
+		causes = append(causes, p.Cause)
+		remedies = append(remedies, commands.Keep(p.ToDo()))
 	}
 	g := Gate{Name: found[0].Kind, Level: Warning, Text: strings.Join(causes, "; "), Remedy: strings.Join(slices.Compact(remedies), "; ")}
 	g.Commands = commands
@@ -152,7 +153,12 @@ func Yes(to string, gates []Gate) string {
 
 // Passing reports whether a switch is refused only for states that pass by themselves. c may be nil.
 func (c *Check) Passing(force bool) bool {
-	return c != nil && Obstacle(c.Gates, force) != nil && Obstacle(slices.DeleteFunc(slices.Clone(c.Gates), func(g Gate) bool { return g.Passing }), force) == nil
+	if c == nil || Obstacle(c.Gates, force) == nil {
+		return false // Nothing refuses the switch.
+	}
+
+	lasting := slices.DeleteFunc(slices.Clone(c.Gates), func(g Gate) bool { return g.Passing })
+	return Obstacle(lasting, force) == nil
 }
 
 // Command suggests a switch.

@@ -160,7 +160,8 @@ func (s *Half) LeadsToPeer(ctx context.Context, mirror string) error {
 	if err != nil {
 		return fmt.Errorf("the source does not answer: %w", err)
 	}
-	if !slices.ContainsFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.Name == protocol.FeatureName }) {
+	isLockstep := func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.Name == protocol.FeatureName }
+	if !slices.ContainsFunc(resp.SupportedFeatures, isLockstep) {
 		return errors.New("source.bootstrap leads to the source's brokers, which hold a mirror now: set it to the Lockstep in front of them")
 	}
 	return nil

@@ -72,15 +72,27 @@ func (p *Pair) Stays(mirror string) bool { return p.Where(mirror).Side == epoch.
 
 // Born reports whether a name is the mirror's, or that of a wave which is cut out in a cluster's ledger.
 func (p *Pair) Born(mirror string, c sites.Cluster) bool {
-	return mirror == p.Whole || p.Halves[c] != nil && wavenote.WaveNote.Find(p.Halves[c].View, mirror) != nil
+	if mirror == p.Whole {
+		return true
+	}
+	return p.Halves[c] != nil && wavenote.WaveNote.Find(p.Halves[c].View, mirror) != nil
 }
 
 // Inherits reports whether the mirror's state stands for a wave's in a cluster's ledger. It never does in a ledger that stands
 // alone, where a name may be that of any other mirror.
 func (p *Pair) Inherits(wave string, c sites.Cluster) bool {
 	other := p.Halves[c.Other()]
-	return other != nil && !p.Born(wave, c) &&
-		(!p.Born(wave, c.Other()) || sites.Covers(p.Halves[c].State(p.Whole).Switch, other.State(p.Whole).Switch, other.State(wave).Switch))
+	switch {
+	case other == nil:
+		return false // This ledger stands alone.
+	case p.Born(wave, c):
+		return false // The wave has a state of its own in this ledger.
+	case !p.Born(wave, c.Other()):
+		return true // Neither ledger has cut the wave out yet, so its clients are still the mirror's.
+	}
+
+	// Only the other ledger has cut the wave out, and it may have moved by itself since.
+	return sites.Covers(p.Halves[c].State(p.Whole).Switch, other.State(p.Whole).Switch, other.State(wave).Switch)
 }
 
 // FrontIDs returns the instances that have a front of a mirror by either ledger, sorted.

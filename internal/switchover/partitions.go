@@ -33,9 +33,12 @@ func (s *Half) PartitionsOf(mirror string, topics iter.Seq[string]) (out []*ledg
 // or has moved it before.
 func (s *Half) Concerns(m *Mirror) func(topic string, internal bool) bool {
 	return func(topic string, internal bool) bool {
-		return !internal && m.Topic(topic) ||
-			slices.ContainsFunc(s.PartitionsOf(m.Mirror, slices.Values([]string{topic})),
-				func(p *ledger.Partition) bool { return Moves(m, p) })
+		if !internal && m.Topic(topic) {
+			return true // The mirror selects it.
+		}
+
+		parts := s.PartitionsOf(m.Mirror, slices.Values([]string{topic}))
+		return slices.ContainsFunc(parts, func(p *ledger.Partition) bool { return Moves(m, p) })
 	}
 }
 

@@ -115,7 +115,7 @@ func (r *reader) isOwn(ctx context.Context, producer int64) (bool, error) {
 		return false, err
 	}
 	for id, t := range listed {
-		own = own || t.ProducerID == producer && strings.HasPrefix(id, ledger.TransactionalIDPrefix)
+		own = own || (t.ProducerID == producer && strings.HasPrefix(id, ledger.TransactionalIDPrefix))
 	}
 	r.own[producer] = own
 	return own, nil

@@ -169,10 +169,17 @@ func (t Topic) judge() (_ Kind, settled bool) {
 		return Replaced, true
 	case len(t.Partitions) == 0:
 		return Unread, true
-	case t.New && !slices.ContainsFunc(t.Partitions, func(p Partition) bool { return !p.Read || p.End > 0 || p.Echo || p.Copy.Exists }):
+	case t.New && !slices.ContainsFunc(t.Partitions, Partition.needsJudging):
 		return Empty, true
 	}
 	return whole, false
+}
+
+// needsJudging reports whether a partition of a new topic is anything but empty and without a copy.
+func (p Partition) needsJudging() bool {
+	mayHaveRecords := !p.Read || p.End > 0
+	onBothClusters := p.Echo || p.Copy.Exists
+	return mayHaveRecords || onBothClusters
 }
 
 func (p Partition) judge() Kind {

@@ -170,7 +170,8 @@ func (r Reading) changed(was, now *ask.Picture) bool {
 func Alike(was, now *ask.Picture, name string) bool {
 	a := was.Topic(name)
 	b := now.Topic(name)
-	return a.Err == nil && b.Err == nil && a.ID == b.ID && len(a.Partitions) == len(b.Partitions)
+	bothListed := a.Err == nil && b.Err == nil
+	return bothListed && a.ID == b.ID && len(a.Partitions) == len(b.Partitions)
 }
 
 func (e Cluster) readLogs(ctx context.Context, keys []partkey.Key) error {

@@ -19,13 +19,15 @@ func (s *survey) backlog(f *findings, far []string, keepsUp bool) {
 	f.BytesPerSecond = int64(math.Ceil(b.Rate))
 	f.CatchUpMillis = int64(math.Ceil(1000 * max(b.Seconds, 0)))
 	f.Limited = b.Limited
-	text, remedy := f.well, f.named.Sprintf("ask %s how it gets on", problem.Run("status"))
+	text := f.well
+	remedy := f.named.Sprintf("ask %s how it gets on", problem.Run("status"))
 	if amount := b.Amount(); amount != "" {
 		text += " (" + amount + ")"
 	}
 	cause := ""
 	if b.Seconds < 0 || b.Rate > 0 || b.Limited { // otherwise the backlog is too young to have a known cause
-		cause, remedy = ": "+b.Why.Cause, cmp.Or(f.named.Keep(b.Why.ToDo()), remedy)
+		cause = ": " + b.Why.Cause
+		remedy = cmp.Or(f.named.Keep(b.Why.ToDo()), remedy)
 	}
 	switch {
 	case b.Seconds < 0:

@@ -55,9 +55,12 @@ const keepingEach = 30 * time.Millisecond
 
 func (s *survey) safety(ctx context.Context, f *findings) {
 	f.well = "the destination keeps the records as safely as the source does"
-	if k := s.known.Destination.Keeping; s.Regular && k != nil && s.known.Source.Keeping != nil && time.Since(k.At) < keepingEach*time.Duration(len(k.Topics)) {
-		return
+	k := s.known.Destination.Keeping
+	readBefore := k != nil && s.known.Source.Keeping != nil
+	if s.Regular && readBefore && time.Since(k.At) < keepingEach*time.Duration(len(k.Topics)) {
+		return // A check that nobody has asked for reuses a recent reading of both clusters.
 	}
+
 	for _, c := range []*cluster{s.src, s.dst} {
 		var err error
 		c.offer.Keeping, err = offer.Keeping(ctx, c.cl, c.meta.Topics, s.Topic)

@@ -44,7 +44,11 @@ func (s *survey) deletedTopics(f *findings) {
 		}
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Again, lost: o.Cause == deletenote.Disaster}
-		k.follows = after > 0 && !k.lost && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
+
+		// The switch deletes the copy too if topics.delete_after is set, unless the source has lost much at once. It does so when that
+		// delay is over, or at once if a client has deleted the topic through a front.
+		mayFollow := after > 0 && !k.lost
+		k.follows = mayFollow && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
 		by[k] = append(by[k], topic)
 		if o.Again {
 			f.replaced = append(f.replaced, topic)

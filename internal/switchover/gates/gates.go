@@ -206,7 +206,11 @@ func (f *findings) gate() switchover.Gate {
 		return switchover.Gate{Name: f.name, Level: switchover.OK, Text: f.well, Measures: f.Measures}
 	}
 	g := switchover.GateOf(found...)
-	g.Name, g.Text, g.Firm, g.Broken, g.Measures = f.name, plain.Cause(g.Text), f.firm, f.bad, f.Measures
+	g.Name = f.name
+	g.Text = plain.Cause(g.Text)
+	g.Firm = f.firm
+	g.Broken = f.bad
+	g.Measures = f.Measures
 	g.Commands.Add(f.named.In(g.Text + g.Remedy)...)
 	g.Passing = f.passing > 0 && f.passing == len(f.noes)
 	g.Replaced = slices.Sorted(slices.Values(f.replaced))

@@ -154,12 +154,22 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			if start := starts[o.Topic][o.Partition].At; 0 <= o.At && o.At < start && start == point.Offset(o.Partition) {
 				missed += start - o.At
 			}
-			h, ok := here[name].Lookup(o.Topic, o.Partition)
+			h, committedHere := here[name].Lookup(o.Topic, o.Partition)
 			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
 			_, mirrored := starts.Lookup(o.Topic, o.Partition) // no sync could set the group back in any other partition
-			behind = behind || mirrored && o.At >= 0 && (!ok || n < 0)
-			lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition)
-			if ok && n > 0 && mirrored && !copied(name, o) {
+
+			// The destination has no offset for the group, or a lower one than the source.
+			lowerHere := !committedHere || n < 0
+			if mirrored && o.At >= 0 && lowerHere {
+				behind = true
+			}
+
+			// A partition that the mirror has yet to set up can't have an offset on the destination.
+			lacks = lacks || (!committedHere && !s.arriving(o.Topic, o.Partition))
+
+			// Consumers would skip records below a higher offset, unless that is Lockstep's own copy.
+			higherHere := committedHere && n > 0
+			if higherHere && mirrored && !copied(name, o) {
 				skipped += n
 			}
 		})

@@ -74,9 +74,13 @@ func (s *survey) dropUnstarted(ctx context.Context, f *findings, here, there gro
 	for name, starts := range there {
 		var asked, atEnd bool
 		starts.KeepFunc(func(o kadm.Offset) bool {
-			if h, ok := here[name].Lookup(o.Topic, o.Partition); o.At >= 0 || ok && h.At >= 0 {
-				return o.At >= 0
+			switch h, ok := here[name].Lookup(o.Topic, o.Partition); {
+			case o.At >= 0:
+				return true // The source has a start to compare.
+			case ok && h.At >= 0:
+				return false // The destination has a start already, so the mirror has nothing left to put there.
 			}
+
 			if !asked {
 				atEnd, failed[name] = sharereset.AtEnd(ctx, s.Source, name)
 			}

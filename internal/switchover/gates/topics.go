@@ -59,25 +59,44 @@ func (s *survey) arriving(topic string, partition int32) bool {
 	if s.outlived(r) { // the switch would take in the earlier topic of that name
 		return false
 	}
-	return r != nil && r.State == epoch.StateLogAlignment && r.Lineage != "" && r.Error == "" && p.Command == nil
+
+	// A partition with a record is new while it is being aligned without an error, and has no command.
+	beingAligned := r != nil && r.State == epoch.StateLogAlignment && r.Lineage != ""
+	return beingAligned && r.Error == "" && p.Command == nil
 }
 
 // undecided reports whether the mirror has yet to find out if it may take over a topic that the clients have left behind. If
 // it may not, a switch would learn that only behind its fence.
 func (s *survey) undecided(topic string) bool {
 	judged := slices.ContainsFunc(s.Topics, func(t control.Topic) bool { return t.Mirror == s.Mirror && t.Topic == topic })
-	return s.Unfenced && !judged && s.entries[partitionName(topic, 0)] == nil && s.dst.meta.Topics.Has(topic)
+	if !s.Unfenced || judged {
+		return false // The clients have not left without a fence, or the mirror has judged the topic.
+	}
+
+	// The destination has the topic, but the ledger has no entry for it yet.
+	return s.entries[partitionName(topic, 0)] == nil && s.dst.meta.Topics.Has(topic)
 }
 
 // outlived reports whether a partition has failed because the source has deleted its topic, or is about to because the name is
 // in use again. The mirror notes that at its next sync, and the gates then warn of it.
 func (s *survey) outlived(r *ledger.Record) bool {
-	if r == nil || r.State == epoch.StateStopped || s.refused[r.Topic] != "" || r.SourceCluster != s.src.meta.Cluster {
-		return false
+	switch {
+	case r == nil || r.State == epoch.StateStopped:
+		return false // It can't be read, or has failed over and no longer depends on the source.
+	case s.refused[r.Topic] != "":
+		return false // The mirror refuses the topic for another reason.
+	case r.SourceCluster != s.src.meta.Cluster:
+		return false // It is a copy from another cluster, so this source's topics say nothing about it.
 	}
+
 	there, listed := s.src.meta.Topics[r.Topic]
 	id := ledger.ID(there.ID)
-	return !listed && r.State == epoch.StateFailed || !id.IsZero() && !r.SourceTopicID.IsZero() && id != r.SourceTopicID
+	if !listed && r.State == epoch.StateFailed {
+		return true // The source has deleted the topic.
+	}
+
+	// Another id shows that the name is in use again. Kafka has no ids before 2.8.
+	return !id.IsZero() && !r.SourceTopicID.IsZero() && id != r.SourceTopicID
 }
 
 // mostArriving bounds the partitions that clients wait for while they are set up. After a switch, all are new to the way back.
@@ -95,7 +114,8 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		case s.arriving(topic, partition):
 			arriving = append(arriving, partitionName(topic, partition))
 		case t.state != "":
-			troubled[t], topics[t] = append(troubled[t], partitionName(topic, partition)), append(topics[t], topic)
+			troubled[t] = append(troubled[t], partitionName(topic, partition))
+			topics[t] = append(topics[t], topic)
 		}
 	}
 	for _, p := range s.parts {
@@ -126,7 +146,10 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 	if len(arriving) > 0 {
 		f.well = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(arriving), "new partition"), all)
 	}
-	if len(arriving) > mostArriving || len(arriving) > 0 && len(s.parts) == 0 { // nothing shows yet that the mirror works
+
+	// The switch waits if clients would wait for too many new partitions, or if nothing shows yet that the mirror works.
+	allAreNew := len(arriving) > 0 && len(s.parts) == 0
+	if len(arriving) > mostArriving || allAreNew {
 		troubled[trouble{state: "being set up", passes: true}] = arriving
 	}
 	for _, t := range slices.SortedFunc(maps.Keys(troubled), func(a, b trouble) int { return cmp.Compare(a.state, b.state) }) {
@@ -166,9 +189,15 @@ func (s *survey) grownHere(f *findings) {
 	for _, p := range s.parts {
 		there := s.src.meta.Topics[p.Topic]
 		here := s.dst.meta.Topics[p.Topic]
-		if p.Partition != 0 || p.Record == nil || p.Record.SourceTopicID != ledger.ID(there.ID) || s.refused[p.Topic] != "" {
-			continue
+		switch {
+		case p.Partition != 0 || p.Record == nil:
+			continue // The record of partition 0 stands for the topic.
+		case p.Record.SourceTopicID != ledger.ID(there.ID):
+			continue // The source no longer has the topic that was copied.
+		case s.refused[p.Topic] != "":
+			continue // The mirror refuses the topic already, and the gate says so.
 		}
+
 		if n, m := len(here.Partitions), len(there.Partitions); m > 0 && n > m {
 			f.no(fmt.Sprintf("topic %s has %d partitions on the destination but %d on the source", p.Topic, n, m),
 				"add partitions on the source, or delete the destination's topic")
@@ -197,7 +226,7 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 		return trouble{state: "about to follow a command", passes: true}
 	case r.State == epoch.StateStopped && !s.src.meta.Topics.Has(p.Topic):
 		return trouble{} // the source has deleted it, so nothing is left to mirror
-	case r.State == epoch.StateStopped && (r.Desired == epoch.StateMirroring || s.Restarts != nil && s.Restarts(p) && r.Error == ""):
+	case r.State == epoch.StateStopped && s.startsAgain(p, r):
 		return trouble{state: "about to start again", passes: true}
 	case r.State == epoch.StateStopped:
 		return trouble{state: "STOPPED", verb: "failback"}
@@ -211,6 +240,16 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 		return trouble{state: "being rebuilt", passes: true}
 	}
 	return trouble{}
+}
+
+// startsAgain reports whether a STOPPED partition will be mirrored again without a further command. r is its record.
+func (s *survey) startsAgain(p *ledger.Partition, r *ledger.Record) bool {
+	if r.Desired == epoch.StateMirroring {
+		return true // Its owner has accepted a start.
+	}
+
+	// A partition that a switch has stopped starts by itself, unless an error stands in the way.
+	return s.Restarts != nil && s.Restarts(p) && r.Error == ""
 }
 
 const (
@@ -368,7 +407,12 @@ func (s *survey) topicIDs(_ context.Context, f *findings) {
 	for _, p := range s.parts {
 		source := ledger.ID(s.src.meta.Topics[p.Topic].ID)
 		here := s.Ledger.TopicIDs(p.Topic)
-		if !source.IsZero() && !s.arriving(p.Topic, p.Partition) && !s.outlived(p.Record) && source != cmp.Or(here.Shown, here.Own) {
+		switch {
+		case source.IsZero():
+			// The source lacks the topic, or has no topic ids.
+		case s.arriving(p.Topic, p.Partition) || s.outlived(p.Record):
+			// The mirror has yet to set the topic up, or to note that the source has deleted it.
+		case source != cmp.Or(here.Shown, here.Own):
 			changing = append(changing, p.Topic)
 		}
 	}

@@ -126,7 +126,9 @@ func (s *survey) hangingTransactions(ctx context.Context, f *findings, listed ka
 		}
 	})
 	if len(hanging) > 0 {
-		f.warn("a transaction seems to hang in "+some("partition", hanging)+", and clients would wait while the records after it are copied", "look for it with kafka-transactions.sh find-hanging and abort it, or add --abort-transactions")
+		f.warn("a transaction seems to hang in "+some("partition", hanging)+
+			", and clients would wait while the records after it are copied",
+			"look for it with kafka-transactions.sh find-hanging and abort it, or add --abort-transactions")
 	}
 	return err
 }

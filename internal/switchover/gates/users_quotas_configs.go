@@ -50,7 +50,12 @@ func (s *survey) users(ctx context.Context, f *findings) {
 	r, err := s.Parity.Users(ctx, &s.offers, s.known)
 	f.take("whether the destination has the source's users", r, err)
 	switch {
-	case len(s.offers.Source.Users)+len(seen) > 0 || err != nil || len(r.Found) > 0 || !s.known.Ways.Pass():
+	case len(s.offers.Source.Users)+len(seen) > 0:
+		// There were users or logins to compare.
+	case err != nil || len(r.Found) > 0:
+		// The gate has something to say already.
+	case !s.known.Ways.Pass():
+		// Every listener swaps logins, so the instances' own trials tell whether they work.
 	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
 		f.notKnown(needs.UnknownLogins,
 			"it is not known whether the destination accepts the clients' logins, because no front has seen one",
