@@ -22,9 +22,12 @@ func (c Cluster) ended() (all []seatnote.Attempt) {
 	return all
 }
 
+// over reports whether an attempt has ended.
 func (c Cluster) over(a seatnote.Attempt) bool {
 	st := c.Book.View.Clients(a.Mirror)
-	return st.Attempt > a.Number || st.Attempt == a.Number && !st.Moving
+	replaced := st.Attempt > a.Number
+	settled := st.Attempt == a.Number && !st.Moving
+	return replaced || settled
 }
 
 // Clear removes the seats of the attempts that were given up, and leaves those of the others to their clients. Any instance may

@@ -88,7 +88,10 @@ func (m *Move) upgrade(ctx context.Context, s *seated) error {
 		return err
 	}
 	var g seats.ConsumerGroup
-	if err := persist(ctx, func(ctx context.Context) (err error) { g, err = m.to.describeUpgraded(ctx, s.plan.Group); return err }); err != nil {
+	if err := persist(ctx, func(ctx context.Context) (err error) {
+		g, err = m.to.describeUpgraded(ctx, s.plan.Group)
+		return err
+	}); err != nil {
 		return err
 	}
 	chart, kept := s.plan.Kept(s.ids, g)

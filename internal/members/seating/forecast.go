@@ -41,7 +41,14 @@ func (s Source) occupied(there groupmove.Group, seated []string) bool {
 
 // seatable reports whether a group is of a kind that can get seats.
 func seatable(g groupmove.Group) bool {
-	return g.Kind == groupmove.Classic || g.Kind == groupmove.Consumer && !g.Denied() && seats.Unfit(g.Consumer) == ""
+	switch g.Kind {
+	case groupmove.Classic:
+		return true
+	case groupmove.Consumer:
+		// Brokers tell nothing about such a group if Lockstep may not describe a topic that it reads.
+		return !g.Denied() && seats.Unfit(g.Consumer) == ""
+	}
+	return false
 }
 
 // why says why a group's members will join again in any case, or is empty.
@@ -137,8 +144,12 @@ func (m *Move) Evictions(
 		e := seats.Eviction{Group: g.Name, Why: m.From.why(g)}
 		failure := m.failed[g.Name]
 		switch {
-		case !moves(g.Name) || m.Has(g.Name) && e.Why == "" || !m.From.matters(g):
-			continue
+		case !moves(g.Name):
+			continue // The group stays on this cluster.
+		case m.Has(g.Name) && e.Why == "":
+			continue // Its members have seats, and keep their partitions.
+		case !m.From.matters(g):
+			continue // It is not taken for one of the fronts' clients.
 		case errors.Is(failure, seats.ErrUnheard) && !m.partial:
 			if g.Kind == groupmove.Consumer || seats.Stable(g.Classic) { // otherwise it is just starting, and its members join the other cluster instead
 				unheard = append(unheard, g.Name)

@@ -163,8 +163,10 @@ func forGood(err error) error {
 	switch {
 	case errors.Is(err, errOccupied), errors.Is(err, errNoUpgrade), errors.Is(err, errReassigned):
 		return err
-	case !refused(err), errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.RebalanceInProgress), errors.Is(err, kerr.IllegalGeneration):
+	case !refused(err):
 		return nil
+	case errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.RebalanceInProgress), errors.Is(err, kerr.IllegalGeneration):
+		return nil // The group has changed while the seats joined, so another try may work.
 	default:
 		return errors.New("the other cluster answers " + e.Message)
 	}

@@ -115,7 +115,17 @@ func (m *Move) mayCommitLate(ctx context.Context) bool {
 		return err
 	})
 	owners, err := m.readOwners(ctx)
-	return cmp.Or(reading.Wait(), err) != nil || m.doubt.Load() || !maps.Equal(owners, m.owners) || seatnote.DoubtNote.Find(now, m.Attempt.ID()) != nil
+	switch {
+	case cmp.Or(reading.Wait(), err) != nil:
+		return true // The ledger or the owners could not be read, so nothing rules it out.
+	case m.doubt.Load():
+		return true // A commit of this attempt's own has had no response.
+	case !maps.Equal(owners, m.owners):
+		return true // Partitions have changed hands, and their former owner can't note such a commit.
+	}
+
+	// An owner has noted a commit without a response.
+	return seatnote.DoubtNote.Find(now, m.Attempt.ID()) != nil
 }
 
 // readOwners returns the assignments of the instances, by their member ids.

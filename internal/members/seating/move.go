@@ -130,7 +130,9 @@ func (m *Move) Prepare(ctx context.Context, l *Look, moves func(group string) bo
 // Finish runs behind the fence, after the last offsets have been copied. It follows the changes since Prepare, so l must be from
 // behind the fence too. With unsure, the attempt has not waited for every copy.
 func (m *Move) Finish(ctx context.Context, l *Look, moves func(group string) bool, until time.Time, unsure bool) error {
-	x := pass{until: until, sealed: true, anew: unsure || len(m.all()) > 0 && m.mayCommitLate(ctx)}
+	// If a copied offset may still be on its way, all seats are replaced, so that the coordinator refuses it (W43).
+	anew := unsure || (len(m.all()) > 0 && m.mayCommitLate(ctx))
+	x := pass{until: until, sealed: true, anew: anew}
 	plans, _ := m.plan(l, moves)
 	if err := m.apply(ctx, l, plans, x); err != nil {
 		return err
@@ -162,7 +164,8 @@ func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats
 	defer m.mu.Unlock()
 	plans := map[string]*seats.Plan{}
 	maps.DeleteFunc(m.failed, func(_ string, err error) bool { // these may have passed
-		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrUnheard) || errors.Is(err, seats.ErrUnsettled) || errors.Is(err, seats.ErrRevoking)
+		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrUnheard) ||
+			errors.Is(err, seats.ErrUnsettled) || errors.Is(err, seats.ErrRevoking)
 	})
 	for _, g := range l.from {
 		if !seatable(g) || !moves(g.Name) || m.failed[g.Name] != nil {
@@ -211,16 +214,30 @@ func (m *Move) apply(ctx context.Context, l *Look, plans map[string]*seats.Plan,
 	all := newCrew()
 	for name, s := range m.all() {
 		p, there := plans[name], l.to[name]
-		if x.anew || s == nil || !s.plan.Equal(p) || !seats.Stable(there.Classic) || len(there.Members) != len(s.ids) {
+		if x.anew || !s.serves(p, there) {
 			all.start(ctx, name, p, func() error { return m.follow(ctx, timely, name, p, x) })
 		}
 	}
 	return all.wait(ctx)
 }
 
+// serves reports whether a group's seats can stay for a plan. there is the group as its new coordinator describes it. s may be nil.
+func (s *seated) serves(p *seats.Plan, there groupmove.Group) bool {
+	switch {
+	case s == nil:
+		return false // The group has no seats yet.
+	case !s.plan.Equal(p):
+		return false // The group has changed on the cluster that it leaves.
+	}
+
+	// The new coordinator may have removed a seat, or taken in another member.
+	return seats.Stable(there.Classic) && len(there.Members) == len(s.ids)
+}
+
 // reserve gives the new groups a note, in place of those of earlier attempts.
 func (m *Move) reserve(ctx context.Context, plans map[string]*seats.Plan) error {
-	notes, noted := []*ledger.Note{seatnote.VacantNote.New(m.Attempt.ID(), m.Attempt)}, m.all()
+	notes := []*ledger.Note{seatnote.VacantNote.New(m.Attempt.ID(), m.Attempt)}
+	noted := m.all()
 	var fresh []string
 	for name := range plans {
 		if _, has := noted[name]; has {
@@ -229,7 +246,8 @@ func (m *Move) reserve(ctx context.Context, plans map[string]*seats.Plan) error 
 		for _, n := range seatnote.Of(name).All(m.To.Book.View) {
 			notes = append(notes, n.Tombstone())
 		}
-		fresh, notes = append(fresh, name), append(notes, m.note(name).Note())
+		fresh = append(fresh, name)
+		notes = append(notes, m.note(name).Note())
 		m.set(name, nil)
 	}
 	if len(fresh) == 0 {

@@ -108,6 +108,13 @@ func (b Book) Committer(group string, last bool) (seat seats.Name, of Attempt, o
 		return seat, of, false
 	}
 	st := b.View.Clients(g.Mirror)
-	ok = st.Attempt == g.Number && (st.Step() == epoch.SwitchArmed || st.Step() == epoch.SwitchFenced && last)
+	switch {
+	case st.Attempt != g.Number:
+		// The seats are those of another attempt.
+	case st.Step() == epoch.SwitchArmed:
+		ok = true // No client has moved yet.
+	case st.Step() == epoch.SwitchFenced:
+		ok = last // A commit that the attempt doesn't wait for could land after the client's own (W43).
+	}
 	return seats.Name{ID: g.Seats[0].ID, Generation: g.Generation}, g.Attempt, ok
 }

@@ -211,7 +211,8 @@ func (p *Plan) enter(id string, topics []string) *kmsg.ConsumerGroupHeartbeatReq
 func (p *Plan) Kept(ids []string, g ConsumerGroup) (c Chart, ok bool) {
 	c = p.Chart(ids, g.Epoch)
 	for _, m := range g.Members {
-		i, has := slices.Index(ids, m.MemberID), partitionsOf(m.Assignment)
+		i := slices.Index(ids, m.MemberID)
+		has := partitionsOf(m.Assignment)
 		if i < 0 || m.MemberEpoch != g.Epoch || !has.include(p.Upgrade.members[i].holds) {
 			return c, false
 		}

@@ -26,7 +26,10 @@ func (q *Request) readHeartbeat(r *reader) {
 	regex := q.version >= 1 && r.CompactNullableBytes() != nil
 	r.text() // the assignor
 	q.owned = r.CompactArrayLen()
-	q.partial = timeout == -1 || topics < 0 && !regex || q.owned < 0
+
+	// A full heartbeat has the rebalance timeout, the subscription and the partitions that the member owns.
+	noSubscription := topics < 0 && !regex
+	q.partial = timeout == -1 || noSubscription || q.owned < 0
 	if timeout > 0 {
 		q.terms = Terms{SessionMillis: usualSessionMillis, RebalanceMillis: timeout, Protocols: []string{beforeUpgrade}}
 	}

@@ -198,7 +198,8 @@ func codeAt(body []byte, at int) int16 {
 // unknownMember reports whether a coordinator has refused a request only because of the member that has sent it.
 func unknownMember(code int16) bool {
 	switch code {
-	case kerr.UnknownMemberID.Code, kerr.IllegalGeneration.Code, kerr.GroupIDNotFound.Code, kerr.StaleMemberEpoch.Code, kerr.FencedMemberEpoch.Code:
+	case kerr.UnknownMemberID.Code, kerr.IllegalGeneration.Code, kerr.GroupIDNotFound.Code,
+		kerr.StaleMemberEpoch.Code, kerr.FencedMemberEpoch.Code:
 		return true
 	}
 	return false

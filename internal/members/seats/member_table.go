@@ -88,7 +88,9 @@ func (r *Roll) Note(s Sighting, now time.Time) {
 	joined := s.Protocols != nil
 	freed := 0
 	if was := r.members[k]; was != nil {
-		was.heard, s, freed = now, was.merge(s), was.size()
+		s = was.merge(s)
+		freed = was.size()
+		was.heard = now
 		if !joined && s.Generation == was.Generation && s.As == was.As {
 			return
 		}

@@ -61,7 +61,8 @@ func NewPlan(g Group, heard Heard, stored Timeouts, came *Chart, earlier *Plan) 
 	}
 	for _, m := range members {
 		s := heard[memberKey{g.Group, m.MemberID}]
-		p.Generation, leaders[s.Leader] = max(p.Generation, s.Generation), max(leaders[s.Leader], s.Generation)
+		p.Generation = max(p.Generation, s.Generation)
+		leaders[s.Leader] = max(leaders[s.Leader], s.Generation)
 		if came.Seat(m.MemberID) != nil { // its client may not have sent anything since it came
 			p.Generation = max(p.Generation, came.Generation)
 		}

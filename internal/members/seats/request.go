@@ -26,7 +26,11 @@ func NamesMember(key, version int16) bool {
 
 // KeepsMember reports whether the answers of an API tell a member that it is in its group.
 func KeepsMember(key int16) bool {
-	return key == protocol.KeyHeartbeat || key == protocol.KeyJoinGroup || key == protocol.KeySyncGroup || key == protocol.KeyConsumerGroupHeartbeat
+	switch key {
+	case protocol.KeyHeartbeat, protocol.KeyJoinGroup, protocol.KeySyncGroup, protocol.KeyConsumerGroupHeartbeat:
+		return true
+	}
+	return false
 }
 
 const (
@@ -167,8 +171,12 @@ func (q *Request) Translate(c *Chart, body []byte) []byte {
 	if missedAnswer {
 		q.seat.Generation = c.Generation
 	}
+
+	// A client that has just come may have other partitions than its seat, and only a full heartbeat gets it the whole assignment
+	// (W45). So a partial one goes to the coordinator with an epoch that is refused.
 	justCome := q.Client.Generation <= c.Base && q.seat.Generation == c.Generation
-	if q.partial && justCome && (c.Unsettled || missedAnswer) {
+	mayDiffer := c.Unsettled || missedAnswer
+	if q.partial && justCome && mayDiffer {
 		q.seat.Generation = fenced
 		q.repeat = true
 	}
@@ -206,7 +214,8 @@ func (q *Request) translateLeaving(c *Chart, body []byte) []byte {
 	q.leaving = map[string]string{}
 	for i, m := range leave.Members {
 		if seat, ok := seatOf[m.MemberID]; ok {
-			leave.Members[i].MemberID, q.leaving[seat] = seat, m.MemberID
+			leave.Members[i].MemberID = seat
+			q.leaving[seat] = m.MemberID
 		}
 	}
 	return leave.AppendTo(nil)
@@ -216,9 +225,14 @@ func (q *Request) translateLeaving(c *Chart, body []byte) []byte {
 // new partitions, and its successor would be told that it follows. So it joins with a made-up protocol, and is asked to join again.
 func (q *Request) findLeader(c *Chart, body []byte) []byte {
 	q.rejoin = c.Leaderless && q.Client.Generation == c.Generation
-	if !c.Leaderless || !q.static || q.Client.ID != "" || len(body) > mostDecoded {
-		return nil
+	staticRestart := q.static && q.Client.ID == ""
+	switch {
+	case !c.Leaderless || !staticRestart:
+		return nil // The group's leader is known, or this is no static member's first JoinGroup.
+	case len(body) > mostDecoded:
+		return nil // Decoding it would take too much memory.
 	}
+
 	join := kmsg.NewPtrJoinGroupRequest()
 	if protocol.DecodeBody(q.version, body, join) != nil || len(join.Protocols) == 0 {
 		return nil
@@ -249,7 +263,8 @@ func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
 	codeAt := r.Src
 	switch code := r.Int16(); {
 	case !r.Ok():
-	case left && (code == kerr.UnknownMemberID.Code || code == kerr.IllegalGeneration.Code || code == kerr.FencedInstanceID.Code):
+	case left && evicts(code):
+		// The member would drop its partitions. With NOT_COORDINATOR, it only looks for its coordinator (W44).
 		binary.BigEndian.PutUint16(codeAt, uint16(kerr.NotCoordinator.Code))
 	case code == 0 && q.key == protocol.KeyJoinGroup:
 		return body, q.joined(r)
@@ -265,6 +280,11 @@ func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
 		}
 	}
 	return body, nil
+}
+
+// evicts reports whether an error tells a member of a classic group that it has lost its place there.
+func evicts(code int16) bool {
+	return code == kerr.UnknownMemberID.Code || code == kerr.IllegalGeneration.Code || code == kerr.FencedInstanceID.Code
 }
 
 // hasThrottleTime reports whether the answer to a request that [KeepsMember] begins with one.
