@@ -125,7 +125,9 @@ func (s *Service) judge(mirror string) judged {
 	now := time.Now()
 	where := s.o.View.Clients(mirror)
 	if now.Sub(s.judged) >= judgeEach*time.Duration(len(s.all.Rows)) {
-		s.judged, s.all, s.troubles = now, s.seen(now), map[judgement]judged{}
+		s.all = s.seen(now)
+		s.judged = now
+		s.troubles = map[judgement]judged{}
 	}
 	k := judgement{mirror, where.Here}
 	if _, known := s.troubles[k]; !known {

@@ -19,7 +19,8 @@ func (s *Service) TryLogins(ctx context.Context, mirror string) error {
 	ctx, cancel := context.WithTimeout(ctx, trialLimit+3*urgentPace)
 	defer cancel()
 	asked := time.Now()
-	if err := s.o.Writer.PutNotes(ctx, neednote.TrialNote.New(neednote.TrialID, neednote.Trial{At: asked.UTC(), Mirror: mirror})); err != nil {
+	trial := neednote.Trial{At: asked.UTC(), Mirror: mirror}
+	if err := s.o.Writer.PutNotes(ctx, neednote.TrialNote.New(neednote.TrialID, trial)); err != nil {
 		return err
 	}
 	for needs.Untried(s.Case(mirror), asked) {

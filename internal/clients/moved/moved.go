@@ -97,9 +97,13 @@ func Errors(s Stops, members Members, hdr protocol.RequestHeader, body []byte) E
 		return TransactionErrors(hdr)
 	}
 	if q := seats.Read(hdr.Key, hdr.Version, body); q != nil && members != nil {
-		// A member of the consumer protocol has the same id on every cluster.
-		if members.Seated(q.Group) || hdr.Key != protocol.KeyConsumerGroupHeartbeat && members.Issued(q.Group, q.Client.ID) {
-			s = unmoved{}
+		switch {
+		case members.Seated(q.Group):
+			s = unmoved{} // The group has brought its members along, so none is left here from an earlier stay.
+		case hdr.Key == protocol.KeyConsumerGroupHeartbeat:
+			// A member of the consumer protocol has the same id on every cluster, so its id proves nothing.
+		case members.Issued(q.Group, q.Client.ID):
+			s = unmoved{} // The member has joined on this cluster.
 		}
 	}
 	return groupErrors(s, hdr, &r)

@@ -34,7 +34,7 @@ func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
 // that request succeed instead, whoever sends it.
 func ReplacesProducer(hdr protocol.RequestHeader) bool {
 	first := hdr.Key == protocol.KeyAddPartitionsToTxn || hdr.Key == protocol.KeyAddOffsetsToTxn
-	return IsStreams(hdr) || first && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python"))
+	return IsStreams(hdr) || (first && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python")))
 }
 
 // IsStreams tells whether a client belongs to Kafka Streams.

@@ -60,7 +60,10 @@ func All(v *ledger.View, now time.Time) (all []Told) {
 			continue
 		}
 		t := Told{Note: n, Ended: s.At, stored: s}
-		if i := slices.IndexFunc(instances, func(i *ledger.Instance) bool { return i.ID == n.ID }); i >= 0 && !s.At.Before(instances[i].Started) {
+
+		// A note from before the instance's last start is that of an earlier process.
+		i := slices.IndexFunc(instances, func(i *ledger.Instance) bool { return i.ID == n.ID })
+		if i >= 0 && !s.At.Before(instances[i].Started) {
 			t.Running = now.Before(instances[i].Lease)
 			t.Ended = instances[i].Lease
 		}

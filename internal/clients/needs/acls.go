@@ -63,8 +63,20 @@ func (r *Rights) index() aclsByPrincipal {
 
 // covers reports whether an ACL is about the resource of a use.
 func covers(a kadm.DescribedACL, r Row) bool {
-	named := a.Name == r.Name || a.Pattern == kadm.ACLPatternLiteral && a.Name == "*" || a.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(r.Name, a.Name)
-	return named && a.Type == rightFor(r.Kind).resource
+	return matchesName(a, r.Name) && a.Type == rightFor(r.Kind).resource
+}
+
+// matchesName reports whether the pattern of an ACL matches a resource's name.
+func matchesName(a kadm.DescribedACL, name string) bool {
+	switch {
+	case a.Name == name:
+		return true
+	case a.Pattern == kadm.ACLPatternLiteral:
+		return a.Name == "*" // The literal name * is Kafka's wildcard.
+	case a.Pattern == kadm.ACLPatternPrefixed:
+		return strings.HasPrefix(name, a.Name)
+	}
+	return false
 }
 
 // allow gives a rule for one host the benefit of the doubt, because it is not known which address of Lockstep the brokers see.
@@ -73,7 +85,10 @@ func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	for _, principal := range []string{user, "User:*"} {
 		for _, a := range by[principal] {
 			switch {
-			case !covers(a, r) || a.Operation != need.operation && a.Operation != kadm.OpAll:
+			case !covers(a, r):
+				// The ACL is about another resource.
+			case a.Operation != need.operation && a.Operation != kadm.OpAll:
+				// It is about another operation.
 			case a.Permission == kmsg.ACLPermissionTypeAllow:
 				allowed = true
 			case a.Host == "*":
@@ -121,14 +136,16 @@ func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
 	was := j.principal(r.Login, j.To.Other())
 	will := j.principal(r.Login, j.To)
 	from := j.Source.Rights
-	named := will != "" && (r.SCRAM() || r.Mechanism == "PLAIN" || j.way(r.Login, j.To).Swap) // brokers may map the names of other logins
+	named := will != "" && j.keepsItsName(r)
 	switch {
 	case there.allow(r, will):
 		return granted
 	case from == nil:
 		return notProven
-	case from.Checked && will != "" && (was == "" || here.allow(r, was)):
-		return notCopied
+	case from.Checked && will != "" && was == "":
+		return notCopied // The principal on the source is not known, so an ACL there is taken to allow the use.
+	case from.Checked && will != "" && here.allow(r, was):
+		return notCopied // An ACL of the source allows the use, and the destination lacks that ACL.
 	case from.Checked && (!j.Source.mayBeOpen() || here.guarded(r)):
 		return notProven
 	case !from.Checked && !named:
@@ -145,6 +162,12 @@ func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
 		return wasOpen
 	}
 	return wasOutside
+}
+
+// keepsItsName reports whether the destination's ACLs know a login by the name that Lockstep expects. That holds for SCRAM, for PLAIN,
+// and for a login that Lockstep makes itself. Brokers may map the names of other logins.
+func (j *judge) keepsItsName(r Row) bool {
+	return r.SCRAM() || r.Mechanism == "PLAIN" || j.way(r.Login, j.To).Swap
 }
 
 // rights names each use that no ACL of the destination allows.
@@ -164,7 +187,8 @@ func (j *judge) rights() {
 	there := to.index()
 	each(uses, func(r Row) access { return j.accessTo(r, here, there) }, func(a access, rows []Row) {
 		const what, grantEach = "clients that lack rights", "Grant each right, also to a super user, whom Lockstep can't recognise."
-		why, grant := "the ACLs there don't give "+j.lacking(rows), j.grant(rows[0])
+		why := "the ACLs there don't give " + j.lacking(rows)
+		grant := j.grant(rows[0])
 		switch a {
 		case notCopied:
 			j.unmet(GateRights, what, rows, why,

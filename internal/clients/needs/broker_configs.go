@@ -77,8 +77,15 @@ func (j *judge) refusedBy(r rule, value string) (rows []Row, does, wanted string
 	here, known := j.Source.worst(r)
 	rows = where(j.needs[r.need], func(row Row) bool {
 		_, born := j.Source.Topics[row.Name]
-		// A need that the source no longer allows either has ended.
-		return row.API == r.api.Int16() && r.worse(value, asked(row)) && (!known || !r.worse(here, asked(row))) && (row.Kind != Creates || born)
+		switch {
+		case row.API != r.api.Int16() || !r.worse(value, asked(row)):
+			return false // The config is about another API, or the value allows the need.
+		case known && r.worse(here, asked(row)):
+			return false // A need that the source no longer allows either has ended.
+		}
+
+		// A client relies on the creation of a topic only if the source has in fact created it.
+		return row.Kind != Creates || born
 	})
 	if now := where(rows, j.current); len(now) > 0 {
 		rows = now

@@ -31,8 +31,12 @@ func KeepingKeys() []string {
 func (o *Offer) inForce(topic, key string) string {
 	values := o.Keeping.Topics[topic]
 	switch policy := values["cleanup.policy"]; {
-	case values[key] == "", key == "delete.retention.ms" && !lists(policy, "compact"), (key == "retention.ms" || key == "retention.bytes") && !lists(policy, "delete"):
+	case values[key] == "":
 		return ""
+	case key == "delete.retention.ms" && !lists(policy, "compact"):
+		return "" // Tombstones expire only in a compacted topic.
+	case (key == "retention.ms" || key == "retention.bytes") && !lists(policy, "delete"):
+		return "" // Retention applies only with the policy delete.
 	case key == "min.insync.replicas":
 		return strconv.FormatInt(min(limit(values[key]), int64(o.Topics[topic].Replicas)), 10)
 	}
@@ -42,8 +46,11 @@ func (o *Offer) inForce(topic, key string) string {
 // safety compares the values in force, so it does not matter whether a broker, an operator or Lockstep's file has set them.
 func (j *judge) safety() {
 	from, to := &j.Source, &j.Destination
+
+	// A listener may have its own way to each cluster. Without any such listener, clients go the way that Lockstep itself does.
 	bared := func(both [2]Way) bool { return both[j.To.Other()].TLS && !both[j.To].TLS }
-	if len(j.Ways) == 0 && from.TLS && !to.TLS || slices.ContainsFunc(j.Ways, bared) {
+	ownWayLosesTLS := len(j.Ways) == 0 && from.TLS && !to.TLS
+	if ownWayLosesTLS || slices.ContainsFunc(j.Ways, bared) {
 		j.warn(GateSafety, "the clients' records and logins would reach the destination without TLS",
 			"Give Lockstep a listener of the destination that has TLS.", nil)
 	}

@@ -111,7 +111,13 @@ func newJudge(c Case) *judge {
 	c.Seen.Rows = c.named(where(c.Seen.Rows, func(r Row) bool { return c.Now.Sub(r.Last) <= waves.Memory }))
 	j := &judge{Case: c, next: successorsIn(c.Seen.Rows), needs: map[Kind][]Row{}, there: answersOf(c.Seen.Rows, c.To)}
 	for _, r := range c.Seen.Rows {
-		if r.Refusal == "" && !r.Tried && (r.Side != c.To || r.Kind.lasting()) && (j.recent(r) || !j.next.replaced(r)) {
+		switch {
+		case !r.acceptedFromClient():
+			// No client relies on a need that was refused, or that only a trial has shown.
+		case r.Side == c.To && !r.Kind.lasting():
+			// The destination has met it. Only a lasting need, such as a timeout, counts on either cluster.
+		case j.recent(r) || !j.next.replaced(r):
+			// An old need counts too, unless its clients have come back with another one.
 			j.needs[r.Kind] = append(j.needs[r.Kind], r)
 		}
 	}
@@ -157,7 +163,9 @@ func (j *judge) unmet(gate, what string, rows []Row, why, remedy string, command
 		Problem: problem.Problem{Kind: KindUnmet, Title: "the destination would refuse " + what, Remedy: remedy, Command: command},
 	}
 	if now := where(rows, j.current); len(now) > 0 {
-		rows, f.Blocks, f.Last = now, true, lastOf(now)
+		f.Last = lastOf(now)
+		f.Blocks = true
+		rows = now
 	}
 	f.Cause = "the destination would refuse " + who(rows) + ", because " + why
 	if last := lastOf(rows); !f.Blocks || j.Now.Sub(last) > atWork {
@@ -211,9 +219,13 @@ func who(rows []Row) string {
 		if len(r.Clients) == 0 {
 			groups = append(groups, quoted(r.Name))
 		}
+
+		// The library is named where it is the cause: it chooses the APIs' versions, and makes the nonce of a SCRAM login.
+		wrongNonce := r.Kind == LogsIn && r.Value == WrongNonce
+		libraryMatters := r.Kind == Speaks || r.Kind == Unserved || wrongNonce
 		for _, c := range r.Clients {
 			name := quoted(c.ID) + " at " + c.Host
-			if c.Library != "" && (r.Kind == Speaks || r.Kind == Unserved || r.Kind == LogsIn && r.Value == WrongNonce) {
+			if c.Library != "" && libraryMatters {
 				name += " with " + quoted(c.Library)
 			}
 			clients = append(clients, name)

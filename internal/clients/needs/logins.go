@@ -74,14 +74,22 @@ func (j *judge) standing(r Row) standing {
 	// A managed cluster keeps its users elsewhere, and may list none. Then a trial decides.
 	lacks := r.SCRAM() && j.Destination.Users != nil && !knows(j.Destination)
 	listsAny := len(j.Destination.Users) > 0
+	missingInUse := listsAny && r.Open
+	works := accepted && no == ""
+	namelessWrongNonce := r.Value == WrongNonce && r.Library == ""
 	switch {
 	case j.barred(r) != "":
 		return proven // it is named for that already
 	case r.Value == Delegated:
 		return delegated
-	case lacks && listsAny && knows(j.Source), lacks && !accepted && (knows(j.Source) || listsAny && r.Open):
-		return absent
-	case accepted && no == "" && (r.Value != WrongNonce || r.Library != "" || !j.Destination.kafka4()): // libraries without a name share one trial
+	case lacks && listsAny && knows(j.Source):
+		return absent // Both clusters list their users, and only the source has this one.
+	case lacks && !accepted && knows(j.Source):
+		return absent // Only the source lists the user, and no login has worked at the destination.
+	case lacks && !accepted && missingInUse:
+		return absent // The destination lists other users, a client is logged in as this one, and no login has worked there.
+	case works && (!namelessWrongNonce || !j.Destination.kafka4()):
+		// Libraries without a name share one trial, so its success doesn't show that Kafka 4 takes a wrong nonce.
 		return proven
 	case r.Value == WrongNonce && j.Destination.kafka4():
 		return strictNonce
@@ -115,12 +123,26 @@ func Untried(c Case, since time.Time) bool {
 		return true
 	}
 	stillRefused := func(r Row) bool {
-		return j.passes(r) && !r.Last.Before(since) && !tried[r.Gist()] && j.there.refusal(r.Need) != ""
+		if !j.passes(r) || r.Last.Before(since) {
+			return false // No front's trial decides about it, or it is not in use.
+		}
+		return !tried[r.Gist()] && j.there.refusal(r.Need) != ""
 	}
-	return slices.ContainsFunc(j.needs[Connects], stillRefused) || slices.ContainsFunc(j.needs[LogsIn], func(r Row) bool {
+	awaitsTrial := func(r Row) bool {
+		switch {
+		case swaps(j.Ways.of(r.Login)):
+			return false // The instances' proofs decide about it.
+		case r.Last.Before(since):
+			return false // It is not in use.
+		case !r.Triable() || tried[r.Gist()]:
+			return false // It can have no trial, or has had one.
+		}
+
+		// The trial of the same login with another library will do, unless the nonce is wrong or the destination has refused this one.
 		// franz-go 1.20 names itself only on its first connections, so no later login is like those.
-		return !swaps(j.Ways.of(r.Login)) && !r.Last.Before(since) && r.Triable() && !tried[r.Gist()] && (r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != "")
-	})
+		return r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != ""
+	}
+	return slices.ContainsFunc(j.needs[Connects], stillRefused) || slices.ContainsFunc(j.needs[LogsIn], awaitsTrial)
 }
 
 // Logins returns those of the source's clients that forbid a switch if the destination lacks them, without their subjects.
@@ -153,7 +175,13 @@ func (j *judge) logins() {
 	})
 	withoutSASL := where(j.needs[Connects], func(r Row) bool {
 		way := j.way(r.Login, j.To)
-		return r.Mechanism == "" && (r.Subject+way.Subject != "" && way.TLS || way.Port != 0)
+		if r.Mechanism != "" {
+			return false // Its row of the kind LogsIn is judged instead.
+		}
+
+		// Without SASL, the destination may still refuse a certificate, or a client that comes to another port than Lockstep does.
+		showsCertificate := r.Subject+way.Subject != "" && way.TLS
+		return showsCertificate || way.Port != 0
 	})
 	each(where(slices.Concat(j.needs[LogsIn], withoutSASL), j.passes), j.standing, func(s standing, rows []Row) {
 		first := rows[0]

@@ -65,7 +65,12 @@ func (n Need) verifiable() bool {
 	if n.Mechanism == "" {
 		return n.Kind == Connects && n.Subject != ""
 	}
-	return n.Kind == LogsIn && n.User != "" && (n.SCRAM() || n.Mechanism == "PLAIN")
+	if n.Kind != LogsIn || n.User == "" {
+		return false // It is only a part of a SASL login, or its mechanism hides the user.
+	}
+
+	// The users file has passwords, and only these mechanisms prove one.
+	return n.SCRAM() || n.Mechanism == "PLAIN"
 }
 
 // Logins leaves out the rows of all other kinds.
@@ -77,7 +82,12 @@ func (s Seen) Logins() Seen {
 // Claims adds the logins that each instance is to prove with its users file.
 func (s Seen) Claims(w Ways, now time.Time, into map[Login]bool) {
 	for _, r := range s.Rows {
-		if r.verifiable() && r.Refusal == "" && !r.Tried && swaps(w.of(r.Login)) && now.Sub(r.Last) <= waves.Memory {
+		if !r.verifiable() || !r.acceptedFromClient() {
+			continue // No entry can stand for it, or it is no login with which a client has got in.
+		}
+
+		// The users file matters only at a listener that swaps logins, and only while the row is remembered.
+		if swaps(w.of(r.Login)) && now.Sub(r.Last) <= waves.Memory {
 			into[r.Claim()] = true
 		}
 	}

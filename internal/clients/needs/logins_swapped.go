@@ -39,7 +39,15 @@ func (c *Case) try() problem.Command {
 
 // passes reports whether a front's trial decides about a login, and not the instances' proofs.
 func (j *judge) passes(r Row) bool {
-	return !j.way(r.Login, j.To).Swap && (r.Kind != LogsIn || !r.verifiable() || !swaps(j.Ways.of(r.Login)))
+	switch {
+	case j.way(r.Login, j.To).Swap:
+		return false // Lockstep logs in at the destination for the client.
+	case r.Kind != LogsIn || !r.verifiable():
+		return true // It is no SASL login that the users file can have.
+	}
+
+	// If the listener swaps logins at the source, the instances try the password of the users file at the destination.
+	return !swaps(j.Ways.of(r.Login))
 }
 
 // shared is something that several instances have found.
@@ -55,7 +63,8 @@ func share[T comparable](all []shared[T], what T, instance string, rows ...Row) 
 		i = len(all)
 		all = append(all, shared[T]{what: what})
 	}
-	all[i].instances, all[i].rows = append(all[i].instances, instance), rows
+	all[i].instances = append(all[i].instances, instance)
+	all[i].rows = rows
 	return all
 }
 
@@ -184,7 +193,8 @@ func (j *judge) prepared() {
 			j.failing(d, w.Side == j.To)
 		case w.Swap && w.Side == j.To:
 			j.awaits(d)
-		case w.Side == j.To || !w.Swap && w.State != Partly: // the mechanism is a guess
+		case w.Side == j.To || (!w.Swap && w.State != Partly):
+			// No front has seen these logins, so their mechanism is a guess, and the check only warns.
 			j.warn(GateUsers, d.on()+w.cause, w.remedy, nil)
 		}
 	}
@@ -327,7 +337,13 @@ func (j *judge) alike() {
 func (w Ways) lack(other Ways) bool {
 	for i, both := range other {
 		for side, o := range both {
-			if own := w.of(Login{Listener: i})[side]; (len(w) == 0 || i < len(w)) && (o.Swap && !own.Swap || o.Port != 0 && own.Port == 0) {
+			own := w.of(Login{Listener: i})[side]
+			switch {
+			case len(w) > 0 && i >= len(w):
+				// Only the other ways have this listener at all.
+			case o.Swap && !own.Swap:
+				return true
+			case o.Port != 0 && own.Port == 0:
 				return true
 			}
 		}
@@ -372,7 +388,7 @@ func (j *judge) shutOut() map[Login]bool {
 // swappedAt returns the logins that Lockstep would verify for a side, wherever they were seen.
 func (j *judge) swappedAt(side epoch.Side) []Row {
 	return where(j.Seen.Rows, func(r Row) bool {
-		return r.verifiable() && r.Refusal == "" && !r.Tried && j.way(r.Login, side).Swap
+		return r.verifiable() && r.acceptedFromClient() && j.way(r.Login, side).Swap
 	})
 }
 

@@ -63,7 +63,13 @@ func (k Kind) lasting() bool { return k == TransactionTimeout || k == SessionTim
 
 // single reports whether a client has one need of a kind at a time.
 func (k Kind) single() bool {
-	return k.login() || k.lasting() || k == Speaks || k == Assumes || k == Protocol
+	switch {
+	case k.login() || k.lasting():
+		return true // A client has one login, and one value for each of its timeouts and for its assignor.
+	case k == Speaks || k == Assumes:
+		return true // It uses one version of each API.
+	}
+	return k == Protocol
 }
 
 // held reports whether a need lasts as long as its connection. The others are events. Transactional ids count as such, because
@@ -96,7 +102,15 @@ type Need struct {
 
 // Triable reports whether a front can try a login at the other cluster.
 func (n Need) Triable() bool {
-	return (n.SCRAM() || n.Repeatable()) && n.Value != Delegated && n.Value != Fragile
+	switch n.Value {
+	case Delegated:
+		return false // A delegation token is valid only on the cluster that has issued it.
+	case Fragile:
+		return false // The client's library would not survive a diverted login.
+	}
+
+	// A front diverts the client's own SCRAM login, and repeats a login that is one token.
+	return n.SCRAM() || n.Repeatable()
 }
 
 // Gist is what an acceptance must share with a refusal to be about the same thing.
@@ -124,6 +138,9 @@ type Key struct {
 	Refusal string `json:"refusal,omitempty"` // empty if the brokers have accepted it
 	Tried   bool   `json:"tried,omitempty"`   // a front has asked in the client's place
 }
+
+// acceptedFromClient reports whether the brokers have accepted the need from a client itself, and not in a front's trial.
+func (k Key) acceptedFromClient() bool { return k.Refusal == "" && !k.Tried }
 
 func (k Key) compare(o Key) int {
 	return cmp.Or(cmp.Compare(k.Kind, o.Kind), cmp.Compare(k.User, o.User), cmp.Compare(k.Name, o.Name), cmp.Compare(k.API, o.API),
@@ -162,7 +179,10 @@ func (r *Row) shown() time.Time {
 
 // join adds another row of the same key. It makes a new list of clients, so copies of a row may share theirs.
 func (r *Row) join(o Row) {
-	r.Open, r.More, r.Times, r.Last = r.Open || o.Open, r.More || o.More, max(r.Times, o.Times), later(r.Last, o.Last)
+	r.Open = r.Open || o.Open
+	r.More = r.More || o.More
+	r.Times = max(r.Times, o.Times)
+	r.Last = later(r.Last, o.Last)
 	all := slices.Concat(o.Clients, r.Clients)
 	slices.SortStableFunc(all, func(a, b Sighting) int { return b.At.Compare(a.At) })
 	r.Clients = all[:0]
@@ -225,8 +245,13 @@ func (s Seen) Of(mirror string, sel *waves.Selection) Seen {
 		if sel == nil || len(r.Clients) == 0 || r.Clients[0].Front != sel.Mirror() {
 			return r.Front == mirror
 		}
-		// A login that works for one wave works for all.
-		return r.Tried || r.More && r.Front == mirror || slices.ContainsFunc(r.Clients, belongs)
+		switch {
+		case r.Tried:
+			return true // A login that works for one wave works for all.
+		case r.More && r.Front == mirror:
+			return true // The row has further clients than its examples, and those count for its own front.
+		}
+		return slices.ContainsFunc(r.Clients, belongs)
 	})
 	return s
 }
@@ -248,7 +273,8 @@ func (s Seen) Thinned() Seen {
 		return cmp.Or(rank[a.Kind.use()]-rank[b.Kind.use()], b.Last.Compare(a.Last))
 	})
 	keep := len(rows) * 3 / 4
-	s.Rows, s.Missed = rows[:keep], later(s.Missed, lastOf(rows[keep:]))
+	s.Missed = later(s.Missed, lastOf(rows[keep:]))
+	s.Rows = rows[:keep]
 	return s
 }
 
@@ -286,7 +312,7 @@ func successorsIn(rows []Row) successors {
 	s := successors{}
 	for _, r := range rows {
 		for _, c := range r.Clients {
-			if k := slotOf(r.Need, c); r.Kind.single() && r.Refusal == "" && !r.Tried && c.At.After(s[k].at) {
+			if k := slotOf(r.Need, c); r.Kind.single() && r.acceptedFromClient() && c.At.After(s[k].at) {
 				s[k] = successor{r.Need, c.At}
 			}
 		}

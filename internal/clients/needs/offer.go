@@ -115,7 +115,7 @@ func (o *Offer) kafka4() bool { return slices.ContainsFunc(o.APIs, kafka4) }
 func kafka4(r *kmsg.ApiVersionsResponse) bool {
 	const firstLevel = 22
 	return slices.ContainsFunc(r.SupportedFeatures, func(x kmsg.ApiVersionsResponseSupportedFeature) bool {
-		return x.Name == "group.version" || x.Name == "metadata.version" && x.MaxVersion >= firstLevel
+		return x.Name == "group.version" || (x.Name == "metadata.version" && x.MaxVersion >= firstLevel)
 	})
 }
 
@@ -145,7 +145,8 @@ func (o *Offers) named(rows []Row) []Row {
 	rows = slices.Clone(rows)
 	for i, r := range rows {
 		id, byID := strings.CutPrefix(r.Name, ByID)
-		if !byID || r.Kind != Reads && r.Kind != Writes {
+		namesTopic := r.Kind == Reads || r.Kind == Writes
+		if !byID || !namesTopic {
 			continue
 		}
 		if names == nil {

@@ -135,8 +135,18 @@ func (j *judge) unverified(rows []Row) {
 // neverCreated reports whether a client waits in vain for a topic that the source would have created.
 func (j *judge) neverCreated(r Row) bool {
 	_, exists := j.Destination.Topics[r.Name]
-	used := func(o Row) bool { return o.Side == j.To && o.Kind.use() && o.Name == r.Name && o.Refusal == "" }
-	return !exists && j.Source.is(autoCreate, "true") && j.Destination.is(autoCreate, "false") && !slices.ContainsFunc(j.Seen.Rows, used)
+	switch {
+	case exists:
+		return false
+	case !j.Source.is(autoCreate, "true") || !j.Destination.is(autoCreate, "false"):
+		return false // The source would not have created it either, or the destination still may.
+	}
+
+	// The destination's list of topics may be out of date. A client that has used the topic there shows that it exists.
+	return !slices.ContainsFunc(j.Seen.Rows, func(o Row) bool {
+		usesTopic := o.Side == j.To && o.Kind.use() && o.Name == r.Name
+		return usesTopic && o.Refusal == ""
+	})
 }
 
 // Awaited counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since.
@@ -152,8 +162,14 @@ func Awaited(c Case, moved time.Time) int {
 		}
 	}
 	for _, r := range rows {
-		// The library matters only for its nonce. franz-go 1.20 names itself only on its first connections, so it comes back as another.
-		if r.Refusal == "" && (!users[r.Login] || r.Value == WrongNonce && !answered[r.Gist()]) {
+		switch {
+		case r.Refusal != "":
+			// A login that was refused was not in use.
+		case !users[r.Login]:
+			awaited[r.Login] = true // The destination has not seen this login with any library.
+		case r.Value == WrongNonce && !answered[r.Gist()]:
+			// The library matters only for its nonce. franz-go 1.20 names itself only on its first connections, so it comes back as
+			// another.
 			awaited[r.Login] = true
 		}
 	}

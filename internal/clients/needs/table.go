@@ -83,10 +83,21 @@ func (t *Table) Note(k Key, c Sighting, held Held) {
 	if e == nil {
 		return
 	}
-	stale, mended := c.At.Sub(e.Last) > time.Minute && e.open == 0, !t.refused.Before(e.shown())
-	if urgent := k.Tried || k.Kind.login() && (stale || t.cameBack(e)); urgent || stale || mended || k.Refusal != "" {
-		t.changed(urgent)
+
+	// A client that merely repeats itself makes no change.
+	stale := c.At.Sub(e.Last) > time.Minute && e.open == 0
+	mended := !t.refused.Before(e.shown())
+	switch {
+	case k.Tried:
+		t.changed(true) // The result of a trial is being waited for.
+	case k.Kind.login() && (stale || t.cameBack(e)):
+		t.changed(true) // A login is in use again, after a break or after its clients have moved.
+	case stale:
+		t.changed(false) // The other instances know only of an old use.
+	case mended || k.Refusal != "":
+		t.changed(false) // This is a refusal, or an acceptance that may outdate one.
 	}
+
 	if k.Refusal != "" {
 		if stale {
 			e.Times = 0
@@ -189,8 +200,11 @@ func (t *Table) Tend(now time.Time, connected func(clients.Client) bool) {
 	var renewed, forgotten []Row
 	for _, r := range rows {
 		counts[r.shelf()]++
+
+		// Clients say a lasting need only once, so it stays in use for as long as one of them is connected.
+		stillHolds := goesOn[r.Kind] && r.Refusal == "" && !next.replaced(r)
 		switch {
-		case goesOn[r.Kind] && r.Refusal == "" && !next.replaced(r) && slices.ContainsFunc(r.Clients, func(c Sighting) bool { return connected(c.Client) }):
+		case stillHolds && slices.ContainsFunc(r.Clients, func(c Sighting) bool { return connected(c.Client) }):
 			renewed = append(renewed, r)
 		case now.Sub(r.Last) > waves.Memory, counts[r.shelf()] > MostRows*3/4:
 			forgotten = append(forgotten, r)
