@@ -46,9 +46,13 @@ func (k *Keeper) watchSettings(ctx context.Context) {
 			_, ok := known.copies[topic]
 			return !ok && k.o.Destination.Topic(topic)
 		}
-		if len(topics) == 0 || time.Since(asked) < settingsEvery && !slices.ContainsFunc(topics, unknown) {
+		if len(topics) == 0 {
 			continue
 		}
+		if time.Since(asked) < settingsEvery && !slices.ContainsFunc(topics, unknown) {
+			continue // The settings are recent, and no copy lacks them.
+		}
+
 		asked = time.Now()
 		known.copies = reread(ctx, k.o.DestinationClient, topics, known.copies)
 		k.settings.Store(new(known)) // a source that is away must not delay this
@@ -82,7 +86,7 @@ func (k *Keeper) deleted(topic string) bool {
 func (k *Keeper) judgeCopy(topic string) zeroloss.Cause {
 	follows := k.o.Destination.Topic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
 	k.o.Destination.EachOf(topic, func(p *ledger.Partition) {
-		follows = follows && p.Record != nil && p.Record.State != epoch.StateFailed && p.Record.State != epoch.StateStopped
+		follows = follows && followsSource(p)
 	})
 	switch s, read := k.settings.Load().copies[topic]; {
 	case !follows:
@@ -93,6 +97,12 @@ func (k *Keeper) judgeCopy(topic string) zeroloss.Cause {
 		return zeroloss.Unclean
 	}
 	return ""
+}
+
+// followsSource reports whether a partition is known to be mirrored still: its ledger entry can be read, and it has neither
+// failed nor been failed over.
+func followsSource(p *ledger.Partition) bool {
+	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Record.State != epoch.StateStopped
 }
 
 // warnOfSettings names what weakens a topic's protection without ending it. A copy with one replica counts as protected, so

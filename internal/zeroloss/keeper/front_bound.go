@@ -32,7 +32,9 @@ func (k *Keeper) mayShow(s *zeroloss.State) bool {
 	}
 	pending := k.bound.pending.Load()                    // first, because it is cleared when the view has the note
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // nobody relies on one that can't be read
-	if pending > 0 && s.At > pending || stored != nil && s.At > stored.At {
+	beyondPending := pending > 0 && s.At > pending
+	if beyondPending || (stored != nil && s.At > stored.At) {
+		// Other fronts may rely on the promise that this one shows nothing by later entries, so it must be taken back first.
 		wake(k.bound.wake)
 		return false
 	}
@@ -51,7 +53,11 @@ func (k *Keeper) keepBound(ctx context.Context) {
 			continue
 		}
 		err := k.putNotes(ctx, note)
-		if leaving, _ := k.leaving(); err != nil && !failing && !leaving && note.Value == nil && ctx.Err() == nil {
+		leaving, _ := k.leaving()
+		firstFailure := err != nil && !failing
+		// A note without a value takes the bound back, and the responses to the source's clients wait for that.
+		clientsBeginToWait := firstFailure && !leaving && note.Value == nil
+		if clientsBeginToWait && ctx.Err() == nil {
 			k.o.Logger.Warn("the answers about protected topics wait until this instance can write to the source's ledger", "err", err)
 		}
 		failing = err != nil
@@ -67,8 +73,12 @@ func (k *Keeper) keepBound(ctx context.Context) {
 // dueBound returns the note to write, or nil. A front that has never read the journal leaves its predecessor's as it is.
 func (k *Keeper) dueBound(idle bool) *ledger.Note {
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // one that can't be read is replaced
-	unsure, quiet := k.bound.pending.Load() > 0, k.journal.Quiet()
-	if leaving, _ := k.leaving(); leaving || !idle && !quiet { // clients that a switch brings back must not wait for this
+	unsure := k.bound.pending.Load() > 0
+	quiet := k.journal.Quiet()
+	needed := idle || quiet
+	if leaving, _ := k.leaving(); leaving || !needed {
+		// A busy front that hears from the journal has no bound. Nor has one whose clients have left, because those that a
+		// switch brings back must not wait for its removal.
 		if stored != nil || unsure {
 			return boundNote.Tombstone(k.ownNote)
 		}
@@ -76,8 +86,12 @@ func (k *Keeper) dueBound(idle bool) *ledger.Note {
 	}
 	var b zeroloss.Bound
 	k.journal.Read(func(s *zeroloss.State) {
-		if s.At == 0 || stored != nil && !unsure && (idle || stored.At == s.At) {
-			return
+		if s.At == 0 {
+			return // The front has never read the journal.
+		}
+		surelyStored := stored != nil && !unsure
+		if surelyStored && (idle || stored.At == s.At) {
+			return // An idle front keeps the bound that it has. A busy one needs another only when it has read further.
 		}
 		// The state can't move on during this call, so no answer passes by a later one.
 		k.bound.pending.CompareAndSwap(0, s.At)

@@ -51,10 +51,20 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 		}
 		free := k.mayShow(s)
 		safe := s.Meets(n) || k.ends.bounds.Load().Meet(s, n)
-		passes = safe && (free || !f.Holds(n.Key)) || k.copied(n.Topic)
-		if passes || safe {
+		switch {
+		case safe && (free || !f.Holds(n.Key)):
+			// The destination has the records. The front's own bound allows their release, or the partition is not held anyway.
+			passes = true
+			return
+		case k.copied(n.Topic):
+			// The topic is written on the destination, and the source only shows a copy of it.
+			passes = true
+			return
+		case safe:
+			// The response waits only until the front has taken its bound back, so it is no wait for the copy.
 			return
 		}
+
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		// A failover's report counts on this front's last word, which is taken under the same lock.
@@ -155,7 +165,8 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		for key, w := range k.waits {
-			if leaving || !f.Holds(key) || k.copied(key.Topic) || w.over(s) || time.Since(w.last) > forgottenAfter {
+			// No wait outlasts the clients' stay on the source.
+			if leaving || k.waitEnded(f, s, key, w) {
 				delete(k.waits, key)
 				continue
 			}
@@ -175,6 +186,19 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 	})
 	slices.SortFunc(keys, partkey.Compare)
 	return keys, goOn
+}
+
+// waitEnded reports whether no response waits any longer for a partition's copy. mu is held.
+func (k *Keeper) waitEnded(f zeroloss.Front, s *zeroloss.State, key partkey.Key, w *wait) bool {
+	switch {
+	case !f.Holds(key):
+		return true // The partition is no longer held, as after a lift.
+	case k.copied(key.Topic):
+		return true // The topic has moved to the destination with its wave.
+	case w.over(s):
+		return true // The copy has moved on.
+	}
+	return time.Since(w.last) > forgottenAfter // No client has come back for it.
 }
 
 // pace is how often the keeper looks at what nothing announces.
@@ -237,7 +261,9 @@ func (k *Keeper) remember() {
 	if !leaving { // what has left with a wave was complete then
 		maps.DeleteFunc(k.released, func(topic string, _ map[int32]int64) bool { return k.goneBefore(topic, math.MaxInt64) })
 	}
-	if leaving && claim == 0 && (len(k.released) > 0 || k.blind) { // a failback may give those offsets to other records
+	leftWithoutFailover := leaving && claim == 0
+	if leftWithoutFailover && (len(k.released) > 0 || k.blind) {
+		// The front forgets what it has released, because a failback may give those offsets to other records.
 		k.released = zeroloss.Offsets{}
 		k.blind = false
 		k.newProcess()

@@ -97,9 +97,13 @@ func (k *Keeper) agreed() *zeroloss.Terms {
 // judge calls f with all that the instance knows, unless that may be old, or a switch is under way.
 func (u *upkeep) judge(f func(zeroloss.Upkeep)) {
 	st := u.o.Source.Switch(u.o.Mirror)
-	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() || st.Seq == 0 || st.Err != nil {
-		return
+	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() {
+		return // A view of a ledger may be outdated.
 	}
+	if st.Seq == 0 || st.Err != nil {
+		return // The source's ledger has no state of the switch, or that state can't be read.
+	}
+
 	known := zeroloss.Upkeep{Agreed: u.agreed(), Registered: u.registered()}
 	for s := range u.o.States {
 		own := s[u.o.Cluster]

@@ -110,7 +110,8 @@ func New(o Options) *Keeper {
 		o: o, asked: make(chan struct{}, 1), released: zeroloss.Offsets{}, knows: map[string]bool{}, waits: map[partkey.Key]*wait{},
 		asks: map[partkey.Key]bool{}, askedAt: new(atomic.Int64),
 	}
-	k.overdue, k.ownNote = overdue.New(), k.noteID(o.ID)
+	k.overdue = overdue.New()
+	k.ownNote = k.noteID(o.ID)
 	k.names.wake = make(chan struct{}, 1)
 	k.bound.wake = make(chan struct{}, 1)
 	k.ends.init()
@@ -141,8 +142,15 @@ func (k *Keeper) Protects(topic string) (covered bool) {
 	if !k.Active() {
 		return false
 	}
-	loaded := k.journal.Read(func(s *zeroloss.State) { covered = s.Covers(topic) || ledger.DrillTopic(topic) && !s.Terms.None() })
-	return covered || k.promise().Covers(topic) || !loaded && k.file.Load().covers.Covers(topic)
+	loaded := k.journal.Read(func(s *zeroloss.State) {
+		// A drill's topic counts as soon as the journal has any terms.
+		covered = s.Covers(topic) || (ledger.DrillTopic(topic) && !s.Terms.None())
+	})
+	if covered || k.promise().Covers(topic) {
+		return true
+	}
+	// Until the journal has been read, this instance's file stands in for it.
+	return !loaded && k.file.Load().covers.Covers(topic)
 }
 
 func (k *Keeper) lift() zeroloss.Lift {

@@ -30,8 +30,13 @@ type lasting struct {
 // partition. So a caller that has read the lifts first can't miss it.
 func (k *Keeper) lasts() *lasting {
 	l, _ := lastingNote.Shared(k.o.Source, k.o.Mirror) // one that can't be read lets the protection return
-	if p := k.promise(); l == nil || !time.Now().Before(l.Until) || p != nil && p.Ended.Auto >= l.Lift {
+	switch p := k.promise(); {
+	case l == nil:
 		return nil
+	case !time.Now().Before(l.Until):
+		return nil // The time for which the operator has asked is over.
+	case p != nil && p.Ended.Auto >= l.Lift:
+		return nil // The promise says that this lift has already ended.
 	}
 	return l
 }

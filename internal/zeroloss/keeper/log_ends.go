@@ -85,7 +85,12 @@ func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
 	k.journal.Read(func(s *zeroloss.State) {
 		if synced && k.front(s).End(n.Key).Known {
 			end = others.Highest(s, n.Key)
-			end.Known = (k.mayShow(s) || !exact) && (current || end.Known)
+			switch {
+			case !k.mayShow(s) && exact:
+				end.Known = false // The client asks for the log's end, and this front's own bound forbids it to show these marks.
+			case current:
+				end.Known = true // The front is up to date with the journal, so it doesn't need every other front's bound.
+			}
 		}
 	})
 	end.Known = end.Known && !outdated(end, k.o.Source.Partition(n.Topic, n.Partition))
@@ -99,7 +104,11 @@ func outdated(end zeroloss.End, p *ledger.Partition) bool {
 		return false
 	}
 	r := p.Record
-	return r.State != epoch.StateStopped || r.Left != nil && min(end.Safe, end.Stable) < r.Left.Offset
+	if r.State != epoch.StateStopped {
+		return true // The source's partition has not failed over yet, so no end is noted with which to compare the marks.
+	}
+	// Marks below the offset at which the partition has failed over may be from the earlier stay.
+	return r.Left != nil && min(end.Safe, end.Stable) < r.Left.Offset
 }
 
 // syncJournal and syncLedger serve End until ctx ends. The ledger is needed also beside the journal, because it has the lifts.

@@ -51,7 +51,16 @@ func (k *Keeper) listed(v ledger.Current, claim int64) map[string]int32 {
 	counts := map[string]int32{}
 	for topic := range v.Topics() {
 		asked := k.Protects(topic) || k.file.Load().covers.Covers(topic)
-		if asked && !ledger.DrillTopic(topic) && !k.deleted(topic) && !k.goneBefore(topic, claim) {
+		switch {
+		case !asked:
+			// Neither the terms in force nor this instance's file ask for the topic's protection.
+		case ledger.DrillTopic(topic):
+			// A drill's topic has no records of clients.
+		case k.deleted(topic):
+			// The source has deleted the topic, so there is nothing to protect.
+		case k.goneBefore(topic, claim):
+			// The topic had moved to the destination with its wave before this failover.
+		default:
 			v.EachOf(topic, func(p *ledger.Partition) { counts[topic] = max(counts[topic], p.Partition+1) })
 		}
 	}
@@ -78,8 +87,15 @@ func (k *Keeper) kept(key partkey.Key) *zeroloss.Kept {
 		return nil
 	}
 	r := p.Record
-	if r.Left == nil || r.Left.Offset < 0 || r.Left.Trimmed || r.Lacks || beginnote.Of(k.o.Destination, r) > 0 {
-		return nil
+	switch {
+	case r.Left == nil || r.Left.Offset < 0:
+		return nil // The failover has not noted where the copy ends.
+	case r.Left.Trimmed:
+		return nil // The destination's retention has deleted records that the source still kept.
+	case r.Lacks:
+		return nil // The copy may lack values that the source still has.
+	case beginnote.Of(k.o.Destination, r) > 0:
+		return nil // The oldest records were left out of the copy on purpose.
 	}
 	return &zeroloss.Kept{End: r.Left.Offset, Open: r.Left.Open, Torn: r.Left.Part}
 }

@@ -62,8 +62,15 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	loaded := k.journal.Read(func(s *zeroloss.State) {
 		z.Topics = append(z.Topics, s.Topics(others)...)
 		inForce = s.Terms
-		f := k.front(s)
-		holds = f.Promise != nil && !f.Lift.After(f.Promise.Ended) && !f.GoesOn() && (s.Terms.None() || s.From > 0)
+		switch f := k.front(s); {
+		case f.Promise == nil || f.Lift.After(f.Promise.Ended):
+			// No write waits, because no protection is promised, or the hold is lifted.
+		case f.GoesOn():
+			// With go_on, the front lifts the hold by itself when writes have waited for long.
+		default:
+			// Without terms in the journal, the front goes by the promise. With them, it holds once a partition has caught up.
+			holds = s.Terms.None() || s.From > 0
+		}
 	})
 	// The ledgers know the names that the journal has yet to hear of.
 	missing := zeroloss.NotBegun
@@ -78,7 +85,11 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	}
 	for _, names := range []map[string]bool{k.o.Destination.Topics(), k.o.Source.Topics()} {
 		for name := range names {
-			if !named[name] && file.covers.Covers(name) && (!loaded || k.o.Destination.Topic(name) || missing == zeroloss.Lifted) {
+			if named[name] || !file.covers.Covers(name) {
+				continue
+			}
+			// A topic that only the source's ledger has is listed only while the journal is unread or the hold is lifted.
+			if !loaded || k.o.Destination.Topic(name) || missing == zeroloss.Lifted {
 				z.Topics = append(z.Topics, zeroloss.Topic{Name: name, Cause: missing})
 				named[name] = true
 			}
@@ -92,7 +103,9 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	unheard := time.Since(heard) > timing.UnheardAfter
 	for i := range z.Topics {
 		t := &z.Topics[i]
-		if t.Protected || t.Cause == zeroloss.Behind && deletenote.Orphan(k.o.Destination, t.Name) != nil { // such a copy never catches up
+		// The journal doesn't know whether a protected topic's copy is still sound. Nor does it know that the source has deleted
+		// a topic that is behind, whose copy then never catches up.
+		if t.Protected || (t.Cause == zeroloss.Behind && deletenote.Orphan(k.o.Destination, t.Name) != nil) {
 			t.Cause = k.judgeCopy(t.Name)
 			t.Protected = t.Cause == ""
 		}
@@ -131,7 +144,8 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	}
 	k.statusOfTransactions(z, &troubles, others, missing, unheard)
 	if l := k.lasts(); l != nil {
-		z.LiftedUntil, z.Text = l.Until, z.Text+" The hold is lifted until "+clock(l.Until)+"."
+		z.LiftedUntil = l.Until
+		z.Text += " The hold is lifted until " + clock(l.Until) + "."
 	}
 	z.Acks0 = k.allAcks0()
 	z.Text += acks0Words(z.Acks0)

@@ -83,11 +83,14 @@ func (u *txnUpkeep) open(ctx context.Context) error {
 	settled, due := true, false
 	for s := range u.o.States {
 		st := s[u.o.Cluster.Other()]
-		seq, settled = max(seq, st.Seq), settled && st.Settled()
+		seq = max(seq, st.Seq)
+		settled = settled && st.Settled()
 	}
 	leaving, _ := u.leaving()
 	u.judge(func(known zeroloss.Upkeep) {
-		due = known.InUse && !leaving && settled && known.Journal.Sealed > 0 && seq > known.Journal.Sealed
+		clientsBack := known.InUse && !leaving && settled
+		// Only a later state of the switch than that of the sealing failover shows that they have come back since.
+		due = clientsBack && known.Journal.Sealed > 0 && seq > known.Journal.Sealed
 	})
 	if !due {
 		return nil
@@ -103,12 +106,22 @@ func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 	u.judge(func(known zeroloss.Upkeep) {
 		s := known.Journal
 		due = s.ExactDue() && !s.Ended.After(known.Lift)
-		if !due || !known.InUse || e.at < max(s.Begun, s.Need, s.Forgot) || e.at > s.At {
-			*e = earlier{}
+		switch {
+		case !due || !known.InUse:
+			*e = earlier{} // There are no earlier transactions to wait for.
+		case e.at < max(s.Begun, s.Need, s.Forgot):
+			*e = earlier{} // A wait that began before the hold or the fronts last changed must start over.
+		case e.at > s.At:
+			*e = earlier{} // The wait began at a position that the journal doesn't have, as when the journal was lost.
 		}
+
 		// Only a planned switch brings clients without a lift, and that leaves nothing behind.
 		idle = !known.InUse
-		if due && e.at == 0 && (idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered}, u.deleted)) {
+		if !due || e.at != 0 {
+			return // No wait is needed, or it has already begun.
+		}
+		// The wait begins once every front holds every topic (Z15), or at once if the source has no clients.
+		if idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered}, u.deleted) {
 			held = s.At
 		}
 	})
@@ -140,14 +153,18 @@ func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 
 // awaitEnded asks the coordinators. held is the position at which the wait begins, or 0 if it has begun before.
 func (u *txnUpkeep) awaitEnded(ctx context.Context, held int64) error {
-	e, adm := &u.earlier, kadm.NewClient(u.o.Client)
+	e := &u.earlier
+	adm := kadm.NewClient(u.o.Client)
 	listed, err := adm.ListTransactions(ctx, nil, []string{"Ongoing", "PrepareCommit"})
 	if err != nil {
 		return err
 	}
 	ids := slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool {
 		_, was := e.open[id]
-		return held == 0 && !was || strings.HasPrefix(id, ledger.TransactionalIDPrefix)
+		if held == 0 && !was {
+			return true // The transaction has begun after the wait did.
+		}
+		return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Lockstep's own transactions don't count.
 	})
 	open, err := u.describe(ctx, ids)
 	if err != nil {
@@ -235,7 +252,15 @@ func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 		if known && at > o.Offset {
 			passed = append(passed, o)
 		}
-		return !known || at >= o.Offset || at < 0 && o.Intent > u.old
+		// An offset for which this returns true is not forgotten here.
+		switch {
+		case !known:
+			return true // The source has not said where the group stands.
+		case at >= o.Offset:
+			return true // The group has not been reset. If it has gone further, the destination is asked below.
+		}
+		// A group without an offset may still be waiting for the marker of a recent transaction.
+		return at < 0 && o.Intent > u.old
 	})
 	here := fetchOffsets(ctx, kadm.NewClient(u.o.DestinationClient), passed)
 	offsets = append(offsets, slices.DeleteFunc(passed, func(o zeroloss.Offset) bool {

@@ -24,7 +24,11 @@ func (k *Keeper) Decides() (decides bool) {
 		return false
 	}
 	loaded := k.journal.Read(func(s *zeroloss.State) { decides = k.front(s).HoldsTransactions() })
-	return decides || !loaded && k.promise() == nil && k.file.Load().terms.Transactions
+	if decides {
+		return true
+	}
+	neitherRead := !loaded && k.promise() == nil
+	return neitherRead && k.file.Load().terms.Transactions
 }
 
 // recordLimit bounds one try, so that a lift is noticed.
@@ -74,7 +78,9 @@ func (k *Keeper) lifted(ctx context.Context, waitsSince time.Time) bool {
 	var goOn bool
 	k.journal.Read(func(s *zeroloss.State) { goOn = k.front(s).GoesOn() })
 	leaving, _ := k.leaving()
-	if goOn && !leaving && time.Since(waitsSince) >= timing.StalledAfter && k.Decides() {
+	// With go_on, a front whose clients stay on the source lifts the hold when a request has waited for too long.
+	mayLift := goOn && !leaving
+	if mayLift && time.Since(waitsSince) >= timing.StalledAfter && k.Decides() {
 		k.goOn(ctx, partkey.Of(journal.Topic, 0))
 	}
 	return !k.Decides()
@@ -87,7 +93,8 @@ func valid(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 func (k *Keeper) name(offsets []zeroloss.Offset) bool {
 	for i := range offsets {
 		o := &offsets[i]
-		o.Group, o.Metadata = valid(o.Group), valid(o.Metadata)
+		o.Group = valid(o.Group)
+		o.Metadata = valid(o.Metadata)
 		if o.Topic == "" {
 			o.Topic = k.nameOf(o.TopicID)
 		}
@@ -121,9 +128,13 @@ func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
 			sealed = max(s.Sealed, s.Opened) >= seq
 			decides = s.Terms.Transactions
 		})
-		if loaded && (sealed || !decides) || !loaded && !k.Decides() {
-			break
+		if loaded && (sealed || !decides) {
+			break // The journal has already been sealed for this failover, or it decides no transactions.
 		}
+		if !loaded && !k.Decides() {
+			break // The journal has not been read, and this instance knows of no hold on transactions.
+		}
+
 		limit, cancel := context.WithTimeout(ctx, requestLimit)
 		err = k.journal.Append(limit, zeroloss.Entry{Seal: &zeroloss.Seal{Seq: seq, Lift: k.lift()}})
 		cancel()

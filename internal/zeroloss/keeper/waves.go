@@ -26,7 +26,14 @@ func (k *Keeper) apart() bool {
 // copied reports whether the source only shows a copy of a topic, whose wave is on the destination. Clients may read all of that.
 func (k *Keeper) copied(topic string) bool {
 	p := k.o.Source.Partition(topic, 0)
-	return p != nil && p.Record != nil && p.Record.State != epoch.StateStopped && !k.o.Source.Clients(p.Record.Mirror).Here && k.apart()
+	if p == nil || p.Record == nil {
+		return false // The source's ledger doesn't know the topic as a copy.
+	}
+	if p.Record.State == epoch.StateStopped {
+		return false // The topic has failed over to the source, so clients write it there.
+	}
+	// The topic's wave must be on the destination, while other clients are still on the source.
+	return !k.o.Source.Clients(p.Record.Mirror).Here && k.apart()
 }
 
 // goneBefore reports whether a topic's wave was on the destination before a failover with a claim.
