@@ -34,7 +34,10 @@ func (s *State) Weakest(earlier map[string]bool) string {
 // lose notes that a process has ended or another has begun. was is the front's last word, or nil.
 func (s *State) lose(was *Word) {
 	s.Forgot = s.At
-	if s.Weak == 0 || was != nil && !was.holdsAcks1() { // 0 would look like an earlier release's snapshot
-		s.Weak = s.At
+	switch {
+	case s.Weak == 0:
+		s.Weak = s.At // A snapshot in which Weak is 0 would look like that of an earlier release.
+	case was != nil && !was.holdsAcks1():
+		s.Weak = s.At // The former process may have acknowledged writes with acks=1 before they were copied.
 	}
 }

@@ -71,28 +71,48 @@ func (u Upkeep) Begin() *Begin {
 		Anew:   u.lifts().After(s.Ended),
 		Fronts: slices.Sorted(maps.Keys(u.Registered)),
 	}
-	if u.Agreed == nil && s.Terms.None() && u.Promise != nil && len(u.Promise.Terms) > 0 { // the journal was lost
+	termsUnknown := u.Agreed == nil && s.Terms.None()
+	if termsUnknown && u.Promise != nil && len(u.Promise.Terms) > 0 {
+		// The instances' files differ and the journal was lost, so only the promise still has the terms.
 		b.Terms = u.Promise.Terms[0]
 	}
+
 	// The hold begins with the first partition that catches up. None will if the clients have left, or if all were deleted.
 	if !u.InUse || s.From == 0 {
 		behind := false
 		for _, p := range s.Each {
 			behind = behind || p.Behind
 		}
-		b.Anew = b.Anew || behind && !u.InUse || !behind && s.From == 0
+		switch {
+		case behind && !u.InUse:
+			b.Anew = true // The clients have left, so the partitions that are behind would never catch up.
+		case !behind && s.From == 0:
+			b.Anew = true // The hold has not begun, and no partition is left that could begin it by catching up.
+		}
 	}
-	if !u.Promise.Equal(u.Due()) || b.Terms.Equal(s.Terms) && (!b.Anew || s.Terms.None()) {
-		return nil
+
+	switch {
+	case !u.Promise.Equal(u.Due()):
+		return nil // The promise must be stored first, because it must never ask for less than the journal (Z5).
+	case !b.Terms.Equal(s.Terms):
+		return b // The terms change.
+	case b.Anew && !s.Terms.None():
+		return b // The terms stay, but their hold begins anew, as it does after a lift.
 	}
-	return b
+	return nil
 }
 
 // Roll returns the entries about other fronts: for those without the key, which give no word, and for those that have left.
 func (u Upkeep) Roll() (loose, gone []Entry) {
 	s := u.Journal
 	for _, id := range slices.Sorted(maps.Keys(u.Registered)) {
-		if w := s.Fronts[id]; !u.Registered[id] && !s.Terms.None() && (w == nil || !w.Loose) {
+		switch w := s.Fronts[id]; {
+		case u.Registered[id]:
+			// The front's file has the key zero_loss, so the front gives its own word.
+		case s.Terms.None():
+			// No topic is protected, so it doesn't matter that the front holds nothing.
+		case w == nil || !w.Loose:
+			// The journal doesn't say yet that this front may hold nothing.
 			loose = append(loose, Entry{Word: &Word{Front: id, Loose: true}})
 		}
 	}

@@ -61,5 +61,13 @@ func (all Bounds) Highest(s *State, k partkey.Key) End {
 // say whether such a mark is older than the request, so it covers no answer in which the source has less (Z4).
 func (all Bounds) Meet(s *State, n *Need) bool {
 	end := all.Highest(s, n.Key)
-	return !n.Blind && n.Ask == nil && (n.End < 0 || n.End >= end.Safe) && n.Safe <= end.Safe && n.Stable <= end.Stable
+	switch {
+	case n.Blind:
+		return false // The response has no offset that could be compared with a mark.
+	case n.Ask != nil:
+		return false // The partition's owner has been asked about this need, and a bound doesn't tell what it has found.
+	case n.End >= 0 && n.End < end.Safe:
+		return false // The source has less than the mark says, so the mark may be about other records (Z4).
+	}
+	return n.Safe <= end.Safe && n.Stable <= end.Stable
 }

@@ -36,7 +36,12 @@ type Need struct {
 // before the request, so it has answered a retry, has lost records, or has a new topic of that name. Only the owner can tell.
 func (s *State) Doubtful(n *Need) bool {
 	p := s.Part(n.Key)
-	return n.Blind || n.End >= 0 && n.End < p.Safe && p.Moved <= n.Since
+	if n.Blind {
+		return true // The response has no offset that could be compared with the marks.
+	}
+	sourceHadLess := n.End >= 0 && n.End < p.Safe
+	markIsOlder := p.Moved <= n.Since
+	return sourceHadLess && markIsOlder
 }
 
 // Meets reports whether the destination has what an answer tells of.
@@ -46,7 +51,16 @@ func (s *State) Meets(n *Need) bool {
 	if n.Unsure {
 		return p.Safe >= n.Safe && (p.Stable >= n.Stable || compared)
 	}
-	return p.Safe >= n.Safe && p.Stable >= n.Stable && (compared || n.Ask == nil && !s.Doubtful(n))
+
+	switch {
+	case p.Safe < n.Safe || p.Stable < n.Stable:
+		return false // The copy has not come far enough.
+	case compared:
+		return true // The owner has compared its copy with the source since the ask, so the marks are about these records.
+	case n.Ask != nil:
+		return false // The owner has been asked, and its comparison is still to come.
+	}
+	return !s.Doubtful(n)
 }
 
 // Compared reports whether a partition's copy has reached an end that the source had after an ask, which may be nil.
@@ -74,10 +88,15 @@ func (f Front) Vouched() bool {
 // A front that nobody waits for must not rely on the journal's exceptions, because it might never hear of their end.
 func (f Front) Holds(k partkey.Key) bool {
 	s := f.Journal
-	if s.Covers(k.Topic) && !f.Lift.After(s.Ended) && s.From > 0 && !s.Part(k).Behind {
-		return true
+	inForce := s.Covers(k.Topic) && !f.Lift.After(s.Ended)
+	if inForce && s.From > 0 && !s.Part(k).Behind {
+		return true // The journal protects the topic, its hold has begun, and the partition doesn't have to catch up first.
 	}
-	return (s.Terms.None() || !f.Vouched()) && f.Promise.Covers(k.Topic) && !f.Lift.After(f.Promise.Ended)
+	if !s.Terms.None() && f.Vouched() {
+		return false // The journal has terms and this front's word, so the front may rely on its exceptions.
+	}
+	// Otherwise the front goes by the promise in the source's ledger, unless that is lifted.
+	return f.Promise.Covers(k.Topic) && !f.Lift.After(f.Promise.Ended)
 }
 
 // End is where a partition's log ends for readers while its copy lags.
@@ -89,9 +108,17 @@ type End struct {
 
 // End is known only for a partition whose marks cover all that any front has released without reading further (Z17).
 func (f Front) End(k partkey.Key) End {
-	s, p := f.Journal, f.Journal.Part(k)
-	known := s.Covers(k.Topic) && f.Holds(k) && !p.Behind && p.Upto >= max(s.Need, p.Need, 1) && p.Safe >= p.MostSafe && p.Stable >= p.MostStable
+	s := f.Journal
+	p := s.Part(k)
+
+	held := s.Covers(k.Topic) && f.Holds(k) && !p.Behind
+	// The copy must have been compared with the source since the hold began, or it may lack what was released before.
+	compared := p.Upto >= max(s.Need, p.Need, 1)
+	// A new owner's marks begin at 0, and clients may have seen those of an earlier owner.
+	highest := p.Safe >= p.MostSafe && p.Stable >= p.MostStable
+	known := held && compared && highest
 	for _, w := range s.Fronts {
+		// A front that has not confirmed the hold may show offsets beyond the marks.
 		known = known && !w.Loose && w.Seen >= max(s.From, p.From)
 	}
 	return End{p.Safe, p.Stable, known}
@@ -114,7 +141,7 @@ func (f Front) GoesOn() bool {
 // is as in [Word].
 func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due bool) {
 	s, was := f.Journal, f.Journal.Fronts[f.ID]
-	if f.Vouched() && was.Seen >= s.Changed && !f.Lift.After(was.Lift) && final <= was.Final && slices.Equal(was.Acks0, f.Acks0) {
+	if f.Vouched() && !f.hasNews(was, final) {
 		return w, false
 	}
 	w = Word{Front: f.ID, Process: f.Process, Seen: s.At, Lift: f.Lift, Acks0: f.Acks0}
@@ -131,6 +158,19 @@ func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due 
 		w.Knows = knows
 	}
 	return w, true
+}
+
+// hasNews reports whether the front has something to say that its last word lacks.
+func (f Front) hasNews(was *Word, final int64) bool {
+	switch {
+	case was.Seen < f.Journal.Changed:
+		return true // The journal has asked fronts to hold more, and this one has yet to confirm that.
+	case f.Lift.After(was.Lift):
+		return true // The front has learned of another lift.
+	case final > was.Final:
+		return true // The front has followed a failover, whose report needs to know what the front has released.
+	}
+	return !slices.Equal(was.Acks0, f.Acks0) // The list of clients that write with acks=0 has changed.
 }
 
 const (

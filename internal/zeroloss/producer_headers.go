@@ -26,7 +26,10 @@ type Writers struct {
 
 // Sound reports whether writers that were decoded can be used. w may be nil.
 func (w *Writers) Sound() bool {
-	return w == nil || w.Producers != nil && w.Heard != nil && w.Producers.Check() == nil
+	if w == nil {
+		return true
+	}
+	return w.Producers != nil && w.Heard != nil && w.Producers.Check() == nil
 }
 
 const (

@@ -193,7 +193,10 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 				x.Read = true
 				conditional = true
 			}
-			undecided = undecided || has != nil && (has.Torn || len(has.Open) > 0)
+			if !undecided && has != nil {
+				// The failover has kept a transaction only in part, or has left out some that had no marker.
+				undecided = has.Torn || len(has.Open) > 0
+			}
 		}
 		found := completeness.Judge(completeness.Evidence{Listed: true, Topics: []completeness.Topic{{Name: topic, Partitions: parts}}})
 		for _, k := range found.Of(completeness.Differs) {

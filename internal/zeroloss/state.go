@@ -253,15 +253,21 @@ func (s *State) caughtOn(was *Word, seen int64) {
 }
 
 func (s *State) begin(b *Begin) {
-	before, anew := s.selection, b.Anew || s.Terms.None()
+	before := s.selection
+	anew := b.Anew || s.Terms.None()
 	if !b.Terms.Equal(s.Terms) {
 		s.Forgot = s.At
 	}
-	s.Begun, s.Changed, s.Terms, s.Ended = s.At, s.At, b.Terms, s.Ended.Join(b.Lift)
+	s.Begun = s.At
+	s.Changed = s.At
+	s.Terms = b.Terms
+	s.Ended = s.Ended.Join(b.Lift)
 	s.beginTxns()
 	s.Restore()
 	if b.Terms.None() {
-		s.From, s.Parts, s.Fronts = 0, map[string]map[int32]*Part{}, nil
+		s.From = 0
+		s.Parts = map[string]map[int32]*Part{}
+		s.Fronts = nil
 		return
 	}
 	for k, p := range s.Each {

@@ -26,9 +26,11 @@ func (t Terms) None() bool { return len(t.Topics) == 0 }
 
 // Equal reports whether two terms say the same.
 func (t Terms) Equal(o Terms) bool {
-	return t.None() && o.None() ||
-		slices.Equal(t.Topics, o.Topics) && slices.Equal(t.Include, o.Include) && slices.Equal(t.Exclude, o.Exclude) && t.GoOn == o.GoOn &&
-			t.Transactions == o.Transactions
+	if t.None() && o.None() {
+		return true // Terms without topics ask for nothing, whatever their other fields say.
+	}
+	return slices.Equal(t.Topics, o.Topics) && slices.Equal(t.Include, o.Include) && slices.Equal(t.Exclude, o.Exclude) &&
+		t.GoOn == o.GoOn && t.Transactions == o.Transactions
 }
 
 // Selection answers which topics some terms cover. It is safe for concurrent use, and nil covers none.

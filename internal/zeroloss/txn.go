@@ -93,7 +93,14 @@ func (c Cover) Key() partkey.Key { return partkey.Of(c.Topic, c.Partition) }
 // than before, is another log.
 func (s *State) awaits(t *Txn, c Cover) bool {
 	p := s.Part(c.Key())
-	return p.History != "" && p.MostStable < c.End && (p.Upto <= t.Intent || p.MostSafe >= c.End)
+	switch {
+	case p.History == "":
+		return false // No owner has claimed the partition.
+	case p.MostStable >= c.End:
+		return false // The destination has the marker.
+	}
+	anotherLog := p.Upto > t.Intent && p.MostSafe < c.End
+	return !anotherLog
 }
 
 func (s *State) awaited(t *Txn) bool {
@@ -134,8 +141,10 @@ func (s *State) Ready(st *Step) bool {
 		return s.Sealed == 0
 	}
 	for _, k := range st.Partitions {
-		if p := s.Part(k); s.Covers(k.Topic) && p.History != "" && !p.Behind && p.Upto == 0 {
-			return false
+		p := s.Part(k)
+		held := s.Covers(k.Topic) && p.History != "" && !p.Behind
+		if held && p.Upto == 0 {
+			return false // The owner has not compared its copy with the source yet, so the marks may be about an earlier log.
 		}
 	}
 	own := s.undecided(st.ID, st.Identity)

@@ -314,7 +314,10 @@ func (m *txnModel) serve(w *worker) {
 }
 
 func (m *txnModel) skips(q *request) bool {
-	return q.step.Intent && m.without == "the intent" || q.step.Outcome != Undecided && m.without == "the outcome"
+	if q.step.Intent && m.without == "the intent" {
+		return true
+	}
+	return q.step.Outcome != Undecided && m.without == "the outcome"
 }
 
 func (m *txnModel) endTxn(w *worker, step Step) {
@@ -535,7 +538,8 @@ func (m *txnModel) judgeFates(there map[*modelTxn]bool, leftOut map[Identity]map
 		if w.txn == nil || w.wants != Committed {
 			continue
 		}
-		if fate := sealed.Fate(w.id, w.who, m.ownEpoch, leftOut[w.who]); fate != FateUntold && fate != map[bool]Fate{true: FateWhole, false: FateAbsent}[there[w.txn]] {
+		fate := sealed.Fate(w.id, w.who, m.ownEpoch, leftOut[w.who])
+		if fate != FateUntold && fate != map[bool]Fate{true: FateWhole, false: FateAbsent}[there[w.txn]] {
 			return fmt.Errorf("a producer is told the fate %d of %+v", fate, w.txn)
 		}
 	}

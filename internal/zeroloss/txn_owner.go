@@ -58,6 +58,7 @@ func (x Index) find(k partkey.Key, r Run) (named, bool) {
 // fresh says that the journal has been read to its end since the marker came. Only that proves that there is no intent.
 func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step) {
 	t, found := x.find(k, r)
+	timedOut := !r.Commit && r.Raises // A coordinator raises the epoch when it aborts a transaction by itself.
 	switch all := x.by[r.Identity]; {
 	case found && t.Outcome != Undecided:
 		return true, nil
@@ -65,8 +66,9 @@ func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step)
 		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Committed}
 	case found:
 		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted}
-	case !r.Commit && r.Raises && len(all) > 0 && all[len(all)-1].Outcome == Committed:
-		// It has timed out, and its producer must not be told later that it has committed (see State.Fate).
+	case timedOut && len(all) > 0 && all[len(all)-1].Outcome == Committed:
+		// The journal knows only the producer's earlier commit, and the producer must not be told later that this transaction
+		// has committed (see State.Fate).
 		return false, &Step{ID: all[0].id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted, Fenced: true}
 	}
 	return fresh, nil
@@ -88,7 +90,11 @@ func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
 			return false
 		}
 	}
-	return t.Outcome == Committed || t.Outcome == Aborted && r.Marker != NoMarker
+	if t.Outcome == Committed {
+		return true
+	}
+	// An aborted run is kept, as a hole, only if its marker has come.
+	return t.Outcome == Aborted && r.Marker != NoMarker
 }
 
 // succeeded reports whether a run's producer has a later transaction in the partition. An aborted run must not count as left out

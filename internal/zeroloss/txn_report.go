@@ -85,8 +85,13 @@ func (f Front) HoldsTransactions() bool {
 	if s.Terms.Transactions && !f.Lift.After(s.Ended) {
 		return true
 	}
-	return (s.Terms.None() || !f.Vouched()) && f.Promise != nil && !f.Lift.After(f.Promise.Ended) &&
-		slices.ContainsFunc(f.Promise.Terms, func(t Terms) bool { return t.Transactions })
+	switch {
+	case !s.Terms.None() && f.Vouched():
+		return false // The journal has terms and this front's word, so the front may rely on the journal alone.
+	case f.Promise == nil || f.Lift.After(f.Promise.Ended):
+		return false // The source's ledger promises nothing, or the hold is lifted.
+	}
+	return slices.ContainsFunc(f.Promise.Terms, func(t Terms) bool { return t.Transactions })
 }
 
 // TxnReport says what a failover has made of transactions.

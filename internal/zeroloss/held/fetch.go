@@ -21,7 +21,8 @@ func (q *Request) readFetch(version int16, body []byte) {
 	if version < withoutReplicaID {
 		at += 4
 	}
-	q.uncommitted = version < withIsolation || len(body) > at && body[at] == 0
+	// A version without an isolation level reads uncommitted records, and so does level 0.
+	q.uncommitted = version < withIsolation || (len(body) > at && body[at] == 0)
 }
 
 func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {

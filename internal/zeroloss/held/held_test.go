@@ -43,7 +43,10 @@ func (m *marks) End(n *zeroloss.Need) zeroloss.End {
 }
 
 func (m *marks) Passes(n *zeroloss.Need) bool {
-	return n.Partition != 0 || !n.Blind && n.Safe <= m.safe && n.Stable <= m.stable
+	if n.Partition != 0 {
+		return true // Only partition 0 is protected.
+	}
+	return !n.Blind && n.Safe <= m.safe && n.Stable <= m.stable
 }
 
 // hold replaces an answer with what the client gets while the marks stand still, and returns how long that takes.

@@ -46,8 +46,11 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 			}
 			asked, known := a.timestamps[n.Key]
 			isLatest := asked == latest
-			found := known && a.Version > 0 && (asked >= 0 || asked == largest)
-			if found { // the offset is a record's
+			byTimestamp := asked >= 0 || asked == largest
+			// A search by timestamp finds a record, except in version 0, which returns the offsets of segments.
+			found := known && a.Version > 0 && byTimestamp
+			if found {
+				// The offset is that of a record, which must itself be safe.
 				n.Safe++
 			}
 			if !a.uncommitted && (isLatest || found) {

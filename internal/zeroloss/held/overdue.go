@@ -53,7 +53,13 @@ func (a *Answer) settle(body []byte) (again bool) {
 	if again || a.refused || len(a.unmet) > 0 {
 		a.Overdue(body)
 	}
-	for i := 0; i < len(a.Headers) && !a.overdue && !a.failed && !table.Empty(); i++ {
+	for i := 0; i < len(a.Headers); i++ {
+		if a.overdue || a.failed {
+			break // Only a response that is in time and has no error shows that the producer has left its earlier batches behind.
+		}
+		if table.Empty() {
+			break // No overdue batch is left to forget.
+		}
 		h := &a.Headers[i]
 		table.Passed(streamOf(h), h.Owner, h.Batch().ProducerEpoch(), h.Batch().BaseSequence())
 	}

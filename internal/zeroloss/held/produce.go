@@ -27,9 +27,11 @@ func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			n := zeroloss.Need{Key: partkey.Of(t.Topic, p.Partition), ID: t.TopicID, Safe: p.BaseOffset + 1, End: p.BaseOffset}
-			// Clients take a duplicate for a success.
 			number++
-			if p.ErrorCode == kerr.DuplicateSequenceNumber.Code || p.ErrorCode == 0 && p.BaseOffset < 0 {
+			duplicate := p.ErrorCode == kerr.DuplicateSequenceNumber.Code
+			withoutOffset := p.ErrorCode == 0 && p.BaseOffset < 0
+			if duplicate || withoutOffset {
+				// Clients take both for a success, but the response doesn't say at which offset the records are.
 				n.Safe = 0
 				n.End = -1
 				n.Blind = true
@@ -73,7 +75,9 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 		for i, p := range t.Partitions {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
 			stands := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
-			if refused[at] || stands && !appended(g, hashOf(version, t.Topic, t.TopicID), p) {
+			// A partition that stands still takes only the retry of a batch that the broker has already appended. If the request
+			// names a refused partition again, that is refused too.
+			if refused[at] || (stands && !appended(g, hashOf(version, t.Topic, t.TopicID), p)) {
 				t.Partitions[i].Records = []byte{}
 				refused[at] = true
 			}

@@ -148,9 +148,13 @@ func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) er
 	j.publish(func() {
 		if f.load == nil {
 			apply(j.state)
-		} else if apply(f.load); f.next >= a.HighWatermark {
-			j.state = f.load
-			f.load = nil
+		} else {
+			apply(f.load)
+			if f.next >= a.HighWatermark {
+				// The state that was being loaded has reached the journal's end, so readers may use it.
+				j.state = f.load
+				f.load = nil
+			}
 		}
 		if f.load == nil && f.next >= a.HighWatermark {
 			j.readAt = asked

@@ -130,7 +130,7 @@ func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
 		var err error
 		j.mu.RLock()
 		older, since := j.snapshot, j.state.At-j.snapshot
-		if since >= every || since > 0 && time.Since(j.snapped) > snapshotAge && time.Since(started) > snapshotAge {
+		if since >= every || (since > 0 && j.snapshotAged(started)) {
 			value, err = record{State: j.state}.encode()
 		}
 		j.mu.RUnlock()
@@ -146,6 +146,12 @@ func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
 			j.o.Logger.Warn("the journal of zero_loss is not shortened", "topic", Topic, "err", err)
 		}
 	}
+}
+
+// snapshotAged reports whether a snapshot is due even after few records, because retention might delete the last one. A journal
+// that was started less than snapshotAge ago waits. mu is held.
+func (j *Journal) snapshotAged(started time.Time) bool {
+	return time.Since(j.snapped) > snapshotAge && time.Since(started) > snapshotAge
 }
 
 func trim(ctx context.Context, cl *kgo.Client, below int64) error {

@@ -71,7 +71,9 @@ func (b Batch) Expired() bool { return time.Since(time.Unix(b.At, 0)) > KeptFor 
 
 // samePlace reports whether the broker has taken two batches of a stream for one.
 func (b Batch) samePlace(o Batch) bool {
-	return b.Owner.mayBe(o.Owner) && b.Epoch == o.Epoch && b.Sequence == o.Sequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
+	sameSequence := b.Owner.mayBe(o.Owner) && b.Epoch == o.Epoch && b.Sequence == o.Sequence
+	// An offset that the broker has not said matches any other.
+	return sameSequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
 }
 
 // Table has the batches of one cluster's fronts. It is safe for concurrent use, and no method blocks.

@@ -69,7 +69,8 @@ func OfTopics(ctx context.Context, cl *kgo.Client, topics []string) (map[string]
 			if c.Value != nil {
 				s.take(c.Name, *c.Value)
 			}
-			s.OwnMinInSync = s.OwnMinInSync || c.Name == MinInSyncKey && c.Source == kmsg.ConfigSourceDynamicTopicConfig
+			setByTopic := c.Name == MinInSyncKey && c.Source == kmsg.ConfigSourceDynamicTopicConfig
+			s.OwnMinInSync = s.OwnMinInSync || setByTopic
 		}
 		found[r.ResourceName] = s
 	}
