@@ -136,7 +136,8 @@ func (s *source) followACLs(ctx context.Context) error {
 		if watch.contested() {
 			soon = time.After(aclContestedEvery)
 		}
-		due = due || watch.contested() && time.Since(watch.seen) >= aclContestedEvery
+		// While somebody deletes rules that Lockstep has added, they are synced more often.
+		due = due || (watch.contested() && time.Since(watch.seen) >= aclContestedEvery)
 		select {
 		case <-tick.C:
 			due = true
@@ -160,9 +161,20 @@ func (s *source) mirrored() map[string]bool {
 		if ledger.DrillTopic(e.Topic) {
 			return // a drill must not take a rule for * away from the writers of STOPPED topics
 		}
-		out[e.Topic] = out[e.Topic] || e.Record == nil || e.Record.State != epoch.StateStopped && !s.m.opts.View.Due(e)
+		out[e.Topic] = out[e.Topic] || s.closedForWrites(e)
 	})
 	return out
+}
+
+// closedForWrites reports whether a partition has not failed over, and is not about to.
+func (s *source) closedForWrites(e *ledger.Partition) bool {
+	switch {
+	case e.Record == nil:
+		return true // Its ledger entry can't be read, so it may still be mirrored.
+	case e.Record.State == epoch.StateStopped:
+		return false // It has failed over.
+	}
+	return !s.m.opts.View.Due(e) // It counts as open once a switch has been decided, and only its stop is left to do.
 }
 
 // aclsRest reports whether the clients are here, and no rule is left to give. A sync would then undo what their
@@ -174,8 +186,12 @@ func (s *source) aclsRest() bool {
 	}
 	theirs, _ := topicsHost{s}.Followed()
 	// Waves may have all the topics. They count only at two sites, where one direction always rests because the clients are there.
-	leads := s.leads() || s.o.SourceLedger != nil && s.anyLeads()
-	return s.m.opts.View.Clients(s.o.Name).Here || theirs != nil && !leads && s.mirrorsBack(theirs)
+	leads := s.leads() || (s.o.SourceLedger != nil && s.anyLeads())
+	if s.m.opts.View.Clients(s.o.Name).Here {
+		return true // A switch has brought the clients here.
+	}
+	// They are also here if this mirror carries no records, while the source's own Lockstep mirrors from this cluster.
+	return theirs != nil && !leads && s.mirrorsBack(theirs)
 }
 
 // syncACLs records the plan in the ledger, then adds rules, then removes rules. In
@@ -292,7 +308,8 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 	})
 	d.InStep = p.InStep()
 	p.Kept = kept
-	d.Unnamed, d.Problems = p.Unnamed, acls.Problems(names, p.Unnamed)
+	d.Unnamed = p.Unnamed
+	d.Problems = acls.Problems(names, p.Unnamed)
 	return &aclPlan{Plan: p, diff: d, names: names, atSource: all, atDestination: have}, nil
 }
 

@@ -76,7 +76,9 @@ func (o *ACLOptions) clusters(names principals.Names, topics *TopicFilter, broke
 func (s *source) addGains(plan *aclPlan, brokers *aclBrokers) {
 	o := &s.o.ACLs
 	c := o.clusters(plan.names, s.filter, brokers)
-	c.Source, c.Destination, c.Copies = plan.atSource, plan.atDestination, plan.Copies()
+	c.Source = plan.atSource
+	c.Destination = plan.atDestination
+	c.Copies = plan.Copies()
 	if o.Enabled && !o.DryRun && !s.aclsRest() {
 		c.Destination = plan.Outcome(plan.atDestination)
 	}

@@ -181,7 +181,8 @@ func (m move) realGain() (found string) {
 		eachRequest(func(q acls.Request) {
 			before, after := q, q
 			before.Principal, after.Principal = u.from, u.to
-			always := !sourceDenies.Allows(before) || q.Resource == "TOPIC" && slices.Contains(m.Topics, q.Name)
+			// Any rule counts as a gain if the source only lacks an ALLOW, or if the request is about a mirrored topic.
+			always := !sourceDenies.Allows(before) || (q.Resource == "TOPIC" && slices.Contains(m.Topics, q.Name))
 			switch {
 			case source.Allows(before):
 			case bySelected.Allows(after), always && (byRules.Allows(after) || byDefault.Allows(after)):
@@ -195,12 +196,13 @@ func (m move) realGain() (found string) {
 // isUserOfSource leaves out a principal that only the destination's ACLs name, if none of them is about anything of the source.
 func (m move) isUserOfSource(u realUser) bool {
 	_, listed := m.Names.AtDestination(u.from)
-	if m.Names.Differ() && listed || slices.ContainsFunc(m.Source, func(r ledger.ACL) bool { return r.Principal == u.from }) {
+	renamed := m.Names.Differ() && listed
+	if renamed || slices.ContainsFunc(m.Source, func(r ledger.ACL) bool { return r.Principal == u.from }) {
 		return true
 	}
 	own := rulesWhere(m.Destination, func(r ledger.ACL) bool { return r.Principal == u.to && !isDeny(r) })
 	return len(own) == 0 || slices.ContainsFunc(own, func(r ledger.ACL) bool {
-		return m.Copies[r] || r.Resource == "TOPIC" && r.Name != "z"
+		return m.Copies[r] || (r.Resource == "TOPIC" && r.Name != "z")
 	})
 }
 

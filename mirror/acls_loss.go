@@ -37,7 +37,7 @@ func (s *source) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []led
 func (s *source) unwitnessedACLs(gone []ledger.ACL) []ledger.ACL {
 	theirs, _ := topicsHost{s}.Followed()
 	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {
-		return deletenote.Revoked(s.m.opts.View, r) || theirs != nil && deletenote.Revoked(theirs, r)
+		return deletenote.Revoked(s.m.opts.View, r) || (theirs != nil && deletenote.Revoked(theirs, r))
 	})
 }
 

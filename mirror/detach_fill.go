@@ -28,7 +28,9 @@ type SameOffsets struct {
 func (m *Manager) fillOptions(s *source) *engine.FillOptions {
 	o := &engine.FillOptions{View: m.opts.View, Writer: m.opts.Writer, Dest: m.clients}
 	if s != nil && s.o.SameOffsets != nil {
-		o.Source, o.Room, o.RoomFor = s.client, s.o.SameOffsets.Room, s.o.SameOffsets.RoomFor.rules()
+		o.Source = s.client
+		o.Room = s.o.SameOffsets.Room
+		o.RoomFor = s.o.SameOffsets.RoomFor.rules()
 		o.Anew = s.o.SameOffsets.Anew
 	}
 	return o

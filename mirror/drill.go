@@ -48,7 +48,10 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 	st := s.topics.State()
 	differs := slices.ContainsFunc(d.StandIns(), func(topic string) bool {
 		t := st.Topics[topic]
-		return ended && t != nil || !ended && (t == nil || t.Dest == nil)
+		if ended {
+			return t != nil // The drill is over, but the mirror still has its stand-in.
+		}
+		return t == nil || t.Dest == nil // The drill runs, but the mirror has not found its stand-in, or has no copy of it yet.
 	})
 	// A sync that has failed is tried again anyway, and a sync of many topics is costly.
 	if differs && st.Err == nil && time.Since(st.At) > time.Second {

@@ -109,7 +109,8 @@ func (x *bare) reaches(p int32, offset int64) {
 		if s.Position != offset {
 			x.meta() // leaders may have moved
 		}
-		return s.Position == offset && x.Partition("t", p).Lag() == Lag{} || s.Failed
+		caughtUp := s.Position == offset && x.Partition("t", p).Lag() == Lag{}
+		return caughtUp || s.Failed
 	})
 	require.Empty(x.t, x.Partition("t", p).Status().Error)
 	require.Equal(x.t, offset, x.Store.Partition("t", p).Live.Tail().VEnd)

@@ -134,9 +134,15 @@ const aclPoll = 25 * time.Millisecond
 
 // carryACLs has the ACLs synced if they differ. Only their owner may change them, so it is asked through the ledger.
 func (s *source) carryACLs(ctx context.Context) error {
-	if !s.o.ACLs.Enabled || s.o.ACLs.DryRun || s.topics.Deleted() || s.aclsRest() {
-		return nil
+	switch {
+	case !s.o.ACLs.Enabled || s.o.ACLs.DryRun:
+		return nil // This mirror copies no ACLs.
+	case s.topics.Deleted():
+		return nil // An operator has deleted the mirror.
+	case s.aclsRest():
+		return nil // The clients are here already, and a sync would undo what their administrators revoke.
 	}
+
 	var asked time.Time
 	for pauses := backoff.New(aclPoll, time.Second); ; {
 		p, err := s.planACLs(ctx)

@@ -50,8 +50,14 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 			return
 		}
 		r := storedReach(e)
-		r.InHand, r.Mine, r.Switched = r.Stored, mine[e.Home], e.Mark() > 0
-		if drained != nil && of == s && e.Prepared() && e.Command.At.Equal(drained.At) {
+		r.InHand = r.Stored
+		r.Mine = mine[e.Home]
+		r.Switched = e.Mark() > 0
+
+		// The note lists the partitions that were not quiet behind the fence. It speaks only of this mirror, and only of the
+		// stop command that it was written for.
+		noted := drained != nil && of == s
+		if noted && e.Prepared() && e.Command.At.Equal(drained.At) {
 			_, listed := drained.End(e.Topic, e.Partition)
 			r.Quiet = !listed
 		}
@@ -59,7 +65,11 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 			r.Motion = groups.Stalled
 			r.Stop = 0
 		}
-		if p := of.engine.Partition(e.Topic, e.Partition); p != nil && r.Mine && r.Motion != groups.Ended && !r.Quiet {
+
+		p := of.engine.Partition(e.Topic, e.Partition)
+		runsHere := p != nil && r.Mine
+		if runsHere && r.Motion != groups.Ended && !r.Quiet {
+			// A partition that may still get records can be further than the ledger says.
 			if kept, ok := p.Kept(fenced); ok {
 				r.InHand = kept
 			}
@@ -87,7 +97,8 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 // only the source's ledger tells of them, and they get their records here one topic at a time. Offsets wait for them no longer
 // than for any other partition that is stuck.
 func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
-	view, theirs := s.m.opts.View, cmp.Or(s.o.SourceLedger, s.followed())
+	view := s.m.opts.View
+	theirs := cmp.Or(s.o.SourceLedger, s.followed())
 	c := view.Clients(s.o.Name)
 	if c.Here || c.Unfenced || time.Since(c.Since) > groups.StuckLimit {
 		return
@@ -112,11 +123,14 @@ func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 		}
 		k := partkey.Of(e.Topic, e.Partition)
 		r, listed := reach[k]
-		switch ours := view.Partition(k.Topic, k.Partition); {
-		case ours == nil || ours.Record != nil && ours.Record.State == epoch.StateLogAlignment && !listed:
+		ours := view.Partition(k.Topic, k.Partition)
+		aligning := ours != nil && ours.Record != nil && ours.Record.State == epoch.StateLogAlignment
+		switch {
+		case ours == nil || (aligning && !listed):
+			// Mirroring back has not begun here, so the partition joins the reach as one that is stuck.
 			r = groups.Reach{Stored: -1, Motion: groups.Stalled}
 		case !listed || r.Stop != 0:
-			return
+			return // The partition is no part of this reach, or it has been told to fail over.
 		}
 		r.Switched = true
 		if r.Stored < 0 { // this cluster has all that the source has copied from it

@@ -78,7 +78,10 @@ func (t topicCleaner) hold(ctx context.Context, topic string, patience time.Dura
 			continue
 		}
 		pauses := backoff.New(10*time.Millisecond, time.Second)
-		for end := time.Now().Add(patience); err == nil && len(lacking) > 0 && time.Now().Before(end) && pauses.Sleep(ctx); {
+		for end := time.Now().Add(patience); err == nil && len(lacking) > 0; {
+			if !time.Now().Before(end) || !pauses.Sleep(ctx) {
+				break // The brokers have had their time to apply the configs, or ctx has ended.
+			}
 			lacking, err = t.unheld(ctx, lacking, topic)
 		}
 		if len(lacking) < len(brokers) {

@@ -45,7 +45,10 @@ func (o *ACLOptions) copied(all []ledger.ACL, n principals.Names, topics *TopicF
 	// A DENY for everybody or for Lockstep could lock it out of its ledger, and the destination's other users out of their own topics.
 	// So only the operator adds one that is not selected, and a switch is refused until then.
 	mayFollow := func(r ledger.ACL) bool {
-		return !leftOut(r.Principal) && r.Principal != users.Everybody && r.Principal != own && r.Principal != principals.User+o.Quotas.User
+		if leftOut(r.Principal) {
+			return false
+		}
+		return r.Principal != users.Everybody && r.Principal != own && r.Principal != principals.User+o.Quotas.User
 	}
 	return acls.Select(all, selected, mayFollow)
 }

@@ -169,7 +169,8 @@ func New(o Options) (*Manager, error) {
 	if err != nil {
 		return nil, fmt.Errorf("client for the destination: %w", err)
 	}
-	m.admin, m.clients = kadm.NewClient(m.client), conns.NewClients(m.client, o.Destination.Client)
+	m.admin = kadm.NewClient(m.client)
+	m.clients = conns.NewClients(m.client, o.Destination.Client)
 	m.local = topics.NewLocal(topics.Destination{
 		Client:   m.client,
 		View:     o.View,
@@ -225,11 +226,17 @@ func New(o Options) (*Manager, error) {
 // or the instance has lost the group and can't tell who owns them.
 func (m *Manager) absent() []engine.Place {
 	var out []engine.Place
-	lost, mine := !m.owner.Healthy(), m.owned.Mine()
+	lost := !m.owner.Healthy()
+	mine := m.owned.Mine()
 	m.opts.View.Each(func(e *ledger.Partition) {
 		r := e.Record
-		if r == nil || r.State == epoch.StateStopped || ledger.DrillTopic(e.Topic) || !lost && !mine[e.Home] {
-			return
+		switch {
+		case r == nil || r.State == epoch.StateStopped:
+			return // The partition is not known to be mirrored.
+		case ledger.DrillTopic(e.Topic):
+			return // A drill's topic has no records of clients.
+		case !lost && !mine[e.Home]:
+			return // The instance is in the group, and doesn't own the partition.
 		}
 		for _, s := range m.sources {
 			if s.o.Name == r.Mirror && s.engine.Partition(e.Topic, e.Partition) == nil {
@@ -296,7 +303,8 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 		eo.SourceLedger = s.sourceRecord
 		eo.Unclean = s.unclean
 		eo.Unready = s.unready
-		eo.Configs, eo.Swept = (topicsHost{s}), newSweeps(s).swept
+		eo.Configs = topicsHost{s}
+		eo.Swept = newSweeps(s).swept
 		if len(s.parts) > 0 {
 			eo.Beside = s.parts[0].engine
 		}

@@ -118,7 +118,8 @@ func (s *source) newEntitySyncs() (all []failover.Entities) {
 // mirrored. After that they belong to the clients here, as a failed-over topic's do. So of two mirrors in opposite
 // directions, only the one that carries records carries these.
 func (s *source) leads() bool {
-	view, from := s.m.opts.View, s.cluster()
+	view := s.m.opts.View
+	from := s.cluster()
 	return !view.Clients(s.o.Name).Here && !s.topics.Deleted() && anyMirrored(view, func(r *ledger.Record) bool {
 		return r.Mirror == s.o.Name && cmp.Or(r.SourceCluster, from) == from && s.o.Filter.Match(r.Topic)
 	})
@@ -132,7 +133,8 @@ func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
 	for _, s := range c.parts {
 		st := view.Switch(s.o.Name)
 		attempts += st.Attempt
-		now = now || st.Step == epoch.SwitchArmed && !st.Lost
+		plannedAndArmed := st.Step == epoch.SwitchArmed && !st.Lost
+		now = now || plannedAndArmed
 	}
 	return attempts, now
 }
@@ -140,8 +142,18 @@ func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
 // anyMirrored reports whether a ledger has a partition that counts and is not STOPPED.
 func anyMirrored(view *ledger.View, counts func(*ledger.Record) bool) (found bool) {
 	view.Each(func(p *ledger.Partition) {
-		r := p.Record
-		found = found || r != nil && r.State != epoch.StateStopped && !view.Due(p) && !ledger.DrillTopic(p.Topic) && counts(r)
+		switch r := p.Record; {
+		case found:
+			// One such partition is enough.
+		case r == nil || r.State == epoch.StateStopped:
+			// The partition is not known to be mirrored.
+		case view.Due(p):
+			// A switch has been decided, and only the partition's stop is left to do.
+		case ledger.DrillTopic(p.Topic):
+			// A drill's topic says nothing about where the clients are.
+		default:
+			found = counts(r)
+		}
 	})
 	return found
 }
@@ -261,9 +273,15 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 	if err != nil {
 		return nil, err
 	}
-	if d.Blind || d.Due == 0 && !keeper || d.Due > 0 && !s.anyLeads() { // a failover may have come meanwhile
-		return d.Gaps, nil
+	switch {
+	case d.Blind:
+		return d.Gaps, nil // Nothing could be compared, and the gaps say why.
+	case d.Due == 0 && !keeper:
+		return d.Gaps, nil // Nothing has to change, and only the keeper writes the ledger's notes then.
+	case d.Due > 0 && !s.anyLeads():
+		return d.Gaps, nil // A failover may have come meanwhile, after which the configs belong to the clients here.
 	}
+
 	var example string
 	if len(d.Kept) > 0 {
 		example = d.Kept[0]

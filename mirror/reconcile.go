@@ -87,14 +87,28 @@ func (s *source) plan(st *topics.State, topic string, p int32, e *ledger.Partiti
 	if e == nil || s.m.local.Leaving(topic) {
 		return plan{}, false
 	}
-	if t := st.Topics[topic]; t != nil && t.Dest != nil && !st.Bare[topic] && int(p) < len(t.Source.Partitions) &&
-		(e.Record == nil || e.Record.Mirror == s.o.Name) && !s.m.local.Outlived(t, e.Record) {
+	if t := st.Topics[topic]; s.canCopy(st, t, topic, p, e) {
 		return plan{topic: t}, true
 	}
 	if !topics.Begun(e) || e.Record.Mirror != s.o.Name {
 		return plan{}, false
 	}
 	return plan{idle: true}, true
+}
+
+// canCopy reports whether this mirror can copy partition p of a topic by what the last sync has found. t may be nil.
+func (s *source) canCopy(st *topics.State, t *topics.Topic, topic string, p int32, e *ledger.Partition) bool {
+	switch {
+	case t == nil || t.Dest == nil:
+		return false // The sync has not selected the topic, or its copy is not ready.
+	case st.Bare[topic]:
+		return false // The source's topic is itself a mirror, and its proxy is bypassed, so its offsets are wrong (H18).
+	case int(p) >= len(t.Source.Partitions):
+		return false // The source's topic lacks the partition.
+	case e.Record != nil && e.Record.Mirror != s.o.Name:
+		return false // The ledger gives the partition to another mirror.
+	}
+	return !s.m.local.Outlived(t, e.Record) // The sync may have seen an earlier topic of that name.
 }
 
 // reconcile starts and stops partitions until they match the plans.
@@ -284,7 +298,15 @@ func (m *Manager) names() map[string]bool {
 // kept reports whether a partition belongs to a mirror that is no longer
 // configured.
 func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
-	return topics.Begun(e) && !names[e.Record.Mirror] && !ledger.DrillTopic(e.Topic) && !m.local.Leaving(e.Topic)
+	switch {
+	case !topics.Begun(e):
+		return false // The partition's entry can't be read, or its topic was never created on the destination.
+	case names[e.Record.Mirror]:
+		return false // Its mirror is still configured.
+	case ledger.DrillTopic(e.Topic):
+		return false // A drill's topic is removed, and not kept.
+	}
+	return !m.local.Leaving(e.Topic) // A partition whose ledger entries are being removed must not run.
 }
 
 // keep runs the partitions of mirrors that are no longer configured, so that they

@@ -134,8 +134,16 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 	synced = map[string]*topics.Topic{}
 	w.s.m.opts.View.Each(func(e *ledger.Partition) {
 		t := all[e.Topic]
-		if t != nil && t.Dest != nil && t.Configs != nil && topics.Reason(t.Err) != fault.Recreated &&
-			topics.Bound(e) && e.Record.Mirror == w.s.o.Name && e.Log.Open() != nil {
+		switch {
+		case t == nil || t.Dest == nil || t.Configs == nil:
+			// The last sync has not found the topic with its configs on both clusters.
+		case topics.Reason(t.Err) == fault.Recreated:
+			// The topic was deleted and created again, so the two logs can't be compared.
+		case !topics.Bound(e) || e.Record.Mirror != w.s.o.Name:
+			// This mirror doesn't copy the partition now.
+		case e.Log.Open() == nil:
+			// The copy has not begun.
+		default:
 			parts[partkey.Of(e.Topic, e.Partition)] = e
 			synced[e.Topic] = t
 		}
@@ -180,7 +188,8 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 	}
 	losses, unanswered := w.compareWithSource(ctx, parts, late)
 	for k, l := range losses {
-		w.losses[k], result.of[k] = l, l.oldest()
+		w.losses[k] = l
+		result.of[k] = l.oldest()
 		if l.from == l.to {
 			delete(w.losses, k)
 		}
@@ -376,9 +385,17 @@ func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*
 	for k, e := range parts {
 		cp := e.Checkpoint
 		physical := starts.Of(k.Topic, k.Partition).Offset
-		if !m.owned.Has(e.Home) || e.Log.Open().Kind != epoch.Mirrored || e.Record.Shadow != nil || physical <= e.Log.Spans[0].PStart ||
-			cp == nil || cp.Lineage != e.Record.Lineage || cp.StateEpoch < e.Record.CutAt || cp.P != physical {
-			continue
+		switch {
+		case !m.owned.Has(e.Home):
+			continue // Another instance owns the partition.
+		case e.Log.Open().Kind != epoch.Mirrored || e.Record.Shadow != nil:
+			continue // The log is not being mirrored into, or it is being rebuilt.
+		case physical <= e.Log.Spans[0].PStart:
+			continue // Retention has deleted nothing of the log.
+		case cp == nil || cp.Lineage != e.Record.Lineage || cp.StateEpoch < e.Record.CutAt:
+			continue // No checkpoint tells where the log ends since its last cut.
+		case cp.P != physical:
+			continue // The broker's log doesn't start at that end, so it is not known to be empty.
 		}
 		if n := engine.Pin(m.opts.View, e.Record, cp.V, physical); n != nil {
 			notes = append(notes, n)

@@ -87,7 +87,10 @@ func (x lateStart) loss(young, size int64, sized bool, hasRecords func(from, to 
 	to := x.front.deleted
 	l := retentionLoss{from: x.from, kept: min(max(young, x.from), to), to: to}
 	limited := x.src.Bytes != topicrules.Unlimited
-	if l.kept == to || limited && sized && size >= x.src.Bytes {
+	expired := l.kept == to
+	atSizeLimit := limited && sized && size >= x.src.Bytes
+	if expired || atSizeLimit {
+		// The missing offsets are past the source's own retention.ms, or the copy has as much as its retention.bytes allows.
 		l.kept = to
 		return l
 	}

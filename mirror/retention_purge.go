@@ -47,11 +47,24 @@ func (x *purger) due() (recs []*ledger.Record, names map[string]bool) {
 	mine := x.s.m.owned.Mine()
 	names = map[string]bool{}
 	x.s.m.opts.View.Each(func(e *ledger.Partition) {
-		t, r, k := synced[e.Topic], e.Record, partkey.Of(e.Topic, e.Partition)
+		t := synced[e.Topic]
+		r := e.Record
+		k := partkey.Of(e.Topic, e.Partition)
 		switch {
-		case !mine[e.Home] || t == nil || t.Err != nil || t.Dest == nil || !t.Dest.Configs.Purgeable():
-		case !topics.Bound(e) || r.Mirror != x.s.o.Name || r.State != epoch.StateMirroring || r.Shadow != nil || r.Log.Start == 0:
+		case !mine[e.Home]:
+			// Another instance owns the partition.
+		case t == nil || t.Err != nil || t.Dest == nil:
+			// The last sync has not found the topic in order on both clusters.
+		case !t.Dest.Configs.Purgeable():
+			// The topic has a retention of its own, or the brokers accept no DeleteRecords for it.
+		case !topics.Bound(e) || r.Mirror != x.s.o.Name:
+			// This mirror doesn't copy the partition now.
+		case r.State != epoch.StateMirroring || r.Shadow != nil:
+			// The partition is not simply being mirrored: it is in another state, or its log is being rebuilt.
+		case r.Log.Start == 0:
+			// Nothing lies below the log start.
 		case x.done[k] == purgeKey(r):
+			// The start has not moved since the last purge.
 			done[k] = x.done[k]
 		default:
 			recs = append(recs, r)
@@ -120,7 +133,8 @@ func (x *purger) deleteBelow(ctx context.Context, upTo kadm.Offsets) error {
 		warned := map[string]bool{}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				if err := kerr.ErrorForCode(p.ErrorCode); !warned[t.Topic] && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.PolicyViolation)) {
+				err := kerr.ErrorForCode(p.ErrorCode)
+				if !warned[t.Topic] && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.PolicyViolation)) {
 					warned[t.Topic] = true
 					warnings = append(warnings, Warning{
 						Topic: t.Topic,

@@ -55,7 +55,10 @@ func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
 	case <-ctx.Done():
 		return false, ctx.Err()
 	}
-	if lasting := last.topics[topic] || last.err != nil; last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
+
+	// A result from before this call is reused only if it is a yes or an error, and then only for a while.
+	lasting := last.topics[topic] || last.err != nil
+	if last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
 		last = &sweepAnswer{asked: time.Now()}
 		last.topics, last.err = w.look(ctx)
 		if last.topics != nil { // a front may just be noting that a client has done it
@@ -84,11 +87,17 @@ func (w *sweeps) shown() map[string][]shownRange {
 	out := map[string][]shownRange{}
 	view := s.m.opts.View
 	view.Each(func(e *ledger.Partition) {
-		// The partitions of one failback don't start at the same moment.
-		starts := e.Record != nil && (view.Held(e) || e.Command != nil && e.Command.Desired == epoch.StateMirroring)
-		if !topics.Bound(e) && !starts || e.Record.Mirror != s.o.Name || ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic) {
-			return
+		// The partitions of one failback don't start at the same moment, so those count too that are about to be mirrored.
+		starts := e.Record != nil && (view.Held(e) || toldToMirror(e))
+		switch {
+		case !topics.Bound(e) && !starts:
+			return // The partition is not mirrored, and is not about to be.
+		case e.Record.Mirror != s.o.Name:
+			return // It belongs to another mirror.
+		case ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic):
+			return // The records of a drill and of a repartition topic of Kafka Streams are deleted on purpose.
 		}
+
 		r := shownRange{partition: e.Partition, start: epochstate.ShownStart(&e.Record.Log)}
 		if t := e.Tail(); t.Known {
 			r.end = t.VEnd
@@ -104,9 +113,18 @@ func (w *sweeps) shown() map[string][]shownRange {
 	})
 	theirs, _ := topicsHost{s}.Followed()
 	maps.DeleteFunc(out, func(topic string, _ []shownRange) bool {
-		return time.Since(deletenote.Trimmed(view, topic)) < lossnote.Window || theirs != nil && time.Since(deletenote.Trimmed(theirs, topic)) < lossnote.Window
+		if time.Since(deletenote.Trimmed(view, topic)) < lossnote.Window {
+			return true // A client has lately deleted records through a front of this Lockstep.
+		}
+		// It may also have done so through a front of the source's Lockstep.
+		return theirs != nil && time.Since(deletenote.Trimmed(theirs, topic)) < lossnote.Window
 	})
 	return out
+}
+
+// toldToMirror reports whether a partition's newest command asks for MIRRORING.
+func toldToMirror(e *ledger.Partition) bool {
+	return e.Command != nil && e.Command.Desired == epoch.StateMirroring
 }
 
 // look returns the topics of which the source has less than half of the records that its retention would keep, if they

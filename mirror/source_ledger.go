@@ -104,7 +104,9 @@ func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		if view := s.m.opts.View; view.UntilSwitch(ctx, func() bool { return view.Clients(s.o.Name).Lost }) && backoff.Sleep(ctx, time.Second) {
+		view := s.m.opts.View
+		lost := view.UntilSwitch(ctx, func() bool { return view.Clients(s.o.Name).Lost })
+		if lost && backoff.Sleep(ctx, time.Second) {
 			cancel(errors.New("the source was declared lost"))
 		}
 	})
@@ -117,7 +119,10 @@ func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()
 // handsOver reports whether a source's switch is moving its clients here, and waits for this Lockstep to catch up. If
 // that is given up, they stay where they are.
 func handsOver(st ledger.Switch) bool {
-	return st.Side == epoch.SideDestination && !st.Settled() && (st.Peer || st.Leader != "")
+	// In the source's own ledger, the source's cluster is the destination, and an attempt leads away from it.
+	clientsLeave := st.Side == epoch.SideDestination && !st.Settled()
+	otherLockstepTakesPart := st.Peer || st.Leader != ""
+	return clientsLeave && otherLockstepTakesPart
 }
 
 // readSince waits until v has read everything that was written before since.
@@ -200,7 +205,7 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 		l.proxied = e.proxied
 		l.bare = e.bare
 		l.err = err
-		l.there = e.there || err != nil && l.there
+		l.there = e.there || (err != nil && l.there) // A look that has failed doesn't show that the ledger is gone.
 		if e.addrs != nil {
 			l.addrs = e.addrs
 		}
@@ -221,9 +226,15 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 func (s *source) findLoops() {
 	v := s.followed()
 	self, source := s.clusters()
-	if v == nil || self == "" || source == "" || !v.Fresh() {
-		return
+	switch {
+	case v == nil:
+		return // The source's ledger, which has the paths, is not followed.
+	case self == "" || source == "":
+		return // The id of a cluster is not known yet.
+	case !v.Fresh():
+		return // The view of that ledger may be outdated.
 	}
+
 	for _, p := range s.engine.All() {
 		if k := p.Key(); epoch.CheckLoop(self, false, source, epochstate.Source(v.Partition(k.Topic, k.Partition))) == epoch.LoopFail {
 			p.FailLoop(source)

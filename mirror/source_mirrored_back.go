@@ -35,9 +35,13 @@ func (m *Manager) EchoedUpTo(
 			return 0, -1
 		}
 		p := theirs.Partition(topic, partition)
-		if p == nil || p.Record == nil || p.Record.SourceCluster != self && !slices.Contains(p.Record.Path, self) {
-			return 0, -1
+		if p == nil || p.Record == nil {
+			return 0, -1 // The source's ledger doesn't know the partition as a copy, or its entry can't be read.
 		}
+		if p.Record.SourceCluster != self && !slices.Contains(p.Record.Path, self) {
+			return 0, -1 // It was copied from this cluster neither directly nor through others.
+		}
+
 		upTo = max(p.Position(), 0)
 		ownEnd = -1
 		if theirs.Role(p).Follows() {

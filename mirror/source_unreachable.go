@@ -41,9 +41,9 @@ func (r *reach) tell(err error, fetched time.Time) {
 	}
 	r.why = err.Error()
 	_, answered := errors.AsType[*kerr.Error](err)
-	r.alive = answered && !kerr.IsRetriable(err) || slices.Contains([]string{
-		"tls_mismatch", "certificate", "credentials", "sasl_mechanism",
-	}, kconn.Name(err))
+	refused := answered && !kerr.IsRetriable(err)
+	// A broker's lasting refusal shows that something is at the address, and so does a failure of TLS or of the login.
+	r.alive = refused || slices.Contains([]string{"tls_mismatch", "certificate", "credentials", "sasl_mechanism"}, kconn.Name(err))
 }
 
 func (r *reach) cause() (why string, alive bool) {

@@ -149,7 +149,8 @@ func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, entry entr
 	topic, unselected := "", false
 	for i, e := range own {
 		if e.Topic != topic {
-			topic, unselected = e.Topic, s.topics.Unselected(e.Record) || deletenote.Orphan(s.m.opts.View, e.Topic) != nil
+			topic = e.Topic
+			unselected = s.topics.Unselected(e.Record) || deletenote.Orphan(s.m.opts.View, e.Topic) != nil
 		}
 		r, omits := &x.Partitions[i], false
 		*r = judged.Reading{Entry: e, Unselected: unselected, Taken: now, Records: -1, Bytes: -1, Rate: -1}

@@ -35,7 +35,8 @@ func (s *source) addUncovered(x *judged.Sample, lacking []uncopied, elsewhere bo
 		})
 	}
 	spare := elsewhere && len(x.Partitions) == 0 // it may get partitions at any time, so its own look at the source counts
-	if !spare && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }) {
+	heardLately := func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }
+	if !spare && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, heardLately) {
 		return // the mirror has failed over, or has a greater trouble
 	}
 	s.addUnfollowed(x, lacking)
@@ -84,7 +85,10 @@ func (s *source) grownSinceStop(now time.Time) (grown []string) {
 		if n := int32(len(t.Source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.topics.Rested(name) {
 			continue
 		}
-		if p := view.Partition(name, 0); p != nil && latenote.Stopped(p.Record) && p.Record.Mirror == s.o.Name && now.Sub(p.Record.Left.At) < s.o.WatchAfterStop {
+		p := view.Partition(name, 0)
+		failedOver := p != nil && latenote.Stopped(p.Record) && p.Record.Mirror == s.o.Name
+		// The source is watched only for a while after the failover.
+		if failedOver && now.Sub(p.Record.Left.At) < s.o.WatchAfterStop {
 			grown = append(grown, name)
 		}
 	}

@@ -41,7 +41,9 @@ func (s *source) warn(kind string, list ...Warning) {
 		}
 		p := &found[i]
 		if w.Topic != "" {
-			p.Where, p.Title, p.Command = []string{w.Topic}, "with a "+p.Title, problem.Run("describe --topic", w.Topic)
+			p.Where = []string{w.Topic}
+			p.Title = "with a " + p.Title
+			p.Command = problem.Run("describe --topic", w.Topic)
 		}
 	}
 	s.setWarnings(kind, found)

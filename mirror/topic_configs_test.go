@@ -460,7 +460,10 @@ func TestASpoolDoesWithoutWhatAPolicyForbids(t *testing.T) {
 			resp := q.ResponseKind().(*kmsg.CreateTopicsResponse)
 			resp.Topics = []kmsg.CreateTopicsResponseTopic{{Topic: asked.Topic, ErrorCode: kerr.PolicyViolation.Code}}
 			return resp, nil, slices.ContainsFunc(asked.Configs, func(e kmsg.CreateTopicsRequestTopicConfig) bool {
-				return e.Name == "segment.bytes" || e.Name == "min.insync.replicas" || e.Name == "max.message.bytes" && *e.Value == "104857600"
+				if e.Name == "max.message.bytes" {
+					return *e.Value == "104857600" // The policy allows a lower limit.
+				}
+				return e.Name == "segment.bytes" || e.Name == "min.insync.replicas"
 			})
 		})
 		cl := fakeClient(t, c)

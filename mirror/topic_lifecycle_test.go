@@ -195,7 +195,7 @@ func TestFailedOverTopicNeedsNoSource(t *testing.T) {
 		r.ended(deletenote.Retired)
 		r.until("the note of the source's configs has followed", func() bool { return confignote.TopicNote.Find(r.view, "t") == nil })
 		for n := range r.view.EachNote {
-			require.True(t, n.Subject == "fate" || n.ID != "t" && !strings.HasPrefix(n.ID, "t/"), n.Key())
+			require.True(t, n.Subject == "fate" || (n.ID != "t" && !strings.HasPrefix(n.ID, "t/")), n.Key())
 		}
 		require.Nil(t, r.view.TopicConfigs("t"))
 		require.NotZero(t, r.id(r.dst), "the new topic stays")

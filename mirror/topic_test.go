@@ -369,7 +369,8 @@ func TestDescribeLostOnOneTopic(t *testing.T) {
 		src.ControlKey(int16(kmsg.Metadata), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			src.KeepControl()
 			req := q.(*kmsg.MetadataRequest)
-			if !lost.Load() || len(req.Topics) == 0 && req.Topics != nil {
+			// A request with an empty list of topics asks only for the brokers.
+			if !lost.Load() || (len(req.Topics) == 0 && req.Topics != nil) {
 				return nil, nil, false
 			}
 			resp := req.ResponseKind().(*kmsg.MetadataResponse)

@@ -60,9 +60,17 @@ func (s *source) misplaced() map[*ledger.Partition]string {
 	mine := s.m.owned.Mine()
 	view.Each(func(e *ledger.Partition) {
 		r := e.Record
-		if !mine[e.Home] || r == nil || ledger.DrillTopic(e.Topic) || r.Mirror != s.o.Name && (s.whole() != s || s.m.source(r.Mirror) != nil) {
-			return
+		switch {
+		case !mine[e.Home] || r == nil:
+			return // Only the owner may rewrite a partition's record, and only one that it can read.
+		case ledger.DrillTopic(e.Topic):
+			return // A drill's topic stays with the mirror that it was made for.
+		case r.Mirror == s.o.Name:
+			// Each mirror and each wave hands over its own partitions.
+		case s.whole() != s || s.m.source(r.Mirror) != nil:
+			return // Of the others, only the whole mirror hands any over, and only those whose mirror is no longer configured.
 		}
+
 		if wanted[e.Topic] == "" {
 			wanted[e.Topic] = sel.OfTopic(e.Topic)
 		}
@@ -81,13 +89,19 @@ func portable(view *ledger.View, e *ledger.Partition, to string) bool {
 	}
 	was := view.Role(e)
 	now := view.Clients(to).Of(e)
-	return r.State != epoch.StateStopped || was.Held() == now.Held() && !was.Restarts() && !now.Restarts()
+	if r.State != epoch.StateStopped {
+		return true // Clients can't write to it under either switch.
+	}
+	// Both switches must agree on whether clients may write to it, and neither may be about to start it again.
+	return was.Held() == now.Held() && !was.Restarts() && !now.Restarts()
 }
 
 // stranded reports whether a switch has stopped a partition for a wave that has left the file before it could start it again.
 func (s *source) stranded(e *ledger.Partition, to string) bool {
 	view, r := s.m.opts.View, e.Record
-	return s.m.source(r.Mirror) == nil && r.State == epoch.StateStopped && wavenote.Together(view, r.Mirror, to) && view.Role(e).Restarts()
+	stoppedForFormerWave := s.m.source(r.Mirror) == nil && r.State == epoch.StateStopped
+	// The clients of both mirrors must be settled on the same side, and the partition must be due to be mirrored again.
+	return stoppedForFormerWave && wavenote.Together(view, r.Mirror, to) && view.Role(e).Restarts()
 }
 
 // handOver must run on the goroutine that starts the mirror's partitions.
@@ -159,7 +173,9 @@ func (c *common) followWaves(ctx context.Context) {
 			}
 		})
 		for _, s := range c.parts {
-			if (strays[s.o.Name] || s == whole && len(strays) > 0) && len(s.misplaced()) > 0 {
+			// The whole mirror looks at all strays, because it also hands over those of its former waves.
+			mayHaveStrays := strays[s.o.Name] || (s == whole && len(strays) > 0)
+			if mayHaveStrays && len(s.misplaced()) > 0 {
 				s.due.Store(true)
 				s.wake.Wake()
 			}
