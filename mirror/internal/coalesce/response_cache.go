@@ -36,7 +36,10 @@ func (r *Recent[T]) Get(
 	asked = now()
 	value, err = ask()
 	if err == nil || ctx.Err() == nil { // the others have their own deadlines
-		r.asked, r.value, r.err, r.ended = asked, value, err, now()
+		r.asked = asked
+		r.value = value
+		r.err = err
+		r.ended = now()
 	}
 	return value, asked, err
 }

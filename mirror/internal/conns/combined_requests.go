@@ -81,7 +81,8 @@ func (s *shared) Request(ctx context.Context, req kmsg.Request) (resp kmsg.Respo
 	if s.endTurn == nil {
 		if about, ok := s.subjectOf(req); ok {
 			q := &question{about: about, req: req}
-			if s.pool.questions.Do(ctx, questionKind{s.addr, priority.Of(ctx), req.Key(), req.GetVersion()}, q, s.askAll) == nil && q.answer != nil {
+			kind := questionKind{s.addr, priority.Of(ctx), req.Key(), req.GetVersion()}
+			if s.pool.questions.Do(ctx, kind, q, s.askAll) == nil && q.answer != nil {
 				return q.answer, nil
 			}
 		}
@@ -114,7 +115,10 @@ func (s *shared) subjectOf(req kmsg.Request) (_ subject, ok bool) {
 		}
 	case *kmsg.FetchRequest:
 		s.reads++
-		if len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.IsolationLevel == 0 && r.MaxWaitMillis == 0 && s.reads <= sharedReads {
+		onePartition := len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1
+		// A shared Fetch reads uncommitted records and doesn't wait, so it can't stand in for any other.
+		plain := r.IsolationLevel == 0 && r.MaxWaitMillis == 0
+		if onePartition && plain && s.reads <= sharedReads {
 			t := &r.Topics[0]
 			if r.Version >= 13 {
 				return subject{id: t.TopicID, partition: t.Partitions[0].Partition}, true

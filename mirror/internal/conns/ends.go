@@ -178,7 +178,8 @@ func askEnds(ctx context.Context, c *kconn.Conn, kind endKind, list []*endLook) 
 	}
 	answers, err := logread.Offsets(ctx, c, kind.mark, parts...)
 	for i, a := range answers {
-		list[i].off, list[i].err = a.Offset, a.Err
+		list[i].off = a.Offset
+		list[i].err = a.Err
 	}
 	return err
 }

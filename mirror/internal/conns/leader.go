@@ -21,5 +21,6 @@ func NoLeader() Leader { return Leader{Broker: -1, Epoch: -1} }
 
 // Older reports whether l comes from a broker whose metadata lags behind that of the other.
 func (l Leader) Older(other Leader) bool {
-	return l.Known && other.Known && l.ID == other.ID && l.Epoch < other.Epoch
+	sameTopic := l.Known && other.Known && l.ID == other.ID // A topic that was created again counts its epochs anew.
+	return sameTopic && l.Epoch < other.Epoch
 }

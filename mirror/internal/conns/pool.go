@@ -104,7 +104,8 @@ func (p *Pool) get(ctx context.Context, addr string) (*kconn.Conn, error) {
 	p.mu.Lock()
 	if l := p.idle[addr]; len(l) > 0 {
 		c := l[len(l)-1]
-		p.idle[addr], p.least[addr] = l[:len(l)-1], min(p.least[addr], len(l)-1)
+		p.idle[addr] = l[:len(l)-1]
+		p.least[addr] = min(p.least[addr], len(l)-1)
 		p.mu.Unlock()
 		return c, nil
 	}
@@ -254,7 +255,12 @@ func (p *Pool) Long(ctx context.Context, addr string, f func(c *kconn.Conn) erro
 		err = f(c)
 		broken := c.Closed()
 		p.put(c)
-		if err == nil || !broken || try >= lookupConns || ctx.Err() != nil {
+		switch {
+		case err == nil || !broken:
+			return err // The call has succeeded, or its error is not that of a broken connection.
+		case try >= lookupConns:
+			return err // More connections have broken than the pool keeps idle, so the cause is not their age.
+		case ctx.Err() != nil:
 			return err
 		}
 	}

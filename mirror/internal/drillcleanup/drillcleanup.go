@@ -150,9 +150,13 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 		w.swept = false
 		return err
 	}
-	if !s.Mirrors.Owns(home) || end != (ledger.DrillEnd{}) && time.Now().Before(w.due) {
-		return nil
+	if !s.Mirrors.Owns(home) {
+		return nil // Another instance deletes the topics.
 	}
+	if end != (ledger.DrillEnd{}) && time.Now().Before(w.due) {
+		return nil // A removal has already succeeded or failed, and the next one is not due yet.
+	}
+
 	read, err := s.View.Sync(ctx, time.Now())
 	if err != nil {
 		return err

@@ -24,7 +24,14 @@ func Of(r *ledger.Record, self string) epoch.Book {
 // Set puts a changed book into a record. It leaves out the topic ids and the destination's cluster id, which
 // package epoch must not change.
 func Set(r *ledger.Record, b epoch.Book) {
-	r.State, r.Log, r.Shadow, r.Lacks, r.Plain, r.Lineage, r.Past = b.State, *b.Log, b.Shadow, b.Lacks, b.Plain, b.Self.Lineage, b.Self.Before
+	r.State = b.State
+	r.Log = *b.Log
+	r.Shadow = b.Shadow
+	r.Lacks = b.Lacks
+	r.Plain = b.Plain
+	r.Lineage = b.Self.Lineage
+	r.Past = b.Self.Before
+
 	r.Pairs = r.Pairs[:0:0]
 	for _, p := range b.Pairs {
 		r.Pairs = append(r.Pairs, ledger.Pair{

@@ -120,8 +120,13 @@ const (
 )
 
 func (s *Session) weigh(e *entry) {
-	if !e.heavy && e.sent.LastEpoch >= 0 && e.sent.LeaderEpoch >= 0 && s.version >= lastEpochFrom {
-		e.heavy, s.heavy = true, append(s.heavy, e)
+	if e.heavy {
+		return // It is in the list already.
+	}
+	// A partition can later go without its last epoch only if the request has that epoch, and the leader's epoch too.
+	if e.sent.LastEpoch >= 0 && e.sent.LeaderEpoch >= 0 && s.version >= lastEpochFrom {
+		e.heavy = true
+		s.heavy = append(s.heavy, e)
 	}
 }
 

@@ -81,7 +81,7 @@ type Session struct {
 func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) {
 	s.request++
 	same := s.match(want)
-	full := !s.inStep || !same || req.Version != s.version || now.Sub(s.began) >= Lifetime
+	full := s.needsFull(req, same, now)
 	s.inStep = false
 	s.version = req.Version
 	if full {
@@ -114,6 +114,19 @@ func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) 
 	} else {
 		s.lighten(req, now)
 	}
+}
+
+// needsFull reports whether the next request must begin a new session. same is the result of match.
+func (s *Session) needsFull(req *kmsg.FetchRequest, same bool, now time.Time) bool {
+	switch {
+	case !s.inStep:
+		return true // There is no session, or the last request has had no flawless response.
+	case !same:
+		return true // A partition has another topic id or leader epoch, so what the broker has cached may be about another log.
+	case req.Version != s.version:
+		return true // The session was begun with another version of Fetch.
+	}
+	return now.Sub(s.began) >= Lifetime
 }
 
 // match finds or makes the partitions' entries. It returns false if one may now have another log, whose high watermark
@@ -225,8 +238,12 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) er
 			if e == nil {
 				return fmt.Errorf("the Fetch answer names %s/%d, which was not asked for", name, a.Partition)
 			}
-			news := !e.kept || len(a.RecordBatches) > 0 || !settled(a) || a.HighWatermark != e.high || a.LogStartOffset != e.start
-			e.told, e.high, e.stable, e.start, e.settled = s.request, a.HighWatermark, a.LastStableOffset, a.LogStartOffset, settled(a)
+			news := !e.kept || e.changedBy(a)
+			e.told = s.request
+			e.high = a.HighWatermark
+			e.stable = a.LastStableOffset
+			e.start = a.LogStartOffset
+			e.settled = settled(a)
 			inStep = inStep && e.settled
 			if !news {
 				continue
@@ -247,10 +264,24 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) er
 	return nil
 }
 
+// changedBy reports whether a response says more about the partition than its omission would have.
+func (e *entry) changedBy(a *Answer) bool {
+	if len(a.RecordBatches) > 0 || !settled(a) {
+		return true // It has records, an error, a diverging epoch or an open transaction.
+	}
+	return a.HighWatermark != e.high || a.LogStartOffset != e.start
+}
+
 // settled reports whether a later omission of the partition would repeat all that a says.
 func settled(a *Answer) bool {
-	return a.ErrorCode == 0 && a.DivergingEpoch.Epoch < 0 && a.DivergingEpoch.EndOffset < 0 &&
-		a.HighWatermark >= 0 && a.LastStableOffset == a.HighWatermark
+	switch {
+	case a.ErrorCode != 0:
+		return false // An omission stands for a partition without an error.
+	case a.DivergingEpoch.Epoch >= 0 || a.DivergingEpoch.EndOffset >= 0:
+		return false // An omission stands for a partition without a diverging epoch.
+	}
+	// An omission says nothing about the last stable offset, so that must equal the high watermark.
+	return a.HighWatermark >= 0 && a.LastStableOffset == a.HighWatermark
 }
 
 // Unchanged returns what the last answer has said about partition i of the request by omitting it. ok is false if the

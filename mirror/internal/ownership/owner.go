@@ -292,7 +292,10 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 	w.revoke(ctx, w.left())
 	stop()
 	wg.Wait()
-	if w.o.InstanceID != "" && member != "" && !again && !w.stay.Load() {
+
+	static := w.o.InstanceID != "" && member != ""
+	if static && !again && !w.stay.Load() {
+		// Neither this Owner nor the next one will use the static membership again, so other instances must not wait for it.
 		w.leave(ctx, member)
 	}
 	w.mu.Lock()

@@ -67,9 +67,14 @@ func (all silences) count(self string, beats []beat) (silent []string) {
 	}
 	maps.DeleteFunc(all, func(member string, _ *silence) bool { return newest[member].N == 0 })
 	for member, b := range newest {
-		if s := all[member]; s == nil || b.N > s.N {
+		s := all[member]
+		if s == nil || b.N > s.N {
 			all[member] = &silence{beat: b}
-		} else if s.missed++; !s.over && s.missed >= max(s.Patience, leastPatience) {
+			continue // The member has sent a new beat.
+		}
+		s.missed++
+		if !s.over && s.missed >= max(s.Patience, leastPatience) {
+			// It has missed as many beats as it may, and the group has not been told yet.
 			silent = append(silent, member)
 		}
 	}
@@ -130,7 +135,8 @@ func (w *Owner) beatWhen(ctx context.Context, due <-chan struct{}, member *kgo.C
 	// A commit that waits for replicas must not hold up the connection of the heartbeats.
 	var clients [2]*kgo.Client
 	for i := range clients {
-		cl, err := kgo.NewClient(append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner), kgo.MaxVersions(versions), kgo.RequestRetries(0))...)
+		opts := append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner), kgo.MaxVersions(versions), kgo.RequestRetries(0))
+		cl, err := kgo.NewClient(opts...)
 		if err != nil {
 			w.log.Warn("other instances will notice only after a session if this one dies", "err", err)
 			return

@@ -60,8 +60,11 @@ func (p *Plan) Reach(position int64) float64 {
 func (p *Plan) Next(position, end int64) *Range {
 	sure := true // that the ranges so far end at position
 	for _, r := range p.list {
-		// An answer begins with the whole batch that has its offset, so a narrow gap may close by itself.
-		if gap := r.From - position; gap > 0 && (sure && r.answered || float64(gap) > 2*p.shape.longest) {
+		gap := r.From - position
+		certain := sure && r.answered // Neither end of the gap is a guess.
+		// Any other gap counts only if it is wide. A response begins with the whole batch that has its offset, so a narrow gap
+		// may close by itself.
+		if gap > 0 && (certain || float64(gap) > 2*p.shape.longest) {
 			filler, _ := p.shape.cut(position, r.From)
 			return &filler
 		}

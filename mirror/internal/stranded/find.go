@@ -39,8 +39,11 @@ type run struct {
 // has left it.
 func newRun(l *epoch.Log, got *epoch.Recovered, known []confirmed) *run {
 	o := l.Open()
-	if got.Gap || got.Position < o.VStart && !endsAsNoted(l, got.LivePEnd) {
-		return nil
+	if got.Gap {
+		return nil // The recovery has read a batch whose predecessor is missing.
+	}
+	if got.Position < o.VStart && !endsAsNoted(l, got.LivePEnd) {
+		return nil // The live log ends before the open span, and no longer where it did when that was opened.
 	}
 	return &run{log: l, confirmed: known, chainEnd: got.ChainEnd, pEnd: max(got.LivePEnd, o.PStart), pEpoch: o.PEpoch}
 }
@@ -62,15 +65,25 @@ func (r *run) takes(raw protocol.Batch) bool {
 	o := r.log.Open()
 	inTime := b
 	inTime.PEpoch = o.PEpoch
-	if _, v := r.log.Classify(inTime); r.ended || v != epoch.Live || b.P < r.pEnd || b.PEpoch <= o.PEpoch || b.V < r.chainEnd {
-		return false
+	switch _, v := r.log.Classify(inTime); {
+	case r.ended:
+		return false // An earlier batch has ended the run.
+	case v != epoch.Live:
+		return false // The batch would be dead even if it had been written under the span's own leader epoch.
+	case b.P < r.pEnd:
+		return false // It lies physically before the run's end.
+	case b.PEpoch <= o.PEpoch:
+		return false // It was not written under a later leader epoch, so it is not stranded.
+	case b.V < r.chainEnd:
+		return false // It repeats source offsets that the log or the run already has.
 	}
+
 	vague := b.Hole == epoch.HoleMore && b.PEpoch != r.pEpoch
-	altered := raw.NumRecords() == 0 || raw.HasHoles() || raw.LogAppendTime() // by the cleaner, or by the broker's clock
-	r.ended = altered || min(b.V-r.chainEnd, int64(epoch.HoleMore)) != int64(b.Hole) || vague && b.P != r.pEnd
+	r.ended = r.endsBefore(raw, &b, vague)
 	if r.ended {
 		return false
 	}
+
 	r.chainEnd = b.ChainEnd()
 	r.pEnd = b.PEnd()
 	r.pEpoch = b.PEpoch
@@ -79,4 +92,16 @@ func (r *run) takes(raw protocol.Batch) bool {
 		r.proven = r.pEnd
 	}
 	return true
+}
+
+// endsBefore reports whether a batch that would come next ends the run instead. b is its header, and vague says that it is the
+// first of a leader and has a hole of "255 or more".
+func (r *run) endsBefore(raw protocol.Batch, b *epoch.Batch, vague bool) bool {
+	switch {
+	case raw.NumRecords() == 0 || raw.HasHoles() || raw.LogAppendTime():
+		return true // The cleaner has removed records from it, or the broker has replaced its timestamps.
+	case min(b.V-r.chainEnd, int64(epoch.HoleMore)) != int64(b.Hole):
+		return true // The hole in its stamp doesn't match the distance to the run's end, so it followed on another batch.
+	}
+	return vague && b.P != r.pEnd // A vague hole proves nothing if other batches lie between it and the run.
 }

@@ -61,11 +61,20 @@ type Rewriter struct {
 // read again. The caller must not hold a connection.
 func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) {
 	switch open := r.Log.Open(); {
-	case k.givenUp, open.Kind != epoch.Mirrored, open.PEpoch == r.Leader.Epoch, r.Ends.Bound >= r.Ends.End,
-		r.Written.Known && r.Written.Tail.Under == open.Gen && r.Written.Tail.P <= r.Ends.Bound, // none was confirmed, so nobody has counted on one
-		o.Dest.Compacted && r.Recovered.Dead.Any():                                              // the log is rebuilt instead (H1)
-		return nil, nil
+	case k.givenUp:
+		return nil, nil // An earlier try was rejected although it merged no batches.
+	case open.Kind != epoch.Mirrored:
+		return nil, nil // Only the mirror's own batches can be stranded.
+	case open.PEpoch == r.Leader.Epoch:
+		return nil, nil // The leader still has the epoch that the span was opened under.
+	case r.Ends.Bound >= r.Ends.End:
+		return nil, nil // Nothing was written under a later leader epoch than the span's.
+	case r.Written.Known && r.Written.Tail.Under == open.Gen && r.Written.Tail.P <= r.Ends.Bound:
+		return nil, nil // No such batch was confirmed, so nobody has counted on one.
+	case o.Dest.Compacted && r.Recovered.Dead.Any():
+		return nil, nil // The log is rebuilt instead (H1).
 	}
+
 	first := newRun(r.Log, &r.Recovered, r.confirmed())
 	if first == nil {
 		return nil, nil
@@ -78,7 +87,10 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 	}
 	err := x.copy(ctx, first, found.proven)
 	k.unused = nil
-	if code, ok := errors.AsType[*kerr.Error](err); ok && produce.OutcomeOf(code.Code) == produce.Refused && x.sent == 1 && x.at == r.Ends.End {
+	code, ok := errors.AsType[*kerr.Error](err)
+	refused := ok && produce.OutcomeOf(code.Code) == produce.Refused
+	if refused && x.sent == 1 && x.at == r.Ends.End {
+		// The destination has refused the very first batch, so none of this generation can land, and the next try may use it.
 		k.unused = &x.log.Open().Gen
 	}
 	if f, ok := errors.AsType[*fault.Error](err); ok && (f.Kind == fault.Rejected || f.Kind == fault.SourceData) {
@@ -227,7 +239,8 @@ func (x *copier) flush(ctx context.Context) (err error) {
 	}
 	c, parts := x.gathered.Take()
 	gen := x.log.Open().Gen
-	c.Stamp.Gen, c.Stamp.Hole = gen, x.gathered.Hole(c.Base, c.Count)
+	c.Stamp.Gen = gen
+	c.Stamp.Hole = x.gathered.Hole(c.Base, c.Count)
 	if parts != nil {
 		c.Batch, err = chunks.Recode(x.recoder, nil, parts, c.Stamp)
 	} else {

@@ -46,7 +46,11 @@ func (n Names) AtSource(principal string) (_ string, ok bool) {
 // must neither give nor get anything.
 func (n Names) Excluded(list []*regexp.Regexp, principal string) bool {
 	renamed, ok := n.AtDestination(principal)
-	return topicrules.Matches(list, principal) || ok && renamed != principal && topicrules.Matches(list, renamed)
+	if topicrules.Matches(list, principal) {
+		return true
+	}
+	hasOtherName := ok && renamed != principal
+	return hasOtherName && topicrules.Matches(list, renamed)
 }
 
 // MayMove reports whether a switch may bring clients of a principal of the source to the destination. Some authorizers have

@@ -39,10 +39,13 @@ type Meter struct {
 func (m *Meter) Told(high int64, asked time.Time, position int64) {
 	n := len(m.marks)
 	m.furthest = max(m.furthest, position)
-	// A high watermark below the position comes from a new leader that has not caught up, or from another history.
-	if high < max(position, 0) || n > 0 && !asked.After(m.marks[n-1].asked) {
-		return
+	if high < max(position, 0) {
+		return // A high watermark below the position comes from a new leader that has not caught up, or from another history.
 	}
+	if n > 0 && !asked.After(m.marks[n-1].asked) {
+		return // The request is no newer than that of the last mark, and the marks' times must rise.
+	}
+
 	for n > 0 && m.marks[n-1].high >= high {
 		n--
 	}

@@ -51,7 +51,9 @@ func (r *Reporter) markOf(p *engine.Partition) (m zeroloss.Mark, reach engine.Re
 		Upto:      r.upto(k, reach),
 	}
 	was, _ := r.part(k)
-	return m, reach, ok && was.Token == m.Token && (m.Safe > was.Safe || m.Stable > was.Stable || m.Upto > was.Upto)
+	counts := ok && was.Token == m.Token // The journal ignores a mark unless it has the token of the newest claim.
+	further := m.Safe > was.Safe || m.Stable > was.Stable || m.Upto > was.Upto
+	return m, reach, counts && further
 }
 
 // lane writes marks until it has no partition left.
@@ -87,7 +89,10 @@ func (r *Reporter) write(ctx context.Context, addr string, parts set) (again []*
 		case news && reach.Leader.Addr != addr:
 			again = append(again, p)
 		case news:
-			asked, marks, targets, ends = append(asked, p), append(marks, m), append(targets, reach.Leader.Of(m.Topic, m.Partition)), append(ends, reach.P)
+			asked = append(asked, p)
+			marks = append(marks, m)
+			targets = append(targets, reach.Leader.Of(m.Topic, m.Partition))
+			ends = append(ends, reach.P)
 		}
 	}
 	limit, cancel := context.WithTimeout(ctx, requestLimit)

@@ -90,7 +90,8 @@ func (r *Reporter) Claim(ctx context.Context, k partkey.Key, history string) (to
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
 	token = 1 + rand.Uint64N(1<<53)
-	if err := r.o.Journal.Append(ctx, zeroloss.Entry{Claim: &zeroloss.Claim{Topic: k.Topic, Partition: k.Partition, Token: token, History: history}}); err != nil {
+	claim := &zeroloss.Claim{Topic: k.Topic, Partition: k.Partition, Token: token, History: history}
+	if err := r.o.Journal.Append(ctx, zeroloss.Entry{Claim: claim}); err != nil {
 		return 0, 0, errors.New(err.Error()) // a missing right on the journal must not fail the partition
 	}
 	p, _ := r.part(k)
@@ -197,7 +198,9 @@ func (r *Reporter) lookForNew(after int64) (at int64) {
 			return
 		}
 		for k, p := range s.Each {
-			found = found || p.Asked > after && p.Token == 0 && !r.o.Known(k)
+			// A front has asked for the partition since the last look, and no owner has claimed it.
+			awaitsOwner := p.Asked > after && p.Token == 0
+			found = found || (awaitsOwner && !r.o.Known(k))
 		}
 	})
 	if found {

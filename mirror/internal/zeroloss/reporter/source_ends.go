@@ -65,14 +65,21 @@ func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows
 	answered := false
 	for p, reach := range before {
 		k := p.Key()
-		// A source that has less than the copy, or another topic, says nothing about the copy.
-		if end := ends.Of(k.Topic, k.Partition); end.Err == nil && end.Offset >= reach.Safe && (reach.SourceID.IsZero() || [16]byte(reach.SourceID) == picture.Topic(k.Topic).ID) {
-			r.mu.Lock()
-			r.probes[k] = probe{reach.Token, at, end.Offset, time.Now().Add(near)}
-			answered = true
-			r.mu.Unlock()
-			r.Moved(p)
+		end := ends.Of(k.Topic, k.Partition)
+		switch {
+		case end.Err != nil:
+			continue
+		case end.Offset < reach.Safe:
+			continue // A source that has less than the copy says nothing about the copy.
+		case !reach.SourceID.IsZero() && [16]byte(reach.SourceID) != picture.Topic(k.Topic).ID:
+			continue // The source has another topic of that name, whose end says nothing about the copy.
 		}
+
+		r.mu.Lock()
+		r.probes[k] = probe{reach.Token, at, end.Offset, time.Now().Add(near)}
+		answered = true
+		r.mu.Unlock()
+		r.Moved(p)
 	}
 	return answered
 }

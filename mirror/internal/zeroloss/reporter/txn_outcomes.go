@@ -103,7 +103,8 @@ func (r *Reporter) release(w waiting, fresh bool) (entries []zeroloss.Entry, use
 			w[k] = nil
 			for _, run := range runs {
 				ok, step := index.Release(k, run, fresh)
-				if ok || !decides && s.Sealed == 0 {
+				// No transaction waits for the journal while fronts record none in it, unless a failover has sealed it.
+				if ok || (!decides && s.Sealed == 0) {
 					free[k] = append(free[k], run)
 					continue
 				}
