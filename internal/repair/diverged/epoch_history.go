@@ -54,7 +54,11 @@ func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
 		newest = s
 		// Each start ends a lineage, and later cuts lower what is left of that.
 		for i, ended := range r.Past {
-			if i+1 < len(r.Past) && r.Past[i+1].Lineage == s.Lineage || i+1 == len(r.Past) && r.Lineage == s.Lineage {
+			next := r.Lineage // The lineage that has followed on the ended one.
+			if i+1 < len(r.Past) {
+				next = r.Past[i+1].Lineage
+			}
+			if next == s.Lineage {
 				b.starts = append(b.starts, start{&s.Log, ended.Below})
 				b.bornMirror = b.bornMirror || i == 0
 			}
@@ -71,7 +75,9 @@ func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
 // last start's cut still counts.
 func (b *branch) jumpedAfter(gen int16) bool {
 	r := b.record
-	return len(r.Past) == 0 && r.Cut != nil && len(r.Log.Spans) > 0 && r.Log.Spans[0].Gen == (gen+1)&epoch.MaxGeneration
+	cutWithoutLineages := len(r.Past) == 0 && r.Cut != nil
+	// The log's first span must have the generation right after gen.
+	return cutWithoutLineages && len(r.Log.Spans) > 0 && r.Log.Spans[0].Gen == (gen+1)&epoch.MaxGeneration
 }
 
 func (b *branch) reaches(e int32, end int64) { b.reach[e] = max(b.reach[e], end) }
@@ -79,7 +85,15 @@ func (b *branch) reaches(e int32, end int64) { b.reach[e] = max(b.reach[e], end)
 // foreign reports whether a batch's epoch and offsets may have nothing to do with the branch. One that seems adopted may
 // have been written past the proxy.
 func (b *branch) foreign(d *dead) bool {
-	return d.origin == Direct || !d.kept && (d.adopted || d.earlier && b.emptied)
+	switch {
+	case d.origin == Direct:
+		return true // It was written past the proxy, so it has only the brokers' offsets and no epoch.
+	case d.kept:
+		return false // A start has kept it, so it was part of the branch.
+	case d.adopted:
+		return true // It seems to be from before Lockstep took the topic over, but may have been written past the proxy.
+	}
+	return d.earlier && b.emptied // A log that was dropped as a whole may have been that of another topic.
 }
 
 // take learns from the next physical batch, which may be a marker.
@@ -92,7 +106,12 @@ func (b *branch) take(h epoch.Batch, d *dead, live bool) {
 	}
 	d.kept = !live && slices.ContainsFunc(b.starts, func(s start) bool {
 		pl, v := s.log.Classify(h)
-		return v == epoch.Live && pl.VEnd <= s.below && (s.log.Spans[pl.Span].PEnd < 0 || h.P < s.log.Spans[pl.Span].PEnd)
+		if v != epoch.Live || pl.VEnd > s.below {
+			return false // The batch was dead before this start, or the start has cut it.
+		}
+		// A span that notes where its live batches end has none beyond that.
+		end := s.log.Spans[pl.Span].PEnd
+		return end < 0 || h.P < end
 	})
 	if live || d.kept {
 		b.reaches(d.epoch, d.vEnd)
@@ -110,10 +129,16 @@ func (b *branch) adoptedKept() int64 {
 	switch r := b.record; {
 	case len(r.Past) > 0 && !b.emptied && !b.bornMirror:
 		return r.Past[0].Below
-	case b.jumpedAfter(1) && !b.stopped && b.adoptedData <= r.Cut.End && r.Cut.End <= b.adoptedEnd:
+	case b.jumpedAfter(1) && !b.stopped && b.endsWithAdopted(r.Cut):
+		// A jump has forgotten the lineages. No stop is described and only adopted batches were cut, so the cut is the first start's.
 		return r.Cut.From
 	}
 	return 0
+}
+
+// endsWithAdopted reports whether the log that a cut has shortened ended where the adopted batches do, apart from markers.
+func (b *branch) endsWithAdopted(cut *ledger.Cut) bool {
+	return b.adoptedData <= cut.End && cut.End <= b.adoptedEnd
 }
 
 // end draws the conclusions that need all batches.
@@ -139,5 +164,11 @@ func (b *branch) end(all []dead) {
 // had reports whether the branch has had the record at offset v of a dead batch. A transaction counts only with its
 // marker, because a failover leaves out those that are open and keeps the records around them.
 func (b *branch) had(d *dead, v int64) bool {
-	return !b.foreign(d) && v < b.reach[d.epoch] && (d.marker == nil || d.marker.v < b.reach[d.marker.epoch])
+	switch {
+	case b.foreign(d):
+		return false // The batch's epoch and offsets prove nothing.
+	case v >= b.reach[d.epoch]:
+		return false // The branch is not known to have come that far in the batch's epoch.
+	}
+	return d.marker == nil || d.marker.v < b.reach[d.marker.epoch]
 }

@@ -51,7 +51,8 @@ func parseLine(text []byte) (*Line, error) {
 		return nil, err
 	}
 	for _, name := range []string{"topic", "partition", "offset", "epoch", "timestamp", "key", "value"} {
-		if v, ok := fields[name]; !ok || string(v) == "null" && name != "key" && name != "value" {
+		nullable := name == "key" || name == "value"
+		if v, ok := fields[name]; !ok || (string(v) == "null" && !nullable) {
 			return nil, fmt.Errorf("it has no %s", name)
 		}
 	}
@@ -61,12 +62,17 @@ func parseLine(text []byte) (*Line, error) {
 		return nil, err
 	case l.Partition < 0 || l.Offset < 0:
 		return nil, errors.New("its partition or offset is negative")
-	case l.Producer != nil && (l.Producer.ID < 0 || l.Producer.Sequence < 0 || l.Producer.Commit < 0):
+	case l.Producer != nil && hasNegativeNumber(l.Producer):
 		return nil, errors.New("a number of its producer is negative")
 	case l.Origin == Late: // a start may have mirrored it since
 		return nil, problem.Errorf("it is a late record, which %s appends", problem.Run("late append --all"))
 	}
 	return &l, nil
+}
+
+// hasNegativeNumber reports whether a producer's id, sequence number or commit offset is below 0.
+func hasNegativeNumber(p *writeback.Producer) bool {
+	return p.ID < 0 || p.Sequence < 0 || p.Commit < 0
 }
 
 // record returns the record as a consumer would have read it.

@@ -196,7 +196,9 @@ func (im *Import) lines(ctx context.Context, f func(*Line) error) error {
 
 // survey finds the transactions that the choice splits, and the records that were sent again.
 func (im *Import) survey(ctx context.Context) error {
-	im.sources, im.splits, im.retries = map[string]*Source{}, writeback.Splits{}, map[partkey.Key]*writeback.Retries{}
+	im.sources = map[string]*Source{}
+	im.splits = writeback.Splits{}
+	im.retries = map[partkey.Key]*writeback.Retries{}
 	here := writeback.NewWritten(im.View)
 	stops := map[partkey.Key]*ledger.Record{}
 	im.awaited = map[partkey.Key]*ledger.Record{}

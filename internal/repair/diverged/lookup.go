@@ -56,7 +56,9 @@ func (l *lookup) shows(ctx context.Context, k partkey.Key, virtual *epoch.Log, w
 		l.keep(k, w)
 	}
 	has, ok := w.records[want.v]
-	return ok && has.content == want.content && (want.epoch < 0 || has.epoch == want.epoch), nil
+	sameContent := ok && has.content == want.content
+	sameEpoch := want.epoch < 0 || has.epoch == want.epoch
+	return sameContent && sameEpoch, nil
 }
 
 // keep replaces a partition's window. The others stay while there is room, because a file may mix its partitions.

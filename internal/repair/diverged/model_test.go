@@ -314,7 +314,10 @@ func (w *world) started() {
 func (w *world) failback(lmo int64) {
 	end, t := w.closeNative(), lmo
 	for i, e := range w.history {
-		if txn := e.txn; txn != nil && e.v < lmo && (txn.marker < 0 || txn.marker >= lmo) {
+		txn := e.txn
+		begunBefore := txn != nil && e.v < lmo
+		if begunBefore && (txn.marker < 0 || txn.marker >= lmo) {
+			// The failover has left the transaction out, because its marker was not mirrored.
 			if txn.committed || txn.marker < 0 {
 				t = min(t, e.v)
 			}
@@ -407,7 +410,8 @@ func (w *world) clean(i int) {
 			}
 		}
 	}
-	if e := w.stored[w.phys.All[i].BaseOffset()]; !e.marker && !slices.ContainsFunc(e.Records, func(r memlog.Record) bool { return !r.Removed && !later[r.Key] }) {
+	e := w.stored[w.phys.All[i].BaseOffset()]
+	if !e.marker && !slices.ContainsFunc(e.Records, func(r memlog.Record) bool { return !r.Removed && !later[r.Key] }) {
 		w.drop(i)
 	}
 }

@@ -126,7 +126,13 @@ func settled(rec *ledger.Record, scan func(*ledger.Record) (*found, error), newe
 func sameSpans(a, b *ledger.Record) bool {
 	x := a.Log.Open()
 	y := b.Log.Open()
-	return a.Lineage == b.Lineage && a.Log.LastGen == b.Log.LastGen && (x == y || x != nil && y != nil && *x == *y)
+	switch {
+	case a.Lineage != b.Lineage || a.Log.LastGen != b.Log.LastGen:
+		return false // A new history has begun, or a generation was given out.
+	case x == y:
+		return true // Neither has an open span, or they share it.
+	}
+	return x != nil && y != nil && *x == *y
 }
 
 // ledgerWait bounds the wait for the ledger's end.
@@ -140,7 +146,8 @@ func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledge
 		return nil, err
 	}
 	p := now.Partition(k.Topic, k.Partition)
-	if p == nil || p.Record == nil && p.Err == nil {
+	// A partition that has neither a record nor an error is gone too. With an error, its record just can't be read.
+	if p == nil || (p.Record == nil && p.Err == nil) {
 		return nil, errors.New("it was removed from the ledger while its log was read")
 	}
 	return p.Record, p.Err

@@ -77,10 +77,21 @@ func newScan(r *ledger.Record, stops []*rescue.Stop, compacted bool) *scan {
 	}
 	// The first unstamped batches belong to the topic as it was before Lockstep took it over, and had the brokers' offsets.
 	// Such a start begins a lineage, and a rebuild drops that span.
-	if all := whole.Spans; len(all) > 0 && r.Lineage != "" && (all[0].PStart > 0 || all[0].PEnd == 0 || all[0].Kind == epoch.Native && all[0].Bump == 0) {
+	if all := whole.Spans; len(all) > 0 && r.Lineage != "" && mayHaveAdopted(&all[0]) {
 		s.zone = &zone{adopted: true}
 	}
 	return s
+}
+
+// mayHaveAdopted reports whether a log with this first span may have batches from before Lockstep took the topic over.
+func mayHaveAdopted(first *epoch.Span) bool {
+	switch {
+	case first.PStart > 0:
+		return true // They may lie in front of the span.
+	case first.PEnd == 0:
+		return true // The span has no live batch, so all that it lies over may be such batches.
+	}
+	return first.Kind == epoch.Native && first.Bump == 0 // No failover has raised the span's epochs, so it is the adopted one.
 }
 
 // header is [logread.Header] with the length of a renumbered batch.
@@ -123,7 +134,7 @@ func (s *scan) take(b protocol.Batch) {
 	case coming(s.branch.record, h):
 		s.live.interrupt()
 		return
-	case v == epoch.Live && s.zone != nil && s.zone.end == 0 && !s.zone.adopted:
+	case v == epoch.Live && s.zone.endsAtLiveBatch():
 		s.zone = nil
 	}
 	d := s.placed(h, pl, v == epoch.Live)
@@ -146,14 +157,26 @@ func (s *scan) take(b protocol.Batch) {
 	}
 }
 
+// endsAtLiveBatch reports whether the zone is one that a stop has begun and whose end is not described. z may be nil.
+func (z *zone) endsAtLiveBatch() bool { return z != nil && z.end == 0 && !z.adopted }
+
 // coming reports whether a batch belongs to a generation that the owner fills before it shows it: that of a rebuild, or one
 // that it has reserved for a stop's window or for stranded batches. No cut has removed such a batch.
 func coming(r *ledger.Record, h epoch.Batch) bool {
 	open := r.Log.Open()
-	if !h.Stamped || open == nil || open.Kind != epoch.Mirrored || h.P < open.PStart || r.Log.HasGeneration(h.Gen) {
-		return false
+	switch {
+	case !h.Stamped:
+		return false // The mirror has not written the batch.
+	case open == nil || open.Kind != epoch.Mirrored:
+		return false // The log is not being mirrored into.
+	case h.P < open.PStart:
+		return false // The batch is older than the open span.
+	case r.Log.HasGeneration(h.Gen):
+		return false // A span already has its generation.
+	case h.Gen == r.Log.LastGen:
+		return true // Its generation is the newest one that was reserved.
 	}
-	return h.Gen == r.Log.LastGen || r.Shadow != nil && r.Shadow.Log.HasGeneration(h.Gen)
+	return r.Shadow != nil && r.Shadow.Log.HasGeneration(h.Gen) // A rebuild has written it.
 }
 
 // begins returns the physical start of the first span.
@@ -202,9 +225,11 @@ func (s *scan) placed(h epoch.Batch, pl epoch.Placed, live bool) dead {
 			s.zone = nil // a new generation ends the native stretch
 		}
 		d.place = place{h.V, pl.VEnd, h.Epoch, Mirrored}
-		d.earlier = d.earlier || pl.Span >= 0 && s.log.Spans[0].Kind == epoch.Mirrored && newer(s.log.Spans[0].Gen, h.Gen)
-	// A native span also takes in the batches of the later ones that a cut has removed.
-	case pl.Span >= 0 && s.log.Spans[pl.Span].Kind == epoch.Native && pl.V >= 0 && (live || !zoned || s.zone.start < s.log.Spans[pl.Span].PStart):
+		if !d.earlier && pl.Span >= 0 {
+			// A generation from before that of the first span belongs to a log that was replaced.
+			d.earlier = s.log.Spans[0].Kind == epoch.Mirrored && newer(s.log.Spans[0].Gen, h.Gen)
+		}
+	case s.ofNativeSpan(pl, live, zoned):
 		d.place = place{pl.V, pl.VEnd, pl.Epoch, Native}
 		d.adopted = s.log.Spans[pl.Span].Bump == 0
 	case zoned:
@@ -215,6 +240,18 @@ func (s *scan) placed(h epoch.Batch, pl epoch.Placed, live bool) dead {
 		d.place = place{h.P, h.PEnd(), -1, Direct}
 	}
 	return d
+}
+
+// ofNativeSpan reports whether clients saw an unstamped batch at the offsets that a native span of the ledger gives it.
+func (s *scan) ofNativeSpan(pl epoch.Placed, live, zoned bool) bool {
+	switch {
+	case pl.Span < 0 || s.log.Spans[pl.Span].Kind != epoch.Native || pl.V < 0:
+		return false // No native span gives it an offset.
+	case live || !zoned:
+		return true // Clients still see it there, or no zone could say otherwise.
+	}
+	// A native span also takes in the batches of the later ones that a cut has removed. So it counts only if it began after the zone.
+	return s.zone.start < s.log.Spans[pl.Span].PStart
 }
 
 // behind reports whether p lies beyond the zone, because a span of the ledger begins between the zone's start and p.
@@ -239,7 +276,8 @@ func newer(a, b int16) bool {
 func (s *scan) marker(b protocol.Batch, at place) {
 	if b.IsCommitMarker() {
 		for _, i := range s.open[b.ProducerID()] {
-			s.dead[i].undone, s.dead[i].marker = false, &at
+			s.dead[i].undone = false
+			s.dead[i].marker = &at
 		}
 	}
 	delete(s.open, b.ProducerID())

@@ -111,13 +111,17 @@ func (f *found) lacking(ctx context.Context, d *dead, id identity) bool {
 // the source has: all of a log that it replaces, and those that follow the first of a transaction which it can't keep (R7).
 func (f *found) cutAsUnshared(d *dead, v int64) bool {
 	cut := f.branch.record.Cut
-	return d.origin == Native && !d.earlier && cut != nil && v >= cut.Same
+	if d.origin != Native || d.earlier {
+		return false // No client has written it to the present log.
+	}
+	return cut != nil && v >= cut.Same
 }
 
 // removed reports whether the record at offset v of a dead batch may lack a live copy because retention or the cleaner
 // has removed that.
 func (f *found) removed(d *dead, v int64) bool {
-	trimmed := v < f.start || len(f.live.runs) > 0 && v < f.live.runs[0].v
+	// The offset lies below the log start, or before the first live batch that is left.
+	trimmed := v < f.start || (len(f.live.runs) > 0 && v < f.live.runs[0].v)
 	return (f.compacted || trimmed) && f.branch.had(d, v)
 }
 

@@ -91,10 +91,15 @@ func (s *Source) choose(
 ) (topics []string, led []*ledger.Record) {
 	topics = slices.Collect(maps.Keys(stopped))
 	for name, t := range l.meta.Topics {
-		// The records of a topic that clients have deleted here are not late.
 		f := deletenote.Of(s.View, name)
 		retired := f.Over() && f.Cause == deletenote.Retired && f.Source == ledger.ID(t.ID)
-		if !s.View.Topic(name) && !retired && s.Topic(name) && s.Mirrors(name, t.IsInternal) {
+		switch {
+		case s.View.Topic(name):
+			// The ledger knows the topic, so it counts only if it has stopped partitions.
+		case retired:
+			// The records of a topic that clients have deleted here are not late.
+		case s.Topic(name) && s.Mirrors(name, t.IsInternal):
+			// The topic is selected, and the mirror would have copied it, but it never came here.
 			topics = append(topics, name)
 		}
 	}
@@ -127,7 +132,11 @@ func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.Record) (out 
 		out = append(out, s.stoppedRange(l, r))
 	}
 	t := l.meta.Topics[topic]
-	if t.Err != nil || s.copiesFromHere(l, topic) || slices.ContainsFunc(out, func(g Range) bool { return g.FailedBack || g.Err != nil && !errors.Is(g.Err, errSilent) }) {
+	rulesOutGains := func(g Range) bool {
+		// The source has failed back, or the topic has a worse error than a leader that doesn't respond.
+		return g.FailedBack || (g.Err != nil && !errors.Is(g.Err, errSilent))
+	}
+	if t.Err != nil || s.copiesFromHere(l, topic) || slices.ContainsFunc(out, rulesOutGains) {
 		return out
 	}
 	for n := range int32(len(t.Partitions)) {
@@ -159,8 +168,11 @@ func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.Record) (out 
 
 // leaveOutOwn is for a partition that was never mirrored here. What the source has copied from it is not late.
 func (g *Range) leaveOutOwn(self string, theirs *ledger.Partition) {
-	if g.here == nil || theirs == nil || theirs.Record == nil || theirs.Record.SourceCluster != self {
-		return
+	if g.here == nil {
+		return // The ledger has no stopped partition of the topic here.
+	}
+	if theirs == nil || theirs.Record == nil || theirs.Record.SourceCluster != self {
+		return // The source has not copied the partition from this cluster.
 	}
 	switch r := theirs.Record; {
 	case r.State != epoch.StateStopped:
@@ -178,9 +190,17 @@ func (s *Source) copiesFromHere(l *look, topic string) (copies bool) {
 		return false
 	}
 	l.ledger.EachOf(topic, func(p *ledger.Partition) {
-		copies = copies || p.Record == nil || p.Record.SourceCluster == s.Self || slices.Contains(p.Record.Path, s.Self)
+		copies = copies || mayCopyFrom(p, s.Self)
 	})
 	return copies
+}
+
+// mayCopyFrom reports whether a partition of the source's ledger may be a copy of a cluster's, directly or through other clusters.
+func mayCopyFrom(p *ledger.Partition, cluster string) bool {
+	if p.Record == nil {
+		return true // Its entry can't be read.
+	}
+	return p.Record.SourceCluster == cluster || slices.Contains(p.Record.Path, cluster)
 }
 
 var (

@@ -46,8 +46,11 @@ func (g *Range) leftOut(b protocol.Batch) bool {
 func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Written, f func(r writeback.Record, fresh bool) error) error {
 	leftOut := g.leftOut(b)
 	return writeback.Records(b, commit, func(r writeback.Record) error {
-		if r.Offset < g.From || r.Offset < g.fork && !leftOut {
-			return nil
+		if r.Offset < g.From {
+			return nil // The batch begins before the range.
+		}
+		if r.Offset < g.fork && !leftOut {
+			return nil // Below the fork, this cluster lacks only the transactions that the failover has left out.
 		}
 		r.Topic = g.Topic
 		r.Partition = g.Partition

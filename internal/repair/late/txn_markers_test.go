@@ -124,7 +124,9 @@ func (w *failedOver) move(producer int64, repeats int) {
 
 // loseTail drops the source's last batch, if it is late and has no transaction, under a new leader.
 func (w *failedOver) loseTail() {
-	if n := len(w.batches) - 1; n >= 0 && w.batches[n].txn == nil && w.batches[n].offset >= w.fork && w.batches[n].offset == w.source.All[len(w.source.All)-1].BaseOffset() {
+	n := len(w.batches) - 1
+	lateAndPlain := n >= 0 && w.batches[n].txn == nil && w.batches[n].offset >= w.fork
+	if lateAndPlain && w.batches[n].offset == w.source.All[len(w.source.All)-1].BaseOffset() {
 		w.source.All = w.source.All[:len(w.source.All)-1]
 		w.source.End = w.batches[n].offset
 		w.batches = w.batches[:n]

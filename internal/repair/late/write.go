@@ -55,7 +55,8 @@ func (a *appending) bundle(ctx context.Context, all []*Range) error {
 		}
 		a.close()
 		g := all[culprit]
-		g.Err, a.failed[g.Topic] = fmt.Errorf("append to %s: %w", partkey.Of(g.Topic, g.Partition), a.last), leftOutAfter(g)
+		g.Err = fmt.Errorf("append to %s: %w", partkey.Of(g.Topic, g.Partition), a.last)
+		a.failed[g.Topic] = leftOutAfter(g)
 	}
 	for _, g := range all {
 		if g.Err == nil {
@@ -100,7 +101,10 @@ func (a *appending) write(ctx context.Context, all []*Range) (at int, err error)
 		if err != nil { // another run may have gone on until the writer fenced it
 			return i, err
 		}
-		g.Appended, t.next, open = t.noted.Records, min(t.noted.Next, g.To), append(open, t)
+		g.Appended = t.noted.Records
+		t.next = min(t.noted.Next, g.To)
+		open = append(open, t)
+
 		err = g.each(ctx, a.w.Written, func(r writeback.Record, is standing) error {
 			t.next = max(t.next, min(r.Offset+1, g.found.decided))
 			switch is {

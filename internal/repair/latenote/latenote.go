@@ -78,8 +78,11 @@ func CountOf(v *ledger.View, r *ledger.Record) *Count {
 	}
 	s := SeenOf(v, r)
 	a, _ := AppendedOf(v, r) // an unreadable note only makes the count too high
-	if s.Over || s.End <= s.From && a.Records == 0 {
-		return nil
+	if s.Over {
+		return nil // The source has failed back, which has cut its late records.
+	}
+	if s.End <= s.From && a.Records == 0 {
+		return nil // No late record was seen on the source, and none was appended here.
 	}
 	return &Count{Offsets: max(s.End-max(s.From, a.Next), 0), SourceEnd: max(s.End, a.Next), Seen: s.At, Appended: a.Records}
 }

@@ -155,9 +155,15 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 	beyond := map[sender]bool{}
 	err := in.Batches(ctx, from, to, func(b protocol.Batch) error {
 		who := sender{producers.Sender(b.ProducerID()), b.ProducerEpoch()}
-		if x.epochs[who.id] == nil || b.ProducerID() < 0 || b.IsTransactional() || !counts(b) {
-			return nil
+		switch {
+		case x.epochs[who.id] == nil || b.ProducerID() < 0:
+			return nil // The batch is from none of the wanted producers.
+		case b.IsTransactional():
+			return nil // A transaction's records are never sent again to another cluster.
+		case !counts(b):
+			return nil // Clients can't read the batch.
 		}
+
 		for _, e := range x.epochs[who.id] {
 			if e < who.epoch {
 				x.resumed[sender{who.id, e}] = true

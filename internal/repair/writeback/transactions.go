@@ -62,7 +62,8 @@ func (u *Units) Add(r Record) {
 	if w.parts[p] == nil {
 		w.parts[p] = &extent{from: from}
 	}
-	w.parts[p].to, w.parts[p].last = u.bytes, r.Offset
+	w.parts[p].to = u.bytes
+	w.parts[p].last = r.Offset
 }
 
 // Linked returns the partitions of each unit that has several.

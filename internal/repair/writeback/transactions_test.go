@@ -32,10 +32,16 @@ func TestH20NoCommitSplitsATransaction(t *testing.T) {
 			}
 		}
 		together := func(a, b Record) bool {
-			return a.transactional() && b.transactional() && a.Producer.ID == b.Producer.ID && (a.Producer.Commit == b.Producer.Commit ||
-				slices.ContainsFunc(all, func(c Record) bool {
-					return c.transactional() && c.Producer.ID == a.Producer.ID && c.Partition != a.Partition
-				}))
+			switch {
+			case !a.transactional() || !b.transactional() || a.Producer.ID != b.Producer.ID:
+				return false // They are not in transactions of one producer.
+			case a.Producer.Commit == b.Producer.Commit:
+				return true // One marker commits both.
+			}
+			// All transactions of a producer count as one if it has written to several partitions.
+			return slices.ContainsFunc(all, func(c Record) bool {
+				return c.transactional() && c.Producer.ID == a.Producer.ID && c.Partition != a.Partition
+			})
 		}
 		p, stretch := newPassage(&u), 0
 		for i, r := range all {

@@ -313,9 +313,8 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 		}
 	}
 	for was := range stops {
-		// Every start that cuts begins a new lineage.
 		p := view.Partition(was.Topic, was.Partition)
-		if p == nil || p.Err != nil || !p.Record.State.Writable() || p.Record.Lineage != was.Lineage || p.Pending() {
+		if !stillStopped(p, was) {
 			return fmt.Errorf("%s is failing back, and takes no more writes", partkey.Of(was.Topic, was.Partition))
 		}
 		if view.Held(p) {
@@ -331,6 +330,19 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 		}
 	}
 	return nil
+}
+
+// stillStopped reports whether a partition, which may be nil, is known to be as STOPPED as it was in an earlier record.
+func stillStopped(p *ledger.Partition, was *ledger.Record) bool {
+	switch {
+	case p == nil || p.Err != nil:
+		return false // Its ledger entry is gone, or can't be read.
+	case !p.Record.State.Writable():
+		return false // It is mirrored again.
+	case p.Record.Lineage != was.Lineage:
+		return false // It has failed back in between, because every start that cuts begins a new lineage.
+	}
+	return !p.Pending() // A command that its owner has yet to obey may start it.
 }
 
 func entryOf(topic string, note *ledger.Note) (*kgo.Record, error) {

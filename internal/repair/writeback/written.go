@@ -75,7 +75,8 @@ func (w *Written) Has(r *kgo.Record) (bool, error) {
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
 	return err == nil && slices.ContainsFunc(b.runs, func(x run) bool {
-		return i < len(x.Offsets) && x.Offsets[i]&mask != 0 && x.MinTime <= at && at <= x.MaxTime
+		hasOffset := i < len(x.Offsets) && x.Offsets[i]&mask != 0
+		return hasOffset && x.MinTime <= at && at <= x.MaxTime
 	}), err
 }
 
@@ -87,8 +88,9 @@ func (w *Written) Add(r *kgo.Record) error {
 	}
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
-	// An offset that comes twice begins another history, whose times must not widen those of the first.
-	if last := len(b.runs) - 1; !b.ours || i < len(b.runs[last].Offsets) && b.runs[last].Offsets[i]&mask != 0 {
+	// This run's first record in the block begins a new entry. So does an offset that comes twice, because it belongs to another
+	// history, whose times must not widen those of the first.
+	if last := len(b.runs) - 1; !b.ours || (i < len(b.runs[last].Offsets) && b.runs[last].Offsets[i]&mask != 0) {
 		b.runs = append(b.runs, run{MinTime: at, MaxTime: at})
 		b.ours = true
 	}
