@@ -96,7 +96,13 @@ func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) 
 // goes on to the role of the container or the machine (resolveCredsFromProfile in config/resolve_credentials.go).
 func hasOwnKeys(source any) bool {
 	p, _ := source.(sdkconfig.SharedConfig)
-	return p.RoleARN != "" || p.Source == nil && (p.Credentials.HasKeys() || p.CredentialProcess != "")
+	switch {
+	case p.RoleARN != "":
+		return true // The profile names a role of its own.
+	case p.Source != nil:
+		return false // The SDK would go by the source_profile, which may lead to the machine's role.
+	}
+	return p.Credentials.HasKeys() || p.CredentialProcess != ""
 }
 
 func (c *awsChain) retrieve(ctx context.Context, region string) (keys aws.Auth, ends time.Time, _ error) {

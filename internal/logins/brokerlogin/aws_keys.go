@@ -25,8 +25,11 @@ func awsKeys(c config.AWS) (a aws.Auth, err error) {
 			continue
 		}
 		key, value, ok := strings.Cut(line, "=")
-		if !ok || section != profile || strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";") {
-			continue
+		if !ok || section != profile {
+			continue // The line is no setting of this profile.
+		}
+		if strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";") {
+			continue // The setting is commented out.
 		}
 		value = strings.TrimSpace(value)
 		switch strings.TrimSpace(key) {

@@ -120,7 +120,9 @@ func (k kdc) cached(me ticket) (ticket, error) {
 		return me, fmt.Errorf("%s: %s is no ticket cache, or is damaged", key, k.TicketCacheFile)
 	}
 	entry, ok := cache.GetEntry(grantingService(me.realm))
-	if !ok || !cache.GetClientPrincipalName().Equal(me.client) || cache.GetClientRealm() != me.realm || me.Unmarshal(entry.Ticket) != nil {
+	// The cache must have a ticket-granting ticket that belongs to the configured principal, and that can be decoded.
+	ours := ok && cache.GetClientPrincipalName().Equal(me.client) && cache.GetClientRealm() == me.realm
+	if !ours || me.Unmarshal(entry.Ticket) != nil {
 		return me, fmt.Errorf("%s: %s has no ticket of %s: get one with kinit", key, k.TicketCacheFile, me.holder())
 	}
 	me.key = entry.Key

@@ -140,6 +140,10 @@ func tokenFile(path string) (string, error) {
 // isToken reports whether t has only the characters of a bearer token (RFC 6750, 2.1).
 func isToken(t string) bool {
 	return t != "" && !strings.ContainsFunc(t, func(r rune) bool {
-		return (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && (r < '0' || r > '9') && !strings.ContainsRune("-._~+/=", r)
+		upper := 'A' <= r && r <= 'Z'
+		lower := 'a' <= r && r <= 'z'
+		digit := '0' <= r && r <= '9'
+		alphanumeric := upper || lower || digit
+		return !alphanumeric && !strings.ContainsRune("-._~+/=", r)
 	})
 }

@@ -192,7 +192,8 @@ func TestClientCredentials(t *testing.T) {
 	srv := newIDP(t, ca, func(w http.ResponseWriter, r *http.Request, n int) {
 		id, pass, _ := r.BasicAuth()
 		require.NoError(t, r.ParseForm())
-		if id != "lockstep" || pass != canary || r.Form.Get("grant_type") != "client_credentials" || r.Form.Get("scope") != "kafka mirror" || r.Form.Get("audience") != "brokers" {
+		if id != "lockstep" || pass != canary || r.Form.Get("grant_type") != "client_credentials" ||
+			r.Form.Get("scope") != "kafka mirror" || r.Form.Get("audience") != "brokers" {
 			http.Error(w, "no", http.StatusBadRequest)
 			return
 		}

@@ -38,7 +38,8 @@ func ForUser(s config.SASL, password string) (m sasl.Mechanism, err error) {
 	case s.Mechanism == "AWS_MSK_IAM" && s.AWS.CredentialsFile == "":
 		c := newAWSChain(s.AWS.Profile)
 		c.ofUser = true
-		m, err = c, c.try()
+		m = c
+		err = c.try()
 	default:
 		m, err = Mechanism(s)
 	}

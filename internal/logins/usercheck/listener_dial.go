@@ -44,7 +44,8 @@ type way struct {
 }
 
 func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
-	l, c := &p.o.Config.Listeners[listener], p.o.Config.Sides()[side]
+	l := &p.o.Config.Listeners[listener]
+	c := p.o.Config.Sides()[side]
 	w := &way{
 		Way:  needs.Way{Swap: l.Swaps(c), Port: l.At[c.Name].Port, TLS: c.TLS.Enabled && !l.At[c.Name].Plaintext},
 		side: side, listener: listener, bootstrap: c.Bootstrap, safe: !l.TLS.Enabled,
@@ -57,7 +58,9 @@ func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.Files, w.dialer.TLS, w.protection = append(p.Files, files), files.Config, tlsconf.ProtectionOf(files.Config, c.Bootstrap[0])
+	p.Files = append(p.Files, files)
+	w.dialer.TLS = files.Config
+	w.protection = tlsconf.ProtectionOf(files.Config, c.Bootstrap[0])
 	w.safe = w.safe || w.protection == tlsconf.Verified
 	if shown := files.Config(c.Bootstrap[0]).Certificates; len(shown) == 1 && shown[0].Leaf != nil {
 		w.Subject = tlsconf.Subject(shown[0].Leaf)

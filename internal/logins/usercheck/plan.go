@@ -86,14 +86,21 @@ func idOf(l needs.Login) users.ID { return users.ID{Username: l.User, Subject: l
 // plan makes the tasks for a table and the seen logins. Those of an entry that has not changed keep their results.
 func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 	was := r.byKey
-	r.table, r.claims, r.byKey, r.tasks, r.missing = table, claims, map[taskKey]*task{}, slices.Clone(r.ports), nil
+	r.table = table
+	r.claims = claims
+	r.byKey = map[taskKey]*task{}
+	r.tasks = slices.Clone(r.ports)
+	r.missing = nil
+
 	add := func(u *users.User, k taskKey, attempts ...attempt) *task {
 		if r.byKey[k] == nil {
 			t := was[k]
 			if t == nil || !u.Alike(t.user) {
 				t = &task{user: u, attempts: attempts, result: result{state: needs.Pending}}
 			}
-			t.claims, r.byKey[k], r.tasks = nil, t, append(r.tasks, t)
+			t.claims = nil
+			r.byKey[k] = t
+			r.tasks = append(r.tasks, t)
 		}
 		return r.byKey[k]
 	}
@@ -119,7 +126,11 @@ func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 	for side := range epoch.Side(2) {
 		attempts := r.guesses(side)
 		for _, u := range table.All() {
-			if !seen[u] && len(attempts) > 0 && (u.Username != "" || u.Subject != "" && attempts[0].Swap) {
+			if seen[u] || len(attempts) == 0 {
+				continue // The user's seen logins are tried instead, or there is no way to guess.
+			}
+			// A user with only a certificate can be tried only where logins are swapped, because Lockstep lacks the client's key.
+			if u.Username != "" || (u.Subject != "" && attempts[0].Swap) {
 				add(u, taskKey{id: u.ID, side: side}, attempts...)
 			}
 		}

@@ -108,7 +108,7 @@ func (r *run) work(ctx context.Context, once bool) {
 	}
 	step := time.NewTimer(0)
 	defer step.Stop()
-	for !once || stepped.IsZero() || running > 0 || slices.ContainsFunc(r.tasks, r.owed) {
+	for !once || r.unfinished(stepped, running) {
 		select {
 		case <-ctx.Done():
 			return
@@ -133,6 +133,17 @@ func (r *run) work(ctx context.Context, once bool) {
 			}
 		}
 	}
+}
+
+// unfinished reports whether a single round of trials has more to do. stepped is the time of its last step.
+func (r *run) unfinished(stepped time.Time, running int) bool {
+	switch {
+	case stepped.IsZero():
+		return true // The first step, which plans the tasks, is still to come.
+	case running > 0:
+		return true // Trials are under way.
+	}
+	return slices.ContainsFunc(r.tasks, r.owed)
 }
 
 // try reads only those fields of a task that stay as they are while it runs.
@@ -243,7 +254,9 @@ func (r *run) overhear(now time.Time) {
 			continue
 		}
 		if last.Err != nil {
-			got, t.felt, r.stale = failed(last.Err), now, r.stale || t.felt.IsZero()
+			got = failed(last.Err)
+			r.stale = r.stale || t.felt.IsZero()
+			t.felt = now
 		}
 		if t.sole {
 			r.heard[a] = last.At

@@ -124,9 +124,14 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 	if a.Swap {
 		return a.logIn(ctx, u.Accounts[a.side])
 	}
-	if !a.safe || a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified { // clients with SCRAM never send the password itself
+	switch {
+	case !a.safe:
+		return result{state: needs.Unsafe} // The password would be less protected here than on its way to Lockstep.
+	case a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified:
+		// The clients may use SCRAM, which never sends the password itself, so no guess sends it to an unverified broker.
 		return result{state: needs.Unsafe}
 	}
+
 	logins, err := u.AsClient(a.mechanism)
 	if err != nil {
 		return failed(err)

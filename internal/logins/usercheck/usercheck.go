@@ -62,7 +62,8 @@ func New(o Options) (*Prover, error) {
 			if err != nil {
 				return nil, fmt.Errorf("listeners[%d]: %w", i, err)
 			}
-			p.ways[i][side], p.told[i][side] = w, w.Way
+			p.ways[i][side] = w
+			p.told[i][side] = w.Way
 		}
 	}
 	p.asked.Store(&time.Time{})
@@ -88,7 +89,8 @@ func (p *Prover) Again(asked time.Time) {
 // Describe adds the listeners' ways and the users' principals to a case.
 func (p *Prover) Describe(c *needs.Case) {
 	if p != nil {
-		c.Ways, c.Entries = p.told, entries{p.o.Users.Table()}
+		c.Ways = p.told
+		c.Entries = entries{p.o.Users.Table()}
 	}
 }
 

@@ -10,7 +10,11 @@ import (
 func matches(pattern string) []string {
 	paths, _ := filepath.Glob(pattern) // The configuration has checked the pattern.
 	return slices.DeleteFunc(paths, func(path string) bool {
-		return hidden(path, pattern) || isBackup(filepath.Base(path)) && !isBackup(filepath.Base(pattern))
+		if hidden(path, pattern) {
+			return true
+		}
+		// A backup is left out, unless the pattern itself asks for such names.
+		return isBackup(filepath.Base(path)) && !isBackup(filepath.Base(pattern))
 	})
 }
 

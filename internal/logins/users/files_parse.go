@@ -195,7 +195,8 @@ func (r *reader) try(e fileEntry, inForce bool) *User {
 	if mistake != nil {
 		r.note(e.path, fmt.Errorf("users file %s: line %d: %w", e.path, e.Line(), mistake))
 	}
-	if err != nil || ofSecret != nil && !inForce {
+	// A mistake in a password file keeps out only an entry that is new or has changed.
+	if err != nil || (ofSecret != nil && !inForce) {
 		r.release(u)
 		return nil
 	}
@@ -301,13 +302,15 @@ func (r *reader) account(s config.SASL, was *Account) (*Account, error) {
 		c.err = errors.New("sasl.password_file has several lines: Lockstep logs in with one password")
 	}
 	same := was != nil && reflect.DeepEqual(was.settings, s)
-	switch {
-	case c.err != nil && same && (!c.gone() || was.unusable != nil):
-		return was, c.err
-	case c.err != nil:
+	if c.err != nil {
+		// An unchanged account stays as it was, unless it had a password and somebody has taken that away.
+		if same && (!c.gone() || was.unusable != nil) {
+			return was, c.err
+		}
 		return unusableAccount(s, c.err), c.err
-	case same && was.unusable == nil && was.password == c.text:
-		return was, nil
+	}
+	if same && was.unusable == nil && was.password == c.text {
+		return was, nil // Neither the settings nor the password have changed.
 	}
 	return newAccount(s, c.text)
 }

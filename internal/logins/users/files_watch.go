@@ -154,7 +154,8 @@ func (k fileKey) missing() content {
 // sweep forgets the files that nobody has asked for since the last sweep, and the users files that are deleted.
 func (w *watch) sweep() {
 	maps.DeleteFunc(w.files, func(k fileKey, f *watched) bool {
-		return !f.used || k.kind == usersFile && f.taken.missing && f.seen.missing
+		deleted := k.kind == usersFile && f.taken.missing && f.seen.missing
+		return !f.used || deleted
 	})
 	for _, f := range w.files {
 		f.used = false

@@ -159,7 +159,8 @@ func (c *Config) libDefaults(settings []setting) {
 		}
 		return slices.DeleteFunc(enctypes("DEFAULT"), func(id int32) bool { return !slices.Contains(permitted, id) })
 	}
-	c.LibDefaults.DefaultTktEnctypeIDs, c.LibDefaults.DefaultTGSEnctypeIDs = asked("default_tkt_enctypes"), asked("default_tgs_enctypes")
+	c.LibDefaults.DefaultTktEnctypeIDs = asked("default_tkt_enctypes")
+	c.LibDefaults.DefaultTGSEnctypeIDs = asked("default_tgs_enctypes")
 }
 
 func words(list string) []string {
