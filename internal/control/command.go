@@ -139,7 +139,14 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 // unknown returns a function that lists the partitions of a destination topic that the ledger lacks. That lets a
 // configured mirror take over such a topic with start --discard-local. For other verbs it returns nil.
 func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
-	if r.Verb != Start || r.Mirror == "" && s.o.Left == nil || s.o.PartitionCount == nil {
+	switch {
+	case r.Verb != Start:
+		return nil
+	case r.Mirror == "" && s.o.Left == nil:
+		// The request names no mirror to take the topic over, and there is no second site whose ledger could name one.
+		return nil
+	case s.o.PartitionCount == nil:
+		// This service has no way to look a topic up on the destination.
 		return nil
 	}
 	return func(topic string) ([]*ledger.Partition, error) {
@@ -188,8 +195,18 @@ func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 	startsAll := r.Verb == Start && len(r.Topics) == 0
 	mirrors := func(p *ledger.Partition) bool {
 		st := stateOf(p)
-		paused := startsAll && (st == epoch.StatePaused || st == epoch.StatePausing)
-		return !r.goesOn(p) && (paused || st == epoch.StateMirroring || st == epoch.StateLogAlignment || st == epoch.StateEpochFencing)
+		if r.goesOn(p) {
+			// The request continues what this partition has begun, so the partition stays selected in any state.
+			return false
+		}
+		switch st {
+		case epoch.StateMirroring, epoch.StateLogAlignment, epoch.StateEpochFencing:
+			return true
+		case epoch.StatePaused, epoch.StatePausing:
+			// A start that names no topics leaves paused partitions as they are.
+			return startsAll
+		}
+		return false
 	}
 	meant := map[string]bool{}
 	for _, p := range found {
@@ -239,7 +256,10 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 			}
 		}
 	}
-	if len(bad) > aside || aside > 0 && aside == len(found) {
+	// A healthy partition in the wrong state refuses the verb. Broken ones do so only if the verb would have nothing else to act on.
+	healthyInWrongState := len(bad) > aside
+	allBroken := aside > 0 && aside == len(found)
+	if healthyInWrongState || allBroken {
 		return &Error{
 			Kind: Refused,
 			Cause: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it",
@@ -259,11 +279,17 @@ func (r Request) needed(p *ledger.Partition) bool {
 	if p.Record == nil {
 		return c == nil || c.By.Verb != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
 	}
-	if p.Pending() && r.Verb == Recover && c.Desired != "" { // a partition has one command, and the other one's goal would be lost
+	if p.Pending() && r.Verb == Recover && c.Desired != "" {
+		// A partition has only one command, so a recover would make it lose the goal of the pending one.
 		return false
 	}
 	if p.Pending() {
-		return c.By.Verb != string(r.Verb) || c.DiscardLocal != r.discards(p) || r.Now && c.CatchUp
+		if c.By.Verb != string(r.Verb) || c.DiscardLocal != r.discards(p) {
+			// The pending command asks for something else than this request.
+			return true
+		}
+		// The same command is under way. Only a stop that skips catching up has to replace one that still waits to catch up.
+		return r.Now && c.CatchUp
 	}
 	st := p.Record.State
 	if r.Verb == Recover {
@@ -399,13 +425,11 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		}
 		return OutcomeWaiting, "the instance that mirrors it has not handled the command yet"
 	}
-	c := p.Command
-	if seq == 0 && r.State == epoch.StateFailed { // it got no command
+	if seq == 0 && r.State == epoch.StateFailed {
+		// The partition got no command, so the verb will not move it out of FAILED.
 		return OutcomeFailed, r.Error
 	}
-	// A command that the owner has refused has overtaken nothing.
-	refused := c != nil && c.Seq <= r.CommandSeq && r.Desired == goals[v] && r.State == goals[v]
-	if c != nil && !refused && c.By.Verb != string(v) && (seq > 0 && c.Seq > seq || seq == 0 && v != Recover && cmp.Or(c.Desired, goals[v]) != goals[v]) {
+	if c := p.Command; c != nil && overtakes(c, r, v, seq) {
 		return OutcomeFailed, fmt.Sprintf("overtaken by `%s`", c.By.Named(Verb(c.By.Verb).Name()))
 	}
 	switch st := r.State; {
@@ -420,6 +444,27 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		return OutcomeFailed, r.Error
 	}
 	return OutcomeWaiting, ""
+}
+
+// overtakes reports whether c, the newest command of the partition with record r, has taken the place of verb v. seq is the
+// sequence number of v's own command, or 0 if none is known.
+func overtakes(c *ledger.Command, r *ledger.Record, v Verb, seq int64) bool {
+	switch {
+	case c.Seq <= r.CommandSeq && r.Desired == goals[v] && r.State == goals[v]:
+		// The owner has handled c, and the partition still stands at v's goal. A command that was refused has overtaken nothing.
+		return false
+	case c.By.Verb == string(v):
+		// The newest command comes from the same verb.
+		return false
+	case seq > 0 && c.Seq > seq:
+		// Another verb has given its command after v.
+		return true
+	case seq == 0 && v != Recover:
+		// There is no sequence number to compare, so c counts if it leads to another state than v does. A recover has no
+		// such goal, and neither has a command without a desired state.
+		return cmp.Or(c.Desired, goals[v]) != goals[v]
+	}
+	return false
 }
 
 // delete marks a mirror as deleted. Its partitions' records stay, because their pairs say how much both clusters share.

@@ -16,7 +16,12 @@ func broken(p *ledger.Partition) bool {
 // withoutBroken returns the partitions that get a command. A FAILED one gets it only to try again.
 func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 	return slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
-		return p.Err != nil || broken(p) && r.Verb != Recover && !r.goesOn(p)
+		if p.Err != nil {
+			// A partition whose ledger entry can't be read gets no command from any verb.
+			return true
+		}
+		// A FAILED partition is tried again only by a recover, or by a request that continues what the partition has begun.
+		return broken(p) && r.Verb != Recover && !r.goesOn(p)
 	})
 }
 
@@ -27,14 +32,25 @@ func (r Request) goesOn(p *ledger.Partition) bool {
 		return true
 	}
 	st := stateOf(p)
-	return r.Verb == Start && r.DiscardLocal && len(r.Topics) > 0 && p.Record != nil &&
-		(st == epoch.StateFailed && p.Record.Causes.OwnRecords || st == epoch.StateLogAlignment && !p.Record.Begun())
+	discardsNamedTopics := r.Verb == Start && r.DiscardLocal && len(r.Topics) > 0
+	if !discardsNamedTopics || p.Record == nil {
+		return false
+	}
+	switch st {
+	case epoch.StateFailed:
+		// The request helps only if the alignment has failed because it may not cut the partition's own records unasked.
+		return p.Record.Causes.OwnRecords
+	case epoch.StateLogAlignment:
+		// The request applies only to a first alignment, in which the record doesn't refer to a topic of the destination yet.
+		return !p.Record.Begun()
+	}
+	return false
 }
 
 // Over reports whether waiting longer changes nothing. One partition's failure doesn't end a verb for the others.
 func (r *Result) Over() bool {
-	waits := r.StopReport != nil && r.Listing || slices.ContainsFunc(r.Partitions, func(o Outcome) bool {
-		return o.Outcome == OutcomeWaiting
-	})
-	return r.Done || r.Failed && !waits
+	// A stop that still looks for the source's new topics may get more partitions to wait for.
+	listing := r.StopReport != nil && r.Listing
+	waits := listing || slices.ContainsFunc(r.Partitions, func(o Outcome) bool { return o.Outcome == OutcomeWaiting })
+	return r.Done || (r.Failed && !waits)
 }

@@ -25,15 +25,26 @@ func (s *Service) fates(sel Selection) []*deletenote.Fate {
 		return nil // the caller has checked the selection
 	}
 	return slices.DeleteFunc(deletenote.All(s.o.View), func(f *deletenote.Fate) bool {
-		return !match(f.Topic) || sel.Mirror != "" && f.Mirror != sel.Mirror
+		if !match(f.Topic) {
+			return true
+		}
+		// A selection that names no mirror takes the topics of all mirrors.
+		return sel.Mirror != "" && f.Mirror != sel.Mirror
 	})
 }
 
 // orphaned returns why a request can't make a topic follow, if that is because the source has deleted it.
 func (s *Service) orphaned(r Request, topic string) string {
 	f := deletenote.Orphan(s.o.View, topic)
-	// With leave to discard the copy, a start follows the topic that has taken the deleted one's name.
-	if f == nil || goals[r.Verb] != epoch.StateMirroring || f.Again && r.Verb == Start && r.DiscardLocal {
+	switch {
+	case f == nil:
+		// The source has not deleted the topic, or somebody has already decided about its copy.
+		return ""
+	case goals[r.Verb] != epoch.StateMirroring:
+		// Only a verb that leads to MIRRORING needs the source's topic.
+		return ""
+	case f.Again && r.Verb == Start && r.DiscardLocal:
+		// With leave to discard the copy, a start follows the new topic that has taken the deleted one's name.
 		return ""
 	}
 	why := "the source has deleted the topic"
@@ -169,7 +180,18 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 	var cs []ledger.Command
 	now := s.o.Now()
 	for _, f := range s.fates(r.Selection) {
-		if r.Poll || len(r.Topics) == 0 || deletenote.Orphan(s.o.View, f.Topic) == nil || s.o.View.Clients(f.Mirror).Moving {
+		switch {
+		case r.Poll:
+			// A poll gives no new command.
+			continue
+		case len(r.Topics) == 0:
+			// The operator must name a topic to open it. --all and --regex don't.
+			continue
+		case deletenote.Orphan(s.o.View, f.Topic) == nil:
+			// The source has not deleted the topic, or somebody has already decided about its copy.
+			continue
+		case s.o.View.Clients(f.Mirror).Moving:
+			// A switch is under way, and its partitions must stay read-only until it is decided.
 			continue
 		}
 		s.o.View.EachOf(f.Topic, func(p *ledger.Partition) {
@@ -193,12 +215,24 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 // discards reports whether the request lets a partition drop records. A recover does so only for those that the source
 // has lost at once, and never for a failback that has failed.
 func (r Request) discards(p *ledger.Partition) bool {
-	return r.DiscardLocal && (r.Verb != Recover || p.Record != nil && p.Record.Causes.LostRecords)
+	if !r.DiscardLocal {
+		return false
+	}
+	if r.Verb == Recover {
+		// The partition must be FAILED because it keeps records that its source has lost.
+		return p.Record != nil && p.Record.Causes.LostRecords
+	}
+	return true
 }
 
 // acceptLosses lets the groups and ACLs go that the sources of whole mirrors have lost at once.
 func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.Partition) error {
-	if r.Verb != Recover || !r.DiscardLocal || len(r.Topics) > 0 || r.Regex != "" {
+	if r.Verb != Recover || !r.DiscardLocal {
+		// Only recover --discard-local accepts a loss.
+		return nil
+	}
+	if len(r.Topics) > 0 || r.Regex != "" {
+		// The groups and ACLs belong to the mirror as a whole, so a request for some of its topics says nothing about them.
 		return nil
 	}
 	mirrors := map[string]bool{}

@@ -167,7 +167,9 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		d.Left = r.Left
 		d.Lacks = r.Lacks
 		if r.State == epoch.StateStopped {
-			d.Error, d.Refused, d.Detach = "", r.Error, s.o.View.Detachment(p.Topic).Step
+			d.Error = ""
+			d.Refused = r.Error
+			d.Detach = s.o.View.Detachment(p.Topic).Step
 		}
 		if sp := r.Log.Open(); sp != nil {
 			d.DestinationEpoch = sp.PEpoch
@@ -300,7 +302,9 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 	}
 	for _, m := range declared {
 		x := get(m.Name)
-		x.Declared, x.Source, x.ConfiguredDifferently = true, m.Source, s.differing(m)
+		x.Declared = true
+		x.Source = m.Source
+		x.ConfiguredDifferently = s.differing(m)
 		if s.o.SourceAway != nil {
 			if since, why := s.o.SourceAway(m.Name); !since.IsZero() {
 				x.SourceAway = &since

@@ -26,7 +26,10 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	}
 	found, err := s.find(r.Selection, true, nil)
 	var e *Error
-	if errors.As(err, &e) && e.Kind == NotFound && !r.Poll && !r.Now {
+	notFound := errors.As(err, &e) && e.Kind == NotFound
+	// A poll only waits for an earlier request, and a stop that skips catching up doesn't ask the source.
+	mayAskSource := !r.Poll && !r.Now
+	if notFound && mayAskSource {
 		// The topic may be younger than the last sync. Nothing is stopped before
 		// it is found, so that a mistyped name still changes nothing.
 		err = s.lookAtSources(ctx, r)
@@ -108,12 +111,21 @@ func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 		}
 	}
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(set)), func(m string) bool {
-		if !set[m] || wavenote.Deleted(s.o.View, m) || sel.Mirror != "" && sel.Mirror != m {
+		switch {
+		case !set[m]:
+			// No instance runs the mirror or has run it lately, so nobody would ask its source.
 			return true
+		case wavenote.Deleted(s.o.View, m):
+			// An operator has ended the mirror for good.
+			return true
+		case sel.Mirror != "" && sel.Mirror != m:
+			// The selection names another mirror.
+			return true
+		case len(sel.Topics) > 0 && found != nil:
+			// The named topics have been found, so only the sources of their own mirrors can have more partitions of them.
+			return !slices.ContainsFunc(found, func(p *ledger.Partition) bool { return mirrorOf(p) == m })
 		}
-		return len(sel.Topics) > 0 && found != nil && !slices.ContainsFunc(found, func(p *ledger.Partition) bool {
-			return mirrorOf(p) == m
-		})
+		return false
 	})
 }
 
@@ -126,14 +138,18 @@ func orderID(mirror string, sel Selection) string {
 // order writes o for each mirror, unless the same order is under way. A stop
 // that is not to catch up takes the orders back instead.
 func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledger.StopOrder) error {
-	o.Topics, o.Regex, o.By = r.Topics, r.Regex, r.by()
+	o.Topics = r.Topics
+	o.Regex = r.Regex
+	o.By = r.by()
 	for _, o.Mirror = range mirrors {
 		id := orderID(o.Mirror, r.Selection)
 		var err error
 		switch old, a := s.o.View.StopOrder(id, s.o.Now()); {
 		case r.Now && old != nil:
+			// This stop doesn't wait for the source, so it takes the earlier order and its result back.
 			err = s.o.Writer.PutNotes(ctx, ledger.StopOrderNote.Tombstone(id), ledger.StopTopicsNote.Tombstone(id))
-		case !r.Now && (old == nil || a.Done || old.LookOnly && !o.LookOnly):
+		case !r.Now && !underWay(old, a, o.LookOnly):
+			// The source is to be asked for new topics, and no earlier order will do all that this one does.
 			err = s.o.Writer.PutNotes(ctx, ledger.StopOrderNote.New(id, o))
 		}
 		if err != nil {
@@ -141,6 +157,22 @@ func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledg
 		}
 	}
 	return nil
+}
+
+// underWay reports whether the stored order old, which may be nil, will still do what a new one would. response is its result
+// so far, and lookOnly says that the new order would only mirror new partitions, and not stop them.
+func underWay(old *ledger.StopOrder, response ledger.StopTopics, lookOnly bool) bool {
+	switch {
+	case old == nil:
+		return false
+	case response.Done:
+		// The old order is over, and the source may have got more topics since.
+		return false
+	case old.LookOnly && !lookOnly:
+		// The old order would mirror the new partitions, but not stop them.
+		return false
+	}
+	return true
 }
 
 // awaitOrders waits until ctx ends for the answers to a selection's orders. It
@@ -187,7 +219,9 @@ func (rep *StopReport) takeOutNewcomers(
 	count := map[string]int32{}
 	var newcomers []*ledger.Partition
 	for _, p := range found {
-		if p.Command == nil && p.Err == nil && stateOf(p) != epoch.StateStopped && p.Partition >= answers[mirrorOf(p)].New[p.Topic] {
+		runsWithoutCommand := p.Command == nil && p.Err == nil && stateOf(p) != epoch.StateStopped
+		// New counts the partitions that the stop's order has found. The order stops those, so they are no newcomers.
+		if runsWithoutCommand && p.Partition >= answers[mirrorOf(p)].New[p.Topic] {
 			newcomers = append(newcomers, p)
 			continue
 		}

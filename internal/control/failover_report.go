@@ -58,7 +58,24 @@ func (p *Partition) Report() Report {
 	case l.SourceEnd >= 0 && l.Offset >= 0:
 		r.Missing = max(l.SourceEnd-l.Offset, 0)
 	}
-	r.Complete = l.Asked && r.Missing == 0 && l.Why == "" && l.Writing == nil && len(l.Open) == 0 && !l.Part && !l.Trimmed && !p.Lacks
+	switch {
+	case !l.Asked:
+		// The source did not tell the stop its end, so it may have more than is known.
+	case r.Missing != 0:
+		// Offsets of the source are missing here, or their number is unknown.
+	case l.Why != "":
+		// Something kept the stop from catching up with the source.
+	case l.Writing != nil:
+		// The source's log was still growing.
+	case len(l.Open) > 0 || l.Part:
+		// Open transactions were left out, or the last transaction may be here only in part.
+	case l.Trimmed:
+		// The destination's retention had deleted records that the source still kept.
+	case p.Lacks:
+		// The stop rebuilt a compacted log without the source, so the values of some keys may be missing.
+	default:
+		r.Complete = true
+	}
 	return r
 }
 
@@ -105,7 +122,12 @@ func (rep *StopReport) judge(parts []Outcome) {
 
 // catchesUp reports whether a partition's stop waits for it to reach the source's end.
 func catchesUp(p *ledger.Partition) bool {
-	return p != nil && p.Record != nil && p.Command != nil && p.Command.CatchUp && p.Pending()
+	if p == nil || p.Record == nil {
+		// The ledger has no readable record of the partition.
+		return false
+	}
+	// The command of such a stop stays pending for as long as the partition is catching up.
+	return p.Command != nil && p.Command.CatchUp && p.Pending()
 }
 
 // addProgress adds the owners' progress notes for the partitions that are catching up.

@@ -205,13 +205,21 @@ func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change boo
 		}
 	}
 	return func(p *ledger.Partition) bool {
-		return mirror == "" || mirrorOf(p) == mirror || topics[p.Topic] && wavenote.Together(s.o.View, mirrorOf(p), mirror)
+		if mirror == "" || mirrorOf(p) == mirror {
+			return true
+		}
+		// The partition still counts for a change if its topic is just being handed over between a mirror and its wave.
+		return topics[p.Topic] && wavenote.Together(s.o.View, mirrorOf(p), mirror)
 	}
 }
 
 // named fills in the one mirror of an installation at two sites.
 func (s *Service) named(r Request) Request {
-	if declared := s.Declared(); s.o.Left != nil && r.Mirror == "" && r.Verb == Start && len(declared) == 1 {
+	declared := s.Declared()
+	twoSites := s.o.Left != nil
+	// A start may take over topics that the ledger lacks, and these need a mirror to belong to.
+	startsWithoutMirror := r.Mirror == "" && r.Verb == Start
+	if twoSites && startsWithoutMirror && len(declared) == 1 {
 		r.Mirror = declared[0].Name
 	}
 	return r

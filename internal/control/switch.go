@@ -21,6 +21,7 @@ func (s *Service) LookAtSource(ctx context.Context, mirror string) {
 
 // switchAllows refuses a verb that would interfere with a switch, or cut what its clients have written.
 func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
+	stopsAll := r.Verb == Stop && r.All
 	for _, p := range found {
 		mirror := mirrorOf(p)
 		switch clients := s.o.View.Clients(mirror); {
@@ -41,7 +42,8 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 				Kind:  Refused,
 				Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
 			}.Advise("%s moves them to the source, and mirrors that again", problem.Run("switch --mirror", mirror, "--back"))
-		case r.Verb == Stop && r.All && !clients.Here && s.hasFront(mirror):
+		case stopsAll && !clients.Here && s.hasFront(mirror):
+			// A failover moves no client, so a front would go on passing its clients to the source.
 			return Error{
 				Kind:  Refused,
 				Cause: fmt.Sprintf("failover is refused: the clients of mirror %s would go on writing to the source", mirror),

@@ -17,7 +17,16 @@ func (s *Service) Offers(mirror string) []Verb {
 	return slices.DeleteFunc([]Verb{Pause, Resume, Stop, Start}, func(v Verb) bool {
 		r := Request{Verb: v, Selection: all}
 		concerned := r.concerned(found)
-		return !slices.ContainsFunc(concerned, r.needed) || v == Start && s.startIsFutile(mirror, concerned) || s.allowed(r, concerned) != nil
+		switch {
+		case !slices.ContainsFunc(concerned, r.needed):
+			// No partition needs a command, so the verb would change nothing.
+			return true
+		case v == Start && s.startIsFutile(mirror, concerned):
+			// The start might be accepted, but the source is away or all topics are detached.
+			return true
+		}
+		// A verb that would be refused is not offered.
+		return s.allowed(r, concerned) != nil
 	})
 }
 

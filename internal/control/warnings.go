@@ -21,9 +21,15 @@ func (s *Service) Warnings(sel Selection) ([]Warning, error) {
 		return out, nil
 	}
 	for _, w := range s.o.Warnings() {
-		if (w.Topic == "" || match(w.Topic)) && (sel.Mirror == "" || w.Mirror == "" || sel.Mirror == w.Mirror) {
-			out = append(out, w)
+		if w.Topic != "" && !match(w.Topic) {
+			// The warning is about a topic that is not selected.
+			continue
 		}
+		if sel.Mirror != "" && w.Mirror != "" && sel.Mirror != w.Mirror {
+			// The warning is about another mirror than the selected one.
+			continue
+		}
+		out = append(out, w)
 	}
 	return out, nil
 }

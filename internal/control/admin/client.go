@@ -40,7 +40,7 @@ func NewClient(on network.Net, base, tokenFile string) (*Client, error) {
 		base = "http://" + base
 	}
 	u, err := url.Parse(base)
-	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+	if err != nil || !isHTTPURL(u) {
 		return nil, fmt.Errorf("%q is no URL of an admin address: write http://host:port", base)
 	}
 	c := &Client{base: strings.TrimSuffix(base, "/"), http: &http.Client{
@@ -55,6 +55,11 @@ func NewClient(on network.Net, base, tokenFile string) (*Client, error) {
 		}
 	}
 	return c, nil
+}
+
+// isHTTPURL reports whether u names a host, and has the scheme http or https.
+func isHTTPURL(u *url.URL) bool {
+	return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
 // Get asks a path and decodes the answer into v, or copies it when v is a

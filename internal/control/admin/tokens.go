@@ -91,7 +91,7 @@ func (f tokenFiles) guard(h http.Handler) http.Handler {
 			forbid(w, "this token may only look", "use the token of admin.token_file")
 		case sites.Check(r) != nil:
 			forbid(w, "the request comes from another site's page", "use Lockstep's own page or the command line")
-		case f.act == "" && acts && r.Header.Get("Origin") != "" && !localName(r.Host):
+		case f.act == "" && acts && fromForeignPage(r):
 			// A site can point its own name at this address. Its page is then of the same origin, and may send any header.
 			forbid(w, fmt.Sprintf("a page of host %q may not act while no token is configured", r.Host),
 				"use the address of admin.address, or set admin.token_file")
@@ -102,6 +102,11 @@ func (f tokenFiles) guard(h http.Handler) http.Handler {
 			h.ServeHTTP(w, r)
 		}
 	})
+}
+
+// fromForeignPage reports whether a browser has sent the request for a page, to a host that is neither localhost nor an IP address.
+func fromForeignPage(r *http.Request) bool {
+	return r.Header.Get("Origin") != "" && !localName(r.Host)
 }
 
 // privateName reports whether no site on the internet can have this host. Besides addresses, those are the names by which
