@@ -68,9 +68,12 @@ func (m *Monitor) Overview() *Overview {
 	}
 	m.addWaves(o)
 	o.setChecksAside()
-	for i, t := range o.Verdict.Troubles { // while waiting is the next step, only a way to speed the copy up may stand beside it
-		if t.Blocks && o.Verdict.UnderWay() && t.Kind != verdict.KindBehind && t.Kind != verdict.KindFill {
-			o.Verdict.Troubles[i].Remedy, o.Verdict.Troubles[i].Command = "", nil
+	for i, t := range o.Verdict.Troubles {
+		// While waiting is the next step, only a way to speed the copy up may stand beside it.
+		aboutSpeed := t.Kind == verdict.KindBehind || t.Kind == verdict.KindFill
+		if t.Blocks && o.Verdict.UnderWay() && !aboutSpeed {
+			o.Verdict.Troubles[i].Remedy = ""
+			o.Verdict.Troubles[i].Command = nil
 		}
 	}
 	return o
@@ -85,7 +88,9 @@ func (m *Monitor) name(o *Overview) {
 		c.Gates = slices.Clone(c.Gates)
 		for j := range c.Gates {
 			g := &c.Gates[j]
-			g.Text, g.Remedy, g.Commands = w.Text(g.Text, g.Commands...), w.Text(g.Remedy, g.Commands...), w.Commands(g.Commands)
+			g.Text = w.Text(g.Text, g.Commands...)
+			g.Remedy = w.Text(g.Remedy, g.Commands...)
+			g.Commands = w.Commands(g.Commands)
 		}
 	}
 	o.Events = worded(o.Events, m.o.Way())
@@ -140,7 +145,14 @@ func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.T
 		return t.Mirror == m.Name && t.Blocks && slices.Contains(halting, t.Kind)
 	})
 	for i := range checks {
-		if c := &checks[i]; c.Mirror == m.Name && c.Ready && (halted && !c.Back || m.State == verdict.SourceGone || m.State == verdict.Unknown) {
+		switch c := &checks[i]; {
+		case c.Mirror != m.Name || !c.Ready:
+			// The check is no "yes" about this mirror.
+		case halted && !c.Back:
+			// Some partitions are no longer copied, and a switch to the destination needs a complete copy.
+			forget(c)
+		case m.State == verdict.SourceGone || m.State == verdict.Unknown:
+			// The source has fallen silent, or nothing is known about the mirror, so a "yes" holds for neither direction.
 			forget(c)
 		}
 	}

@@ -81,7 +81,12 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 	}
 	j.version++
 	i := slices.IndexFunc(j.events, func(o Event) bool {
-		return p != nil && o.counted != nil && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventPeriod
+		if p == nil || o.counted == nil {
+			// The new event concerns no partition, or the earlier one no longer counts partitions, so they can't be merged.
+			return false
+		}
+		// The same thing has happened in the same mirror at about the same time.
+		return o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventPeriod
 	})
 	if i < 0 {
 		for i = 0; i < len(j.events) && j.events[i].At.After(e.At); {
@@ -104,7 +109,9 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 func (j *journal) observe(l *look, view *ledger.View, live []string, born time.Time) {
 	j.looks++
 	if j.looks == 1 {
-		j.partitions, j.mirrors, j.live = map[*ledger.Live]*seen{}, map[string]*seenMirror{}, live
+		j.partitions = map[*ledger.Live]*seen{}
+		j.mirrors = map[string]*seenMirror{}
+		j.live = live
 		j.events, _ = eventsNote.Value(view, eventsID) // the journal then begins anew
 		j.add(Event{At: born.UTC(), Kind: "instance", Text: "Instance " + l.own.Instance + " joined"}, nil)
 	}
@@ -173,7 +180,11 @@ func switchText(was epoch.Switch, sw ledger.Switch) string {
 		return "The other cluster was declared lost, and the clients stay on the " + sw.Side.String()
 	case sw.Claim > was.Claim:
 		return "Clients were failed over to the destination, and the source was declared lost"
-	case copied && (!moved || sw.Unfenced && sw.Side == epoch.SideSource): // a ledger that is back learns what happened without it
+	case copied && !moved:
+		// The state is a copy of what the other cluster's ledger has decided, and it leaves the clients where they were.
+		return ""
+	case copied && sw.Unfenced && sw.Side == epoch.SideSource:
+		// This ledger is back, and only now learns that the clients have left its cluster without a fence.
 		return ""
 	}
 	return "Clients were switched to the " + sw.Side.String()
@@ -194,11 +205,13 @@ func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) m
 	}
 	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
 	gone := m.State == verdict.SourceGone
-	answers := l.otherAnswers || unheard >= 0 && unheard < 2*time.Second
+	justHeard := unheard >= 0 && unheard < 2*time.Second // a negative time is unknown
+	responds := !gone && (l.otherAnswers || justHeard)
 	if gone && !s.gone {
 		s.gone = true
 		add(now.Add(-max(unheard, 0)), "source", sourceUnreachable)
-	} else if s.gone && !gone && answers && known {
+	} else if s.gone && responds && known {
+		// The source was noted as unreachable, and is back. The first look at a mirror adds no events, so it leaves this to the next.
 		s.gone = false
 		add(now, "source", "The source answers again")
 	}
@@ -238,7 +251,9 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	case stopped:
 		add(r.Left.At, "failover", "Failed over"+by)
 	}
-	started := (stopped || was.State == epoch.StateStopped) && r.State != epoch.StateStopped && r.State != epoch.StateStopping
+	// A failover and a failback can both lie between two looks, so the partition need not have been seen STOPPED.
+	wasStopped := stopped || was.State == epoch.StateStopped
+	started := wasStopped && r.State != epoch.StateStopped && r.State != epoch.StateStopping
 	switch {
 	case started && bySwitch:
 		add(now, "start", "The destination follows the source again after a switch")
@@ -254,12 +269,27 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	case r.State == epoch.StateMirroring && was.State == epoch.StatePaused:
 		add(now, "resume", "Resumed"+by)
 	}
-	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) && (was.Cut == nil || *was.Cut != *c) {
-		add(now, "cut", "Records that the source lacks were cut")
+	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) {
+		// The latest start has cut offsets that the source lacks. That is news only if the last look has not seen this cut.
+		if was.Cut == nil || *was.Cut != *c {
+			add(now, "cut", "Records that the source lacks were cut")
+		}
 	}
 	a := was.Log.Open()
 	b := r.Log.Open()
-	if started || a == nil || b == nil || a.Kind != epoch.Mirrored || b.Kind != epoch.Mirrored || was.State == epoch.StateLogAlignment {
+	// The remaining events compare the log at two looks, which tells something only if it was being mirrored all the while.
+	switch {
+	case started:
+		// The changes of the log belong to the start, which has its own event.
+		return
+	case a == nil || b == nil:
+		// The log had not begun at one of the looks.
+		return
+	case a.Kind != epoch.Mirrored || b.Kind != epoch.Mirrored:
+		// The end of the log was not a copy at one of the looks.
+		return
+	case was.State == epoch.StateLogAlignment:
+		// An alignment cuts the log and opens a new span without any election.
 		return
 	}
 	if r.CutAt > was.CutAt {

@@ -141,7 +141,8 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		}
 		c := by[mirror]
 		e := verdict.Entry{Partition: p, Held: view.Held(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
-		e.Kept, e.Restarts = e.Held && view.Role(p).Kept(), e.Held && view.Role(p).Restarts()
+		e.Kept = e.Held && view.Role(p).Kept()
+		e.Restarts = e.Held && view.Role(p).Restarts()
 		if verdict.Measured(p) && p.Topic != topic {
 			topic = p.Topic
 			unselected = mirrors != nil && mirrors.Unselected(r)
@@ -156,7 +157,10 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			}
 		}
 		d := view.Detachment(p.Topic)
-		e.Unselected, e.Detach, e.Levelling, e.Fill = unselected && verdict.Measured(p), d.Step, d.Keeps() && d.Unfinished(), view.Fill(p.Topic, p.Partition)
+		e.Unselected = unselected && verdict.Measured(p)
+		e.Detach = d.Step
+		e.Levelling = d.Keeps() && d.Unfinished()
+		e.Fill = view.Fill(p.Topic, p.Partition)
 		if d.Keeps() && f.Clients == nil {
 			f.Clients = new(clientnote.All(view, l.now))
 		}
@@ -196,15 +200,24 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 // dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
 func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdict.Census) {
 	declared := m.o.Control.Declared()
-	filled := map[string]bool{}
+	filled := map[string]bool{} // the mirrors that have partitions, themselves or in one of their waves
 	for _, d := range declared {
-		filled[d.Whole] = filled[d.Whole] || by[d.Name] != nil && !by[d.Name].Empty()
+		filled[d.Whole] = filled[d.Whole] || (by[d.Name] != nil && !by[d.Name].Empty())
 	}
 	for _, d := range declared {
 		if verdict.CoverageOf(f.Reports, d.Name, l.now).Uncopied > 0 {
 			continue // the source has its first topic
 		}
-		if c := by[d.Name]; c != nil && c.Empty() && d.Whole != "" && (d.Whole != d.Name || filled[d.Whole]) && !m.pair.hasTopics(d.Name) {
+		switch c := by[d.Name]; {
+		case c == nil || !c.Empty():
+			// The mirror or wave is left out already, or has partitions to lose.
+		case d.Whole == "":
+			// Nothing says to which mirror it belongs.
+		case d.Whole == d.Name && !filled[d.Whole]:
+			// It is a mirror without any partition, even in its waves. The verdict has to say that nothing is mirrored.
+		case m.pair.hasTopics(d.Name):
+			// The other cluster's ledger has topics of it, which this cluster may have yet to follow.
+		default:
 			delete(by, d.Name)
 			for _, t := range m.o.Clients(d.Name) { // a failover moves their clients too
 				f.Findings.Add("", "", t)
@@ -222,7 +235,8 @@ func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Cen
 	}
 	c.Retired = len(declared) == 0 && m.o.View.Clients(name).Here
 	for _, member := range m.o.View.Members(name) {
-		c.Front = c.Front || member.Front && !m.o.View.Clients(name).Here
+		// A front counts only while its clients are still on the source, from where a switch can move them.
+		c.Front = c.Front || (member.Front && !m.o.View.Clients(name).Here)
 	}
 	differing := m.o.Control.Differing()[name]
 	for _, id := range slices.Sorted(maps.Keys(differing)) {

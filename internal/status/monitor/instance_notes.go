@@ -73,12 +73,15 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 		notes = append(notes, n)
 		return len(n.Value)
 	}
-	if outline := outlineOf(l); len(l.samples)+len(l.own.Findings) > 0 && (shared || outline != o.outline || l.now.After(o.report)) {
+	outline := outlineOf(l)
+	if len(l.samples)+len(l.own.Findings) > 0 && o.reportDue(outline, shared, l.now) {
 		add(reportNote.New(m.o.ID, *l.own))
 		o.outline = outline
 		o.report = l.now.Add(loneReports)
 	}
-	if len(l.samples) > 0 && shared && !l.brief && l.now.After(o.details) {
+	// Details serve only the tables of other instances. A brief look can't give them, because it reads only some partitions.
+	hasDetailsToShare := len(l.samples) > 0 && shared && !l.brief
+	if hasDetailsToShare && l.now.After(o.details) {
 		size := add(detailsNote.New(m.o.ID, *m.ownDetails(l)))
 		o.details = l.now.Add(max(detailsPace, time.Duration(size)*time.Second/detailsBudget))
 	}
@@ -103,6 +106,16 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 		o.outline = ""
 		o.journal = before.journal
 	}
+}
+
+// reportDue reports whether this instance has to write its report now. shared says that other instances are running.
+func (o *outbox) reportDue(outline string, shared bool, now time.Time) bool {
+	if shared {
+		// The other instances need every report for their own verdicts.
+		return true
+	}
+	// A single instance reports only for its successor: when the last report would mislead that one, and every loneReports.
+	return outline != o.outline || now.After(o.report)
 }
 
 // outlineOf changes whenever a successor would be misled by the report before.

@@ -39,7 +39,9 @@ func (m *Monitor) Collector() prometheus.Collector {
 		inUse: prometheus.NewDesc("lockstep_cluster_in_use",
 			"1 for each cluster that has clients. Both do while waves move, and if each was put in use without the other.",
 			[]string{"cluster"}, nil),
-		readable: prometheus.NewDesc("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", []string{"cluster"}, nil),
+		readable: prometheus.NewDesc("lockstep_cluster_readable",
+			"1 while this instance reads the cluster's ledger.",
+			[]string{"cluster"}, nil),
 	}
 }
 
@@ -60,7 +62,11 @@ func (m *Monitor) lastDrill(mirror string) *ledger.DrillResult {
 	if m.pair == nil {
 		return own
 	}
-	if other := m.pair.Other.o.View.LastDrill(mirror); own == nil || other != nil && other.At.After(own.At) {
+	other := m.pair.Other.o.View.LastDrill(mirror)
+	if own == nil {
+		return other
+	}
+	if other != nil && other.At.After(own.At) {
 		return other
 	}
 	return own

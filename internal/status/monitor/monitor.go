@@ -183,7 +183,8 @@ func (m *Monitor) otherAnswers() bool { return m.pair != nil && !m.pair.Other.si
 func (m *Monitor) glance(ledgerChanged bool) *look {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	l, mirrors := &look{brief: true, instances: m.o.View.Instances()}, m.o.Mirrors()
+	l := &look{brief: true, instances: m.o.View.Instances()}
+	mirrors := m.o.Mirrors()
 	if mirrors != nil {
 		l.samples = mirrors.Glance()
 		if l.samples == nil {

@@ -59,9 +59,25 @@ func placeOf(p *ledger.Partition, fill *ledger.Fill) (at place, underWay bool) {
 	}
 	switch r.State {
 	case epoch.StateMirroring, epoch.StateStopped, epoch.StatePaused, epoch.StateFailed:
-		return at, r.Shadow != nil || r.State == epoch.StateMirroring && fill != nil && fill.Anew && fill.UnderWay(p) || p.Pending()
+		return at, hasWorkLeft(p, fill)
 	}
 	return at, true
+}
+
+// hasWorkLeft reports whether a partition is on its way although it is in a state in which it could stay. fill may be nil.
+func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
+	r := p.Record
+	if r.Shadow != nil {
+		// The log of a compacted topic is being rebuilt.
+		return true
+	}
+	filledAnew := r.State == epoch.StateMirroring && fill != nil && fill.Anew
+	if filledAnew && fill.UnderWay(p) {
+		// The partition is being filled a second time, and its copy has yet to begin behind the filler.
+		return true
+	}
+	// The owner may have a command still to obey.
+	return p.Pending()
 }
 
 // Progress measures now how a mirror gets on.

@@ -65,7 +65,8 @@ type RowTrouble struct {
 
 // worse prefers t, unless only the other one is set or blocks.
 func (t RowTrouble) worse(other RowTrouble) RowTrouble {
-	if t.Title == "" || other.Blocks && !t.Blocks {
+	onlyOtherBlocks := other.Blocks && !t.Blocks
+	if t.Title == "" || onlyOtherBlocks {
 		return other
 	}
 	return t
@@ -165,14 +166,13 @@ func Both[Row any](apart []string, own, other []Row, wave func(Row) string) []Ro
 
 func (m *Monitor) ownTables() *Tables {
 	l := m.look()
-	t, all := &Tables{
-		Partitions: make([]PartitionRow, 0, len(l.entries)),
-		Groups:     []GroupRow{},
-	}, map[string]*details{m.o.ID: m.ownDetails(l)}
+	t := &Tables{Partitions: make([]PartitionRow, 0, len(l.entries)), Groups: []GroupRow{}}
+	all := map[string]*details{m.o.ID: m.ownDetails(l)}
 	for _, r := range l.others {
 		// Without details that can be read, an instance's figures show as unknown.
 		if d, _ := detailsNote.Shared(m.o.View, r.Instance); d != nil && l.now.Sub(r.At) <= timing.ReportLife {
-			all[r.Instance], t.AgeSeconds = d, max(t.AgeSeconds, verdict.Age(d.At, l.now))
+			all[r.Instance] = d
+			t.AgeSeconds = max(t.AgeSeconds, verdict.Age(d.At, l.now))
 		}
 	}
 	owners := map[string]map[int32]string{}
@@ -198,7 +198,8 @@ func (m *Monitor) ownTables() *Tables {
 			BytesPerSecond: -1,
 		}
 		if r := p.Record; r != nil {
-			row.Mirror, row.State = r.Mirror, verdict.Label(r.State, m.o.View.Detachment(p.Topic).Step)
+			row.Mirror = r.Mirror
+			row.State = verdict.Label(r.State, m.o.View.Detachment(p.Topic).Step)
 		}
 		if mirrors != nil && verdict.Measured(p) && mirrors.Unselected(p.Record) {
 			row.State = "UNSELECTED"
@@ -263,7 +264,9 @@ func groupRows(m *verdict.Mirror, all map[string]*details) (rows []GroupRow) {
 				rows = append(rows, GroupRow{m.Name, verdict.Group{Name: g.Name, State: g.State}})
 			}
 			to := &rows[index[g.Name]]
-			to.Partitions, to.Again, to.Lag = to.Partitions+g.Partitions, verdict.Add(to.Again, g.Again), verdict.Add(to.Lag, g.Lag)
+			to.Partitions += g.Partitions
+			to.Again = verdict.Add(to.Again, g.Again)
+			to.Lag = verdict.Add(to.Lag, g.Lag)
 			if to.State == control.GroupSynced {
 				to.State = g.State
 			}

@@ -30,7 +30,10 @@ type Pair struct {
 }
 
 // Join must be called before the monitor is used.
-func (m *Monitor) Join(p Pair) { p.way, m.pair = m.o.Way, &p }
+func (m *Monitor) Join(p Pair) {
+	p.way = m.o.Way
+	m.pair = &p
+}
 
 // own returns the standing of the half's own cluster.
 func (p *Pair) own(s switchover.Sites) switchover.Site {
@@ -59,7 +62,9 @@ func (p *Pair) verdict(m *Monitor) *verdict.Result {
 // hasTopics reports whether the other half's ledger has topics of a mirror or a wave, which this half may have yet to follow. p may be nil.
 func (p *Pair) hasTopics(mirror string) (has bool) {
 	if p != nil {
-		p.Other.o.View.Each(func(x *ledger.Partition) { has = has || x.Record != nil && x.Record.Mirror == mirror })
+		p.Other.o.View.Each(func(x *ledger.Partition) {
+			has = has || (x.Record != nil && x.Record.Mirror == mirror)
+		})
 	}
 	return has
 }
@@ -84,6 +89,8 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	l := p.look(m, s)
 	res := l.Result
 	all := p.follows(s) && len(s.Apart) == 0
+	// The clients have left this half's cluster without a fence, or have all come to the other one with --lost.
+	failedOver := own.Unfenced || (all && other.FailedOver)
 	at := &verdict.Sites{
 		From:         other.Name,
 		To:           own.Name,
@@ -92,7 +99,7 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 		Disputed:     s.Disputed,
 		Migration:    p.Migration,
 		Moved:        all && m.o.First,
-		FailedOver:   own.Unfenced || all && other.FailedOver,
+		FailedOver:   failedOver,
 		Read:         l.current(),
 		Unfenced:     own.Unfenced,
 		FromReadable: other.Readable,
@@ -109,7 +116,10 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 		res.ZeroLoss = z
 		at.Troubles = slices.Concat(at.Troubles, p.othersTroubles(m, s), troubles)
 	}
-	if at.FailedOver && !at.Read && other.Readable && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
+	// The clients have failed over, and only the ledger of the cluster that they have left can't be read.
+	lostClusterAway := at.FailedOver && !at.Read && other.Readable
+	if lostClusterAway && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
+		// The failover explains the trouble about that ledger, unless the ledger was deleted or this instance is only starting.
 		t := &res.Troubles[0]
 		t.Cause = "it was given up as lost, so " + other.Name + " has the only copy of new records"
 		t.Remedy = "Start its brokers and the instances at its site. If they are running, test the way there."
@@ -180,7 +190,7 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 		t.Advise("If it has its topics, import its ledger with %s. If it is empty, move the clients to the copy.",
 			problem.Run("ledger import --input", "ledger."+p.way().From+".json", "--cluster", p.way().From))
 		at.Troubles = append(at.Troubles, t)
-	} else if s.Shut != "" && !s.Disputed && (!p.own(s).Emptied || s.InUse != p.way().To) { // no advice may send clients to an empty cluster
+	} else if p.shutFrontNeedsAdvice(s) {
 		t := verdict.Trouble{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
 		if m.young(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
 			t.Title = "the front of instance " + m.o.ID + " is not open yet"
@@ -191,6 +201,22 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 		t.Remedy, t.Command = toOpen(s)
 		at.Troubles = append(at.Troubles, t)
 	}
+}
+
+// shutFrontNeedsAdvice reports whether this instance's front is shut, and this half is to say how to open it.
+func (p *Pair) shutFrontNeedsAdvice(s switchover.Sites) bool {
+	switch {
+	case s.Shut == "":
+		// The front is open.
+		return false
+	case s.Disputed:
+		// No front moves until an operator ends the dispute, which is a trouble of its own.
+		return false
+	case p.own(s).Emptied && s.InUse == p.way().To:
+		// The cluster in use has come back without its ledger, and no advice may send clients to an empty cluster.
+		return false
+	}
+	return true
 }
 
 // toOpen says what opens a shut front. Declaring the other cluster lost helps only if the one with the clients answers.
@@ -222,7 +248,9 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 			continue
 		}
 		t = w.Problem(t)
-		if t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach && t.Kind != needs.KindRefused {
+		// Without --cluster, most verbs act on the cluster that has no clients. The commands of these kinds need no such flag.
+		needsNoCluster := t.Kind == verdict.KindLate || t.Kind == verdict.KindDetach || t.Kind == needs.KindRefused
+		if t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && !needsNoCluster {
 			t.Command = t.Command.With("--cluster", p.way().From)
 		}
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {

@@ -13,7 +13,24 @@ import (
 // other, and so it is read-only where they are. mu is held.
 func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared []control.Mirror, now time.Time) {
 	p, view := e.Partition, m.o.View
-	if p.Partition != 0 || m.o.First || e.Orphaned || e.Unselected || !p.Record.Begun() || p.Mark() != 0 || p.Desired() == epoch.StateStopped {
+	switch {
+	case p.Partition != 0:
+		// Partition 0 stands for its topic.
+		return
+	case m.o.First:
+		// Only the copies on the second of two sites are looked at.
+		return
+	case e.Orphaned || e.Unselected:
+		// The topic is no longer copied, because the source has deleted it or the configuration leaves it out.
+		return
+	case !p.Record.Begun():
+		// The destination doesn't have the topic yet.
+		return
+	case p.Mark() != 0:
+		// A switch has given the partition its newest command, so the switch has not missed the topic.
+		return
+	case p.Desired() == epoch.StateStopped:
+		// The partition takes writes, or will when its failover is done.
 		return
 	}
 	arrived := func(name string) bool {

@@ -12,7 +12,16 @@ import (
 // Measured reports whether a partition's owner has to measure it.
 func Measured(p *ledger.Partition) bool {
 	r := p.Record
-	return r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !ledger.DrillTopic(p.Topic)
+	switch {
+	case r == nil:
+		// The partition's ledger entry can't be read.
+		return false
+	case r.State == epoch.StateStopped || r.State == epoch.StateStopping:
+		// The partition has failed over or is doing so, so there is no loss of a future failover to measure.
+		return false
+	}
+	// A drill's stand-in topic is no part of the verdict.
+	return !ledger.DrillTopic(p.Topic)
 }
 
 // Reading is what its owner has measured of one partition. Unknown times are zero, and unknown numbers are -1.
@@ -99,8 +108,24 @@ type Vouched struct {
 
 // Plain reports whether a reading may be counted as [Vouched] for as long as its partition stays quiet.
 func (r *Reading) Plain(now time.Time) bool {
-	return flows(r.Entry.Record.State) && !r.Unselected && !r.Unlisted && !r.Safe.IsZero() && r.Records == 0 && r.Rate == 0 && !r.Queued && r.Held == nil &&
-		r.SourceError == "" && r.DestinationError == "" && now.Sub(latest(r.Direct, r.Removed)) >= IncidentLife
+	switch {
+	case !flows(r.Entry.Record.State) || r.Unselected || r.Unlisted:
+		// The partition is not being copied: its state, the configuration or the source's list of topics rules that out.
+		return false
+	case r.Safe.IsZero() || r.Records != 0:
+		// The copy is not known to have all of the source's records.
+		return false
+	case r.Rate != 0 || r.Queued:
+		// The partition has traffic.
+		return false
+	case r.Held != nil:
+		// An open transaction on the source holds records back.
+		return false
+	case r.SourceError != "" || r.DestinationError != "":
+		return false
+	}
+	// A write past the proxy, or records that the source deleted before they were mirrored, remain a warning for IncidentLife.
+	return now.Sub(latest(r.Direct, r.Removed)) >= IncidentLife
 }
 
 // Share is the sum of a [Sample]. Its size doesn't depend on the number of partitions.
@@ -170,7 +195,11 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		sh.Coverage = newestCoverage(earlier, s.Mirror)
 	}
 	if v := &s.Vouched; v.Partitions > 0 {
-		sh.Homes, sh.Mirrored, sh.Safe, sh.Stored, sh.Heard = v.Homes, v.Partitions, v.Safe, v.Safe, v.Heard
+		sh.Homes = v.Homes
+		sh.Mirrored = v.Partitions
+		sh.Safe = v.Safe
+		sh.Stored = v.Safe
+		sh.Heard = v.Heard
 	}
 	var backlog backlogSum
 	s.gain = 0
@@ -194,7 +223,9 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		}
 		if r.Safe.IsZero() && caughtUpBefore(r.Entry) {
 			before := bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home])
-			r.Safe, r.Stored, sh.Heard = before.Stored, before.Stored, latest(sh.Heard, before.Heard)
+			r.Safe = before.Stored
+			r.Stored = before.Stored
+			sh.Heard = latest(sh.Heard, before.Heard)
 			sh.Groups.Safe = earliest(sh.Groups.Safe, before.Groups.Safe)
 		}
 		switch {
@@ -205,7 +236,9 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			sh.Groups.Safe = earliest(sh.Groups.Safe, bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home]).Groups.Safe)
 		}
 		sh.Mirrored++
-		sh.Safe, sh.Stored, sh.Heard = earliest(sh.Safe, r.Safe), earliest(sh.Stored, r.Stored), latest(sh.Heard, r.Heard)
+		sh.Safe = earliest(sh.Safe, r.Safe)
+		sh.Stored = earliest(sh.Stored, r.Stored)
+		sh.Heard = latest(sh.Heard, r.Heard)
 		unheard := now.Sub(r.Heard) > s.Quiet
 		if unheard {
 			sh.Unheard++
@@ -214,7 +247,8 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			sh.Uncounted++
 		}
 		if r.Records > 0 {
-			sh.Records, sh.Bytes = sh.Records+r.Records, Add(sh.Bytes, r.Bytes)
+			sh.Records += r.Records
+			sh.Bytes = Add(sh.Bytes, r.Bytes)
 		} else if unheard {
 			r.Records = -1
 		}
@@ -233,7 +267,19 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 // caughtUpBefore reports whether an earlier owner has reached the source's end with the log as it is now.
 func caughtUpBefore(p *ledger.Partition) bool {
 	c, r := p.Checkpoint, p.Record
-	return c != nil && !c.CaughtUp.IsZero() && c.Lineage == r.Lineage && c.StateEpoch >= r.CutAt && r.State != epoch.StateLogAlignment
+	switch {
+	case c == nil || c.CaughtUp.IsZero():
+		// No checkpoint says that the copy has reached the source's end.
+		return false
+	case c.Lineage != r.Lineage:
+		// The checkpoint belongs to an earlier history of the log.
+		return false
+	case c.StateEpoch < r.CutAt:
+		// The log was cut after the checkpoint, so the offsets that it reports may be gone.
+		return false
+	}
+	// An alignment may be about to cut the log.
+	return r.State != epoch.StateLogAlignment
 }
 
 // bestOf returns the share that vouches for the most, among those that cover n partitions of a ledger partition.

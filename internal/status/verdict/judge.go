@@ -149,7 +149,9 @@ func join(c *Census, reports []*Report, now time.Time) *joined {
 		for home, n := range s.Homes {
 			n = min(n, left[home])
 			if n > 0 && j.Owners[int32(home)] == "" {
-				j.Owners[int32(home)], left[home], owns = r.Instance, left[home]-n, owns+n
+				j.Owners[int32(home)] = r.Instance
+				left[home] -= n
+				owns += n
 			}
 		}
 		j.add(r, &s, owns, now)
@@ -198,7 +200,9 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 	}
 	j.safe = earliest(j.safe, s.Safe)
 	j.AtLeast = j.AtLeast || s.Uncounted > 0
-	j.LossRecords, j.LossBytes, j.BytesPerSecond = j.LossRecords+s.Records, Add(j.LossBytes, s.Bytes), Add(j.BytesPerSecond, s.Rate)
+	j.LossRecords += s.Records
+	j.LossBytes = Add(j.LossBytes, s.Bytes)
+	j.BytesPerSecond = Add(j.BytesPerSecond, s.Rate)
 	j.hearing += s.Mirrored - s.Unheard
 	j.Backlog.join(s.Backlog)
 }
@@ -232,7 +236,10 @@ func (j *joined) figures(now time.Time) {
 	j.GroupsOff = j.groups.Off
 	j.UnheardSeconds = Age(j.heard, now)
 	j.unheard = !j.alive && j.UnheardSeconds >= SilentAfter.Seconds()
-	if j.hearing == 0 && j.away != "" && (j.census.measured > 0 || len(j.States) == 0) {
+	// The source is away if an instance can't ask it, and it responds for no partition. That matters while partitions are copied,
+	// and before the mirror has any. After a failover it doesn't.
+	away := j.hearing == 0 && j.away != ""
+	if away && (j.census.measured > 0 || len(j.States) == 0) {
 		j.sourceAway()
 	}
 	// An offset can't stand beyond the records that are here.
@@ -246,7 +253,9 @@ func (j *joined) figures(now time.Time) {
 	j.GroupsBackSeconds = Age(j.groups.Safe, now)
 	uncounted := j.Coverage.Uncopied > 0 || j.Coverage.Listed.IsZero()
 	j.AtLeast = j.AtLeast || uncounted
-	if uncounted || j.AtLeast && j.LossRecords == 0 {
+	// A count of 0 that leaves some partitions out would pass for "nothing is missing", so it becomes "unknown" too.
+	partialZero := j.AtLeast && j.LossRecords == 0
+	if uncounted || partialZero {
 		j.LossRecords = -1
 		j.LossBytes = -1
 	}

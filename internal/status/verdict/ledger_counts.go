@@ -68,7 +68,12 @@ func (f *FirstCopy) count(e Entry) {
 
 // aligns reports whether a partition is on its way to being copied, and nothing holds it up.
 func (e Entry) aligns() bool {
-	return e.Record.Error == "" && e.Still < StillAfter && (e.Record.State == epoch.StateLogAlignment || e.Restarts)
+	if e.Record.Error != "" || e.Still >= StillAfter {
+		// The partition has met an error, or has not moved on for too long.
+		return false
+	}
+	// It is aligning its log with the source's, or waits for its turn to do so after a switch.
+	return e.Record.State == epoch.StateLogAlignment || e.Restarts
 }
 
 // tally counts the different names in a sorted list.
@@ -149,7 +154,10 @@ func (c *Census) Count(e Entry) {
 		return
 	}
 	next := len(c.Findings)
-	c.Findings.add("partition", nameOf(e.Partition), t.Kind == KindFill || t.Kind == KindWaiting && e.aligns(), t)
+	name := nameOf(e.Partition)
+	// A fill, and an alignment that nothing holds up, are steps of a first copy, which end by themselves.
+	passing := t.Kind == KindFill || (t.Kind == KindWaiting && e.aligns())
+	c.Findings.add("partition", name, passing, t)
 	isFirst := len(c.Findings) > next // a finding keeps only the cause of its first partition
 	if isFirst && (r.State == epoch.StateFailed || r.State == epoch.StateStopped) {
 		c.Findings[next].Named.Add(stored.Failure(t.Cause, r.Mirror, e.Topic)...)
@@ -190,7 +198,12 @@ func (c *Census) findings() Findings {
 
 func (c *Census) diagnose(e Entry) Trouble {
 	r := e.Record
-	if flows(r.State) && !e.Fill.UnderWay(e.Partition) || r.State == epoch.StateStopped && !e.Held && e.Late == 0 {
+	if flows(r.State) && !e.Fill.UnderWay(e.Partition) {
+		// The partition is being copied, and waits for no fill.
+		return Trouble{}
+	}
+	if r.State == epoch.StateStopped && !e.Held && e.Late == 0 {
+		// The partition has failed over and takes writes, and the source has no late records.
 		return Trouble{}
 	}
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}

@@ -90,18 +90,20 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 			t.Remedy = "The lag shrinks. Wait, raise the limit, or lift it. A switch or a failover that catches up first ignores it."
 		}
 	case s.SourceQuota:
-		t.Cause, t.Command = "the source throttles Lockstep, which is over its quota there", quotas("SOURCE:9092")
+		t.Cause = "the source throttles Lockstep, which is over its quota there"
+		t.Command = quotas("SOURCE:9092")
 		t.Remedy = "Raise consumer_byte_rate or request_percentage for Lockstep's user or client id."
 	case s.DestinationQuota:
-		t.Cause, t.Command = "the destination throttles Lockstep, which is over its quota there", quotas("DESTINATION:9092")
+		t.Cause = "the destination throttles Lockstep, which is over its quota there"
+		t.Command = quotas("DESTINATION:9092")
 		t.Remedy = "Raise producer_byte_rate or request_percentage for Lockstep's user or client id."
 	case r.Singly != "" && stood == "":
 		t.Cause = "Lockstep takes a round trip to the destination for each small batch of a partition, and can't merge them because " +
 			r.Singly
 		t.Remedy = "Let the producers send larger batches, with a higher linger.ms, or spread them over more partitions."
 	case r.TCPWindow.Bytes > 0 && stood == "":
-		t.Cause, t.Remedy = "the source's TCP window is the limit, although Lockstep uses many connections: "+
-			r.TCPWindow.String(), r.TCPWindow.Remedy()
+		t.Cause = "the source's TCP window is the limit, although Lockstep uses many connections: " + r.TCPWindow.String()
+		t.Remedy = r.TCPWindow.Remedy()
 		if catchesUp {
 			t.Remedy = "The lag shrinks, so you can wait. " + t.Remedy
 		}

@@ -88,17 +88,25 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	loss := now.Sub(r.Safe)
 	weight := bytes
 	b.Bytes += int64(bytes)
-	switch late := loss > s.Quiet || throttled && bytes > oneFetch; {
-	case r.Limited && t.Kind != KindDestination && t.Kind != KindSource && !throttled:
+	// A partition is late if it has been behind for longer than is normal, or if a quota spreads its backlog over many fetches.
+	late := loss > s.Quiet || (throttled && bytes > oneFetch)
+	clusterTrouble := t.Kind == KindDestination || t.Kind == KindSource
+	// No quota slows the partition down, and it has not gone without records for longer than is normal.
+	unhindered := r.Still < s.Quiet && !throttled
+	switch {
+	case r.Limited && !clusterTrouble && !throttled:
+		// Only the mirror's own limit holds the partition back, and a stop lifts that.
 		b.Limited = true
 		b.quick.bytes += bytes
 	case !late || r.Held != nil: // a switch deals with open transactions before it copies
 		b.quick = load{b.quick.bytes + bytes, b.quick.rate + max(r.Rate, 0)}
 	case r.Still >= StillAfter, r.Still >= s.Quiet && t.Kind != KindBehind:
 		weight = math.Inf(1)
-	case r.Pace == 0 && r.Still < s.Quiet && !throttled: // it has only just begun
+	case r.Pace == 0 && unhindered:
+		// The partition has only just begun to catch up, so it has no pace yet.
 		b.quick.bytes += bytes
-	case r.Safe.IsZero() && bytes <= oneFetch && r.Still < s.Quiet && !throttled: // its pace so far is that of its producers
+	case r.Safe.IsZero() && bytes <= oneFetch && unhindered:
+		// The copy has not been seen at the source's end yet, but lacks only one fetch. Its pace so far is that of its producers.
 		b.quick.bytes += bytes
 	default:
 		b.slow = load{b.slow.bytes + max(bytes, 1), b.slow.rate + r.Pace}

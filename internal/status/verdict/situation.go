@@ -117,7 +117,10 @@ func (j *joined) decide(findings Findings, young bool) {
 	}
 	// The copy is the better one when its source has lost much, so "not ready" would lead away from the data.
 	lost, others := split(blockers, KindSourceLoss)
-	if len(lost) > 0 && (j.State == NotNow || j.State == Unknown) && (c.measured > 0 || c.stopping == 0) {
+	notReady := j.State == NotNow || j.State == Unknown
+	// If all partitions are failing over already, the headline that says so stays.
+	notFailingOver := c.measured > 0 || c.stopping == 0
+	if len(lost) > 0 && notReady && notFailingOver {
 		j.State = NotNow
 		j.say(IsNotReady, "The source has lost data that is kept here",
 			titles(lost)+also(others), j.advise("Unless that was meant, bring the clients to the copy:", c.toCopy()))
@@ -157,7 +160,8 @@ func (j *joined) withoutPartitions(blockers []Trouble) {
 
 // stopped words a mirror all of whose partitions take writes.
 func (j *joined) stopped(switchover problem.Command) {
-	c, detail := j.census, "clients can write to "+plural.Of(j.StoppedTopics, "topic")+" here"
+	c := j.census
+	detail := "clients can write to " + plural.Of(j.StoppedTopics, "topic") + " here"
 	s := IsFailedOver
 	headline := "Failed over"
 	next := Step{Text: nothingToDo}
@@ -218,7 +222,23 @@ func (res *Result) Place(s *Sites) {
 
 // explains reports whether a trouble only says that the cluster which was given up as lost does not follow yet.
 func (s *Sites) explains(t Trouble) bool {
-	return s.FailedOver && (AwaitsFailback(t) || t.Kind == KindLedger && !s.Read && s.FromReadable || t.Kind == KindWaiting || t.Kind == KindDisputed && !s.Disputed)
+	switch {
+	case !s.FailedOver:
+		return false
+	case AwaitsFailback(t):
+		// Some topics are mirrored only after a failback.
+		return true
+	case t.Kind == KindLedger && !s.Read && s.FromReadable:
+		// The ledger that can't be read is that of the lost cluster, and not that of the cluster in use.
+		return true
+	case t.Kind == KindWaiting:
+		// Some partitions wait to follow the cluster in use.
+		return true
+	case t.Kind == KindDisputed && !s.Disputed:
+		// The lost cluster is back with records that the other one lacks, but there is no dispute about which one has the clients.
+		return true
+	}
+	return false
 }
 
 func (v *Verdict) place(s *Sites, all []Trouble) {
@@ -232,22 +252,33 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 	if s.Migration {
 		notReady = "Not ready to move"
 	}
-	switch unread, _ := split(own, KindSource); {
+	unread, _ := split(own, KindSource)
+	// The cluster in use has fallen silent, and not because it has come back without its ledger.
+	inUseSilent := s.Follows && s.FromSilent && !s.FromEmptied
+	// The ledger of To is up to date, but shows no partition that is copied into To.
+	nothingFollows := s.Read && v.Partitions == 0
+	switch {
 	case s.Disputed:
 		v.say(IsNotReady, "Both clusters take writes", "no client moves until you choose one", Step{
 			Text: "Choose the cluster that is to keep the clients, as shown below.",
 		})
 		v.general = true
 	case v.State == SourceGone:
-	case s.Follows && s.FromSilent && !s.FromEmptied && v.unheard && len(unread) > 0:
-		// The mirror takes longer to be sure, but "not ready" would read as "don't" meanwhile.
+	case inUseSilent && v.unheard && len(unread) > 0:
+		// No partition hears from the source either, and the mirror has trouble with it. The mirror takes longer to be sure
+		// that the source is gone, but "not ready" would read as "don't" meanwhile.
 		v.say(IsGone, "Cluster "+s.From+" silent for "+Duration(v.UnheardSeconds), v.costAtLeast(), Step{
 			ifDown, problem.Run("switch --to", s.To, "--lost"),
 		})
 	case v.Situation == IsStarting && !s.Read:
-	case s.Read && s.Unfenced, s.FailedOver && (uncopied || s.Read && v.Partitions == 0):
+	case s.Read && s.Unfenced:
+		// The cluster that was given up as lost is back, and waits for a failback.
 		v.failedOver(s, all)
-	case s.Moved && s.Lately && s.Read && v.Partitions == 0: // the way back has not found its topics yet
+	case s.FailedOver && (uncopied || nothingFollows):
+		// The cluster that was given up as lost is still away, or has not begun to follow.
+		v.failedOver(s, all)
+	case s.Moved && s.Lately && nothingFollows:
+		// The clients have only just moved, and the mirror for the way back has not found its topics yet.
 		v.moved(s)
 	case v.Situation == IsNotReady && v.Headline != headNotReady, v.Situation == IsUnknown && !uncopied, v.State == FailedOver:
 		// Each has a headline that tells more.
@@ -274,7 +305,9 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 		})
 	}
 	v.despite(v.serious)
-	if v.State == NotNow && s.Read && s.Unfenced && !s.Disputed && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
+	// To is back and waits for a failback. That is the next step, unless a dispute or a trouble has to be ended first.
+	failbackDue := s.Read && s.Unfenced && !s.Disputed
+	if v.State == NotNow && failbackDue && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
 		v.Next = Step{v.Advice, v.Command}
 	}
 }
@@ -316,10 +349,16 @@ func (v *Verdict) restate(s *Sites, blocked bool) {
 		}
 	}
 	for _, c := range []*problem.Command{&v.Command, &v.Next.Command} {
-		if s.FromEmptied && c.Ours() && (*c)[1] == "switch" && !slices.Contains(*c, "--source-lost") {
-			*c = c.With("--source-lost") // a planned switch needs both ledgers
+		if s.FromEmptied && isPlannedSwitch(*c) {
+			// A planned switch needs both ledgers, and From has lost its own.
+			*c = c.With("--source-lost")
 		}
 	}
+}
+
+// isPlannedSwitch reports whether c is Lockstep's switch command without --source-lost.
+func isPlannedSwitch(c problem.Command) bool {
+	return c.Ours() && c[1] == "switch" && !slices.Contains(c, "--source-lost")
 }
 
 func (v *Verdict) failedOver(s *Sites, all []Trouble) {
@@ -337,7 +376,8 @@ func (v *Verdict) failedOver(s *Sites, all []Trouble) {
 }
 
 func (v *Verdict) moved(s *Sites) {
-	headline, next := "Moved to "+s.From, Step{"When the clients are to return to " + s.To + ":", problem.Run("switch --to", s.To)}
+	headline := "Moved to " + s.From
+	next := Step{"When the clients are to return to " + s.To + ":", problem.Run("switch --to", s.To)}
 	if s.Migration {
 		next = Step{"Before you switch " + s.To + " off, look for producers that still write there:", problem.Run("diverged list")}
 	}
@@ -378,7 +418,8 @@ func (res *Result) Word(w problem.Wording) {
 		for _, text := range []*string{&v.Headline, &v.Text, &v.Advice, &v.Next.Text} {
 			*text = w.Text(*text, named...)
 		}
-		v.Command, v.Next.Command = w.Command(v.Command), w.Command(v.Next.Command)
+		v.Command = w.Command(v.Command)
+		v.Next.Command = w.Command(v.Next.Command)
 		for i := range v.serious {
 			v.serious[i] = w.Problem(v.serious[i])
 		}

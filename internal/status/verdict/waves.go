@@ -22,7 +22,8 @@ func (res *Result) Only(keep func(mirror string) bool) {
 // Join adds the other half's result.
 func (res *Result) Join(other *Result) {
 	for _, t := range other.Troubles {
-		if !slices.ContainsFunc(res.Troubles, func(own Trouble) bool { return own.Kind == t.Kind && own.Mirror == t.Mirror && own.Title == t.Title }) {
+		same := func(own Trouble) bool { return own.Kind == t.Kind && own.Mirror == t.Mirror && own.Title == t.Title }
+		if !slices.ContainsFunc(res.Troubles, same) {
 			res.Troubles = append(res.Troubles, t)
 		}
 	}

@@ -90,7 +90,10 @@ func (j *joined) copied(blockers []Trouble) string {
 	if j.LossRecords > 0 {
 		s += "; at least " + plural.Of(j.LossRecords, "record") + " to go"
 	}
-	if b := j.Backlog; j.LossRecords > 0 && b.Rate > 0 && !b.Limited && b.Amount() != "" {
+	b := j.Backlog
+	// The time to go is worth telling only if it rests on a measured rate. Under the mirror's own limit, it rests on an assumed one.
+	measured := b.Rate > 0 && !b.Limited
+	if j.LossRecords > 0 && measured && b.Amount() != "" {
 		s += " (" + b.Amount() + ")"
 	}
 	return s
