@@ -124,7 +124,9 @@ func (s *Session) find(ctx context.Context, r *Report) error {
 	}
 	r.Groups = moves
 	t, err := s.describe(ctx, r.Topic)
-	if errors.Is(err, kerr.UnknownTopicOrPartition) || err == nil && ledger.ID(t.ID) != s.view.TopicIDs(r.Topic).Own {
+	// The topic was deleted at the brokers, and may have been created again with another id.
+	deleted := errors.Is(err, kerr.UnknownTopicOrPartition)
+	if deleted || (err == nil && ledger.ID(t.ID) != s.view.TopicIDs(r.Topic).Own) {
 		return errors.New("the brokers don't have the topic that the ledger describes: leave it out of the selection")
 	}
 	return err
@@ -136,10 +138,27 @@ func (s *Session) look(r *Report) {
 	r.State = s.state(r.Topic)
 	r.Unfinished = d.Unfinished()
 	r.SameFrom = d.Same
-	r.Keeps = d.Keeps() || d.Step == "" && s.view.Prepared(r.Topic) && !s.o.Translate && !s.o.Rewrite
+	r.Keeps = s.keepsOffsets(r.Topic, d)
 	if d.Same != nil {
 		r.Jumps = slices.ContainsFunc(d.Same, func(level int64) bool { return level > 0 })
 	}
+}
+
+// keepsOffsets reports whether a topic, whose state is d, leaves with its offsets.
+func (s *Session) keepsOffsets(topic string, d ledger.Detachment) bool {
+	switch {
+	case d.Keeps():
+		// An earlier command has begun or finished a detach that keeps them.
+		return true
+	case d.Step != "":
+		// An earlier command has chosen the other way.
+		return false
+	case !s.view.Prepared(topic):
+		// The topic was not filled to the source's offsets before it was mirrored.
+		return false
+	}
+	// The topic can keep its offsets, unless the operator asks for a translation or a rewrite.
+	return !s.o.Translate && !s.o.Rewrite
 }
 
 func (s *Session) state(topic string) ledger.DetachStep {
@@ -160,7 +179,9 @@ func (s *Session) checkAll(ctx context.Context, topics []string, rewrite bool) (
 }
 
 func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
-	topic, groups, parts := r.Topic, r.groups, s.partitionsOf(r.Topic)
+	topic := r.Topic
+	groups := r.groups
+	parts := s.partitionsOf(r.Topic)
 	if i := slices.IndexFunc(parts, func(p *ledger.Partition) bool { return !stopped(p) }); i >= 0 {
 		r.object("partition %d is not STOPPED: run %s first", parts[i].Partition, problem.Run("failover --topic", topic))
 	}
@@ -187,7 +208,8 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	}
 	rewrite = rewrite && !*r.Same
 	r.findGroupWaitsInMoves(rewrite)
-	if r.State == ledger.Reattaching || rewrite && begun {
+	// An undo that has begun must be finished first. A rewrite needs an undo too, if the groups' offsets are translated already.
+	if r.State == ledger.Reattaching || (rewrite && begun) {
 		r.object("its groups were translated for the log as it is: run %s first", problem.Run("detach --undo --topic", topic))
 	}
 	if r.State == ledger.Detached {

@@ -63,7 +63,8 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 		return fmt.Errorf("client for the destination: %w", err)
 	}
 	defer s.cl.Close()
-	s.adm, s.topics = kadm.NewClient(s.cl), ask.Share(s.cl)
+	s.adm = kadm.NewClient(s.cl)
+	s.topics = ask.Share(s.cl)
 	s.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: o.Destination, View: s.view, Logger: quiet})
 	if err != nil {
 		return err

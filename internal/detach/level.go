@@ -80,7 +80,10 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 		h.doubt = true
 		if err := h.change(ctx, func(r *Report, d *ledger.Detachment) {
 			if d.Step != ledger.Detached {
-				d.Step, d.Same, d.Skipped = ledger.Detached, same[r.Topic], s.skipped(r.Topic, same[r.Topic])
+				skipped := s.skipped(r.Topic, same[r.Topic])
+				d.Step = ledger.Detached
+				d.Same = same[r.Topic]
+				d.Skipped = skipped
 			}
 		}); err != nil {
 			return err
@@ -130,7 +133,13 @@ func (s *Session) skipped(topic string, same []int64) []int64 {
 // differsBelowLevel reports whether any offset that clients may have stored is another one at the brokers. If an earlier
 // command has levelled a log whose records are gone, only the offset of its failover still tells.
 func (s *survey) differsBelowLevel() bool {
-	return s.shifted || s.Left != nil && s.Left.Offset >= 0 && s.Left.Offset != s.Log.Open().VStart
+	if s.shifted {
+		// The survey has found a record with another offset at the brokers.
+		return true
+	}
+	// The offsets have jumped since the failover if the open span no longer begins where the copy ended.
+	failoverKnown := s.Left != nil && s.Left.Offset >= 0
+	return failoverKnown && s.Left.Offset != s.Log.Open().VStart
 }
 
 // levelLogs stores the level of each partition, and lets the producers go on once every instance has it.

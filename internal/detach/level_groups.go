@@ -61,7 +61,7 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 		}
 		for _, g := range groups[r.Topic] {
 			for _, o := range moves[g.Group] {
-				if now, ok := g.offsets[o.Partition]; ok && now.At == o.Old && (o.New != o.Old || now.LeaderEpoch >= 0 && now.LeaderEpoch == o.OldEpoch) {
+				if now, ok := g.offsets[o.Partition]; ok && needsCommit(now, o) {
 					c := commits[g.Group]
 					now.At = o.New
 					now.LeaderEpoch = -1
@@ -73,6 +73,20 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 		}
 	}
 	return slices.Collect(maps.Values(commits)), h.put(ctx, slices.Collect(maps.Values(notes)))
+}
+
+// needsCommit reports whether a group's committed offset now has yet to be replaced as o says.
+func needsCommit(now kadm.Offset, o *Offset) bool {
+	switch {
+	case now.At != o.Old:
+		// The offset has been replaced already, or the group has committed another one since.
+		return false
+	case o.New != o.Old:
+		// The position has another offset at the brokers.
+		return true
+	}
+	// The offset stays the same, but it must lose its old leader epoch, so that it is valid at the brokers too.
+	return now.LeaderEpoch >= 0 && now.LeaderEpoch == o.OldEpoch
 }
 
 // translated returns each group's move in a topic whose logs are level.

@@ -98,7 +98,9 @@ func (l *log) surveyBehindFront(ctx context.Context, offsets []*Offset, conf con
 	}
 	// A limit of the size takes young records too, and the two clusters end their segments at different offsets. If the rest
 	// of the log comes near that limit, the front is retention's, and goes by itself.
-	if limit, err := strconv.ParseInt(conf.get("retention.bytes"), 10, 64); err == nil && limit >= 0 && conf.policy("delete") && found.bytes-f.bytes >= limit/2 {
+	limit, err := strconv.ParseInt(conf.get("retention.bytes"), 10, 64)
+	sizeLimited := err == nil && limit >= 0 && conf.policy("delete")
+	if sizeLimited && found.bytes-f.bytes >= limit/2 {
 		f.kept = 0
 	}
 	found.front = f
@@ -107,7 +109,8 @@ func (l *log) surveyBehindFront(ctx context.Context, offsets []*Offset, conf con
 
 // checkFronts objects if the detach would bring deleted records back, or can't delete them.
 func (s *Session) checkFronts(ctx context.Context, r *Report) error {
-	if i := slices.IndexFunc(r.surveys, func(found *survey) bool { return found.front.kept > 0 && !found.front.goes }); i >= 0 && !s.o.AsIs {
+	wouldReappear := func(found *survey) bool { return found.front.kept > 0 && !found.front.goes }
+	if i := slices.IndexFunc(r.surveys, wouldReappear); i >= 0 && !s.o.AsIs {
 		r.object("the brokers still have %s in partition %d that the source has deleted, and would show them again: "+
 			"add --discard-hidden to delete these last copies, or --as-is to keep them", plural.Of(r.surveys[i].front.records, "record"), i)
 	}

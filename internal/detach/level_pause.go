@@ -70,7 +70,8 @@ func (h *hold) takeCharge(ctx context.Context) error {
 			return errTakenOver
 		}
 		d := h.s.view.Detachment(r.Topic)
-		d.Run, d.TopicID = h.s.run, h.s.view.TopicIDs(r.Topic).Own
+		d.Run = h.s.run
+		d.TopicID = h.s.view.TopicIDs(r.Topic).Own
 		if d.Step == "" {
 			d.Step = ledger.Levelling
 		}

@@ -44,8 +44,17 @@ func stopped(p *ledger.Partition) bool {
 		return false
 	}
 	r, c := p.Record, p.Command
-	starting := r.Desired == epoch.StateMirroring || p.Pending() && c.Desired == epoch.StateMirroring
-	return r.State == epoch.StateStopped && p.Log.Open().Kind == epoch.Native && r.Cleaner == nil && !starting
+	// A failback counts from the moment at which its command is stored, even if the owner has not handled it yet.
+	starting := r.Desired == epoch.StateMirroring || (p.Pending() && c.Desired == epoch.StateMirroring)
+	switch {
+	case r.State != epoch.StateStopped || p.Log.Open().Kind != epoch.Native:
+		// No failover has opened the log for clients' writes.
+		return false
+	case r.Cleaner != nil:
+		// The owner has yet to restore the topic configs that it changed to keep the log cleaner off.
+		return false
+	}
+	return !starting
 }
 
 func (s *Session) open(ctx context.Context, topic string, partition int32) (*log, error) {

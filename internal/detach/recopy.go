@@ -127,7 +127,10 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 func (s *Session) awaitNotice(ctx context.Context, topic string, deleted ledger.ID) {
 	ctx, cancel := context.WithTimeout(ctx, timing.Lease)
 	defer cancel()
-	for deletenote.CopyOf(s.view, topic).Here == deleted && !deletenote.Of(s.view, topic).Over() && backoff.Sleep(ctx, 20*time.Millisecond) {
+	for deletenote.CopyOf(s.view, topic).Here == deleted && !deletenote.Of(s.view, topic).Over() {
+		if !backoff.Sleep(ctx, 20*time.Millisecond) {
+			return
+		}
 	}
 }
 
@@ -142,7 +145,9 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 			return nil, p.Err
 		}
 		r, c := p.Record, p.Command
-		switch stopping := r.Desired == epoch.StateStopped || p.Pending() && c.Desired == epoch.StateStopped; {
+		// A failover counts from the moment at which its command is stored, even if the owner has not handled it yet.
+		stopping := r.Desired == epoch.StateStopped || (p.Pending() && c.Desired == epoch.StateStopped)
+		switch {
 		case stopping || r.State == epoch.StateStopped:
 			return nil, errors.New("it is failed over, so the source may lack its records: fail back first")
 		case r.State != epoch.StateMirroring || p.Log.Open() == nil:
@@ -167,7 +172,9 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 	if err != nil {
 		return starts, fmt.Errorf("the source doesn't show the topic, so the copy may be the only one: %w", err)
 	}
-	if id := ledger.ID(md.Topic(r.Topic).ID); md.Cluster != r.SourceCluster || !r.SourceTopicID.IsZero() && id != r.SourceTopicID {
+	id := ledger.ID(md.Topic(r.Topic).ID)
+	// The topic is not the mirrored one if the cluster is another one, or if the ledger knows the topic's id and that has changed.
+	if md.Cluster != r.SourceCluster || (!r.SourceTopicID.IsZero() && id != r.SourceTopicID) {
 		return starts, problem.Errorf("the source has another topic of that name, so the copy may be the only one: look at %s",
 			problem.Run("status"))
 	}
@@ -255,7 +262,9 @@ func readersHere(ctx context.Context, source *kadm.Client, topic string, groups 
 		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 			return obstacles, fmt.Errorf("read the source's offsets of group %s: %w", problem.Quoted(g.Group), err)
 		}
-		if g.State != "Empty" && g.State != "Dead" || !there {
+		// A group reads the copy if it has members on this cluster, or if the source has no offsets of it for the topic.
+		hasMembers := g.State != "Empty" && g.State != "Dead"
+		if hasMembers || !there {
 			obstacles = append(obstacles,
 				fmt.Sprintf("group %s reads the copy, and would lose its offsets: note them, and add --discard-local",
 					problem.Quoted(g.Group)))

@@ -84,7 +84,10 @@ func (a *appender) send(ctx context.Context) error {
 	if err := errors.Join(a.await(ahead-1), a.s.inCharge(ctx, a.Topic)); err != nil {
 		return err
 	}
-	answer, b, at, leader := make(chan error, 1), a.held, a.heldAt, a.cl.Broker(int(a.leader.Leader))
+	answer := make(chan error, 1)
+	leader := a.cl.Broker(int(a.leader.Leader))
+	b := a.held
+	at := a.heldAt
 	a.answers = append(a.answers, answer)
 	ended := make(chan struct{})
 	go func() {
@@ -104,7 +107,8 @@ func (a *appender) send(ctx context.Context) error {
 
 // await takes the answers that have come, and waits until at most so many are left. It returns the first failure.
 func (a *appender) await(left int) error {
-	for len(a.answers) > left || len(a.answers) > 0 && len(a.answers[0]) > 0 {
+	// The loop waits for the oldest response while too many are outstanding. Otherwise it takes that one only if it has come.
+	for len(a.answers) > left || (len(a.answers) > 0 && len(a.answers[0]) > 0) {
 		err := <-a.answers[0]
 		a.answers = a.answers[1:]
 		if err != nil {

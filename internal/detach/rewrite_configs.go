@@ -202,7 +202,9 @@ func (s *Session) restore(ctx context.Context, topic string, original map[string
 	}
 	// Confluent Cloud lets a topic go from delete to both policies only by way of compact. No validation shows that while
 	// the topic still has both.
-	if now, failure := s.configs(ctx, topic); failure == nil && !now.policy("compact") && strings.Contains(now.policyAfter(original), "compact") {
+	now, failure := s.configs(ctx, topic)
+	becomesCompacted := failure == nil && !now.policy("compact") && strings.Contains(now.policyAfter(original), "compact")
+	if becomesCompacted {
 		compact := map[string]string{"cleanup.policy": "compact"}
 		err = s.setConfigs(ctx, topic, compact, compact)
 		if err == nil {
@@ -260,7 +262,11 @@ func (s *Session) knowsConfigs(ctx context.Context, broker int32, topic string, 
 		return passingError{err}
 	}
 	for _, c := range changes {
-		if set := all[topic].Own[c.Name]; set != (c.Value != nil) || set && all[topic].Values[c.Name] != *c.Value {
+		// A change without a value removes the config. The broker is behind if it lacks a config that was set, still has one that
+		// was removed, or has another value.
+		set := all[topic].Own[c.Name]
+		shouldBeSet := c.Value != nil
+		if set != shouldBeSet || (set && all[topic].Values[c.Name] != *c.Value) {
 			return passingError{fmt.Errorf("broker %d has not heard of the new %s of topic %s", broker, c.Name, topic)}
 		}
 	}

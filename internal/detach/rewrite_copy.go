@@ -139,8 +139,7 @@ const mergedBytes = 128 << 10
 
 // gather takes a batch without holes, and writes what it can't be merged with.
 func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, leaderEpoch int32) error {
-	n := len(c.gathered)
-	if n > 0 && (c.stamp.Epoch != leaderEpoch || c.size+len(b) > min(mergedBytes, c.limit/2) || !c.gathered[n-1].MergesWith(b)) {
+	if len(c.gathered) > 0 && !c.canMerge(b, leaderEpoch) {
 		if err := c.flush(ctx, a); err != nil {
 			return err
 		}
@@ -149,6 +148,20 @@ func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, lead
 	c.size += len(b)
 	c.stamp = protocol.Stamp{Gen: c.span.Gen, Epoch: leaderEpoch}
 	return nil
+}
+
+// canMerge reports whether b can become one batch with those that are gathered, of which there must be at least one.
+func (c *copier) canMerge(b protocol.Batch, leaderEpoch int32) bool {
+	switch {
+	case c.stamp.Epoch != leaderEpoch:
+		// The stamp of a batch holds only one leader epoch.
+		return false
+	case c.size+len(b) > min(mergedBytes, c.limit/2):
+		// The merged batch would be too large.
+		return false
+	}
+	// Among other things, b must begin where the last batch ends, and use the same codec.
+	return c.gathered[len(c.gathered)-1].MergesWith(b)
 }
 
 // flush writes the gathered batches, as one if that fits.

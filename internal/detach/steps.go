@@ -30,7 +30,8 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 		return nil, err
 	}
 	err := eachTopic(ctx, due, func(ctx context.Context, r *Report) error {
-		if r.State == ledger.Rewriting || s.o.Rewrite && !*r.Same {
+		// An interrupted rewrite is always finished. A new one needs the operator's leave, and a log that differs at the brokers.
+		if r.State == ledger.Rewriting || (s.o.Rewrite && !*r.Same) {
 			return s.rewrite(ctx, r.Topic, false)
 		}
 		return nil
@@ -153,7 +154,14 @@ func (r *Report) committedAtBrokers(g group) bool {
 	}
 	unchanged := 0
 	for _, o := range r.Groups[i].Offsets {
-		if now, ok := g.offsets[o.Partition]; ok && (now.At == o.New || now.At == o.Old && !done) {
+		switch now, ok := g.offsets[o.Partition]; {
+		case !ok:
+			// The group has no offset for this partition.
+		case now.At == o.New:
+			// The offset is the one that the detach has committed for the group.
+			unchanged++
+		case now.At == o.Old && !done:
+			// The detach or its undo is unfinished, so the group may have its old offset.
 			unchanged++
 		}
 	}
@@ -211,7 +219,8 @@ func (s *Session) takeCharge(ctx context.Context, reports []*Report, step ledger
 			return errTakenOver
 		}
 		d := s.view.Detachment(r.Topic)
-		d.Run, d.TopicID = s.run, s.view.TopicIDs(r.Topic).Own
+		d.Run = s.run
+		d.TopicID = s.view.TopicIDs(r.Topic).Own
 		if d.Step != ledger.Rewriting {
 			d.Step = step
 		}

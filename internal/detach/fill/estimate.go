@@ -37,13 +37,15 @@ func Holes(ctx context.Context, source *kgo.Client, topic string) (bool, error) 
 	}
 	// Brokers before 2.8 don't know this request, and the samples must do.
 	producers, _ := kadm.NewClient(source).DescribeProducers(ctx, all)
-	if slices.ContainsFunc(producers.SortedProducers(), func(p kadm.DescribedProducer) bool { return p.CoordinatorEpoch >= 0 || p.CurrentTxnStartOffset >= 0 }) {
+	transactional := func(p kadm.DescribedProducer) bool { return p.CoordinatorEpoch >= 0 || p.CurrentTxnStartOffset >= 0 }
+	if slices.ContainsFunc(producers.SortedProducers(), transactional) {
 		return true, nil
 	}
 	slices.Sort(filled)
 	for i := 0; i < samples && len(filled) > 0; i++ {
 		n := filled[i%len(filled)]
-		start, end := starts.Of(topic, n).Offset, ends.Of(topic, n).Offset
+		start := starts.Of(topic, n).Offset
+		end := ends.Of(topic, n).Offset
 		if holes, err := sample(ctx, source, topic, n, start+(end-1-start)*int64(i)/(samples-1)); holes || err != nil {
 			return holes, err
 		}
@@ -64,7 +66,9 @@ func sample(ctx context.Context, source *kgo.Client, topic string, partition int
 		if partial != nil {
 			break
 		}
-		holes, at, records = b.IsTransactional() || b.HasHoles() || b.BaseOffset() > at, b.NextOffset(), rest
+		holes = b.IsTransactional() || b.HasHoles() || b.BaseOffset() > at
+		at = b.NextOffset()
+		records = rest
 	}
 	return holes, err
 }

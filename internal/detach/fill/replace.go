@@ -49,7 +49,17 @@ func (p Partition) Replaceable(ctx context.Context, c Copy) (end int64, _ error)
 		return 0, KeptError("the topic has become compacted")
 	}
 	size, span, err := l.measure(ctx, c)
-	if err == nil && size > 0 && !c.Begun && (l.start > c.From || !oneSegment(configs[p.Topic], size, span, c.To-l.end)) {
+	switch {
+	case err != nil:
+	case size <= 0:
+		// The partition has no copied records that could stand in the way.
+	case c.Begun:
+		// An earlier try has already begun to replace the copy.
+	case l.start > c.From:
+		// The copy is so old that its first records have been deleted.
+		err = errLarge
+	case !oneSegment(configs[p.Topic], size, span, c.To-l.end):
+		// The old copy, the filler and the new copy would not fit into one segment, so a search by time could miss records.
 		err = errLarge
 	}
 	return l.end, err
