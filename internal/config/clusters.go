@@ -194,7 +194,9 @@ func (c *Config) checkClusters(bad report) bool {
 		return true
 	}
 	fits := c.checkReadOnly(bad)
-	c.Clusters, c.oneWay = nil, c.Names()
+	names := c.Names()
+	c.Clusters = nil
+	c.oneWay = names
 	return fits
 }
 

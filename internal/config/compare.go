@@ -21,7 +21,11 @@ func OfMirrors(key string) bool {
 	case "limits.max_frame_bytes", "limits.mirror_memory":
 		return true
 	}
-	return strings.HasPrefix(key, "mirrors[") && !strings.HasSuffix(key, "].unclean_leader_election") && !strings.HasSuffix(key, "].max_bytes_per_second")
+	if !strings.HasPrefix(key, "mirrors[") {
+		return false
+	}
+	// A running mirror takes these two keys over without a restart.
+	return !strings.HasSuffix(key, "].unclean_leader_election") && !strings.HasSuffix(key, "].max_bytes_per_second")
 }
 
 // Take returns next, with the settings that are not [Reloadable] kept from c.
@@ -48,7 +52,16 @@ func (c *Config) Take(next *Config) *Config {
 
 // reshaped reports whether two configurations differ in their ledgers, or in the mirror that their named clusters have fronts for.
 func reshaped(a, b *Config) bool {
-	return a.Paired() != b.Paired() || a.Named() != b.Named() || a.Named() && a.Mirrors[0].Name != b.Mirrors[0].Name
+	switch {
+	case a.Paired() != b.Paired():
+		// Only one of the configurations has a ledger on both clusters.
+		return true
+	case a.Named() != b.Named():
+		// Only one of the configurations names its two clusters.
+		return true
+	}
+	// Named clusters have exactly one mirror, to which all fronts belong.
+	return a.Named() && a.Mirrors[0].Name != b.Mirrors[0].Name
 }
 
 // Changes returns the keys in which two configurations differ, in the order of the reference. It identifies mirrors by
@@ -97,12 +110,16 @@ func differ(a, b reflect.Value, prefix string, keys *[]string) {
 		switch {
 		case f.Type.Kind() == reflect.Struct && f.Type != reflect.TypeFor[PortRange]():
 			differ(a.Field(i), b.Field(i), key+".", keys)
-		case (f.Type.Kind() == reflect.Slice || f.Type.Kind() == reflect.Map) && a.Field(i).Len() == 0 && b.Field(i).Len() == 0: // nil is as good as empty
+		case isCollection(f.Type) && a.Field(i).Len() == 0 && b.Field(i).Len() == 0:
+			// A nil slice or map is as good as an empty one, although DeepEqual tells them apart.
 		case !reflect.DeepEqual(a.Field(i).Interface(), b.Field(i).Interface()):
 			*keys = append(*keys, key)
 		}
 	}
 }
+
+// isCollection reports whether t is a slice or a map.
+func isCollection(t reflect.Type) bool { return t.Kind() == reflect.Slice || t.Kind() == reflect.Map }
 
 // Fingerprint returns, by key, a short digest of each setting that affects the mirror's result on the destination.
 // These must be equal on all instances of one destination, while file paths and credentials may differ.

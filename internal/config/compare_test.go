@@ -17,7 +17,8 @@ func parse(t *testing.T, s string) *Config {
 func TestChanges(t *testing.T) {
 	a := parse(t, good)
 	require.Empty(t, Changes(a, parse(t, good)))
-	b := parse(t, strings.Replace(good, "32MiB", "16MiB", 1)+"    unclean_leader_election: true\n  - name: dc2\n    source: {bootstrap: [\"x:1\"]}\n    topics: {include: [a]}\nlog: {level: debug}\n")
+	b := parse(t, strings.Replace(good, "32MiB", "16MiB", 1)+
+		"    unclean_leader_election: true\n  - name: dc2\n    source: {bootstrap: [\"x:1\"]}\n    topics: {include: [a]}\nlog: {level: debug}\n")
 	require.Equal(t, []string{
 		"log.level", "mirrors[dc1].unclean_leader_election", "mirrors[dc1].fetch_max_bytes", "mirrors[dc2]",
 	}, Changes(a, b))

@@ -122,7 +122,9 @@ func TestListeners(t *testing.T) {
 		},
 		{
 			"two brokers at one address",
-			"destination:", more("{address: \"0.0.0.0:9094\", advertised_host: Kafka.example, broker_ports: 19200-19249, advertised_ports: 29110-29159}"), "an address must stand for one broker only",
+			"destination:",
+			more("{address: \"0.0.0.0:9094\", advertised_host: Kafka.example, broker_ports: 19200-19249, advertised_ports: 29110-29159}"),
+			"an address must stand for one broker only",
 		},
 	} {
 		t.Run(x.name, func(t *testing.T) {

@@ -296,7 +296,9 @@ func setScalar(text string, v reflect.Value) error {
 		v.SetBool(oneOf(word, "true", "yes", "on"))
 	default:
 		n, err := wholeNumber(strings.TrimSpace(text))
-		if err == nil && v.OverflowInt(n) || errors.Is(err, strconv.ErrRange) {
+		// A number may be too large for this field, or even for 64 bits.
+		overflowsField := err == nil && v.OverflowInt(n)
+		if overflowsField || errors.Is(err, strconv.ErrRange) {
 			return fmt.Errorf("%s is too large", text)
 		}
 		if err != nil {
@@ -314,7 +316,10 @@ func wholeNumber(text string) (int64, error) {
 	if strings.ContainsAny(text, "xob") {
 		return strconv.ParseInt(text, 0, 64)
 	}
-	if f, err := strconv.ParseFloat(text, 64); err == nil && f == math.Trunc(f) && math.Abs(f) < 1<<53 && !strings.HasSuffix(text, ".000") {
+	f, err := strconv.ParseFloat(text, 64)
+	// From 2^53 on, a float64 may have rounded the number.
+	exactlyWhole := err == nil && f == math.Trunc(f) && math.Abs(f) < 1<<53
+	if exactlyWhole && !strings.HasSuffix(text, ".000") {
 		return int64(f), nil
 	}
 	return strconv.ParseInt(text, 10, 64)

@@ -66,7 +66,8 @@ func checkShape(tokens token.Tokens, limit entryLimit) error {
 			levels++
 		}
 		switch t.Type {
-		case token.MappingValueType, token.MappingKeyType, token.DocumentHeaderType, token.DocumentEndType, token.SequenceEntryType, token.CollectEntryType:
+		case token.MappingValueType, token.MappingKeyType, token.DocumentHeaderType, token.DocumentEndType,
+			token.SequenceEntryType, token.CollectEntryType:
 			entries++
 			if entries > limit.most {
 				return fmt.Errorf("line %d: the file has more than %d keys and list entries: %s", line, limit.most, limit.remedy)

@@ -42,7 +42,7 @@ func (l *Listener) check(key string, bad report) {
 	if l.AdvertisedHost == "" {
 		l.AdvertisedHost = host
 	}
-	if ip := net.ParseIP(l.AdvertisedHost); l.AdvertisedHost == "" || ip != nil && ip.IsUnspecified() {
+	if anyHost(l.AdvertisedHost) {
 		bad(key+".advertised_host", "clients can't connect to %q: give the name or address under which they reach this machine",
 			l.AdvertisedHost)
 	}
@@ -124,16 +124,25 @@ func (t ListenerTLS) check(key string, bad report) {
 // checkBrokerCertificate checks that the certificate is complete, that its brokers use TLS, and that it is not
 // Lockstep's own certificate.
 func (c *Config) checkBrokerCertificate(l *Listener, key string, bad report) {
-	b, m := l.BrokerCertificate, c.FrontOf(l)
+	b := l.BrokerCertificate
+	m := c.FrontOf(l)
 	if b.CertFile == "" || b.KeyFile == "" {
 		bad(key, "needs cert_file and key_file")
 	}
 	if !c.Destination.TLS.Enabled && (m == nil || !m.Source.TLS.Enabled) {
 		bad(key, "is for brokers with TLS: set destination.tls, or remove it")
 	}
-	if b.CertFile != "" && (b.CertFile == c.Destination.TLS.CertFile || m != nil && b.CertFile == m.Source.TLS.CertFile) {
+	if b.CertFile != "" && c.isOwnCertificate(b.CertFile, m) {
 		bad(key, "is Lockstep's own: its clients would have Lockstep's rights; give them one of their own")
 	}
+}
+
+// isOwnCertificate reports whether Lockstep itself shows this certificate to the destination, or to the source of m, which may be nil.
+func (c *Config) isOwnCertificate(file string, m *Mirror) bool {
+	if file == c.Destination.TLS.CertFile {
+		return true
+	}
+	return m != nil && file == m.Source.TLS.CertFile
 }
 
 // against checks that no port is opened twice, and that no advertised address
@@ -160,11 +169,16 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 	}
 	a := l.shown()
 	b := o.shown()
-	if strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost) && (a.First != b.First || l.Cutover != o.Cutover) && a.meets(b) {
+	sameHost := strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost)
+	// A port leads to different brokers if the two ranges count the broker ids from different ports, or if the listeners are not
+	// fronts of the same mirror, and so may show different clusters.
+	otherBrokers := a.First != b.First || l.Cutover != o.Cutover
+	if sameHost && otherBrokers && a.meets(b) {
 		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only",
 			other, l.AdvertisedHost, a, b)
 	}
-	if l.SNI != (SNI{}) && strings.EqualFold(l.SNI.BootstrapHost, o.SNI.BootstrapHost) && !strings.EqualFold(l.SNI.BrokerHost, o.SNI.BrokerHost) {
+	sameBootstrapHost := l.SNI != (SNI{}) && strings.EqualFold(l.SNI.BootstrapHost, o.SNI.BootstrapHost)
+	if sameBootstrapHost && !strings.EqualFold(l.SNI.BrokerHost, o.SNI.BrokerHost) {
 		bad(key+".sni", "has the bootstrap_host of %s, and other names for the brokers: give it another", other)
 	}
 }
@@ -177,13 +191,18 @@ func (l *Listener) shown() PortRange {
 	return l.BrokerPorts
 }
 
+// anyHost reports whether a host stands for all addresses of the machine, as 0.0.0.0, :: and the empty one do.
 func anyHost(host string) bool {
 	ip := net.ParseIP(host)
-	return host == "" || ip != nil && ip.IsUnspecified()
+	return host == "" || (ip != nil && ip.IsUnspecified())
 }
 
 func (p PortRange) holds(port int) bool { return port != 0 && port >= p.First && port <= p.Last }
 
 func (p PortRange) meets(o PortRange) bool {
-	return p.First != 0 && o.First != 0 && p.First <= o.Last && o.First <= p.Last
+	if p.First == 0 || o.First == 0 {
+		// A range that is not set has no ports.
+		return false
+	}
+	return p.First <= o.Last && o.First <= p.Last
 }

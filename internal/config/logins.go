@@ -80,7 +80,10 @@ func (c *Config) checkLogins(bad report) {
 				bad(key+".client_logins", "only a whole cluster can have swap: set it there, and pass for the other listeners")
 			}
 		}
-		if host, _, err := net.SplitHostPort(l.Address); err == nil && !loopback(host) && !l.TLS.Enabled && slices.ContainsFunc(sides[:], l.Swaps) {
+		host, _, err := net.SplitHostPort(l.Address)
+		reachableFromOutside := err == nil && !loopback(host)
+		if reachableFromOutside && !l.TLS.Enabled && slices.ContainsFunc(sides[:], l.Swaps) {
+			// The clients' logins would cross the network unencrypted.
 			bad(key+".tls", "is needed, because Lockstep verifies the logins of these clients, and other machines can reach %s", l.Address)
 		}
 	}

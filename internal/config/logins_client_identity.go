@@ -16,7 +16,8 @@ type ClientIdentity struct {
 func (id ClientIdentity) set() bool { return id.CACertFile+id.CAKeyFile != "" || len(id.Exclude) > 0 }
 
 func (c *Config) checkClientIdentity(l *Listener, key string, bad report) {
-	id, m := l.ClientIdentity, c.FrontOf(l)
+	id := l.ClientIdentity
+	m := c.FrontOf(l)
 	if !id.set() {
 		return
 	}

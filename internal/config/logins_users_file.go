@@ -75,7 +75,8 @@ func (c *Config) ParseUsers(b []byte, dir string) ([]User, error) {
 	for i := range file.Users {
 		var errs []error
 		c.checkUser(&file.Users[i], dir, func(key, format string, args ...any) {
-			errs = append(errs, fmt.Errorf("line %d: %s: %s", lineFinder(f)(fmt.Sprintf("users[%d].%s", i, key)), key, fmt.Sprintf(format, args...)))
+			line := lineFinder(f)(fmt.Sprintf("users[%d].%s", i, key))
+			errs = append(errs, fmt.Errorf("line %d: %s: %s", line, key, fmt.Sprintf(format, args...)))
 		})
 		if len(errs) > 0 { // a generated file has the same mistake a thousand times
 			return nil, slices.MinFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })

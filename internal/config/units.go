@@ -107,7 +107,9 @@ func (p *PortRange) parse(t string) error {
 	a, b, ok := strings.Cut(t, "-")
 	first, err1 := strconv.Atoi(a)
 	last, err2 := strconv.Atoi(b)
-	if !ok || err1 != nil || err2 != nil || first < 1 || last > 65535 || first > last {
+	twoNumbers := ok && err1 == nil && err2 == nil
+	ascendingPorts := first >= 1 && last <= 65535 && first <= last
+	if !twoNumbers || !ascendingPorts {
 		return fmt.Errorf("%q is not a port range: write FIRST-LAST, for example 19100-19149", t)
 	}
 	p.First = first
@@ -233,5 +235,12 @@ func (q *CopyQuotas) parse(t string) error {
 
 // CopiesQuotas reports whether the mirror changes the destination's quotas.
 func (m *Mirror) CopiesQuotas() bool {
-	return m.CopyQuotas == CopyQuotasAlways || m.CopyQuotas != CopyQuotasNever && m.ACLs.Enabled && !m.ACLs.DryRun
+	switch m.CopyQuotas {
+	case CopyQuotasAlways:
+		return true
+	case CopyQuotasNever:
+		return false
+	}
+	// With with_acls, quotas are copied if ACLs are. A dry run copies neither.
+	return m.ACLs.Enabled && !m.ACLs.DryRun
 }

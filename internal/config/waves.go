@@ -54,7 +54,8 @@ func (c *Config) MirrorsAndWaves() (all []Mirror) {
 		all = append(all, m)
 		for _, w := range m.Waves {
 			part := m
-			part.Name, part.of = w.Name, m.Name
+			part.Name = w.Name
+			part.of = m.Name
 			if part.SourceAdmin.Address != "" {
 				part.SourceAdmin.Mirror = w.Name
 			}

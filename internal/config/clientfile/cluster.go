@@ -103,7 +103,11 @@ func isFile(argument string) bool {
 	named := strings.Contains(argument, "/") || slices.Contains([]string{
 		".properties", ".props", ".conf", ".config", ".cfg", ".json", ".txt",
 	}, filepath.Ext(argument))
-	return named && !strings.Contains(argument, "://") || exists(argument)
+	if named && !strings.Contains(argument, "://") {
+		// The argument looks like a path, and its slashes are not those of an address such as SSL://host:9093.
+		return true
+	}
+	return exists(argument)
 }
 
 var errNoAddress = errors.New("bootstrap.servers is missing")
@@ -153,8 +157,7 @@ func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
 		if hostRE.MatchString(a) { // as in librdkafka
 			a += ":9092"
 		}
-		host, port, _ := net.SplitHostPort(a)
-		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || !hostRE.MatchString(host) && net.ParseIP(host) == nil {
+		if !isHostAndPort(a) {
 			hint := ""
 			if strings.ContainsAny(a, `"'#`) {
 				hint = ": as in Kafka, quotation marks and a comment behind a value are part of it"
@@ -167,4 +170,13 @@ func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
 		r.fail(errNoAddress)
 	}
 	return protocol
+}
+
+// isHostAndPort reports whether an address consists of a host name or an IP address, and a port from 1 to 65535.
+func isHostAndPort(address string) bool {
+	host, port, _ := net.SplitHostPort(address) // after an error the port is empty
+	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+		return false
+	}
+	return hostRE.MatchString(host) || net.ParseIP(host) != nil
 }

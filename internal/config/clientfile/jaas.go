@@ -77,11 +77,12 @@ func parseJAAS(text string) (jaas, error) {
 
 func jaasEntries(text string) (entries []jaas, _ error) {
 	for t := jaasTokens(text); len(t) > 0 || entries == nil; t = t[1:] {
-		if len(t) < 3 || !jaasValue.MatchString(t[0]) || !slices.Contains([]string{"required", "requisite", "sufficient", "optional"}, strings.ToLower(t[1])) {
+		// An entry consists of the login module's name, a control flag, any number of options, and a semicolon.
+		if len(t) < 3 || !jaasValue.MatchString(t[0]) || !isControlFlag(t[1]) {
 			return nil, errJAAS
 		}
 		j := jaas{module: jaasText(t[0]), options: map[string]string{}}
-		for t = t[2:]; len(t) > 3 && jaasValue.MatchString(t[0]) && t[1] == "=" && jaasValue.MatchString(t[2]); t = t[3:] {
+		for t = t[2:]; beginsWithOption(t); t = t[3:] {
 			j.options[jaasText(t[0])] = jaasText(t[2])
 		}
 		if t[0] != ";" {
@@ -90,6 +91,20 @@ func jaasEntries(text string) (entries []jaas, _ error) {
 		entries = append(entries, j)
 	}
 	return entries, nil
+}
+
+// isControlFlag reports whether a token is one of the four words that JAAS allows behind a login module's name.
+func isControlFlag(token string) bool {
+	return slices.Contains([]string{"required", "requisite", "sufficient", "optional"}, strings.ToLower(token))
+}
+
+// beginsWithOption reports whether the tokens begin with name=value, and go on after that.
+func beginsWithOption(t []string) bool {
+	if len(t) <= 3 {
+		// An option takes three tokens, and at least the entry's semicolon must follow it.
+		return false
+	}
+	return jaasValue.MatchString(t[0]) && t[1] == "=" && jaasValue.MatchString(t[2])
 }
 
 // parseSection reads a file's section, which may have an entry for each mechanism. Kafka logs in with all of them, and a

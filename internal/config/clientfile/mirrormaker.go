@@ -29,8 +29,19 @@ func ofMirrorMaker(s settings) bool { return s["clusters"] != nil || ofConnector
 // ofConnector also holds for a connector that has the key clusters, which Connect ignores.
 func ofConnector(s settings) bool {
 	ownAddress := func(alias string) bool { return s[alias+".bootstrap.servers"] != nil }
-	return s["source.cluster.bootstrap.servers"] != nil &&
-		(s["connector.class"] != nil || s["clusters"] == nil || !slices.ContainsFunc(list(s["clusters"].value), ownAddress))
+	switch {
+	case s["source.cluster.bootstrap.servers"] == nil:
+		// A connector names its source's brokers with this key.
+		return false
+	case s["connector.class"] != nil:
+		// Only a connector has a class.
+		return true
+	case s["clusters"] == nil:
+		// The file of a dedicated MirrorMaker would have to list its clusters.
+		return true
+	}
+	// The key clusters belongs to a dedicated MirrorMaker only if one of its aliases has an address of its own.
+	return !slices.ContainsFunc(list(s["clusters"].value), ownAddress)
 }
 
 // ReadMirrorMaker translates one flow of the file of connect-mirror-maker.sh, or the settings of a MirrorSourceConnector.
@@ -140,7 +151,10 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 			if on {
 				enabled = append(enabled, a+"->"+b)
 			}
-			if on && cmp.Or(source, a) == a && cmp.Or(target, b) == b || a != b && source == a && target == b {
+			// An enabled flow fits unless an alias that was given rules it out. A flow that is named in full need not be enabled.
+			enabledAndFits := on && cmp.Or(source, a) == a && cmp.Or(target, b) == b
+			namedInFull := a != b && source == a && target == b
+			if enabledAndFits || namedInFull {
 				fitting = append(fitting, [2]string{a, b})
 			}
 		}
@@ -168,10 +182,17 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 	for key, p := range s {
 		owner, _, _ := strings.Cut(key, ".")
 		ours := strings.HasPrefix(key, chosen+".") || owner == source || owner == target
-		a, b, isFlow := strings.Cut(owner, "->") // a misspelt alias leaves its key to be named
-		p.used = p.used || !ours && slices.Contains(aliases, a) && (!isFlow || slices.Contains(aliases, b))
+		// The keys of the other clusters and flows count as used, so that they are not listed as left behind. A key with a
+		// misspelt alias is still listed.
+		p.used = p.used || (!ours && isClusterOrFlow(owner, aliases))
 	}
 	return source, target, nil
+}
+
+// isClusterOrFlow reports whether a key's prefix is one of the aliases, or a flow such as A->B between two of them.
+func isClusterOrFlow(prefix string, aliases []string) bool {
+	from, to, isFlow := strings.Cut(prefix, "->")
+	return slices.Contains(aliases, from) && (!isFlow || slices.Contains(aliases, to))
 }
 
 var unsafeInName = regexp.MustCompile(`[^A-Za-z0-9._-]`)

@@ -88,7 +88,8 @@ func javaProperties(text string) (out []*property, _ error) {
 		var logical []byte
 		for ; i < len(all); i++ {
 			line := strings.TrimLeft(all[i], javaSpace)
-			if len(logical) == 0 && (line == "" || line[0] == '#' || line[0] == '!') {
+			if len(logical) == 0 && isBlankOrComment(line) {
+				// Java skips such a line, unless it continues a property that has begun on an earlier line.
 				break
 			}
 			logical = append(logical, line...)
@@ -118,6 +119,11 @@ func javaProperties(text string) (out []*property, _ error) {
 		out = append(out, &property{key: key, value: value, line: first})
 	}
 	return out, nil
+}
+
+// isBlankOrComment reports whether a line of a Java properties file, without its leading space, is empty or a comment.
+func isBlankOrComment(line string) bool {
+	return line == "" || line[0] == '#' || line[0] == '!'
 }
 
 func unescape(s string) (_ string, ok bool) {
@@ -163,8 +169,9 @@ func ofLibrdkafka(props []*property) (found bool) {
 		switch p.key {
 		case "sasl.jaas.config", "ssl.truststore.location", "clusters":
 			return false
-		case "metadata.broker.list", "sasl.mechanisms", "sasl.username", "sasl.password", "sasl.oauthbearer.method", "sasl.kerberos.principal",
-			"sasl.kerberos.keytab", "ssl.ca.location", "ssl.ca.pem", "ssl.certificate.location", "ssl.certificate.pem", "enable.ssl.certificate.verification":
+		case "metadata.broker.list", "sasl.mechanisms", "sasl.username", "sasl.password", "sasl.oauthbearer.method",
+			"sasl.kerberos.principal", "sasl.kerberos.keytab",
+			"ssl.ca.location", "ssl.ca.pem", "ssl.certificate.location", "ssl.certificate.pem", "enable.ssl.certificate.verification":
 			found = true
 		}
 	}

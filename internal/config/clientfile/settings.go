@@ -37,8 +37,10 @@ func load(path string) (settings, error) {
 func index(path string, props []*property) settings {
 	s := settings{}
 	for _, p := range props {
+		p.file = path
 		// Kafka trims each value, and the last of two equal keys counts.
-		p.file, p.value, s[p.key] = path, strings.TrimFunc(p.value, func(r rune) bool { return r <= ' ' }), p
+		p.value = strings.TrimFunc(p.value, func(r rune) bool { return r <= ' ' })
+		s[p.key] = p
 	}
 	return s
 }
@@ -60,7 +62,8 @@ func (s settings) under(prefixes ...string) settings {
 func (s settings) find(keys ...string) (first *property) {
 	for _, key := range keys {
 		if p := s[key]; p != nil {
-			p.used, first = true, cmp.Or(first, p)
+			p.used = true
+			first = cmp.Or(first, p)
 		}
 	}
 	return first
@@ -92,7 +95,9 @@ var keyRE = regexp.MustCompile(`^[A-Za-z][\w>-]*(?:\.[\w>-]+)*$`)
 
 // name returns the key, or else the place, if the key may be a piece of a password or of a key that has lost its backslash.
 func (p *property) name() string {
-	if p.line == 0 || p.value != "" && p.value[0] != '=' { // JSON has no such pieces
+	// Such a piece reads as a key without a value, or with the = of base64's padding as the value. JSON has no such pieces.
+	ofJSON := p.line == 0
+	if ofJSON || (p.value != "" && p.value[0] != '=') {
 		if keyRE.MatchString(p.key) && len(p.key) < 100 {
 			return p.key
 		}
@@ -130,7 +135,8 @@ func (p *property) carried() bool {
 // unused returns a sentence that names the properties that are not carried over, if there are any.
 func (s settings) unused() []string {
 	var names []string
-	for _, p := range slices.SortedFunc(maps.Values(s), func(a, b *property) int { return cmp.Or(a.line-b.line, cmp.Compare(a.key, b.key)) }) {
+	byPlace := func(a, b *property) int { return cmp.Or(a.line-b.line, cmp.Compare(a.key, b.key)) }
+	for _, p := range slices.SortedFunc(maps.Values(s), byPlace) {
 		if !p.carried() {
 			names = append(names, p.name())
 		}

@@ -68,7 +68,8 @@ func split(path string) (folder, missing string) {
 		return ".", ""
 	}
 	for !exists(folder) && folder != filepath.Dir(folder) {
-		folder, missing = filepath.Dir(folder), filepath.Base(folder)
+		missing = filepath.Base(folder)
+		folder = filepath.Dir(folder)
 	}
 	return folder, missing
 }

@@ -77,7 +77,12 @@ func mayName(chain []*x509.Certificate, host string) bool {
 		return domain == "" || host == domain || strings.HasSuffix(host, "."+strings.TrimPrefix(domain, "."))
 	}
 	return !slices.ContainsFunc(chain[1:], func(ca *x509.Certificate) bool {
-		return slices.ContainsFunc(ca.ExcludedDNSDomains, covers) || len(ca.PermittedDNSDomains) > 0 && !slices.ContainsFunc(ca.PermittedDNSDomains, covers)
+		if slices.ContainsFunc(ca.ExcludedDNSDomains, covers) {
+			// The authority excludes the host.
+			return true
+		}
+		// An authority that lists permitted domains forbids all others.
+		return len(ca.PermittedDNSDomains) > 0 && !slices.ContainsFunc(ca.PermittedDNSDomains, covers)
 	})
 }
 

@@ -34,7 +34,15 @@ func encoded(tag byte, body []byte) []byte {
 
 func berValue(in *cryptobyte.String, depth int) (tag byte, body []byte, ok bool) {
 	var size byte
-	if depth > maxDepth || !in.ReadUint8(&tag) || tag&0x1f == 0x1f || !in.ReadUint8(&size) {
+	if depth > maxDepth {
+		// The limit keeps a damaged file from making this function recurse without bound.
+		return 0, nil, false
+	}
+	if !in.ReadUint8(&tag) || tag&0x1f == 0x1f {
+		// The tag is missing, or goes on in further bytes, which this reader doesn't support.
+		return 0, nil, false
+	}
+	if !in.ReadUint8(&size) {
 		return 0, nil, false
 	}
 	parts := in

@@ -63,7 +63,12 @@ func (c blockCipher) decrypt(key, iv, data []byte) ([]byte, error) {
 		return plain, err
 	}
 	block, err := c.create(key)
-	if err != nil || len(iv) != block.BlockSize() || len(data) == 0 || len(data)%len(iv) != 0 {
+	if err != nil || len(iv) != block.BlockSize() {
+		// The key or the initialisation vector doesn't fit the cipher.
+		return nil, errDamaged
+	}
+	if len(data) == 0 || len(data)%len(iv) != 0 {
+		// Padded data consists of one or more whole blocks. Anything else would cause a panic below.
 		return nil, errDamaged
 	}
 	cipher.NewCBCDecrypter(block, iv).CryptBlocks(plain, data)
@@ -188,7 +193,8 @@ func pkcs12Key(h hasher, secret, salt []byte, iterations int, purpose byte, size
 	input := slices.Concat(filled(salt), filled(secret))
 	for len(key) < size {
 		sum := iterated(h, slices.Concat(filled([]byte{purpose}), input), nil, iterations)
-		key, sum = append(key, sum...), filled(sum)
+		key = append(key, sum...)
+		sum = filled(sum)
 		for part := range slices.Chunk(input, block) {
 			for i, carry := block-1, 1; i >= 0; i, carry = i-1, carry>>8 {
 				carry += int(part[i]) + int(sum[i])
@@ -233,7 +239,11 @@ func (s scheme) key(password string, size int) ([]byte, error) {
 			Size       int                      `asn1:"optional"`
 			PRF        pkix.AlgorithmIdentifier `asn1:"optional"`
 		}
-		if unmarshal(s.Derive.Parameters.FullBytes, &p) != nil || p.Iterations < 1 || p.Iterations > maxIterations || p.Size > sha512.BlockSize {
+		if unmarshal(s.Derive.Parameters.FullBytes, &p) != nil {
+			return nil, errDamaged
+		}
+		if p.Iterations < 1 || p.Iterations > maxIterations || p.Size > sha512.BlockSize {
+			// The time that PBKDF2 takes grows with the iterations and with the key's size, so both are bounded.
 			return nil, errDamaged
 		}
 		h, err := hashOf(p.PRF)
@@ -246,7 +256,15 @@ func (s scheme) key(password string, size int) ([]byte, error) {
 			Salt    []byte
 			N, R, P int
 		}
-		if unmarshal(s.Derive.Parameters.FullBytes, &p) != nil || size == 0 || min(p.N, p.R, p.P) < 1 || float64(p.N)*float64(p.R)*float64(p.P) > maxIterations {
+		if unmarshal(s.Derive.Parameters.FullBytes, &p) != nil {
+			return nil, errDamaged
+		}
+		if size == 0 {
+			// No size is read from scrypt's parameters, so the caller has to give one.
+			return nil, errDamaged
+		}
+		if min(p.N, p.R, p.P) < 1 || float64(p.N)*float64(p.R)*float64(p.P) > maxIterations {
+			// The time that scrypt takes grows with the product of its three parameters, so that is bounded.
 			return nil, errDamaged
 		}
 		return scrypt.Key([]byte(password), p.Salt, p.N, p.R, p.P, size)

@@ -61,7 +61,12 @@ func readPKCS12(file []byte, passwords []string) (content, error) {
 	}
 	var signed []byte
 	var parts, bags []typed
-	if unmarshal(file, &pfx) != nil || pfx.Safe.Type.String() != oidData || unmarshal(pfx.Safe.Value.Bytes, &signed) != nil || unmarshal(signed, &parts) != nil {
+	if unmarshal(file, &pfx) != nil || pfx.Safe.Type.String() != oidData {
+		// The file is no PKCS #12 structure, or its content is not of the type "data", which is the only one that is supported.
+		return content{}, errDamaged
+	}
+	if unmarshal(pfx.Safe.Value.Bytes, &signed) != nil || unmarshal(signed, &parts) != nil {
+		// The content must be a string of bytes, which the checksum covers, and which in turn holds the list of parts.
 		return content{}, errDamaged
 	}
 	intact := func() error { return pfx.MAC.check(signed, passwords) }

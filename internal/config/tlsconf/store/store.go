@@ -54,13 +54,23 @@ func read(file []byte, passwords []string) (content, error) {
 		return content{}, ErrNoEntry
 	case bytes.HasPrefix(file, []byte(jksMagic)), bytes.HasPrefix(file, []byte(jceksMagic)):
 		return readJKS(file, passwords)
-	case len(file) > 2 && file[0] == 0x30 && (file[1] >= 0x80 || file[2] == asn1.TagInteger): // the start of an ASN.1 sequence, and of no text
+	case beginsAsASN1(file):
 		if _, err := x509.ParseCertificate(file); err == nil {
 			return content{trusted: [][]byte{file}, chains: [][][]byte{{file}}}, nil
 		}
 		return readPKCS12(file, passwords)
 	}
 	return readPEM(file, passwords), nil
+}
+
+// beginsAsASN1 reports whether a file begins as an ASN.1 sequence does, and as no text does.
+func beginsAsASN1(file []byte) bool {
+	if len(file) <= 2 || file[0] != 0x30 {
+		// The file doesn't begin with the tag of a sequence.
+		return false
+	}
+	// That tag is also the character 0. What follows tells them apart: a long or open length, or a short one and then an integer.
+	return file[1] >= 0x80 || file[2] == asn1.TagInteger
 }
 
 // Authorities returns whom Java trusts if the file is its truststore: the trusted entries and each key's own
