@@ -193,7 +193,13 @@ func (o Listed) follow(ctx context.Context, p *Picture, m logread.Which) {
 		moved := slices.DeleteFunc(o.Failed(), func(k partkey.Key) bool {
 			err := o.of[k].Err
 			_, notHere := errors.AsType[notHereError](err)
-			return k.Partition == wholeTopic || !notHere && !errors.Is(err, kerr.NotLeaderForPartition) && !kgo.IsRetryableBrokerErr(err)
+			if k.Partition == wholeTopic {
+				// An error about a whole topic is not the error of a leader.
+				return true
+			}
+			// A leader may have moved if its broker doesn't have the partition, doesn't lead it, or can't be reached.
+			mayHaveMoved := notHere || errors.Is(err, kerr.NotLeaderForPartition) || kgo.IsRetryableBrokerErr(err)
+			return !mayHaveMoved
 		})
 		if len(moved) == 0 || !wait.Sleep(ctx) {
 			break

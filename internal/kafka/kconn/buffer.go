@@ -126,7 +126,13 @@ func (p *Pool) idleFor(class, size int) *Buffer {
 	defer p.mu.Unlock()
 	best := -1
 	for i, b := range p.large {
-		if c := len(b.mem); c >= size && c <= 2*size && (best < 0 || c <= len(p.large[best].mem)) {
+		c := len(b.mem)
+		if c < size || c > 2*size {
+			// The buffer is too small, or more than half of it would be wasted.
+			continue
+		}
+		if best < 0 || c <= len(p.large[best].mem) {
+			// The smallest buffer wins, and of two equal ones the newer.
 			best = i
 		}
 	}

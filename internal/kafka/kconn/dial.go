@@ -148,7 +148,7 @@ func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 	}
 	defer buf.Release()
 	body := append([]byte(nil), buf.Bytes()...)
-	if v > 0 && len(body) >= 2 && body[0] == 0 && body[1] == byte(kerr.UnsupportedVersion.Code) {
+	if v > 0 && saysUnsupportedVersion(body) {
 		return c.apiVersions(ctx, 0)
 	}
 	resp := kmsg.NewPtrApiVersionsResponse()
@@ -176,4 +176,10 @@ func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 		c.features[f.Name] = Range{f.MinVersion, f.MaxVersion}
 	}
 	return nil
+}
+
+// saysUnsupportedVersion reports whether an ApiVersions response has the error code UNSUPPORTED_VERSION. In every version,
+// the code is the body's first two bytes.
+func saysUnsupportedVersion(body []byte) bool {
+	return len(body) >= 2 && body[0] == 0 && body[1] == byte(kerr.UnsupportedVersion.Code)
 }

@@ -134,7 +134,12 @@ const MinReauth = 1100 * time.Millisecond
 
 // reauthenticate renews a SASL session that is about to end.
 func (c *Conn) reauthenticate(ctx context.Context) error {
-	if c.reauthAt.IsZero() || time.Now().Before(c.reauthAt) && time.Now().Before(c.sessEnd) {
+	if c.reauthAt.IsZero() {
+		// The session never ends.
+		return nil
+	}
+	if time.Now().Before(c.reauthAt) && time.Now().Before(c.sessEnd) {
+		// The renewal is not due yet. Both times count, because a very short session ends before its renewal is due.
 		return nil
 	}
 	if c.Closed() {

@@ -27,7 +27,8 @@ type Partition struct {
 // ToBrokers returns the brokers' offset for virtual offset v. Beyond the end of an open mirrored span, that is the lowest
 // offset that the next record can get.
 func (t Partition) ToBrokers(ctx context.Context, v int64) (int64, error) {
-	spans, i := t.Log.Spans, t.Log.SpanAtV(v)
+	spans := t.Log.Spans
+	i := t.Log.SpanAtV(v)
 	if i < 0 {
 		return spans[0].PStart, nil
 	}
@@ -52,7 +53,8 @@ func (t Partition) ToBrokers(ctx context.Context, v int64) (int64, error) {
 
 // FromBrokers returns the virtual offset for the brokers' offset p.
 func (t Partition) FromBrokers(ctx context.Context, p int64) (int64, error) {
-	spans, i := t.Log.Spans, t.Log.SpanAtP(p)
+	spans := t.Log.Spans
+	i := t.Log.SpanAtP(p)
 	open := i+1 == len(spans)
 	switch {
 	case i < 0:

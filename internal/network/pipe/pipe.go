@@ -27,7 +27,10 @@ func New() (network.Socket, network.Socket) {
 	now := time.Now()
 	a := &end{mu: mu, received: now}
 	b := &end{mu: mu, received: now}
-	a.peer, b.peer, a.changed.L, b.changed.L = b, a, mu, mu
+	a.peer = b
+	b.peer = a
+	a.changed.L = mu
+	b.changed.L = mu
 	return a, b
 }
 
@@ -126,7 +129,10 @@ func (e *end) Read(b []byte) (int, error) {
 	defer e.mu.Unlock()
 	for !passed(e.readBy) {
 		switch n, err := e.read(b); {
-		case n > 0 || len(b) == 0 && !e.closed:
+		case n > 0:
+			return n, nil
+		case len(b) == 0 && !e.closed:
+			// As with a socket, a read into an empty buffer succeeds at once, and doesn't mean the end of the stream.
 			return n, nil
 		case err == nil:
 			return 0, io.EOF
