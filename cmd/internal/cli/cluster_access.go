@@ -47,8 +47,10 @@ func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) e
 // withDefault makes a group of commands that does the first one when none is named.
 func withDefault(first func() *cobra.Command, name, short string, more ...*cobra.Command) *cobra.Command {
 	cmd := first()
-	cmd.Use, cmd.Short, cmd.Long = name, short, fmt.Sprintf("%s. Without a subcommand it does the same as lockstep %s %s.",
-		short, name, cmd.Use)
+	long := fmt.Sprintf("%s. Without a subcommand it does the same as lockstep %s %s.", short, name, cmd.Use)
+	cmd.Use = name
+	cmd.Short = short
+	cmd.Long = long
 	cmd.AddCommand(append(more, first())...)
 	return cmd
 }
@@ -103,7 +105,16 @@ func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo
 }
 
 func (d *partitionFlags) takesTopic(topic string) bool {
-	return !ledger.DrillTopic(topic) && (len(d.sel.Topics) == 0 || slices.Contains(d.sel.Topics, topic)) && (d.regex == nil || d.regex.MatchString(topic))
+	switch {
+	case ledger.DrillTopic(topic):
+		// A drill's stand-in topic is never selected.
+		return false
+	case len(d.sel.Topics) > 0 && !slices.Contains(d.sel.Topics, topic):
+		// --topic names only other topics.
+		return false
+	}
+	// Without --regex, every remaining topic is selected.
+	return d.regex == nil || d.regex.MatchString(topic)
 }
 
 func (d *partitionFlags) takesPartition(n int32) bool {

@@ -140,7 +140,8 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 			}
 			errs[i] = err
 			if err == nil {
-				views[i], errs[i] = v, v.Clients(mirror).Err
+				errs[i] = v.Clients(mirror).Err
+				views[i] = v
 				oneRead.Do(func() {
 					late, end := transit.WithTimeout(ctx, secondLedgerWait)
 					wait := reading.Await(late)

@@ -201,7 +201,8 @@ func addWarnings(a *answer, ws []control.Warning) {
 // addPartitions adds the partitions that need attention or lag, the worst first. If they were named, it adds all.
 func addPartitions(a *answer, ps []control.Partition, named bool) {
 	unusual := func(p control.Partition) bool {
-		return needsAttention(p) || p.State != epoch.StateMirroring && p.State != epoch.StateStopped
+		usualState := p.State == epoch.StateMirroring || p.State == epoch.StateStopped
+		return needsAttention(p) || !usualState
 	}
 	var remarks alike
 	for _, p := range ps {

@@ -50,7 +50,9 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 		return err
 	}
 	a := newAnswer(cmd, "%s", groupsDescribed(got.Groups, len(away) > 0))
-	named := a.wide || g.regex != "" || len(g.names) > 0 || q.Has("topic") || q.Has("regex")
+	// With --wide, or if groups or topics were named, the table has every offset. Otherwise it has only those that are out of step.
+	groupsNamed := g.regex != "" || len(g.names) > 0
+	named := a.wide || groupsNamed || namesTopics(q)
 	header := table.Row{"mirror", "group", "topic", "partition", "source offset", "offset here", "epoch", "lag", "state", "age", "notes"}
 	var rows []table.Row
 	var failures alike
@@ -81,6 +83,9 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 	}
 	return a.print()
 }
+
+// namesTopics reports whether a query selects topics, by name or by an expression.
+func namesTopics(q url.Values) bool { return q.Has("topic") || q.Has("regex") }
 
 func outOfStep(g *control.Group) bool {
 	return g.State != mirror.GroupSynced.String() && g.State != mirror.GroupStopped.String()

@@ -53,7 +53,8 @@ Exit codes: 0 passed, 1 failed, 2 wrong usage.`,
 	d.parts.sel.flags(cmd, true)
 	proxyFlags(cmd, &d.where)
 	f := cmd.Flags()
-	f.Lookup("config").Usage, f.Lookup("mirror").Usage = "configuration file", "the mirror, if the configuration has several"
+	f.Lookup("config").Usage = "configuration file"
+	f.Lookup("mirror").Usage = "the mirror, if the configuration has several"
 	f.IntVar(&d.opts.MaxPartitions, "max-partitions", 200, "most partitions of all stand-ins together")
 	f.Int64Var(&d.opts.Newest, "compare", 1000, "how many of the newest offsets of each named partition to compare; 0: all")
 	f.DurationVar(&d.opts.StepTimeout, "timeout", 2*time.Minute, "how long each step may take")
@@ -88,7 +89,9 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	o.By, o.Command, o.Troubles = whoAmI(), drillVerbs(api), troublesOf(api, o.Mirror)
+	o.By = whoAmI()
+	o.Command = drillVerbs(api)
+	o.Troubles = troublesOf(api, o.Mirror)
 	o.Progress = func(s ledger.DrillStep, commands problem.Commands) {
 		if !d.json {
 			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed],

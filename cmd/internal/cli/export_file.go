@@ -28,7 +28,8 @@ func createOutput(path string) (*outputFile, error) {
 		earlier = nil
 	case err != nil:
 		return nil, fmt.Errorf("--output: %w", err)
-	case !earlier.Mode().IsRegular() || earlier.Size() > 0 && !beginsAsExport(path):
+	case !earlier.Mode().IsRegular() || (earlier.Size() > 0 && !beginsAsExport(path)):
+		// The export will replace what is there, which must therefore be a regular file that is empty or an earlier export.
 		return nil, fmt.Errorf("--output: %s exists and is no export: name another file", path)
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")

@@ -29,7 +29,8 @@ that mirror already or are PAUSED.`)
 	var dryRun bool
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say how much would be cut")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if dryRun || !v.json && canAsk(cmd) {
+		// A dry run is only the preview. A real failback begins with it if a person can be asked, which --json rules out.
+		if dryRun || (!v.json && canAsk(cmd)) {
 			if goOn, err := previewStart(cmd, v, dryRun); !goOn {
 				return err
 			}

@@ -22,9 +22,12 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 	var p control.Preview
 	query := url.Values{"verb": {string(control.Start)}, "mirror": {sel.Mirror}, "topic": sel.Topics, "regex": {sel.Regex}}
 	err = c.Get(cmd.Context(), "/v1/preview", query, &p)
-	switch refusal, _ := errors.AsType[*control.Error](err); {
-	case !dryRun && refusal != nil && (refusal.Kind == control.BadRequest || refusal.Kind == control.NotFound):
-		return true, nil // an earlier release has no such preview, and the start itself names any other mistake
+	refusal, _ := errors.AsType[*control.Error](err)
+	notUnderstood := refusal != nil && (refusal.Kind == control.BadRequest || refusal.Kind == control.NotFound)
+	switch {
+	case !dryRun && notUnderstood:
+		// The start goes on without a preview. An earlier release has none, and the start itself names any other mistake.
+		return true, nil
 	case err != nil:
 		return false, err
 	case v.json:

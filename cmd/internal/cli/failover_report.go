@@ -51,7 +51,8 @@ func addLeft(a *answer, sel control.Selection, r *control.Result) {
 
 func leftRow(o control.Outcome) table.Row {
 	row := table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State}
-	l, rep := o.Left, o.Report()
+	l := o.Left
+	rep := o.Report()
 	if l == nil || o.Outcome != control.OutcomeDone {
 		return append(row, "-", "-", "-", "-", "-", "-")
 	}
@@ -216,10 +217,13 @@ func (s stopSum) addDetails(a *answer, sel control.Selection) {
 
 // verdict is the answer's second sentence. It is empty if no partition has failed over.
 func (s stopSum) verdict() string {
-	switch g := s.groups; {
+	g := s.groups
+	// Some groups' offsets are not in step with the source's, or it is not known whether they are.
+	groupsInDoubt := g != nil && (g.NotInStep > 0 || g.Unknown > 0)
+	switch {
 	case s.partitions == 0:
 		return ""
-	case s.Complete && g != nil && (g.NotInStep > 0 || g.Unknown > 0):
+	case s.Complete && groupsInDoubt:
 		return fmt.Sprintf("No record is missing: the source was asked at %s. Some groups may read records again: see below.", utc(s.heard))
 	case s.Complete && len(s.Configs) > 0:
 		return fmt.Sprintf("No record is missing: the source was asked at %s. Some configs or ACLs differ from the source's: see below.",

@@ -72,7 +72,9 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	}
 	g.req.Selection = g.sel.Selection
 	var res control.GroupSyncResult
-	for end := time.Now().Add(g.timeout); res.Seq == 0 || !res.Done && time.Now().Before(end); {
+	end := time.Now().Add(g.timeout)
+	// The first request begins the sync, and is sent even with a timeout of 0. The others poll until it is done or the time is up.
+	for res.Seq == 0 || (!res.Done && time.Now().Before(end)) {
 		g.req.Seq = res.Seq
 		g.req.WaitMillis = int(min(time.Until(end), control.MaxWait-5*time.Second).Milliseconds())
 		res = control.GroupSyncResult{}

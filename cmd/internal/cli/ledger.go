@@ -52,7 +52,8 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 			}
 			for _, name := range c.Names() { // one that is lost must not keep the other from being saved
 				s.cluster = name
-				if failed := t.exportLedger(cmd, strings.TrimSuffix(output, filepath.Ext(output))+"."+name+filepath.Ext(output)); failed != nil {
+				path := strings.TrimSuffix(output, filepath.Ext(output)) + "." + name + filepath.Ext(output)
+				if failed := t.exportLedger(cmd, path); failed != nil {
 					err = errors.Join(err, problem.Errorf("%s", s.way.Wording().Apply(problem.Say("%v", failed))))
 				}
 			}
@@ -140,7 +141,11 @@ func (t *target) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Op
 		if err == nil {
 			return known, true, nil
 		}
-		if !slices.ContainsFunc(entries, func(e ledger.Entry) bool { k, _ := ledger.ParseKey([]byte(e.Key)); return k.Kind == ledger.KindRecord }) {
+		isRecord := func(e ledger.Entry) bool {
+			k, _ := ledger.ParseKey([]byte(e.Key))
+			return k.Kind == ledger.KindRecord
+		}
+		if !slices.ContainsFunc(entries, isRecord) {
 			return nil, false, fmt.Errorf("the ledger is missing or lost at the brokers, and no copy came from an instance: %w", err)
 		}
 	}

@@ -99,7 +99,12 @@ func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *led
 	}
 	for i := range c.Mirrors {
 		m := &c.Mirrors[i]
-		if len(out) == 0 || d.sel.Mirror != "" && d.sel.Mirror != m.Name {
+		if len(out) == 0 {
+			// No lost topic is selected, so no source has to be asked.
+			continue
+		}
+		if d.sel.Mirror != "" && d.sel.Mirror != m.Name {
+			// --mirror names another mirror.
 			continue
 		}
 		filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
@@ -142,7 +147,14 @@ func sides(c *config.Config, view *ledger.View, result *rescue.Rebuilt, told str
 	mirrored := !slices.ContainsFunc(result.Outcomes, func(o rescue.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
 	for _, l := range c.Listeners {
 		switch {
-		case l.Cutover == "" || c.Paired() || view.Clients(l.Cutover).Known || len(result.Outcomes) == 0:
+		case l.Cutover == "":
+			// The listener is no front.
+		case c.Paired():
+			// At two sites, the other cluster's ledger has the state of the switch too.
+		case view.Clients(l.Cutover).Known:
+			// The ledger has a state of this switch.
+		case len(result.Outcomes) == 0:
+			// The rebuild has found no partition to bring back.
 		case told == "" && !mirrored:
 			return nil, fmt.Errorf("only the ledger knew which cluster the front of mirror %q showed: say it with --clients-on source or --clients-on destination", l.Cutover)
 		case told == epoch.SideDestination.String():

@@ -93,7 +93,9 @@ func (a *answer) some(n, most int, add func(i int)) {
 	for i := range shown {
 		before := a.text.String()
 		add(i)
-		if i > 0 && height > 0 && !a.wide && strings.Count(a.text.String(), "\n") > max(height-linesBelow, linesOfScreen) {
+		// Only a terminal has a height, and --wide asks for every entry.
+		mustFit := height > 0 && !a.wide
+		if i > 0 && mustFit && strings.Count(a.text.String(), "\n") > max(height-linesBelow, linesOfScreen) {
 			a.text.Reset()
 			a.text.WriteString(before)
 			shown = i

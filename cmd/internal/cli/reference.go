@@ -96,7 +96,9 @@ func briefReference(root *cobra.Command) string {
 	common := map[string]string{}
 	for _, c := range all {
 		fmt.Fprintf(&own, "\n## %s\n\n%s.\n", c.CommandPath(), c.Short)
-		if _, codes, ok := strings.Cut(c.Long, "Exit codes:"); ok && !strings.Contains(c.Long, exitCodes) && !strings.HasSuffix(codes, ", 2 wrong usage.") {
+		_, codes, ok := strings.Cut(c.Long, "Exit codes:")
+		hasOwnCodes := ok && !strings.Contains(c.Long, exitCodes) && !strings.HasSuffix(codes, ", 2 wrong usage.")
+		if hasOwnCodes {
 			own.WriteString("Exit codes:" + codes + "\n")
 		}
 		gap := "\n"

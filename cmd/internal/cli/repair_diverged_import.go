@@ -110,7 +110,12 @@ func (d *importFlags) check() error {
 
 func (d *importFlags) selected(l *diverged.Line) bool {
 	if mirror := d.parts.sel.Mirror; mirror != "" {
-		if p := d.im.View.Partition(l.Topic, l.Partition); p == nil && d.im.Paired != mirror || p != nil && p.Err == nil && p.Record.Mirror != mirror {
+		switch p := d.im.View.Partition(l.Topic, l.Partition); {
+		case p == nil && d.im.Paired != mirror:
+			// A partition that the ledger lacks belongs to no mirror, except to the only one of an installation at two sites.
+			return false
+		case p != nil && p.Err == nil && p.Record.Mirror != mirror:
+			// The ledger gives the partition to another mirror than --mirror names.
 			return false
 		}
 	}
@@ -119,9 +124,20 @@ func (d *importFlags) selected(l *diverged.Line) bool {
 
 func (d *importFlags) chosen(l *diverged.Line) bool {
 	at := time.UnixMilli(l.Timestamp)
-	return (len(d.keys) == 0 || l.Key != nil && slices.Contains(d.keys, string(l.Key))) &&
-		!at.Before(d.since) && (d.until.IsZero() || !at.After(d.until)) &&
-		l.Offset >= d.first && (d.last < 0 || l.Offset <= d.last)
+	switch {
+	case len(d.keys) > 0 && (l.Key == nil || !slices.Contains(d.keys, string(l.Key))):
+		// Keys were given, and the record has none or another one.
+		return false
+	case at.Before(d.since):
+		return false
+	case !d.until.IsZero() && at.After(d.until):
+		// A latest time was given, and the record is younger.
+		return false
+	case l.Offset < d.first:
+		return false
+	}
+	// A negative last offset means that none was given.
+	return d.last < 0 || l.Offset <= d.last
 }
 
 func (d *importFlags) run(cmd *cobra.Command) error {
@@ -208,7 +224,8 @@ func printImported(cmd *cobra.Command, n diverged.Imported, im *diverged.Import)
 	if im.SkipTransactions {
 		skipped(n.Transactional, "transactions have written")
 	} else if n.Transactional > 0 {
-		a.entry(markWarning, fmt.Sprintf("Transactions had written %d of them. If applications have repeated those, their output is there twice after an import without --skip-transactions", n.Transactional))
+		a.entry(markWarning, fmt.Sprintf("Transactions had written %d of them. If applications have repeated those, their output is there twice after an import without --skip-transactions",
+			n.Transactional))
 	}
 	if n.Compacted > 0 {
 		a.entry(markWarning, fmt.Sprintf("Skipped %s of compacted topics (%s), where an old value could replace a newer one. If the old values should win, add --compacted; --topic and --key choose which",

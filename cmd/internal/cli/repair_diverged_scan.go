@@ -108,7 +108,15 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 
 // selects reports whether the flags choose an entry of either cluster's ledger.
 func (d *partitionFlags) selects(p *ledger.Partition) bool {
-	return p.Record != nil && d.takesTopic(p.Topic) && d.takesPartition(p.Partition) && (d.sel.Mirror == "" || d.sel.Mirror == p.Record.Mirror)
+	if p.Record == nil {
+		// The entry can't be read.
+		return false
+	}
+	if !d.takesTopic(p.Topic) || !d.takesPartition(p.Partition) {
+		return false
+	}
+	// Without --mirror, the partitions of all mirrors are chosen.
+	return d.sel.Mirror == "" || d.sel.Mirror == p.Record.Mirror
 }
 
 // uncut returns the selected partitions that are about to be cut.
@@ -170,5 +178,10 @@ func (d *partitionFlags) awaitFailback(here, there *ledger.View) bool {
 		clients := here.Clients(p.Record.Mirror)
 		return clients.Unfenced && !clients.Here
 	}
-	return slices.ContainsFunc(here.All(), kept) || there != nil && slices.ContainsFunc(there.All(), original)
+	if slices.ContainsFunc(here.All(), kept) {
+		// This cluster's ledger keeps a partition as it is until an operator asks for a failback.
+		return true
+	}
+	// A partition that has never been a copy on this cluster is found only in the other cluster's ledger.
+	return there != nil && slices.ContainsFunc(there.All(), original)
 }

@@ -95,7 +95,12 @@ func (l *lateRun) mirrors() []string {
 		switch r := p.Record; {
 		case p.Err != nil && l.takesTopic(p.Topic) && l.takesPartition(p.Partition):
 			l.troubles = append(l.troubles, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err))
-		case !latenote.Stopped(r) || ledger.DrillTopic(p.Topic) || l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:
+		case !latenote.Stopped(r):
+			// Only a partition that has failed over, and knows where it left its source, can have late records.
+		case ledger.DrillTopic(p.Topic):
+			// The failover of a drill's stand-in topic doesn't make its mirror a failed-over one.
+		case l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:
+			// --mirror names another mirror.
 		case l.takesTopic(p.Topic):
 			chosen = append(chosen, r.Mirror)
 			fallthrough

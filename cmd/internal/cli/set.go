@@ -48,7 +48,8 @@ you set it to config. If a partition is FAILED because the support was off, run 
 			if req.UncleanLeaderElection == "" {
 				return newAnswer(cmd, "%s", said[0]).print()
 			}
-			said = append(said, fmt.Sprintf("The support for unclean leader elections is %s for mirror %s.", word[got.UncleanLeaderElection], got.Mirror))
+			said = append(said, fmt.Sprintf("The support for unclean leader elections is %s for mirror %s.",
+				word[got.UncleanLeaderElection], got.Mirror))
 			a := newAnswer(cmd, "%s", strings.Join(said, " "))
 			var topics alike
 			for _, t := range slices.Sorted(maps.Keys(got.Topics)) {

@@ -117,10 +117,16 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 		var res control.Result
 		if err := c.Post(ctx, "/v1/commands", v.req, &res); err != nil {
 			var ce *control.Error
-			// Once the verb is stored, the instance may be away for a while. A stop
-			// also waits for a destination that is only just coming back.
 			unavailable := errors.As(err, &ce) && ce.Kind == control.Unavailable
-			passing := v.req.Poll && errors.Is(err, admin.ErrUnreachable) || unavailable && (v.req.Poll || v.req.Verb == control.Stop)
+			passing := false
+			switch {
+			case v.req.Poll:
+				// Once the verb is stored, the instance may be away or unable to serve for a while.
+				passing = errors.Is(err, admin.ErrUnreachable) || unavailable
+			case v.req.Verb == control.Stop:
+				// Even before it is stored, a stop waits for a destination that is only just coming back.
+				passing = unavailable
+			}
 			if !passing || !waiting || left <= 0 {
 				return nil, err
 			}

@@ -54,12 +54,13 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			} else if check {
 				err = printJSON(cmd.OutOrStdout(), map[string]any{"verdict": o.Verdict})
 			}
+			ofLedger := func(t verdict.Trouble) bool { return t.Kind == verdict.KindLedger }
 			switch {
 			case err != nil:
 				return err
 			case check:
 				return verdictError(o.Verdict.State)
-			case o.Clusters != nil && slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool { return t.Kind == verdict.KindLedger }):
+			case o.Clusters != nil && slices.ContainsFunc(o.Verdict.Troubles, ofLedger):
 				if asJSON { // the tables are the lost cluster's
 					return printJSON(cmd.OutOrStdout(), fullStatus{Verdict: o.Verdict, Clusters: o.Clusters, Waves: o.Waves})
 				}
@@ -101,7 +102,24 @@ type fullStatus struct {
 }
 
 func needsAttention(p control.Partition) bool {
-	return p.Error != "" || p.LagUnknown || isLate(p) || p.Held != nil || p.Pending != "" || len(p.WaitingFor) > 0 || p.Desired != "" && p.Desired != p.State
+	switch {
+	case p.Error != "":
+		return true
+	case p.LagUnknown:
+		// The instance should know the lag, but has no current end of the source.
+		return true
+	case isLate(p):
+		// The partition has failed over, and its source has records that are not here.
+		return true
+	case p.Held != nil:
+		// An open transaction on the source holds the copy back.
+		return true
+	case p.Pending != "" || len(p.WaitingFor) > 0:
+		// The partition waits for its owner to handle a command, or for instances to acknowledge its newest state.
+		return true
+	}
+	// The partition may not have reached the state that was asked for.
+	return p.Desired != "" && p.Desired != p.State
 }
 
 func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, asJSON bool) error {
@@ -136,12 +154,21 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	addTopics(a, got.Topics, 0, false)
 	// The table lacks lags and what only other instances see, so an empty one alone doesn't mean that all is well.
 	elsewhere := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
-		return t.Blocks && len(got.Topics) == 0 ||
-			slices.Contains([]string{verdict.KindBehind, verdict.KindSource, verdict.KindSourceGone, verdict.KindDestination}, t.Kind)
+		if t.Blocks && len(got.Topics) == 0 {
+			// Something blocks a failover, and no topic in the table above accounts for it.
+			return true
+		}
+		// Lag and trouble with a cluster concern the partitions, even if the table lists none of them.
+		return slices.Contains([]string{verdict.KindBehind, verdict.KindSource, verdict.KindSourceGone, verdict.KindDestination}, t.Kind)
 	})
-	if len(got.Partitions) > 0 {
+	switch {
+	case len(got.Partitions) > 0:
 		addPartitions(a, got.Partitions, true)
-	} else if partitions > 0 && !elsewhere || partitions == 0 && !o.Verdict.UnderWay() {
+	case partitions > 0 && !elsewhere:
+		// No partition needs attention, and the verdict has no trouble that says otherwise.
+		a.say("%s", allWell(len(got.Topics), partitions))
+	case partitions == 0 && !o.Verdict.UnderWay():
+		// No partition is mirrored, and waiting won't change that, so the line says where to look for the cause.
 		a.say("%s", allWell(len(got.Topics), partitions))
 	}
 	addWarnings(a, got.Warnings)

@@ -85,8 +85,7 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	brief := !wide && healthy(v)
 	a.say("%s", v.Next.Text)
 	a.command(v.Next.Command)
-	// Below good news, a command would read as an order. An earlier release names no next step.
-	if ready := v.State == verdict.Ready; ready && wide && v.Next.Command == nil || !ready && v.Situation == "" {
+	if showsAdvice(v, wide) {
 		a.say("%s", v.Advice)
 		a.command(v.Command)
 	}
@@ -117,9 +116,16 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	if len(o.Switches)+len(o.Drills) > 0 && !brief {
 		a.gap()
 	}
-	if s := o.Clusters; s != nil && !s.Disputed && len(s.Apart) > 0 {
+	switch s := o.Clusters; {
+	case s == nil:
+		// The installation doesn't stand at two sites.
+	case s.Disputed:
+		// Both clusters take writes, so neither can be named as the one with the clients.
+	case len(s.Apart) > 0:
 		a.say("The clients of %s are on %s, and the others on %s.", problem.Some(s.Apart, 5), s.Other(), s.InUse)
-	} else if s != nil && !s.Disputed && (s.Shut == "" || v.Situation != verdict.IsStarting) { // an unread ledger may know better
+	case s.Shut != "" && v.Situation == verdict.IsStarting:
+		// The instance is starting and its front is still shut. A ledger that it has not read may know better where the clients are.
+	default:
 		a.say("The clients are on %s.", s.InUse)
 	}
 	if z := v.ZeroLoss; z != nil {
@@ -144,6 +150,16 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	}
 	addWaves(a, o.Waves)
 	return a
+}
+
+// showsAdvice reports whether the first screen has the verdict's advice and its command, below the next step.
+func showsAdvice(v *verdict.Result, wide bool) bool {
+	if v.State == verdict.Ready {
+		// Below good news, a command would read as an order. So only --wide shows it, and only if the next step has no command.
+		return wide && v.Next.Command == nil
+	}
+	// An earlier release names neither a situation nor a next step, so its advice is all that there is.
+	return v.Situation == ""
 }
 
 // watchStatus shows the verdict until it is interrupted. It outlasts a restart of the instance, and never leaves an old

@@ -115,7 +115,11 @@ func couldMove(w monitor.Wave) string {
 func addChecks(a *answer, o *monitor.Overview) {
 	for _, c := range o.Switches {
 		gates := c.Gates
-		if len(gates) == 0 || o.Verdict.Situation == verdict.IsGone && o.Clusters != nil {
+		if len(gates) == 0 {
+			continue
+		}
+		if o.Verdict.Situation == verdict.IsGone && o.Clusters != nil {
+			// Of two sites, the one in use is gone. The "no" of a planned switch would pass for a "no" to the failover.
 			continue
 		}
 		if inWaves(o, c.Mirror) {

@@ -90,8 +90,11 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 
 // spell turns --to and --lost into a request. One for the source or the destination is what every release understands.
 func (v *switchVerb) spell() error {
-	switch r := &v.req; {
-	case r.To != "" && (r.Back || r.SourceLost || r.DestinationLost):
+	r := &v.req
+	// These older flags name a direction, so they could contradict --to.
+	namesDirection := r.Back || r.SourceLost || r.DestinationLost
+	switch {
+	case r.To != "" && namesDirection:
 		return errors.New("--to says where the clients go: leave out --back, --source-lost and --destination-lost, and add --lost if the other cluster is gone")
 	case r.To == "" && v.lost:
 		return problem.Errorf("say with --to which cluster is left: %s names the clusters", problem.Run("status"))
@@ -218,7 +221,9 @@ type switchAttempt struct {
 func (a *switchAttempt) beginInTime(ctx context.Context, limit time.Duration) error {
 	for began := time.Now(); ; a.report = (switchover.Report{}) {
 		err := a.begin(ctx)
-		if err != nil || a.report.Outcome != switchover.Refused || !a.report.Check.Passing(a.req.Force) || time.Since(began) >= limit {
+		// Only a request that is refused for states which pass by themselves is worth repeating, and only within the limit.
+		refusedForNow := err == nil && a.report.Outcome == switchover.Refused && a.report.Check.Passing(a.req.Force)
+		if !refusedForNow || time.Since(began) >= limit {
 			return err
 		}
 		a.show("Waiting, because " + a.report.Why)
@@ -271,7 +276,12 @@ func (a *switchAttempt) lookAtClients(ctx context.Context) {
 	})
 	ctx, cancel := context.WithTimeout(ctx, switchArrival)
 	defer cancel()
-	for r := &a.report; r.Outcome == switchover.Switched && (r.Awaited > 0 || doubted) && backoff.Sleep(a.cmd.Context(), 4*switchPoll); {
+	r := &a.report
+	// After a switch, the new side may still refuse clients: those whose logins it has yet to see, or those that a check doubted.
+	for r.Outcome == switchover.Switched && (r.Awaited > 0 || doubted) {
+		if !backoff.Sleep(a.cmd.Context(), 4*switchPoll) {
+			return
+		}
 		a.show("Looking whether the clients work")
 		next, err := a.ask(ctx)
 		if err != nil || next.Attempt != r.Attempt {

@@ -19,7 +19,12 @@ const lostCheckWait = 2 * time.Second
 // confirmLost asks a person before a failover from a cluster that answers. A check that fails must not stand in the way of a
 // failover, and the request itself names any mistake.
 func (v *switchVerb) confirmLost(cmd *cobra.Command, c *admin.Client) error {
-	if !v.req.SourceLost && !v.req.DestinationLost || v.json || !canAsk(cmd) {
+	if !v.req.SourceLost && !v.req.DestinationLost {
+		// A planned switch declares no cluster lost, so there is nothing to confirm.
+		return nil
+	}
+	if v.json || !canAsk(cmd) {
+		// A script runs the command, and no person could reply.
 		return nil
 	}
 	query := url.Values{"mirror": {v.req.Mirror}, "to": {v.req.To}, "source_lost": {"true"}}

@@ -20,7 +20,12 @@ func addGates(a *answer, gates []switchover.Gate) {
 	a.commands.Add(switchover.Commands(gates)...)
 	for _, mark := range []string{markBad, markWarning, markGood} {
 		for _, g := range gates {
-			if markOf(g.Level) != mark || mark == markGood && !a.wide {
+			if markOf(g.Level) != mark {
+				// The gates are listed by their marks, the worst first.
+				continue
+			}
+			if mark == markGood && !a.wide {
+				// Only --wide lists the gates that have passed.
 				continue
 			}
 			text := g.Name + ": " + withFullStop(g.Text)
@@ -68,8 +73,10 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 		addSwitch(a, r)
 	}
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
-	named := len(problem.Commands{back}.In(r.Watch)) > 0
-	if r.Outcome == switchover.Switched && !r.Back && r.To == "" && !named {
+	alreadyNamed := len(problem.Commands{back}.In(r.Watch)) > 0
+	switchedToDestination := r.Outcome == switchover.Switched && !r.Back
+	// The hint is for clusters without names, for which To is empty. The report's sentence about what is watched may have it already.
+	if switchedToDestination && r.To == "" && !alreadyNamed {
 		a.say("%s says whether the clients can go back.", back)
 	}
 	var steps []string
@@ -86,9 +93,17 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 func addFailover(a *answer, r *switchover.Report) {
 	a.list(markWarning, r.Warnings)
 	a.say("%s", withFullStop(r.Data))
-	if r.Check != nil { // the warnings and Watch have outdated what these gates have foreseen
+	if r.Check != nil {
+		// Some gates are left out, because the report's warnings and Watch have outdated what they have foreseen.
 		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
-			return g.Name == "instances" || g.Name == "source" && (r.To != "" || g.Answers)
+			switch g.Name {
+			case "instances":
+				return true
+			case "source":
+				// This gate is left out if the clusters have names, or if it only warned that the source still responded.
+				return r.To != "" || g.Answers
+			}
+			return false
 		}))
 	}
 	if r.Clients != nil {

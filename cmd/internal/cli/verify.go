@@ -240,7 +240,8 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 			notes = append(notes, p.Error)
 		}
 		if p.Compacted {
-			notes = append(notes, fmt.Sprintf("compacted: compared by last value per key, %s on one side only", plural.Of(p.OneSided, "record")))
+			notes = append(notes, fmt.Sprintf("compacted: compared by last value per key, %s on one side only",
+				plural.Of(p.OneSided, "record")))
 		}
 		rows = append(rows, table.Row{
 			p.Topic, partitionNumber(p.Partition), p.Outcome, p.From, p.To, p.Records,
