@@ -121,8 +121,11 @@ func (h *half) warnings() []control.Warning {
 	for _, w := range h.mirrors.manager().Warnings() {
 		out = append(out, control.Warning(w))
 	}
-	if e := h.process.replaced; e != nil && e.of == h.name && !e.onlyLedger && time.Since(e.at) <= replacedWarning {
-		out = append(out, control.Warning{Kind: "destination_replaced", Text: e.Error()})
+	if e := h.process.replaced; e != nil && e.of == h.name {
+		// The warning is about another cluster at the destination's address. A new ledger on the same cluster gets none.
+		if !e.onlyLedger && time.Since(e.at) <= replacedWarning {
+			out = append(out, control.Warning{Kind: "destination_replaced", Text: e.Error()})
+		}
 	}
 	return out
 }

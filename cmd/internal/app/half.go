@@ -116,7 +116,8 @@ func (h *half) waitView(ctx context.Context) bool { return h.view.WaitReady(ctx)
 // ever. A restart at the same address passes at once.
 func (h *half) onlyOne(address string) error {
 	for _, i := range h.view.Instances() {
-		if i.ID == h.id && i.Address != "" && i.Address != address && time.Now().Before(i.Lease) {
+		elsewhere := i.Address != "" && i.Address != address
+		if i.ID == h.id && elsewhere && time.Now().Before(i.Lease) {
 			return fmt.Errorf("instance.id %q is in use by a live instance (admin address %s, seen alive until %s): give each its own id; if that one is gone, start again after that time",
 				h.id, i.Address, i.Lease.Format(time.RFC3339))
 		}

@@ -109,8 +109,12 @@ func (h *half) despitePolicy(ctx context.Context, refusal error) error {
 		return ledger.EnsureTopic(ctx, h.adm, h.rf)
 	case errors.Is(w.err, errTrimmed):
 		return fmt.Errorf("ledger topic %s has %s, and %w: %s", w.topic, strings.Join(w.has, ", "), w.err, lostLedger)
-	case (w.err == nil || errors.Is(w.err, errNotAltered)) && wrong != nil && wrong.Kind == ledger.WrongConfigs:
-		return nil
+	case w.err == nil, errors.Is(w.err, errNotAltered):
+		// No entry is lost, whether or not the destination has let Lockstep set the configs back. So the start goes on, unless
+		// the topic was refused for something other than its configs.
+		if wrong != nil && wrong.Kind == ledger.WrongConfigs {
+			return nil
+		}
 	}
 	return refusal
 }
@@ -119,9 +123,13 @@ const lostLedger = `see "The ledger topic is lost or unreadable" in docs/trouble
 
 func (p *ledgerPolicy) trouble() *verdict.Trouble {
 	w := p.found.Load()
-	if w == nil || w.err == nil && time.Since(w.at) > verdict.IncidentLife {
+	if w == nil {
 		return nil
 	}
+	if w.err == nil && time.Since(w.at) > verdict.IncidentLife {
+		return nil // The configs were set back so long ago that the warning has expired.
+	}
+
 	tool := problem.Tool("kafka-configs.sh --bootstrap-server DESTINATION:9092 --topic", w.topic)
 	t := &verdict.Trouble{
 		Kind: verdict.KindLedgerConfig, Title: "ledger's configs were changed", Command: tool.With("--describe"),

@@ -231,11 +231,14 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
-		mo.Source, mo.Waves = ways[m.Whole()], mo.Waves.With(&h.adopted)
+		mo.Source = ways[m.Whole()]
+		mo.Waves = mo.Waves.With(&h.adopted)
 		if c.Paired() {
-			mo.SourceLedger, mo.ACLs.Renaming = h.other().view, h.renaming(c)
+			mo.SourceLedger = h.other().view
+			mo.ACLs.Renaming = h.renaming(c)
 		}
-		o.Mirrors, set.switchable[m.Name] = append(o.Mirrors, mo), h.switchable(c, &m, &mo)
+		o.Mirrors = append(o.Mirrors, mo)
+		set.switchable[m.Name] = h.switchable(c, &m, &mo)
 	}
 	var err error
 	set.manager, err = mirror.New(o)

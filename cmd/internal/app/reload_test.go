@@ -53,7 +53,8 @@ func TestReload(t *testing.T) {
 		said = r.change(all+"limits: {max_connections: 0}\n", "not taken")
 		require.Contains(t, said, "limits.max_connections")
 		require.Contains(t, said, "line ")
-		said = r.change(all+"  - {name: c, source: {bootstrap: [\"x:1\"], tls: {enabled: true, ca_file: /nowhere}}, topics: {include: [x]}}\n", "nothing of the changed configuration is taken")
+		const withoutCA = "  - {name: c, source: {bootstrap: [\"x:1\"], tls: {enabled: true, ca_file: /nowhere}}, topics: {include: [x]}}\n"
+		said = r.change(all+withoutCA, "nothing of the changed configuration is taken")
 		require.Contains(t, said, "ca_file: no such file")
 		produce(t, two, "b-1", 1)
 		r.mirrored("b-1", 5)

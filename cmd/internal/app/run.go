@@ -69,7 +69,11 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 		a.close()
 		replaced, again := errors.AsType[*replacedError](err)
 		_, relieved := errors.AsType[*relievedError](err)
-		relieved = relieved || again && p.sockets.Awaited()
+		if !relieved && again {
+			// The app would be built again for the replaced destination. But if a new process already has the sockets and
+			// waits for this one to end, that process takes over instead.
+			relieved = p.sockets.Awaited()
+		}
 		switch {
 		case relieved:
 			p.sockets.Close()
@@ -78,7 +82,8 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 				<-ctx.Done()
 			}
 		case again && ctx.Err() == nil:
-			p.replaced, c = replaced, p.reread(c)
+			c = p.reread(c)
+			p.replaced = replaced
 			continue
 		case err != nil && !again:
 			p.log.Error("ended", "err", err)
@@ -284,14 +289,24 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	kept := socks.Kept()
 	relief, relieved := errors.AsType[*relievedError](why)
 	_, replaced := errors.AsType[*replacedError](why)
-	// A static member that stays in the group gets its partitions back at once. An
-	// empty group would make it wait for group.initial.rebalance.delay.ms (3 s).
 	last := a.alone(func(i *ledger.Instance) bool {
 		site, _ := i.Site()
 		return site == c.Instance.Site
 	})
+
+	// A static member that stays in the group gets its partitions back at once. An
+	// empty group would make it wait for group.initial.rebalance.delay.ms (3 s).
+	var staysInGroup bool
+	switch {
+	case replaced:
+		staysInGroup = true // This process builds the next app, under the same instance id.
+	case relieved:
+		staysInGroup = relief.by == a.id // The new process is the same static member only if it has the same id.
+	default:
+		staysInGroup = last // Any other live instance of this site should get the partitions instead.
+	}
 	for _, h := range a.halves {
-		if m := h.mirrors.running(); m != nil && (relieved && relief.by == a.id || !relieved && last || replaced) {
+		if m := h.mirrors.running(); m != nil && staysInGroup {
 			m.Stay()
 		}
 	}

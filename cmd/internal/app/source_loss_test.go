@@ -253,7 +253,8 @@ func TestLostACLsWaitForTheOperator(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newLossRig(t, "0s", "a")
-		rules := kadm.NewACLs().Topics("a").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead).Allow("User:x", "User:y", "User:z").AllowHosts("*")
+		rules := kadm.NewACLs().Topics("a").ResourcePatternType(kadm.ACLPatternLiteral).
+			Operations(kadm.OpRead).Allow("User:x", "User:y", "User:z").AllowHosts("*")
 		copies := func(n int) {
 			t.Helper()
 			r.until(func(c *assert.CollectT) {

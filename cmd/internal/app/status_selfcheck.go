@@ -85,13 +85,29 @@ func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
 	var due time.Time
 	for backoff.Sleep(ctx, lookEvery) {
 		now, _ := config.ReadFile(r.Path) // config.Load names the error
-		if bytes.Equal(now, last) && (!bytes.Equal(now, judged) || time.Now().After(due) || s.file.Load() != nil || s.h.refused.Load() != nil) {
+		if bytes.Equal(now, last) && s.needsJudging(now, judged, due) {
 			judged = now
 			due = time.Now().Add(filesEvery)
 			s.note(s.judgeFile(r.Path))
 		}
 		last = now
 	}
+}
+
+// needsJudging reports whether there is a reason to judge the file again. now is its content, and judged was its content
+// the last time.
+func (s *selfCheck) needsJudging(now, judged []byte, due time.Time) bool {
+	switch {
+	case !bytes.Equal(now, judged):
+		return true // The file has changed.
+	case time.Now().After(due):
+		return true // A secret or a certificate that the file names may have changed.
+	case s.file.Load() != nil:
+		return true // The last fault may have been mended outside the file, and its report should then end at once.
+	case s.h.refused.Load() != nil:
+		return true // The newest reload was refused, which must be reported although the file is the same.
+	}
+	return false
 }
 
 // note also logs a fault that blocks, because an instance without a usable admin token can tell it in no other way.

@@ -94,7 +94,10 @@ func (k *socket) listener() (net.Listener, error) {
 func boundTo(want *net.TCPAddr) func(*socket) bool {
 	all := func(ip net.IP) bool { return ip == nil || ip.IsUnspecified() }
 	return func(k *socket) bool {
-		return k.addr.Port == want.Port && (k.addr.IP.Equal(want.IP) || all(k.addr.IP) && all(want.IP))
+		if k.addr.Port != want.Port {
+			return false
+		}
+		return k.addr.IP.Equal(want.IP) || (all(k.addr.IP) && all(want.IP))
 	}
 }
 
@@ -110,9 +113,11 @@ func (s *Set) Listen(network, address string) (net.Listener, error) {
 	var k *socket
 	if i := slices.IndexFunc(s.held, boundTo(want)); i >= 0 {
 		k = s.held[i]
-	} else if k, err = s.obtain(want); err != nil {
-		return nil, err
 	} else {
+		k, err = s.obtain(want)
+		if err != nil {
+			return nil, err
+		}
 		s.held = append(s.held, k)
 	}
 	if k.lent {
