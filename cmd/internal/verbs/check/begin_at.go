@@ -56,7 +56,8 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 		case rc.Err == nil && ask.Absent(here.Topic(rc.Name).Err):
 			late++
 			for n := range selected[rc.Name].Partitions {
-				start, end := starts.Of(rc.Name, n).Offset, ends.Of(rc.Name, n).Offset
+				start := starts.Of(rc.Name, n).Offset
+				end := ends.Of(rc.Name, n).Offset
 				if left := min(first.Of(rc.Name, n).Offset, end-1) - start; start >= 0 && left > 0 {
 					offsets += left
 					shares[partkey.Of(rc.Name, n)] = float64(left) / float64(end-start)

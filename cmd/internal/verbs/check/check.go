@@ -140,7 +140,12 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 // withCluster completes the commands for a ledger in a text about one of two clusters, each of which has its own.
 func (k *checker) withCluster(where string) problem.Wording {
 	return problem.Wording{Command: func(c problem.Command) problem.Command {
-		if where == k.name && k.c.Paired() && c.Ours() && c[1] == "ledger" && !slices.Contains(c, "--cluster") {
+		aboutOneOfTwo := where == k.name && k.c.Paired()
+		if !aboutOneOfTwo {
+			return c
+		}
+		forLedger := c.Ours() && c[1] == "ledger"
+		if forLedger && !slices.Contains(c, "--cluster") {
 			return c.With("--cluster", where)
 		}
 		return c

@@ -52,7 +52,10 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 		}
 	}
 	k.report(m.Name, needs.GateUsers, users, err)
-	if c.Source.Settings != nil && c.Destination.Settings != nil || len(settings.Found) > 0 {
+
+	// Without findings, the settings may be called fine only if those of both clusters could be read.
+	bothRead := c.Source.Settings != nil && c.Destination.Settings != nil
+	if bothRead || len(settings.Found) > 0 {
 		k.report(m.Name, needs.GateSettings, settings, nil)
 	}
 }

@@ -31,7 +31,8 @@ func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.Top
 				continue
 			}
 			lead, _ := p.Lead()
-			keeps, moved = keeps && f.Room == 0 && lead >= 0, moved || f.Shifted(p)
+			keeps = keeps && f.Room == 0 && lead >= 0
+			moved = moved || f.Shifted(p)
 		}
 		switch {
 		case !keeps:

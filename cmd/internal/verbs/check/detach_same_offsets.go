@@ -117,8 +117,10 @@ func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet
 			e = view.Partition(p.Topic, p.Partition)
 		}
 		switch {
-		case e == nil || e.Record != nil && e.Log.Open() == nil:
-			due.Add(p.Topic, p.Partition)
+		case e == nil:
+			due.Add(p.Topic, p.Partition) // The ledger doesn't know the partition yet.
+		case e.Record != nil && e.Log.Open() == nil:
+			due.Add(p.Topic, p.Partition) // The ledger knows the partition, but its copy has not begun.
 		case p.Partition == 0 && !view.Prepared(p.Topic):
 			unfilled = append(unfilled, p.Topic)
 		}
@@ -165,7 +167,9 @@ func fillTargets(
 				roomy = append(roomy, topic)
 			}
 			for n := range due[topic] {
-				key, start, end := partkey.Of(topic, n), starts.Of(topic, n).Offset, ends.Of(topic, n).Offset
+				key := partkey.Of(topic, n)
+				start := starts.Of(topic, n).Offset
+				end := ends.Of(topic, n).Offset
 				targets[key] = start + int64(omitted[key]*float64(end-start))
 				if holes {
 					targets[key] = end + int64(m.SameOffsets.Room)

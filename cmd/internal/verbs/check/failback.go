@@ -97,7 +97,10 @@ func (k *checker) withRecords(
 
 // mirrorsFrom reports whether a partition of the source follows that cluster now.
 func mirrorsFrom(p *ledger.Partition, cluster string) bool {
-	return p != nil && p.Record != nil && p.Record.SourceCluster == cluster && p.Record.State.Active()
+	if p == nil || p.Record == nil {
+		return false // The source's ledger has no readable state for it.
+	}
+	return p.Record.SourceCluster == cluster && p.Record.State.Active()
 }
 
 // sharedUpTo returns the offset below which the source's partition equals the destination's, according to the source's

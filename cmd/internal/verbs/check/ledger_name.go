@@ -37,7 +37,8 @@ func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.Place) {
 		_, _, err = stops.Try(ctx, s.adm)
 	}
 	switch {
-	case errors.Is(err, kerr.TopicAuthorizationFailed), stops.Err == nil && trial.Lacking(stops.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) != "":
+	case errors.Is(err, kerr.TopicAuthorizationFailed),
+		stops.Err == nil && trial.Lacking(stops.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) != "":
 		k.add(Warn, s.where, "rights", "the user needs %s, and lacks some of that, %s", rights.Stops(), harm)
 	case trial.Refused(err):
 		k.add(Warn, s.where, "ledger", "the brokers refuse the topic %s, %s: %v", stops.Name, harm, err)

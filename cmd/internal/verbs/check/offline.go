@@ -113,7 +113,13 @@ func (k *checker) ports() {
 	}
 	for _, x := range []opened{at("admin.address", k.c.Admin.Address), at("admin.health_address", k.c.Admin.HealthAddress)} {
 		for _, o := range all {
-			if n := x.ports.First; n != 0 && o.ports.First <= n && n <= o.ports.Last && (x.host == o.host || everywhere(x.host) || everywhere(o.host)) {
+			n := x.ports.First
+			samePort := n != 0 && o.ports.First <= n && n <= o.ports.Last
+			if !samePort {
+				continue
+			}
+			// Two hosts can have the same port, unless one of them stands for all addresses of the machine.
+			if x.host == o.host || everywhere(x.host) || everywhere(o.host) {
 				k.add(Fail, "file", x.key, "%s has port %d too, so Lockstep would not start: choose another", o.key, n)
 			}
 		}

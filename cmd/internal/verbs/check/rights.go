@@ -126,7 +126,8 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 			break
 		}
 	}
-	if lack := trial.Lacking(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lack != "" {
+	lack := trial.Lacking(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
+	if lack != "" {
 		return fmt.Errorf("%w: it lacks %s on topic %s", kerr.TopicAuthorizationFailed, lack, at.Name)
 	}
 	return ledger.CheckTopic(ctx, s.adm, t)

@@ -32,8 +32,15 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 	}
 	told := ""
 	for _, p := range v.All() {
-		if r := p.Record; p.Topic == told || r == nil || !m.Has(r.Mirror) || r.State == epoch.StateStopped || filter.Match(p.Topic) {
-			continue
+		switch r := p.Record; {
+		case p.Topic == told:
+			continue // One warning for each topic is enough.
+		case r == nil || !m.Has(r.Mirror):
+			continue // The ledger doesn't show that this mirror copies the partition.
+		case r.State == epoch.StateStopped:
+			continue // It has failed over, and so is open for writes already.
+		case filter.Match(p.Topic):
+			continue // The file still selects the topic.
 		}
 		told = p.Topic
 		if filter.Excluded(p.Topic) && m.Topics.OnExclude != config.OnExcludeHold {

@@ -35,7 +35,8 @@ func (k *checker) window(ctx context.Context, src, dst *side) {
 	const more = "Lockstep makes up for much of that with further connections. "
 	if smallest.Bytes <= tcpwindow.Small {
 		k.add(Warn, src.where, "window", "the TCP window is small for the distance: with TLS, %v. "+more+smallest.Remedy(), smallest)
-	} else if smallest.Bytes = tcpwindow.Stock; unread {
+	} else if unread {
+		smallest.Bytes = tcpwindow.Stock
 		k.add(Warn, src.where, "window", "%s can't be read. With its default and TLS, %v. "+more+smallest.Remedy(),
 			tcpwindow.Setting, smallest)
 	}
@@ -43,7 +44,10 @@ func (k *checker) window(ctx context.Context, src, dst *side) {
 
 // roundTrip returns the shortest of a few, or 0 if there is no answer.
 func (s *side) roundTrip(ctx context.Context) (shortest time.Duration) {
-	for try := 0; try < 5 && len(s.meta.Brokers) > 0 && (shortest == 0 || shortest > farApart/10); try++ {
+	for try := 0; try < 5 && len(s.meta.Brokers) > 0; try++ {
+		if shortest != 0 && shortest <= farApart/10 {
+			break // The cluster is so near that a still shorter round trip would hardly change the distance.
+		}
 		sent := time.Now()
 		if _, err := ask.Versions().RequestWith(ctx, s.cl.Broker(int(s.meta.Brokers[0].NodeID))); err != nil {
 			return 0

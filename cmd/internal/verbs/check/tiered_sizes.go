@@ -106,7 +106,8 @@ func sample(ctx context.Context, cl *kgo.Client, r remoteRange, at int64) (bytes
 			err = nil // a chunk may end inside a batch
 			break
 		}
-		bytes, offsets = bytes+int64(b.Size()), offsets+b.NextOffset()-b.BaseOffset()
+		bytes += int64(b.Size())
+		offsets = offsets + b.NextOffset() - b.BaseOffset()
 	}
 	if offsets == 0 {
 		return 0, cmp.Or(err, errors.New("no record came"))

@@ -54,7 +54,10 @@ func (k *checker) topics(
 		if l := trial.Lacking(t, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs); l != "" {
 			bad++
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source: add the ACLs", l, name)
-		} else if l := trial.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs); l != "" && k.c.Paired() {
+			continue
+		}
+		l := trial.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs)
+		if l != "" && k.c.Paired() {
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back: add the ACLs",
 				l, name)
 		}

@@ -24,7 +24,8 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	var views [2]*ledger.View
 	for i := range into {
 		k := checkerInto(c, i)
-		into[i], found[i] = k, k.destination(ctx)
+		into[i] = k
+		found[i] = k.destination(ctx)
 		if found[i] == nil {
 			continue
 		}
@@ -35,7 +36,9 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	states := ledger.States(c.Mirrors[0].Name, views)
 	by, agreed := states.Later()
 	inUse := states.Says(by)
-	k, src, dst := into[inUse.Other()], found[inUse], found[inUse.Other()]
+	k := into[inUse.Other()]
+	src := found[inUse]
+	dst := found[inUse.Other()]
 	m := &k.c.Mirrors[0]
 	k.settings()
 	k.logins(ctx, c, found)
@@ -69,7 +72,8 @@ func checkerInto(c *config.Config, i int) *checker {
 	if !c.Named() {
 		return &checker{c: c, name: "destination"}
 	}
-	from, to := c.Names()[1-i], c.Names()[i]
+	from := c.Names()[1-i]
+	to := c.Names()[i]
 	keys := []string{"source.bootstrap", fmt.Sprintf("clusters[%d].bootstrap", 1-i)}
 	for _, key := range []string{"ledger_replication_factor", "tls", "sasl"} {
 		keys = append(keys, "destination."+key, fmt.Sprintf("clusters[%d].%s", i, key))

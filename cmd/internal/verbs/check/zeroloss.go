@@ -56,7 +56,10 @@ func (k *checker) pastTheFronts(ctx context.Context, src *side, names []string) 
 		err = errors.Join(err, r.Err)
 		for _, rule := range r.Described {
 			matches := func(name string) bool {
-				return rule.Name == "*" || rule.Name == name || rule.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(name, rule.Name)
+				if rule.Name == "*" || rule.Name == name {
+					return true
+				}
+				return rule.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(name, rule.Name)
 			}
 			if (rule.Operation == kadm.OpWrite || rule.Operation == kadm.OpAll) && slices.ContainsFunc(names, matches) {
 				writers = append(writers, rule.Principal)

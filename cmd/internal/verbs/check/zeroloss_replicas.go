@@ -48,7 +48,8 @@ func (k *checker) keepsRecords(ctx context.Context, m *config.Mirror, src, dst *
 		case defaults.Unclean:
 			k.add(Warn, s.where, what, elected+"any new topic, as the brokers' default allows: set "+off+" on the brokers")
 		}
-		const rests, raise = "one broker may confirm records alone for ", "so they can be lost with it: give them three replicas, and set " + replication.MinInSyncKey + "=2"
+		const rests = "one broker may confirm records alone for "
+		const raise = "so they can be lost with it: give them three replicas, and set " + replication.MinInSyncKey + "=2"
 		switch {
 		case len(alone) > 0:
 			k.add(Warn, s.where, what, rests+"%v, "+raise, alone)

@@ -80,7 +80,9 @@ func (d *demo) count(ctx context.Context) error {
 		s.Lost = lost
 		s.Doubled = doubled
 	})
-	if lost > 0 || doubled > 0 && !d.now().PrimaryDead {
+
+	// No record may ever be lost. One may be written twice, but only once the primary has died.
+	if lost > 0 || (doubled > 0 && !d.now().PrimaryDead) {
 		return fmt.Errorf("%d records were lost and %d doubled", lost, doubled)
 	}
 	return nil

@@ -144,9 +144,11 @@ func (s *scene) diagram() []string {
 	const box, gap = 28, 23
 	line := func(n int) string { return strings.Repeat("─", n) }
 	arm := box/2 + gap/2
-	way, link := strings.Repeat(" ", box/2)+"┌"+line(arm-1)+"┘", styled(green, line(5)+" mirror "+line(5)+"▶")
+	way := strings.Repeat(" ", box/2) + "┌" + line(arm-1) + "┘"
+	link := styled(green, line(5)+" mirror "+line(5)+"▶")
 	if s.InUse == standby {
-		way, link = strings.Repeat(" ", box+gap/2)+"└"+line(arm)+"┐", styled(green, "◀"+line(5)+" mirror "+line(5))
+		way = strings.Repeat(" ", box+gap/2) + "└" + line(arm) + "┐"
+		link = styled(green, "◀"+line(5)+" mirror "+line(5))
 	}
 	switch {
 	case s.PrimaryDead:

@@ -25,11 +25,13 @@ func (s *site) protect(ctx context.Context) error {
 	}
 	return retry(ctx, func() error {
 		var v verdict.Result
-		err := s.api.Get(ctx, "/v1/verdict", nil, &v)
-		if z := v.ZeroLoss; err == nil && (z == nil || len(z.Topics) == 0 || !z.Topics[0].Protected) {
+		if err := s.api.Get(ctx, "/v1/verdict", nil, &v); err != nil {
+			return err
+		}
+		if z := v.ZeroLoss; z == nil || len(z.Topics) == 0 || !z.Topics[0].Protected {
 			return errors.New("the topic is not protected")
 		}
-		return err
+		return nil
 	})
 }
 

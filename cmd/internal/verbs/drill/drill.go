@@ -89,7 +89,8 @@ func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 	d := &drill{Options: o, note: ledger.Drill{
 		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, Silence: o.Silence,
 	}}
-	d.standIns, d.group = d.note.StandIns(), d.note.Group()
+	d.standIns = d.note.StandIns()
+	d.group = d.note.Group()
 	d.result = ledger.DrillResult{
 		ID:          d.note.ID,
 		Mirror:      o.Mirror,

@@ -200,7 +200,8 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 				if o.At >= 0 {
 					back = back + max(o.At-h.At, 0)
 					reads = true
-					lacks = lacks || !ok || h.Err != nil || h.At < 0
+					copied := ok && h.Err == nil && h.At >= 0 // The destination has a committed offset for this partition too.
+					lacks = lacks || !copied
 				}
 			}
 		}

@@ -89,7 +89,12 @@ func (d *drill) allowed(ctx context.Context, side string, cl *kgo.Client) error 
 	for _, op := range []kmsg.ACLOperation{
 		kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete, kmsg.ACLOperationDescribeConfigs,
 	} {
-		if errors.Is(t.Err, kerr.TopicAuthorizationFailed) || len(t.AuthorizedOperations) > 0 && !slices.Contains(t.AuthorizedOperations, op) {
+		switch {
+		case errors.Is(t.Err, kerr.TopicAuthorizationFailed):
+			lacks = append(lacks, op.String()) // The user may not even describe the topic.
+		case len(t.AuthorizedOperations) == 0:
+			// The broker has not told the user's rights, so none is known to be missing.
+		case !slices.Contains(t.AuthorizedOperations, op):
 			lacks = append(lacks, op.String())
 		}
 	}

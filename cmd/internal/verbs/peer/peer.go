@@ -56,7 +56,9 @@ func File(first *config.Config, mirror, address string) (string, error) {
 // derive swaps the sides. All ports keep their distance to the listener's, so two Locksteps can share a machine.
 func derive(first *config.Config, plain config.Listener, m config.Mirror, address string) (*config.Config, error) {
 	host, port := split(address)
-	if ip := net.ParseIP(host); host == "" || port == 0 || ip != nil && ip.IsUnspecified() {
+	ip := net.ParseIP(host)
+	wildcard := ip != nil && ip.IsUnspecified() // An address such as 0.0.0.0 can be listened on, but names no machine.
+	if host == "" || port == 0 || wildcard {
 		return nil, fmt.Errorf("--address %q is not the host:port under which the first Lockstep can reach the peer", address)
 	}
 	plainHost, plainPort := split(plain.Address)

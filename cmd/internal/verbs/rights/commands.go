@@ -89,8 +89,17 @@ func needed(grants []Grant) (out []Grant) {
 	return out
 }
 
+// within reports whether o includes all that g grants.
 func (g Grant) within(o Grant) bool {
-	covered := !o.Prefix && (o.Name == anyName || !g.Prefix && g.Name == o.Name) || o.Prefix && strings.HasPrefix(g.Name, o.Name)
+	var covered bool
+	switch {
+	case o.Prefix:
+		covered = strings.HasPrefix(g.Name, o.Name) // A prefix covers the names and the longer prefixes that begin with it.
+	case o.Name == anyName:
+		covered = true // The wildcard covers every name and every prefix.
+	default:
+		covered = !g.Prefix && g.Name == o.Name // A literal name covers only itself.
+	}
 	return g.Kind == o.Kind && covered && !slices.ContainsFunc(g.Operations, func(op string) bool {
 		return !slices.Contains(o.Operations, op)
 	})

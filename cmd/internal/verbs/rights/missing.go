@@ -54,14 +54,20 @@ func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Gra
 		}
 	}
 	onCluster := operations(meta.AuthorizedOperations) // only up to Kafka 2.7
-	if resp, err := (&kmsg.DescribeClusterRequest{EndpointType: 1, IncludeClusterAuthorizedOperations: true}).RequestWith(ctx, broker); err == nil {
+	describe := &kmsg.DescribeClusterRequest{EndpointType: 1, IncludeClusterAuthorizedOperations: true}
+	if resp, err := describe.RequestWith(ctx, broker); err == nil {
 		onCluster = kadm.DecodeACLOperations(resp.ClusterAuthorizedOperations)
 	}
 	for _, g := range grants {
 		has := onCluster.has
 		switch g.Kind {
 		case Topic:
-			has = func(op string) bool { return onTopic[g.sample()].has(op) || op == "Create" && onCluster.has(op) }
+			has = func(op string) bool {
+				if onTopic[g.sample()].has(op) {
+					return true
+				}
+				return op == "Create" && onCluster.has(op) // Create on the cluster allows the user to create any topic.
+			}
 		case Group, Transaction:
 			allowed, err := try(ctx, broker, g)
 			if err != nil {
@@ -99,7 +105,10 @@ func try(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err er
 	default:
 		err = trial.Group(ctx, broker, g.sample())
 	}
-	if err == nil && g.Kind == Group && g.Prefix && slices.Contains(g.Operations, "All") {
+
+	// All includes Delete, which is tried by deleting a group. Only a prefix has a sample that is no real group's name.
+	groupPrefix := g.Kind == Group && g.Prefix
+	if err == nil && groupPrefix && slices.Contains(g.Operations, "All") {
 		var resp *kmsg.DeleteGroupsResponse
 		resp, err = (&kmsg.DeleteGroupsRequest{Groups: []string{g.sample()}}).RequestWith(ctx, broker)
 		if err == nil {

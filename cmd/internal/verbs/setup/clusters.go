@@ -52,7 +52,8 @@ func (p *plan) survey(ctx context.Context) error {
 	}
 	for _, s := range p.sides() {
 		err := p.ask(ctx, s, func(ctx context.Context, cl *kgo.Client, meta kadm.Metadata) (err error) {
-			s.id, s.brokers = meta.Cluster, meta.Brokers.NodeIDs()
+			s.id = meta.Cluster
+			s.brokers = meta.Brokers.NodeIDs()
 			s.fit, err = check.CanHoldCopies(ctx, cl)
 			if err != nil {
 				return err

@@ -35,7 +35,10 @@ const (
 func hostPort(flag, address string) (host string, port int, _ error) {
 	host, text, _ := net.SplitHostPort(address)
 	n, err := strconv.ParseUint(text, 10, 16)
-	if ip := net.ParseIP(host); err != nil || n == 0 || host == "" || ip != nil && ip.IsUnspecified() {
+	ip := net.ParseIP(host)
+	noPort := err != nil || n == 0
+	wildcard := ip != nil && ip.IsUnspecified() // An address such as 0.0.0.0 can be listened on, but names no machine.
+	if noPort || host == "" || wildcard {
 		return "", 0, fmt.Errorf("%s %q is not the host:port under which others reach this machine", flag, address)
 	}
 	return host, int(n), nil
@@ -176,7 +179,9 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, "Clients need a load balancer in front of several instances. To get a configuration for HAProxy, run this again with --force and --hosts")
 	}
 	if front.TLS.Enabled && p.CertFile == "" {
-		notes = append(notes, fmt.Sprintf("The listeners have a self-signed certificate, so clients must trust %s. To use one that they trust already, run this again with --force, --cert-file and --key-file", front.TLS.CertFile))
+		notes = append(notes, fmt.Sprintf(
+			"The listeners have a self-signed certificate, so clients must trust %s. To use one that they trust already, run this again with --force, --cert-file and --key-file",
+			front.TLS.CertFile))
 	}
 	if front.TLS.Enabled && !p.src.Login.TLS.Enabled {
 		notes = append(notes, "The listeners use TLS, although "+p.src.called()+
@@ -193,7 +198,8 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, fmt.Sprintf("The ports go up to %d, where an outgoing connection may take one first. Reserve them in net.ipv4.ip_local_reserved_ports", last))
 	}
 	if p.Offline {
-		notes = append(notes, p.commands.Sprintf("No cluster was asked, so the ports fit broker ids up to 49, and ACLs are not copied. %s tries the file", problem.Run("check")))
+		notes = append(notes, p.commands.Sprintf(
+			"No cluster was asked, so the ports fit broker ids up to 49, and ACLs are not copied. %s tries the file", problem.Run("check")))
 	}
 	return notes
 }

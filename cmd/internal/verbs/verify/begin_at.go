@@ -120,8 +120,15 @@ func (r *run) readLedger(ctx context.Context) (*ledger.View, error) {
 	defer cancel()
 	listed, err := ask.All(ctx, r.dst.cl)
 	former := listed.Topic(ledger.FormerTopic)
-	if err != nil || !listed.Topics.Has(ledger.Topic) && (former.IsInternal || len(former.Partitions) != ledger.Partitions) {
+	if err != nil {
 		return nil, err
+	}
+	if !listed.Topics.Has(ledger.Topic) {
+		// The ledger may still have its former name. But a topic of that name is no ledger if it is Kafka's own (KIP-1279),
+		// or doesn't have a ledger's number of partitions.
+		if former.IsInternal || len(former.Partitions) != ledger.Partitions {
+			return nil, nil
+		}
 	}
 	return ledger.ReadOnce(ctx, ledger.ViewOptions{Client: r.o.Destination, Logger: slog.New(slog.DiscardHandler)})
 }

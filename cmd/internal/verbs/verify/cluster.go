@@ -178,6 +178,14 @@ func (c configs) expired(timestamp int64) bool {
 	return c.known && c.retentionMS >= 0 && time.Now().UnixMilli()-timestamp >= c.retentionMS
 }
 
+// mayHaveDeleted reports whether the topic's retention can explain that a record with this timestamp is gone.
+func (c configs) mayHaveDeleted(timestamp int64) bool {
+	if c.expired(timestamp) {
+		return true
+	}
+	return c.known && c.retentionBytes >= 0 // A size limit can delete a record of any age.
+}
+
 // dueOnSource reports whether the source's own retention gives up a record that
 // the destination has deleted. Brokers delete whole segments, so with equal
 // settings either side may be first. A size limit can't be checked record by
@@ -185,9 +193,16 @@ func (c configs) expired(timestamp int64) bool {
 func (p *partition) dueOnSource(timestamp int64) bool {
 	src, dst := p.src.configs, p.dst.configs
 	if src.expired(timestamp) {
-		return dst.expired(timestamp) || dst.known && dst.retentionBytes >= 0
+		return dst.mayHaveDeleted(timestamp)
 	}
-	return src.known && dst.known && src.retentionBytes >= 0 && dst.retentionBytes >= src.retentionBytes && !dst.expired(timestamp)
+	if !src.known || !dst.known {
+		return false // Without both sides' configs, the limits can't be compared.
+	}
+
+	// Only the source's size limit is left to excuse the record. It doesn't if the destination's retention.ms explains the
+	// deletion, because the source keeps records for longer.
+	sizeLimited := src.retentionBytes >= 0 && dst.retentionBytes >= src.retentionBytes
+	return sizeLimited && !dst.expired(timestamp)
 }
 
 func (c *cluster) configs(ctx context.Context, topics []string) map[string]configs {

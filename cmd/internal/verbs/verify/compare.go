@@ -67,14 +67,16 @@ func (c *comparison) next(ctx context.Context) (d *Difference, more bool, err er
 	switch {
 	case s == nil && t == nil:
 		return nil, false, nil
-	case t == nil || s != nil && s.offset < t.offset:
+	case t == nil, s != nil && s.offset < t.offset:
+		// Only the source has the record s: the destination has ended, or goes on at a higher offset.
 		if c.keys == nil {
 			return c.missing(s, t), false, nil
 		}
 		err := c.keys.oneSided(onSource, s)
 		c.src.pop()
 		return nil, true, err
-	case s == nil || t.offset < s.offset:
+	case s == nil, t.offset < s.offset:
+		// Only the destination has the record t.
 		if c.keys == nil {
 			return c.extra(s, t), false, nil
 		}
@@ -101,8 +103,11 @@ func (c *comparison) next(ctx context.Context) (d *Difference, more bool, err er
 // the same.
 func (c *comparison) sameBatch() (bool, error) {
 	s, d := c.src.batch, c.dst.batch
-	if s.BaseOffset() != d.BaseOffset() || c.src.epoch != c.dst.epoch || len(s) != len(d) || !s.SameContent(d) {
+	if s.BaseOffset() != d.BaseOffset() || c.src.epoch != c.dst.epoch {
 		return false, nil
+	}
+	if len(s) != len(d) || !s.SameContent(d) {
+		return false, nil // The records may still be equal, so the caller compares them one by one.
 	}
 	if c.keys != nil && c.keys.waiting() {
 		if err := c.src.decode(); err != nil {
@@ -149,8 +154,11 @@ func (c *comparison) extra(s, t *rec) *Difference {
 func (c *comparison) corrupt(err *corruptError) *Difference {
 	d := &Difference{Kind: KindCRC, Offset: err.base}
 	side := "destination"
-	if b := c.src.batch; b != nil && !c.src.decoded && b.BaseOffset() == err.base && c.src.decode() != nil {
-		side = "source"
+	if b := c.src.batch; b != nil && !c.src.decoded {
+		// The error doesn't say which side it is from. It is the source's if that has a batch at the offset, and can't decode it.
+		if b.BaseOffset() == err.base && c.src.decode() != nil {
+			side = "source"
+		}
 	}
 	d.Detail = fmt.Sprintf("the %s's batch can't be read: %v", side, err.err)
 	return d

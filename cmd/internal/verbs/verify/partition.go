@@ -154,7 +154,7 @@ func (p *partition) starts(ctx context.Context) (*Difference, error) {
 	case first != nil:
 		detail := fmt.Sprintf("the destination's log begins at offset %d: it lacks offsets %d to %d, which the source still keeps",
 			p.dst.start, first.Offset, min(p.dst.start, p.src.end)-1)
-		if x := p.dst.configs; x.expired(first.Timestamp) || x.known && x.retentionBytes >= 0 {
+		if x := p.dst.configs; x.mayHaveDeleted(first.Timestamp) {
 			detail += fmt.Sprintf("; its retention has deleted them (retention.ms=%d, retention.bytes=%d)", x.retentionMS, x.retentionBytes)
 		}
 		return &Difference{Kind: KindStart, Offset: first.Offset, Source: first, Detail: detail}, nil
@@ -268,8 +268,10 @@ func (p *partition) epochChain(ctx context.Context, seen epochsSeen) (*Differenc
 				return nil, nil
 			case err != nil:
 				return nil, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.what, err)
-			case gotEpoch == e.Epoch && end >= e.End && (i+1 == len(seen) || end <= seen[i+1].First):
-				continue
+			case gotEpoch == e.Epoch && end >= e.End:
+				if last := i+1 == len(seen); last || end <= seen[i+1].First {
+					continue // The epoch ends after its last record, and not beyond the next epoch's first.
+				}
 			}
 			start, err := h.c.offset(ctx, p.at, logread.Start)
 			if err != nil {

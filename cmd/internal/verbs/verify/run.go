@@ -321,8 +321,11 @@ func (r *run) finish() Report {
 			p.Outcome = Failed
 			p.Error = "ended before it was compared"
 		}
-		if p.Outcome == Different || p.Outcome == Failed && out.Outcome != Different {
+		switch {
+		case p.Outcome == Different:
 			out.Outcome = p.Outcome
+		case p.Outcome == Failed && out.Outcome != Different:
+			out.Outcome = p.Outcome // A partition that could not be compared must not hide a difference in another.
 		}
 		out.Records += p.Records
 		out.Partitions = append(out.Partitions, *p)

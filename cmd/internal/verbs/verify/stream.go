@@ -56,7 +56,9 @@ func (s *partStream) next(ctx context.Context) (protocol.Batch, error) {
 		if got.err != nil {
 			return nil, got.err
 		}
-		s.rest, s.aborted, s.pos = got.Records, protocol.NewAbortedTxns(got.Aborted), got.Next
+		s.rest = got.Records
+		s.aborted = protocol.NewAbortedTxns(got.Aborted)
+		s.pos = got.Next
 		if s.pos < s.to {
 			s.fetch(ctx)
 		}
