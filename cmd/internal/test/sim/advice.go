@@ -72,7 +72,9 @@ func (r *run) switchAsPromised(ctx context.Context, at *instance, line string) e
 		began := time.Now()
 		rep := r.trySwitch(ctx, at, line)
 		if rep.Outcome == "switched" {
-			if warned := strings.Join(rep.Warnings, "; "); regexp.MustCompile("is not known whether|past the front|has no copy|does not end where").MatchString(warned) {
+			warned := strings.Join(rep.Warnings, "; ")
+			doubt := regexp.MustCompile("is not known whether|past the front|has no copy|does not end where")
+			if doubt.MatchString(warned) {
 				return plot.Final(plot.Faultf("a switch that nothing has disturbed doubts its copy", "%s", warned))
 			}
 			return nil

@@ -180,8 +180,12 @@ func (r *run) holdLoss(v verdict, f figures, wave string) error {
 	t, bound := &r.truth, v.ago(f.LossSeconds)
 	var still []write
 	for _, w := range t.open {
-		if !w.told.Before(bound) || wave != "" && waveOf(w.topic) != wave {
-			still = append(still, w)
+		if !w.told.Before(bound) {
+			still = append(still, w) // The bound promises nothing yet for a record that was acknowledged this late.
+			continue
+		}
+		if wave != "" && waveOf(w.topic) != wave {
+			still = append(still, w) // The record belongs to another wave, which has a bound of its own.
 			continue
 		}
 		onOld, onNew := t.has(r.old, w), t.has(r.new, w)

@@ -184,11 +184,15 @@ func (c *crowd) end(ctx context.Context, name string, cl *kgo.Client, records []
 	commit = commit && failed == nil
 	if !commit {
 		c.journal.tell(aborted, records...)
-	} else if failed = cl.EndTransaction(ctx, kgo.TryCommit); failed == nil {
-		c.journal.tell(acknowledged, records...)
-		return nil
-	} else if errors.Is(failed, kerr.UnknownProducerID) {
-		c.journal.tell(denied, records...)
+	} else {
+		failed = cl.EndTransaction(ctx, kgo.TryCommit)
+		if failed == nil {
+			c.journal.tell(acknowledged, records...)
+			return nil
+		}
+		if errors.Is(failed, kerr.UnknownProducerID) {
+			c.journal.tell(denied, records...)
+		}
 	}
 	if failed != nil && ctx.Err() == nil {
 		c.Note("%s aborts after %s", name, nameOf(failed))

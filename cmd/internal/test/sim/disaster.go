@@ -47,8 +47,13 @@ func (r *run) lose(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	from, to := r.inUse(), r.other(r.inUse())
-	if r.onNew && !r.Has("sites") || to.lost || r.unsalvaged() {
-		return errIdle
+	switch {
+	case r.onNew && !r.Has("sites"):
+		return errIdle // Only a history with two sites loses the new cluster.
+	case to.lost:
+		return errIdle // No cluster would be left to fail over to.
+	case r.unsalvaged():
+		return errIdle // The operator has yet to fetch the records that the previous loss has left behind.
 	}
 	l := r.beforeLoss(ctx, to.awake(), from)
 	switch s.Verb {
@@ -111,7 +116,8 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 	r.noteAssurance(l, rep)
 	l.untimed = map[string]time.Time{}
 	for _, topic := range topics() {
-		untimed := regexp.MustCompile(`For partition [^.]*` + topic + `-[^.]*, it is not known from what time|topic [a-z, ]*` + topic + `[a-z, ]* has not followed`)
+		untimed := regexp.MustCompile(`For partition [^.]*` + topic + `-[^.]*, it is not known from what time|topic [a-z, ]*` +
+			topic + `[a-z, ]* has not followed`)
 		if untimed.MatchString(rep.Data + strings.Join(rep.Warnings, "; ")) {
 			l.untimed[topic] = l.since
 		}

@@ -73,8 +73,12 @@ func (a *author) succession() {
 		return slices.Contains([]string{"switch", "begin-switch", "move", "lose", "sever", "collapse", "die"}, s.Verb)
 	}
 	at := max(slices.IndexFunc(a.Steps, moves), 0)
-	for n, s := range a.Steps { // it can't come between a switch and the fault that is to meet it
-		if moves(s) && a.IntN(2) == 0 && (n == 0 || a.Steps[n-1].Verb != "begin-switch") {
+	for n, s := range a.Steps {
+		if !moves(s) || a.IntN(2) != 0 {
+			continue
+		}
+		// The fence can't come between a switch and the fault that is to meet it.
+		if n == 0 || a.Steps[n-1].Verb != "begin-switch" {
 			at = n
 		}
 	}
@@ -88,7 +92,8 @@ func (a *author) inTwoParts() {
 	a.Set("pair", a.IntN(2) > 0)
 	a.Set("brokers", a.IntN(3) > 0)
 	a.Set("far", a.IntN(3) == 0)
-	a.Set("same", a.IntN(8) == 0 || !a.Has("peer") && a.IntN(3) > 0)
+	// same_offsets is far more likely without a peer, because only such a history can end with a detach.
+	a.Set("same", a.IntN(8) == 0 || (!a.Has("peer") && a.IntN(3) > 0))
 	if a.IntN(12) == 0 {
 		a.faults()
 		a.Add("rebuild-ledger")

@@ -133,8 +133,15 @@ func (j *journal) behindTransaction(w write, at time.Time) bool {
 	defer j.mu.Unlock()
 	for _, other := range j.writes {
 		hangs := strings.HasPrefix(other.value, hangingPrefix)
-		if other.log() != w.log() || other.sent.After(w.told) || other.topic == eventsTopic && !hangs || ofPipeline(other.value) {
-			continue
+		switch {
+		case other.log() != w.log():
+			continue // It is in another partition.
+		case other.sent.After(w.told):
+			continue // It was sent after the record was acknowledged.
+		case other.topic == eventsTopic && !hangs:
+			continue // Among the events, only the records of the step hang are part of a transaction.
+		case ofPipeline(other.value):
+			continue // A pipeline writes without transactions.
 		}
 		ended := other.told
 		switch {

@@ -87,8 +87,12 @@ func (p place) log() place { return place{topic: p.topic, partition: p.partition
 // leave room for that, and nothing that was sent later may have survived.
 func (a *auditor) takenBy(at place, t time.Time) (found []*loss) {
 	for _, l := range a.losses {
-		// The report's time is not about the topics that it calls whole. The rule for protected ones judges those.
-		room := l.covers(at.topic, t) || l == a.lossBefore(t) && (slices.Contains(l.assured.Whole, at.topic) || a.liftedUnheard(l, t))
+		room := l.covers(at.topic, t)
+		if !room && l == a.lossBefore(t) {
+			// The report's time is not about the topics that it calls whole. The rule for protected ones judges those.
+			// Nor does that time hold after a lift of which the report could not know.
+			room = slices.Contains(l.assured.Whole, at.topic) || a.liftedUnheard(l, t)
+		}
 		if room && !slices.Contains(l.spared, at.topic) && !a.keptBy(l, at).sent.After(t) {
 			found = append(found, l)
 		}
@@ -122,7 +126,11 @@ func (a *auditor) repeatsExplained(input place, outputs []*write) bool {
 	for i, again := range outputs[1:] {
 		n := slices.IndexFunc(losses, func(l *loss) bool {
 			readAgain := input.offset >= l.carried[input.partition] || a.exported[in.value] || in.told.After(l.began)
-			return readAgain && again.sent.After(l.began) && (l.until.IsZero() || outputs[i].sent.Before(l.until))
+			if !readAgain {
+				return false
+			}
+			// The loss must lie between the two outputs: it began before the later one, and was not over before the earlier one.
+			return again.sent.After(l.began) && (l.until.IsZero() || outputs[i].sent.Before(l.until))
 		})
 		if n < 0 {
 			return false

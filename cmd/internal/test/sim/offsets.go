@@ -132,11 +132,22 @@ func (a *auditor) offsets() error {
 	deep := findings{kind: "an offset goes back further than the loss"}
 	for _, f := range a.falls.all {
 		across := slices.DeleteFunc(slices.Clone(a.losses), func(l *loss) bool {
-			return f.at.Before(l.began) || !l.until.IsZero() && f.since.After(l.until) || !l.lingers && f.since.After(l.left)
+			switch {
+			case f.at.Before(l.began):
+				return true // The offset went back before this loss.
+			case !l.until.IsZero() && f.since.After(l.until):
+				return true // The client asked for the higher offset when the lost cluster no longer took writes.
+			case !l.lingers && f.since.After(l.left):
+				return true // It asked after the clients had left the lost cluster, which served none of them any more.
+			}
+			return false
 		})
 		explains := func(l *loss) bool {
-			return f.what == ownOffset && f.to.offset >= min(l.carried[f.to.partition], a.keptBy(l, f.to).end) ||
-				f.what != ownOffset && f.to.offset >= a.keptBy(l, f.to).end
+			if f.what == ownOffset {
+				// A committed offset may also go back to the one that both clusters had reached.
+				return f.to.offset >= min(l.carried[f.to.partition], a.keptBy(l, f.to).end)
+			}
+			return f.to.offset >= a.keptBy(l, f.to).end
 		}
 		switch {
 		case slices.ContainsFunc(across, explains):

@@ -125,7 +125,7 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 		}
 		before := len(all)
 		for _, t := range v.Troubles {
-			if t.Blocks || t.Kind == "unprotected" || strings.HasPrefix(t.Command, "lockstep recopy ") && !r.onNew {
+			if r.mustMend(t.Blocks, t.Kind, t.Command) {
 				all = append(all, complaint{
 					i.site, t.Kind, fmt.Sprintf("%s says: %s: %s. `%s` %s", i.name, t.Title, t.Cause, t.Command, t.Remedy),
 				})
@@ -142,9 +142,13 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 			all = append(all, complaint{i.site, "the verdict is " + v.State, i.name + " says: " + v.Text})
 		}
 	}
-	if len(follower.instances) == 0 || len(all) > 0 && time.Now().Unix()%4 > 0 { // a check costs far more than a verdict
-		return all, nil
+	if len(follower.instances) == 0 {
+		return all, nil // No instance copies into the other cluster, so there is no switch to check.
 	}
+	if len(all) > 0 && time.Now().Unix()%4 > 0 {
+		return all, nil // A check costs far more than a verdict, so it runs only now and then while the verdicts complain.
+	}
+
 	var g gates
 	out := r.shell(ctx, r.new.instances[0], r.switchLine()+" --check")
 	if err := json.Unmarshal([]byte(out.stdout), &g); err != nil {
@@ -160,6 +164,15 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 		}
 	}
 	return all, nil
+}
+
+// mustMend reports whether the operator has to act on a trouble of the verdict.
+func (r *run) mustMend(blocks bool, kind, command string) bool {
+	if blocks || kind == "unprotected" {
+		return true
+	}
+	// The advice to copy a topic again is followed only while the clients are still on the old cluster.
+	return strings.HasPrefix(command, "lockstep recopy ") && !r.onNew
 }
 
 // settle ends the faults, follows advice until nothing is left to complain of, and fetches what a lost source has kept.
@@ -244,8 +257,13 @@ func (r *run) beginSwitch(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	at := r.new.awake()
-	if at == nil || r.onNew && !r.goesBack() || r.unsalvaged() {
-		return errIdle
+	switch {
+	case at == nil:
+		return errIdle // No instance at the new site could take the command.
+	case r.onNew && !r.goesBack():
+		return errIdle // Nothing keeps the old cluster in step, so the clients can't go back.
+	case r.unsalvaged():
+		return errIdle // The operator has yet to fetch the records that the last loss has left behind.
 	}
 	line := r.switchLine()
 	awaited := r.step < len(r.Steps) && r.Steps[r.step].Verb == "pointed" // that step needs an attempt that gets to its decision
@@ -325,9 +343,9 @@ func (r *run) detach(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	for _, t := range v.Troubles {
-		r.shifted = r.shifted || t.Kind == "shifted" && slices.ContainsFunc(t.Where, func(p string) bool {
-			return strings.HasPrefix(p, eventsTopic+"-")
-		})
+		if !r.shifted && t.Kind == "shifted" {
+			r.shifted = slices.ContainsFunc(t.Where, func(p string) bool { return strings.HasPrefix(p, eventsTopic+"-") })
+		}
 	}
 	r.crowd.hurry(time.Second)
 	out := r.operate(ctx, r.new.instances[0], "lockstep detach --all")

@@ -69,9 +69,17 @@ func (r *run) lookAtShares(sites ...*site) {
 			for p := range int32(partitions) {
 				start := s.cluster.ShareStart(shareGroup, topic, p)
 				for _, record := range s.cluster.Stored(topic, p) { // of a record that is there twice, the later one counts
-					// One that was cut here and imported there may be on these disks only as the record that was cut.
 					value := string(record.Value)
-					below[value] = record.Offset < start && (done == nil || done[value] && !r.exported[value])
+					switch {
+					case record.Offset >= start:
+						below[value] = false
+					case done == nil:
+						below[value] = true // This is the first of the clusters.
+					default:
+						// It must be below the start on the earlier clusters too. But one that was cut here and imported there
+						// may be on these disks only as the record that was cut.
+						below[value] = done[value] && !r.exported[value]
+					}
 				}
 			}
 		}
@@ -121,7 +129,8 @@ func (a *auditor) shares() error {
 				repeated.add("%v at %s and at %s", w, clock(first.at), clock(d.at))
 			}
 			got[d.place] = d
-		case w != nil && (w.fate == aborted || w.fate == denied || w.fate == unknown && w.topic == ordersTopic):
+		case w != nil && mayBeAborted(w):
+			// The group reads uncommitted, so it gets such records too.
 		case w != nil && (a.readBeforeLoss(d, d.at) || a.readBeforeLoss(d, w.told)): // it may get a record long before the commit
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
@@ -138,4 +147,12 @@ func (a *auditor) shares() error {
 		}
 	}
 	return cmp.Or(wrong.err(), skipped.err(), repeated.err())
+}
+
+// mayBeAborted reports whether a record is part of a transaction that is not known to have committed.
+func mayBeAborted(w *write) bool {
+	if w.fate == aborted || w.fate == denied {
+		return true
+	}
+	return w.fate == unknown && w.topic == ordersTopic // The transactional producers write to this topic.
 }

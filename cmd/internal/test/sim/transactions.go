@@ -27,7 +27,11 @@ func (r *run) noteTransactions(l *loss) {
 
 // exactThrough reports whether the verdict before a loss, or the report after it, has promised that transactions are whole.
 func (a *auditor) exactThrough(l *loss) bool {
-	return l.assured.Transactions.Whole && !l.unheardLift || l.protectedTxns && !a.Has("goon") && !a.liftedBefore(l)
+	if l.assured.Transactions.Whole && !l.unheardLift {
+		return true // The report has promised it, and its condition that no hold was lifted is true.
+	}
+	// The verdict's promise doesn't count if clients may go on without the other cluster, or if a lift may have been in force.
+	return l.protectedTxns && !a.Has("goon") && !a.liftedBefore(l)
 }
 
 // transactions checks what zero_loss promises for those, if it has done so at every loss. A record that has come back from an
@@ -54,7 +58,8 @@ func (a *auditor) transactions() error {
 		case there(members[name]) != there(w):
 			torn.add("%v is at %v, and %v at %v; %s", w, a.places[value], members[name], a.places[members[name].value], a.said())
 		}
-		if (isOutput || isOrder) && w.fate == acknowledged && a.shown[w.place] != value {
+		transactional := isOutput || isOrder
+		if transactional && w.fate == acknowledged && a.shown[w.place] != value {
 			lost.add("%v; %s", w, a.said())
 		} else if w.fate == denied && there(w) {
 			shown.add("%v is at %v; %s", w, a.places[value], a.said())

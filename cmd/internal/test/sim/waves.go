@@ -35,14 +35,27 @@ func waveOf(topic string) string {
 
 // readsFrom reports whether the clients of one wave read a topic of another. They must be on the new cluster whenever it is.
 func readsFrom(reader, writer string) bool {
-	return reader != writer && (reader == readersWave || reader == appWave && writer == mirrorName)
+	switch reader {
+	case writer:
+		return false
+	case readersWave:
+		return true // Its groups count as readers of all topics.
+	case appWave:
+		return writer == mirrorName // It reads the events, which the mirror itself keeps.
+	}
+	return false
 }
 
 // firstToMove returns a wave, or another that has to move before it can.
 func firstToMove(wave string, onNew func(wave string) bool) string {
 	for _, other := range waveNames() {
-		if onNew(other) == onNew(wave) && (onNew(wave) && readsFrom(wave, other) || !onNew(wave) && readsFrom(other, wave)) {
-			return firstToMove(other, onNew)
+		switch {
+		case onNew(other) != onNew(wave):
+			// It is already where the wave is going.
+		case onNew(wave) && readsFrom(wave, other):
+			return firstToMove(other, onNew) // On the way back, a topic moves before its readers.
+		case !onNew(wave) && readsFrom(other, wave):
+			return firstToMove(other, onNew) // On the way to the new cluster, the readers move before the topic.
 		}
 	}
 	return wave

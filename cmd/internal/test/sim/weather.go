@@ -86,11 +86,19 @@ func (w *weather) between(from, to time.Time, kind func(spell) bool) (found []sp
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range w.spells {
-		if kind(*s) && !s.from.After(to) && (s.to.IsZero() || !s.to.Before(from)) {
+		if kind(*s) && s.overlaps(from, to) {
 			found = append(found, *s)
 		}
 	}
 	return found
+}
+
+// overlaps reports whether a spell reaches into a time.
+func (s *spell) overlaps(from, to time.Time) bool {
+	if s.from.After(to) {
+		return false
+	}
+	return s.to.IsZero() || !s.to.Before(from) // A spell that still lasts has no end yet.
 }
 
 // since reports whether there was a spell of a kind after a time.

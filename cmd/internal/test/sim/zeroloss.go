@@ -208,13 +208,19 @@ func (a *auditor) vouched(l *loss, at place, told time.Time) bool {
 	for _, t := range l.assured.Unknown {
 		unknown = unknown || t.Topic == at.topic
 	}
-	return (slices.Contains(l.assured.Whole, at.topic) || named && !unknown) && !a.liftedUnheard(l, told)
+
+	// The report accounts for a topic if it calls it whole, or if it lists what is lost and leaves nothing of it unknown.
+	listed := named && !unknown
+	accounted := slices.Contains(l.assured.Whole, at.topic) || listed
+	return accounted && !a.liftedUnheard(l, told)
 }
 
 // uncommitted reports whether a write may be absent although zero_loss covers it. Only its commit was acknowledged without a hold.
 func (a *auditor) uncommitted(l *loss, w *write) bool {
-	return w.topic != eventsTopic && !strings.HasPrefix(w.value, "probe") && !ofPipeline(w.value) &&
-		(slices.Contains(l.assured.Undecided, w.topic) || !slices.Contains(l.assured.Whole, w.topic))
+	if w.topic == eventsTopic || strings.HasPrefix(w.value, "probe") || ofPipeline(w.value) {
+		return false // These are written without a transaction, so they have no commit.
+	}
+	return slices.Contains(l.assured.Undecided, w.topic) || !slices.Contains(l.assured.Whole, w.topic)
 }
 
 // promises checks that nothing is missing that zero_loss has promised. Neither an export nor a lost disk is an excuse.

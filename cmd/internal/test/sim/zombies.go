@@ -82,7 +82,16 @@ func (r *run) staysFenced(z *zombie, l *loss) bool {
 	if l.served {
 		return over || l.left.Before(z.fenced)
 	}
-	return over || slices.Contains(l.spared, ordersTopic) || r.Has("txn") && r.newAuditor(nil).exactThrough(l) || !z.traced.IsZero() && z.traced.Before(l.since)
+	switch {
+	case over:
+		return true // The loss was over before the producer was fenced.
+	case slices.Contains(l.spared, ordersTopic):
+		return true // The producer's wave was on the other cluster.
+	case r.Has("txn") && r.newAuditor(nil).exactThrough(l):
+		return true // zero_loss has promised that transactions are whole.
+	}
+	// The successor has committed before the time up to which nothing may be missing.
+	return !z.traced.IsZero() && z.traced.Before(l.since)
 }
 
 // haunt wakes the producers that were fenced. Their successors then go on, which fails if one has lost its id to them.

@@ -34,8 +34,10 @@ func (c *client) shows(ctx context.Context, topic string, n int) error {
 		switch have := len(all[topic].Partitions); {
 		case err != nil:
 			return err
-		case have < n || n == 0 && have > 0:
-			return errNoEffect
+		case have < n:
+			return errNoEffect // The new partitions don't show yet.
+		case n == 0 && have > 0:
+			return errNoEffect // The deleted topic still shows.
 		case n > 0:
 			_, err = c.offsets(ctx, map[string]int{topic: n}, latest, 0)
 		}
@@ -107,10 +109,15 @@ func setConfig(topic, setting string) act {
 		}
 		return poll(ctx, func() error {
 			configs, err := c.configs(ctx, []string{topic})
-			if got := configs[topic][key]; err == nil && (got.own != (value != "") || got.own && got.value != value) {
-				return errNoEffect
+			switch got := configs[topic][key]; {
+			case err != nil:
+				return err
+			case got.own != (value != ""):
+				return errNoEffect // The topic doesn't have the key yet, or still has the one that was removed.
+			case got.own && got.value != value:
+				return errNoEffect // The key still has its former value.
 			}
-			return err
+			return nil
 		})
 	}
 }

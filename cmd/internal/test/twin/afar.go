@@ -29,8 +29,13 @@ func (r *run) as(context.Context, plot.Step) error {
 // the topic or the group, because a switch would rightly refuse to part the two afterwards.
 func (r *run) actor(s plot.Step) *wave {
 	binds := slices.Contains([]string{"write", "transact", "abort", "commit", "reset"}, s.Verb)
-	if r.guestStep != r.step || strings.HasPrefix(s.Verb, "direct-") || binds && r.guest.onNew == r.onNew {
-		return r.wave
+	switch {
+	case r.guestStep != r.step:
+		return r.wave // No other wave's client was chosen for this step.
+	case strings.HasPrefix(s.Verb, "direct-"):
+		return r.wave // The step goes straight to the brokers, and through no wave's front.
+	case binds && r.guest.onNew == r.onNew:
+		return r.wave // It would tie the guest to a topic or a group of another wave on the same cluster.
 	}
 	return r.guest
 }
@@ -43,7 +48,10 @@ func (r *run) crosses(s plot.Step, actor *wave) bool {
 		}
 	}
 	ofOffset := slices.Contains([]string{"commit", "reset", "delete-offset"}, s.Verb)
-	return actor.onNew != r.onNew || ofOffset && r.ofTopic(s.Args[1]).onNew != actor.onNew
+	if actor.onNew != r.onNew {
+		return true // The wave that the step is about is on the other cluster.
+	}
+	return ofOffset && r.ofTopic(s.Args[1]).onNew != actor.onNew // A step about a group's offset names a topic too.
 }
 
 // afarPatience is how long a client repeats such a request, and how long its effect may take to show.
@@ -51,7 +59,8 @@ const afarPatience = 10 * time.Second
 
 // fromAfar does an act through the front first, and on the plain cluster only if the front has accepted it.
 func (r *run) fromAfar(ctx context.Context, s plot.Step, actor *wave, a act) error {
-	if (s.Verb == "commit" || s.Verb == "reset") && actor.onNew && r.gone[s.Args[1]] {
+	setsOffset := s.Verb == "commit" || s.Verb == "reset"
+	if setsOffset && actor.onNew && r.gone[s.Args[1]] {
 		// Until the copy is replaced, the client sees an earlier topic of that name, and its offset would belong to that.
 		all, err := actor.front.topics(ctx)
 		if t, has := all[s.Args[1]]; err == nil && has && !r.isCurrent(view{topics: map[string]topicView{s.Args[1]: {id: t.TopicID}}}, s.Args[1]) {
@@ -67,7 +76,10 @@ func (r *run) fromAfar(ctx context.Context, s plot.Step, actor *wave, a act) err
 		return r.same(ctx, "after a refused "+s.Verb)
 	}
 	r.Count(plot.Events, s.Verb+" is accepted, although it concerns the other cluster", 1)
-	creates := s.Verb == "create" || (s.Verb == "commit" || s.Verb == "reset") && !r.now().hasGroup(groupName(s.Args[0]))
+	creates := s.Verb == "create"
+	if setsOffset {
+		creates = !r.now().hasGroup(groupName(s.Args[0])) // A group comes into being with its first offset.
+	}
 	if creates && got == nil && r.wave == r.whole() && actor.onNew && !r.onNew {
 		r.Count(plot.Events, "a wave adopts a topic or a group", 1)
 		r.adopted[groupName(s.Args[0])] = actor

@@ -91,8 +91,11 @@ func ask[R kmsg.Response](ctx context.Context, c *client, req kmsg.Request, limi
 
 // sorted marks a broker's error as final unless it is worth another try.
 func (c *client) sorted(err error) error {
-	if unknown(err) && !c.insist || !kerr.IsRetriable(err) && !errors.Is(err, kerr.ConcurrentTransactions) {
-		return plot.Final(err)
+	switch {
+	case unknown(err) && !c.insist:
+		return plot.Final(err) // Kafka calls this error retriable, but the client doesn't expect the topic to appear.
+	case !kerr.IsRetriable(err) && !errors.Is(err, kerr.ConcurrentTransactions):
+		return plot.Final(err) // Of the errors that are not retriable, only CONCURRENT_TRANSACTIONS goes away by itself.
 	}
 	return err
 }

@@ -65,8 +65,11 @@ func (r *run) addInstance(ctx context.Context, _ plot.Step) error {
 // command gives a verb to the side that follows. It may be refused, but it must end.
 func (r *run) command(ctx context.Context, s plot.Step) error {
 	p := r.follower()
-	if p == nil || r.apart() && s.Verb == "stop" { // that would give a topic to the clients of both clusters
+	if p == nil {
 		return r.idle(s)
+	}
+	if r.apart() && s.Verb == "stop" {
+		return r.idle(s) // A failover would give a topic to the clients of both clusters.
 	}
 	if err := r.mend(ctx); err != nil {
 		return err
@@ -169,10 +172,15 @@ func (r *run) crashSwitch(ctx context.Context, s plot.Step) error {
 func (r *run) noticed(ctx context.Context, p *process, s plot.Step, word string, mended func() bool) error {
 	return poll(ctx, func() error {
 		v, err := p.verdict(ctx)
-		if err == nil && !strings.Contains(fmt.Sprint(v.Troubles), word) && (mended == nil || !mended()) {
-			return plot.Faultf("the verdict is silent after "+s.Verb, "it says: %s %v", v.Text, v.Troubles)
+		switch {
+		case err != nil:
+			return err
+		case strings.Contains(fmt.Sprint(v.Troubles), word):
+			return nil
+		case mended != nil && mended():
+			return nil // The fault is gone, so the verdict need not name it.
 		}
-		return err
+		return plot.Faultf("the verdict is silent after "+s.Verb, "it says: %s %v", v.Text, v.Troubles)
 	})
 }
 

@@ -27,7 +27,10 @@ func generate(seed uint64, n int) plot.History {
 func generateAny(seed uint64, n int) plot.History {
 	a := &author{Author: plot.NewAuthor(seed), partitions: map[string]int{}, shares: true}
 	waves := seed%3 == 0
-	atSites := seed%3 == 1 || waves && a.IntN(3) > 0
+	atSites := seed%3 == 1
+	if waves {
+		atSites = a.IntN(3) > 0 // Most histories with waves have two sites as well.
+	}
 	a.Set(peer, atSites || a.IntN(4) > 0)
 	a.Set(sites, atSites)
 	a.Set(inWaves, waves)

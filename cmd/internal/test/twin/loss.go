@@ -110,7 +110,9 @@ func covers(unseen map[string]change, topic string, partition int32) bool {
 
 // namesUncopied reports whether a report says that its time doesn't hold for a topic.
 func (rep report) namesUncopied(topic string) bool {
-	return regexp.MustCompile(`of any age may be missing[^:]*: (topic [^.]*\b` + topic + `\b|\d+ topics, such as)|For partition [^.]*\b` + topic + `-`).MatchString(rep.Data)
+	uncopied := regexp.MustCompile(`of any age may be missing[^:]*: (topic [^.]*\b` + topic +
+		`\b|\d+ topics, such as)|For partition [^.]*\b` + topic + `-`)
+	return uncopied.MatchString(rep.Data)
 }
 
 // judgeLost checks that neither verdict nor report has promised a record that a partition lacks.
@@ -193,7 +195,16 @@ func (r *run) judgeGroups(c *comparison, unseen map[string]change, v verdict) {
 			if isShare(k.group) && got <= p.end && !p.hasRecords(highest, got) {
 				highest = max(highest, got)
 			}
-			return had == has && (!had || got <= highest && (next < 0 || p.records[next].Offset >= was))
+			switch {
+			case had != has:
+				return false
+			case !had:
+				return true // The group had no offset at that moment either.
+			case got > highest:
+				return false // The group would skip records.
+			}
+			// The offset may be lower than it was, as long as the group would read no record again.
+			return next < 0 || p.records[next].Offset >= was
 		}) {
 			c.differ("a group is outside the verdict", "%v is at %d (has an offset: %t), and should be at %d\n%s",
 				k, got, has, c.want.offsets[k], v.Text)

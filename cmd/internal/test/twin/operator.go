@@ -192,8 +192,12 @@ func (o *operator) obey(ctx context.Context, p *process, line string) error {
 	before := o.doublyWritable(ctx)
 	const wrongUsage = 2
 	out := o.operate(ctx, p, line)
-	// A command that only looks tells what it has found by its exit code.
-	failed := out.code != 0 && !looks(line) || out.code == wrongUsage && !strings.HasPrefix(line, "lockstep verify")
+	// A command that only looks tells what it has found by its exit code. So it has failed only if its usage was wrong, and
+	// verify not even then.
+	failed := out.code != 0 && !looks(line)
+	if !failed && out.code == wrongUsage {
+		failed = !strings.HasPrefix(line, "lockstep verify")
+	}
 	if failed && !o.outdated(ctx, line) {
 		// A failback of all topics leaves those that need the operator's consent, and must name the command that gives it.
 		further := slices.DeleteFunc((complaint{text: out.stdout}).commands(), looks)
@@ -221,7 +225,12 @@ const staleAdvice = 5 * time.Second
 // topics.delete_after, or of an administrator who has just deleted a topic that was in the way.
 func (o *operator) outdated(ctx context.Context, line string) bool {
 	named := regexp.MustCompile(`^lockstep (?:delete --topic (\w+)|failback (--mirror \w+ )?--topic (\w+) --discard-local)`).FindStringSubmatch(line)
-	if named == nil || !o.Has(follow) && named[2] == "" || !o.wasDeleted(named[1]+named[3]) {
+	switch {
+	case named == nil:
+		return false // A deletion ends the trouble of no other command.
+	case !o.Has(follow) && named[2] == "":
+		return false // Deletions don't follow by themselves in this history, and the command is no failback that names a mirror.
+	case !o.wasDeleted(named[1] + named[3]):
 		return false
 	}
 	for began := time.Now(); ; time.Sleep(staleAdvice / 10) {

@@ -242,7 +242,11 @@ func (r *run) reach(ctx context.Context) error {
 		p = r.processes[second]
 	}
 	address := p.addr(frontPort)
-	if p.child == nil || !r.whole().onNew && other.wanted && other.child == nil {
+	down := p.child == nil
+	if !down && !r.whole().onNew {
+		down = other.wanted && other.child == nil // The front reaches the old cluster through the peer, if there is one.
+	}
+	if down {
 		if !r.switched {
 			address = r.Old
 		} else if err := r.up(ctx); err != nil {

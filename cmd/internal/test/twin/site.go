@@ -64,7 +64,7 @@ func newSite(t testing.TB, g rig, s plot.History) (_ *site, err error) {
 			return nil, err
 		}
 		t.Cleanup(func() { _ = p.kill() })
-		p.wanted = name == first || name == peer && s.Has(peer)
+		p.wanted = name == first || (name == peer && s.Has(peer))
 		at.processes[name] = p
 	}
 	linkTo := func(p *process, brokers string) (*link, error) {

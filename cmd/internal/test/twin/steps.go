@@ -37,8 +37,7 @@ func (r *run) administer(ctx context.Context, s plot.Step) error {
 			delete(r.hid, topic)
 			r.deletedAt[topic] = time.Now()
 		}
-		// While Lockstep is down, clients use the brokers. No front has then seen that the deletion was meant.
-		if !r.now().has(topic, 0) && (!r.Has(follow) || strings.HasPrefix(s.Verb, "direct-") || r.front.address == r.Old) {
+		if !r.now().has(topic, 0) && r.copyMayStay(s) {
 			r.deleted[topic] = true
 		}
 	}
@@ -46,6 +45,17 @@ func (r *run) administer(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	return r.allWritable(ctx, "after "+s.Verb)
+}
+
+// copyMayStay reports whether the copy of a topic may stay, although a step has deleted the topic.
+func (r *run) copyMayStay(s plot.Step) bool {
+	switch {
+	case !r.Has(follow):
+		return true // Deletions don't follow by themselves in this history.
+	case strings.HasPrefix(s.Verb, "direct-"):
+		return true // The step went straight to the brokers, so no front has seen that the deletion was meant.
+	}
+	return r.front.address == r.Old // While Lockstep is down, clients use the brokers, with the same result.
 }
 
 // refusesCompaction reports whether the front has refused to compact a topic that has hidden records. The front goes by

@@ -52,7 +52,8 @@ func (r *run) insist(ctx context.Context, what string, try func() (ok bool, g ga
 		if g.Ready && what == "the switch" {
 			promise, promised = "the gates say", time.Now()
 		}
-		if promise != "" && (!g.Ready || what == "the switch") && !r.explained(g, why, promised) {
+		refused := !g.Ready || what == "the switch" // A check counts as refused only if its gates say so.
+		if promise != "" && refused && !r.explained(g, why, promised) {
 			return plot.Final(plot.Faultf(promise+" ready, but "+what+" is refused", "%s", why))
 		}
 		objections := r.objections(g)

@@ -123,7 +123,11 @@ func (r *run) atHome(v view) view {
 	maps.DeleteFunc(v.offsets, func(k groupKey, _ int64) bool {
 		group, topic := r.ofGroup(k.group), r.ofTopic(k.topic)
 		_, has := r.now().offsets[k]
-		return !group.onNew && topic.onNew || group.onNew && !topic.onNew && r.gone[k.topic] && !has
+		if !group.onNew {
+			return topic.onNew // The offset lives with its topic, which has moved without the group.
+		}
+		// A moved group may still have an offset in the copy of a deleted topic, which the plain cluster has dropped.
+		return !topic.onNew && r.gone[k.topic] && !has
 	})
 	return v
 }
