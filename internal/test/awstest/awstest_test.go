@@ -34,11 +34,16 @@ func TestEveryPackageIsIsolated(t *testing.T) {
 	ofTests := map[string][]string{}
 	isolated := map[string]bool{}
 	require.NoError(t, fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && name != "." && (d.Name()[0] == '.' || d.Name() == "testdata") {
-			return fs.SkipDir
-		}
-		if err != nil || path.Ext(name) != ".go" {
+		if err != nil {
 			return err
+		}
+		if d.IsDir() && name != "." {
+			if d.Name()[0] == '.' || d.Name() == "testdata" {
+				return fs.SkipDir // The go command ignores these folders too.
+			}
+		}
+		if path.Ext(name) != ".go" {
+			return nil
 		}
 		text, err := fs.ReadFile(tree, name)
 		require.NoError(t, err)

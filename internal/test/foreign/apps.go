@@ -78,10 +78,17 @@ func (a App) Start(ctx context.Context, bootstrap, log string) (*testkafka.Proce
 func (a App) checkpoint() (dir string) {
 	var newest time.Time
 	_ = filepath.Walk(filepath.Join(a.Dir, "checkpoints"), func(path string, file fs.FileInfo, err error) error { // a first start has none
-		if err == nil && file.Name() == "_metadata" && file.ModTime().After(newest) && (a.Before.IsZero() || file.ModTime().Before(a.Before)) {
+		switch {
+		case err != nil:
+			return err
+		case file.Name() != "_metadata":
+			// Only this file marks the folder of a checkpoint.
+		case !file.ModTime().After(newest):
+			// A newer checkpoint has been found already.
+		case a.Before.IsZero() || file.ModTime().Before(a.Before):
 			dir, newest = filepath.Dir(path), file.ModTime()
 		}
-		return err
+		return nil
 	})
 	return dir
 }
@@ -146,8 +153,15 @@ func TallyOf(inputs, outputs []string) (t Tally) {
 			seen[n]++
 		}
 		key := [2]int{n % 10, count}
-		if !known || fields == 2 && (count < 1 || count > withDigit[n%10] || counted[key]) {
-			t.Wrong = append(t.Wrong, out)
+		switch {
+		case !known:
+			t.Wrong = append(t.Wrong, out) // No input has this number.
+		case fields != 2:
+			// The output has no count to check.
+		case count < 1 || count > withDigit[n%10]:
+			t.Wrong = append(t.Wrong, out) // The count must lie between 1 and the number of inputs with this last digit.
+		case counted[key]:
+			t.Wrong = append(t.Wrong, out) // Another output for this last digit has the same count.
 		}
 		counted[key] = true
 	}

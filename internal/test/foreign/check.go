@@ -126,7 +126,7 @@ func compare(want map[[2]int64]oracle.Rec, got []Line, keys bool) error {
 			return fmt.Errorf("%s-%d: offset %d (%q) is not in the log", l.Topic, l.Partition, l.Offset, l.Value)
 		case seen[at]:
 			return fmt.Errorf("%s-%d: offset %d twice", l.Topic, l.Partition, l.Offset)
-		case string(w.Value) != string(l.Value) || keys && string(w.Key) != string(l.Key):
+		case string(w.Value) != string(l.Value), keys && string(w.Key) != string(l.Key):
 			return fmt.Errorf("%s-%d: offset %d: got %q=%q, the log has %v", l.Topic, l.Partition, l.Offset, l.Key, l.Value, w)
 		}
 		seen[at] = true

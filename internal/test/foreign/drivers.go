@@ -207,8 +207,11 @@ func java(ctx context.Context, version, tmp string, today bool) ([]string, error
 			return nil, err
 		}
 		args = append(args, a[:len(a)-1]...) // the class-data archive serves any class path that begins with its own
-	} else if args, err = smallJVM(tmp); err != nil {
-		return nil, err
+	} else {
+		args, err = smallJVM(tmp)
+		if err != nil {
+			return nil, err
+		}
 	}
 	return append(args, cp, "Matrix"), nil
 }

@@ -114,8 +114,9 @@ func (w way) test(t *testing.T, m *machine) {
 	})
 	m.run(t, "cd /mnt/new; "+w.install)
 	mirrors(t, topic, "127.0.0.1:19092", m.network.dial)
-	if err := knocking(); w.systemd {
-		require.NoError(t, err, "systemd keeps the sockets open during an upgrade")
+	refused := knocking() // This ends the attempts to connect, so it is called without systemd too.
+	if w.systemd {
+		require.NoError(t, refused, "systemd keeps the sockets open during an upgrade")
 		require.Equal(t, "enabled\n0", m.run(t, "systemctl reload lockstep; systemctl is-enabled lockstep; systemctl show -P NRestarts lockstep"))
 	}
 	require.Equal(t, "lockstep v"+newVersion, m.running(t))

@@ -165,7 +165,9 @@ func krb5Files(t *testing.T, r reader) {
 		},
 		"a brace on its line": {defaults + strings.Replace(realms, "{", "\n {", 1), usual},
 		"braces in a realm": {
-			defaults + strings.Replace(realms, "{\n", "{\n auth_to_local_names = {\n kdc = nobody\n }\n auth_to_local = RULE:[1:$1@$0](.{2}@A)s/@.*//\n", 1), usual,
+			defaults + strings.Replace(realms, "{\n",
+				"{\n auth_to_local_names = {\n kdc = nobody\n }\n auth_to_local = RULE:[1:$1@$0](.{2}@A)s/@.*//\n", 1),
+			usual,
 		},
 		"braces in the defaults": {
 			"[libdefaults]\n v4_name_convert = {\n host = {\n rcmd = host\n }\n }\n default_realm = A.TEST\n" + realms, usual,

@@ -106,9 +106,11 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 			return nil, failed("dial", to, ctx.Err())
 		case time.Now().Before(done):
 			n.wait(&n.changed, done)
-		case !h.dead && (h.frozen || there.Cut || back.Cut):
-			n.changed.Wait()
-		case h.dead || h.down || l == nil || l.h.down:
+		case h.dead:
+			return nil, failed("dial", to, syscall.ECONNREFUSED) // A dead host's dial fails even if the link is cut.
+		case h.frozen || there.Cut || back.Cut:
+			n.changed.Wait() // Neither a connection nor a refusal comes until the host thaws, or the link is mended.
+		case h.down || l == nil || l.h.down:
 			return nil, failed("dial", to, syscall.ECONNREFUSED)
 		default:
 			near, far := n.connect(h, l, to)

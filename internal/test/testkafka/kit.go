@@ -21,7 +21,7 @@ type kit struct {
 // checkpointFile is where a version keeps the checkpoint among a controller's logs. Kafka 4.4 has made it the first
 // snapshot of the metadata log.
 func checkpointFile(version string) string {
-	if major, minor := versionOf(version); major > 4 || major == 4 && minor >= 4 {
+	if major, minor := versionOf(version); major > 4 || (major == 4 && minor >= 4) {
 		return "__cluster_metadata-0/00000000000000000000-0000000000.checkpoint"
 	}
 	return "bootstrap.checkpoint"

@@ -18,7 +18,7 @@ var pomZooKeeper []byte
 // withZooKeeper says whether clusters of a version run with ZooKeeper here: those from before KRaft could be relied on.
 func withZooKeeper(version string) bool {
 	major, minor := versionOf(version)
-	return major < 3 || major == 3 && minor < 3
+	return major < 3 || (major == 3 && minor < 3)
 }
 
 func versionOf(version string) (major, minor int) {

@@ -25,7 +25,7 @@ func TestAddressesAreCurrent(t *testing.T) {
 		for _, m := range addressRE.FindAllStringSubmatch(text, -1) {
 			target, ok := all[m[2]]
 			section := strings.ReplaceAll(strings.ToLower(m[1]+m[3]+m[4]), " ", "-")
-			if !ok || section != "" && !anchors(target)[section] {
+			if !ok || (section != "" && !anchors(target)[section]) {
 				t.Errorf("%s names %s, which is not there", name, m[0])
 			}
 		}
@@ -34,7 +34,11 @@ func TestAddressesAreCurrent(t *testing.T) {
 
 // forOperators reports whether a page is for those who run Lockstep, and not for those who change it.
 func forOperators(name string) bool {
-	return name == "README.md" || strings.HasPrefix(name, "docs/") && !strings.HasPrefix(name, "docs/internals/") && path.Base(name) != "design.md"
+	if name == "README.md" {
+		return true
+	}
+	// Of the manual, only the internals and the design are for developers.
+	return strings.HasPrefix(name, "docs/") && !strings.HasPrefix(name, "docs/internals/") && path.Base(name) != "design.md"
 }
 
 // Operators' pages name no tests, and commits only in the table of releases.

@@ -11,7 +11,8 @@ import (
 func TestAdviceNamesFailoverAndFailback(t *testing.T) {
 	older := regexp.MustCompile("(?m)(^|[`\"])lockstep (stop|start)\\b.*")
 	for name, text := range sources(t) {
-		if !outsideTests(name) && path.Ext(name) != ".md" || !strings.Contains(text, "lockstep st") {
+		mayAdvise := outsideTests(name) || path.Ext(name) == ".md"
+		if !mayAdvise || !strings.Contains(text, "lockstep st") {
 			continue
 		}
 		if found := older.FindString(text); found != "" {

@@ -63,8 +63,11 @@ func TestCommands(t *testing.T) {
 			}
 			for line := range strings.Lines(b.text) {
 				line = strings.TrimSpace(line)
-				if line == "" || strings.HasPrefix(line, "#") || seen[line] && strings.Contains(line, "make ") {
+				if line == "" || strings.HasPrefix(line, "#") {
 					continue
+				}
+				if seen[line] && strings.Contains(line, "make ") {
+					continue // A call of make runs only once, however many pages name it.
 				}
 				if name == "README.md" && strings.Contains(all["docs/migration.md"], "\n"+line+"\n") {
 					continue // TestMigrationRunbook runs it, between clusters with those names

@@ -157,7 +157,10 @@ func TestExamplesLoad(t *testing.T) {
 	for name, text := range pages(t) {
 		_, blocks := split(t, name, text)
 		for _, b := range blocks {
-			if b.lang != "yaml" || name == "docs/how-to/logins.md" && strings.HasPrefix(b.text, "users:") {
+			if b.lang != "yaml" {
+				continue
+			}
+			if name == "docs/how-to/logins.md" && strings.HasPrefix(b.text, "users:") {
 				continue // TestLoginsRunbook serves that page's users files
 			}
 			n++

@@ -134,7 +134,8 @@ func (s *surfaces) fields() {
 	// Since 0.4, `detach --json` prints the ledger's own type for a group's move.
 	printed := !slices.Contains([]string{e2e.Release01, e2e.Release02, e2e.Release03}, s.release)
 	for name, text := range files {
-		if product.MatchString(name) && !unseen.MatchString(name) || printed && name == "internal/ledger/detached.go" {
+		visible := product.MatchString(name) && !unseen.MatchString(name)
+		if visible || (printed && name == "internal/ledger/detached.go") {
 			for _, m := range tag.FindAllStringSubmatch(text, -1) {
 				s.add("field %s", m[1])
 			}

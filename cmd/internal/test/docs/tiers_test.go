@@ -26,7 +26,9 @@ func TestTiers(t *testing.T) {
 		parts[marks[0][1]] = true
 	}
 	lists := map[string][]string{}
-	for _, m := range regexp.MustCompile(`(?m)^([\w.-]+) *:= (.*)$`).FindAllStringSubmatch(strings.ReplaceAll(page(t, "internal/test/tiers.mk"), "\\\n", ""), -1) {
+	assignment := regexp.MustCompile(`(?m)^([\w.-]+) *:= (.*)$`)
+	tiers := strings.ReplaceAll(page(t, "internal/test/tiers.mk"), "\\\n", "")
+	for _, m := range assignment.FindAllStringSubmatch(tiers, -1) {
 		lists[m[1]] = strings.Fields(m[2])
 	}
 	for list, words := range lists {

@@ -160,8 +160,11 @@ func TestNamesExist(t *testing.T) {
 	file := regexp.MustCompile(`\.(?:go|txt)$`)
 	for name, text := range pages(t) {
 		for _, m := range regexp.MustCompile("`([A-Za-z]\\w*(?:\\.\\w+)*)`").FindAllStringSubmatch(text, -1) {
-			if file.MatchString(m[1]) || !test.MatchString(m[1]) && !slices.Contains(internals, name) {
-				continue
+			if file.MatchString(m[1]) {
+				continue // It is the name of a file, and no identifier.
+			}
+			if !test.MatchString(m[1]) && !slices.Contains(internals, name) {
+				continue // On the other pages, only the names of tests are checked.
 			}
 			if slices.ContainsFunc(strings.Split(m[1], "."), func(w string) bool { return !have[w] }) {
 				t.Errorf("%s names %s, which the code doesn't have", name, m[1])

@@ -355,7 +355,10 @@ func (s *secured) authorisation(ctx context.Context) {
 				}
 				// Nobody may change Lockstep's own topics, so the proxy refuses that without asking for rights.
 				guarded := topic == "__lockstep_ledger" && slices.ContainsFunc(got[1], func(x string) bool {
-					return strings.Contains(x, "=POLICY_VIOLATION") || q.name == "AddPartitionsToTxn" && strings.Contains(x, "=TOPIC_AUTHORIZATION_FAILED")
+					if strings.Contains(x, "=POLICY_VIOLATION") {
+						return true
+					}
+					return q.name == "AddPartitionsToTxn" && strings.Contains(x, "=TOPIC_AUTHORIZATION_FAILED")
 				})
 				if !guarded && !slices.Equal(got[0], got[1]) {
 					wrong = append(wrong, fmt.Sprintf("%s:\n  broker  %v\n  through %v", where, got[0], got[1]))

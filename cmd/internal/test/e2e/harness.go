@@ -166,7 +166,8 @@ func (l *Lockstep) Reconfigure(change func(*Setup)) {
 	l.t.Helper()
 	change(&l.setup)
 	text := l.config()
-	if l.paired() != strings.Contains(text, "\nclusters:") || l.paired() && l.front != nil {
+	// Only today's form of the file has the key clusters, and only an older form can have a second listener as its front.
+	if l.paired() != strings.Contains(text, "\nclusters:") || (l.paired() && l.front != nil) {
 		l.t.Fatalf("Setup.Older is %q, which doesn't fit this file:\n%s", l.setup.Older, text)
 	}
 	if err := os.WriteFile(l.conf, []byte(text), 0o644); err != nil {

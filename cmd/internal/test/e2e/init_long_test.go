@@ -119,7 +119,8 @@ func (h *firstHour) switchIsQuiet(flags string) {
 	require.NoError(h, json.Unmarshal(h.await("lockstep switch --mirror dc1 --check --json"+flags), &c))
 	require.NotEmpty(h, c.Gates)
 	for _, g := range c.Gates {
-		require.True(h, g.Level == switchover.OK || g.Name == "way back" && flags == "", "%+v", g)
+		reminder := g.Name == "way back" && flags == ""
+		require.True(h, g.Level == switchover.OK || reminder, "%+v", g)
 	}
 }
 
@@ -201,7 +202,8 @@ func TestFirstHour(t *testing.T) {
 	// These are the changes that the peer's comments ask for.
 	trust := regexp.MustCompile(`(?m)^# +(tls: .*)`).FindStringSubmatch(peer)[1]
 	admin := regexp.MustCompile(`(?m)^# +(address: .*)`).FindStringSubmatch(peer)[1]
-	h.save("next.yaml", regexp.MustCompile(`(?m)^    source:\n      bootstrap: .*\n      tls:\n(        .*\n)+`).ReplaceAllLiteralString(h.read("lockstep.yaml"),
+	oldSource := regexp.MustCompile(`(?m)^    source:\n      bootstrap: .*\n      tls:\n(        .*\n)+`)
+	h.save("next.yaml", oldSource.ReplaceAllLiteralString(h.read("lockstep.yaml"),
 		fmt.Sprintf("    source_admin: {%s}\n    source:\n      bootstrap: %s:19392\n      %s\n", admin, h.host, trust)))
 	h.await("lockstep check --config next.yaml")
 	h.run("mv next.yaml lockstep.yaml")

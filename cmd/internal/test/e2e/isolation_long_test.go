@@ -50,7 +50,11 @@ func TestOneFailingPartitionOfHundreds(t *testing.T) {
 		require.Eventually(t, func() bool {
 			n := 0
 			for _, p := range l.Describe(ctx, topic) {
-				if p.Partition == bad && p.State == state && strings.Contains(p.Error, text) || p.Partition != bad && p.State == "MIRRORING" && p.DestinationOffset == offset {
+				reached := p.State == "MIRRORING" && p.DestinationOffset == offset
+				if p.Partition == bad {
+					reached = p.State == state && strings.Contains(p.Error, text)
+				}
+				if reached {
 					n++
 				}
 			}

@@ -75,8 +75,10 @@ func saslKafka(t *testing.T, ca *tlstest.CA, dir, name string, props map[string]
 		JVMArgs: []string{testkafka.LogSessions},
 		Props: map[string]string{
 			"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": store,
-			"listener.name.secure.sasl.enabled.mechanisms":        "PLAIN,SCRAM-SHA-512,OAUTHBEARER",
-			"listener.name.secure.plain.sasl.jaas.config":         common + `plain.PlainLoginModule required user_app="` + clientPassword + `" user_other="` + clientPassword + `" user_nobody="` + clientPassword + `" user_describer="` + clientPassword + `" user_reader="` + clientPassword + `";`,
+			"listener.name.secure.sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-512,OAUTHBEARER",
+			"listener.name.secure.plain.sasl.jaas.config": common + `plain.PlainLoginModule required user_app="` + clientPassword +
+				`" user_other="` + clientPassword + `" user_nobody="` + clientPassword +
+				`" user_describer="` + clientPassword + `" user_reader="` + clientPassword + `";`,
 			"listener.name.secure.scram-sha-512.sasl.jaas.config": common + "scram.ScramLoginModule required;",
 			"listener.name.secure.oauthbearer.sasl.jaas.config": common +
 				`oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";`,

@@ -161,7 +161,8 @@ func (q *queue) done(jobs []job) {
 		require.NoError(q.t, await.Poll{Every: 300 * time.Millisecond, Limit: 50 * time.Second}.For(q.ctx, func(context.Context) error {
 			got := read()
 			for _, j := range jobs {
-				if len(got[j]) == 0 || strings.HasSuffix(j.value, "release") && slices.Max(got[j]) < 2 {
+				// Each record must have been delivered, and one that is released must have been delivered a second time.
+				if len(got[j]) == 0 || (strings.HasSuffix(j.value, "release") && slices.Max(got[j]) < 2) {
 					return fmt.Errorf("group %s has got %v with the counts %v", group, j, got[j])
 				}
 			}

@@ -81,8 +81,10 @@ func TestKilledWhileStopping(t *testing.T) {
 			if at == int64(n) {
 				close(reached)
 			}
-			// The last one gets through every other time; what follows it is of a process that is as good as dead.
-			return at < int64(n) || at == int64(n) && n%2 == 1
+			if at == int64(n) {
+				return n%2 == 1 // The last one gets through every other time.
+			}
+			return at < int64(n) // What follows it is of a process that is as good as dead.
 		})
 		done := make(chan struct{})
 		cctx, cancel := context.WithCancel(ctx)

@@ -184,7 +184,8 @@ func (s *appsSite) start(ctx context.Context, workers map[string]string) {
 	t.Cleanup(func() {
 		text, _ := os.ReadFile(s.log()) // without it, nobody has said anything
 		lines := slices.DeleteFunc(strings.Split(string(text), "\n"), func(l string) bool {
-			return strings.Contains(l, " COMMITTED ") || strings.Contains(l, " RESTS ") || strings.HasPrefix(l, "\tat ") || strings.Contains(l, "retrying (") || strings.Contains(l, "Name collision")
+			return strings.Contains(l, " COMMITTED ") || strings.Contains(l, " RESTS ") || strings.HasPrefix(l, "\tat ") ||
+				strings.Contains(l, "retrying (") || strings.Contains(l, "Name collision")
 		})
 		if t.Failed() {
 			t.Log(strings.Join(lines, "\n"))
@@ -386,7 +387,10 @@ func (s *appsSite) said(name, what string) []string {
 	text, _ := os.ReadFile(s.log()) // without it, nobody has said anything
 	return slices.DeleteFunc(strings.Split(string(text), "\n"), func(line string) bool {
 		who, rest, _ := strings.Cut(line, " ")
-		return name != "" && who != name || !strings.HasPrefix(rest, what) || strings.Contains(who, ":")
+		if name != "" && who != name {
+			return true // The line is another application's.
+		}
+		return !strings.HasPrefix(rest, what) || strings.Contains(who, ":")
 	})
 }
 

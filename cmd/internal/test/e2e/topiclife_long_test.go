@@ -162,7 +162,8 @@ func (c *lifeCase) ready(n int) (troubles []verdict.Trouble) {
 			return false
 		}
 		troubles = slices.DeleteFunc(v.Troubles, func(t verdict.Trouble) bool {
-			return t.Mirror != c.mirror || t.Kind != verdict.KindTopicDeleted && !t.Blocks
+			matters := t.Kind == verdict.KindTopicDeleted || t.Blocks
+			return t.Mirror != c.mirror || !matters
 		})
 		count, state := 0, verdict.Ready
 		for _, t := range troubles {

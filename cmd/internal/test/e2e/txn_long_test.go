@@ -90,7 +90,9 @@ func waitEnd(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string, p
 			return err
 		}
 		for _, iso := range []oracle.Isolation{oracle.ReadUncommitted, oracle.ReadCommitted} {
-			if o, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, iso, oracle.Latest); err != nil || o.Offset < want || o.Offset > want && last != want {
+			o, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, iso, oracle.Latest)
+			recordsBeyond := o.Offset > want && last != want // Only markers and holes may follow the wanted end.
+			if err != nil || o.Offset < want || recordsBeyond {
 				return errors.Join(fmt.Errorf("%s-%d ends at %d for %v, want %d", topic, partition, o.Offset, iso, want), err)
 			}
 		}

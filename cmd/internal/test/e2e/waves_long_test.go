@@ -45,7 +45,8 @@ func newEstateSite(ctx context.Context, t *testing.T, topics ...string) *estateS
 			Name: name, Listeners: []testkafka.Listener{{Name: "LOGIN", Protocol: "SASL_PLAINTEXT", Listen: address, Advertised: address}},
 			Props: map[string]string{
 				"listener.name.login.sasl.enabled.mechanisms": "PLAIN",
-				"listener.name.login.plain.sasl.jaas.config":  `org.apache.kafka.common.security.plain.PlainLoginModule required user_app="` + clientPassword + `";`,
+				"listener.name.login.plain.sasl.jaas.config": `org.apache.kafka.common.security.plain.PlainLoginModule ` +
+					`required user_app="` + clientPassword + `";`,
 			},
 		})
 	}
@@ -74,7 +75,8 @@ func (s *estateSite) listener(n int, more string) string {
 
 // configureSites lets the instance serve both clusters, with one mirror.
 func (s *estateSite) configureSites(keys string) {
-	text := fmt.Sprintf("listeners:\n%sclusters: [{name: old, bootstrap: [%q], %s}, {name: new, bootstrap: [%q], %[3]s}]\n", s.listener(0, ""), s.source, s.login(), s.destination) +
+	text := fmt.Sprintf("listeners:\n%sclusters: [{name: old, bootstrap: [%q], %s}, {name: new, bootstrap: [%q], %[3]s}]\n",
+		s.listener(0, ""), s.source, s.login(), s.destination) +
 		"mirrors: [{name: dc1, metadata_refresh: 3s, " + keys + "}]\nlimits: {drain_timeout: 1s}\n"
 	s.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return text } })
 }

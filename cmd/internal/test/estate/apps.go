@@ -193,12 +193,26 @@ func (c *Crowd) produce(ctx, producing context.Context, a App) {
 // judge takes any cut, reset or refusal for a fault.
 func (c *Crowd) judge(ctx context.Context, a App, fetches kgo.Fetches) {
 	for _, e := range fetches.Errors() {
-		_, cut := errors.AsType[*kgo.ErrDataLoss](e.Err)
-		_, rejoins := errors.AsType[*kgo.ErrGroupSession](e.Err)
-		if refused, ok := errors.AsType[*kerr.Error](e.Err); cut || ok && !refused.Retriable && (!rejoins || errors.Is(refused, kerr.GroupAuthorizationFailed)) {
+		if isFault(e.Err) {
 			c.fail(ctx, a, fmt.Errorf("%s-%d: %w", e.Topic, e.Partition, e.Err))
 		}
 	}
+}
+
+// isFault reports whether an error of a poll is one that no consumer should ever get.
+func isFault(err error) bool {
+	_, cut := errors.AsType[*kgo.ErrDataLoss](err)
+	_, rejoins := errors.AsType[*kgo.ErrGroupSession](err)
+	refused, ok := errors.AsType[*kerr.Error](err)
+	switch {
+	case cut:
+		return true // The log was truncated below the consumer's position.
+	case !ok || refused.Retriable:
+		return false // No broker has refused the request for good.
+	case rejoins:
+		return errors.Is(refused, kerr.GroupAuthorizationFailed) // The consumer joins its group again, which mends all else.
+	}
+	return true
 }
 
 // rewind lets a share group begin at the start of its topics, and read only what is committed.
@@ -355,7 +369,10 @@ func (c *Crowd) Audit(ctx context.Context, opts ...kgo.Opt) error {
 		fetches.EachRecord(func(r *kgo.Record) { have[string(r.Value)]++ })
 		lacks, wrong := c.compare(want, have)
 		switch {
-		case wrong != nil || ctx.Err() != nil || c.failed() != nil && fetches.NumRecords() == 0: // until then, records only seem to lack
+		case wrong != nil || ctx.Err() != nil:
+			return errors.Join(wrong, c.failed(), lacks)
+		case c.failed() != nil && fetches.NumRecords() == 0:
+			// An application has failed. That is reported only when all is read, because until then records only seem to lack.
 			return errors.Join(wrong, c.failed(), lacks)
 		case whole && lacks == nil && fetches.NumRecords() == 0:
 			return nil

@@ -187,8 +187,13 @@ func (h *history) works(name string) bool {
 		here := gone(func(w waves.Wave) bool { return slices.Contains(w.IDs, a.ID) })
 		for _, topic := range h.topics {
 			there := gone(func(w waves.Wave) bool { return slices.Contains(w.Topics, topic) })
-			if here != there && (slices.Contains(a.Writes, topic) || there && slices.Contains(a.Reads, topic)) {
-				return false
+			switch {
+			case here == there:
+				// The application and the topic are on the same cluster.
+			case slices.Contains(a.Writes, topic):
+				return false // It can't write to a topic on the other cluster.
+			case there && slices.Contains(a.Reads, topic):
+				return false // A reader may move ahead of its topic, and read the copy. But it can't stay behind.
 			}
 		}
 	}

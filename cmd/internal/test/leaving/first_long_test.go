@@ -31,9 +31,11 @@ type fuse struct {
 }
 
 func (f *fuse) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
-	k := kmsg.Key(key)
-	if (k == kmsg.Produce || k == kmsg.OffsetCommit || k == kmsg.IncrementalAlterConfigs || k == kmsg.DeleteRecords || k == kmsg.EndTxn) && f.left.Add(-1) == 0 {
-		f.blow()
+	switch kmsg.Key(key) {
+	case kmsg.Produce, kmsg.OffsetCommit, kmsg.IncrementalAlterConfigs, kmsg.DeleteRecords, kmsg.EndTxn:
+		if f.left.Add(-1) == 0 {
+			f.blow()
+		}
 	}
 }
 

@@ -36,6 +36,15 @@ func BothPolicies(t testing.TB, on Stage) {
 
 	var mu sync.Mutex
 	policies, frozen := map[string]string{}, true
+	forbidden := func(topic string, policy *string) bool {
+		switch {
+		case policies[topic] != "delete" || *policy == "delete":
+			return false // The rule is only about a topic that leaves delete.
+		case *policy != "compact":
+			return true // It would get both policies at once.
+		}
+		return topic == stuck && frozen // For a while, this topic may not even go to compact.
+	}
 	on.fake.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		mu.Lock()
 		defer mu.Unlock()
@@ -44,7 +53,7 @@ func BothPolicies(t testing.TB, on Stage) {
 		for _, c := range req.Resources[0].Configs {
 			switch {
 			case c.Name != "cleanup.policy":
-			case policies[topic] == "delete" && *c.Value != "delete" && (*c.Value != "compact" || topic == stuck && frozen):
+			case forbidden(topic, c.Value):
 				on.fake.KeepControl()
 				resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 				resp.Resources = []kmsg.IncrementalAlterConfigsResponseResource{

@@ -234,8 +234,11 @@ func closeGates(ctx context.Context, casts ...*cast) {
 		}
 		for _, c := range casts {
 			late := c.await(ctx, 15*time.Second, func(p part) bool {
-				return !p.writes() || (p.Library == feederLibrary) != feeders ||
-					len(c.said(p, closed, "WAITS")) > 0 && (p.Role != foreign.Producer || c.settled(p))
+				if !p.writes() || (p.Library == feederLibrary) != feeders {
+					return true // This round doesn't wait for the actor.
+				}
+				atGate := len(c.said(p, closed, "WAITS")) > 0
+				return atGate && (p.Role != foreign.Producer || c.settled(p))
 			})
 			if len(late) > 0 {
 				c.t.Logf("%s: these have not come to their gates: %v", c.prefix, late)
@@ -389,7 +392,8 @@ func (c *cast) oweInput(owed map[int]bool) {
 		first, last = min(first, n), max(last, n)
 	}
 	for n := range c.stored[foreign.SteadyInput] {
-		owed[n] = owed[n] || first < n && n < last
+		between := first < n && n < last
+		owed[n] = owed[n] || between
 	}
 }
 

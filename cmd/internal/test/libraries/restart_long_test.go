@@ -289,7 +289,7 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 				continue
 			}
 			for kind, n := range moved[i].counts() {
-				assert.True(t, n == 0 || rejoins(g.members[0].Library) && known[g.library][kind],
+				assert.True(t, n == 0 || (rejoins(g.members[0].Library) && known[g.library][kind]),
 					"%s, %s: %s", g.library, g.commits, cells(i))
 			}
 		}

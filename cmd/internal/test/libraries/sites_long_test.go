@@ -199,6 +199,7 @@ func (s *twoSites) judge() string {
 	return table
 }
 
+// allowed reports whether an actor may fare like this in a story.
 func allowed(p part, st story, f fate) bool {
 	outage := st.title == lostProtected || st.title == onlyInstance
 	switch {
@@ -210,13 +211,22 @@ func allowed(p part, st story, f fate) bool {
 		return false
 	case !p.writes():
 		return outage || p.Role == foreign.Sharer || rejoins(p.Library) || f.doubled+f.errors == 0
+	case outage && f.doubled == 0:
+		return true
 	case outage:
-		return f.doubled == 0 || p.Role == foreign.Producer && p.Option != "idempotent" && !idempotentByDefault(p.Library)
+		// Only a producer that is not idempotent may write a record twice.
+		return p.Role == foreign.Producer && p.Option != "idempotent" && !idempotentByDefault(p.Library)
 	}
 	// kafkajs commits a transaction's offsets without its group's generation, so any rebalance can make it repeat output.
 	unfenced := p.Role == foreign.Transformer && rejoins(p.Library)
 	impatient := p.Option == "deadline" && f.why == context.DeadlineExceeded.Error() && st.over.Add(f.back).Sub(st.from) > 4*time.Second
-	return (f.doubled == 0 || unfenced) && f.replaced == 0 && (f.errors == 0 || unfenced || impatient)
+	switch {
+	case f.doubled != 0 && !unfenced:
+		return false // No other writer may repeat a record.
+	case f.replaced != 0:
+		return false
+	}
+	return f.errors == 0 || unfenced || impatient // A writer with a short deadline may miss it during a long wait.
 }
 
 // rejoins reports whether a library's consumers join their group again whenever its coordinator changes.

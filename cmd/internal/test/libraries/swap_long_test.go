@@ -142,9 +142,12 @@ func (r *swapRig) enrol(c *cast, swaps [2]bool) (entries []string, known [2][]fo
 		}
 		entries = append(entries, entry(r.password(p.Login), accounts))
 	}
-	// Most libraries' transformers wait for each record, and so fall behind on a busy machine. Those only commit numbers here.
 	c.parts = slices.DeleteFunc(c.parts, func(p part) bool {
-		return !slices.Contains([]string{"", "all", "commit"}, p.Option) || p.Role == foreign.Transformer && p.Library != "java"
+		if !slices.Contains([]string{"", "all", "commit"}, p.Option) {
+			return true // The actor doesn't have its library's defaults.
+		}
+		// Most libraries' transformers wait for each record, and so fall behind on a busy machine. Those only commit numbers here.
+		return p.Role == foreign.Transformer && p.Library != "java"
 	})
 	add(&c.feeder)
 	for i := range c.parts {

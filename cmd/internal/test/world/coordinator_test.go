@@ -31,7 +31,9 @@ func (p *producer) settled(try func() (code int16, _ error)) error {
 	for range 600 {
 		code, err := try()
 		require.NoError(p, err)
-		if err := kerr.TypedErrorForCode(code); err == nil || !err.Retriable && err != kerr.ConcurrentTransactions {
+		refusal := kerr.TypedErrorForCode(code)
+		notReady := refusal != nil && (refusal.Retriable || refusal == kerr.ConcurrentTransactions)
+		if !notReady {
 			return kerr.ErrorForCode(code)
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -116,8 +118,11 @@ func (p *producer) commit() {
 			ProducerEpoch:   p.epoch,
 			Commit:          true,
 		}).RequestWith(p.Context(), p.cl)
-		if err != nil || r.ErrorCode == 0 && p.described().State != "CompleteCommit" {
+		if err != nil {
 			return kerr.ConcurrentTransactions.Code, err
+		}
+		if r.ErrorCode == 0 && p.described().State != "CompleteCommit" {
+			return kerr.ConcurrentTransactions.Code, nil // The marker is not written yet, and this code makes settled try again.
 		}
 		return r.ErrorCode, nil
 	}))

@@ -88,8 +88,13 @@ func emptied(m reflect.Value) reflect.Value {
 // upgrade enters each member as one that has left for a restart, whose assignment kfake gives to its successor.
 func (u upgrader) upgrade(r *kmsg.ConsumerGroupHeartbeatRequest, asked func(string) bool) kmsg.Response {
 	g, classic := u.group(r.Group, "classic")
-	if !classic || !asked(r.Group) || r.MemberEpoch != 0 || r.InstanceID == nil || !field(g, "staticMembers").MapIndex(reflect.ValueOf(*r.InstanceID)).IsValid() {
+	switch {
+	case !classic || !asked(r.Group):
 		return nil
+	case r.MemberEpoch != 0 || r.InstanceID == nil:
+		return nil // The request is not the join of a static member.
+	case !field(g, "staticMembers").MapIndex(reflect.ValueOf(*r.InstanceID)).IsValid():
+		return nil // The classic group has no member with this instance id.
 	}
 	stopTimers(g.UnsafePointer())
 	members := emptied(field(g, "consumerMembers"))

@@ -55,7 +55,7 @@ func asks(r kmsg.Request, question string) bool {
 	case *kmsg.MetadataRequest:
 		return question == "topics" && r.Topics == nil
 	case *kmsg.ListOffsetsRequest:
-		return question == "offsets" || question == "log ends" && r.ReplicaID == -2
+		return question == "offsets" || (question == "log ends" && r.ReplicaID == -2)
 	case *kmsg.ListTransactionsRequest:
 		return question == "transactions"
 	case *kmsg.ListGroupsRequest:

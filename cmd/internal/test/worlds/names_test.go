@@ -325,7 +325,7 @@ func (r *nameReader) readValue(source, line, key string, value any) {
 	case string:
 		isCommand := slices.Contains([]string{"command", "commands", "elsewhere"}, key)
 		isExpression := key == "ids" // those of a wave select clients by their ids
-		if isExpression || wholeName.MatchString(v) && !isCommand {
+		if isExpression || (wholeName.MatchString(v) && !isCommand) {
 			r.note(source, v)
 		} else {
 			r.readWords(source, line+", key "+key, v)

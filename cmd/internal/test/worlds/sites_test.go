@@ -197,7 +197,9 @@ func (s *twoSites) awaitCheck(at, to string) {
 	time.Sleep(time.Second) // for what has just been written
 	s.await(2*time.Minute, func() error {
 		var v struct{ State, Text string }
-		if err := s.get(at, "/v1/verdict", &v); err != nil || v.State != "ready" && to != "source --mirror dc1" {
+		err := s.get(at, "/v1/verdict", &v)
+		mustBeReady := to != "source --mirror dc1" // Before a switch back to the source, only the check has to pass.
+		if err != nil || (mustBeReady && v.State != "ready") {
 			return fmt.Errorf("%+v: %w", v, err)
 		}
 		if said, code := s.try(at, "switch --check --to "+to); code != 0 {
@@ -330,7 +332,10 @@ func TestASiteDiesInASwitch(t *testing.T) {
 					go s.Shell(ctx, s.Net.Host(standby, "operator"), s.node(standby).Dir, "lockstep switch --timeout 5s --to standby")
 					require.NoError(s, plot.Poll(ctx, time.Millisecond, func() error {
 						var r switchover.Report
-						if err := s.get(standby, switchover.PathSwitch, &r); err != nil || r.Doing != step && !slices.ContainsFunc(r.Steps, func(x switchover.Step) bool { return x.Name == step }) {
+						err := s.get(standby, switchover.PathSwitch, &r)
+						isStep := func(x switchover.Step) bool { return x.Name == step }
+						reached := err == nil && (r.Doing == step || slices.ContainsFunc(r.Steps, isStep))
+						if !reached {
 							return fmt.Errorf("%+v: %w", r, err)
 						}
 						return nil

@@ -29,7 +29,11 @@ func TestR9OffsetsWaitForOutputOnTheFirstWayBack(t *testing.T) {
 			s.old.KeepControl()
 			for _, to := range r.(*kmsg.ProduceRequest).Topics {
 				copied := protocol.Batch(to.Partitions[0].Records).ProducerID() < -1
-				if copied && !mended.Load() && (to.Topic == output || to.TopicID == s.old.TopicInfo(output).TopicID) {
+				if !copied || mended.Load() {
+					continue
+				}
+				// Until the test mends it, the mirror can't copy the output. A request names a topic by its name or by its id.
+				if to.Topic == output || to.TopicID == s.old.TopicInfo(output).TopicID {
 					return nil, io.EOF, true
 				}
 			}

@@ -52,7 +52,8 @@ func (s *twoSites) awaitProtected(at string, topics ...string) {
 				protected = append(protected, t.Name)
 			}
 		}
-		if !slices.Equal(protected, topics) || len(topics) == 0 && v.ZeroLoss != nil {
+		stillOn := len(topics) == 0 && v.ZeroLoss != nil // Without topics, the verdict must not mention zero_loss at all.
+		if !slices.Equal(protected, topics) || stillOn {
 			return fmt.Errorf("%+v %+v", v.ZeroLoss, v.Troubles)
 		}
 		return nil

@@ -114,10 +114,14 @@ func CreateTopic(ctx context.Context, bootstrap, topic string, partitions int32,
 	// heartbeats were late, INVALID_REPLICATION_FACTOR.
 	for try := 1; ; try++ {
 		_, err := kadm.NewClient(cl).CreateTopic(ctx, partitions, 1, conf, topic)
-		if err == nil || try > 1 && errors.Is(err, kerr.TopicAlreadyExists) {
+		if err == nil {
 			break
 		}
-		if again := errors.Is(err, kerr.UnknownServerError) || errors.Is(err, kerr.InvalidReplicationFactor) || kerr.IsRetriable(err); !again || try == 20 || ctx.Err() != nil {
+		if try > 1 && errors.Is(err, kerr.TopicAlreadyExists) {
+			break // An earlier try has made the topic, although it got an error.
+		}
+		again := errors.Is(err, kerr.UnknownServerError) || errors.Is(err, kerr.InvalidReplicationFactor) || kerr.IsRetriable(err)
+		if !again || try == 20 || ctx.Err() != nil {
 			return fmt.Errorf("content: create topic %s: %w", topic, err)
 		}
 		backoff.Sleep(ctx, 500*time.Millisecond)

@@ -33,7 +33,11 @@ func WithinLimits(q *kmsg.FetchRequest, r *kmsg.FetchResponse) error {
 func partitionLimit(q *kmsg.FetchRequest, of kmsg.FetchResponseTopic, partition int32) int {
 	for _, t := range q.Topics {
 		for _, p := range t.Partitions {
-			if p.Partition == partition && (of.Topic == "" && t.TopicID == of.TopicID || of.Topic != "" && t.Topic == of.Topic) {
+			sameTopic := t.Topic == of.Topic
+			if of.Topic == "" {
+				sameTopic = t.TopicID == of.TopicID // From version 13 on, a Fetch names topics only by their ids.
+			}
+			if p.Partition == partition && sameTopic {
 				return int(p.PartitionMaxBytes)
 			}
 		}
