@@ -231,8 +231,21 @@ func writeDocs(s settings) error {
 }
 
 func resultFile(s settings, mode scenario.Mode) string {
-	if s.broken || s.only != nil && s.only.String() != "" || s.peers != nil && s.peers.String() != "" || len(s.builds) > 0 {
+	if s.partial() {
 		return filepath.Join(s.results, string(mode)+"-part.json")
 	}
 	return filepath.Join(s.results, string(mode)+".json")
+}
+
+// partial reports whether a run's results can't stand for those of a whole run of its mode.
+func (s settings) partial() bool {
+	switch {
+	case s.broken:
+		return true // The run ended early.
+	case s.only != nil && s.only.String() != "":
+		return true // Only some scenarios were selected.
+	case s.peers != nil && s.peers.String() != "":
+		return true // Only some peers were selected.
+	}
+	return len(s.builds) > 0 // Other builds of Lockstep took part.
 }

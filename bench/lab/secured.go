@@ -80,8 +80,9 @@ func (l *Lab) secure(o *testkafka.Options, broker int, at Relayed) {
 	})
 	maps.Copy(o.Props, map[string]string{
 		"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": l.Keystore(),
-		"listener.name.secure.sasl.enabled.mechanisms":        "SCRAM-SHA-512,OAUTHBEARER",
-		"listener.name.secure.oauthbearer.sasl.jaas.config":   `org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";`,
+		"listener.name.secure.sasl.enabled.mechanisms": "SCRAM-SHA-512,OAUTHBEARER",
+		"listener.name.secure.oauthbearer.sasl.jaas.config": "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule " +
+			`required unsecuredLoginStringClaim_sub="broker";`,
 		"listener.name.secure.scram-sha-512.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;",
 	})
 }

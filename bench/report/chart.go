@@ -231,7 +231,8 @@ func logTicks(low, high float64) (ticks []plot.Tick) {
 	for d := int(math.Floor(math.Log10(low))); d <= int(math.Ceil(math.Log10(high))); d++ {
 		for n := 1; n < 10; n++ {
 			t := plot.Tick{Value: float64(n) * math.Pow10(d)}
-			if n == 1 || few && (n == 2 || n == 5) {
+			between := n == 2 || n == 5
+			if n == 1 || (few && between) {
 				t.Label = strconv.FormatFloat(t.Value, 'f', max(0, -d), 64)
 			}
 			if t.Value >= low && t.Value <= high {

@@ -80,8 +80,10 @@ func (r Ratio) verdict(apart float64) string {
 	switch {
 	case r.N < GateRounds:
 		return undecided
-	case !rose && !fell || apart <= noise(r.Metric):
-		return "within noise"
+	case !rose && !fell:
+		return "within noise" // The rounds don't agree on a change, or the change is too small a share.
+	case apart <= noise(r.Metric):
+		return "within noise" // The ratio has changed, but the figures themselves differ too little to count.
 	case rose == Metrics()[r.Metric].Smaller:
 		return worse
 	}

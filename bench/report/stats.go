@@ -74,8 +74,13 @@ func (s *Scenario) againstBest(kase, metric string) (best Ratio, ok bool) {
 			continue
 		}
 		harder := r.Median > best.Median == Metrics()[metric].Smaller
-		if !ok || best.Limit && !r.Limit || best.Limit == r.Limit && harder {
+		switch {
+		case !ok:
 			best, ok = r, true
+		case best.Limit && !r.Limit:
+			best = r // A rival takes the place of a limit, whatever its ratio.
+		case best.Limit == r.Limit && harder:
+			best = r // Of two rivals, or of two limits, the one counts against which Lockstep does worse.
 		}
 	}
 	return best, ok

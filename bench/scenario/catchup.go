@@ -180,7 +180,7 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 		}
 	}
 	// MirrorMaker 2 is slow to start and never the best peer, so the usual run has it once: where it need not compress again.
-	if o.Mode == Full || o.Mode == Core && k.name == ordinary().name {
+	if o.Mode == Full || (o.Mode == Core && k.name == ordinary().name) {
 		add("MirrorMaker 2, tuned", mm2(true))
 	}
 	if o.Mode != Full { // the others are only limits

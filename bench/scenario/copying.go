@@ -77,17 +77,20 @@ func (c *copying) watch(ctx context.Context) (map[string]float64, error) {
 		}
 		counted, edge := c.count(had, have)
 		had = max(had, have)
-		if have >= c.data.Records || edge && c.most > 0 && !first.at.IsZero() && time.Since(first.at) > c.most {
+		if have >= c.data.Records || (edge && c.longEnough(first)) {
 			last, err = c.read(counted)
 			if err != nil {
 				return nil, err
 			}
 			break
 		}
-		if edge && first.at.IsZero() && (time.Since(seen) >= c.settles || have > c.data.Records/2) {
-			first, err = c.read(counted)
-			if err != nil {
-				return nil, err
+		if edge && first.at.IsZero() {
+			// The measurement begins when the copy has settled, but leaves out at most half of the log.
+			if time.Since(seen) >= c.settles || have > c.data.Records/2 {
+				first, err = c.read(counted)
+				if err != nil {
+					return nil, err
+				}
 			}
 		}
 		if err := c.proc.Ended(); err != nil {
@@ -110,6 +113,12 @@ func (c *copying) watch(ctx context.Context) (map[string]float64, error) {
 		v["startup_s"] = seen.Sub(c.began).Seconds()
 	}
 	return v, nil
+}
+
+// longEnough reports whether a measurement that began with the reading first may end before all records have arrived.
+func (c *copying) longEnough(first reading) bool {
+	begun := !first.at.IsZero()
+	return c.most > 0 && begun && time.Since(first.at) > c.most
 }
 
 // count takes the records at two looks in a row. It returns those that count now, and whether a measurement may begin or end here.

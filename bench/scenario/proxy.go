@@ -147,8 +147,11 @@ func added(round []report.Sample) {
 // CPU time and memory are not known.
 func (o Other) pid() int {
 	host, port, err := net.SplitHostPort(o.Addr)
-	if err != nil || !net.ParseIP(host).IsLoopback() && host != "localhost" {
+	if err != nil {
 		return 0
+	}
+	if !net.ParseIP(host).IsLoopback() && host != "localhost" {
+		return 0 // The proxy may run on another machine.
 	}
 	n, err := strconv.Atoi(port)
 	if err != nil {

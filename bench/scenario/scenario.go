@@ -162,7 +162,10 @@ func gate(l *lab.Lab, o Options) []*Scenario {
 // addBuilds lets other builds of Lockstep take part where each turn starts an
 // instance of its own.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
-	if !slices.Contains([]string{"latency", "wan-stock", "wan-tls", "wan-tuned", "shapes", "near", "usual", "stop", "transactions", "failover"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
+	ownInstance := []string{
+		"latency", "wan-stock", "wan-tls", "wan-tuned", "shapes", "near", "usual", "stop", "transactions", "failover",
+	}
+	if !slices.Contains(ownInstance, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
 		return
 	}
 	at := slices.IndexFunc(s.Runs, func(r Run) bool { return r.Peer == report.Subject })

@@ -104,7 +104,8 @@ func (f *faulty) settle(ctx context.Context) error {
 	defer cancel()
 	for {
 		topics, err := f.admin.ListTopicsWithInternal(ctx)
-		whole := err == nil && f.near.Protects(ctx, protectedTopic) && f.far[0].Shares(ctx) == ledger.Partitions/2 && f.far[1].Shares(ctx) == ledger.Partitions/2
+		protected := err == nil && f.near.Protects(ctx, protectedTopic)
+		whole := protected && f.far[0].Shares(ctx) == ledger.Partitions/2 && f.far[1].Shares(ctx) == ledger.Partitions/2
 		topics.EachPartition(func(p kadm.PartitionDetail) { whole = whole && len(p.ISR) == len(p.Replicas) })
 		if whole {
 			return lab.Sleep(ctx, time.Second)

@@ -147,7 +147,8 @@ func (s ruleSet) check(got map[string]result, w io.Writer) error {
 	for _, r := range s.rules {
 		a, ok := got[r.name]
 		b, other := got[r.other]
-		if !ok || r.other != "" && !other {
+		otherGone := r.other != "" && !other // Only a ratio names a second benchmark.
+		if !ok || otherGone {
 			bad++
 			fmt.Fprintf(w, "GONE  %s %s %s\n", r.kind, r.name, r.other)
 			continue

@@ -46,15 +46,21 @@ type subject struct {
 // declarations returns the product's subjects, sorted by name. It fails for a note that is made without one.
 func declarations(root fs.FS) (all []subject, _ error) {
 	err := fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && name != "." && strings.HasPrefix(d.Name(), ".") {
-			return fs.SkipDir
-		}
-		if err != nil || path.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go") {
+		if err != nil {
 			return err
+		}
+		if d.IsDir() && name != "." && strings.HasPrefix(d.Name(), ".") {
+			return fs.SkipDir // A hidden folder has none of the product's code.
+		}
+		if path.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go") {
+			return nil
 		}
 		text, err := fs.ReadFile(root, name)
-		if err != nil || path.Dir(name) != ledgerDir && !strings.Contains(string(text), "/"+ledgerDir+`"`) {
+		if err != nil {
 			return err
+		}
+		if path.Dir(name) != ledgerDir && !strings.Contains(string(text), "/"+ledgerDir+`"`) {
+			return nil // Only the package ledger and the files that import it can declare a subject.
 		}
 		found, err := inFile(name, text)
 		all = append(all, found...)

@@ -118,7 +118,8 @@ func (x shapes) of(dir string, file *ast.File, e ast.Expr) string {
 		return "map[" + x.of(dir, file, e.Key) + "]" + x.of(dir, file, e.Value)
 	case *ast.SelectorExpr:
 		for _, i := range file.Imports {
-			if _, dir, ours := strings.Cut(strings.Trim(i.Path.Value, `"`), "lockstep-kafka/lockstep/"); ours && cmp.Or(i.Name, ast.NewIdent(path.Base(dir))).Name == types.ExprString(e.X) {
+			_, dir, ours := strings.Cut(strings.Trim(i.Path.Value, `"`), "lockstep-kafka/lockstep/")
+			if ours && cmp.Or(i.Name, ast.NewIdent(path.Base(dir))).Name == types.ExprString(e.X) {
 				return x.of(dir, nil, e.Sel)
 			}
 		}

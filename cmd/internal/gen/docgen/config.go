@@ -57,7 +57,9 @@ func (t *tables) rows(prefix string, v reflect.Value) {
 		if !f.IsExported() {
 			continue
 		}
-		key, def, doc := prefix+f.Tag.Get("yaml"), "", f.Tag.Get("doc")
+		key := prefix + f.Tag.Get("yaml")
+		def := ""
+		doc := f.Tag.Get("doc")
 		switch {
 		case f.Type == reflect.TypeFor[config.PortRange]():
 			inner = reflect.Value{}
@@ -101,7 +103,7 @@ func show(v reflect.Value) string {
 		return "`[\"" + strings.Join(s, "\", \"") + "\"]`"
 	}
 	s := fmt.Sprint(v.Interface())
-	if s == "" || v.Kind() == reflect.Map && v.Len() == 0 {
+	if s == "" || (v.Kind() == reflect.Map && v.Len() == 0) {
 		return ""
 	}
 	return "`" + s + "`"
