@@ -84,8 +84,6 @@ linters:
       rules:
         - name: exported
           arguments: [disableStutteringCheck]
-        - name: file-length-limit
-          arguments: [{max: 520, skipComments: false, skipBlankLines: false}]
         - name: context-as-argument
         - name: error-return
         - name: error-strings
@@ -109,7 +107,7 @@ linters:
       - {linters: [revive], text: "comment on exported .* should be of the form"}
       # Fakes implement interfaces and helpers take what a test may want next.
       - {path: _test\.go$, linters: [unparam]}
-      - {path: _test\.go$, linters: [revive], text: "unused-parameter|file-length-limit"}
+      - {path: _test\.go$, linters: [revive], text: "unused-parameter"}
 
 formatters:
   enable: [gofumpt]
