@@ -55,20 +55,25 @@ func measureAll(ctx context.Context, s settings) error {
 		Scale:     s.scale,
 		Versions:  versions(ctx),
 		Settings: map[string]string{
-			"Lockstep":                 "a file with `clusters` and one instance at the destination's site, unless a scenario says otherwise; default settings, acks=" + s.acks,
-			"Brokers":                  "one each, heap and collector as Kafka's scripts set them (1 GiB, G1), replication factor 1, two network and three I/O threads, and Kafka's delay of 3 s for a new group",
-			"Brokers' logs":            where,
-			"kgo copier":               "franz-go's defaults; tuned: fetches of 32 MiB (4 MiB for a partition), batches of 1 MB, linger 5 ms, and, without replicas, acks=1",
-			"MirrorMaker 2":            "heap 2 GiB, defaults but for replication factors of 1; tuned: " + peer.MM2Settings,
-			"Bare relay":               "reads a socket into a buffer of 256 KiB and writes it to another; the bytes are the topic's, from the source broker's files",
+			"Lockstep": "a file with `clusters` and one instance at the destination's site, " +
+				"unless a scenario says otherwise; default settings, acks=" + s.acks,
+			"Brokers": "one each, heap and collector as Kafka's scripts set them (1 GiB, G1), replication factor 1, " +
+				"two network and three I/O threads, and Kafka's delay of 3 s for a new group",
+			"Brokers' logs": where,
+			"kgo copier": "franz-go's defaults; tuned: fetches of 32 MiB (4 MiB for a partition), batches of 1 MB, " +
+				"linger 5 ms, and, without replicas, acks=1",
+			"MirrorMaker 2": "heap 2 GiB, defaults but for replication factors of 1; tuned: " + peer.MM2Settings,
+			"Bare relay": "reads a socket into a buffer of 256 KiB and writes it to another; " +
+				"the bytes are the topic's, from the source broker's files",
 			"Direct produce":           "the topic's batches, from the source broker's files, over two connections",
 			"Time until first records": "is told apart and doesn't count; neither does the CPU time in it",
 		},
 	}
 	if s.mode == scenario.ZeroLoss {
 		u.result.Settings = map[string]string{
-			"Lockstep":      "a file with `clusters`; default settings, but for zero_loss",
-			"Brokers":       "heap and collector as Kafka's scripts set them (1 GiB, G1), only the JVM's quick compiler, two network and three I/O threads; the stretched cluster has a fetcher for each partition",
+			"Lockstep": "a file with `clusters`; default settings, but for zero_loss",
+			"Brokers": "heap and collector as Kafka's scripts set them (1 GiB, G1), only the JVM's quick compiler, " +
+				"two network and three I/O threads; the stretched cluster has a fetcher for each partition",
 			"Brokers' logs": where,
 		}
 	}

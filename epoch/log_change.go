@@ -75,7 +75,8 @@ func (l *Log) open(t, pEnd int64, s Span) (*Log, error) {
 		}
 	}
 	if o := l.Open(); o != nil && s.PEpoch < o.PEpoch {
-		return nil, fmt.Errorf("epoch: new span under physical epoch %d, newest span has %d: stale metadata, or the destination topic was re-created", s.PEpoch, o.PEpoch)
+		return nil, fmt.Errorf("epoch: new span under physical epoch %d, newest span has %d: "+
+			"stale metadata, or the destination topic was re-created", s.PEpoch, o.PEpoch)
 	}
 	n := l.clone(keep)
 	if keep > 0 && n.Spans[keep-1].PEnd > pEnd {

@@ -34,7 +34,8 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 	o := l.Open()
 	staleLeader := e.Leader < anchor || (o != nil && e.Leader < o.PEpoch)
 	if step < 0 || staleLeader {
-		return nil, fmt.Errorf("epoch: no span opens under physical epoch %d with bump step %d: stale metadata, or the destination topic was re-created", e.Leader, step)
+		return nil, fmt.Errorf("epoch: no span opens under physical epoch %d with bump step %d: "+
+			"stale metadata, or the destination topic was re-created", e.Leader, step)
 	}
 
 	below, t, err := l.below(e, anchor)

@@ -158,8 +158,9 @@ func (x *Truncation) Next() TruncStep {
 		}
 	case x.lost:
 		return TruncStep{
-			Do:  TruncFail,
-			Why: "the source does not know the leader epoch that was mirrored last: its topic was made anew, or its metadata were put back. Compare the two topics",
+			Do: TruncFail,
+			Why: "the source does not know the leader epoch that was mirrored last: " +
+				"its topic was made anew, or its metadata were put back. Compare the two topics",
 		}
 	case x.ask >= 0:
 		return TruncStep{Do: TruncAskEnd, Epoch: x.ask}
@@ -177,7 +178,8 @@ func (x *Truncation) Next() TruncStep {
 			Do:       TruncFail,
 			T:        t,
 			NeedsULE: true,
-			Why:      fmt.Sprintf("the source lost records that are mirrored already, from offset %d on (an unclean leader election there, or one here before the mirror was started): set %s=true to let the mirror cut them off", x.t, SettingULE),
+			Why: fmt.Sprintf("the source lost records that are mirrored already, from offset %d on (an unclean leader election "+
+				"there, or one here before the mirror was started): set %s=true to let the mirror cut them off", x.t, SettingULE),
 		}
 	case x.Compacted:
 		return TruncStep{Do: TruncShadow, T: t}

@@ -271,7 +271,8 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 	}
 	have, n, err := acls.List(ctx, s.m.client)
 	if errors.Is(err, kerr.SecurityDisabled) {
-		return nil, fmt.Errorf("the destination has no authorizer, so it keeps no ACLs and lets everybody do everything: set authorizer.class.name on its brokers, or leave acls.enabled off (%w)", err)
+		return nil, fmt.Errorf("the destination has no authorizer, so it keeps no ACLs and lets everybody do everything: "+
+			"set authorizer.class.name on its brokers, or leave acls.enabled off (%w)", err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("list the destination's ACLs (needs Describe on the cluster there): %w", err)

@@ -33,8 +33,10 @@ func (w *aclWatch) see(p acls.Plan) {
 	w.seen = time.Now()
 	if len(gone) > 0 {
 		w.undone = time.Now()
-		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %s. Lockstep adds them again, and until then clients are refused. "+
-			"To revoke a right, delete the ACL on the source. Strimzi's User Operator deletes the ACLs of users without a KafkaUser: give each user one with these ACLs, "+
+		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %s. "+
+			"Lockstep adds them again, and until then clients are refused. "+
+			"To revoke a right, delete the ACL on the source. Strimzi's User Operator deletes the ACLs of users without a KafkaUser: "+
+			"give each user one with these ACLs, "+
 			"or list the users in the operator's STRIMZI_IGNORED_USERS_PATTERN",
 			plural.Of(len(gone), "ACL"), problem.Quoted(gone[0].String()))
 	}

@@ -82,8 +82,9 @@ func (s *source) watchRetention(ctx context.Context) error {
 	w.sweeper.s = s
 	w.starts = map[partkey.Key]sourceStart{}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
-		Name:        "lockstep_mirror_retention_deleted_offsets",
-		Help:        "Offsets that the destination has deleted while the source still has them. on_source is kept, or expired if they are past the source's own retention too.",
+		Name: "lockstep_mirror_retention_deleted_offsets",
+		Help: "Offsets that the destination has deleted while the source still has them. " +
+			"on_source is kept, or expired if they are past the source's own retention too.",
 		ConstLabels: prometheus.Labels{"mirror": s.o.Name},
 	}, []string{"topic", "on_source"})
 	if r := s.m.opts.Registerer; r != nil {
@@ -367,7 +368,8 @@ func (w *retentionWatch) publish() {
 		}
 		l := w.losses[partkey.Of(topic, sum.first)]
 		text := fmt.Sprintf("the destination has deleted %s that the source still keeps, in %s (partition %d: %d to %d). "+
-			"A failover would lose them. Let retention.ms and retention.bytes follow the source, then see \"Start a topic anew\" in docs/troubleshooting.md",
+			"A failover would lose them. Let retention.ms and retention.bytes follow the source, "+
+			"then see \"Start a topic anew\" in docs/troubleshooting.md",
 			plural.Of(sum.kept, "offset"), plural.Of(sum.partitions, "partition"), sum.first, l.kept, l.to-1)
 		all = append(all, Warning{Topic: topic, Text: text})
 		if w.shown[topic].kept == 0 {

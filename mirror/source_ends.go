@@ -77,7 +77,8 @@ func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.Record) map[s
 		case !l.Known:
 			e.Absent[k] = errors.New("the source no longer has the partition; its records are kept here")
 		case !l.ID.IsZero() && !r.SourceTopicID.IsZero() && l.ID != r.SourceTopicID:
-			e.Absent[k] = errors.New("the source's topic was deleted and created again; the old records are kept here, and the new ones are not mirrored")
+			e.Absent[k] = errors.New("the source's topic was deleted and created again; " +
+				"the old records are kept here, and the new ones are not mirrored")
 		case l.Broker < 0:
 			e.Silent[k] = errors.New("the partition has no leader")
 		default:

@@ -314,7 +314,8 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 	name, err := ledger.NameIn(ctx, s.client, md)
 	switch {
 	case err != nil: // unreadable is not absent (hazard M5)
-		return e, fmt.Errorf("look for a ledger on the source (needs Describe and Read on the topics %s and %s there, to tell mirrors from topics): %w",
+		return e, fmt.Errorf("look for a ledger on the source (needs Describe and Read on the topics %s and %s there, "+
+			"to tell mirrors from topics): %w",
 			ledger.Topic, ledger.FormerTopic, err)
 	case e.proxied || name == "":
 		return e, nil

@@ -162,7 +162,8 @@ var table = [...]API{
 	{
 		1, "Fetch", 4, 18, 12, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs,
 		"NodeEndpoints v16+; sessions are the proxy's (M3). Below v4 brokers convert and stamps vanish (M16); topic ids are translated",
-		"fetch offset, epochs and stamps p↔v; high watermark, last stable and log start offset, diverging epoch, aborted transactions in v; CurrentLeader v12+ gets the bump", ApartUse,
+		"fetch offset, epochs and stamps p↔v; high watermark, last stable and log start offset, diverging epoch, " +
+			"aborted transactions in v; CurrentLeader v12+ gets the bump", ApartUse,
 	},
 	{
 		2, "ListOffsets", 0, 11, 6, TouchHandled | TouchOffsets | TouchEpochs, "answered from what the broker says",
@@ -199,7 +200,8 @@ var table = [...]API{
 	},
 	{
 		18, "ApiVersions", 0, 4, 3, TouchHandled,
-		"answer cut down to this table. v5 (KIP-1242) not advertised: brokers would refuse the cluster and node id that a client knows from before a failover", none, ApartOwn,
+		"answer cut down to this table. v5 (KIP-1242) not advertised: " +
+			"brokers would refuse the cluster and node id that a client knows from before a failover", none, ApartOwn,
 	},
 	{19, "CreateTopics", 0, 7, 5, 0, "", none, ApartChange},
 	{

@@ -20,7 +20,8 @@ var (
 	// ErrLooksLikeTLS means that a plaintext listener received a TLS record.
 	ErrLooksLikeTLS = errors.New("looks like TLS on a plaintext listener: set security.protocol to PLAINTEXT, or use a TLS listener")
 	// ErrLooksLikeProxy means that the bytes are a header of the PROXY protocol.
-	ErrLooksLikeProxy = errors.New("looks like a PROXY protocol header, which this listener doesn't expect: set its proxy_protocol, or turn it off at the load balancer")
+	ErrLooksLikeProxy = errors.New("looks like a PROXY protocol header, which this listener doesn't expect: " +
+		"set its proxy_protocol, or turn it off at the load balancer")
 	// ErrLooksLikeHTTP means that the bytes are an HTTP request or answer.
 	ErrLooksLikeHTTP = errors.New("looks like HTTP on a Kafka listener: check host and port")
 )

@@ -72,7 +72,8 @@ func (r CloseReason) expected() bool {
 	return false
 }
 
-var errMemory = errors.New("the client takes an answer too slowly while others wait for memory: raise limits.proxy_memory, or lower limits.fetch_upstream_max_bytes")
+var errMemory = errors.New("the client takes an answer too slowly while others wait for memory: " +
+	"raise limits.proxy_memory, or lower limits.fetch_upstream_max_bytes")
 
 // closeLog keeps the log readable when thousands of clients retry. It allows one warning per reason every ten seconds,
 // and counts the other lines, which go to debug level. The metric counts all of them.

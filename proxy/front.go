@@ -189,7 +189,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 		}
 		book, noted = txnnote.OfCluster(book, f.sideOf(side.Other()).book(f.mirror))
 	case side == epoch.SideSource:
-		r.handler = (noHandler{})
+		r.handler = noHandler{}
 		if moving || raise > 0 {
 			r.handler = switched.NewReturn(raise, moving, r.cluster)
 		}

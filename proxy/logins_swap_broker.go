@@ -175,7 +175,8 @@ func (s *session) loggedIn(life time.Duration) {
 	}
 }
 
-var errNoCredentials = errors.New("a switch can't wait any longer for this login, which lacks its token or ticket, or waits for the user's other logins")
+var errNoCredentials = errors.New("a switch can't wait any longer for this login, which lacks its token or ticket, " +
+	"or waits for the user's other logins")
 
 // yieldToFence closes a session whose requests have passed the front, and whose login waits for something other than the broker. One
 // user's token endpoint would otherwise hold all clients back. The broker has answered the login's handshake, so it has handled all

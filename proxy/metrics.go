@@ -61,11 +61,13 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	}, []string{"topic", "api"})
 	unsound := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_native_span_lost_total",
-		Help: "Requests answered with a retriable error because the destination lost records below a STOPPED partition's local ones, until that is settled.",
+		Help: "Requests answered with a retriable error because the destination lost records below a STOPPED partition's local " +
+			"ones, until that is settled.",
 	}, []string{"topic"})
 	deadDup := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_dead_produce_answers_total",
-		Help: "Produced batches whose offset, as the broker answered it, is of a record that was cut. Each was written again, or the producer got an error.",
+		Help: "Produced batches whose offset, as the broker answered it, is of a record that was cut. " +
+			"Each was written again, or the producer got an error.",
 	}, []string{"topic"})
 	blind := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_fetches_without_epoch_above_cut_total",

@@ -28,7 +28,8 @@ var errStale = errors.New("the client has given up on requests that had to wait,
 // cutAfter is how long such a request waits. A load balancer takes about as long to move the client to another instance.
 const cutAfter = 2 * time.Second
 
-var errCutLink = errors.New("the broker's machine doesn't acknowledge a transactional request, which must not arrive late, so the client has to send it again")
+var errCutLink = errors.New("the broker's machine doesn't acknowledge a transactional request, which must not arrive late, " +
+	"so the client has to send it again")
 
 // staleness remembers whether a session's client has given up.
 type staleness struct {

@@ -170,7 +170,8 @@ func headline(b *strings.Builder, list []shown) {
 		}
 	}
 	if rows > 0 {
-		b.WriteString("## Ratios\n\nWhat is marked as a limit is no rival: a bare relay doesn't speak Kafka, a direct produce reads no source, a consumer on the source waits for no mirror.\n\n" + t.RenderMarkdown() + "\n\n")
+		b.WriteString("## Ratios\n\nWhat is marked as a limit is no rival: a bare relay doesn't speak Kafka, " +
+			"a direct produce reads no source, a consumer on the source waits for no mirror.\n\n" + t.RenderMarkdown() + "\n\n")
 	}
 }
 

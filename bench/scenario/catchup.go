@@ -44,7 +44,8 @@ func busy() kind {
 func small() kind {
 	return kind{
 		name: "catchup-small", title: "Catch-up, small batches",
-		about: "Batches of 1 to 10 records of 1 KiB, 4 partitions. The copier and MirrorMaker 2 make larger batches of them; Lockstep keeps what it can't merge.",
+		about: "Batches of 1 to 10 records of 1 KiB, 4 partitions. The copier and MirrorMaker 2 make larger batches of them; " +
+			"Lockstep keeps what it can't merge.",
 		shape: lab.Shape{Topic: "catchup-small", Partitions: 4, Bytes: 1 << 30, Record: 1024, Min: 1, Max: 10},
 	}
 }
@@ -68,7 +69,8 @@ func large() kind {
 func holes() kind {
 	return kind{
 		name: "catchup-compacted", title: "Catch-up, compacted topic",
-		about: "A compacted topic after the cleaner, which left about half of 1 GiB: batches with holes, 256 B records, 600,000 keys in each of 4 partitions. A broker takes no batch with holes, so Lockstep writes those anew; the peers lose the offsets. " +
+		about: "A compacted topic after the cleaner, which left about half of 1 GiB: batches with holes, 256 B records, 600,000 keys " +
+			"in each of 4 partitions. A broker takes no batch with holes, so Lockstep writes those anew; the peers lose the offsets. " +
 			"A direct produce of the same batches isn't possible.",
 		shape: lab.Shape{Topic: "catchup-compacted", Partitions: 4, Bytes: 1 << 30, Record: 256, Min: 50, Max: 100, Keys: 600_000},
 	}
@@ -77,7 +79,8 @@ func holes() kind {
 func many() kind {
 	return kind{
 		name: "catchup-500", title: "Catch-up, 500 partitions",
-		about: "500 partitions with 256 KiB each, batches of 8 to 16 records of 1 KiB, from the start of the peer until all is there; making the topic on the destination and the brokers' delay for Lockstep's new group included.",
+		about: "500 partitions with 256 KiB each, batches of 8 to 16 records of 1 KiB, from the start of the peer until all is there; " +
+			"making the topic on the destination and the brokers' delay for Lockstep's new group included.",
 		shape: lab.Shape{Topic: "catchup-500", Partitions: 500, Bytes: 128 << 20, Record: 1024, Min: 8, Max: 16},
 		whole: true,
 	}

@@ -27,7 +27,8 @@ func groupLag(l *lab.Lab, o Options) *Scenario {
 			Name:    "groups",
 			Title:   plural(n, "consumer group"),
 			Metrics: []string{"p50_ms", "p99_ms", "source_requests_s", "dest_requests_s", "cpu_pct", "rss_mb"},
-			About: "Each group has offsets in 4 partitions, and all are on the destination. First nobody commits, then 100 groups do so each second. " +
+			About: "Each group has offsets in 4 partitions, and all are on the destination. " +
+				"First nobody commits, then 100 groups do so each second. " +
 				"The lag runs from a commit's answer on the source until the destination shows the offset, which is asked every 20 ms. " +
 				"The requests are all that Lockstep sends, with default settings.",
 		},

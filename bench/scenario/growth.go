@@ -29,9 +29,10 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 			axis:    "partitions",
 			chart:   "seconds",
 			metrics: []string{"seconds", "cpu_s", "rss_mb"},
-			about:   "A topic with so many partitions and one batch of 16 KiB in each, from the start of Lockstep until all is mirrored; making the topic on the destination and the brokers' delay for Lockstep's new group included.",
-			xs:      []int{10, 100, 500, 1000, 2000, 5000},
-			do:      manyPartitions,
+			about: "A topic with so many partitions and one batch of 16 KiB in each, from the start of Lockstep until all is mirrored; " +
+				"making the topic on the destination and the brokers' delay for Lockstep's new group included.",
+			xs: []int{10, 100, 500, 1000, 2000, 5000},
+			do: manyPartitions,
 		},
 		{
 			name:    "growth-batch",
@@ -50,9 +51,11 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 			axis:    "failovers before",
 			chart:   "stop_s",
 			metrics: []string{"stop_s", "start_s", "consume_mb_s", "rss_mb"},
-			about:   "A topic that was stopped and started so many times, with some records mirrored in between: each time adds a native span and a generation. Then `stop`, `start`, and reading all of it through the proxy. Lockstep has the older file with `destination`.",
-			xs:      failovers,
-			do:      spans,
+			about: "A topic that was stopped and started so many times, with some records mirrored in between: " +
+				"each time adds a native span and a generation. Then `stop`, `start`, and reading all of it through the proxy. " +
+				"Lockstep has the older file with `destination`.",
+			xs: failovers,
+			do: spans,
 		},
 		{
 			name:    "growth-connections",
@@ -70,9 +73,10 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 			axis:    "groups",
 			chart:   "seconds",
 			metrics: []string{"seconds", "cpu_s", "rss_mb"},
-			about:   "So many consumer groups with committed offsets in 4 partitions, from the start of Lockstep until all of them are on the destination (`groups.interval` 1 s), the brokers' delay for Lockstep's new group included.",
-			xs:      []int{10, 100, 1000, 10_000},
-			do:      manyGroups,
+			about: "So many consumer groups with committed offsets in 4 partitions, from the start of Lockstep until all of them are " +
+				"on the destination (`groups.interval` 1 s), the brokers' delay for Lockstep's new group included.",
+			xs: []int{10, 100, 1000, 10_000},
+			do: manyGroups,
 		},
 	} {
 		out = append(out, grows(l, o, q))

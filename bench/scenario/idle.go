@@ -36,9 +36,11 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 			Title:   fmt.Sprintf("%d idle partitions", n),
 			Metrics: []string{"cpu_pct", "source_cpu_pct", "rss_mb"},
 			Ratios:  []string{"source_cpu_pct"},
-			About: "A topic with one record in each partition is mirrored to its end. Then nobody writes or reads. One process of Lockstep runs through all rounds, and its peak RSS includes the first copy. " +
+			About: "A topic with one record in each partition is mirrored to its end. Then nobody writes or reads. " +
+				"One process of Lockstep runs through all rounds, and its peak RSS includes the first copy. " +
 				"Its CPU is that of at least the last minute, because it looks at all partitions once in that time. So the rounds overlap. " +
-				"The idle consumer lets the broker hold a Fetch for 500 ms, as Java's and librdkafka's do. The broker's CPU is what each of the two adds during its turn. A turn of some seconds mostly lacks those looks.",
+				"The idle consumer lets the broker hold a Fetch for 500 ms, as Java's and librdkafka's do. " +
+				"The broker's CPU is what each of the two adds during its turn. A turn of some seconds mostly lacks those looks.",
 		},
 		Rounds: o.rounds(),
 		Prepare: func(ctx context.Context) (err error) {
@@ -126,7 +128,8 @@ func manyIdlePartitions(l *lab.Lab, o Options) *Scenario {
 	return &Scenario{
 		Scenario: report.Scenario{
 			Name: "growth-idle", Title: fmt.Sprintf("%d idle partitions", topics*each), Metrics: []string{"cpu_pct", "rss_mb", "seconds"},
-			About: fmt.Sprintf("%d topics with one record in each partition are mirrored to their ends, which takes the time shown. Then nobody writes or reads for a minute. ", topics) +
+			About: fmt.Sprintf("%d topics with one record in each partition are mirrored to their ends, which takes the time shown. "+
+				"Then nobody writes or reads for a minute. ", topics) +
 				"Both clusters are kfake, which runs inside the bench. The peak RSS includes the first copy.",
 		},
 		Rounds: map[Mode]int{Growth: 1, Full: 3}[o.Mode],

@@ -21,8 +21,10 @@ func interruption(l *lab.Lab, o Options) *Scenario {
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "interruption", Title: "One of two instances goes", Metrics: []string{"seconds"},
-			About: "Two instances at the destination's site with default settings (instance.session_timeout 10 s), a topic of one partition that gets 100 records a second. " +
-				"The instance that mirrors it is ended; measured is the longest pause between two records on the destination from then until the other one has mirrored a record that was written after the end of the first.",
+			About: "Two instances at the destination's site with default settings (instance.session_timeout 10 s), " +
+				"a topic of one partition that gets 100 records a second. " +
+				"The instance that mirrors it is ended; measured is the longest pause between two records on the destination from then " +
+				"until the other one has mirrored a record that was written after the end of the first.",
 		},
 		Rounds: map[Mode]int{Core: 2, Full: 10}[o.Mode],
 	}
@@ -148,7 +150,8 @@ func stopMany(l *lab.Lab, o Options) *Scenario {
 	return &Scenario{
 		Scenario: report.Scenario{
 			Name: "stop", Title: fmt.Sprintf("Failover of %d partitions", n), Metrics: []string{"stop_s", "start_s", "rss_mb"},
-			About: "`lockstep failover` and `lockstep failback` of a topic with so many partitions that is mirrored to its end, until every partition is there. " +
+			About: "`lockstep failover` and `lockstep failback` of a topic with so many partitions that is mirrored to its end, " +
+				"until every partition is there. " +
 				"\"direct produce\" appends one batch to each partition, on the same destination.",
 			Ratios: []string{"stop_s"}, Limits: []string{"direct produce"},
 		},

@@ -14,9 +14,11 @@ func logins(l *lab.Lab) *Scenario {
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "logins", Title: "Swapped logins",
-			About: "Two fronts lead to the same broker, with TLS and SCRAM-SHA-512 on both sides. One swaps its clients' logins, and the other passes them through. Each runs alone, and starts anew for each round. " +
+			About: "Two fronts lead to the same broker, with TLS and SCRAM-SHA-512 on both sides. " +
+				"One swaps its clients' logins, and the other passes them through. Each runs alone, and starts anew for each round. " +
 				"384 MiB of 1 KiB records in batches of about 128 KiB are produced and consumed over two connections. " +
-				"8 MiB are produced in batches of one record, which shows what a request costs. The time includes each connection's one login. The CPU is the front's.",
+				"8 MiB are produced in batches of one record, which shows what a request costs. " +
+				"The time includes each connection's one login. The CPU is the front's.",
 			Metrics: []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb"},
 			Ratios:  []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb"},
 		},

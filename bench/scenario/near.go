@@ -73,8 +73,10 @@ func near(l *lab.Lab, o Options) *Scenario {
 func usual(l *lab.Lab, o Options) *Scenario {
 	return delayed{
 		name: "usual", title: "TLS, SCRAM, three replicas, lz4, a destination 4 ms away", shape: smallLZ4Batches(12), restarts: true,
-		about: "The peers log in to both clusters with SCRAM-SHA-512 over TLS. The destination has three brokers, each behind a relay that adds 4 ms to a round trip. " +
-			"Its topics have three replicas, and every peer waits for all of them. The batches have 64 records of 1 KiB, and are compressed with lz4.",
+		about: "The peers log in to both clusters with SCRAM-SHA-512 over TLS. " +
+			"The destination has three brokers, each behind a relay that adds 4 ms to a round trip. " +
+			"Its topics have three replicas, and every peer waits for all of them. " +
+			"The batches have 64 records of 1 KiB, and are compressed with lz4.",
 		lay: func(ctx context.Context, w *way) error {
 			site, relays, end, err := l.Secured(ctx)
 			if err != nil {
@@ -108,7 +110,8 @@ func (d delayed) scenario(l *lab.Lab, o Options) *Scenario {
 			Chart:   "mb_s",
 			Ratios:  []string{"mb_s", "cpu_s_gb", "startup_s"},
 			Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
-			About:   fmt.Sprintf("%s A relay has no TCP window, so this is a destination with tuned socket buffers. What arrives within %v after the first record counts.", d.about, lasts),
+			About: fmt.Sprintf("%s A relay has no TCP window, so this is a destination with tuned socket buffers. "+
+				"What arrives within %v after the first record counts.", d.about, lasts),
 		},
 		Rounds: o.rounds(),
 		Prepare: func(ctx context.Context) (err error) {

@@ -37,9 +37,12 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			Ratios: []string{
 				"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb", "through_p50_ms", "through_p99_ms", "idle_rss_mb",
 			},
-			About: "No topic is mirrored: everything passes through. 2 GiB of 1 KiB records in batches of about 128 KiB are produced, and consumed twice, over two connections; " +
-				"1,000 records a second are sent on a fixed schedule and consumed, both through the proxy; 1,000 connections are idle. \"Added\" is the difference to \"direct\" in the same round, from due to consumed. CPU and RSS are the proxy's. " +
-				"Lockstep's file has one cluster, that of the front at two sites has two, and that of the front before a switch has the older key `destination`.",
+			About: "No topic is mirrored: everything passes through. " +
+				"2 GiB of 1 KiB records in batches of about 128 KiB are produced, and consumed twice, over two connections; " +
+				"1,000 records a second are sent on a fixed schedule and consumed, both through the proxy; 1,000 connections are idle. " +
+				"\"Added\" is the difference to \"direct\" in the same round, from due to consumed. CPU and RSS are the proxy's. " +
+				"Lockstep's file has one cluster, that of the front at two sites has two, " +
+				"and that of the front before a switch has the older key `destination`.",
 			Metrics: []string{
 				"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb",
 				"ack_p50_ms", "ack_p99_ms", "through_p50_ms", "through_p99_ms",

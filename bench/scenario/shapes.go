@@ -42,7 +42,8 @@ func farDestination() crossing {
 			Title:   "A stock destination 50 ms away",
 			Ratios:  []string{"records_s", "startup_s"},
 			Metrics: []string{"records_s", "startup_s"},
-			About: fmt.Sprintf("The peers stand at the source's site, against Lockstep's manual. They copy one partition with records of %d B. ", shapeRecord) +
+			About: fmt.Sprintf("The peers stand at the source's site, against Lockstep's manual. "+
+				"They copy one partition with records of %d B. ", shapeRecord) +
 				"Lockstep has one request in flight, and the copier up to five.",
 		},
 		roundTrip: 50 * time.Millisecond, lasts: 5 * time.Second, peers: []string{copier},

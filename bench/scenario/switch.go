@@ -42,8 +42,10 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: name, Title: "The switch, " + plural(partitions, "partition"), Ratios: []string{"producer_p50_s", "consumer_p50_s"},
-			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python) run at 1,000 records/s, in five bursts a second, " +
-				"while `lockstep switch` moves them there and back by turns. Each site has three brokers and one instance, and the clients use the second site's. " +
+			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python) run at 1,000 records/s, " +
+				"in five bursts a second, " +
+				"while `lockstep switch` moves them there and back by turns. " +
+				"Each site has three brokers and one instance, and the clients use the second site's. " +
 				"The brokers let an empty classic group wait for 3 s, as Kafka does by default. " +
 				"The clients' topics have " + plural(replicas, "replica") +
 				", and the ledger and Kafka's own topics three. `--max-pause` is " + switchPause.String() + ". " +
@@ -53,7 +55,8 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 				"sarama's consumer pauses for 2 s after any change of a leader. " +
 				"The clients' first start, on the old cluster and without a switch, shows how slow the machine is under this load. " +
 				"After every fifth switch, the bench waits until all groups have committed. " +
-				"Each switch counts with the longest wait of any client for any partition; \"a client's wait\" is the median over all clients and switches instead. " +
+				"Each switch counts with the longest wait of any client for any partition; " +
+				"\"a client's wait\" is the median over all clients and switches instead. " +
 				"A rejoin notice is franz-go's ErrGroupSession, which asks nothing of the application.",
 			Metrics: []string{
 				"switches", "given_up", "records_s", "fenced_p50_s", "client_p50_s",

@@ -30,7 +30,8 @@ func switchAmongQuiet(l *lab.Lab) *Scenario {
 		Scenario: report.Scenario{
 			Name:  "switch-10000",
 			Title: fmt.Sprintf("The switch, %s, %d of them busy", plural(busyPartitions+topics*quietTopicSize, "partition"), busyPartitions),
-			About: "The twenty clients of the other switches write 1,000 records/s to the busy partitions, while `lockstep switch` moves them there and back by turns. " +
+			About: "The twenty clients of the other switches write 1,000 records/s to the busy partitions, " +
+				"while `lockstep switch` moves them there and back by turns. " +
 				"The other partitions lie in topics of " + plural(quietTopicSize, "partition") +
 				". Each has one record, and an offset of a group without members. " +
 				"Each site has one broker and one instance. `--max-pause` is " + switchPause.String() +

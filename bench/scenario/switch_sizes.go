@@ -30,13 +30,15 @@ func sizes(l *lab.Lab) []*Scenario {
 		}.scenario(l),
 		sized{
 			name: "switch-protected", title: "with zero_loss and sites 20 ms apart",
-			about:  "Each site has one broker and one instance, and relays add 20 ms to a round trip between them. The topic is protected, so its writes also wait for the way back. The producer stays at the first site.",
+			about: "Each site has one broker and one instance, and relays add 20 ms to a round trip between them. " +
+				"The topic is protected, so its writes also wait for the way back. The producer stays at the first site.",
 			topics: 1, each: 15, busy: 15, times: 4, lay: protectedApart,
 		}.scenario(l),
 		switchAmongQuiet(l),
 		sized{
 			name: "switch-50000", title: fmt.Sprintf("%s, %d of them busy", plural(topics*each, "partition"), busyPartitions),
-			about:  "Both clusters are kfake, which runs inside the bench. Only the destination's site has an instance, so nothing is copied back. `--max-pause` has its default.",
+			about: "Both clusters are kfake, which runs inside the bench. " +
+				"Only the destination's site has an instance, so nothing is copied back. `--max-pause` has its default.",
 			topics: topics, each: each, busy: busyPartitions, times: 1, lay: onFakes,
 		}.scenario(l),
 		manyWaves(l),

@@ -45,7 +45,8 @@ func stockWAN() crossing {
 		Scenario: report.Scenario{
 			Name: "wan-stock", Title: "A stock source 100 ms away", Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb", "startup_s"},
 			Metrics: []string{"mb_s", "twice_pct", "cpu_s_gb", "rss_mb", "startup_s"},
-			About:   "The records have 1 KiB, in batches of about 128 KiB. The peers are tuned for this link, and fetch up to 4 MiB at once. MirrorMaker 2 has 16 tasks.",
+			About: "The records have 1 KiB, in batches of about 128 KiB. " +
+				"The peers are tuned for this link, and fetch up to 4 MiB at once. MirrorMaker 2 has 16 tasks.",
 		},
 		roundTrip: 100 * time.Millisecond,
 		settles:   4 * time.Second,
@@ -62,7 +63,8 @@ func securedWAN() crossing {
 	c.Name = "wan-tls"
 	c.Title = "A stock source with TLS, 100 ms away"
 	c.oneTask = false
-	c.About = "The same, but the peers log in to both clusters with SCRAM over TLS. A broker then sends in small pieces, for which its window is smaller."
+	c.About = "The same, but the peers log in to both clusters with SCRAM over TLS. " +
+		"A broker then sends in small pieces, for which its window is smaller."
 	c.lay = func(ctx context.Context, w *way) ([]backlog, error) {
 		site := *w.Lab
 		site.LogsIn, site.FarSource.Outer = true, w.SecureSource

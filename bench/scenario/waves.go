@@ -44,10 +44,14 @@ func manyWaves(l *lab.Lab) *Scenario {
 			Title:   plural(waveCount, "wave") + " beside none",
 			Metrics: []string{"connections", "idle_cpu_pct", "fenced_p50_s"},
 			Ratios:  []string{"connections", "idle_cpu_pct", "fenced_p50_s"},
-			About: fmt.Sprintf("Two installations run side by side, each with two sites that have one broker and one instance. Both mirror %d topics, ", waveCount) +
-				fmt.Sprintf("each with a record in every partition and a group without members. The first topic has %d partitions, and the others one. ", firstWavePartitions) +
-				fmt.Sprintf("In one installation each topic has a wave. First nobody writes or reads, and each round's CPU is that of both instances for %v. ", wavesWindow) +
-				"Their TCP connections are counted once, after that. Then each round has a switch there and back, while a producer writes to the first topic. " +
+			About: fmt.Sprintf("Two installations run side by side, "+
+				"each with two sites that have one broker and one instance. Both mirror %d topics, ", waveCount) +
+				fmt.Sprintf("each with a record in every partition and a group without members. "+
+					"The first topic has %d partitions, and the others one. ", firstWavePartitions) +
+				fmt.Sprintf("In one installation each topic has a wave. "+
+					"First nobody writes or reads, and each round's CPU is that of both instances for %v. ", wavesWindow) +
+				"Their TCP connections are counted once, after that. " +
+				"Then each round has a switch there and back, while a producer writes to the first topic. " +
 				"With waves it moves the first wave, and without them the whole mirror.",
 		},
 		Rounds: report.PublishedRounds,

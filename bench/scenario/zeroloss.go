@@ -42,7 +42,8 @@ func (a *apart) scenario(o Options, warms bool) *Scenario {
 			Name: report.ZeroLossScenario(a.ms), Title: fmt.Sprintf("Zero loss, sites %d ms apart", a.ms), Chart: "ack_p99_ms",
 			Metrics: []string{"ack_p50_ms", "ack_p99_ms", "produce_mb_s"}, Ratios: []string{"ack_p50_ms", "ack_p99_ms", "produce_mb_s"},
 			Limits: []string{report.Unprotected},
-			About: fmt.Sprintf("Each site has one broker, and relays add %d ms to a round trip between them. Lockstep has an instance at each site, and the unprotected topic is mirrored by the same ones. "+
+			About: fmt.Sprintf("Each site has one broker, and relays add %d ms to a round trip between them. "+
+				"Lockstep has an instance at each site, and the unprotected topic is mirrored by the same ones. "+
 				"The stretched cluster has two replicas, min.insync.replicas=2, and all leaders at the producers' site. "+
 				"Idempotent producers with acks=all send %d records of 1 KiB a second in all, to %d partitions, for %v. "+
 				"A single producer has several requests in flight, which a stretched cluster answers one by one. Each of the %d has only one. "+

@@ -46,8 +46,10 @@ func faults(l *lab.Lab, o Options) *Scenario {
 			Name:    report.FaultsScenario,
 			Title:   "Zero loss, faults at the standby's site",
 			Metrics: []string{"gap_s", "plain_gap_s", "added_gap_s"},
-			About: fmt.Sprintf("The standby has three brokers with Kafka's default timeouts, and two instances; the primary has one of each, and no distance lies between them. "+
-				"An idempotent producer gives each of %d protected partitions a record, waits for all answers, and pauses for %v. Its gap is the longest such turn, from the fault until "+
+			About: fmt.Sprintf("The standby has three brokers with Kafka's default timeouts, and two instances; "+
+				"the primary has one of each, and no distance lies between them. "+
+				"An idempotent producer gives each of %d protected partitions a record, waits for all answers, and pauses for %v. "+
+				"Its gap is the longest such turn, from the fault until "+
 				"the instance or broker is back. A plain producer does the same on the standby's brokers. An instance hangs for %v.",
 				faultPartitions, faultPause, hangsFor),
 		},

@@ -88,7 +88,8 @@ func (d *decoder) resolve(e entry) (entry, error) {
 		case *ast.AliasNode:
 			e.value = d.aliases[n]
 			if e.value == nil {
-				return e, e.bad("YAML takes a value that begins with * for an alias, and no such anchor is above it (the expression for any text is \".*\")")
+				return e, e.bad("YAML takes a value that begins with * for an alias, " +
+					"and no such anchor is above it (the expression for any text is \".*\")")
 			}
 		default:
 			return e, nil
@@ -270,7 +271,8 @@ func unknownKey(e entry, t reflect.Type) error {
 	usual := strings.NewReplacer("-", "_", ".", "_", " ", "_").Replace(strings.ToLower(e.key))
 	switch {
 	case has(usual + "_env"):
-		return e.bad("unknown key: secrets do not belong in this file: name a file that holds it with %s_file, or an environment variable with %s_env", usual, usual)
+		return e.bad("unknown key: secrets do not belong in this file: "+
+			"name a file that holds it with %s_file, or an environment variable with %s_env", usual, usual)
 	case has(usual + "_file"):
 		return e.bad("unknown key: name a file that holds it with %s_file", usual)
 	case has(usual):

@@ -24,9 +24,11 @@ func (c *Config) checkCutover(l *Listener, key string, bad report) {
 		bad(key+".close_at_switch", "only a front is switched: add the key switch with a mirror's name, or remove close_at_switch")
 	case l.Cutover == "":
 	case m == nil:
-		bad(key+".switch", "no mirror is named %q: give the name of one under mirrors, or remove the key if the listener is to show the destination for good", l.Cutover)
+		bad(key+".switch", "no mirror is named %q: give the name of one under mirrors, "+
+			"or remove the key if the listener is to show the destination for good", l.Cutover)
 	case slices.Contains(m.Source.Bootstrap, l.Address):
-		bad(key+".switch", "mirror %q reads from this listener, which would then lead to itself: set its source.bootstrap to the source's own brokers", m.Name)
+		bad(key+".switch", "mirror %q reads from this listener, which would then lead to itself: "+
+			"set its source.bootstrap to the source's own brokers", m.Name)
 	}
 }
 
@@ -37,7 +39,8 @@ func (m *Mirror) checkSourceAdmin(key string, bad report) {
 		return
 	}
 	if !adminAddress(a.Address) {
-		bad(key+".address", "%q is neither host:port nor an http or https URL: give the admin address of the Lockstep in front of the source", a.Address)
+		bad(key+".address", "%q is neither host:port nor an http or https URL: "+
+			"give the admin address of the Lockstep in front of the source", a.Address)
 	}
 	if a.Mirror != "" && !mirrorName.MatchString(a.Mirror) {
 		bad(key+".mirror", "%q: a name is letters, digits, dot, dash and underscore", a.Mirror)

@@ -117,8 +117,9 @@ func notDeleted(r Request, found []*deletenote.Fate) error {
 	for _, topic := range r.Topics {
 		if !slices.ContainsFunc(found, func(f *deletenote.Fate) bool { return f.Topic == topic }) {
 			return &Error{
-				Kind:   BadRequest,
-				Cause:  fmt.Sprintf("delete is for a mirror as a whole, or for mirrored topics that the source has deleted, and %s is not known to be one", problem.Quote(topic)),
+				Kind: BadRequest,
+				Cause: fmt.Sprintf("delete is for a mirror as a whole, or for mirrored topics that the source has deleted, "+
+					"and %s is not known to be one", problem.Quote(topic)),
 				Remedy: remedy,
 			}
 		}

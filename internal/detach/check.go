@@ -316,7 +316,8 @@ func (s *Session) checkOffsets(r *Report) {
 			_, epochEnd := l.Log.EndOffsetFor(o.OldEpoch, end)
 			switch {
 			case o.Old > end:
-				r.object("group %s stands at %d in partition %d, above the end at %d: reset it through Lockstep, or name it in --skip-group if it reads at the brokers already",
+				r.object("group %s stands at %d in partition %d, above the end at %d: "+
+					"reset it through Lockstep, or name it in --skip-group if it reads at the brokers already",
 					problem.Quoted(m.Group), o.Old, o.Partition, end)
 			case epochEnd >= 0 && o.Old > epochEnd && !s.o.IgnoreEpochs:
 				r.object("group %s stands at %d in partition %d, but its leader epoch %d ends at %d, so it may have read records that were cut: "+
@@ -372,7 +373,8 @@ func (r *Report) checkReaders(conf configs, groups []group) {
 	for _, g := range groups {
 		for p, found := range r.surveys {
 			if start, ok := g.starts[int32(p)]; ok && found.differsFrom(start.At) {
-				r.object("share group %s has not passed the differences in partition %d: let it read on through Lockstep, or add --as-is to accept them",
+				r.object("share group %s has not passed the differences in partition %d: "+
+					"let it read on through Lockstep, or add --as-is to accept them",
 					problem.Quoted(g.Group), p)
 				break
 			}

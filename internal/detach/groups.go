@@ -89,7 +89,7 @@ func (s *Session) groups(ctx context.Context, topics []string) (map[string][]gro
 // partitions in which it is not done.
 func (s *Session) offsetsOf(ctx context.Context, g group, topics ...string) (out kadm.Offsets, err error) {
 	err = retry(ctx, func() error {
-		out = (kadm.Offsets{})
+		out = kadm.Offsets{}
 		if !g.share() {
 			return s.fetchOffsets(ctx, g.Group, topics, &out)
 		}

@@ -94,7 +94,8 @@ func (s *Session) findWaits(ctx context.Context, r *Report) error {
 			return err
 		}
 		if l.Log.Lead() != 0 {
-			return fmt.Errorf("%s has lost records from before the detach in an unclean election, so its offsets differ again: move its clients now", l)
+			return fmt.Errorf("%s has lost records from before the detach in an unclean election, "+
+				"so its offsets differ again: move its clients now", l)
 		}
 		written, err := l.writtenSince(ctx, same)
 		w.Record = !written

@@ -92,7 +92,8 @@ func (c *copier) changed() error {
 		was = fmt.Sprint(n)
 	}
 	return problem.Errorf("%s no longer has the records that it had before the first try (%s now, %s then), because something has switched "+
-		"its retention or compaction on again; Strimzi's Topic Operator does so unless the KafkaTopic is paused. The rewrite has deleted nothing here. "+
+		"its retention or compaction on again; Strimzi's Topic Operator does so unless the KafkaTopic is paused. "+
+		"The rewrite has deleted nothing here. "+
 		"%s goes on with the records that are left, and keeps the old log",
 		c, plural.Of(int(c.expected.Records), "record"), was, problem.Run("detach --as-is --topic", c.Topic))
 }

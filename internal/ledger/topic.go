@@ -32,8 +32,9 @@ func (e *TopicError) Suggested() problem.Commands { return (*problem.Problem)(e)
 
 func wrongPartitions(n int) error {
 	return &TopicError{
-		Cause:  fmt.Sprintf("it has %d partitions, must have %d, as the number decides where each entry lies", n, Partitions),
-		Remedy: "if no mirror has been recorded in it yet, delete it and start again; else its content must be copied to a topic with the right number",
+		Cause: fmt.Sprintf("it has %d partitions, must have %d, as the number decides where each entry lies", n, Partitions),
+		Remedy: "if no mirror has been recorded in it yet, delete it and start again; " +
+			"else its content must be copied to a topic with the right number",
 	}
 }
 

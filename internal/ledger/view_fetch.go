@@ -191,7 +191,8 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 		if wait, ok := errors.AsType[throttledError](err); ok {
 			if quota.hit(time.Duration(wait)) > r.v.opts.Lease/2 && !told {
 				told = true
-				r.v.log.Warn("ledger: a quota holds back its reading, and mirror topics are refused if that outlasts the lease: give this client id a quota of its own",
+				r.v.log.Warn("ledger: a quota holds back its reading, and mirror topics are refused if that outlasts the lease: "+
+					"give this client id a quota of its own",
 					"broker", broker, "client_id", clientid.Ledger, "throttle", time.Duration(wait), "lease", r.v.opts.Lease)
 			}
 			// The client would wait too, but within the next fetch's time limit.

@@ -208,7 +208,9 @@ func warnNameless(log *slog.Logger, c *config.Config, unclean func(mirror string
 	}
 	for i := range c.Mirrors {
 		if m := c.Mirrors[i].Name; unclean(m) {
-			log.Warn("instance.id is not set, and unclean elections are supported: once this process was killed, failbacks and recoveries wait for it under its old name until `lockstep forget`; set instance.id to a name that outlives a restart", "mirror", m)
+			log.Warn("instance.id is not set, and unclean elections are supported: "+
+				"once this process was killed, failbacks and recoveries wait for it under its old name until `lockstep forget`; "+
+				"set instance.id to a name that outlives a restart", "mirror", m)
 		}
 	}
 }

@@ -118,7 +118,8 @@ func (h *half) onlyOne(address string) error {
 	for _, i := range h.view.Instances() {
 		elsewhere := i.Address != "" && i.Address != address
 		if i.ID == h.id && elsewhere && time.Now().Before(i.Lease) {
-			return fmt.Errorf("instance.id %q is in use by a live instance (admin address %s, seen alive until %s): give each its own id; if that one is gone, start again after that time",
+			return fmt.Errorf("instance.id %q is in use by a live instance (admin address %s, seen alive until %s): "+
+				"give each its own id; if that one is gone, start again after that time",
 				h.id, i.Address, i.Lease.Format(time.RFC3339))
 		}
 	}

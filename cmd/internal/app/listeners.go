@@ -119,7 +119,8 @@ func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.S
 		if broker.TLS != nil {
 			subject = broker.TLS.Subject()
 		}
-		a.log.Warn("the brokers treat every client of this listener as the subject of broker_certificate, unless it authenticates with SASL: set tls.client_auth to required, or restrict access to the listener",
+		a.log.Warn("the brokers treat every client of this listener as the subject of broker_certificate, "+
+			"unless it authenticates with SASL: set tls.client_auth to required, or restrict access to the listener",
 			"listener", l.Address, "subject", subject)
 	}
 	out.BrokerTLS = broker.TLSFor()

@@ -180,8 +180,9 @@ func (s *selfCheck) checkPorts(ctx context.Context) {
 			if _, ok := l.BrokerPorts.Port(b.NodeID); !ok && l.SNI == (config.SNI{}) {
 				s.ports.Store(&verdict.Trouble{
 					Kind: verdict.KindConfig, Blocks: true, Title: "without a port for a broker", Command: problem.Run("check"),
-					Cause:  fmt.Sprintf("the clients of listener %s can't reach broker %d of the destination", l.Address, b.NodeID),
-					Remedy: fmt.Sprintf("Widen listeners[%d].broker_ports, and restart the instance. Add the ports to its load balancer too, and test them.", i),
+					Cause: fmt.Sprintf("the clients of listener %s can't reach broker %d of the destination", l.Address, b.NodeID),
+					Remedy: fmt.Sprintf("Widen listeners[%d].broker_ports, and restart the instance. "+
+						"Add the ports to its load balancer too, and test them.", i),
 				})
 				return
 			}

@@ -134,7 +134,8 @@ func sourcesAway(cmd *cobra.Command, c *admin.Client, name string) (warnings []s
 		if m := &got.Mirrors[i]; m.SourceAway != nil && (name == "" || name == m.Name) {
 			warnings = append(warnings,
 				fmt.Sprintf("The source of mirror %s has been unreachable since %s. Groups that this instance had not read by then are not "+
-					"counted. Their earlier offsets are still committed here: `kafka-consumer-groups.sh --bootstrap-server LOCKSTEP --describe --all-groups` shows them",
+					"counted. Their earlier offsets are still committed here: "+
+					"`kafka-consumer-groups.sh --bootstrap-server LOCKSTEP --describe --all-groups` shows them",
 					m.Name, utc(*m.SourceAway)))
 		}
 	}

@@ -26,11 +26,13 @@ func (d *detachFlags) addGroupWaits(a *answer, reports []*detach.Report) {
 	}
 	a.some(len(all), mostGroupWaits, func(i int) {
 		r, w := all[i].topic, all[i].GroupWait
-		a.entry(markWarning, fmt.Sprintf("Group %s could skip records of %s at the brokers: its commits have metadata that may count from the old offsets, as Parallel Consumer's does",
+		a.entry(markWarning, fmt.Sprintf("Group %s could skip records of %s at the brokers: "+
+			"its commits have metadata that may count from the old offsets, as Parallel Consumer's does",
 			problem.Name(w.Group, len(w.Group)), r.Topic))
 		switch {
 		case r.Keeps:
-			a.say("  Leave its consumers at the address that they use now, until it has finished a record from after the detach in %s, or commits without metadata.",
+			a.say("  Leave its consumers at the address that they use now, until it has finished a record from after the detach in %s, "+
+				"or commits without metadata.",
 				problem.Counted("partition", numbers(w.Partitions), mostEntries))
 		case r.State == ledger.Detached:
 			a.say("  Don't start its consumers yet. Run %s, let them finish their records through Lockstep, and detach again. "+
@@ -41,7 +43,8 @@ func (d *detachFlags) addGroupWaits(a *answer, reports []*detach.Report) {
 			a.command(problem.Tool("kafka-consumer-groups.sh --bootstrap-server",
 				d.brokers, "--group="+w.Group, "--topic="+where, "--reset-offsets", "--to-current", "--execute"))
 		default:
-			a.say("  Let its consumers finish their records through Lockstep, so that they commit without metadata. Otherwise the detach says how to remove the metadata.")
+			a.say("  Let its consumers finish their records through Lockstep, so that they commit without metadata. " +
+				"Otherwise the detach says how to remove the metadata.")
 		}
 	})
 }

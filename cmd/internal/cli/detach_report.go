@@ -160,7 +160,8 @@ func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
 			"Move Kafka Streams, Connect, Flink and others that store offsets when this names no partition of theirs:", groups)
 		a.command(d.suggest("detach --check"))
 	case len(s.kept) > 0:
-		a.say("Restart the clients with the brokers' address, one by one. Let one that stores offsets itself take a checkpoint first. This shows who is left:")
+		a.say("Restart the clients with the brokers' address, one by one. " +
+			"Let one that stores offsets itself take a checkpoint first. This shows who is left:")
 		a.command(problem.Run("status"))
 	}
 	if len(s.translated) == 0 {

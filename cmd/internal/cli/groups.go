@@ -166,7 +166,8 @@ func addGroups(a *answer, r *control.GroupReport) {
 			plural.Of(r.Unlisted, "further offset")))
 	}
 	if r.Unknown > 0 {
-		a.entry(markWarning, a.commands.Sprintf("It is not known whether the groups of %s are in step. They keep the offsets that were synced before. When the source answers, run %s",
+		a.entry(markWarning, a.commands.Sprintf("It is not known whether the groups of %s are in step. "+
+			"They keep the offsets that were synced before. When the source answers, run %s",
 			plural.Of(r.Unknown, "partition"), problem.Run("groups sync --all")))
 	}
 	if r.Off > 0 {
@@ -189,7 +190,8 @@ func skipAdvice(a *answer, offsets []control.GroupOffset) string {
 	if len(groups) == 0 {
 		return ""
 	}
-	return a.commands.Sprintf("%s %s, because clients have committed here beyond the source's offset. Unless they have read those records, run %s before the consumers start.",
+	return a.commands.Sprintf("%s %s, because clients have committed here beyond the source's offset. "+
+		"Unless they have read those records, run %s before the consumers start.",
 		plural.Of(len(groups), "group"), groupreport.WouldSkip(records), groupreport.RewindCommand("", groups))
 }
 
@@ -205,13 +207,15 @@ func groupAdvice(a *answer, o control.GroupOffset, waiting bool) string {
 	case o.Skips > 0:
 		return ""
 	case o.State == mirror.GroupActive.String():
-		return "the group has members here; a killed one stays until its session timeout. Lockstep writes the offset as soon as all are gone, unless one commits first. Start the group's consumers after that."
+		return "the group has members here; a killed one stays until its session timeout. " +
+			"Lockstep writes the offset as soon as all are gone, unless one commits first. Start the group's consumers after that."
 	case o.Owed:
 		return "Lockstep keeps trying to write the offset, until the group commits here."
 	case o.State == mirror.GroupOutputBehind.String() && waiting:
 		return "the offset follows when the mirror's other partitions have caught up. " + force
 	case o.State == mirror.GroupOutputBehind.String():
-		return "records that the group wrote before this commit may be missing here, so it stays at an earlier commit and reads some records again. " + force
+		return "records that the group wrote before this commit may be missing here, " +
+			"so it stays at an earlier commit and reads some records again. " + force
 	case o.State == mirror.GroupMoved.String() && o.DestinationOffset < o.SourceOffset:
 		return "the group has committed here since the failover, so it is left alone. " + force
 	case o.State == mirror.GroupMoved.String():

@@ -76,7 +76,8 @@ carry over. It changes nothing on the clusters, and replaces no file without --f
 	f.StringArrayVar(&o.Topics, "topics", nil,
 		"a regular expression for the topics to mirror; may be repeated (default: all, or those of --mm2)")
 	f.StringArrayVar(&o.ZeroLoss, "zero-loss", nil,
-		"a regular expression for topics whose clients wait for both clusters, so that a lost site takes no acknowledged record along; may be repeated")
+		"a regular expression for topics whose clients wait for both clusters, "+
+			"so that a lost site takes no acknowledged record along; may be repeated")
 	f.BoolVar(&o.ZeroLossTransactions, "zero-loss-transactions", false,
 		"protect all topics in that way, and keep each transaction whole with its offsets, so that exactly-once applications stay exact")
 	f.StringVar(&o.Address, "address", "127.0.0.1:19092",
@@ -130,7 +131,8 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 		a.entry(markWarning, note)
 	}
 	if o.Standby && !r.OneWay && !o.Protects() {
-		a.say("A lost site takes its last records along. Add --zero-loss for topics that must lose none, or --zero-loss-transactions for exactly-once applications: docs/how-to/zero-loss.md has the price.")
+		a.say("A lost site takes its last records along. Add --zero-loss for topics that must lose none, " +
+			"or --zero-loss-transactions for exactly-once applications: docs/how-to/zero-loss.md has the price.")
 	}
 	granting := false
 	for _, c := range r.Clusters {

@@ -18,8 +18,9 @@ func instancesCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "instances",
 		Short: "List the Lockstep processes of this destination",
-		Long:  "List the instances, and the partitions that wait for one. --wide adds until when each counts as live, and how many records\nof the ledger it has yet to read.\n\n" + exitCodes,
-		Args:  cobra.NoArgs,
+		Long: "List the instances, and the partitions that wait for one. " +
+			"--wide adds until when each counts as live, and how many records\nof the ledger it has yet to read.\n\n" + exitCodes,
+		Args: cobra.NoArgs,
 		RunE: to.asking(func(cmd *cobra.Command, c *admin.Client, _ []string) error {
 			var got struct {
 				Instances []control.Instance `json:"instances"`

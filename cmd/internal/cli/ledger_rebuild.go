@@ -156,7 +156,8 @@ func sides(c *config.Config, view *ledger.View, result *rescue.Rebuilt, told str
 		case len(result.Outcomes) == 0:
 			// The rebuild has found no partition to bring back.
 		case told == "" && !mirrored:
-			return nil, fmt.Errorf("only the ledger knew which cluster the front of mirror %q showed: say it with --clients-on source or --clients-on destination", l.Cutover)
+			return nil, fmt.Errorf("only the ledger knew which cluster the front of mirror %q showed: "+
+				"say it with --clients-on source or --clients-on destination", l.Cutover)
 		case told == epoch.SideDestination.String():
 			out[l.Cutover] = epoch.SideDestination
 		default:

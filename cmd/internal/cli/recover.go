@@ -9,7 +9,8 @@ import (
 func recoverCommand() *cobra.Command {
 	v := &verb{done: "Recovered: nothing is FAILED in %s."}
 	cmd := v.command(control.Recover, "Try FAILED partitions again",
-		"Try FAILED partitions again after you have removed the cause. Each returns to its previous state, and its count of retries\nbegins at 0.\nPartitions that are not FAILED are left alone.")
+		"Try FAILED partitions again after you have removed the cause. Each returns to its previous state, and its count of retries\n"+
+			"begins at 0.\nPartitions that are not FAILED are left alone.")
 	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false,
 		"follow a source that has lost much at once: give up those records, and with --all its groups and ACLs too")
 	return cmd

@@ -113,7 +113,8 @@ func briefReference(root *cobra.Command) string {
 		}
 	}
 	var b strings.Builder
-	b.WriteString("# Command-line reference\n\n`make docs` writes this page. `lockstep VERB --help` and `man lockstep` describe each verb in full.\n\n" +
+	b.WriteString("# Command-line reference\n\n`make docs` writes this page. " +
+		"`lockstep VERB --help` and `man lockstep` describe each verb in full.\n\n" +
 		conventions + "\n## Common flags\n\nEach verb takes those that apply to it.\n\n")
 	for _, name := range slices.Sorted(maps.Keys(common)) {
 		b.WriteString(common[name])

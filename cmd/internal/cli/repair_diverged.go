@@ -93,7 +93,8 @@ func divergedListCommand() *cobra.Command {
 			}
 			a.table(header, trs)
 			if foreign > 0 {
-				a.entry(markWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). Rows with the origin direct were written past the proxy, and show the brokers' offsets", foreign))
+				a.entry(markWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). "+
+					"Rows with the origin direct were written past the proxy, and show the brokers' offsets", foreign))
 			}
 			a.say("To save them, run %s.", d.suggest("diverged export").With("--output", "cut.jsonl"))
 			return errors.Join(a.print(), unjudgedError(open))

@@ -224,11 +224,13 @@ func printImported(cmd *cobra.Command, n diverged.Imported, im *diverged.Import)
 	if im.SkipTransactions {
 		skipped(n.Transactional, "transactions have written")
 	} else if n.Transactional > 0 {
-		a.entry(markWarning, fmt.Sprintf("Transactions had written %d of them. If applications have repeated those, their output is there twice after an import without --skip-transactions",
+		a.entry(markWarning, fmt.Sprintf("Transactions had written %d of them. "+
+			"If applications have repeated those, their output is there twice after an import without --skip-transactions",
 			n.Transactional))
 	}
 	if n.Compacted > 0 {
-		a.entry(markWarning, fmt.Sprintf("Skipped %s of compacted topics (%s), where an old value could replace a newer one. If the old values should win, add --compacted; --topic and --key choose which",
+		a.entry(markWarning, fmt.Sprintf("Skipped %s of compacted topics (%s), where an old value could replace a newer one. "+
+			"If the old values should win, add --compacted; --topic and --key choose which",
 			plural.Of(n.Compacted, "record"), someOf(n.CompactedTopics)))
 	}
 	if n.BesideCompacted > 0 {

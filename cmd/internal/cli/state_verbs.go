@@ -179,7 +179,8 @@ func (v *verb) headline(r *control.Result, waiting bool) problem.Text {
 	case r.Done:
 		return problem.Text{Words: strings.ReplaceAll(v.done, "%s", partitionsOf(all))}
 	case waiting:
-		return problem.Say("%s is not finished after %s: it is %s. Lockstep goes on with it, and %s says whether it still moves. Run it again to see its result.",
+		return problem.Say("%s is not finished after %s: it is %s. Lockstep goes on with it, and %s says whether it still moves. "+
+			"Run it again to see its result.",
 			what, v.timeout, part, problem.Run("status"))
 	}
 	return problem.Say("%s has begun, and is %s. Lockstep goes on with it.", what, part)

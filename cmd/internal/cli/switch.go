@@ -95,7 +95,8 @@ func (v *switchVerb) spell() error {
 	namesDirection := r.Back || r.SourceLost || r.DestinationLost
 	switch {
 	case r.To != "" && namesDirection:
-		return errors.New("--to says where the clients go: leave out --back, --source-lost and --destination-lost, and add --lost if the other cluster is gone")
+		return errors.New("--to says where the clients go: " +
+			"leave out --back, --source-lost and --destination-lost, and add --lost if the other cluster is gone")
 	case r.To == "" && v.lost:
 		return problem.Errorf("say with --to which cluster is left: %s names the clusters", problem.Run("status"))
 	case r.To == epoch.SideSource.String():

@@ -133,7 +133,8 @@ func remarksOn(w *waves.Planned) (all []string) {
 	}
 	for _, a := range w.Applications {
 		for _, id := range a.Vague {
-			all = append(all, fmt.Sprintf("The clients called %s on several hosts can't be told apart: give them ids, or select them by subjects or networks.",
+			all = append(all, fmt.Sprintf("The clients called %s on several hosts can't be told apart: "+
+				"give them ids, or select them by subjects or networks.",
 				problem.Quoted(id)))
 		}
 		if a.Asleep {

@@ -275,7 +275,8 @@ func (r Result) explain(users, cluster string) (cause, remedy string) {
 }
 
 // finishChange fits whichever of the two passwords the cluster has.
-const finishChange = "Finish the change of password: set the new one at that cluster, give it to all clients, and then remove the old one from client.password_file."
+const finishChange = "Finish the change of password: " +
+	"set the new one at that cluster, give it to all clients, and then remove the old one from client.password_file."
 
 func awaitTrial() problem.Text {
 	return problem.Say("Wait for the next trial, or run %s on that machine.", problem.Run("check"))

@@ -131,7 +131,8 @@ func parseSection(text, mechanism string) (jaas, error) {
 		j.options[name] = jaasProperty.ReplaceAllStringFunc(value, func(reference string) string {
 			value := systemProperty(reference[2 : len(reference)-1])
 			if value == "" {
-				err = fmt.Errorf("its option %s refers to a system property with ${…}, which only the client's JVM knows: give a copy of the file with the value in it", name)
+				err = fmt.Errorf("its option %s refers to a system property with ${…}, which only the client's JVM knows: "+
+					"give a copy of the file with the value in it", name)
 			}
 			return value
 		})

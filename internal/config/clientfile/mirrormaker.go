@@ -76,7 +76,8 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 		to = s.under("", target+".", target+".producer.", flow+"target.cluster.")
 		own = s.under("", flow)
 	default:
-		return nil, fmt.Errorf("%s has neither clusters nor source.cluster.bootstrap.servers, so it is no file of MirrorMaker 2: give a client's file with --source or --destination", path)
+		return nil, fmt.Errorf("%s has neither clusters nor source.cluster.bootstrap.servers, so it is no file of MirrorMaker 2: "+
+			"give a client's file with --source or --destination", path)
 	}
 	f.Source, err = translate(newReader(from, s))
 	if err != nil {
@@ -219,7 +220,8 @@ func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 			p.used = true
 		}
 		if m.ReplicationFactor == 1 { // Kafka's sample file has that
-			f.note("As in MirrorMaker's file, each copy gets only one replica, so the loss of one broker loses records. Remove replication_factor from the mirror unless this is a trial")
+			f.note("As in MirrorMaker's file, each copy gets only one replica, so the loss of one broker loses records. " +
+				"Remove replication_factor from the mirror unless this is a trial")
 		}
 	}
 	if p := r.settings["sync.group.offsets.enabled"]; p != nil {
@@ -254,13 +256,15 @@ func (f *Flow) ownTopics(r *reader, source, target string, aliases []string) []s
 	copies := []string{}
 	switch policy := r.get("replication.policy.class"); {
 	case strings.HasSuffix(policy, ".IdentityReplicationPolicy"), strings.HasSuffix(policy, ".LegacyReplicationPolicy"):
-		f.note("Lockstep leaves the topics alone that MirrorMaker has filled on the destination. End MirrorMaker, and then delete them or see docs/how-to/init.md")
+		f.note("Lockstep leaves the topics alone that MirrorMaker has filled on the destination. " +
+			"End MirrorMaker, and then delete them or see docs/how-to/init.md")
 	case policy == "" || strings.HasSuffix(policy, ".DefaultReplicationPolicy"):
 		separator = cmp.Or(r.get("replication.policy.separator"), separator)
 		copies = append(copies, regexp.QuoteMeta(target+separator)+".*") // these came from the destination
 		f.note("Topics keep their names, without MirrorMaker's prefix %q", source+separator)
 	default:
-		f.note("Topics keep their names, whatever %s makes of them. If the destination has MirrorMaker's copies under those names, see docs/how-to/init.md", policy)
+		f.note("Topics keep their names, whatever %s makes of them. "+
+			"If the destination has MirrorMaker's copies under those names, see docs/how-to/init.md", policy)
 	}
 	var quoted []string
 	for _, alias := range slices.Compact(slices.Sorted(slices.Values(aliases))) {
@@ -281,7 +285,8 @@ func (f *Flow) patterns(r *reader, otherwise []string, keys ...string) (out []st
 	}
 	for _, x := range list(r.resolve(p, p.value)) {
 		if _, err := regexp.Compile(x); err != nil || javaOnly.MatchString(x) {
-			f.note("%q of %s is not carried over, because Lockstep's expressions (RE2) can't say that. Check the selection before you start", x, p.key)
+			f.note("%q of %s is not carried over, because Lockstep's expressions (RE2) can't say that. "+
+				"Check the selection before you start", x, p.key)
 		} else {
 			out = append(out, x)
 		}

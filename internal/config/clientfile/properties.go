@@ -49,8 +49,10 @@ func parse(b []byte) ([]*property, error) {
 	case strings.ContainsRune(text, 0):
 		return nil, errors.New("it is not a text file: give the properties file that names a store, not the store")
 	case strimziRE.MatchString(text):
-		return nil, errors.New("it is a resource of Strimzi, which keeps logins and certificates in Secrets, so it can't be read. Instead of this file, " +
-			"give --source and --destination each cluster's bootstrapServers, or a client's properties if it needs TLS or a login, and give --topics the topicsPattern")
+		return nil, errors.New("it is a resource of Strimzi, which keeps logins and certificates in Secrets, " +
+			"so it can't be read. Instead of this file, " +
+			"give --source and --destination each cluster's bootstrapServers, or a client's properties if it needs TLS or a login, " +
+			"and give --topics the topicsPattern")
 	case strings.HasPrefix(strings.TrimSpace(text), "{"):
 		return connectorJSON(text)
 	}

@@ -91,7 +91,8 @@ func (c *Cluster) secret(from *credentials, name string, names ...string) (file,
 	}
 	value := from.resolve(p, raw)
 	if value != strings.TrimSpace(value) {
-		from.fail(p.bad("the %s begins or ends with white space, which Lockstep drops from a file: change it, or refer to it as ${env:NAME} with Kafka's EnvVarConfigProvider", name))
+		from.fail(p.bad("the %s begins or ends with white space, which Lockstep drops from a file: "+
+			"change it, or refer to it as ${env:NAME} with Kafka's EnvVarConfigProvider", name))
 	}
 	if shellVariable.MatchString(value) {
 		c.note("The %s has the form ${NAME}, and is kept as that text, as Kafka's clients do. For an environment variable, write ${env:NAME}, "+
@@ -156,7 +157,8 @@ func (c *Cluster) oauth(from *credentials, protocol *property) {
 		o.TokenURL = ""
 		return
 	case o.TokenURL == "":
-		from.fail(protocol.bad("OAUTHBEARER needs %stoken.endpoint.url, because Lockstep can't run a Java class that makes tokens: name an endpoint, or a token's file as file:PATH", own))
+		from.fail(protocol.bad("OAUTHBEARER needs %stoken.endpoint.url, because Lockstep can't run a Java class that makes tokens: "+
+			"name an endpoint, or a token's file as file:PATH", own))
 	}
 	o.ClientID = from.text(own+"client.credentials.client.id", "clientId", "oauth.client.id", own+"client.id")
 	o.ClientSecretFile, o.ClientSecretEnv = c.secret(from, "client-secret", own+"client.credentials.client.secret",
@@ -188,7 +190,8 @@ func extensions(from *credentials) map[string]string {
 func (c *Cluster) aws(from *credentials) {
 	c.Login.SASL.AWS.Profile = from.text("awsProfileName")
 	if from.text("awsRoleArn") != "" {
-		c.note("awsRoleArn is not carried over, so Lockstep logs in with this machine's own AWS identity. To assume the role, name a profile that has it in sasl.aws.profile")
+		c.note("awsRoleArn is not carried over, so Lockstep logs in with this machine's own AWS identity. " +
+			"To assume the role, name a profile that has it in sasl.aws.profile")
 	}
 }
 

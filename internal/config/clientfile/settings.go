@@ -245,7 +245,8 @@ func provide(class, path, key string) (string, error) {
 		}
 		return "", cmp.Or(err, errors.New("the file has no such key"))
 	}
-	return "", fmt.Errorf("only Kafka's own providers for files, directories and the environment can be read, not %s: give a copy of the file with the value in it", class)
+	return "", fmt.Errorf("only Kafka's own providers for files, directories and the environment can be read, not %s: "+
+		"give a copy of the file with the value in it", class)
 }
 
 // envName returns the name of an environment variable if text is nothing but a reference to it.

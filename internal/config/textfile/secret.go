@@ -127,7 +127,8 @@ func ReadLine(key, path string) (string, error) {
 	case !utf8.ValidString(line):
 		return "", fmt.Errorf("%s: %s is not valid UTF-8: save it as UTF-8", key, path)
 	case strings.ContainsFunc(line, Invisible):
-		return "", fmt.Errorf("%s: %s has an invisible character, such as a zero-width space or a second byte order mark: type the secret into a new file", key, path)
+		return "", fmt.Errorf("%s: %s has an invisible character, such as a zero-width space or a second byte order mark: "+
+			"type the secret into a new file", key, path)
 	}
 	return line, nil
 }

@@ -24,7 +24,8 @@ const (
 
 // These are the reasons for which a verified client gets no certificate.
 var (
-	ErrOwnName  = errors.New("it has a name under which Lockstep itself logs in, and would get Lockstep's rights: give the client another common name")
+	ErrOwnName = errors.New("it has a name under which Lockstep itself logs in, and would get Lockstep's rights: " +
+		"give the client another common name")
 	ErrExcluded = errors.New("client_identity.exclude names it")
 )
 
@@ -73,7 +74,8 @@ func (o IssuerOptions) load(content contents) (setting, error) {
 		return nil, err
 	}
 	if len(certs) > 1 {
-		return nil, fmt.Errorf("%s has %d keys, and must have one: copy the authority's into a store of its own with keytool -importkeystore -srcalias", o.KeyFile, len(certs))
+		return nil, fmt.Errorf("%s has %d keys, and must have one: "+
+			"copy the authority's into a store of its own with keytool -importkeystore -srcalias", o.KeyFile, len(certs))
 	}
 	if len(certs) == 0 || !signs(certs[0].Leaf) {
 		return nil, fmt.Errorf("%s is not the certificate of an authority: it needs CA:TRUE and the key usage keyCertSign", o.CertFile)

@@ -159,7 +159,8 @@ func parseAttribute(keyword, quoted, plain string) (attribute, error) {
 	value := fold(unescape(quoted + plain))
 	// A * without a backslash was probably meant as a wildcard, but would match only itself.
 	if value == "" || (strings.Contains(value, "*") && !strings.Contains(plain, `\*`)) {
-		return a, fmt.Errorf("the value of %s is empty or has a *, which is no wildcard here: leave the attribute out to match every value, or write \\* for that sign", keyword)
+		return a, fmt.Errorf("the value of %s is empty or has a *, which is no wildcard here: "+
+			"leave the attribute out to match every value, or write \\* for that sign", keyword)
 	}
 	a.readings = []string{value}
 	return a, nil

@@ -110,7 +110,8 @@ type Client struct {
 }
 
 // ErrOwnCertificate refuses a certificate for clients' connections that would give them Lockstep's rights.
-var ErrOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate at that cluster: its clients would have Lockstep's rights; give them one of another subject")
+var ErrOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate at that cluster: " +
+	"its clients would have Lockstep's rights; give them one of another subject")
 
 // NewClient loads the files.
 func NewClient(what string, o ClientOptions) (*Client, error) {

@@ -115,7 +115,8 @@ func chooseKey(file string, keys []tls.Certificate) func(*tls.CertificateRequest
 			switch {
 			case request.SupportsCertificate(&key) != nil:
 			case chosen.Leaf != nil && !sameSubject(*chosen, key):
-				return nil, fmt.Errorf("the broker would take both %q and %q of %s: copy Lockstep's key into a store of its own with keytool -importkeystore -srcalias",
+				return nil, fmt.Errorf("the broker would take both %q and %q of %s: "+
+					"copy Lockstep's key into a store of its own with keytool -importkeystore -srcalias",
 					chosen.Leaf.Subject.String(), key.Leaf.Subject.String(), file)
 			case chosen.Leaf == nil || key.Leaf.NotAfter.After(chosen.Leaf.NotAfter): // a renewed one
 				chosen = &keys[i]

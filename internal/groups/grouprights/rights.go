@@ -55,9 +55,11 @@ func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (Hidden, er
 func (h Hidden) Explain(visible int) string {
 	const remedy = "Grant it Describe on the groups, or narrow groups.include to the names and prefixes that its ACLs cover"
 	if visible == 0 {
-		return fmt.Sprintf("the source's user may not describe groups that match %q, and sees none: no offsets are carried over, so every consumer starts over after a failover. %s, or set groups.enabled to false", []string(h), remedy)
+		return fmt.Sprintf("the source's user may not describe groups that match %q, and sees none: no offsets are carried over, "+
+			"so every consumer starts over after a failover. %s, or set groups.enabled to false", []string(h), remedy)
 	}
-	return fmt.Sprintf("the source's user may describe only some of the groups that match %q: the offsets of any others are not carried over. %s", []string(h), remedy)
+	return fmt.Sprintf("the source's user may describe only some of the groups that match %q: "+
+		"the offsets of any others are not carried over. %s", []string(h), remedy)
 }
 
 // MayFollow returns nil if the user may read OffsetsTopic, as far as the broker

@@ -16,7 +16,8 @@ import (
 
 // ErrWithheld means that the broker has records at the offset and did not send
 // them. A later read may succeed.
-var ErrWithheld = errors.New("the broker has records there and sends none: its remote storage is slow or over remote.log.manager.fetch.max.bytes.per.second")
+var ErrWithheld = errors.New("the broker has records there and sends none: " +
+	"its remote storage is slow or over remote.log.manager.fetch.max.bytes.per.second")
 
 // The broker gets firstRemoteWait for the first repetition of a read, and twice
 // as long for each further one. Older brokers give a remote read only the
@@ -135,7 +136,8 @@ func withheld(ctx context.Context, broker kmsg.Requestor, q Query, from int64, a
 		return false, nil
 	}
 	if a.PreferredReadReplica >= 0 {
-		return false, fmt.Errorf("the leader refers a client without a rack to broker %d: its replica.selector.class must leave Lockstep with the leader", a.PreferredReadReplica)
+		return false, fmt.Errorf("the leader refers a client without a rack to broker %d: "+
+			"its replica.selector.class must leave Lockstep with the leader", a.PreferredReadReplica)
 	}
 	// This comes first, because a probe of remote storage would use up its quota.
 	switch local, err := OffsetOf(ctx, broker, LocalStart, q.Target); {

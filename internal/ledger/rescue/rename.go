@@ -139,7 +139,8 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 	if begun, _ := moveNote.Get(m.to, surveyID); begun == nil || begun.From != from { // nothing proves that it is a copy
 		for n := range int32(ledger.Partitions) {
 			if m.to.Position(n) > 0 {
-				return fmt.Errorf("%s is a ledger of its own, and no copy of %s. If an earlier release has been started here by mistake, end it and delete the topic %[2]s",
+				return fmt.Errorf("%s is a ledger of its own, and no copy of %s. "+
+					"If an earlier release has been started here by mistake, end it and delete the topic %[2]s",
 					ledger.Topic, ledger.FormerTopic)
 			}
 		}

@@ -87,7 +87,8 @@ func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) 
 		return cfg, fmt.Errorf("the AWS settings in the environment or in the shared files can't be used: %w", err)
 	}
 	if c.ofUser && !slices.ContainsFunc(cfg.ConfigSources, hasOwnKeys) {
-		return cfg, fmt.Errorf("the AWS profile %q would give this user Lockstep's own role: give it a role_arn, keys or a credential_process", c.profile)
+		return cfg, fmt.Errorf("the AWS profile %q would give this user Lockstep's own role: "+
+			"give it a role_arn, keys or a credential_process", c.profile)
 	}
 	return cfg, nil
 }

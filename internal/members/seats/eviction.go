@@ -30,8 +30,9 @@ const (
 
 func (f Fate) String() string {
 	return [...]string{
-		Skips:      "join again, and may skip records in the partitions for which they have committed no offset",
-		Rewinds:    "join again, and read again what they have not committed; with auto.offset.reset=latest, they may skip records in idle partitions",
+		Skips: "join again, and may skip records in the partitions for which they have committed no offset",
+		Rewinds: "join again, and read again what they have not committed; " +
+			"with auto.offset.reset=latest, they may skip records in idle partitions",
 		Repeats:    "join again, and read again what they have not committed",
 		Redelivers: "join again, and may get records again",
 		Rejoins:    "join again",

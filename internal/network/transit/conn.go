@@ -194,7 +194,7 @@ func (c *Conn) lookAtWrite() {
 // Close is that of net.Conn.
 func (c *Conn) Close() error {
 	c.mu.Lock()
-	c.sent = (time.Time{})
+	c.sent = time.Time{}
 	if c.look != nil {
 		c.look.Stop()
 	}

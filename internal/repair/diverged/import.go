@@ -388,7 +388,8 @@ func (im *Import) stopped(r writeback.Record) (*ledger.Record, error) {
 	case p.Err != nil:
 		return nil, p.Err
 	case !p.Record.State.Writable():
-		return nil, fmt.Errorf("%s is %s, and takes no writes: import with the configuration of the side where clients write, or move them here first",
+		return nil, fmt.Errorf("%s is %s, and takes no writes: "+
+			"import with the configuration of the side where clients write, or move them here first",
 			partkey.Of(r.Topic, r.Partition), p.Record.State)
 	}
 	return p.Record, nil

@@ -52,7 +52,7 @@ func (u *Units) Add(r Record) {
 	who, p := partOf(r)
 	w := u.of[who]
 	if w == nil {
-		w = (&writings{parts: map[part]*extent{}, any: p.Key})
+		w = &writings{parts: map[part]*extent{}, any: p.Key}
 		if u.of == nil {
 			u.of = map[sender]*writings{}
 		}

@@ -32,7 +32,8 @@ func Orphaned(f *deletenote.Fate, mirror string) Trouble {
 	case f.Cause == deletenote.Disaster:
 		t = Trouble{
 			Kind: KindSourceLoss, Blocks: true, Title: "lost at once by the source",
-			Cause: "no client is known to have deleted them, so their copies may be the last. Those can still be read, and Lockstep deletes none of them. " +
+			Cause: "no client is known to have deleted them, so their copies may be the last. " +
+				"Those can still be read, and Lockstep deletes none of them. " +
 				"New topics of their names are not mirrored, so a switch leaves their records behind",
 		}
 		t.Advise("If that was meant, %s drops the copies of all topics that the source lacks. Otherwise bring the clients to the destination.",
@@ -54,7 +55,8 @@ func Displaced(topic string) Trouble {
 	return Trouble{
 		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored, because a failed-over topic has the name",
 		Cause: "the source's topic is not the one that was failed over, and a failover would lose all its records",
-		Remedy: "To keep the destination's topic, list it in topics.exclude. To mirror the source's instead, delete the destination's with Kafka's tools, " +
+		Remedy: "To keep the destination's topic, list it in topics.exclude. " +
+			"To mirror the source's instead, delete the destination's with Kafka's tools, " +
 			"or cut its records with the command.",
 		Command: problem.Run("failback --topic", topic, "--discard-local"),
 	}

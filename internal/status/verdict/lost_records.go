@@ -18,8 +18,10 @@ func (fs *Findings) addIncidents(r *Reading, now time.Time) {
 	if age := now.Sub(r.Direct); age < IncidentLife {
 		fs.Add("partition", nameOf(r.Entry), Trouble{
 			Kind: KindDirectWrite, Blocks: age < writerLife, Title: "written to past the proxy",
-			Cause:   "a producer has written to the destination's brokers directly. Its records were acknowledged, but no client of Lockstep sees them",
-			Remedy:  "Give that producer the address that the source's other clients use, or deny it Write on the destination. Five minutes after its last write, this is only a warning. To see its records, run:",
+			Cause: "a producer has written to the destination's brokers directly. " +
+				"Its records were acknowledged, but no client of Lockstep sees them",
+			Remedy: "Give that producer the address that the source's other clients use, or deny it Write on the destination. " +
+				"Five minutes after its last write, this is only a warning. To see its records, run:",
 			Command: problem.Run("diverged list --topic", r.Entry.Topic),
 		})
 	}

@@ -113,7 +113,8 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 	case r.Safe.IsZero() && r.Gain == 0 && r.Still < s.Quiet:
 		t.Cause = "the copy has only just begun"
 	case r.Distant && stood == "":
-		t.Cause = "Lockstep writes one batch of a partition in each round trip, and the round trips to the destination take too long for these records"
+		t.Cause = "Lockstep writes one batch of a partition in each round trip, " +
+			"and the round trips to the destination take too long for these records"
 		t.Remedy = "If this lasts, look at the machines' load and at their distance from the destination, or spread the records over more partitions."
 	case r.Queued:
 		t.Cause = "fetched records wait for the destination, which takes them too slowly"
@@ -156,7 +157,8 @@ func held(r *Reading, now time.Time) Trouble {
 		who, h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
 	if hangs {
 		t.Title = "held by a hanging transaction"
-		t.Remedy = "A failover leaves that transaction out and keeps the rest. No coordinator lists it: make sure that its producer is gone, then abort it."
+		t.Remedy = "A failover leaves that transaction out and keeps the rest. " +
+			"No coordinator lists it: make sure that its producer is gone, then abort it."
 		t.Command = problem.Tool(tool, "abort").With(where...).With("--start-offset", fmt.Sprint(h.Transactions[0].FirstOffset))
 	} else if now.Sub(h.Since) < heldWarned {
 		return Trouble{}

@@ -347,7 +347,8 @@ func (a *attempt) giveUp(ctx context.Context, cause error) {
 			return
 		}
 		a.note(func(r *switchover.Report) {
-			r.Why = fmt.Sprintf("%s. The ledger can't be written, so the fronts stay shut (docs/how-to/switch.md, \"The front stays shut\"): %v", why, err)
+			r.Why = fmt.Sprintf("%s. The ledger can't be written, so the fronts stay shut (docs/how-to/switch.md, "+
+				"\"The front stays shut\"): %v", why, err)
 		})
 	}
 }

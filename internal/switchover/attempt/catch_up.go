@@ -216,7 +216,8 @@ func (a *arrival) pastTheFront(ctx context.Context, grown map[partkey.Key]int64,
 	for _, w := range a.Writers {
 		topics = append(topics, w.Topic)
 	}
-	return fmt.Errorf("somebody writes to %s past the front: give that producer the front's address, or leave its records behind with --force", switchover.Some(topics))
+	return fmt.Errorf("somebody writes to %s past the front: "+
+		"give that producer the front's address, or leave its records behind with --force", switchover.Some(topics))
 }
 
 // catchUp gives the stop commands, and waits until the owners have reached the source's ends.

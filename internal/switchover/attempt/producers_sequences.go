@@ -66,7 +66,7 @@ func (a *attempt) sequences(ctx context.Context, final *finalEnds) (map[txnnote.
 	}
 	out := map[txnnote.Identity]txnnote.Sequences{}
 	add := func(p kadm.DescribedProducer) {
-		who := (txnnote.Identity{ID: p.ProducerID, Epoch: p.ProducerEpoch})
+		who := txnnote.Identity{ID: p.ProducerID, Epoch: p.ProducerEpoch}
 		if p.LastSequence >= 0 {
 			if out[who] == nil {
 				out[who] = txnnote.Sequences{}

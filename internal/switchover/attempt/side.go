@@ -127,7 +127,8 @@ func (ordered) conclude(ctx context.Context, a *attempt) {
 		got = a.there
 		if got.Instance != "" {
 			got.Warnings = append(got.Warnings,
-				got.Commands.Sprintf("it is not known whether every copy is whole, because instance %s did not compare the clusters after the decision: %s names records that have stayed behind",
+				got.Commands.Sprintf("it is not known whether every copy is whole, "+
+					"because instance %s did not compare the clusters after the decision: %s names records that have stayed behind",
 					got.Instance, problem.Run("status")))
 		}
 	}

@@ -151,7 +151,8 @@ func (o alone) watch(a *attempt) problem.Text {
 		return problem.Say("The mirror starts again by itself; %s says when it has caught up.",
 			o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 	case a.m.Watch <= 0:
-		return problem.Say("Nothing watches the source, because watch_after_failover is off; %s finds records that are still written there.", problem.Run("late list"))
+		return problem.Say("Nothing watches the source, because watch_after_failover is off; "+
+			"%s finds records that are still written there.", problem.Run("late list"))
 	}
 	const day = 24 * time.Hour
 	long := a.m.Watch.String()

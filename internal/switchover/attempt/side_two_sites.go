@@ -263,7 +263,8 @@ func (o otherHalf) watch(a *attempt) problem.Text {
 		return problem.Say("The source follows the destination now; %s says when it has caught up.",
 			o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
 	case a.staying != nil:
-		return problem.Say("They were there already, so nobody has moved. With zero_loss, this has lifted the hold until the source has caught up. %s does only that, and can last through maintenance.",
+		return problem.Say("They were there already, so nobody has moved. "+
+			"With zero_loss, this has lifted the hold until the source has caught up. %s does only that, and can last through maintenance.",
 			problem.Run("lift"))
 	case a.fenced.IsZero():
 		return problem.Say("When the source is back, %s says how it follows again.", problem.Run("status"))

@@ -269,7 +269,8 @@ func (a *escort) failedInput(c *routing.Company, needs map[partkey.Key]int64) er
 func (a *escort) lacking(c *routing.Company, needs map[partkey.Key]int64, last ends.Cluster) error {
 	k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
 	if e := last.Of[k]; e != nil && e.Stable < needs[k] { // only committed records are copied, and the fence doesn't hold that producer
-		return fmt.Errorf("the clients read %v of mirror %s uncommitted, and a transaction there did not end within that time: switch when it has ended, or with a longer --max-pause",
+		return fmt.Errorf("the clients read %v of mirror %s uncommitted, and a transaction there did not end within that time: "+
+			"switch when it has ended, or with a longer --max-pause",
 			k, a.stayingWith(c, k.Topic))
 	}
 	return fmt.Errorf("the clients read %v of mirror %s, which has not caught up", k, a.stayingWith(c, k.Topic))

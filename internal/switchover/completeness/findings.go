@@ -83,7 +83,8 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 		return "topic " + topics + " is not mirrored with all its partitions, because " + parts + " has no copy", again, byHand
 	case Stranded:
 		const save = "save those records, and delete the topic at the brokers of the cluster that the clients leave"
-		return "topic " + topics + " belongs to clients that have moved, but the cluster that they have left has a topic of that name whose records have no copy", save, byHand
+		return "topic " + topics + " belongs to clients that have moved, " +
+			"but the cluster that they have left has a topic of that name whose records have no copy", save, byHand
 	case Late:
 		fetch := commands.Sprintf("%s brings those records over", problem.Run("late append --topic", first))
 		return "topic " + topics + " was written to past the front after it had moved", fetch, fetch

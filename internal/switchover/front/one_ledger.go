@@ -122,14 +122,16 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchove
 func (oneLedger) attend(ctx context.Context, d *driver, h *routing.Service) {
 	view := d.second.View
 	if d.voucher(d.mirror) != nil && d.second.State(d.mirror).State() != "FREE" {
-		d.o.Logger.Error("the front was opened to the source, but the clients had been switched; what they wrote there since is not on the destination",
+		d.o.Logger.Error("the front was opened to the source, but the clients had been switched; "+
+			"what they wrote there since is not on the destination",
 			"mirror", d.mirror, "command", problem.Run("late list --mirror", d.mirror).String())
 	}
 	known := func() bool {
 		return d.front == nil || view.Clients(d.mirror).Known || !slices.ContainsFunc(view.All(), lost)
 	}
 	if !known() {
-		d.o.Logger.Error("the front stays shut until the ledger is imported or rebuilt, because only that knew on which cluster its clients are", "mirror", d.mirror)
+		d.o.Logger.Error("the front stays shut until the ledger is imported or rebuilt, "+
+			"because only that knew on which cluster its clients are", "mirror", d.mirror)
 	}
 	if view.UntilSwitch(ctx, known) {
 		d.acknowledge(ctx, h)

@@ -385,7 +385,8 @@ func (s *survey) otherTopics(ctx context.Context, f *findings) {
 		case completeness.Unread:
 			f.notYet(x.Cause, f.askCheck())
 		case completeness.Denied:
-			f.warn(x.Cause, "grant that user Describe, DescribeConfigs and Read on it, or list it in topics.exclude if no client of the front needs it")
+			f.warn(x.Cause, "grant that user Describe, DescribeConfigs and Read on it, "+
+				"or list it in topics.exclude if no client of the front needs it")
 		default:
 			f.no(x.Cause, x.Before+", or add --force to leave them behind")
 		}

@@ -159,7 +159,8 @@ func await(ctx context.Context, v *ledger.View, topic string) []string {
 			return t.Refused
 		case ctx.Err() != nil:
 			return []string{
-				"topic " + topic + " still has the configs that mirroring needs; Lockstep goes on trying to give it the source's, and its log says what is in the way",
+				"topic " + topic + " still has the configs that mirroring needs; " +
+					"Lockstep goes on trying to give it the source's, and its log says what is in the way",
 			}
 		}
 		turn.Wait(ctx, changed)

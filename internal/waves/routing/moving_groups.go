@@ -133,7 +133,8 @@ func (s *Service) NoteEnds(ctx context.Context, m *switchover.Mirror, e *waves.E
 	}
 	note := wavenote.EndsNote.New(m.Mirror, ends)
 	if len(note.Value) > ledger.MaxNoteBytes {
-		s.Logger.Warn("too many partitions stay behind to note their ends, so moved clients may be told lower ones until the copies have caught up", "mirror", m.Mirror)
+		s.Logger.Warn("too many partitions stay behind to note their ends, "+
+			"so moved clients may be told lower ones until the copies have caught up", "mirror", m.Mirror)
 		note = wavenote.EndsNote.Tombstone(m.Mirror)
 	}
 	if err := s.Writer.PutNotes(ctx, note); err != nil {

@@ -107,7 +107,7 @@ func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
 	w := k.waits[n.Key]
 	now := time.Now()
 	if w == nil || w.over(s) {
-		w = (&wait{Need: *n, since: now})
+		w = &wait{Need: *n, since: now}
 		if n.Unsure { // an open transaction is no stall
 			w.Stable = 0
 		}

@@ -16,7 +16,8 @@ import (
 
 // ErrBareMirror means that the source's batches carry Lockstep's stamps: the
 // source is a mirror itself, and its proxy was bypassed (hazard H18).
-var ErrBareMirror = errors.New("the source is itself a Lockstep mirror and is read without its proxy: set source.bootstrap to the addresses of that proxy")
+var ErrBareMirror = errors.New("the source is itself a Lockstep mirror and is read without its proxy: " +
+	"set source.bootstrap to the addresses of that proxy")
 
 // Chunk is one source batch to write, or a range of source offsets to skip.
 type Chunk struct {

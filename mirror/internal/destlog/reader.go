@@ -54,7 +54,8 @@ func Reachable(rec *ledger.Record, dst conns.Leader) error {
 			"the destination tells no leader epochs, so the mirror can't detect lost records: use Kafka 2.8 or later, or a compatible broker")
 	case !dst.ID.IsZero() && !rec.TopicID.IsZero() && dst.ID != rec.TopicID:
 		return fault.ForGood(fault.Recreated,
-			"the destination topic was deleted and created again (id %s, mirrored into was %s): Lockstep forgets the old one as soon as every broker confirms that", dst.ID, rec.TopicID)
+			"the destination topic was deleted and created again (id %s, mirrored into was %s): "+
+				"Lockstep forgets the old one as soon as every broker confirms that", dst.ID, rec.TopicID)
 	}
 	return nil
 }
@@ -113,7 +114,8 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 		return ph, nil
 	}
 	if dst.Epoch < o.PEpoch {
-		return ph, fmt.Errorf("the destination's metadata has leader epoch %d, the ledger %d: waiting for newer metadata (if it stays so the topic was re-created)", dst.Epoch, o.PEpoch)
+		return ph, fmt.Errorf("the destination's metadata has leader epoch %d, the ledger %d: "+
+			"waiting for newer metadata (if it stays so the topic was re-created)", dst.Epoch, o.PEpoch)
 	}
 	err = d.Pool.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, o.PEpoch)
@@ -135,7 +137,8 @@ func (d *Reader) AwaitReplicas(ctx context.Context, dst conns.Leader) error {
 		case err != nil || high >= end:
 			return err
 		case try >= 4:
-			return fmt.Errorf("the destination's followers lack offsets %d to %d of the leader's log: look for a broker that is down or slow", high, end-1)
+			return fmt.Errorf("the destination's followers lack offsets %d to %d of the leader's log: "+
+				"look for a broker that is down or slow", high, end-1)
 		}
 		backoff.Sleep(ctx, backoff.Doubled(try, 50*time.Millisecond, time.Second))
 	}

@@ -41,7 +41,8 @@ func (p *running) mayJump(a *pipeline.Question, start int64) bool {
 	if passed || time.Since(p.overtaken) >= groups.StuckLimit {
 		return true
 	}
-	p.pipe.SetError(fmt.Sprintf("the source has deleted the records below offset %d; mirroring goes on there when the output that groups made of them has arrived", start), false)
+	p.pipe.SetError(fmt.Sprintf("the source has deleted the records below offset %d; "+
+		"mirroring goes on there when the output that groups made of them has arrived", start), false)
 	p.pipe.Advance(pipeline.Done{Postponed: a})
 	return false
 }

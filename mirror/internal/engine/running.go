@@ -61,7 +61,8 @@ func (p *running) assign(ctx context.Context) error {
 	if end := p.pipe.Snapshot().Tail.VEnd; p.compacted && end < p.awaits {
 		// The dead batches that await their copies are from an epoch that the source has since lost. That also holds
 		// where the source now has only a transaction marker.
-		p.slog.Warn("on this compacted topic hidden batches hold records that the source has lost, and compaction would keep them instead of mirrored ones",
+		p.slog.Warn("on this compacted topic hidden batches hold records that the source has lost, "+
+			"and compaction would keep them instead of mirrored ones",
 			"from", end, "to", p.awaits)
 		p.doubt(regen{why: "dead_behind", force: true, rebuild: &rebuild{}})
 		p.mu.Unlock()

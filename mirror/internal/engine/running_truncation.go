@@ -114,7 +114,8 @@ func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch
 			"from", step.T, "end", t.VEnd)
 		return p.regenerate(a, regen{why: "unclean_election", force: true, ule: true, truncated: true, hasCut: true, cut: step.T})
 	case epoch.TruncShadow:
-		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too, and the compacted topic is rebuilt",
+		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): "+
+			"they are cut off here too, and the compacted topic is rebuilt",
 			"from", step.T, "end", t.VEnd)
 		if p.shadowing() {
 			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true}) // restarts only the shadow; switchOver checks the shown log

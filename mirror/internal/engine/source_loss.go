@@ -79,7 +79,8 @@ func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (e
 	}
 	p.keepsStart.Store(swept)
 	if swept {
-		return p.lostMuch(fmt.Sprintf("it has deleted the records below offset %d, and most of those of its other topics, before their retention had passed", to), "")
+		return p.lostMuch(fmt.Sprintf("it has deleted the records below offset %d, and most of those of its other topics, "+
+			"before their retention had passed", to), "")
 	}
 	return err
 }

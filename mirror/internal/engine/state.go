@@ -152,7 +152,7 @@ func (p *Partition) enter(why string) {
 	}
 	p.waiting = nil
 	p.stepping = ""
-	p.state = (&idle{})
+	p.state = &idle{}
 	if rests {
 		return
 	}

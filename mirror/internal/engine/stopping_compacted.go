@@ -47,7 +47,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 			}
 		}
 		gen, err := b.NextGeneration(-1)
-		cut := (epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen})
+		cut := epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}
 		switch {
 		case err != nil:
 		case b.Shadow == nil:

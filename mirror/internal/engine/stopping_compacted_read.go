@@ -132,7 +132,8 @@ func (x *localCopy) each(ctx context.Context, v int64, f func(protocol.Batch, tr
 			return err
 		}
 		if next == from {
-			return fmt.Errorf("the destination returns no records at offset %d, but the local copy must reach %d: is a client's transaction open?", from, end.PStart)
+			return fmt.Errorf("the destination returns no records at offset %d, but the local copy must reach %d: "+
+				"is a client's transaction open?", from, end.PStart)
 		}
 		from = next
 		var mapped []kmsg.FetchResponseTopicPartitionAbortedTransaction

@@ -74,7 +74,8 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 }
 
 func (p *Partition) spoolBlocks(err error) error {
-	return fmt.Errorf("the failover waits for committed records that may be in the spool (to go on without them, delete the topic %s on the destination): %w",
+	return fmt.Errorf("the failover waits for committed records that may be in the spool (to go on without them, "+
+		"delete the topic %s on the destination): %w",
 		pipeline.SpoolTopic(p.topic), err)
 }
 

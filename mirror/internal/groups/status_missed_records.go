@@ -44,8 +44,9 @@ func (s *Sync) findMisses() []verdict.Trouble {
 	}
 	return []verdict.Trouble{{
 		Kind: verdict.KindGroups, Blocks: true, Title: sum.title(),
-		Cause:   "the copy begins at topics.begin_at, which is beyond where the source has " + sum.names(),
-		Remedy:  "Run the consumers on the source until they have read that far. If a group is no longer used, delete it on the source or list it in groups.exclude.",
+		Cause: "the copy begins at topics.begin_at, which is beyond where the source has " + sum.names(),
+		Remedy: "Run the consumers on the source until they have read that far. " +
+			"If a group is no longer used, delete it on the source or list it in groups.exclude.",
 		Command: problem.Run("describe --groups"),
 	}}
 }

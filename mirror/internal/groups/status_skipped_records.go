@@ -65,7 +65,8 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 			Kind: verdict.KindGroups, Blocks: busy.read, Title: busy.title(),
 			Cause: "consumers here have read beyond where the source has " +
 				busy.names() + ", and the source's consumers would continue there",
-			Remedy:  "If the consumers have moved here for good, list the group in groups.exclude. Otherwise end its members here, and then set it back.",
+			Remedy: "If the consumers have moved here for good, list the group in groups.exclude. " +
+				"Otherwise end its members here, and then set it back.",
 			Command: groupreport.RewindCommand(s.o.Mirror, slices.Collect(maps.Keys(busy.groups))),
 		})
 	}

@@ -81,7 +81,8 @@ func (s *Sync) blindSpots() (warnings []Warning, denied bool) {
 		denied = true
 		warnings = append(warnings, Warning{
 			"groups that Lockstep may not read",
-			fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. Grant it Describe on them, or list them in groups.exclude", some(refused)),
+			fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. "+
+				"Grant it Describe on them, or list them in groups.exclude", some(refused)),
 		})
 	} else if hidden := s.health.hidden; len(hidden) > 0 {
 		denied = len(s.plan.watched) == 0
@@ -96,7 +97,8 @@ func (s *Sync) blindSpots() (warnings []Warning, denied bool) {
 	if keys := s.passedOver(); len(keys) > 0 {
 		warnings = append(warnings, Warning{
 			"group offsets ahead of other partitions",
-			fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. After a failover now, an application may not write again what is missing there", someKeys(keys)),
+			fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. "+
+				"After a failover now, an application may not write again what is missing there", someKeys(keys)),
 		})
 	}
 	return warnings, denied

@@ -162,7 +162,7 @@ func (s *Sync) releaseFenced(ctx context.Context, x pass) {
 	var reach map[partkey.Key]Reach
 	for until := time.Now().Add(fencedWait); ; backoff.Sleep(ctx, fencedPoll+perItem/10*time.Duration(len(reach))) {
 		if last.asked.IsZero() || slices.Contains(slices.Collect(maps.Values(last.needs)), unknownEnd) {
-			last.asked = (time.Time{})
+			last.asked = time.Time{}
 			if s.awaitMarkers(ctx) {
 				s.askEnds(ctx, s.withPeers(s.fencedReach()), x)
 			}

@@ -12,7 +12,8 @@ func (o *Store) Unstartable(topic string, partition int32, discard bool) string 
 		return problem.Say("the topic is detached, so its clients work at the brokers: run %s first",
 			problem.Run("detach --undo --topic", topic)).Words
 	case !discard && o.view.Rewritten(topic, partition):
-		return problem.Say("the topic was rewritten for a detach, so Lockstep can't tell which records were written here: %s drops those that the source lacks",
+		return problem.Say("the topic was rewritten for a detach, so Lockstep can't tell which records were written here: "+
+			"%s drops those that the source lacks",
 			problem.Run("failback --topic", topic, "--discard-local")).Words
 	}
 	return ""

@@ -99,7 +99,8 @@ func (p *Pipeline) lateCopy() {
 	}
 	if took := time.Since(began); epoch.TombstonesMissed(true, took.Milliseconds(), p.keepTombs.Milliseconds()) {
 		p.met.LateCopies.Inc()
-		p.slog.Warn("the compacted topic was copied for longer than the source keeps tombstones: records that were deleted there meanwhile may be left here; raise delete.retention.ms of the source's topic and start the copy again",
+		p.slog.Warn("the compacted topic was copied for longer than the source keeps tombstones: records that were deleted there "+
+			"meanwhile may be left here; raise delete.retention.ms of the source's topic and start the copy again",
 			"took", took, "delete.retention.ms", p.keepTombs.Milliseconds())
 	}
 }

@@ -207,7 +207,8 @@ func (p *Pipeline) walkEnded(stop chunks.Stop) (stale bool) {
 		p.badAnswer(fault.ForGood(fault.BareMirror, "%w", stop.Err))
 	case stop.Kind == chunks.StopOldFormat:
 		p.badAnswer(fault.ForGood(fault.SourceData,
-			"the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; let the source rewrite or expire them", stop.Base, stop.Err))
+			"the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; "+
+				"let the source rewrite or expire them", stop.Base, stop.Err))
 	case errors.Is(stop.Err, protocol.ErrPartialBatch):
 		p.badAnswer(fault.New(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
 	case stop.Kind != chunks.StopNone:

@@ -40,7 +40,7 @@ type link struct {
 func (ws *Workers) linkTo(k laneKey) *link {
 	ws.linksMu.Lock()
 	defer ws.linksMu.Unlock()
-	k = (laneKey{broker: k.broker, level: k.level})
+	k = laneKey{broker: k.broker, level: k.level}
 	if ws.links[k] == nil {
 		ws.links[k] = &link{room: fewLanes}
 	}

@@ -202,7 +202,9 @@ func (p *Pipeline) brokeOff(it *item, err error) {
 	p.cutOff.times++
 	if p.cutOff.times >= cutOffTimes {
 		p.fail(fault.New(fault.Rejected,
-			"the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: \"InvalidReceiveException\"): %w",
+			"the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: "+
+				"raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: "+
+				"\"InvalidReceiveException\"): %w",
 			p.cutOff.times, it.size, it.base, err))
 	}
 }
@@ -232,6 +234,7 @@ func (p *Pipeline) restamped(base int64) {
 	p.doubt(Doubt{Why: "log_append_time", Force: true})
 	p.fail(fault.New(fault.Rejected,
 		"the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
-			"Lockstep sets CreateTime again and repeats the batch. If a manager of topics did that, have it leave the topic alone while it is mirrored"))
+			"Lockstep sets CreateTime again and repeats the batch. "+
+			"If a manager of topics did that, have it leave the topic alone while it is mirrored"))
 	p.ws.SyncConfigs()
 }

@@ -69,7 +69,8 @@ func (p *Pipeline) spoolErr() error {
 	case p.ws.Spools == nil:
 		return errNoSpool
 	case size >= p.ws.Tuning.SpoolMaxBytes:
-		return fmt.Errorf("the spool holds %d bytes of the partition, which is its limit: end the transaction on the source, or raise spool_max_bytes of the mirror", size)
+		return fmt.Errorf("the spool holds %d bytes of the partition, which is its limit: "+
+			"end the transaction on the source, or raise spool_max_bytes of the mirror", size)
 	}
 	return p.txns.spool.err
 }
@@ -148,7 +149,8 @@ func (p *Pipeline) withSpool(
 			return nil
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			// Not wrapped: a missing right on the spool must not fail the partition.
-			return fmt.Errorf("the destination refuses Lockstep the topic %s: grant its user Create, Alter, Describe, Read, Write and Delete on topics with the prefix %s", topic, spoolTopicPrefix)
+			return fmt.Errorf("the destination refuses Lockstep the topic %s: "+
+				"grant its user Create, Alter, Describe, Read, Write and Delete on topics with the prefix %s", topic, spoolTopicPrefix)
 		case !kerr.IsRetriable(err) || ctx.Err() != nil:
 			return fmt.Errorf("spool %s: %w", partkey.Of(topic, p.partition), err)
 		}

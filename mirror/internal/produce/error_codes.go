@@ -51,14 +51,16 @@ func Rejection(code int16, message *string, size int) error {
 	reason := fault.Rejected
 	switch code {
 	case kerr.RecordListTooLarge.Code: // Kafka's log refuses an append that is larger than a segment
-		advice = fmt.Sprintf("the batch is larger than a log segment: raise segment.bytes above %d on the source topic, which the destination follows, "+
+		advice = fmt.Sprintf("the batch is larger than a log segment: "+
+			"raise segment.bytes above %d on the source topic, which the destination follows, "+
 			"or add segment.bytes to configs.exclude and raise it on the destination topic", size)
 	case kerr.MessageTooLarge.Code:
 		advice = fmt.Sprintf("raise max.message.bytes of the destination topic above %d (and the brokers' socket.request.max.bytes if need be)", size)
 	case kerr.InvalidTimestamp.Code:
 		advice = "raise message.timestamp.before.max.ms and message.timestamp.after.max.ms of the destination topic"
 	case kerr.InvalidRecord.Code:
-		advice = "compare the destination topic's configs with the source's: cleanup.policy=compact refuses records without a key, and message.timestamp.* can refuse old or future records"
+		advice = "compare the destination topic's configs with the source's: " +
+			"cleanup.policy=compact refuses records without a key, and message.timestamp.* can refuse old or future records"
 	case kerr.CorruptMessage.Code:
 		advice = "the batch is corrupt on the source, or was damaged on the way: read it there with kafka-dump-log"
 	case kerr.TopicAuthorizationFailed.Code, kerr.ClusterAuthorizationFailed.Code:

@@ -67,7 +67,7 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 		}
 		return nil
 	}
-	s.begin.seen = (time.Time{})
+	s.begin.seen = time.Time{}
 	if !s.local.Owned.Has(ledger.PartitionFor(s.o.Name, ledger.Partitions)) {
 		return ErrPending
 	}

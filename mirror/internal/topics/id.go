@@ -37,7 +37,8 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 		if began {
 			return nil
 		}
-		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: after the upgrade, set topics.source_ids to all", "topic", name)
+		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: "+
+			"after the upgrade, set topics.source_ids to all", "topic", name)
 		want = ledger.ID{}
 	case !began && s.knownToClients(view, name, t.taken):
 		want = ledger.ID{} // The topic keeps the destination's own id.

@@ -175,7 +175,8 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 		}
 		if told != e.Topic {
 			told = e.Topic
-			s.log.Warn("topics.exclude matches a mirrored topic, so it is failed over and opened for writes (topics.on_exclude: hold would keep it read-only)", "topic", e.Topic)
+			s.log.Warn("topics.exclude matches a mirrored topic, so it is failed over and opened for writes (topics.on_exclude: "+
+				"hold would keep it read-only)", "topic", e.Topic)
 		}
 		now := time.Now()
 		c := ledger.Command{

@@ -204,7 +204,8 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	}
 	if was := s.recordedSource(name); was != "" && s.State().Cluster != was {
 		return refuse("source_cluster_changed",
-			"topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md",
+			"topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: "+
+				"correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md",
 			name, was, s.State().Cluster)
 	}
 	by := s.mirroredBy(name)

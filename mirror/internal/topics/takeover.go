@@ -104,7 +104,8 @@ func (s *Syncer) take(
 		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.Clients(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
 			return refuse("foreign_topic",
-				"topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with %s",
+				"topic %s exists on the destination with %d offsets of another origin and is left alone: "+
+					"rename or delete it there, exclude it from the mirror, or drop its records with %s",
 				name, records, problem.Run("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
 		if !dropped[p] && !s.mayCut(now, name, p) {
@@ -250,5 +251,6 @@ func (s *Syncer) destinationOnly(ctx context.Context, have *kadm.TopicDetail) (*
 
 func partitionCount(topic string, here, there int) error {
 	return refuse("partition_count",
-		"topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; delete the destination's topic, or add partitions on the source", topic, here, there)
+		"topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; "+
+			"delete the destination's topic, or add partitions on the source", topic, here, there)
 }

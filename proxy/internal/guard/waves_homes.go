@@ -103,7 +103,8 @@ func (l *located) find(unsure, deleted []string, then func()) {
 			l.groups[group] = l.ofHome(home, "group", group)
 			switch {
 			case anchors[group] != "":
-				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, so it can be deleted once it has moved too",
+				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, "+
+					"so it can be deleted once it has moved too",
 					maxName, group, anchors[group])
 				l.groups[group] = fromAfar(kerr.GroupAuthorizationFailed, subject{"group", group}, why)
 			case err != nil && !told:

@@ -66,7 +66,8 @@ func TakeCensus(of Coordinators) *Census {
 		var err error
 		c.holders, err = of.describe(ctx)
 		if err != nil && ctx.Err() == nil {
-			of.Log.Info("the cluster did not describe its transactional ids, so a transactional producer that returns to a cluster may need a restart", "err", err)
+			of.Log.Info("the cluster did not describe its transactional ids, "+
+				"so a transactional producer that returns to a cluster may need a restart", "err", err)
 		}
 		c.done.Store(true)
 	})

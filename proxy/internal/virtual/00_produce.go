@@ -159,7 +159,8 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 	case f.h.rewriting(topic):
 		return retryLater, fmt.Sprintf("topic %s is being rewritten by lockstep detach", topic)
 	case f.h.levelling(lp):
-		return retryLater, fmt.Sprintf("topic %s takes no writes for a moment, while lockstep detach makes its offsets the same as the brokers'", topic)
+		return retryLater, fmt.Sprintf("topic %s takes no writes for a moment, "+
+			"while lockstep detach makes its offsets the same as the brokers'", topic)
 	case f.h.writable(lp), f.aheadOfFence(lp):
 	case f.mayOpen(lp):
 		return retryLater, fmt.Sprintf("topic %s partition %d takes no writes while the clients of mirror %q are being switched",

@@ -435,7 +435,7 @@ func (f *fetch) settleNative(p *fetchPart, r *reader, e ends, start int64, done 
 func (f *fetch) settle(p *fetchPart, r *reader, e ends, start int64, done func()) {
 	answer, split := p.check(e, start)
 	c := f.x.State().cursor(p.partKey, p.log)
-	c.early = (time.Time{})
+	c.early = time.Time{}
 	if answer == epoch.FetchNotAvailable {
 		c.early = f.h.now()
 	}

@@ -48,7 +48,8 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		case there.Fenced, moved.ReplacesProducer(x.Header()):
 		case q.Commit && sink:
 			// After an abortable error, Flink would drop the transaction and go on (KafkaCommitter.commit).
-			x.Log().Warn("a sink commits a transaction whose records may not be here, and is refused so that it skips no input: restore its job from a checkpoint before the loss of the source",
+			x.Log().Warn("a sink commits a transaction whose records may not be here, and is refused so that it skips no input: "+
+				"restore its job from a checkpoint before the loss of the source",
 				"transactional_id", q.TransactionalID)
 		case q.Commit && there.Outcome == producers.Absent:
 			r.ErrorCode = kerr.UnknownProducerID.Code
@@ -57,7 +58,8 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 				"transactional_id", q.TransactionalID)
 			r.ErrorCode = kerr.UnknownProducerID.Code
 		case q.Commit:
-			x.Log().Warn("a producer commits a transaction that began at the source, and it is not known whether all of its records are here: look for them before it sends them again",
+			x.Log().Warn("a producer commits a transaction that began at the source, "+
+				"and it is not known whether all of its records are here: look for them before it sends them again",
 				"transactional_id", q.TransactionalID, "producer_id", q.ProducerID, "producer_epoch", q.ProducerEpoch)
 		case version < endTxnWithID:
 			r.ErrorCode = 0 // such a client asks for its next id by itself

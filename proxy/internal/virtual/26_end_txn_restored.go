@@ -55,10 +55,12 @@ func shortOf(view View, commit time.Time) (near, far *shortfall) {
 func (h *Handlers) outranMirror(x Exchange, id string, there producers.History) bool {
 	near, far := shortOf(h.view, time.UnixMilli(there.CommitMillis))
 	if near != nil {
-		x.Log().Warn("a sink's job may have read records that are not here, and is refused so that it skips no input: restore its job from a checkpoint before the time given",
+		x.Log().Warn("a sink's job may have read records that are not here, and is refused so that it skips no input: "+
+			"restore its job from a checkpoint before the time given",
 			"transactional_id", id, "before", near.since.Add(-clockSlack), "partition", near.key)
 	} else if far != nil {
-		x.Log().Warn("a sink's job goes on, but a partition was far behind the source: if the job reads it, start the job at that partition's mirrored end, or it skips new records",
+		x.Log().Warn("a sink's job goes on, but a partition was far behind the source: "+
+			"if the job reads it, start the job at that partition's mirrored end, or it skips new records",
 			"transactional_id", id, "partition", far.key)
 	}
 	return near != nil

@@ -59,7 +59,8 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 	compacts := name == "cleanup.policy" && strings.Contains(value, "compact")
 	if compacts && h.view.Topic(topic) && h.deadBehindLive(topic) {
 		return kerr.PolicyViolation.Code,
-			problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, and compaction would keep the wrong ones: "+
+			problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, "+
+				"and compaction would keep the wrong ones: "+
 				"%s removes them", topic, problem.Run("detach --topic", topic, "--rewrite")).Words
 	}
 	return 0, ""

@@ -39,7 +39,8 @@ func (k *checker) advertised(ctx context.Context, dst *side, sources map[string]
 		if closed, err := unreachable(ctx, addresses); err != nil {
 			k.add(Warn, where, what,
 				"clients are sent to %v, which this machine can't reach (%v). If they can't either, they can't use the brokers there. "+
-					"Let the load balancer, firewalls and DNS pass each address on, and restart the instances if the file's listeners have changed", closed, err)
+					"Let the load balancer, firewalls and DNS pass each address on, "+
+					"and restart the instances if the file's listeners have changed", closed, err)
 		} else {
 			k.add(OK, where, what, "this machine can connect to what clients are told for %s", plural.Of(len(addresses), "broker"))
 		}

@@ -211,7 +211,8 @@ func explain(err error) error {
 	}
 	switch kconn.Name(err) {
 	case "certificate":
-		return fmt.Errorf("%w: set tls.ca_file to what signed the broker's certificate, or tls.server_name to a name in it; if your clients check no names, set tls.skip_host_name_check", err)
+		return fmt.Errorf("%w: set tls.ca_file to what signed the broker's certificate, or tls.server_name to a name in it; "+
+			"if your clients check no names, set tls.skip_host_name_check", err)
 	case "credentials":
 		return fmt.Errorf("%w: correct the credentials under sasl", err)
 	case "refused":

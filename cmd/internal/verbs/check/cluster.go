@@ -68,7 +68,8 @@ func (k *checker) brokerPorts(s *side) {
 		for _, b := range s.meta.Brokers {
 			if _, ok := l.BrokerPorts.Port(b.NodeID); !ok && l.SNI == (config.SNI{}) {
 				k.add(Fail, s.where, "ports",
-					"listeners[%d].broker_ports %s has no port for broker id %d: widen the range, also at the load balancer and in firewalls", i, l.BrokerPorts, b.NodeID)
+					"listeners[%d].broker_ports %s has no port for broker id %d: "+
+						"widen the range, also at the load balancer and in firewalls", i, l.BrokerPorts, b.NodeID)
 			}
 		}
 	}

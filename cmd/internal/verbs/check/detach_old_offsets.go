@@ -51,7 +51,8 @@ func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.Top
 	}
 	if len(lost) > 0 {
 		k.add(Warn, mirror, what,
-			"at the brokers they are not kept for %d of %s (%s). Compacted topics keep none, nor do those with transactions, with room for holes or without a fill. "+
+			"at the brokers they are not kept for %d of %s (%s). "+
+				"Compacted topics keep none, nor do those with transactions, with room for holes or without a fill. "+
 				"A detach adjusts groups; for offsets that are stored elsewhere, see docs/how-to/detach.md",
 			len(lost), plural.Of(len(selected), "topic"), some(lost))
 	}

@@ -36,7 +36,8 @@ func (k *checker) withRecords(
 	}
 	if err != nil {
 		k.add(Fail, m.Name, "destination topics",
-			"%v hold records, and the source's ledger can't be read, so it can't be told whether they are the source's (needs Read and Describe on it): %v",
+			"%v hold records, and the source's ledger can't be read, "+
+				"so it can't be told whether they are the source's (needs Read and Describe on it): %v",
 			names, err)
 		return
 	}

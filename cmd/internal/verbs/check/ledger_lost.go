@@ -21,7 +21,8 @@ func (k *checker) lostLedger(ctx context.Context, s *side) {
 			"it is unknown whether an earlier ledger has left topics behind, and a first start waits until it knows: %v", err)
 	}
 	if len(k.lost) > 0 {
-		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost. Keep them, because they may hold the only copy "+
+		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost. "+
+			"Keep them, because they may hold the only copy "+
 			"of their records: import an export of the ledger, or run %s", k.lost, problem.Run("ledger rebuild"))
 	}
 }

@@ -20,7 +20,8 @@ func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.Place) {
 	case at.Name != ledger.FormerTopic:
 		if former := ledger.Look(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.newest && former.Err == nil && !former.IsInternal {
 			k.add(Warn, s.where, "ledger's name",
-				"an empty topic keeps earlier releases of Lockstep away from the name %s, %s: delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
+				"an empty topic keeps earlier releases of Lockstep away from the name %s, %s: "+
+					"delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
 		}
 	case at.Err == nil:
 		k.add(Warn, s.where, "ledger's name", "it is %s, %s: run %s before you upgrade the brokers beyond Kafka 4.4",

@@ -78,13 +78,15 @@ func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, is
 		c, err := dialer.Init().Dial(ctx, net.JoinHostPort(b.Host, strconv.Itoa(cmp.Or(port, int(b.Port)))))
 		switch {
 		case err != nil && asked:
-			return Fail, fmt.Sprintf("broker %d does not accept its certificates: add ca_cert_file to the brokers' truststore, and compare the clocks (%v)", b.NodeID, err)
+			return Fail, fmt.Sprintf("broker %d does not accept its certificates: "+
+				"add ca_cert_file to the brokers' truststore, and compare the clocks (%v)", b.NodeID, err)
 		case err != nil:
 			return Fail, fmt.Sprintf("it could not be tried at broker %d: %v", b.NodeID, explain(err))
 		}
 		_ = c.Close() // it has answered
 		if !asked {
-			return Warn, fmt.Sprintf("broker %d asks for no certificate, so clients without SASL are anonymous there: set its ssl.client.auth to required", b.NodeID)
+			return Warn, fmt.Sprintf("broker %d asks for no certificate, so clients without SASL are anonymous there: "+
+				"set its ssl.client.auth to required", b.NodeID)
 		}
 	}
 	if ends := issuer.Expires(); time.Until(ends) < expiryNotice {

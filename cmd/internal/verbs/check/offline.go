@@ -134,7 +134,8 @@ func (k *checker) settings() {
 		k.commas(&k.c.Mirrors[i])
 		if m := &k.c.Mirrors[i]; k.c.Instance.ID == "" && m.UncleanLeaderElection {
 			k.add(Warn, m.Name, "instance.id",
-				"it is not set, and unclean_leader_election is on: after an instance is killed, failbacks and recoveries wait for its old name until you run %s. Set a name that outlives a restart",
+				"it is not set, and unclean_leader_election is on: after an instance is killed, "+
+					"failbacks and recoveries wait for its old name until you run %s. Set a name that outlives a restart",
 				problem.Run("forget"))
 		}
 	}

@@ -112,7 +112,8 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 			return fmt.Errorf("create it: %w", err)
 		case rf < 3:
 			k.add(Warn, s.where, "ledger",
-				"the topic %s, without which mirrors are lost, will be created with %d of 3 replicas: no more brokers are up, or destination.ledger_replication_factor says so", at.Name, rf)
+				"the topic %s, without which mirrors are lost, will be created with %d of 3 replicas: "+
+					"no more brokers are up, or destination.ledger_replication_factor says so", at.Name, rf)
 		}
 		return nil
 	case t.Err != nil:

@@ -45,7 +45,8 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 		told = p.Topic
 		if filter.Excluded(p.Topic) && m.Topics.OnExclude != config.OnExcludeHold {
 			k.add(Warn, m.Name, "selection",
-				"topic %s would be failed over and opened for writes, because topics.exclude matches it: set topics.on_exclude to hold to keep it read-only", p.Topic)
+				"topic %s would be failed over and opened for writes, because topics.exclude matches it: "+
+					"set topics.on_exclude to hold to keep it read-only", p.Topic)
 		} else {
 			k.add(Warn, m.Name, "selection", "topic %s is no longer selected: it stands still and stays read-only", p.Topic)
 		}
@@ -95,7 +96,8 @@ func (k *checker) hidden(
 		}
 		found = true
 		k.add(level, m.Name, "rights",
-			"the source shows this user no topic for %q of topics.include, and hides topics that the user may not describe: grant Describe, Read and DescribeConfigs on them", x)
+			"the source shows this user no topic for %q of topics.include, and hides topics that the user may not describe: "+
+				"grant Describe, Read and DescribeConfigs on them", x)
 	}
 	return found
 }

@@ -127,7 +127,8 @@ func (k *checker) requestSize(ctx context.Context, m *config.Mirror, dst *side, 
 	for _, name := range slices.Sorted(maps.Keys(brokers)) {
 		if n := brokers[name].Int(key); n >= 0 && n < largest+1<<16 {
 			k.add(Fail, m.Name, "limits",
-				"a topic of the source allows batches of %d bytes, broker %s of the destination takes requests up to %d (%s): raise it there", largest, name, n, key)
+				"a topic of the source allows batches of %d bytes, "+
+					"broker %s of the destination takes requests up to %d (%s): raise it there", largest, name, n, key)
 			return
 		}
 	}

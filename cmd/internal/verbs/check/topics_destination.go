@@ -87,7 +87,8 @@ func (k *checker) policies(
 	}
 	slices.Sort(compacted)
 	if len(compacted) > 0 && trial.Refused(k.noHold) {
-		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, because the brokers don't let their cleaner be switched off. "+
+		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, "+
+			"because the brokers don't let their cleaner be switched off. "+
 			"A failover still works: %v", compacted, k.noHold)
 	}
 }
@@ -103,12 +104,14 @@ func (k *checker) sameTopic(ctx context.Context, m *config.Mirror, dst *side, so
 		case k.copied(source.Topic):
 		case !id.IsZero() && !p.Record.SourceTopicID.IsZero() && id != p.Record.SourceTopicID:
 			k.add(Fail, m.Name, "topics",
-				"topic %s on the source is not the topic that was mirrored (its id is %s, not %s): it was deleted and created again, or source.bootstrap leads to another cluster", source.Topic, id, p.Record.SourceTopicID)
+				"topic %s on the source is not the topic that was mirrored (its id is %s, not %s): it was deleted and created again, "+
+					"or source.bootstrap leads to another cluster", source.Topic, id, p.Record.SourceTopicID)
 		}
 	}
 	if here, there := len(have.Partitions), len(source.Partitions); here > there && source.Err == nil {
 		k.add(level, m.Name, "destination topics",
-			"topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored: add partitions on the source, delete the destination's topic, or exclude it", source.Topic, here, there)
+			"topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored: "+
+				"add partitions on the source, delete the destination's topic, or exclude it", source.Topic, here, there)
 	}
 }
 

@@ -83,10 +83,12 @@ func (k *checker) disk(src *side, t tiers, local map[partkey.Key]float64, untold
 	switch {
 	case untold != nil && landing > 0:
 		level = Warn
-		text = "each replica on the destination needs about %s more than one on the source, which keeps that in remote storage. That one's size is unknown: %v"
+		text = "each replica on the destination needs about %s more than one on the source, which keeps that in remote storage. " +
+			"That one's size is unknown: %v"
 		args = []any{cost.Size(landing), untold}
 	case untold != nil:
-		text = "each replica on the destination needs as much as one on the source. That size is unknown (asking needs Describe on the source cluster): %v"
+		text = "each replica on the destination needs as much as one on the source. " +
+			"That size is unknown (asking needs Describe on the source cluster): %v"
 		args = []any{untold}
 	case landing > 0:
 		level = Warn

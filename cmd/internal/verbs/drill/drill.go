@@ -101,7 +101,8 @@ func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 		LostRecords: -1,
 	}
 	if n := len(d.partitions(o.Topics)); n > o.MaxPartitions {
-		return nil, fmt.Errorf("the stand-ins would add %d partitions to each cluster: name fewer topics, or allow that with --max-partitions %[1]d", n)
+		return nil, fmt.Errorf("the stand-ins would add %d partitions to each cluster: "+
+			"name fewer topics, or allow that with --max-partitions %[1]d", n)
 	}
 	producing := []kgo.Opt{kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.UnknownTopicRetries(-1)}
 	// Before Kafka 2.8, an idempotent producer needs a right on the whole cluster (KIP-679).
@@ -208,7 +209,8 @@ func (d *drill) finish(ctx context.Context) error {
 		if len(d.Topics) > 0 {
 			on = plural.Of(len(d.Topics), "topic")
 		}
-		d.result.Text = fmt.Sprintf("The drill passed for %s: the failover took %.1f s, the failback %.1f s, and losing the source would have cost %s.",
+		d.result.Text = fmt.Sprintf("The drill passed for %s: the failover took %.1f s, the failback %.1f s, "+
+			"and losing the source would have cost %s.",
 			on, d.seconds(stepStop), d.seconds(stepBack), atMost(d.result.LostRecords))
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.StepTimeout)

@@ -183,7 +183,8 @@ func (d *drill) write(ctx context.Context) (string, error) {
 			case err != nil:
 				return fmt.Errorf("write to %s through the proxy: %w", l, err)
 			case r.Offset != l.stop:
-				return fmt.Errorf("%s: the first write after the failover got offset %d instead of %d; does --destination lead past the proxy?", l, r.Offset, l.stop)
+				return fmt.Errorf("%s: the first write after the failover got offset %d instead of %d; "+
+					"does --destination lead past the proxy?", l, r.Offset, l.stop)
 			}
 			l.local = string(r.Value)
 			return nil

@@ -25,10 +25,12 @@ func File(first *config.Config, mirror, address string) (string, error) {
 	names := first.Names()
 	switch {
 	case first.Paired():
-		return "", fmt.Errorf("this file needs no peer, because every instance mirrors in both directions between %s and %s: run the same file at both sites",
+		return "", fmt.Errorf("this file needs no peer, because every instance mirrors in both directions between %s and %s: "+
+			"run the same file at both sites",
 			names[0], names[1])
 	case first.Named():
-		return "", fmt.Errorf("a file with clusters takes no peer: to mirror back to %s, remove its key read_only as docs/how-to/read-only.md describes", names[0])
+		return "", fmt.Errorf("a file with clusters takes no peer: "+
+			"to mirror back to %s, remove its key read_only as docs/how-to/read-only.md describes", names[0])
 	}
 	i := slices.IndexFunc(first.Mirrors, func(m config.Mirror) bool { return m.Name == mirror })
 	if i < 0 {
@@ -36,7 +38,8 @@ func File(first *config.Config, mirror, address string) (string, error) {
 	}
 	m := first.Mirrors[i]
 	if m.SourceAdmin.Address != "" {
-		return "", fmt.Errorf("mirror %s has a peer already, so the file does not name the source's brokers: remove source_admin, and put the brokers into source.bootstrap", mirror)
+		return "", fmt.Errorf("mirror %s has a peer already, so the file does not name the source's brokers: "+
+			"remove source_admin, and put the brokers into source.bootstrap", mirror)
 	}
 	i = slices.IndexFunc(first.Listeners, func(l config.Listener) bool { return l.Cutover == "" })
 	if i < 0 {

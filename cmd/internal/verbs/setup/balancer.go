@@ -53,7 +53,8 @@ func parseHosts(values []string, names [2]string) ([]Site, error) {
 	case len(at) == 2 && at[""] == nil:
 		return []Site{{Name: names[0], Hosts: at[names[0]]}, {Name: names[1], Hosts: at[names[1]]}}, nil
 	}
-	return nil, fmt.Errorf("give --hosts %s=… and --hosts %s=…, because each cluster needs instances next to it. If both are at one site, name the machines without a cluster", names[0], names[1])
+	return nil, fmt.Errorf("give --hosts %s=… and --hosts %s=…, because each cluster needs instances next to it. "+
+		"If both are at one site, name the machines without a cluster", names[0], names[1])
 }
 
 // balancerText has no section "global", so that it can follow a distribution's own file.

@@ -78,7 +78,8 @@ func (p *plan) survey(ctx context.Context) error {
 			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: leave --zero-loss out")
 		}
 		if len(p.sites) > 1 {
-			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: add --one-way, and give --hosts only the machines next to the destination")
+			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: " +
+				"add --one-way, and give --hosts only the machines next to the destination")
 		}
 		p.OneWay = true
 		p.notes = append(p.notes,

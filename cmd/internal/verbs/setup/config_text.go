@@ -42,7 +42,8 @@ func (p *plan) text(c *config.Config) (string, error) {
 		"limits.drain_delay":           "An instance that shuts down takes clients until HAProxy has noticed.",
 	}
 	if c.Listeners[0].AdvertisedHost != "" {
-		comments["listeners[0].advertised_host"] = "The host of --address may be a load balancer's, so the listeners take connections on all interfaces."
+		comments["listeners[0].advertised_host"] = "The host of --address may be a load balancer's, " +
+			"so the listeners take connections on all interfaces."
 	}
 	if p.CertFile == "" {
 		comments["listeners[0].tls"] = "This certificate is self-signed and lasts two years. Clients must trust it."

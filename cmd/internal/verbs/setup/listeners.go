@@ -176,11 +176,13 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 	case loopback(front.AdvertisedHost):
 		notes = append(notes, "Only clients on this machine can connect. For others, run this again with --force and --address HOST:PORT")
 	case p.sites == nil:
-		notes = append(notes, "Clients need a load balancer in front of several instances. To get a configuration for HAProxy, run this again with --force and --hosts")
+		notes = append(notes, "Clients need a load balancer in front of several instances. "+
+			"To get a configuration for HAProxy, run this again with --force and --hosts")
 	}
 	if front.TLS.Enabled && p.CertFile == "" {
 		notes = append(notes, fmt.Sprintf(
-			"The listeners have a self-signed certificate, so clients must trust %s. To use one that they trust already, run this again with --force, --cert-file and --key-file",
+			"The listeners have a self-signed certificate, so clients must trust %s. "+
+				"To use one that they trust already, run this again with --force, --cert-file and --key-file",
 			front.TLS.CertFile))
 	}
 	if front.TLS.Enabled && !p.src.Login.TLS.Enabled {
@@ -192,10 +194,12 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 	}
 	notes = append(notes, p.loginNotes()...)
 	if p.src.Login.TLS.CertFile+p.dst.Login.TLS.CertFile != "" {
-		notes = append(notes, "Clients' certificates end at Lockstep. If the brokers demand one, give the listeners client_identity or broker_certificate (docs/how-to/listeners.md)")
+		notes = append(notes, "Clients' certificates end at Lockstep. "+
+			"If the brokers demand one, give the listeners client_identity or broker_certificate (docs/how-to/listeners.md)")
 	}
 	if last := front.BrokerPorts.Last; last >= firstEphemeral {
-		notes = append(notes, fmt.Sprintf("The ports go up to %d, where an outgoing connection may take one first. Reserve them in net.ipv4.ip_local_reserved_ports", last))
+		notes = append(notes, fmt.Sprintf("The ports go up to %d, where an outgoing connection may take one first. "+
+			"Reserve them in net.ipv4.ip_local_reserved_ports", last))
 	}
 	if p.Offline {
 		notes = append(notes, p.commands.Sprintf(
@@ -216,6 +220,7 @@ func (p *plan) loginNotes() []string {
 		}
 	}
 	return []string{
-		"Lockstep's logins differ between the clusters. If those of the clients do too, let Lockstep swap them before you give clients its address (docs/how-to/logins.md)",
+		"Lockstep's logins differ between the clusters. " +
+			"If those of the clients do too, let Lockstep swap them before you give clients its address (docs/how-to/logins.md)",
 	}
 }

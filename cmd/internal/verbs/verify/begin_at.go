@@ -95,7 +95,8 @@ func notBegun(view *ledger.View, topic string) (why problem.Text) {
 		case p.Record.State == epoch.StateFailed:
 			why = problem.Say("the mirror has FAILED before its first record: %s says why", problem.Run("status"))
 		case why.Words == "" && f != nil && f.At < f.Target:
-			why = problem.Say("same_offsets is still filling the destination, and records are mirrored only afterwards: %s shows the time to go", problem.Run("status"))
+			why = problem.Say("same_offsets is still filling the destination, "+
+				"and records are mirrored only afterwards: %s shows the time to go", problem.Run("status"))
 		}
 	})
 	return why

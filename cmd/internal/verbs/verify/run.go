@@ -92,7 +92,8 @@ func (r *run) run(ctx context.Context) error {
 		return err
 	}
 	if id := r.report.Source; id != "" && id == r.report.Destination {
-		return fmt.Errorf("both addresses lead to cluster %s, so a comparison would say nothing: use a listener that is no front as the destination", id)
+		return fmt.Errorf("both addresses lead to cluster %s, so a comparison would say nothing: "+
+			"use a listener that is no front as the destination", id)
 	}
 	r.keeper, err = openState(r.o.Resume, r.report.Source, r.report.Destination)
 	if err != nil {

@@ -32,7 +32,8 @@ const maxIterations = 10_000_000
 type hasher = func() hash.Hash
 
 func unknown(oid asn1.ObjectIdentifier) error {
-	return fmt.Errorf("it uses the algorithm %s, which Lockstep doesn't have: convert a store with keytool -importkeystore, or a key with openssl pkcs8 -topk8", oid)
+	return fmt.Errorf("it uses the algorithm %s, which Lockstep doesn't have: "+
+		"convert a store with keytool -importkeystore, or a key with openssl pkcs8 -topk8", oid)
 }
 
 // encryptedKey opens an EncryptedPrivateKeyInfo (RFC 5208), which is how every kind of file keeps a key.

@@ -104,7 +104,8 @@ func Authorities(file []byte, passwords []string) ([]*x509.Certificate, error) {
 	case !c.text:
 		return nil, fmt.Errorf("%w of trusted entries: add the authority with keytool -importcert, or name its PEM file", ErrNoEntry)
 	}
-	return nil, errors.New("it holds no PEM certificate, and is no store with a trusted entry: add the authority with keytool -importcert, or name its PEM file")
+	return nil, errors.New("it holds no PEM certificate, and is no store with a trusted entry: " +
+		"add the authority with keytool -importcert, or name its PEM file")
 }
 
 // Chains returns the chains of a file's keys, or of a PEM file the one chain that it is.
@@ -174,7 +175,8 @@ func parseKey(der []byte) (crypto.Signer, error) {
 	if key, err := x509.ParseECPrivateKey(der); err == nil {
 		return key, nil
 	}
-	return nil, errors.New("its key is damaged, or is none of RSA, ECDSA and Ed25519 (older keytools make DSA keys): make a new one with keytool -genkeypair -keyalg RSA")
+	return nil, errors.New("its key is damaged, or is none of RSA, ECDSA and Ed25519 (older keytools make DSA keys): " +
+		"make a new one with keytool -genkeypair -keyalg RSA")
 }
 
 // unlocked returns the key that one of the passwords decrypts.
