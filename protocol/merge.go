@@ -228,7 +228,7 @@ func fitsSparse(list []Batch, i int) bool {
 	b := list[i]
 	switch {
 	case i > 0 && !list[i-1].Precedes(b) && !list[i-1].PrecedesAppended(b):
-		// It must lie after the batch before it, and either both have LogAppendTime or neither has.
+		// It must lie after the batch before it, both must be rewritable, and either both have LogAppendTime or neither has.
 		return false
 	case !b.rewritable():
 		// It is a control batch, is empty, or has a delete horizon.

@@ -11,6 +11,6 @@ func (b Batch) SetProducerID(id int64) {
 // IsCommitMarker reports whether the batch commits a transaction. A marker whose
 // record the cleaner has removed does not.
 func (b Batch) IsCommitMarker() bool {
-	marker := b.IsControl() && b.IsTransactional()
-	return marker && b.NumRecords() > 0 && !isAbortMarker(b)
+	txnMarker := b.IsControl() && b.IsTransactional()
+	return txnMarker && b.NumRecords() > 0 && !isAbortMarker(b)
 }

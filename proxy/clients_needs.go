@@ -124,7 +124,7 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 		headerRead := head.size > 0
 		servesAPI := headerRead && known && api.Advertised()
 		if servesAPI && (head.version < api.Min || head.version > api.Max) {
-			// The request is refused because the proxy lacks this version of its API. The checks warn of such clients.
+			// The request is refused because the proxy lacks this version of its API. The checks before a switch name such clients.
 			h.Heard(needs.Need{Kind: needs.Unserved, API: head.key, Value: int64(min(max(head.version, 0), api.Max+1))}, "")
 		}
 		return 0, head, err

@@ -153,7 +153,7 @@ func (s *session) gateChanged() {
 	}
 }
 
-// keptRequestsBack reports whether the client has requests that wait for the front, or that a move of the front has found waiting.
+// keptRequestsBack reports whether the front holds a request of the client back, or has moved while one was waiting for the broker.
 func (s *session) keptRequestsBack() bool {
 	if s.visit.held {
 		return true
@@ -172,7 +172,7 @@ func (s *session) closesLast() bool {
 	brokers := s.route.topology.snap.Load().brokers
 	switch {
 	case !s.movesMembers():
-		// Only a front at two sites lets consumers keep their place in their groups. Here the groups rebalance anyway.
+		// Consumers keep their place in their groups only if both clusters have a ledger. Otherwise the groups rebalance anyway.
 		return false
 	case s.visit.produces:
 		// The client has produced on this connection, and the delay is meant for consumers.
@@ -212,7 +212,8 @@ func (s *session) move() {
 	case s.loggingIn() && late < carryWait:
 		// A login is under way, and some clients take one that breaks off for a wrong password.
 	case answers && late < patience:
-		// A response is half read, or is owed to a request that changes nothing. It gets a short time.
+		// A response is half read, or is owed to a request such as Metadata or ListOffsets. It gets a short time. A Fetch or a
+		// JoinGroup that the broker keeps waiting is no reason to stay.
 	case writes && late < s.p.limits().linger():
 		// A write may be under way. It gets longer, because without the response the client can't know what became of it.
 	default:

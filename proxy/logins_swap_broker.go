@@ -187,7 +187,8 @@ func (s *session) yieldToFence(f *Front) {
 		return
 	}
 	if s.listener.inner == nil && !s.hasQueued() {
-		// No request waits behind the front. Those of a second session (dialThrough) have passed it in the first one.
+		// No request that has passed the front is waiting for the login. A second session (dialThrough) gets only requests that
+		// have passed the front in the first one, so it counts even with an empty queue.
 		return
 	}
 	if heard := s.swap.broker.heard; !heard.IsZero() && time.Since(heard) > fenceStall {

@@ -230,7 +230,7 @@ func (s *session) hearLogin(key int16, frame []byte) func(saslserver.Result) {
 	ignore := func(saslserver.Result) {}
 	switch {
 	case h == nil:
-		// Nothing notes what this client relies on.
+		// The proxy does not note which APIs and logins this client needs.
 		return ignore
 	case err != nil || !saslserver.IsSASL(key):
 		// The frame is no SASL request that can be read.

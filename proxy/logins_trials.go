@@ -77,11 +77,11 @@ func (h *hearing) LetIn(token []byte) {
 	case token != nil:
 		trials.Repeat(h.trial(h.LogsIn()), token)
 	case !h.triesTokens():
-		// The client's own login is not tried at the other cluster.
+		// The other cluster is not kept ready for the clients, or the listener swaps logins.
 	case !h.Login.SCRAM() && !h.Login.Repeatable():
 		// Only logins with SCRAM, PLAIN or OAUTHBEARER can be tried.
 	case !h.protected():
-		// The login could be tried, but its secret would be less safe on the way there. The checks are told so.
+		// The login could be tried, but its secret would be less safe on the way there. The checks before a switch report that.
 		trials.Withhold(h.trial(h.LogsIn()))
 	}
 }
@@ -207,7 +207,7 @@ func (h *hearing) mayDivert() bool {
 	s := h.s
 	switch {
 	case !h.triesTokens():
-		// The client's own login is not tried at the other cluster.
+		// The other cluster is not kept ready for the clients, or the listener swaps logins.
 		return false
 	case !h.Challengeable():
 		// Only a SCRAM login is diverted, and only from its first message on.

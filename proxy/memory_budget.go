@@ -228,7 +228,8 @@ func (p *Proxy) relieve(l *loop, need int64) {
 	var old []*session
 	for s := range l.sessions {
 		holdsRoom := s.asked.room+s.answers.room > 0
-		inExchange := s.x != nil || s.waiting != nil // An exchange may keep its room until it ends.
+		// A session is spared while the proxy itself handles one of its requests.
+		inExchange := s.x != nil || s.waiting != nil
 		if holdsRoom && !inExchange && time.Since(s.heldSince()) >= p.budget.patience {
 			old = append(old, s)
 		}

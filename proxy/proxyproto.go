@@ -71,8 +71,8 @@ func proxyHeaderLen(b []byte) (n int, more bool, err error) {
 func parseProxyHeader(b []byte) (net.Addr, error) {
 	isV2 := len(b) >= proxyV2Head && strings.HasPrefix(string(b), proxyV2)
 	if isV2 && b[12] == 0x21 && b[13] == 0 {
-		// The command is PROXY, and the address family is unspecified. The protocol leaves such a header to the receiver, and
-		// go-proxyproto would refuse it.
+		// Byte 12 says version 2 with the command PROXY, and byte 13 that the address family is unspecified. The protocol leaves
+		// such a header to the receiver, and go-proxyproto would refuse it.
 		return nil, nil
 	}
 	h, err := proxyproto.Read(bufio.NewReader(bytes.NewReader(b)))

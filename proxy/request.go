@@ -329,7 +329,7 @@ func (s *session) needsWholeRequest(h *requestHead) bool {
 		// The route's handler may have to change it, for example because it names a mirror topic.
 		return true
 	case h.looked:
-		// The front notes which topics and groups its clients use, and refuses those that live on the other cluster.
+		// The front notes which topics and groups its clients use, and may have to refuse those that live on the other cluster.
 		return true
 	case s.decider(h.key) != nil:
 		// With zero_loss.transactions, a transaction's offsets and its end are recorded in the journal (Z10).
@@ -338,7 +338,7 @@ func (s *session) needsWholeRequest(h *requestHead) bool {
 		// With zero_loss, the hold of the response depends on what the request says, or the request may have to be refused.
 		return true
 	}
-	// A group member's request may have to be changed, because the member has come from the other cluster.
+	// The front notes a group's members for a later switch, and translates the ids of those that have come with an earlier one.
 	return s.needsMember(*h)
 }
 

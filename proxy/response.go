@@ -139,7 +139,7 @@ func (s *session) consumeAnswers(b []byte) {
 		forwardedFetch := bringsRecords(a.key) && a.kind != respAsk
 		if forwardedFetch && r.headN < tailHead && a.topics != s.route.topicsVersion() {
 			// The set of mirror topics has changed while the Fetch waited, and its response has not begun to stream. It is
-			// buffered, so that the handler can refuse it if it has records of a mirror topic (M3).
+			// buffered, so that the handler can refuse it if it names a mirror topic. Its offsets would be physical ones (M3).
 			a.kind = respRewrite
 		}
 		if r.headN == 0 && a.kind != respAsk && s.withholds(a.key) {

@@ -245,7 +245,7 @@ func (s *session) blocked() bool {
 		// No broker is connected yet.
 		return true
 	case s.waiting != nil || s.x != nil:
-		// The proxy handles an earlier request itself, and this one must not overtake it.
+		// The proxy handles an earlier request itself (an exchange), and this one must not overtake it.
 		return true
 	case s.asked.claim != nil:
 		// The request must be buffered whole, and waits for memory.
@@ -266,7 +266,7 @@ func (s *session) blocked() bool {
 		// The proxy may have to take this login over, because some user's password is changing. Only screen takes its frames.
 		return true
 	case s.muted():
-		// A response has long been held for zero_loss. Further writes would be appended, time out and be sent again.
+		// A response has long been held for zero_loss. Each further write would be appended, and might time out and be sent again.
 		return true
 	case s.paced():
 		// The broker throttles this client. A write that lay unread in the broker's socket would hold a fence up (W7).

@@ -179,7 +179,8 @@ func (s *session) queue(requests int64) bool {
 		// The newest request is a Produce with acks=0, and no entry in the fifo stands for it yet.
 		return false
 	case exchanging:
-		// A request that the proxy handles itself has no entry that stands for it, so it must not be among the first ones.
+		// A request that the proxy handles itself has no entry that stands for it. So it must have come after the requests
+		// that the caller asks about.
 		return later >= 0
 	}
 	return true

@@ -142,7 +142,7 @@ func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 			return false
 		}
 		if r.Homes != nil && r.Homes.Topic(name, id).Moving {
-			// The topic is being moved. Only the homes know one that is too new for the ledger.
+			// A switch is moving the topic. Only Homes knows that of a topic that is too new for the ledger.
 			return false
 		}
 	}

@@ -165,14 +165,16 @@ func (s *session) looksInto(h requestHead) bool {
 		// The client's fetch session may hold topics that were not seen under these rules.
 		return true
 	case h.key == protocol.KeyShareFetch:
-		// The front follows all topics of a share session, so no sample will do.
+		// The front must know all topics of a share session, so it reads each of the session's requests.
 		return true
 	case r.Homes != nil && guard.NeedsHomes(h.key, s.route.side):
 		// The request may be about a topic or a group that lives on the other cluster.
 		return true
 	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.NamesGroup(h.key):
+		// Such a request matters only if it may change a topic that is closed on the source.
 		return closed && guard.ChangesTopics(h.key)
 	}
+	// While nothing is closed, a sample of the requests is enough to learn what the client uses.
 	return closed || w.samples(h, s.active)
 }
 

@@ -175,7 +175,7 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 			i := s.View.Instance(id)
 			switch {
 			case !m.Front || id == s.ID:
-				// Only the fronts of other instances need to tell.
+				// The instance has no front, or is this one, which knows its own clients without a note.
 			case i == nil || !time.Now().Before(i.Lease):
 				// The instance is gone.
 			case !wavenote.Watches(s.View, i):

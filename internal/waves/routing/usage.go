@@ -41,7 +41,7 @@ func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
 			// The ledger has no topic with this id.
 			return ""
 		case !f.ByID && !s.View.Topic(name):
-			// It has no topic of this name, so the topic is not mirrored.
+			// The ledger has no topic of this name, so the topic is not mirrored.
 			return ""
 		case ledger.DrillTopic(name):
 			// The topic only serves a drill, and is no application's.

@@ -37,7 +37,7 @@ func (s *IDs) Learn(topic string, id [16]byte) {
 func (s *IDs) LearnFrom(key, version int16, body []byte) {
 	switch {
 	case key != protocol.KeyMetadata && key != protocol.KeyDescribeTopicPartitions:
-		// Clients learn topics' ids from these two APIs.
+		// Clients look topics' ids up with these two APIs, so other responses are not read.
 		return
 	case !protocol.HasTopicIDs(key, version):
 		return

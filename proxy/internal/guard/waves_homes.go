@@ -147,7 +147,7 @@ func subjectGroup(req kmsg.Request) string { return groupOf(reflect.ValueOf(req)
 
 func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
 	if !home.Away(l.side) {
-		// It lives on the client's own cluster, and is not being moved.
+		// It is on the client's cluster, and no other mirror's switch is taking it away.
 		return nil
 	}
 	if l.asks && !home.Elsewhere(l.side) {

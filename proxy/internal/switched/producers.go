@@ -82,7 +82,7 @@ func (c *Carried) isOwn(hdr protocol.RequestHeader, frame []byte) bool {
 		// This is the producer that has come, under the identity that it has brought along.
 		return false
 	case who != who.Real():
-		// The producer uses an alias of its identity, which must be undone for the broker.
+		// The proxy has shown the producer an alias of its producer id, and the broker must get the real one.
 		return false
 	}
 	// A predecessor of the producer that has come must be fenced. Any other identity is this cluster's.

@@ -206,7 +206,7 @@ func (a *arrival) settle(current ledger.Current, now *producers.Holder) {
 // unused reports whether no transaction has begun here since the switch.
 func (a *arrival) unused(now *producers.Holder) bool {
 	if now.StartMillis <= 0 {
-		// None has begun since the id was last taken.
+		// No transaction has begun since the id's last InitProducerId.
 		return true
 	}
 	// The newest transaction is still the one that the coordinator had before the switch.

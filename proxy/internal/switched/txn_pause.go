@@ -84,7 +84,8 @@ func (h *Hold) Await(ctx context.Context, id string) bool {
 			// A sink's open transaction can't end before this one has begun (W18).
 			return ctx.Err() == nil
 		case time.Since(unneeded) > commitSkew:
-			// That has been likely for longer than the sink's subtasks take to commit, so it counts as certain.
+			// An open transaction has seemed to wait for this one (producers.Likely) for longer than the sink's subtasks take
+			// to commit one checkpoint, so it counts as waiting.
 			return ctx.Err() == nil
 		case err != nil && (!ok || !refused.Retriable):
 			// The coordinator doesn't tell, and has given no error that is worth a retry.
