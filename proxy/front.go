@@ -146,22 +146,26 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	was := f.routing.Load()
 	to := was.route
 	if to == nil || to.side != side || to.raise != raise {
 		to = f.newRoute(side, raise, to != nil && to.side != side)
 		if f.whole != nil && was.route == nil {
+			// A wave's front opens for the first time, and takes its clients over from its mirror's front.
 			to = f.shared(to)
 			defer f.whole.sortSessions()
 		}
 		to.topology.poke()
 		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", f.p.nameOf(side), "epochs_raised_by", raise)
 	} else if was.level == levelOpen {
+		// The front is open to that side already. Only new transactions may still be waiting (HoldTransactions).
 		if was.hold != nil {
 			f.set(&routing{route: to, level: levelOpen})
 		}
 		return
 	}
+
 	f.ahead = nil
 	f.dropped = false
 	f.tally.end(to != was.route)
@@ -174,6 +178,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	if moving {
 		r.moved = time.Now()
 	}
+
 	at := f.sideOf(side)
 	as := side
 	book := at.book(f.mirror)
@@ -194,6 +199,8 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 			r.handler = switched.NewReturn(raise, moving, r.cluster)
 		}
 	}
+
+	// Transactional producers that come with a switch meet a coordinator that doesn't know them (W5).
 	inner, ok := r.handler.(switched.Handler)
 	stay := f.stayOn(book, noted, moving)
 	takings := f.takingsOn(side, stay)
@@ -211,12 +218,14 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 			r.handler = carried
 		}
 	} else if ok && moving && f.ahead != nil {
+		// The ledger has no note of this switch, so each such producer aborts once, and then goes on.
 		var behind *switched.Census
 		if !f.dropped {
 			behind = switched.TakeCensus(f.coordinators(side.Other()))
 		}
 		r.handler = switched.NewTransactions(inner, f.ahead, behind)
 	}
+
 	r.plain = r.handler == requestHandler(noHandler{}) || r.handler == requestHandler(at.handlers)
 	if at.writer != nil && at.view != nil {
 		r.handler = &witness{requestHandler: r.handler, p: f.p, view: at.view, writer: at.writer, side: as, takings: takings}

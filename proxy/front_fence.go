@@ -50,9 +50,12 @@ const (
 func (f *Front) Fence(ctx context.Context) error {
 	g := f.beginFence()
 	if g.route == nil {
+		// The front has never been open, so it has passed no write on.
 		return nil
 	}
+
 	if g.level == levelClosing {
+		// Consumers get a moment to commit the records that they have, and then the front shuts.
 		if f.tally.routed.Load() > 0 {
 			backoff.Sleep(ctx, fenceGrace)
 		}
@@ -62,12 +65,15 @@ func (f *Front) Fence(ctx context.Context) error {
 		}
 		f.mu.Unlock()
 	}
+
+	// A write that a broker handled after the switch has read the log's end could be missing on the other cluster (W7).
 	for {
 		busy, err := f.p.onLoops(f.unsettled)
 		switch {
 		case err != nil:
 			return err
 		case f.routing.Load().level != levelShut:
+			// Writes may have passed again, so the count proves nothing.
 			return fmt.Errorf("the front of mirror %q was opened while it held clients back", f.mirror)
 		case busy == 0:
 			return nil
@@ -127,6 +133,8 @@ func (f *Front) unsettled(l *loop) (n int) {
 			n++
 		}
 	}
+
+	// A broker may also still handle the writes of a client that has gone.
 	for _, of := range l.orphans {
 		if of == f {
 			n++
@@ -146,7 +154,13 @@ func (s *session) prove() {
 			// A broker discards half a request when the connection closes, so the fence need not wait for the rest.
 			s.close(ReasonStalledFrame, nil)
 		}
-	case s.fifo.unproven && s.x == nil && !s.awaitsLogin(): // the first answer of a login is as good a proof
+	case !s.fifo.unproven:
+		// The newest request is no Produce with acks=0, so there is nothing to prove.
+	case s.x != nil:
+		// The proxy is handling a request itself. A later call sends the proof, if that is still needed.
+	case s.awaitsLogin():
+		// The first response of the proxy's login is as good a proof.
+	default:
 		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32),
 			protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
 		protocol.AppendFrameSize(frame[:0], len(frame)-protocol.FrameSizeLen)
@@ -180,9 +194,19 @@ func (s *session) streaming() int {
 
 // writing reports whether the session has let a write in that the broker may not have handled yet.
 func (s *session) writing() bool {
-	if s.fifo.unproven || s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0 {
+	switch {
+	case s.fifo.unproven:
+		// The newest request is a Produce with acks=0, and no response will tell when the broker has appended it.
+		return true
+	case s.req.midFrame():
+		// A request is half sent, and may be a write.
+		return true
+	case s.unanswered(switched.Kind.Changes) > 0:
+		// A write awaits its response.
 		return true
 	}
+
+	// An earlier Produce with acks=0 counts until the request behind it has got its response.
 	for a := range s.fifo.all {
 		if a.proves {
 			return true
@@ -260,10 +284,12 @@ func (l level) admits(b []byte) bool {
 	kind, size, ok := peekKind(b)
 	switch {
 	case !ok:
+		// Too little of the frame has come to tell its kind.
 		return false
 	case kind != switched.Reading:
 		return l.passes(kind)
 	case len(b) <= size:
+		// It is a Fetch, and no request waits behind it.
 		return false
 	}
 	next, _, ok := peekKind(b[size:])

@@ -102,15 +102,18 @@ func (s *session) nextRoute() *route {
 	} else if f == nil {
 		return s.p.destination
 	}
+
 	g := f.routing.Load()
 	kind, _, known := peekKind(s.pending)
-	asks := g.route != nil && known && kind == switched.Harmless
-	s.visit.held = g.level != levelOpen && (!asks || !s.visit.impatient)
+	// The old side can serve a request that passes any fence, but only once the client has waited for newcomerWait.
+	oldSideCanServe := g.route != nil && known && kind == switched.Harmless
+	s.visit.held = g.level != levelOpen && (!oldSideCanServe || !s.visit.impatient)
 	if !s.visit.held {
 		return g.route
 	}
+
 	f.tally.waits()
-	if asks && !s.visit.restless {
+	if oldSideCanServe && !s.visit.restless {
 		s.visit.restless = true
 		s.l.AfterFunc(newcomerWait, func() {
 			s.visit.restless = false
@@ -138,13 +141,17 @@ func (s *session) gateChanged() {
 		// The client has given up waiting, and may have sent these requests elsewhere by now.
 		s.close(ReasonClientEOF, nil)
 	case s.route == nil || !s.outdated(s.route):
+		// The session has no route yet, or is on the right one. The deferred s.leave passes on what no longer has to wait.
 	case s.dialing != nil:
-		s.dialing() // dialled begins again
+		// The dial leads to the route that the front has left, so it is cancelled. dialled then begins again.
+		s.dialing()
 	case s.upstream != nil && !s.visit.leaving:
+		// Each connection moves at a random moment, so that they don't flood the brokers all at once (W9).
 		s.visit.leaving = true
 		spread := min(moveSpread, time.Duration(s.front.tally.open.Load())*movePace)
 		wait := rand.N(spread + 1)
 		if v := s.visit; !s.keepsLogin() && v.beats && !v.works {
+			// The connection must close, and only keeps a group membership, as a Connect worker's does (W19).
 			wait += memberLag
 		} else if s.closesLast() {
 			wait += spread + lastLag
@@ -196,6 +203,7 @@ func (s *session) move() {
 	if s.visit.due.IsZero() {
 		s.visit.due = time.Now()
 	}
+
 	late := time.Since(s.visit.due)
 	patience := moveWait
 	if s.portable() {
@@ -206,6 +214,7 @@ func (s *session) move() {
 			return
 		}
 	}
+
 	answers := s.resp.midFrame() || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless || k == switched.Asking }) > 0
 	writes := s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0
 	switch {
@@ -281,9 +290,12 @@ func (s *session) leaveFront() {
 	if f.routing.Load().level != levelOpen {
 		f.tally.unread.Add(int64(s.unanswered(switched.Kind.Changes)))
 	}
+
 	if !s.writing() {
 		return
 	}
+
+	// A fence must wait for this broker connection. Otherwise a write could land after the switch has read the log's end (W7).
 	l.orphans[up] = f
 	// A connection that is reset while its writes are young never hears when the broker is done, so they get their time anyway.
 	left, bounded := s.grace()

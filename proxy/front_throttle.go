@@ -70,9 +70,11 @@ func (s *session) produceAnswered(version int16, body []byte) {
 		return
 	}
 	if w := &s.visit.watch; (w.missed || w.asked != nil) && !s.writing() {
+		// The broker has handled all writes, so a switch no longer has to wait for those whose topics were unknown or unconfirmed.
 		w.missed = false
 		w.asked = nil
 	}
+
 	d := throttleOf(version, body)
 	if d == 0 {
 		return
@@ -80,12 +82,14 @@ func (s *session) produceAnswered(version int16, body []byte) {
 	t := &s.visit.throttle
 	t.until = time.Now().Add(d)
 	t.last = d
+	// When the throttle is over, s.leave passes on the request that has waited.
 	s.l.AfterFunc(d, func() {
 		if !s.closed {
 			s.enter()
 			defer s.leave()
 		}
 	})
+
 	until := t.until.Add(throttleMemory).UnixNano()
 	newest := &s.front.root().throttled
 	for was := newest.Load(); was < until && !newest.CompareAndSwap(was, until); was = newest.Load() {
@@ -179,7 +183,9 @@ func (s *session) holdup(g *routing) string {
 	}
 	switch {
 	case s.throttled() && writes > 0 && time.Until(t.until)+time.Duration(writes-1)*t.last >= holdupAfter:
+		// The throttle that is running, and one more for each further write, would hold a fence up for too long.
 	case g.level == levelOpen || time.Since(s.active) < fenceStall:
+		// No fence is waiting, or the connection has lately made progress.
 		return ""
 	case !s.throttled():
 		format = "a broker has not answered the writes of client %s at %s: it is slow, or throttles that client"

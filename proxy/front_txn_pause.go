@@ -37,6 +37,7 @@ func (f *Front) HoldTransactions(ctx context.Context) {
 		f.set(g)
 	}
 	f.mu.Unlock()
+
 	for g.hold != nil && ctx.Err() == nil {
 		busy, err := f.p.onLoops(func(l *loop) (n int) {
 			f.sessionsOn(l, func(s *session) {
@@ -80,17 +81,32 @@ func (s *session) wouldBegin(h *hold, b []byte) bool {
 	q := s.inquiryOf(h)
 	number := s.requests + 1
 	kind, size, ok := peekKind(b)
-	if !ok || kind != switched.Writing || q.cleared == number {
-		return !ok
+	switch {
+	case !ok:
+		// Too little of the frame has come to tell its kind.
+		return true
+	case kind != switched.Writing:
+		return false
+	case q.cleared == number:
+		// The coordinator has been asked about this very request, and it may pass (see clear).
+		return false
 	}
+
 	frame := b[protocol.FrameSizeLen:min(size, len(b))]
 	if !switched.MayBegin(int16(binary.BigEndian.Uint16(frame)), int16(binary.BigEndian.Uint16(frame[2:]))) {
 		return false
 	}
 	id, ok := switched.PeekID(frame)
-	if !ok || id == "" {
-		return !ok && len(b) < size // the broker refuses a whole request that can't be read
+	if !ok {
+		// The transactional id may be in the bytes that are still to come. The broker refuses a whole request that can't be read.
+		return len(b) < size
 	}
+	if id == "" {
+		// The producer has no transactions.
+		return false
+	}
+
+	// Only the coordinator knows whether the producer's transaction is open. It is asked once for each request.
 	if q.asked != number {
 		q.asked = number
 		l := s.l

@@ -82,6 +82,7 @@ func (s *session) consume(b []byte) int {
 		again = false
 		switch {
 		case r.left > 0:
+			// The bytes continue a request that streams to the broker.
 			n := min(r.left, len(b)-i)
 			r.left -= n
 			if r.watched && !s.followProduce(b[i:i+n]) {
@@ -90,6 +91,7 @@ func (s *session) consume(b []byte) int {
 			i += n
 			continue
 		case r.size > 0:
+			// The bytes continue a request that is being buffered.
 			n := min(r.size-len(r.frame), len(b)-i)
 			r.frame = s.l.appendFrame(r.frame, b[i:i+n], r.size)
 			i += n
@@ -102,7 +104,8 @@ func (s *session) consume(b []byte) int {
 			}
 			continue
 		}
-		// The start of a frame.
+
+		// A frame begins here. If a part of it is in carry, it has already been let in.
 		if len(r.carry) == 0 && (s.blocked() || s.waits(b[i:])) {
 			break
 		}
@@ -128,19 +131,23 @@ func (s *session) consume(b []byte) int {
 			again = len(r.carry) == need
 			continue
 		}
+
 		s.staleness.never = s.staleness.never || head.noAnswer
 		if head.verdict == reqStream && s.stale(head.key) {
+			// The client has given this request up. Passed on now, it could end a later transaction or set a group back (W21).
 			s.passOn(b[run:i])
 			s.close(ReasonClientEOF, errStale)
 			return i
 		}
 		if head.verdict == reqBuffer && !s.claimFrame(&s.asked, head.size, func() {}) {
+			// The request waits in pending until there is memory to buffer it.
 			s.passOn(b[run:i])
 			return i
 		}
 		if head.verdict != reqBuffer {
 			s.asked.paid = 0 // the room is not needed: the topic is no mirror's any more
 		}
+
 		s.requests++
 		s.visit.note(head.key, start[protocol.FrameSizeLen:])
 		s.beginTouching(head)
@@ -149,8 +156,10 @@ func (s *session) consume(b []byte) int {
 		if h := s.visit.hearing; h != nil {
 			h.hearRequest(&head, start)
 		}
+
 		total := protocol.FrameSizeLen + head.size
 		if head.verdict == reqStream || head.verdict == reqToken {
+			// The frame goes to the broker as its bytes come.
 			if head.verdict == reqToken {
 				s.tokenBegun(head)
 			} else {
@@ -178,6 +187,8 @@ func (s *session) consume(b []byte) int {
 			}
 			continue
 		}
+
+		// Any other frame is buffered, without its size.
 		if len(r.carry) == 0 {
 			s.passOn(b[run:i])
 			i += protocol.FrameSizeLen
@@ -251,6 +262,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	if len(b) < protocol.FrameSizeLen+minRequest {
 		return protocol.FrameSizeLen + minRequest, h, nil
 	}
+
 	frame := b[protocol.FrameSizeLen:min(len(b), protocol.FrameSizeLen+size)]
 	h = requestHead{
 		size:    size,
@@ -299,14 +311,18 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		}
 		return 0, h, nil
 	}
+
 	if guard.Concerns(h.key, h.version, frame, size) {
+		// The request may change one of Lockstep's own topics, groups or transactional ids (I50).
 		if len(frame) < min(size, enoughToTell) {
 			return protocol.FrameSizeLen + min(size, enoughToTell), h, nil
 		}
 		h.verdict = reqBuffer
 		return 0, h, nil
 	}
+
 	if h.key == protocol.KeyProduce {
+		// The request streams, but its acks must be known first. With acks=0, the broker sends no response to wait for.
 		p, n, err := readProduceHead(frame, size, api.Flexible(h.version), h.version)
 		if err != nil {
 			return 0, h, err
@@ -367,6 +383,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		}
 		return
 	}
+
 	if h.verdict == reqSASL {
 		if err := s.rawHandshake(frame, hdr); err != nil {
 			s.l.holdFrame(-len(frame), len(frame))
@@ -377,6 +394,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		(&exchange{s: s, hdr: hdr, frame: frame}).Forward()
 		return
 	}
+
 	x := &exchange{s: s, hdr: hdr, frame: frame}
 	if h.verdict == reqLocal && saslserver.IsSASL(h.key) {
 		x.local = saslserver.OutOfTurn(h.key, h.version).AppendTo(nil)

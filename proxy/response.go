@@ -35,8 +35,12 @@ func (r *responseParser) release(l *loop) {
 	*r = responseParser{}
 }
 
-// tailHead is the number of leading bytes that are parsed of a respTail answer.
-const tailHead = 9
+const (
+	// usualHead is the number of leading bytes that are parsed of most responses: the size and the correlation id.
+	usualHead = 8
+	// tailHead is that number for a respTail response, where the count of header tags follows.
+	tailHead = 9
+)
 
 func bringsRecords(key int16) bool { return key == protocol.KeyFetch || key == protocol.KeyShareFetch }
 
@@ -70,6 +74,7 @@ func (s *session) consumeAnswers(b []byte) {
 	for i < len(b) && !s.closed {
 		switch {
 		case r.tail != nil:
+			// The bytes continue a response that streams, but whose broker addresses at the end must be rewritten.
 			n := min(r.left, len(b)-i)
 			pass, tail, err := r.tail.Feed(b[i : i+n])
 			if err != nil {
@@ -90,6 +95,7 @@ func (s *session) consumeAnswers(b []byte) {
 			}
 			continue
 		case r.left > 0:
+			// The bytes continue a response that streams unchanged. A front reads the throttle time at the end of a Produce's.
 			n, t := min(r.left, len(b)-i), &s.visit.throttle
 			produce := s.front != nil && s.fifo.head().key == protocol.KeyProduce && s.fifo.head().kind == respStream
 			i += n
@@ -105,6 +111,7 @@ func (s *session) consumeAnswers(b []byte) {
 			}
 			continue
 		case r.size > 0:
+			// The bytes continue a response that is being buffered.
 			n := min(r.size-len(r.frame), len(b)-i)
 			r.frame = s.l.appendFrame(r.frame, b[i:i+n], r.size)
 			i += n
@@ -112,6 +119,8 @@ func (s *session) consumeAnswers(b []byte) {
 			s.bufferedAll()
 			continue
 		}
+
+		// A frame begins here. After GSSAPI's last token, some brokers send an empty frame that belongs to no request.
 		if s.emptyToken {
 			n := copy(r.head[r.headN:protocol.FrameSizeLen], b[i:])
 			if r.headN == 0 {
@@ -130,6 +139,7 @@ func (s *session) consumeAnswers(b []byte) {
 			}
 			continue // else it is the start of an answer
 		}
+
 		if s.fifo.len() == 0 {
 			s.deliver(b[run:i])
 			s.close(ReasonProtocolError, fmt.Errorf("the broker sent %d bytes that answer no request", len(b)-i))
@@ -143,12 +153,16 @@ func (s *session) consumeAnswers(b []byte) {
 			a.kind = respRewrite
 		}
 		if r.headN == 0 && a.kind != respAsk && s.withholds(a.key) {
+			// Behind a fence, these records could take the consumer past what the other cluster has (W31).
 			s.withhold(a)
 		}
-		if a.kind <= respTail && r.headN < 8 && s.gated(a.key) {
+		wouldStream := a.kind <= respTail
+		if wouldStream && r.headN < usualHead && s.gated(a.key) {
+			// With zero_loss, the response is buffered. Otherwise the client could hear of records that the other cluster lacks.
 			a.kind = respRewrite
 		}
-		need := 8
+
+		need := usualHead
 		switch a.kind {
 		case respTail: // always flexible: the count of header tags, too
 			need = tailHead
@@ -157,6 +171,7 @@ func (s *session) consumeAnswers(b []byte) {
 		}
 		head := b[i:]
 		if r.headN > 0 || len(head) < need {
+			// The head is split over several reads, and is collected in r.head.
 			if r.headN == 0 {
 				s.deliver(b[run:i])
 			}
@@ -169,17 +184,20 @@ func (s *session) consumeAnswers(b []byte) {
 			}
 			head = r.head[:need]
 		}
+
 		size := int32(binary.BigEndian.Uint32(head))
 		if err := checkAnswer(a, size, head); err != nil {
 			s.deliver(b[run:i])
 			s.close(ReasonProtocolError, err)
 			return
 		}
+
 		kind := a.kind
-		if kind == respTail && head[8] != 0 {
+		if kind == respTail && head[usualHead] != 0 {
 			kind = respRewrite // header tags, which no broker sends yet: take the slow way
 		}
 		if (kind <= respTail || kind == respToken) && s.hearStreaming(a, int(size), head) {
+			// The front samples what its clients need, and must read this response whole for that.
 			kind = respRewrite
 		}
 		streams := kind == respStream || kind == respTail || kind == respToken
@@ -190,6 +208,7 @@ func (s *session) consumeAnswers(b []byte) {
 				fmt.Errorf("answer to key %d has %d bytes, limit %d (limits.max_frame_bytes)", a.key, size, s.p.limits().MaxFrameBytes))
 			return
 		}
+
 		switch kind {
 		case respStream, respTail, respToken:
 			if kind == respToken {
@@ -343,7 +362,9 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		s.l.holdFrame(-len(frame), len(frame))
 		s.l.putFrame(frame)
 	}()
+
 	if a.kind == respProof {
+		// The client has not sent this request. A fence only had to know that the broker has got this far (W7).
 		return
 	}
 	body := frame[min(n, len(frame)):]
@@ -351,6 +372,7 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		s.loginAnswered(body)
 		return
 	}
+
 	if err == nil {
 		body, err = s.rewrite(a.key, a.version, body)
 	}
@@ -358,6 +380,7 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		body, err = a.edit(body)
 	}
 	if errors.Is(err, virtual.ErrTopicsMoved) {
+		// The response has physical offsets of a topic that has just become a mirror topic, so the client must ask again (M3).
 		s.close(ReasonViewStale, err)
 		return
 	}
@@ -365,6 +388,7 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		s.close(ReasonProtocolError, fmt.Errorf("answer to key %d version %d can't be rewritten: %w", a.key, a.version, err))
 		return
 	}
+
 	s.iov[0] = append(protocol.AppendFrameSize(s.small[:0], n+len(body)), frame[:n]...)
 	s.iov[1] = body
 	head := requestHead{key: a.key, version: a.version, corr: a.corr}

@@ -296,11 +296,14 @@ func (s *session) settle() {
 	}
 
 	if quiet && s.fifo.len()+len(s.held.list) == 0 && !s.req.midFrame() {
+		// No request is open or half sent, so the session can end without losing a response.
 		switch {
 		case s.aged && (s.draining || len(s.pending) == 0):
+			// The connection has reached its maximum age, and is idle or takes no more requests.
 			s.close(s.idleReason(), nil)
 			return
 		case s.swap != nil && s.swap.left != nil:
+			// The credential with which the client has logged in is gone.
 			s.close(ReasonLoginRefused, s.swap.left)
 			return
 		case s.draining:
@@ -557,13 +560,16 @@ func (s *session) close(reason CloseReason, err error) {
 		s.unwatch()
 	}
 	if reason.invitesRetry(err) && s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
+		// The client has had no response except to ApiVersions. franz-go would take an orderly close for wrong settings.
 		s.inviteRetry()
 	}
+
 	delete(s.l.sessions, s)
 	s.hearClose(reason)
 	s.leaveFront()
 	s.p.visitors.gone(s.visitor)
 	s.p.sessionClosed(reason)
+
 	attrs := []slog.Attr{slog.String("reason", reason.String()), slog.Int64("requests", s.requests)}
 	if err != nil {
 		attrs = append(attrs, slog.Any("err", err))

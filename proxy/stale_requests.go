@@ -48,6 +48,7 @@ type staleness struct {
 func (s *session) stale(key int16) bool {
 	st := &s.staleness
 	if key == protocol.KeyEndTxn && s.client.HungUp() {
+		// An EndTxn is stale at once, because it could end the client's next transaction (W21).
 		st.is = true
 	}
 	if now := time.Now(); !st.is && now.Sub(st.looked) >= staleAfter {

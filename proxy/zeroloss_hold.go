@@ -85,6 +85,7 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 		s.toClient(pieces)
 		return
 	}
+
 	a := held.Answer{Gate: s.route.gate, Key: h.key, Version: h.version, Request: q}
 	body := pieces[len(pieces)-1]
 	own := len(pieces) != 2
@@ -95,13 +96,17 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 		s.close(ReasonProtocolError, fmt.Errorf("answer to key %d version %d can't be read: %w", h.key, h.version, err))
 		return
 	}
-	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) { // behind a held answer, a write may become overdue too
+
+	// A response that needs nothing more of the other cluster is not held. The exception is one to a Produce with producer ids
+	// (q.Headers) behind a held response. Its client may give up on it too, so noteOverdue must find it in the queue (Z16).
+	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) {
 		pieces = s.safe(&a, pieces[0], body)
 		if pieces != nil {
 			s.toClient(pieces)
 		}
 		return
 	}
+
 	if !own {
 		body = slices.Clone(body)
 	}
@@ -170,6 +175,7 @@ func (q *heldAnswers) due() time.Time {
 	if a.due.IsZero() {
 		a.first = time.Now()
 	}
+	// The patience of a ListOffsets shrinks when the log's ends become known, so it is computed anew each time.
 	if a.due.IsZero() || a.Key == protocol.KeyListOffsets {
 		a.due = a.first.Add(a.Patience())
 	}
@@ -199,11 +205,15 @@ func (s *session) watchHeld() {
 	q := &s.held
 	due := q.due()
 	if late := q.list[0].came.Add(overdue.After); !late.After(time.Now()) {
+		// A producer may now take its appended batch for failed, and reuse the sequence numbers. The broker would drop those
+		// records as duplicates, so the gate must know the batch in order not to acknowledge them (Z16).
 		q.noteOverdue()
 	} else if late.Before(due) {
 		due = late
 	}
+
 	if q.timer != nil && !q.rings.After(due) {
+		// The timer that runs will ring in time.
 		return
 	}
 	if q.timer != nil {
@@ -223,9 +233,12 @@ func (s *session) releaseHeld() {
 	for q := &s.held; len(q.list) > 0; {
 		a := q.list[0]
 		if !a.Passes() && q.waits() {
+			// The other cluster still lacks records that the first response tells of. Later responses must not overtake it.
 			s.watchHeld()
 			return
 		}
+
+		// If the response has run out of time, safe takes out whatever the other cluster still lacks.
 		pieces := s.safe(&a.Answer, a.head, a.body)
 		if pieces == nil {
 			return

@@ -14,9 +14,11 @@ import (
 // be refused.
 func (s *session) wantedByGate(key int16) bool {
 	if key == protocol.KeyProduce {
+		// While the copy of a partition stands still, writes to it are refused, so that their retries don't pile up in the log.
 		return s.route.gate != nil && s.route.gate.Stalled()
 	}
 	if key == protocol.KeyEndTxn {
+		// The transaction may have a batch whose response was held for too long, and the gate must hear of its end (Z16).
 		return s.gated(protocol.KeyProduce) && !s.route.gate.Overdue().Empty()
 	}
 	return held.Reads(key) && s.gated(key)

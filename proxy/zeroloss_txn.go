@@ -90,9 +90,11 @@ func (x *exchange) forwardRecorded() {
 // try begins by asking which partitions a transaction has. The client may know that, because it may end the transaction.
 func (r *recording) try() {
 	if r.end == nil {
+		// A TxnOffsetCommit needs no intent. Its offsets are recorded once the broker has accepted them.
 		r.send()
 		return
 	}
+
 	intent := r.step
 	intent.Since = r.x.decider.Position()
 	intent.Intent = true
@@ -101,8 +103,10 @@ func (r *recording) try() {
 		r.write(intent, func() {
 			switch {
 			case r.late():
+				// Writing the intent has taken so long that the client may have sent the request again. The checks begin anew.
 				r.try()
 			case r.mayBeOvertaken():
+				// The client may have begun its next transaction meanwhile, which this EndTxn must not end.
 				r.ifOpen(func([]partkey.Key) { r.send() })
 			default:
 				r.send()
@@ -129,9 +133,11 @@ func (r *recording) ifOpen(then func([]partkey.Key)) {
 		case t.ErrorCode != 0 && t.ErrorCode != kerr.TransactionalIDNotFound.Code:
 			r.refuse(t.ErrorCode)
 		case t.State != "Ongoing" || t.ProducerID != r.step.Producer || t.ProducerEpoch != r.step.Epoch:
+			// This producer has no open transaction, so the coordinator refuses the EndTxn or repeats an earlier response.
 			r.began = cmp.Or(r.began, -1)
-			r.send() // the coordinator refuses it, or repeats an answer
+			r.send()
 		case !r.isAbout(t.StartTimestamp):
+			// The open transaction may be a later one than the EndTxn was meant for, and must not be ended by it.
 			r.refuse(kerr.CoordinatorNotAvailable.Code)
 		default:
 			var partitions []partkey.Key
@@ -244,9 +250,11 @@ func (r *recording) write(step zeroloss.Step, then func()) {
 		switch {
 		case d.Record(ctx, step):
 			x.Post(then)
-		case r.offsets != nil && r.mayBeOvertaken() && d.WentOn(step): // they could become part of its next transaction
+		case r.offsets != nil && r.mayBeOvertaken() && d.WentOn(step):
+			// The producer has begun to end its transaction. Sent again, the offsets could become part of its next one (Z12).
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) })
 		case ctx.Err() == nil:
+			// The step does not count, and there is still time to ask the broker again.
 			x.Post(r.try)
 		default:
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) }) // as a coordinator whose follower lags
