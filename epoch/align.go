@@ -103,14 +103,16 @@ type Alignment struct {
 // with it. Markers that land after the cut only raise the physical offset.
 func (a *Alignment) Next() AlignStep {
 	if !a.GateClosed {
+		// An instance that still accepted writes would acknowledge records that the cut hides (H10).
 		return AlignStep{Do: AlignGate}
 	}
 	if a.Local == nil {
 		return AlignStep{Do: AlignReadLocal}
 	}
 	if !a.Book.BeforeCut() {
-		return a.afterCut()
+		return a.afterCut() // Phase one's cut is stored already, maybe by an earlier owner.
 	}
+
 	if r := a.Book.Log.NativeLost(a.Local.Broker, a.Local.PEnd); r != nil {
 		return AlignStep{Do: AlignRepair, Repair: *r, Why: "the log lost its tail below the native span"}
 	}
@@ -135,6 +137,7 @@ func (a *Alignment) Rehearse() AlignStep {
 		return s
 	}
 	if pair, _ := a.pair(); pair.None() && !a.Discard {
+		// Without a pair the whole log would be dropped, which needs the operator's consent if clients have written to it (E1).
 		switch {
 		case a.Local == nil:
 			return AlignStep{Do: AlignReadLocal}
@@ -179,6 +182,7 @@ func (a *Alignment) pair() (Pair, PairHolder) {
 // OwnRecords begins the reason of an alignment that fails because it would cut records without an operator's consent.
 const OwnRecords = "this topic holds records of its own, and nothing says that they are the source's"
 
+// foreign returns the failure for [OwnRecords]. keep is added to its advice.
 func (a *Alignment) foreign(keep string) AlignStep {
 	return AlignStep{
 		Do: AlignFail,
@@ -187,25 +191,33 @@ func (a *Alignment) foreign(keep string) AlignStep {
 	}
 }
 
+// phaseOne returns the cut that leaves only the records which both clusters share, or a step that must come first.
 func (a *Alignment) phaseOne() AlignStep {
 	pair, holder := a.pair()
 	empty := AlignStep{Do: AlignCut, Empty: true, Live: a.Local.VEnd > a.Local.VStart, Pair: pair, Holder: holder}
 	if pair.None() {
+		// Nothing proves that the logs share a record, so the whole log is dropped. If clients have written to it, that
+		// needs the operator's consent (E1).
 		if a.Local.LiveNative && !a.Discard {
 			return a.foreign("; lockstep failover keeps them")
 		}
 		return empty
 	}
+
+	// Find the offset below which both logs have the same offsets and epochs.
 	l := a.Book.Log
 	var t int64
 	switch {
 	case !a.Local.NoChain:
 		t = l.Join(a.Local.Broker).AdvanceStart(a.Local.VStart).PhaseOne(pair, a.Local.VEnd)
 	case a.Local.EpochEnd == nil:
+		// The local epochs are not known, so the leader must tell where the last mirrored one ends (M25).
 		return AlignStep{Do: AlignAskEpoch, Epoch: pair.LME}
 	default:
 		t = PhaseOneAnswer(pair, *a.Local.EpochEnd, a.Local.VEnd)
 	}
+
+	// Lower the cut until the logs agree on every transaction (R7), and then to the base of a batch.
 	same := t
 	t, ask := a.agreed(pair, holder, same)
 	if ask.Do != 0 {
@@ -216,9 +228,14 @@ func (a *Alignment) phaseOne() AlignStep {
 	}
 	t = min(t, *a.Rounded)
 	if t <= a.Local.VStart {
-		return empty
+		return empty // The cut would leave no record.
 	}
-	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: t < a.Local.VEnd && (!a.OnlyMarkers || t < *a.Rounded), Pair: pair, Holder: holder}
+
+	// A cut that removes only transaction markers takes no record from anybody.
+	cutsRecords := t < a.Local.VEnd && (!a.OnlyMarkers || t < *a.Rounded)
+	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: cutsRecords, Pair: pair, Holder: holder}
+
+	// After a cut of records a compacted topic is rebuilt, or the cleaner would keep them in place of live ones (H1, H15).
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {
@@ -239,10 +256,11 @@ func (a *Alignment) phaseOne() AlignStep {
 	return s
 }
 
+// afterCut returns the steps between phase one's cut and MIRRORING.
 func (a *Alignment) afterCut() AlignStep {
 	switch {
 	case a.Local.LSOBehind:
-		return AlignStep{Do: AlignEndTxns}
+		return AlignStep{Do: AlignEndTxns} // A transaction that stayed open would block read_committed consumers (H9).
 	case !a.Taken:
 		return AlignStep{Do: AlignInstances}
 	}

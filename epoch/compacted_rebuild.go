@@ -53,7 +53,8 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 		n = n.AdvanceStart(b.Log.Start)
 	}
 
-	// A shadow goes back to the source's log start if it keeps no records, or keeps those of a shadow that did.
+	// A shadow that is copied from the source begins at the source's log start if it keeps no records. It counts as
+	// such a shadow too if it keeps the records of one.
 	fromStart := !s.Keep || (b.Shadow != nil && b.Shadow.Anew)
 	anew := !s.Local && fromStart
 	b.Shadow = &Shadow{Log: *n, Target: s.Target, Local: s.Local, Anew: anew}

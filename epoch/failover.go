@@ -36,7 +36,12 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	// The chain can prove a loss only if it reaches back to the batch before the span.
 	seen := len(broker) > 0 && broker[0].Start < max(s.PStart, 1)
 	same := s.sameLogBelow(broker)
-	if pEnd >= s.PStart && (!seen || same) {
+	switch {
+	case pEnd < s.PStart:
+		// The log ends below the span, so clients' next writes would be acknowledged and stay hidden (H4).
+	case !seen:
+		return nil // The chain begins later, as it does after retention, so nothing shows a loss.
+	case same:
 		return nil
 	}
 
@@ -199,33 +204,42 @@ func (s *Stop) Next() StopStep {
 	case !s.Quiet:
 		return StopStep{Do: StopQuiesce}
 	case s.Book.Log.Open() == nil:
+		// Nothing was ever mirrored, so clients get the brokers' own offsets and epochs.
 		return s.unchanged(Adopt(nil, s.Book.Log.Start))
 	case s.Book.BeforeCut() && s.Book.Log.Open().Bump == s.Book.Log.Bump && !s.Away:
+		// The failback has not cut the log yet, so the native span can go on (F1). It can't if the epoch shown has been
+		// raised since it opened, or if the clients come back from the source (W22).
 		return s.unchanged(s.Book.Log)
 	case s.Book.Shadow != nil && s.Book.Shadow.Local:
-		return StopStep{Do: StopCopy}
+		return StopStep{Do: StopCopy} // A rebuild that a stop has begun must be finished first (H1).
 	case s.Read == nil:
 		return StopStep{Do: StopRead}
 	case s.Read.PEpoch != s.Leader:
+		// An election since the reading may have cost the log its tail, and the pair would cover the lost records (F6).
 		return StopStep{Do: StopRead, Again: true}
 	}
+
 	lmo, step, ok := s.lmo()
 	if !ok {
 		return step
 	}
+
 	l := s.Book.Log
 	switch {
 	case s.Book.BeforeCut():
-		l = l.Join(s.Read.Broker)
+		l = l.Join(s.Read.Broker) // The open native span will be closed, and only the broker knows its epochs.
 	case s.Window && !s.Read.WindowDone:
-		return StopStep{Do: StopWindow}
+		return StopStep{Do: StopWindow} // Without the rest of the window, the log could keep half a transaction (M11).
 	case s.Read.Log != nil:
-		l = s.Read.Log
+		l = s.Read.Log // It has a span for the records that StopWindow has appended (R5).
 	}
+
 	lme := l.Chain.Truncate(lmo).Newest()
 	if s.Bare {
 		return s.atEnd(l, lmo, lme)
 	}
+
+	// A stop that is not bare appends a batch of its own, behind which the native span begins.
 	if s.Opened == nil {
 		bump := nativeBump(l, s.Read.PEpoch, s.BumpStep)
 		return StopStep{Do: StopOpen, Opening: Opening{
@@ -234,11 +248,17 @@ func (s *Stop) Next() StopStep {
 		}}
 	}
 	switch {
-	case s.Opened.PEpoch != s.Read.PEpoch || s.Opened.PEpoch != s.Leader || s.Opened.PEnd <= s.Read.PEnd:
+	case s.Opened.PEpoch != s.Read.PEpoch || s.Opened.PEpoch != s.Leader:
+		// The destination has had an election, so the reading is outdated (F6).
+		return StopStep{Do: StopRead, Again: true}
+	case s.Opened.PEnd <= s.Read.PEnd:
+		// The batch has not landed behind the end that was read, so the log has become shorter.
 		return StopStep{Do: StopRead, Again: true}
 	case s.Unstable:
+		// A transaction that is open below the span would block read_committed consumers (H9).
 		return StopStep{Do: StopWaitTxns}
 	}
+
 	n, err := l.OpenNative(lmo, s.Opened.PEnd, s.Opened.PEpoch, s.BumpStep)
 	return s.write(l, n, lme, err)
 }
@@ -261,6 +281,7 @@ func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
 		// the window again.
 		return StopStep{Do: StopRead, Landing: true}
 	case s.Unstable:
+		// A transaction that is open below the span would block read_committed consumers (H9).
 		return StopStep{Do: StopWaitTxns}
 	}
 
@@ -278,15 +299,17 @@ func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
 func (s *Stop) lmo() (int64, StopStep, bool) {
 	r := &s.Read.Recovered
 	switch {
-	case s.Book.Shadow != nil: // the source may be gone, so only the log shown can fill a shadow
+	case s.Book.Shadow != nil:
+		// The source may be gone, so only the log shown can fill a shadow.
 		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "a rebuild from the source was unfinished"), false
 	case s.Compacted && s.Book.Unlooked():
 		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart),
 			"the topic was not always compacted, and dead records may lie behind live ones"), false
 	case s.Compacted && (r.Dead.Any() || r.Dead.SameAhead > 0):
 		// Dead batches above the end will never get a live copy, and they may displace any older record.
-		return 0, s.rebuild(r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0,
-			max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
+		// So the log's first records can stay only if all dead batches are copies of live ones (H1).
+		onlyCopies := r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0
+		return 0, s.rebuild(onlyCopies, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
 	}
 	return max(r.Position, s.Book.Log.Start), StopStep{}, true
 }
@@ -314,15 +337,19 @@ func (s *Stop) unchanged(l *Log) StopStep {
 // write returns the last step. n is l with the native span, unless err says why that can't open.
 func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 	b := s.Book
-	before := b.BeforeCut()
+	beforeCut := b.BeforeCut()
 	if err != nil {
 		// The new span would break an invariant, so the reading no longer matches the log.
 		return StopStep{Do: StopRead, Again: true, Why: err.Error()}
 	}
+
+	// No pair may cover offsets at which clients will now write other records (H7).
 	t := n.Open().VStart
 	b.Pairs = LowerPairs(b.Pairs, l.Chain, t, false)
 	pair := ValidPair(b.Pairs, s.Book.Source)
-	if !before {
+	if !beforeCut {
+		// Only a log that has been aligned with the source gets a new pair. Any other may hold records that the source
+		// lacks, and the pair would vouch for them (F1).
 		pair = Pair{
 			Cluster: s.Book.Source.Cluster,
 			TopicID: s.Book.Source.TopicID,
@@ -336,12 +363,14 @@ func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 		}
 		b.Pairs = SetPair(b.Pairs, pair)
 	}
-	if before && s.Away && t > l.Open().VStart {
-		// Producers that move get their ids by the generation, and the broker knows those of the last stay.
+
+	if beforeCut && s.Away && t > l.Open().VStart {
+		// Producers that move get their ids by the generation, and the broker knows those of the last stay (W22).
 		if gen, err := n.NextGeneration(nil); err == nil {
 			n.LastGen = gen
 		}
 	}
+
 	b.Log = n
 	b.State = StateStopped
 	return StopStep{Do: StopWrite, Book: b, Pair: pair}

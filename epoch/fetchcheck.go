@@ -141,7 +141,7 @@ func (l *Log) HighWatermark(last Placed, hw, knownEnd int64) int64 {
 		return end // The response is empty, so there is no batch to count from.
 	}
 	if open := len(l.Spans) - 1; open >= 0 && last.Span == open && l.Spans[open].Kind == Native {
-		// The last batch lies in the open native span, where each physical offset up to hw is a virtual one too.
+		// The last batch lies in the open native span, where each further physical offset adds one virtual offset.
 		end = max(end, last.VEnd+hw-last.PEnd)
 	}
 	return end

@@ -92,6 +92,7 @@ func (b Book) Cut(c CutTo) (Book, error) {
 	}
 	t := n.Open().VStart // below c.T if the cut has removed a span that began lower (H5)
 	if t < c.VEnd && c.T >= c.VEnd {
+		// The cut has removed live records after all, so consumers must validate their positions (M2).
 		n.Bump++
 	}
 	if c.MoveStart {

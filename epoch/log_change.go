@@ -137,7 +137,7 @@ func (l *Log) WithLiveEnd(p int64) *Log {
 // alone would mistake their older epoch for a new branch and drop the entries below it.
 func (l *Log) WithEpoch(e int32, start int64) *Log {
 	c := l.Chain.Truncate(start).Assign(e, start)
-	// The two chains can differ only in their length and in their newest entry.
+	// All but the newest entry of c come from l.Chain, so only the lengths and that entry need comparing.
 	sameChain := len(c) == len(l.Chain) && (len(c) == 0 || c[len(c)-1] == l.Chain[len(c)-1])
 	if sameChain && e <= l.MaxEpoch {
 		return l

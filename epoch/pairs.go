@@ -259,26 +259,34 @@ const (
 // find the loop.
 func CheckLoop(us string, before bool, cluster string, s SourceRecord) LoopVerdict {
 	if s.Reading != Present || !s.State.Active() {
-		return LoopNone
+		return LoopNone // The source mirrors nobody.
 	}
 	if s.State == StateStopping {
-		return LoopWait
+		return LoopWait // The source is failing over, and will then mirror nobody.
 	}
 	i := slices.Index(s.Path, us)
 	if s.From != us && i < 0 {
-		return LoopNone
+		return LoopNone // This cluster is not upstream of the source.
 	}
+
 	largest := max(us, cluster)
 	for j := 0; j < i; j++ {
 		largest = max(largest, s.Path[j])
 	}
 	switch {
-	case before && !s.Before, largest == us && before == s.Before:
-		return LoopFail
-	case !before && s.Before, !before, s.State == StateFailed && largest == cluster:
-		return LoopNone
+	case before && !s.Before:
+		return LoopFail // Only the source has cut its log, so it goes on.
+	case largest == us && before == s.Before:
+		return LoopFail // Both have cut or neither has, and this cluster has the largest id in the loop.
+	case !before && s.Before:
+		return LoopNone // Only this cluster has cut its log, so the source fails.
+	case !before:
+		return LoopNone // Both have cut, and the cluster with the largest id fails.
+	case s.State == StateFailed && largest == cluster:
+		return LoopNone // The source has given way, and will find the loop again before it cuts.
 	case s.State == StateFailed:
-		return LoopFail
+		return LoopFail // The source has failed although its id is not the largest, and a retry would let it mirror again.
 	}
+	// Neither has cut, so this cluster waits for the one with the largest id to fail.
 	return LoopWait
 }

@@ -48,15 +48,18 @@ func (a *Alignment) agreed(pair Pair, holder PairHolder, same int64) (int64, Ali
 	spanning := same < pair.LMO || pair.Part()
 	switch {
 	case holder != HeldBySource || !a.Transactions:
+		// The transactions that were left out lie in the source's log, or the caller can't look them up in this one.
 		// Without a look at the log, every transaction may have committed.
 		if len(leftOut) > 0 {
 			t = min(t, leftOut[0].First)
 		}
 	case len(leftOut) > 0 && t < same && !a.Aborted:
+		// An open transaction lowers the cut. If the stop has left it out, an abort makes both logs agree on it.
 		return 0, AlignStep{Do: AlignAbort, Pair: pair}
 	case a.Agreed != nil:
 		t = min(t, *a.Agreed)
 	case len(leftOut) > 0 || spanning:
+		// A transaction may have ended differently on the two clusters, and the cut must then lie below its first record.
 		return 0, AlignStep{Do: AlignTxns, T: same, Pair: pair, Spanning: spanning}
 	}
 	return t, AlignStep{}
