@@ -63,6 +63,7 @@ func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
 		replyFetch(x, &protocol.FetchResponse{Version: version, ErrorCode: plan.code})
 		return
 	}
+
 	f := &fetch{
 		h: h, x: x, q: q, session: plan.session, full: plan.full,
 		byKey: map[wantedKey]*fetchPart{}, readers: map[partkey.Key]*reader{},
@@ -102,15 +103,19 @@ func (f *fetch) ask() {
 		f.replyThrottled()
 		return
 	}
+
 	var main, side, tiny []*fetchPart
 	wait := f.brokerWait()
 	for _, p := range f.parts {
 		p.uncommitted = false
 		switch {
 		case p.mirror && p.decided():
+			// The proxy has its response already, so nothing is worth waiting for. The broker is asked all the same,
+			// because it authorises the client (I15), and its errors take precedence.
 			tiny = append(tiny, p)
 			wait = 0
 		case p.mirror && f.q.IsolationLevel != 0 && f.x.State().cursor(p.partKey, p.log).ru:
+			// An open transaction would block this reader, so a side request reads the partition uncommitted (H16).
 			side = append(side, p)
 			p.uncommitted = true
 		default:
@@ -118,12 +123,14 @@ func (f *fetch) ask() {
 		}
 	}
 	main = append(main, tiny...)
+
 	switch {
 	case len(side) == 0:
 		f.send(main, wait, f.q.IsolationLevel, &f.resp, f.judge)
 	case len(main) == 0:
 		f.send(side, wait, 0, &f.ruResp, f.judge)
 	default:
+		// The side request goes first and doesn't wait. If it brings records, the main request doesn't wait either.
 		f.send(side, 0, 0, &f.ruResp, func() {
 			for i := range f.ruResp.Topics {
 				for j := range f.ruResp.Topics[i].Partitions {
@@ -155,6 +162,7 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 		}
 		t.Partitions = append(t.Partitions, p.upstream())
 	}
+
 	f.x.AskFrame(protocol.KeyFetch, q.Version, [][]byte{q.AppendTo(nil)}, func(body []byte, err error) {
 		if err == nil {
 			f.held = append(f.held, body)
@@ -166,12 +174,14 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 			}
 			return
 		}
+
 		f.throttle = max(f.throttle, into.ThrottleMillis)
 		if into.ErrorCode != 0 {
 			replyFetch(f.x, &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: f.throttle, ErrorCode: into.ErrorCode})
 			return
 		}
 		if into.ThrottleMillis > 0 && len(into.Topics) == 0 && len(f.ruResp.Topics) == 0 {
+			// The broker enforces a quota and has sent no partitions, and no side request has brought any.
 			f.replyThrottled()
 			return
 		}
@@ -212,6 +222,7 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 		a.LogStartOffset = p.logStart
 		return a
 	}
+
 	a.FetchOffset = p.p
 	if p.decided() {
 		a.MaxBytes = 1
@@ -274,7 +285,7 @@ func (f *fetch) answered() {
 	case !held && !moved && !f.hurried:
 		f.reply() // The broker was given all the client's time, and had nothing to show.
 	case moved:
-		f.again() // All batches were hidden, and live ones may follow at once.
+		f.again() // All batches of a partition were hidden, and live ones may follow at once.
 	default:
 		// A batch may not be shown yet, or this round has cut the broker's wait short.
 		f.x.After(min(left, heldPause), f.again)
@@ -308,6 +319,7 @@ func (f *fetch) reply() {
 		resp.NodeEndpoints = f.resp.NodeEndpoints
 		resp.MapEndpoints(to)
 	}
+
 	given := map[wantedKey]bool{}
 	var t *protocol.FetchTopic
 	for _, p := range f.parts {
@@ -333,6 +345,7 @@ func (f *fetch) reply() {
 		}
 		t.Partitions = append(t.Partitions, *a)
 	}
+
 	if f.session != nil {
 		f.session.rotate(given)
 	}

@@ -69,7 +69,7 @@ func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out p
 	s := p.log.Log.Open()
 	switch {
 	case p.otherLeader:
-		return -1 // Under a later leader, records may have been written again where this view has a hole.
+		return -1 // The broker may lead in a later epoch, under which records may have been written where this view has a hole.
 	case out.held || out.full:
 		return -1 // A batch may still follow, which can't be shown yet or has no room in the response.
 	case out.next < s.PStart || raw.HighWatermark < s.PStart:
@@ -83,17 +83,22 @@ func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out p
 		}
 		return -1
 	}
+
 	if f.deliversMarkers() && (p.offset >= s.VStart || p.log.Log.Skipped() < s.VStart) {
+		// The source had no marker inside the native span, or in the hole that a detach has left before it. This client
+		// would hand the proxy's marker to its application as a record.
 		return -1
 	}
 	if p.offset < s.VStart {
-		return s.VStart
+		return s.VStart // The hole lies before the native span.
 	}
+
 	end := raw.HighWatermark
 	if f.q.IsolationLevel != 0 && raw.LastStableOffset >= 0 {
 		end = min(end, raw.LastStableOffset)
 	}
 	if to := out.next - s.PStart + s.VStart; to > p.offset && out.next >= end && max(out.deadPE, c.deadPE) >= 0 {
+		// Only dead batches lie between the reader and the end that it may see, so no record would take it there (F11).
 		return to
 	}
 	return -1
@@ -153,9 +158,11 @@ func (f *fetch) checkLeader(p *fetchPart, done func()) {
 	p.otherLeader = true
 	_, hi, ok := f.x.UpstreamVersion(protocol.KeyOffsetForLeaderEpoch)
 	if !ok || hi < 2 || muted(f.x) {
+		// The broker can't be asked now, or can't check a current leader epoch, which needs version 2.
 		done()
 		return
 	}
+
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	q.Version = min(hi, 4)
 	q.ReplicaID = -1

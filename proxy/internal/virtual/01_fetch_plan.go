@@ -111,8 +111,11 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 			break
 		}
 	}
+
+	// Fetch has sessions from version 7 on, and names topics by id from version 13 on.
 	byID := q.Version >= 13
 	if q.Version < 7 || q.SessionEpoch == sessionEpochFinal || q.SessionEpoch == sessionEpochInitial {
+		// This is a full Fetch, which ends the session that it names.
 		_, ours := st.sessions[q.SessionID]
 		delete(st.sessions, q.SessionID)
 		creates := q.Version >= 7 && q.SessionEpoch == sessionEpochInitial
@@ -128,6 +131,7 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 		}
 		return sessionPlan{full: true, wants: parts}
 	}
+
 	fs := st.sessions[q.SessionID]
 	switch {
 	case fs == nil && mirrored:
@@ -184,19 +188,23 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		done()
 		return
 	}
+
 	p.inJump = f.h.inJump(p.log, p.offset)
 	f.blind(p)
 	f.straggling(p)
 	if _, ok := physicalEpoch(p.log, p.currentEpoch); !ok {
+		// The client's leader epoch is from before the epoch shown was raised, so it may not know of a cut or a failover.
 		p.refuse(kerr.FencedLeaderEpoch.Code)
 		done()
 		return
 	}
+
 	// The log's end is not checked yet. It moves all the time, and most readers continue where their last answer ended.
 	first := p.log.Log.Start
 	switch answer, _ := p.check(ends{maxOffset, maxOffset, maxOffset}, first); answer {
 	case epoch.FetchRead:
 		if c := f.x.State().cursor(p.partKey, p.log); !c.early.IsZero() && f.h.now().Sub(c.early) >= earlyAgain {
+			// The client has been waiting above the log's end, and its offset may be out of range after all.
 			f.inTime(p, f.confirm, done)
 			return
 		}
@@ -205,6 +213,7 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		p.refuse(kerr.UnknownLeaderEpoch.Code)
 		done()
 	default:
+		// The client would reset or truncate, but this instance's view may only be lagging (H12).
 		f.inTime(p, f.confirm, done)
 	}
 }
@@ -282,6 +291,7 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 		survey(f.adrift(), func() { f.seek(p, done) })
 		return
 	}
+
 	r := f.reader(p.partKey)
 	r.stillSurveyed(p.log)
 	f.replicaBounds(p, r, func(code int16) {
@@ -297,11 +307,11 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 				p.refuse(code)
 				done()
 			case p.offset < start:
-				f.confirm(p, done)
-			case nativeSpan(p.log.Log) != nil: // the broker knows the end
-				f.locate(p, r, -1, done)
+				f.confirm(p, done) // The offset seems to lie below the log start (H12).
+			case nativeSpan(p.log.Log) != nil:
+				f.locate(p, r, -1, done) // The broker knows the end, and checks the offset against it.
 			case p.offset <= max(endBelow(p.log, r.end).position, p.log.Log.Open().VStart):
-				f.locate(p, r, -1, done)
+				f.locate(p, r, -1, done) // The log is known to reach the offset, so its tail need not be read.
 			default:
 				r.tail(p.log, r.end, func(e ends, code int16) {
 					switch {
@@ -309,7 +319,7 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 						p.refuse(code)
 						done()
 					case p.offset > e.position:
-						f.confirm(p, done)
+						f.confirm(p, done) // The offset seems to lie above the log's end (H12).
 					default:
 						f.locate(p, r, e.virtual, done)
 					}
@@ -338,6 +348,8 @@ func (f *fetch) adrift() (readers []*reader) {
 	return readers
 }
 
+// locate sets the physical offset to read from, and notes it in the cursor. seen is the virtual end if the caller has read
+// it, or else -1.
 func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
 	found := func(at int64, code int16) {
 		p.p = at
@@ -420,8 +432,10 @@ func (f *fetch) settleNative(p *fetchPart, r *reader, e ends, start int64, done 
 		case code != 0:
 			p.refuse(code)
 		case at < 0 || p.offset < start:
+			// The log doesn't know the client's last fetched epoch, or no longer has its offset.
 			p.refuse(kerr.OffsetOutOfRange.Code)
 		case at < p.lastEpoch || end < p.offset:
+			// The client has read records that this log lacks, and must truncate to where the logs diverge.
 			p.refuse(0)
 			p.split = epoch.Entry{Epoch: at, Start: end}
 		default:
@@ -432,6 +446,8 @@ func (f *fetch) settleNative(p *fetchPart, r *reader, e ends, start int64, done 
 	})
 }
 
+// settle checks the client's position against the log start and the ends that look has read. It then locates the offset,
+// or refuses the partition.
 func (f *fetch) settle(p *fetchPart, r *reader, e ends, start int64, done func()) {
 	answer, split := p.check(e, start)
 	c := f.x.State().cursor(p.partKey, p.log)

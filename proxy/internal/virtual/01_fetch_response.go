@@ -79,6 +79,7 @@ func (p *fetchPart) failAgain() {
 	p.outcome = outAgain
 }
 
+// judgePart sets the outcome of a mirror partition, by the ledger as it is now.
 func (f *fetch) judgePart(p *fetchPart, done func()) {
 	now := f.h.partition(p.partKey, p.id)
 	raw := p.answer
@@ -89,6 +90,7 @@ func (f *fetch) judgePart(p *fetchPart, done func()) {
 		done()
 		return
 	case p.decided():
+		// The broker has no objection, so the client gets the proxy's own error or diverging epoch.
 		p.fail(p.code)
 		if p.code == 0 {
 			p.answer.Diverging = protocol.EpochEnd{Set: true, Epoch: p.split.Epoch, EndOffset: p.split.Start}
@@ -96,6 +98,7 @@ func (f *fetch) judgePart(p *fetchPart, done func()) {
 		done()
 		return
 	case now == nil:
+		// The partition can no longer be served, so nothing tells which batches are live.
 		p.fail(retryLater)
 		done()
 		return
@@ -106,6 +109,7 @@ func (f *fetch) judgePart(p *fetchPart, done func()) {
 		f.outOfRange(p, done)
 		return
 	}
+
 	p.log = now
 	if raw.PreferredReplica >= 0 {
 		f.referred(p, raw)
@@ -158,6 +162,7 @@ func (p *fetchPart) moved(now *ledger.Partition) bool {
 		p.fail(kerr.FencedLeaderEpoch.Code)
 		return true
 	case cut:
+		// A client that sends no leader epoch can't be fenced.
 		p.fail(retryLater)
 		return true
 	case respanned:
@@ -228,6 +233,7 @@ func (p *fetchPart) choose(records []byte) pick {
 	if p.inJump { // the stamps don't count from the reader's offset
 		w = l.Walk(0, false).Lenient(maxOffset)
 	}
+
 	out := pick{next: p.p, chain: p.chain, deadPE: -1}
 	rest := records
 	for len(rest) > 0 {
@@ -240,21 +246,27 @@ func (p *fetchPart) choose(records []byte) pick {
 		from := len(records) - len(rest)
 		rest = after
 		e := logread.Header(b)
+
 		if e.PEnd() <= p.p {
-			continue
+			continue // The batch lies before the offset that was asked for.
 		}
-		if behind := jump(l, e.P); behind > e.P { // the dead end of a closed span
+		if behind := jump(l, e.P); behind > e.P {
+			// The batch lies before the first span, or behind the live batches of a closed one.
 			out.hidden++
 			out.next = behind
 			continue
 		}
+
 		at, verdict := w.Next(e)
 		switch verdict {
 		case epoch.Live:
 		case epoch.Gap, epoch.Invalid:
+			// A batch before this one is missing (H2), or this release doesn't understand its stamp. A reader that went on
+			// would skip records.
 			out.held = true
 			return out
 		default:
+			// The batch is dead, or lies below the client's offset.
 			if verdict != epoch.Below {
 				out.hidden++
 			}
@@ -264,6 +276,7 @@ func (p *fetchPart) choose(records []byte) pick {
 			out.next = e.PEnd()
 			continue
 		}
+
 		if l.Spans[at.Span].Kind == epoch.Mirrored && at.Epoch > l.Chain.Newest() {
 			out.held = true // this instance has not read the batch's epoch from the ledger yet
 			return out
@@ -278,6 +291,7 @@ func (p *fetchPart) choose(records []byte) pick {
 				return out // an answer holds batches of one span only, or one span's abort would hide another's records (M10)
 			}
 		}
+
 		if at.Span == len(l.Spans)-1 && !e.Stamped {
 			out.pe = max(out.pe, e.PEpoch)
 		}
@@ -300,13 +314,16 @@ func (f *fetch) show(p *fetchPart, raw protocol.FetchPartition, done func()) {
 	f.spent += int64(len(records))
 	f.alarm(p, raw)
 	out := p.choose(records)
-	if p.uncommitted && len(out.batches) > 0 && p.log.Log.Spans[out.batches[0].at.Span].Kind == epoch.Native { // clients' transactions may abort
+	if p.uncommitted && len(out.batches) > 0 && p.log.Log.Spans[out.batches[0].at.Span].Kind == epoch.Native {
+		// Clients have written these batches, and their transactions may abort. A read_committed consumer would get aborted
+		// records from the side request, so the next round reads with the client's own isolation level (H16).
 		f.x.State().cursor(p.partKey, p.log).ru = false
 		p.sided = false
 		p.failAgain()
 		done()
 		return
 	}
+
 	if out.hidden > 0 && f.h.count.Hidden != nil {
 		f.h.count.Hidden(p.partKey.Topic, p.partKey.Partition, out.hidden)
 	}
@@ -335,10 +352,15 @@ func (f *fetch) show(p *fetchPart, raw protocol.FetchPartition, done func()) {
 func (f *fetch) vouch(p *fetchPart, pe int32, done func(code int16)) {
 	s := nativeSpan(p.log.Log)
 	c := f.h.atlas.chart(p.partKey, p.log)
-	if s == nil || pe <= s.PEpoch || pe <= c.vouched(0) {
-		done(0)
+	switch {
+	case s == nil || pe <= s.PEpoch:
+		done(0) // No client has written any of the batches under a later leader epoch than the open span's.
+		return
+	case pe <= c.vouched(0):
+		done(0) // This leader, or a later one, has been checked already.
 		return
 	}
+
 	f.reader(p.partKey).sound(p.log, true, func(code int16) {
 		if code == 0 {
 			f.h.atlas.chartUnder(p.partKey, p.log, max(pe, c.leader)).vouched(pe)
@@ -400,6 +422,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		c.advance(mark{end, out.next, out.chain})
 		c.seen = max(c.seen, end)
 	case out.held:
+		// The next batch may not be shown yet, so the reader waits in front of it.
 		p.outcome = outHeld
 		c.advance(mark{p.offset, out.next, out.chain})
 		if out.chain < 0 { // the offset came from a look-up, which the next try repeats
@@ -407,11 +430,15 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 			f.h.atlas.chart(p.partKey, p.log).forget()
 		}
 	case out.next > p.p:
+		// The broker's batches had nothing for the reader, and the read goes on behind them.
 		p.outcome = f.passedOver(p, c, out.next)
 		c.advance(mark{p.offset, out.next, out.chain})
 	case c.ru && f.q.IsolationLevel != 0 && !p.sided:
+		// An open transaction blocks the reader, and the partition has yet to be read uncommitted (H16).
 		p.outcome = outAgain
 	case p.astray(p.p):
+		// The read began behind dead batches. After an unclean election, clients' records may lie in their place, so
+		// the next read must look its offset up again.
 		c.lose()
 	}
 
@@ -439,16 +466,19 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	}
 	_, ofSource := sourceEnd(p.log, raw.HighWatermark, hw)
 	hw = max(hw, ofSource)
+
 	a := &p.answer
 	a.HighWatermark = hw
 	a.LastStableOffset = hw
 	if open.Kind == epoch.Native && raw.HighWatermark >= open.PStart {
+		// Clients write to this span, so its ends are the broker's, in virtual offsets.
 		a.HighWatermark = l.NativeAt(raw.HighWatermark)
 		a.LastStableOffset = l.NativeAt(raw.LastStableOffset)
 		if p.inJump {
 			a.LastStableOffset = raw.LastStableOffset
 		}
 	}
+
 	if len(out.batches) > 0 {
 		if s := l.Spans[out.batches[0].at.Span]; s.Kind == epoch.Native {
 			// No transaction is open where a span begins or ends (H9), so a transaction of another span has its marker
@@ -488,11 +518,17 @@ func (f *fetch) logStart(p *fetchPart, physical int64, done func()) {
 		done()
 		return
 	}
+
 	c := f.x.State().cursor(p.partKey, p.log)
-	if c.referral.follower || f.h.now().Before(c.startAgain) { // a follower would refuse the look-up
-		done()
+	switch {
+	case c.referral.follower:
+		done() // A follower would refuse the look-up.
+		return
+	case f.h.now().Before(c.startAgain):
+		done() // The last look-up has failed a moment ago.
 		return
 	}
+
 	r := f.reader(p.partKey)
 	r.optional = true
 	r.virtualStart(p.log, func(v int64, code int16) {
@@ -510,16 +546,21 @@ func (f *fetch) logStart(p *fetchPart, physical int64, done func()) {
 // that bypasses the proxy, and it could block read_committed readers indefinitely. This connection then reads the
 // partition's mirrored spans uncommitted, which is safe because stamps decide what is shown (H16).
 func (f *fetch) alarm(p *fetchPart, raw protocol.FetchPartition) {
-	if f.q.IsolationLevel == 0 || raw.LastStableOffset < 0 || raw.LastStableOffset >= raw.HighWatermark {
-		return
+	switch {
+	case f.q.IsolationLevel == 0:
+		return // No transaction blocks a read_uncommitted consumer.
+	case raw.LastStableOffset < 0 || raw.LastStableOffset >= raw.HighWatermark:
+		return // The broker shows no open transaction.
 	}
+
 	l := p.log.Log
 	if i := l.SpanAtP(raw.LastStableOffset); i < 0 || l.Spans[i].Kind != epoch.Mirrored {
 		return
 	}
-	if f.h.clientsOf(p.log).Of(p.log).Due() { // another instance has read the stop already, and lets clients write
-		return
+	if f.h.clientsOf(p.log).Of(p.log).Due() {
+		return // A switch is decided. Another instance may have read the stop already, and then lets clients write.
 	}
+
 	c := f.x.State().cursor(p.partKey, p.log)
 	if c.ru {
 		return

@@ -207,8 +207,8 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	}, next)
 }
 
-// fencedSince reports whether a client's current leader epoch is outdated under the snapshot now. The broker was asked under
-// the snapshot was.
+// fencedSince reports whether a client's current leader epoch is outdated. was is the partition's snapshot from when the
+// broker was asked, and now is the present one.
 func fencedSince(was, now *ledger.Partition, current int32) bool {
 	if _, ok := physicalEpoch(now, current); !ok {
 		return true // The epoch lies below all that were shown under the present bump.

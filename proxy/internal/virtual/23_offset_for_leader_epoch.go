@@ -78,7 +78,8 @@ func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
 	if !p.Prepared() || p.Record.State != epoch.StateMirroring {
 		return false // No switch has prepared a stop for it, or it is no longer being mirrored.
 	}
-	// The last checkpoint lies in another ledger partition than the decision, so the view may read it later.
+	// The last checkpoint lies in another ledger partition than the decision, so the view may read it later. If the source
+	// is lost, only the stop tells where the copy ends (W35).
 	return h.clientsOf(p).Of(p).Due() && !h.switches.Complete(p)
 }
 
