@@ -60,7 +60,7 @@ const HoldFor = 30 * time.Second
 
 // Keeps reports whether the topic leaves with its offsets, so that the proxy goes on serving it.
 func (d Detachment) Keeps() bool {
-	// Only a detach that keeps the offsets levels the logs, and it leaves Same behind.
+	// Only a detach that keeps the offsets has the step Levelling. Once it is finished, Same is set.
 	return d.Step == Levelling || (d.Step == Detached && d.Same != nil)
 }
 

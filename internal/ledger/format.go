@@ -115,7 +115,8 @@ func (l layout) neededBy(v reflect.Value) (format int) {
 	return format
 }
 
-// isUnset reports whether a field's value is omitted from its JSON, and so needs no newer format.
+// isUnset reports whether a field is empty. A field of a newer format is then omitted from the JSON, and doesn't need
+// that format.
 func isUnset(x reflect.Value) bool {
 	if x.IsZero() {
 		return true

@@ -80,8 +80,8 @@ func (o *Order) Admits(who Arrival, b protocol.Batch, next bool, now time.Time) 
 	return admitted
 }
 
-// isOldest reports whether a batch with the given first sequence can have overtaken no other. next is as for [Order.Admits],
-// and refused holds the first sequences of the refused batches that are not later than this one.
+// isOldest reports whether a batch with the given first sequence is its producer's oldest unanswered one. next is as for
+// [Order.Admits], and refused holds the first sequences of the refused batches that are not later than this one.
 func isOldest(first int32, next bool, refused []int32) bool {
 	switch {
 	case next && len(refused) == 0:

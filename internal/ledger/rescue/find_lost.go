@@ -184,8 +184,9 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	for _, places := range []int64{fewPlaces, manyPlaces} {
 		var doubtful []*physical
 		for i, name := range names {
-			withoutRecord := by[i] == nil && unknown(view, name)
-			if withoutRecord && (was[name] || view.Topic(name)) {
+			// The first pass may have judged the topic already.
+			undecidedWithoutRecord := by[i] == nil && unknown(view, name)
+			if undecidedWithoutRecord && (was[name] || view.Topic(name)) {
 				// The ledger has no record of the topic, but a sign or a mark of a loss shows that it was mirrored. So all
 				// its partitions are lost, and none needs to be read.
 				by[i] = logs[name]

@@ -100,8 +100,8 @@ func (l *physical) stamped(ctx context.Context, places int64) (stamped bool, _ e
 			return errEnough
 		})
 		// Old message formats, records that retention has just removed and slow remote storage say nothing either way.
-		inconclusive := []error{nil, errEnough, logread.ErrBroken, logread.ErrWithheld, kerr.OffsetOutOfRange}
-		if !slices.ContainsFunc(inconclusive, func(e error) bool { return errors.Is(err, e) }) {
+		harmless := []error{nil, errEnough, logread.ErrBroken, logread.ErrWithheld, kerr.OffsetOutOfRange}
+		if !slices.ContainsFunc(harmless, func(e error) bool { return errors.Is(err, e) }) {
 			return false, err
 		}
 	}

@@ -8,7 +8,7 @@ func OfCluster(own, other Book) (Book, epoch.Side) {
 	earlier, _ := other.Stay(epoch.SideSource) // whoever asks own for its stay hears of an error that matters
 	switch later, err := own.Stay(epoch.SideDestination); {
 	case earlier == nil || err != nil:
-		// The other book has no stay on this cluster, or the own book can't be read to compare with it.
+		// The other book has no stay on this cluster, or this cluster's book can't be read to compare the two.
 	case later == nil || later.Attempt < earlier.Attempt:
 		return other, epoch.SideSource // The other book has the only stay, or the newer one.
 	}
