@@ -92,7 +92,7 @@ func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
 	// The merged batch would have holes, so each of its records would get a header.
 	renumberedAnyway := r.sparse || Holed(c)
 	if !renumberedAnyway && !compacted && !r.Pressed {
-		return false, true // Only a compacted topic or a pressed run is worth that.
+		return false, true // Those headers are worth it only on a compacted topic, or when a backlog presses.
 	}
 	if c.Next-first.Base > MergeOffsets {
 		return false, true // It would cover too many offsets.
@@ -181,7 +181,9 @@ func (r *Run) Wants(c Chunk) bool {
 	case c.Batch.HasDeleteHorizon():
 		return false // Its header says when the cleaner may remove its tombstones, and a merged batch would lose that.
 	case c.Batch.LogAppendTime() && (!r.Pressed || !r.Times):
-		return false // Its append time would have to move into its records, which takes a pressed run and proxies that know of that.
+		// Its append time would have to move into its records. That is done only when a backlog presses, and if all proxies can
+		// restore the times.
+		return false
 	}
 	return worthMerging(c.Batch.Codec(), c.Batch.Size(), r.Eager)
 }

@@ -98,6 +98,7 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 			}
 			return Stop{Kind: StopCorrupt, Base: st.Position, Err: err}
 		}
+
 		records = rest
 		base := b.BaseOffset()
 		next := b.NextOffset()
@@ -108,11 +109,13 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		stop := Stop{Base: base}
 		switch {
 		case next <= st.Position:
+			// The batch lies below the position, but may begin or end an aborted transaction.
 			ab.Pass(b)
 			continue
 		case known >= 0 && e > known:
 			stop.Kind = StopNewerEpoch
 		case b.ProducerID() < -1:
+			// Only a stamp makes such a producer id. The batch's offsets are then physical ones, and must not be mirrored (H18).
 			stop.Kind = StopBareMirror
 			stop.Err = ErrBareMirror
 		case e < st.Epoch:
@@ -126,10 +129,12 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 			flush()
 			return stop
 		}
+
 		if st.Producers != nil {
 			st.Producers.Observe(b)
 		}
 		if drop := ab.Pass(b); drop || b.IsControl() || b.NumRecords() == 0 {
+			// An aborted batch, a marker or an empty batch is not copied, and only moves the position.
 			if b.IsControl() {
 				st.Open.ended(b.ProducerID())
 			}
@@ -145,10 +150,13 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 			st.Epoch = e
 			continue
 		}
+
 		if base < st.Position && base < st.Floor {
+			// A batch can only be appended whole, and this one would repeat offsets that the log has already (F8).
 			flush()
 			return Stop{Kind: StopRebase, Base: base}
 		}
+
 		flush()
 		c := Chunk{
 			Batch: b, Base: base, Next: next, Epoch: e, MaxTS: b.MaxTimestamp(),
@@ -170,6 +178,7 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		if st.Open.Any(next) {
 			c.Stamp.Flags |= epoch.FlagOpen
 		}
+
 		st.Position = next
 		st.Floor = next
 		st.Epoch = e

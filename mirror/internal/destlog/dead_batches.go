@@ -70,9 +70,9 @@ func (d *Reader) CopyClean(
 		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
 		switch _, v := w.Next(x); {
 		case v == epoch.Live || v == epoch.Hidden || x.Control:
-		// Live batches, padding and transaction markers displace no live record.
+			// Live batches, the records that open a span, and transaction markers displace no live record.
 		case x.P < own.PStart:
-		// The batch lies before the copy.
+			// The batch lies before the copy.
 		case same && x.V >= w.V():
 			// Its live copy will follow.
 		default:

@@ -135,6 +135,7 @@ func (d *Reader) anchor(
 		}, nil
 	}
 	// Without a tail or a checkpoint, the open generation of a compacted log may hold dead batches that nobody has inspected (H1).
+	// So the search starts before it.
 	uninspected := d.Compacted && !m.Known && cp == nil
 	if o := l.Open(); uninspected && o != nil && o.Kind == epoch.Mirrored {
 		ph.Bound = min(ph.Bound, o.PStart)

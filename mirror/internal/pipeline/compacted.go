@@ -32,15 +32,15 @@ func (p *Pipeline) FoundBehind(dst conns.Leader, from, to int64) {
 	defer p.mu.Unlock()
 	switch {
 	case !p.compacted:
-	// Only the log cleaner could keep another writer's record in place of a mirrored one (H1).
+		// Only the log cleaner could keep another writer's record in place of a mirrored one (H1).
 	case !p.flowing:
-	// The owner reads the log again before a halted pipeline goes on.
+		// The owner reads the log again before a halted pipeline goes on.
 	case p.inflight != nil:
-	// The range may hold the batch in flight.
+		// The range may hold the batch in flight.
 	case p.suspect != nil:
-	// The owner has yet to inspect an earlier range.
+		// The owner has yet to inspect an earlier range.
 	case p.dst != dst || p.expected != from:
-	// The leader has changed, or the pipeline has written, since the range was found.
+		// The leader has changed, or the pipeline has written, since the range was found.
 	default:
 		p.suspect = &Stretch{From: from, To: to, V: p.tail.Position}
 		p.wake()
@@ -91,7 +91,7 @@ func (p *Pipeline) HoldWrites() (release func()) {
 func (p *Pipeline) lateCopy() {
 	began := p.rec.CopyFrom
 	if !p.compacted || began.IsZero() {
-		return
+		return // The topic has no tombstones to miss, or it is not known when its copy began.
 	}
 	if p.caught.After(began) || p.caughtOnce.After(began) {
 		// The copy has caught up before, under this owner or a former one.

@@ -77,6 +77,7 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	case p.fetchOffset() != spec.offset:
 		return false // The response doesn't continue what the pipeline has.
 	}
+
 	p.sourceTry = 0
 	p.stats.LastFetch = now
 	if p.tail.Position >= p.stats.SourceEnd {
@@ -105,16 +106,19 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 			p.followStart()
 		}
 	}
+
 	switch d := a.DivergingEpoch; {
 	case d.EndOffset >= 0 || d.Epoch >= 0:
+		// The source's log has diverged from what was fetched, so its next records must not be appended to that.
 		p.doubtEnd(&Question{Kind: Diverging, Epoch: d.Epoch, End: d.EndOffset})
 		return false
 	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.Position && a.HighWatermark >= spec.offset:
 		// A high watermark below the position would mean a new leader that has not caught up. If only the last stable
-		// offset is below it, a transaction that had ended is open again.
+		// offset is below it, a transaction that had ended is open again (H17).
 		p.ask(&Question{Kind: Unstable, End: a.LastStableOffset})
 		return false
 	}
+
 	if p.mayShow < 0 && a.HighWatermark >= spec.offset { // a lower one comes from a new leader that has not caught up
 		p.mayHaveShown(p.stats.SourceEnd) // no former owner can have shown more
 	}
@@ -128,18 +132,22 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.walk.Open.Until = max(a.HighWatermark, a.LastStableOffset)
 		p.setOpen = false
 	}
+
 	p.lastErr = ""
 	bad := p.badTries
 	if spec.windowed || hasTxns(a, spec.offset) {
+		// Transactional records wait in the window for their markers, or a failover could keep half a transaction (M11).
 		stale = p.walkEnded(p.intoWindow(spec, a))
 		p.tellMoved() // the last stable offset may have risen
 	} else if len(a.RecordBatches) > 0 {
 		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, p.producers, buf))
 	}
 	if p.badTries == bad {
+		// This response had no bad data, which ends a row of bad ones.
 		p.badTries = 0
 		p.badText = ""
 	}
+
 	if p.fetchOffset() >= p.stats.SourceEnd {
 		p.reached = now
 		p.standing.recopies = false
@@ -199,9 +207,11 @@ func (p *Pipeline) queueRecords(
 func (p *Pipeline) walkEnded(stop chunks.Stop) (stale bool) {
 	switch {
 	case stop.Kind == chunks.StopNewerEpoch:
+		// A batch has a newer leader epoch than the request, so it is fetched again with newer metadata.
 		stale = true
 		p.backOff()
 	case stop.Kind == chunks.StopRebase:
+		// A batch overlaps the end of the log and can only be appended whole, so the log is cut to its base offset (F8).
 		p.drainThen(func() { p.doubt(Doubt{Why: "rebase", Force: true, HasCut: true, Cut: stop.Base}) })
 	case stop.Kind == chunks.StopBareMirror:
 		p.badAnswer(fault.ForGood(fault.BareMirror, "%w", stop.Err))

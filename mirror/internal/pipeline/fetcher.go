@@ -76,6 +76,7 @@ func (f *fetcher) run(ctx context.Context) {
 		if conn.WaitThrottle(ctx) != nil {
 			return
 		}
+
 		f.sizeFor(conn.RTT())
 		f.takeOffers()
 		f.releaseRoused()
@@ -86,6 +87,7 @@ func (f *fetcher) run(ctx context.Context) {
 			backoff.SleepOrWake(ctx, again, f.wake)
 			continue
 		}
+
 		f.pace.quiet = quiet > 0
 		asked, wait = f.pace.admit(asked, wait, min(f.maxBytes(), cmp.Or(f.fit, farBytes)), time.Now())
 		if len(asked) == 0 && !f.pace.admitsQuiet() {
@@ -103,15 +105,18 @@ func (f *fetcher) run(ctx context.Context) {
 		}
 		wait = f.windowWait(asked, wait)
 		asked, wait = levels.pick(asked, wait)
+
 		sent := time.Now()
 		f.mayKeep = iso.unused() && !f.windows.Load()
 		f.markAwaited(asked, nil, f)
 		asked, last, err := f.fetch(ctx, conn, asked, kind, wait)
 		f.markAwaited(asked, f, nil)
 		f.pace.done(asked, last, time.Now())
+
 		turn++
 		// A response with records may have been full, so the partitions after the last one that got any go first next time.
-		// A request that only took a turn in between, for suspects, READ_UNCOMMITTED or a limited backlog, leaves that order alone.
+		// That doesn't apply to a request for only some partitions: those suspected of breaking requests, those that are read
+		// with READ_UNCOMMITTED while others wait, or the backlog under a rate limit.
 		mayBeFull := kind == fetchAll && last >= 0
 		if mayBeFull && !levels.uncommitted && !f.pace.forBacklog() {
 			turn = asked[last].at + 1
@@ -128,8 +133,10 @@ func (f *fetcher) run(ctx context.Context) {
 			try++
 			continue
 		}
+
 		f.measure(asked, time.Since(sent), conn.RTT())
 		if v, _ := conn.Versions(int16(kmsg.Fetch)); way.far && v.Max >= fencesFrom && iso.unused() {
+			// The largest backlog on a distant broker may go on in parallel ranges (parallel_fetch.go).
 			f.handOver(ctx, v.Max >= 12)
 		}
 		iso.answered(asked, kind)
@@ -139,6 +146,7 @@ func (f *fetcher) run(ctx context.Context) {
 			f.broken(ctx, err, 0, f.seated())
 			continue
 		}
+
 		paced := last >= 0 && f.level == priority.Ordinary
 		if paced && mayPause(asked) {
 			backoff.Sleep(ctx, uncommittedPace-time.Since(sent))
@@ -435,6 +443,7 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
 		return fetchSpec{}, 0, fetchFull // The source has cast doubt on the end of the log, so the writes must end first.
 	}
+
 	spec := fetchSpec{offset: p.walk.Position, current: p.src.Epoch, lastEpoch: p.walk.Epoch, id: p.src.ID, asked: now}
 	spec.first = p.walk.Epoch < 0 && p.stats.LastFetch.IsZero()
 	full := p.queued >= limit || len(p.queue) >= maxQueue
@@ -452,6 +461,7 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		spec.urgent = spec.uncommitted && (p.protection.moved != nil || w.Urgent(now))
 		full = w.Backlogged(p.walk.Position, limit)
 		if w.Full() && p.spoolErr() == nil {
+			// The owner must first move batches from the window to the spool.
 			full = true
 			p.wake()
 		}
@@ -462,7 +472,10 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		}
 		return spec, p.token, fetchFull
 	}
+
 	if !truncates && spec.lastEpoch >= 0 && p.asked != p.src.Epoch {
+		// Below version 12, a Fetch doesn't tell that the logs have diverged. So the owner asks each new leader about the end of
+		// the log, once nothing is queued or in flight. Otherwise its records could be appended behind ones that it has lost.
 		if len(p.queue) > 0 || p.inflight != nil {
 			p.drain = true
 			return fetchSpec{}, 0, fetchFull
@@ -471,6 +484,7 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		p.wake()
 		return fetchSpec{}, 0, fetchNot
 	}
+
 	spec.rank = p.rank(spec.offset, now)
 	spec.lags = spec.offset < p.stats.SourceEnd
 	return spec, p.token, fetchReady

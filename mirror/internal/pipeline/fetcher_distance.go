@@ -72,7 +72,8 @@ func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) err
 func (f *fetcher) learnDistance(ctx context.Context, c *kconn.Conn, way *distance) error {
 	protected := f.level == priority.Protected
 	backlog := f.behind || f.brought >= trickleBytes
-	// Small requests measure the round trip if a backlog depends on it, unless this or another connection knows the distance.
+	// Small requests measure the round trip if a backlog depends on it. That is needless once this connection has found the broker
+	// near or far, or another connection has found it far.
 	needsDistance := backlog && !protected
 	known := way.near || way.far
 	if needsDistance && !known && !f.ws.isFar(f.broker) {

@@ -96,11 +96,13 @@ func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 		return nil
 	}
 	if !p.merging || p.unmerged || !p.gathered.Wants(c) {
+		// The chunk is queued by itself. The gathered batches go first, because they have lower offsets.
 		if err := p.flush(); err != nil {
 			return err
 		}
 		return p.enqueue(c, buf)
 	}
+
 	ok, sparse := p.gathered.Joins(c, p.compacted)
 	if !ok {
 		if err := p.flush(); err != nil {

@@ -36,13 +36,13 @@ func (l *link) sawAnswer(bytes int, took, rtt time.Duration, now time.Time) {
 	}
 }
 
-// limit returns the window if that is what limits a backlog.
+// limit returns the TCP window if that is what limits a backlog.
 func (l *link) limit(now time.Time) (none tcpwindow.Window) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
 	case l.kept < 0.8:
-		return none // Connections have slowed down beside others, so the bandwidth may be the limit.
+		return none // Too few responses have kept their pace beside other connections, so the bandwidth may be the limit.
 	case now.Sub(l.heard) > evidenceFor:
 		return none // The backlog is over.
 	case l.window.Bytes < 2*laneBytes:

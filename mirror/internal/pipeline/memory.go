@@ -99,7 +99,7 @@ func (m *Memory) reserve(n int64, urgent bool) bool {
 	case m.used+n > m.Limit:
 		return false
 	case urgent:
-	// It may take all that is free.
+		// An urgent range may take all that is free.
 	case len(m.waiting) > 0:
 		return false // A range that lies ahead can't be written yet, so it yields to waiting responses.
 	case m.used+n > m.Limit-m.Limit/8:

@@ -16,8 +16,9 @@ func (p *Pipeline) merges() bool {
 		// mirrored again.
 		return false
 	case p.shadowing():
-		// A downstream mirror that stands between two merged batches would have to go back to the first, because a batch can
-		// only be appended whole (F8). That is the lesser evil only with a slow destination or a long backlog.
+		// A compacted partition is being rebuilt. A downstream mirror that stands between two merged batches would have to go
+		// back to the first, because a batch can only be appended whole (F8). That is the lesser evil only with a slow
+		// destination or a long backlog.
 		return p.gathered.Eager >= chunks.Compressed || p.backlogged()
 	}
 	return true
@@ -38,17 +39,19 @@ const longQueue = 64
 // source's traffic may cost money. mu is held.
 func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
 	p.gathered.Eager = eager
-	// The queue is far behind if its round trips take several times the lag from which batches are merged across markers.
-	farBehind := !p.regathered && len(p.queue) >= longQueue && p.trip()*time.Duration(len(p.queue)) >= 4*pressingLag
-	if farBehind && p.mayPress() && p.parted() {
-		// Markers or holes have kept these batches apart, before anything was known of the destination.
+	// The queue is far behind if writing it takes several times the lag from which batches are merged across markers.
+	farBehind := len(p.queue) >= longQueue && p.trip()*time.Duration(len(p.queue)) >= 4*pressingLag
+	mayRegather := farBehind && !p.regathered
+	if mayRegather && p.mayPress() && p.parted() {
+		// Markers or holes have kept these batches apart, before anything was known of the destination. They are fetched
+		// again, once, and can then be merged.
 		p.regathered = true
 		p.dropQueue()
 	}
 
 	switch {
 	case eager < chunks.Compressed:
-		return // The destination is not slow enough.
+		return // The destination is quick enough to take the batches as they are.
 	case p.refetched:
 		return // The queue has been fetched again once already.
 	case len(p.queue) < longQueue:
@@ -59,6 +62,7 @@ func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
 		return // The queue is filled from the window of the source's transactions, and not from responses.
 	}
 	if it := p.queue[0]; it.merged == 0 && !it.logTime && p.gathered.Wants(chunks.Chunk{Batch: it.batch}) {
+		// The first batch was queued singly, and would be merged now.
 		p.refetched = true
 		p.dropQueue()
 	}
@@ -115,9 +119,9 @@ func (p *Pipeline) crowded() bool {
 // mayPress reports whether records may get the header that merging across markers takes. mu is held.
 func (p *Pipeline) mayPress() bool {
 	if !p.merging || p.unmerged {
-		return false
+		return false // Merging is not allowed now, or has failed for this partition.
 	}
-	// A topic that is to be read at the brokers later gets no new headers, unless it is compacted.
+	// Only the proxy takes the header off again. So a topic that is to be read at the brokers later gets none, unless it is compacted.
 	return p.compacted || !p.ws.Tuning.NoNewHeaders
 }
 

@@ -181,7 +181,8 @@ func (p *Pipeline) Advance(d Done) {
 	if d.Prepared != nil {
 		p.shown = *d.Prepared
 	}
-	// Readers get a new end when a rebuild begins, which is that of the shown log, and when the shadow has replaced that log.
+	// When the rebuild of a compacted log begins, readers are told where the old log ends. When the rebuilt log has replaced
+	// it, they are told the new end.
 	if d.Prepared != nil || (d.Switched && p.flowing) {
 		p.publish()
 	}

@@ -135,8 +135,10 @@ func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 	case !p.flowing || dst == was:
 	case dst.Broker < 0: // the queue must not hold memory while there is no leader
 		p.doubt(Doubt{Why: "no_leader"})
-	case was.Known && dst.Known && dst.ID != was.ID, dst.Epoch != p.log.Open().PEpoch:
-		p.doubt(Doubt{Why: "leader_epoch"})
+	case was.Known && dst.Known && dst.ID != was.ID:
+		p.doubt(Doubt{Why: "leader_epoch"}) // The destination's topic has another id, so its log may be another one.
+	case dst.Epoch != p.log.Open().PEpoch:
+		p.doubt(Doubt{Why: "leader_epoch"}) // Batches under another leader epoch than the open span's would be dead (F4a, F4b).
 	}
 }
 

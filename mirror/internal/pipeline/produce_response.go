@@ -58,10 +58,11 @@ func (p *Pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition, eager
 // answer reports whether the destination's metadata may be out of date. mu is held.
 func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
 	if p.inflight != it {
-		return false // given up meanwhile
+		return false // The write was given up meanwhile, and its outcome counts as unknown.
 	}
 	p.inflight = nil
 	defer p.settled()
+
 	outcome := produce.OutcomeOf(a.ErrorCode)
 	if outcome != produce.OK {
 		err := kerr.ErrorForCode(a.ErrorCode)
@@ -90,11 +91,14 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		p.dropQueue()
 		p.fail(rejection)
 		return false
-	case produce.Unknown: // it may have been appended, or may yet be
+	case produce.Unknown:
+		// The batch may have been appended, or may yet be. Sending it again at once could double it, so the owner first reads
+		// the log again (I5).
 		p.markUnsure(p.sentAt)
 		p.doubt(Doubt{Why: fault.Code(kerr.ErrorForCode(a.ErrorCode))})
 		return true
 	}
+
 	base := a.BaseOffset
 	switch {
 	case a.LogAppendTime > 0:
@@ -107,6 +111,8 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		p.doubt(Doubt{Why: "lost_tail", Force: true})
 		return true
 	case base > p.expected:
+		// Something else was appended in between. On a compacted topic the cleaner could keep that in place of mirrored records,
+		// so nothing more is sent until the owner has inspected it (H1).
 		between := &Stretch{p.expected, base, it.base}
 		p.intruded(between)
 		if p.compacted {
@@ -137,6 +143,7 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	p.expected = p.tail.P
 	p.produceTry = 0
 	p.cutOff = cutOff{}
+
 	p.stats.LastAppend = now
 	p.trips = [2]time.Duration{p.trips[1], now.Sub(p.takenAt)}
 	p.exposure.Wrote(nil)
@@ -145,6 +152,7 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	p.met.Bytes.Add(float64(it.size))
 	p.met.Batches.Inc()
 	p.met.Records.Add(float64(it.vEnd - it.base))
+
 	p.sample(it.base, base, it.maxTS)
 	p.publish()
 	p.endLinger()
@@ -153,7 +161,7 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	case len(p.queue) == 0:
 		p.report()
 	case p.queue[0].batch != nil:
-		p.knownEpoch(p.queue[0])
+		p.knownEpoch(p.queue[0]) // This wakes the owner if the next batch begins a new leader epoch.
 	}
 }
 
@@ -193,8 +201,11 @@ const (
 
 // brokeOff counts a connection that broke while the item was in flight. mu is held.
 func (p *Pipeline) brokeOff(it *item, err error) {
-	if it.size <= cutOffSize || errors.Is(err, kconn.ErrTimeout) || errors.Is(err, context.Canceled) {
-		return
+	if it.size <= cutOffSize {
+		return // So small a batch is not taken for the cause.
+	}
+	if errors.Is(err, kconn.ErrTimeout) || errors.Is(err, context.Canceled) {
+		return // Lockstep has given the request up, and the broker has not closed the connection.
 	}
 	if p.cutOff.base != it.base || p.cutOff.times == 0 {
 		p.cutOff = cutOff{base: it.base}

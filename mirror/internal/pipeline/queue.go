@@ -151,6 +151,7 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 		p.queue = append(p.queue, it)
 		return nil
 	}
+
 	c.Stamp.Gen = p.gen
 	c.Stamp.Hole = p.gathered.Hole(c.Base, c.Count)
 	it.batch = c.Batch
@@ -163,6 +164,7 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	} else if err := c.Batch.WriteStamp(c.Stamp); err != nil {
 		return err
 	}
+
 	buf.Retain()
 	it.buf = buf
 	p.queue = append(p.queue, it)
@@ -184,7 +186,7 @@ func (p *Pipeline) advance() {
 			break // Only the destination's response moves the position over a batch.
 		}
 		if !p.knownEpoch(it) {
-			break
+			break // The ledger must name a leader epoch before the position moves into it.
 		}
 		p.tail.Position = it.next
 		p.tail.Epoch = it.epoch
@@ -230,14 +232,16 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	if !p.maySend(broker, now) {
 		return nil, conns.Leader{}, false
 	}
+
 	p.advance()
 	if p.txns.window != nil {
 		p.queueReleased()
 		if !p.flowing || p.todo.err != nil {
-			return nil, conns.Leader{}, false
+			return nil, conns.Leader{}, false // A batch from the window has halted the pipeline, or has made it fail.
 		}
 		p.advance()
 	}
+
 	if len(p.queue) == 0 {
 		return nil, conns.Leader{}, false
 	}
@@ -248,7 +252,8 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	}
 	it.alone = p.cutOff.times > 0 && p.cutOff.base == it.base
 	if it.alone && room < roomForOne {
-		return nil, conns.Leader{}, false // it waits until it can be the first batch of a request
+		// A connection has broken while this large batch was sent, so it waits until it can have a request of its own.
+		return nil, conns.Leader{}, false
 	}
 	switch {
 	case !it.ready:
@@ -258,10 +263,12 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	case !p.knownEpoch(it):
 		return nil, conns.Leader{}, false // The ledger must name a leader epoch before its first batch is written.
 	case p.producers.Holds(it.vEnd):
-		return nil, conns.Leader{}, false // With zero_loss, its producers' headers are stored first, so that retries are known (W3).
+		return nil, conns.Leader{}, false // With zero_loss, the journal gets its header first, or a retry could be doubled (W3).
 	}
+
 	p.pop()
 	if p.mayShow >= 0 && it.vEnd > p.mayShow {
+		// Readers may see the batch as soon as the destination has it, even if its response is lost (H12).
 		p.mayHaveShown(p.epochsEnd(it))
 	}
 	p.inflight = it

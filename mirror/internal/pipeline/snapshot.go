@@ -108,8 +108,8 @@ func (p *Pipeline) snapshot() Snapshot {
 	if s.Caught.Before(s.Vouched) {
 		s.Vouched = s.Caught
 	}
-	// The source's TCP window can be the limit only if the partition lags and the destination keeps up. The queue is then empty,
-	// or short while ranges are fetched in parallel.
+	// The TCP window towards the source can be the limit only if the partition lags although the destination keeps up. It keeps
+	// up if nothing waits to be written, or if little does while several ranges are fetched in parallel.
 	behind := p.flowing && p.walk.Position < p.stats.SourceEnd
 	destKeepsUp := !s.Busy || (p.ranged && p.queued < aheadQueue/2)
 	if behind && destKeepsUp {

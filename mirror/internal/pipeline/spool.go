@@ -87,11 +87,11 @@ func (p *Pipeline) spoolJob() func(context.Context) error {
 	_, size := t.window.Spooled()
 	switch now := time.Now(); {
 	case now.Before(t.spool.retryAt):
-	// The spool rests after a failure.
+		// The spool rests after a failure.
 	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
 		return p.trimSpool // This comes first, so that a spool which can't be trimmed doesn't grow.
 	case t.window == nil || size >= p.ws.Tuning.SpoolMaxBytes:
-	// There is nothing to write, or the spool has reached its limit.
+		// There is nothing to write, or the spool has reached its limit.
 	case t.window.Full() || p.spoolDue(now):
 		// The window is out of memory, or has batches that must not stay in memory alone any longer (R4).
 		return func(ctx context.Context) error {

@@ -81,6 +81,7 @@ func (w *writer) run(ctx context.Context) {
 		if conn != nil && conn.WaitThrottle(ctx) != nil { // first, so that no batch counts as in flight meanwhile
 			return
 		}
+
 		guests := w.takeGuests()
 		list = w.collect(list[:0], turn, guests)
 		if len(list) == 0 && turn == 0 && conn == nil { // a login may take as long as the first batch needs to get here
@@ -95,6 +96,7 @@ func (w *writer) run(ctx context.Context) {
 			w.idle.Store(false)
 			continue
 		}
+
 		if conn != nil && time.Since(used) > idleLimit {
 			conn.Close()
 		}
@@ -112,6 +114,7 @@ func (w *writer) run(ctx context.Context) {
 		} else {
 			try = 0
 		}
+
 		for i := range list {
 			if s := &list[i]; w.hasLost(s.p) { // its new writer has found this batch in flight
 				w.ws.kickWriter(s.p, s.at.Broker)
@@ -204,7 +207,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 	for i := range list {
 		size += list[i].it.size
 		if list[i].at.ID.IsZero() {
-			hi = 12
+			hi = 12 // Later versions name topics by their ids, and this topic's is not known.
 		}
 	}
 	v, err := conn.Version(int16(kmsg.Produce), 3, hi)
@@ -212,6 +215,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 		conn.Close()
 		return errors.Join(kconn.ErrNotSent, err)
 	}
+
 	t := &w.ws.Tuning
 	began := time.Now()
 	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Produce), v, w.encode(v, list), t.ProduceTimeout)
@@ -223,6 +227,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 		return err
 	}
 	defer buf.Release()
+
 	resp, err := produce.Decode(conn, v, buf.Bytes())
 	if err != nil {
 		return err
@@ -232,6 +237,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 	due.send(w.ws)
 	w.keep(ctx, due.lingered)
 	if left != 0 {
+		// The batches that got no response would stay in flight for ever. The error makes their outcome unknown.
 		conn.Close()
 		return fmt.Errorf("%w: Produce answer names %d partitions, sent were %d", kconn.ErrNonsense, len(list)-left, len(list))
 	}

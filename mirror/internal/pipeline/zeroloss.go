@@ -93,7 +93,7 @@ func (p *Pipeline) Reach(cp *ledger.Checkpoint) (r Reach, ok bool) {
 	// Offsets without a record count only if a new owner would know of them, or it would give them to other records.
 	t := p.tail
 	stored := max(t.VEnd, p.log.Open().VStart, p.log.Start)
-	// The checkpoint tells a new owner of them, if it is from after the last cut and names the same last batch.
+	// A new owner learns of such offsets from the checkpoint, if that is from after the last cut and names the same last batch.
 	sinceCut := cp != nil && cp.StateEpoch >= p.rec.CutAt
 	if sinceCut && cp.V == t.VEnd && cp.P == t.P {
 		stored = max(stored, cp.Position)

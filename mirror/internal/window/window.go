@@ -341,7 +341,7 @@ func (w *Window) Idle(since time.Time) bool {
 	case w.stable < w.end:
 		return false // The source doesn't call all of the window stable yet.
 	case w.lastTxn.next > w.start.Offset:
-		return false // The destination has not confirmed the last transactional batch yet.
+		return false // The window still keeps the last transactional batch, whose copy may be missing or dead (R3).
 	}
 	return w.lastTxn.at.Before(since)
 }
