@@ -46,6 +46,7 @@ func (p *aligning) step(ctx context.Context) error {
 	al, early := p.al, p.early
 	p.early = nil // only the step that follows may use it
 	p.mu.Unlock()
+
 	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
 	}
@@ -60,6 +61,7 @@ func (p *aligning) step(ctx context.Context) error {
 	al.Book.Self.TopicID = epochstate.IDText(dst.ID)
 	al.Discard = al.Discard || p.leftEmpty(rec, al.Record, src.ID)
 	al.Transactions = true
+
 	step := al.Next()
 	switch step.Do {
 	case epoch.AlignGate:
@@ -89,6 +91,7 @@ func (p *aligning) step(ctx context.Context) error {
 		return nil
 	case epoch.AlignCut:
 		if step.Pair.None() && !al.Discard && replaced(rec, source, src.ID) {
+			// Without a pair the cut would drop the whole log, whose records now exist only here.
 			return fault.ForGood(fault.Recreated, "the source topic was deleted and created again: %s", topics.Choices(p.topic))
 		}
 		return p.alignCut(ctx, al, step, src, dst, early)
@@ -197,6 +200,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 			return nil
 		}
 	}
+
 	var local *epoch.LocalLog
 	var adopt *epoch.Log
 	l := &rec.Log
@@ -228,6 +232,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	if err != nil {
 		return err
 	}
+
 	if adopt != nil {
 		p.slog.Info("the topic held records before it was mirrored: taken over as they are")
 		return p.put(ctx, func(r *ledger.Record) {
@@ -280,11 +285,13 @@ func (p *aligning) alignCut(
 	if done, err := p.filled(ctx, al, start, dst.ID); !done {
 		return err
 	}
+
 	end, err := p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest)
 	if err != nil {
 		return err
 	}
 	if end != al.Local.PEnd {
+		// The log's end has moved since it was read, so the cut was decided on an outdated reading. The alignment starts over.
 		p.mu.Lock()
 		p.al = &epoch.Alignment{
 			GateClosed: true,
@@ -294,8 +301,9 @@ func (p *aligning) alignCut(
 			KeepTombs:  al.KeepTombs,
 		}
 		p.mu.Unlock()
-		return nil // something was appended meanwhile
+		return nil
 	}
+
 	gen, err := al.Book.Log.NextGeneration(nil)
 	if err != nil {
 		return fault.ForGood(fault.Ledger, "%w", err)
@@ -309,15 +317,18 @@ func (p *aligning) alignCut(
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	// The log start follows the source's, unless the log begins anew there anyway. The records below the offset at which the source's
-	// own copy has begun are kept, because the source has not deleted them. If that offset is unknown, all records are kept.
+
+	// The source may be a copy of this log that has begun above offset 0. If it still starts there, it has deleted nothing, and the
+	// older records here are kept. They are also kept if that offset is unknown.
 	begun := p.begunThere()
-	if !anew && begun >= 0 && start != begun {
+	followsStart := begun >= 0 && start != begun
+	if !anew && followsStart {
 		// A start that is in doubt is left to the running partition, which asks again.
 		if p.mayHide(ctx, b.Log, min(al.Local.VEnd, b.Log.Open().VStart), start) == nil {
 			b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 		}
 	}
+
 	b.Log = p.raised(b.Log, src.Epoch, dst.Epoch)
 	// If nothing but filler was ever written, the cut takes nothing from any reader, so there is no need to wait
 	// for the other instances.
@@ -330,6 +341,7 @@ func (p *aligning) alignCut(
 	if err := p.pinEmptied(ctx, al.Book.Log, p.front, o.VStart); err != nil {
 		return err
 	}
+
 	t := destlog.Tail{
 		VEnd:     min(al.Local.VEnd, o.VStart),
 		ChainEnd: o.VStart,
@@ -355,6 +367,7 @@ func (p *aligning) alignCut(
 			return err
 		}
 	}
+
 	why := "alignment"
 	if anew {
 		why = "alignment_anew"
@@ -373,6 +386,7 @@ func (p *aligning) alignCut(
 	if step.Same > step.T {
 		cut.Same = step.Same
 	}
+
 	p.met.generation(why)
 	said := []any{
 		"with", al.Cluster, "pair", step.Pair, "pair_of", step.Holder, "v", o.VStart, "p", o.PStart, "gen", o.Gen,
@@ -382,6 +396,7 @@ func (p *aligning) alignCut(
 		said = append(said, "why", step.Why)
 	}
 	p.slog.Info("aligned", said...)
+
 	err = p.put(ctx, func(r *ledger.Record) {
 		epochstate.Set(r, b)
 		r.TopicID = dst.ID
@@ -406,12 +421,14 @@ func (p *aligning) alignCut(
 		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them",
 			"from", cut.From, "end", cut.End)
 	}
+
 	p.mu.Lock()
 	p.pipe.Advance(pipeline.Done{Cut: &t.Position, Settled: true, Recopy: true, Window: pipeline.DropWindows})
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
 	p.aligned = time.Now()
 	p.mu.Unlock()
+
 	// A topic that was filled may get its own policy back, and one that is now bound to its source may get that one's id.
 	if c := p.eng.Configs; c != nil {
 		wasFilled := untouched && p.compacted && end > 0
@@ -429,7 +446,7 @@ func (p *aligning) alignCut(
 // txnMaySpanCut reports whether a transaction may be open at the offset at which a step cuts the log.
 func txnMaySpanCut(step epoch.AlignStep) bool {
 	if step.Same > step.T && len(step.Pair.LeftOut()) > 0 {
-		return true // A transaction that the failover left out has lowered the cut (R7), which may now lie inside another one.
+		return true // A transaction that the failover left out may have lowered the cut (R7), into the middle of another one.
 	}
 	// The failover of this log itself may have kept only a part of a transaction.
 	return step.Pair.Part() && step.Holder == epoch.HeldByUs

@@ -88,7 +88,7 @@ func (p *Partition) holdsBack(cmd *ledger.Command) bool {
 	case cmd.By.Prepared && r.State != epoch.StateStopped && r.State != epoch.StateStopping:
 		return p.holdsPrepared(cmd)
 	case !cmd.CatchUp:
-		return false // The command doesn't ask for that.
+		return false // The command doesn't ask for catching up.
 	case p.eng.Mirror != r.Mirror:
 		return false // The partition belongs to another mirror, so this engine copies nothing for it.
 	case r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
@@ -140,7 +140,8 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	if h := p.probe.high; h.at.After(heard) && left.Offset >= left.SourceEnd {
 		heard = h.at
 	}
-	// An owner that has no time of its own takes the checkpoint's, unless the log has been further than it is now.
+	// An owner that doesn't know when the copy was last complete takes that time from the checkpoint. The time says nothing
+	// if the log has been further than it is now.
 	useCheckpoint := heard.IsZero() && !fellBack
 	if e := p.eng.Store.Partition(p.topic, p.partition); useCheckpoint && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp

@@ -99,7 +99,7 @@ func (p *Partition) forLostSource(mark int64) bool {
 // stepDue reports whether the desired state asks for a transition. mu is held.
 func (p *Partition) stepDue() bool {
 	if p.stepping != "" && p.stepping != p.rec.State {
-		return true
+		return true // A write of unknown outcome has landed, and the partition has yet to enter its state.
 	}
 	if is[pausing](p.state) || is[stopping](p.state) {
 		return false // The transition that is under way must end first.
@@ -132,6 +132,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	again := stops && p.rec.Log.Open() != nil && p.forLostSource(cmd.By.Mark)
 	st := p.asStopped()
 	p.mu.Unlock()
+
 	refused := ""
 	if leaves {
 		if due {
@@ -143,6 +144,7 @@ func (p *Partition) obey(ctx context.Context) error {
 			return err
 		}
 	}
+
 	took := true
 	err := p.put(ctx, func(r *ledger.Record) {
 		if refused != "" {
@@ -174,6 +176,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.rec.State
@@ -216,7 +219,8 @@ func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
 	if cmd.DiscardLocal && !cmd.Recover && r.State == epoch.StateLogAlignment {
 		r.DiscardLocal = true // the topic has got records of its own since it was announced
 	}
-	// A retry takes a FAILED partition back to the state in which it has failed.
+	// A retry takes a FAILED partition back to the state in which it has failed. If it went through LOG_ALIGNMENT again, an old
+	// pair could make it cut mirrored records (F13).
 	retries := again && r.State == epoch.StateFailed
 	if retries && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
 		r.State = r.Previous

@@ -386,9 +386,9 @@ func deadBehind(chain epoch.Chain, b epoch.Batch, p, v int64) *rebuild {
 	same := b.Stamped && chain.At(b.V) == b.Epoch
 	switch {
 	case b.P < p:
-		return nil
+		return nil // The batch lies before the range that is inspected.
 	case b.Control, b.Stamped && b.Flags&epoch.FlagHidden != 0:
-		return nil // A transaction marker or Lockstep's own padding displaces no live record.
+		return nil // Neither a transaction marker nor the hidden record that opens a span displaces a live record.
 	case same && b.V >= v:
 		return nil // The mirror has yet to copy the same records, so their live copies will follow.
 	}

@@ -316,7 +316,7 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	switch {
 	case !p.compacted:
 	case s.Vouched.IsZero():
-		cp.CaughtUp = p.saved.CaughtUp // This owner has no time to tell yet.
+		cp.CaughtUp = p.saved.CaughtUp // This owner doesn't know yet when the copy was caught up.
 	case s.Vouched.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero():
 		cp.CaughtUp = p.saved.CaughtUp // The time has moved too little to be worth a write by itself.
 	default:

@@ -81,6 +81,7 @@ func (p *recovering) step(ctx context.Context) error {
 	m := p.written()
 	suspect := p.pipe.Snapshot().Suspect
 	p.mu.Unlock()
+
 	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
 	}
@@ -102,6 +103,7 @@ func (p *recovering) step(ctx context.Context) error {
 			return err
 		}
 	}
+
 	cp := p.usable(rec)
 	var next *epoch.Log
 	var b epoch.Book
@@ -148,7 +150,10 @@ func (p *recovering) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if !r.hasCut && !r.hasRestart && r.rebuild == nil {
+		// Batches that were confirmed under a new leader epoch are dead, and the source may not be there to send them again.
+		// So they are written again from the destination's log (H31).
 		kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{
 			Log:        l,
 			Leader:     dst,
@@ -165,9 +170,10 @@ func (p *recovering) step(ctx context.Context) error {
 			b, next = p.takenOn(rec, l, kept.Log, dst)
 		}
 	}
+
 	fresh := genOf(next) != genOf(l)
 	state := epoch.StateMirroring
-	// A cut of live records leads to ULE_RECOVERY. One that a new owner or a failure has interrupted goes on.
+	// A cut after an unclean election on the source leads to ULE_RECOVERY. That state outlasts a change of the owner and a failure.
 	interrupted := rec.State == epoch.StateULERecovery || (rec.State == epoch.StateFailed && rec.Previous == epoch.StateULERecovery)
 	if r.ule || interrupted {
 		state = epoch.StateULERecovery
@@ -209,6 +215,7 @@ func (p *recovering) step(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if fresh && (r.hasCut || r.hasRestart) {
 		// Offsets above the cut no longer count as ever shown.
 		p.live.Retract()
@@ -230,6 +237,7 @@ func (p *recovering) step(ctx context.Context) error {
 	}
 	p.pipe.Advance(done)
 	p.mu.Unlock()
+
 	// A new owner takes up what earlier ones have left in the spool. That continues only a log that is neither cut nor rebuilt.
 	logContinues := b.Shadow == nil && !r.hasCut && !r.hasRestart
 	if !m.Known && logContinues {
@@ -237,6 +245,7 @@ func (p *recovering) step(ctx context.Context) error {
 			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
 		}
 	}
+
 	if state == epoch.StateULERecovery {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -329,12 +338,14 @@ func (p *recovering) continued(
 	default:
 		t.P = min(l.Open().PStart, ph.End)
 	}
+
 	if p.compacted {
 		p.mu.Lock()
 		p.awaits = max(p.awaits, got.Dead.AheadEnd)
 		p.mu.Unlock()
 	}
 	if p.compacted && got.Dead.Any() && !r.hasRestart {
+		// The cleaner would keep the dead batches in place of live records (H1), so the log is rebuilt.
 		p.slog.Warn("on this compacted topic hidden batches follow mirrored records, and compaction would keep them instead",
 			"copies", got.Dead.SameBelow, "other", got.Dead.Foreign)
 		r.force = true
@@ -346,6 +357,7 @@ func (p *recovering) continued(
 			return nil, t, err
 		}
 	}
+
 	if !got.NewGeneration && !r.force {
 		t.Position = max(t.Position, l.Start)
 		return l, t, nil
@@ -365,6 +377,7 @@ func (p *recovering) continued(
 		}
 		return n, destlog.Tail{VEnd: r.restart, ChainEnd: r.restart, P: ph.End, Position: r.restart, Epoch: -1, Gen: -1}, nil
 	}
+
 	cut := t.Position
 	if r.hasCut {
 		cut = min(cut, r.cut)
@@ -385,10 +398,12 @@ func (p *recovering) continued(
 	n = n.WithLiveEnd(t.P)
 	vs := n.Open().VStart // at most cut, and no higher than any span that the cut removes (H5)
 	if r.truncated && vs < n.Start {
+		// The source has records at the cut, which a higher log start would hide.
 		c := *n
 		c.Start = vs
 		n = &c
 	}
+
 	if t.VEnd > vs { // live records were cut: the last live batch is another one
 		t, err = p.dest.LastBelow(ctx, c, n, dst, ph)
 		if err != nil {

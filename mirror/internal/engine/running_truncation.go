@@ -118,7 +118,8 @@ func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch
 			"they are cut off here too, and the compacted topic is rebuilt",
 			"from", step.T, "end", t.VEnd)
 		if p.shadowing() {
-			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true}) // restarts only the shadow; switchOver checks the shown log
+			// This restarts only the shadow. switchOver checks the shown log.
+			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true})
 		}
 		return p.regenerate(a, regen{
 			why:       "unclean_election",

@@ -71,9 +71,9 @@ func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (e
 	switch {
 	case p.eng.Swept == nil || !hidesMost:
 	case lossnote.Transient(p.topic):
-	// The topic's application deletes its records as soon as it has read them.
+		// The topic's application deletes its records as soon as it has read them.
 	case p.lossAccepted():
-	// An operator has allowed the loss.
+		// An operator has allowed the loss.
 	default:
 		swept, err = p.eng.Swept(ctx, p.topic)
 	}

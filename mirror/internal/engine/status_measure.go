@@ -89,7 +89,8 @@ func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destinati
 	case p.src.Known && p.src.Broker < 0:
 		return cmp.Or(s.Error, "they have no leader there"), ""
 	case is[recovering](p.state) && sourceResponds && s.Error != p.rec.Error:
-		return "", s.Error // A recovery reads the destination's log, so an error that the record doesn't have yet comes from there.
+		// A recovery reads the destination's log, so its error comes from there, unless it is the one that the record has stored.
+		return "", s.Error
 	}
 	return s.Error, ""
 }

@@ -126,6 +126,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	dst := p.dst
 	since := p.rehearsed
 	p.mu.Unlock()
+
 	if why := p.unstartable(discard); why != "" {
 		return why, nil
 	}
@@ -150,6 +151,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	if self == "" || source == "" || !src.Known {
 		return "", held(errNotKnown)
 	}
+
 	al := epoch.Alignment{Book: epochstate.Of(rec, self), Cluster: source, TopicID: epochstate.IDText(src.ID), Discard: discard}
 	al.Book.Self.TopicID = epochstate.IDText(dst.ID)
 	for {

@@ -69,15 +69,17 @@ func (p *stopping) next() job { return p.step }
 // depends on an answer from the source.
 func (p *stopping) step(ctx context.Context) error {
 	if !p.quiet(ctx, p.since) {
-		return nil
+		return nil // A write is still in flight, and could land behind the end that the stop reads.
 	}
 	if err := p.seal(ctx); err != nil {
 		return err
 	}
+
 	p.mu.Lock()
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
+		// The clients come from a lost source, from which nothing has been mirrored since they last wrote here (W22).
 		away := epochstate.Of(rec, "").BeforeCut() && p.forLostSource(p.eng.Store.Partition(p.topic, p.partition).Mark())
 		p.st = &epoch.Stop{BumpStep: p.bumpStep(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
@@ -87,9 +89,12 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 	st := p.st
 	p.mu.Unlock()
-	if _, _, err := p.onlyFiller(ctx, rec); err != nil { // or clients would read it
+
+	// The filler of an interrupted fill is deleted, or clients would read it.
+	if _, _, err := p.onlyFiller(ctx, rec); err != nil {
 		return err
 	}
+
 	self, _ := p.eng.Clusters()
 	st.Book = epochstate.Of(rec, self)
 	st.Leader = dst.Epoch
@@ -98,6 +103,7 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 	step := st.Next()
 	if p.unwritten && step.Do != epoch.StopWrite {
+		// The short cut has failed. The following steps may change the log, so the ledger must say STOPPING first (W26).
 		err := p.put(ctx, func(*ledger.Record) {})
 		p.unwritten = err != nil
 		return err
@@ -108,8 +114,9 @@ func (p *stopping) step(ctx context.Context) error {
 		}
 	}
 	if p.prime(ctx, st, rec) {
-		return nil
+		return nil // Filler may have been written, so the log is read again.
 	}
+
 	switch step.Do {
 	case epoch.StopRead:
 		st.Opened = nil
@@ -136,7 +143,7 @@ func (p *stopping) step(ctx context.Context) error {
 			return err
 		}
 		if !p.lastGroups(ctx, st, step.Book.Log) {
-			return nil
+			return nil // The sync of the groups has taken time, so the next step looks at the log again.
 		}
 		return p.writeStopped(ctx, step, st)
 	}
@@ -185,8 +192,10 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 		m.Unsure = -1
 	}
 	if p.kept != nil && l.HasGeneration(p.kept.Gen) {
+		// This stop has written batches again (H31), so the pipeline's memory of the log is out of date.
 		m = destlog.Written{Known: true, Tail: *p.kept, Unsure: -1}
 	}
+
 	cp := p.usable(rec)
 	var lost *epoch.Repair
 	ph, err := p.dest.ReadEnds(ctx, dst, l, m, cp)
@@ -232,6 +241,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	case lost != nil:
 		return p.repair(ctx, rec, dst, *lost) // records below the native span are lost (H4); the next step reads the log again
 	}
+
 	read := st.Read
 	st.Read = nil
 	kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{
@@ -332,6 +342,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 		}
 	}
 	p.tellLeft(left)
+
 	err := p.putBy(ctx, p.store, func(r *ledger.Record) {
 		epochstate.Set(r, step.Book)
 		r.Error = ""
@@ -339,8 +350,8 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 		if st.Opened == nil {
 			return
 		}
-		// If nothing was written since the last stop, that one knew more of the source.
 		r.Checked = st.Opened.PEpoch
+		// If nothing was written since the last stop, that one knew more of the source.
 		if !st.Away || r.Left == nil || r.Left.Offset != left.Offset {
 			r.Left = left
 		}
@@ -348,6 +359,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	if err != nil {
 		return err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.slog.Info("state", "from", epoch.StateStopping, "to", epoch.StateStopped,

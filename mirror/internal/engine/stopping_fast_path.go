@@ -44,7 +44,7 @@ func (p *Partition) cleanEnd() cleanEnd {
 func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 	switch open := p.rec.Log.Open(); {
 	case p.rec.State != epoch.StateMirroring && p.rec.State != epoch.StateStopping:
-		return false
+		return false // The partition neither mirrors nor stops.
 	case !p.everRan:
 		return false // This owner has not found the end of the log yet.
 	case len(p.tries) > 0:
@@ -79,7 +79,7 @@ func (p *Partition) stopClean(cmd *ledger.Command) bool {
 	p.look()
 	switch {
 	case is[complete](p.state):
-	// The partition has been halted with all that the switch needs.
+		// The partition has been halted with all that the switch needs.
 	case !is[running](p.state):
 		return false // The pipeline doesn't flow, so its tail may not be the end of the log.
 	case p.forLostSource(cmd.By.Mark):
@@ -88,9 +88,13 @@ func (p *Partition) stopClean(cmd *ledger.Command) bool {
 		return false // The source has not told its end, or catching up was given up.
 	}
 	at := p.cleanEnd()
-	if at == (cleanEnd{}) || at.tail.Position < p.probe.high.offset { // the spool may have what is missing
-		return false
+	if at == (cleanEnd{}) {
+		return false // The end of the log is in doubt, or something has yet to be written.
 	}
+	if at.tail.Position < p.probe.high.offset {
+		return false // The copy ends below the source's end. The spool may have what is missing, and the short cut would skip it.
+	}
+
 	r := *p.rec // a copy, because the ledger's view shares the record
 	note(&r, cmd, true)
 	r.State = epoch.StateStopping
@@ -169,8 +173,11 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 			return err
 		}
 		m.Passed(l, ph, nil, nil, &got.Recovered)
-		if got.Foreign > 0 || got.Lost || max(got.Position, l.Start) != at.tail.Position {
-			return errNotClean
+		if got.Foreign > 0 || got.Lost {
+			return errNotClean // Somebody else has written to the log, or it has lost records.
+		}
+		if max(got.Position, l.Start) != at.tail.Position {
+			return errNotClean // The log gives another position than the owner remembers.
 		}
 		r.read.Recovered = got.Recovered
 		r.lastTS = got.LastTS

@@ -41,6 +41,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 			p.pipe.SettleLeftover(w, keeps)
 		}
 	}
+
 	// The span can't open behind a local transaction, which would hold its readers back (H9), and each further try
 	// would append the window again.
 	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
@@ -50,6 +51,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 	if stable < read.PEnd {
 		return p.endLocalTxns(ctx)
 	}
+
 	x := &windowCopy{p: p.Partition, dst: dst, open: w.Open, end: w.End, at: read.PEnd, merges: w.Merges && !p.unmerged}
 	if x.end > from {
 		if err := x.begin(ctx, rec, &read, from); err != nil {
@@ -67,6 +69,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 		read.Recovered.Position = x.end
 		read.Recovered.LivePEnd = x.at
 	}
+
 	read.LeftOut = x.open
 	read.Recovered.Open = read.Recovered.Open && !w.Whole
 	st.Read = &read

@@ -41,9 +41,13 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 	defer p.mu.Unlock()
 	s := p.look()
 	cmd := p.pendingCommand()
-	if !p.mayComplete() || !p.awaitsSwitch() || cmd.Seq != v.Seq {
-		return false, false
+	if !p.mayComplete() {
+		return false, false // The partition doesn't run, or its stop has a compacted log to mend.
 	}
+	if !p.awaitsSwitch() || cmd.Seq != v.Seq {
+		return false, false // The prepared stop is gone, or another command has replaced it.
+	}
+
 	end := s.Tail.Position
 	switch {
 	case !d.Lost():
@@ -56,8 +60,10 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 
 	// Waiting for a partition that is not ready yet is of use only while the source is there.
 	switch {
-	case end == completenote.StopsFirst, s.Tail.Position > end:
-		return false, false // The switch wants the partition stopped before its decision, or the copy reaches beyond the source's end.
+	case end == completenote.StopsFirst:
+		return false, false // The switch wants the partition stopped before its decision.
+	case s.Tail.Position > end:
+		return false, false // The copy reaches beyond the end that the switch has found on the source.
 	case s.Tail.Position < max(end, s.SourceHigh) && !d.Lost():
 		return false, !d.Lost() // The last records are still to be copied.
 	case !p.undoubted(&s), p.state.next() != nil:
@@ -67,11 +73,14 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 	case p.bumpStep(false) > 0:
 		return false, false // The stop would raise the leader epoch, so readers would have to find their leader twice.
 	}
+
 	p.pipe.HaltQuietly()
 	if now := p.pipe.Snapshot(); now.Tail != s.Tail || !p.undoubted(&now) {
-		p.wake.Wake() // it recovers
+		// The pipeline has moved between the look and the halt, so the checks above don't hold. The partition recovers.
+		p.wake.Wake()
 		return false, false
 	}
+
 	v.Asked = !d.Lost()
 	if v.Asked {
 		p.probe.high = heardEnd{offset: end, at: d.Read}

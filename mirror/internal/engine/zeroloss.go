@@ -165,7 +165,7 @@ func (p *Partition) unwritten() bool {
 	case !p.protected():
 		return false
 	case p.rec.Log.Open() != nil || p.rec.Lineage == "":
-		return false // The partition is not new here.
+		return false // The log has a span, or held records before it was mirrored. Such a log has the empty lineage.
 	case c.Err != nil:
 		return false // It is not known where the clients are.
 	case c.Here || c.Moving:

@@ -150,24 +150,27 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 		for p := range held {
 			p.Heard(ends)
 		}
-		// The partitions stop when they have caught up and no other has joined the stop during the round. They stop at once if the
-		// source is silent, because a failover must not wait for a source that is gone.
+
+		// Catching up is over when each partition has caught up or was given up, and no other has joined the stop during the round.
+		// If the source is silent about any partition, all stop at once, because a failover must not wait for a source that is gone.
 		silent := len(ends.Silent) > 0
-		caughtUp := !silent && c.plan.Round(ends.At, c.sights(recs, held, ends)) && len(all) == len(recs)
-		if silent || caughtUp {
+		over := !silent && c.plan.Round(ends.At, c.sights(recs, held, ends)) && len(all) == len(recs)
+		if silent || over {
 			if len(ends.Silent) == 0 && ends.Err == nil && !c.carried(ctx) {
-				continue
+				continue // The source's last configs were taken over, which may have restarted partitions. They need another round.
 			}
 			if len(ends.Silent) == 0 && !c.plan.Fenced { // a switch has looked before its clients had to wait
 				c.s.Host.CompareRetention(ctx)
 			}
 			if c.drained != nil && c.drained.Lost() && ends.Err != nil {
+				// The switch expects no response from the source, and none has come. Its partitions can be complete as they are.
 				c.s.Source.Failed(ends.Err)
 				c.complete(ctx, held, Permit{Why: unanswered + ends.Err.Error()})
 			}
 			c.release(held, ends)
 			continue
 		}
+
 		for p, seq := range held {
 			p.Decide(Permit{Seq: seq})
 		}
@@ -181,6 +184,7 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 				_ = c.s.co.Writer.PutNotes(ctx, ledger.StopProgressNote.New(id, progress)) // the next one replaces it
 			})
 		}
+
 		// A source that has answered gets time for a leader election.
 		wait = Patience{Silence: 10 * time.Second, Errors: fault.PauseMax, Knock: time.Second}
 		if c.plan.Fenced {

@@ -290,11 +290,11 @@ func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*l
 		}
 		switch {
 		case o.LookOnly:
-		// The order has new partitions mirrored, but not stopped.
+			// The order has new partitions mirrored, but not stopped.
 		case r.Desired == epoch.StateStopped:
-		// The partition has obeyed a stop already.
+			// The partition has obeyed a stop already.
 		case e.Pending(), c != nil && !c.At.Before(o.At):
-		// A stop would replace a command that is not obeyed yet, or that is no older than the order.
+			// A stop would replace a command that is not obeyed yet, or that is no older than the order.
 		default:
 			parts = append(parts, r)
 		}

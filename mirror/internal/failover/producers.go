@@ -96,7 +96,8 @@ func (c *sourceTxns) since(ctx context.Context, at time.Time, fence int64) map[i
 		return nil
 	}
 	defer c.turn.End()
-	// The last result serves a stop that is no later than it. Behind one fence nothing changes, so it serves all of those too.
+	// The coordinators are not asked again for a stop that their last response covers: one that is no later than c.good, or one
+	// behind the same fence of a switch.
 	sameFence := fence != 0 && fence == c.fence
 	if !at.After(c.good) || sameFence {
 		return c.found
@@ -167,9 +168,9 @@ func (co *Coordinator) expireStops(ctx context.Context, now time.Time) error {
 		case p == nil:
 			err = co.Writer.PutNotes(ctx, n.Tombstone())
 		case p.Record == nil:
-		// Without its record, it is not known whether the partition is being stopped.
+			// Without its record, it is not known whether the partition is being stopped.
 		case p.Record.State == epoch.StateStopping || p.Pending():
-		// A new stop may be about to write its note, which must not be overwritten.
+			// A new stop may be about to write its note, which must not be overwritten.
 		case co.View.Note(n.Subject, n.ID) != n:
 			// The note has changed since it was listed, and a new stop's note must not be overwritten.
 		case len(stop.Producers) > 0:

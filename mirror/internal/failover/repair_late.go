@@ -49,11 +49,11 @@ func (s *Mirror) watched() (recs []*ledger.Record) {
 	view.Each(func(e *ledger.Partition) {
 		switch r := e.Record; {
 		case !mine[e.Home]:
-		// Another instance owns the partition.
+			// Another instance owns the partition.
 		case !latenote.Stopped(r):
-		// It is not STOPPED, or doesn't know where it has left its source.
+			// It is not STOPPED, or doesn't know where it has left its source.
 		case view.Held(e):
-		// A switch still keeps clients from writing to it here.
+			// A switch still keeps clients from writing to it here.
 		case r.Mirror == s.Name && time.Since(r.Left.At) < s.WatchAfterStop:
 			// It belongs to this mirror, and has stopped recently enough.
 			recs = append(recs, r)
@@ -117,7 +117,8 @@ func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.Record, mo
 		return err
 	}
 	for _, r := range recs {
-		// The source mirrors the topic if it is read past its proxy and has it as a mirror topic, or if its ledger shows the failback.
+		// The source's ledger shows a failback. Where the source's proxy is bypassed, it is only known that the topic is a mirror
+		// topic there, which counts as one too.
 		if bare[r.Topic] || (theirs != nil && latenote.FailedBack(w.s.co.ClusterID(), r, theirs.Partition(r.Topic, r.Partition))) {
 			moved[r] = latenote.Seen{Stop: r.Left.At, Over: true}
 		}

@@ -113,6 +113,7 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	if !c.drained.Lost() {
 		c.carry(ctx)
 	}
+
 	shapes := c.s.shapers()
 	for _, p := range parts {
 		switch {
@@ -129,6 +130,7 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 		groupsInDoubt := err != nil || (synced != nil && !synced.Quiet[topic])
 		return groupsInDoubt || shapes(topic)
 	})
+
 	note := c.answer(synced)
 	if note == nil {
 		c.rouse(func(string) bool { return true })
