@@ -55,8 +55,10 @@ func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
 		}
 	})
 	jobs = append(jobs, s.applyShares(ctx, shares, x)...)
+
 	s.spare(ctx, jobs)
 	s.announce(ctx, jobs)
+
 	if s.writing.Take(ctx) != nil {
 		return
 	}
@@ -124,11 +126,13 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			}
 		}
 	}
+
 	if s.groups[g.name] == nil {
 		for p := range found {
 			g.entries = append(g.entries, newEntry(p, s.cycles, now))
 		}
 	}
+
 	g.members = s.here.groups[g.name].active
 	own := false // clients use the group here
 	g.each(x.scope, func(e *entry) {
@@ -143,6 +147,7 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			own = own || committedHere
 		}
 	})
+
 	j := job{g: g}
 	for i := range g.entries {
 		e := &g.entries[i]
@@ -158,7 +163,8 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		goneOnSource := e.src.At == -1 && !e.untold()
 		usedHere := own || g.members
 		if goneOnSource && (usedHere || e.dst.At < 0) {
-			// The source's deletion doesn't follow: a group that is used here keeps all its offsets, or there is none to delete.
+			// The source has deleted the offset, but nothing is deleted here. Either clients use the group here, and then it keeps
+			// all its offsets, or the destination has no such offset.
 			e.claim(false)
 		}
 
@@ -171,13 +177,14 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 				e.skips = p.bounds.skips(e.src, e.dst)
 			}
 		}
+
 		text := e.text
 		if text == nil && e.meta == metaHash(at.meta) {
 			text = at.meta
 		}
 
-		// An offset that is in step may have to be committed again. That is not so for a share group, whose offsets don't expire,
-		// nor after a failover or while the group has members here, because clients commit then.
+		// An offset that is in step is committed again if its metadata differs, or before the brokers let it expire. A share
+		// group's offsets don't expire. After a failover, or while the group has members here, the clients commit themselves.
 		inStep := d.Reason == Synced && !d.Commit
 		rewritable := !g.share && !p.bounds.Local && !g.members
 		if inStep && rewritable {
@@ -197,10 +204,11 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			}
 			e.mark(d.Reason, now)
 		case d.Reason == Active:
+			// The coordinator would refuse the commit while the group has members here.
 			e.text = text
 			e.mark(Active, now)
 		case d.To.At < 0:
-			j.gone = append(j.gone, i)
+			j.gone = append(j.gone, i) // To commit no offset is to delete it.
 		default:
 			e.text = text
 			j.places = append(j.places, i)
@@ -288,6 +296,7 @@ func (s *Sync) commit(ctx context.Context, j job, x pass) {
 	// A commit that was given up could land after the next one, so a stop waits for it.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askLimit)
 	defer cancel()
+
 	errs := s.send(ctx, j.g, list, x)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -308,6 +317,7 @@ func (s *Sync) commit(ctx context.Context, j job, x pass) {
 			failed = err
 		}
 	}
+
 	s.met.commits.Inc()
 	before := j.g.err
 	j.g.err = ""

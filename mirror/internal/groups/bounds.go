@@ -87,14 +87,15 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 		p.stopped = false
 		p.began = cycle
 		p.recalled = false
-		// The report may hold an unstored response to `lockstep groups sync`, so that request counts as open again.
+		// The report may have responded to a `lockstep groups sync` without being stored, so that request counts as open again.
 		p.report = nil
 		p.answered = 0
 	}
 
 	inRefill := b.Refill.From <= at && at < b.Refill.To
 	if at >= 0 && b.Refill != p.refill && inRefill {
-		// The records up to the end of a new refill come back at the same offsets, so groups among them keep theirs (R7).
+		// A failback has cut records that both clusters have. They are mirrored again at the same offsets, so only the groups
+		// beyond them are set back (R7).
 		at = b.Refill.To
 	}
 	p.refill = b.Refill

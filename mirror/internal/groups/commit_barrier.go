@@ -141,6 +141,7 @@ func (st *standing) track(r Reach, end int64, now time.Time) {
 		st.lost = false
 	}
 	if r.InHand != st.inHand || r.InHand >= end || r.Motion >= Ending {
+		// A partition that has moved, has caught up or is being stopped is not stuck.
 		st.inHand = r.InHand
 		st.stuck = time.Time{}
 		st.failed = false
@@ -149,11 +150,13 @@ func (st *standing) track(r Reach, end int64, now time.Time) {
 		st.stuck = cmp.Or(st.stuck, now)
 		st.failed = st.failed || r.Motion == Stalled || end == unknownEnd
 	}
+
 	if st.givenUp(now) {
 		st.excused = true
 		st.lost = true
 		st.target = unknownEnd
 	} else if st.excused && r.Motion == Moving {
+		// The excuse runs out at a fixed end, which the partition can reach even if it always lags a little.
 		st.target = min(st.target, end)
 		st.excused = r.InHand < st.target
 	}
@@ -234,7 +237,10 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 	for k, r := range reach {
 		st := t.standings[k]
 		if st == nil {
-			st = &standing{excused: !r.Switched && (!first || r.Stored < 0), target: unknownEnd}
+			// A partition is in its first copy if it has appeared since the first look, or has no position in the ledger. One
+			// whose clients a switch has moved is not.
+			firstCopy := !r.Switched && (!first || r.Stored < 0)
+			st = &standing{excused: firstCopy, target: unknownEnd}
 			t.standings[k] = st
 		}
 		st.paused = r.Motion == Paused
@@ -292,6 +298,7 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 	} else {
 		t.observe(reach, s.now())
 	}
+
 	need := needs{}
 	for _, k := range keys {
 		r := reach[k]
@@ -303,12 +310,15 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 		st.track(r, end, s.now())
 		switch {
 		case r.InHand >= end:
+			// The partition has all that the source has.
 		case st.excused && (r.Stop == 0 || st.lost):
+			// An excused partition holds no offsets back. A stop waits for it all the same, unless it was given up.
 			t.passedOver = append(t.passedOver, k)
 		default:
 			need[k] = end
 		}
 	}
+
 	s.findOvertaken(ctx, need)
 	if n := len(t.rounds); n > 0 && t.rounds[n-1].asked.IsZero() {
 		newest := t.rounds[n-1]
@@ -334,6 +344,7 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 		}
 		return
 	}
+
 	// Old rounds are asked for again, because an end can fall and a partition can
 	// be excused. A round that passes takes all older ones along.
 	if last := t.rounds[len(t.rounds)-1]; answers && now.Sub(last.asked) >= retryPause {
@@ -343,6 +354,7 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 	} else {
 		wait = 0
 	}
+
 	for until := time.Now().Add(wait); ; backoff.Sleep(ctx, gateWait/4) {
 		worst := s.passRounds(s.reach(), x)
 		switch {
@@ -364,6 +376,7 @@ func (s *Sync) passRounds(reach map[partkey.Key]Reach, x pass) (worst Motion) {
 		worst = r.needs.check(reach)
 		switch {
 		case r.asked.IsZero():
+			// The source has not told its ends, so it is not known yet what the round needs.
 		case len(r.needs) == 0:
 			passed = i + 1
 		case s.gate.onlyOvertaken(r.needs, reach):
@@ -375,7 +388,8 @@ func (s *Sync) passRounds(reach map[partkey.Key]Reach, x pass) (worst Motion) {
 			if i < passed {
 				return true // The whole round passes.
 			}
-			// If a round needs only partitions that stand still until their log starts pass, those starts go ahead of its offsets.
+			// A round may need only partitions that stand still until their own log starts pass. They would wait for each other,
+			// so those starts pass ahead of the round's offsets.
 			// A partition that stops mirrors nothing more, so its start has no reason to pass before its groups do.
 			jumpsAhead := i < jumps && overtakes(p, start)
 			return jumpsAhead && !p.stopped

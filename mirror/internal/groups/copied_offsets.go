@@ -46,6 +46,7 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 		if p.recalled || p.bounds.Local || !x.scope(p) {
 			continue
 		}
+
 		own := groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
 		all := []*groupreport.Copies{own}
 		// After a failback, the offsets here are the originals of the copies that the other side has made.
@@ -69,6 +70,7 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 				all = append(all, groupreport.ReadCopies(theirs, p.Topic, p.Partition))
 			}
 		}
+
 		p.copies = own
 		all = slices.DeleteFunc(all, func(c *groupreport.Copies) bool { return c == nil })
 		if len(all) > 0 {
@@ -77,9 +79,11 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 			p.recalled = true
 		}
 	}
+
 	switch {
 	case len(noted) == 0:
 	case s.listHere(ctx) == nil && s.here.whole:
+		// The notes hold only hashes of the groups' names, so it takes a whole listing to find all those groups.
 		s.adopt(noted)
 	default:
 		s.recallDue = s.now().Add(recallPause)
@@ -171,6 +175,7 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	if len(groups) == 0 {
 		return nil
 	}
+
 	for name, g := range s.groups {
 		h := groupreport.HashOf(name)
 		for i := range g.entries {
@@ -184,11 +189,12 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 			}
 		}
 	}
+
 	changed := map[*Part]*groupreport.Copies{}
 	for p, of := range groups {
 		var stop *groupreport.Stop
 		if p.local() || (stopping[p] && p.report.Stop != nil) {
-			// The note names the partition's stop. One that is complete and waits for a switch's decision has no stop yet.
+			// The note names the partition's stop. A partition that is complete and waits for a switch's decision has none yet.
 			stop = groupreport.StopOf(p.bounds.Log)
 		}
 		c := groupreport.NewCopies(of, stop)
@@ -204,15 +210,16 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	return changed
 }
 
-// copiesNoteDue reports whether a change of a partition's note is to be written now. stopping is nil except in a stop's last sync.
+// copiesNoteDue reports whether a change of a partition's note is to be written now. stopping holds the partitions of a
+// last sync or a stop, and is nil otherwise.
 func (s *Sync) copiesNoteDue(p *Part, stopping partSet) bool {
 	switch {
 	case stopping[p]:
 		return true // A failback may read the note right after the stop.
 	case stopping != nil:
-		return false // A stop writes only the notes of its own partitions.
+		return false // Only the notes of the stopping partitions are written now.
 	case p.local():
-		return true // An offset has arrived after the stop, and a failback may read the note at any time.
+		return true // The partition is STOPPED, so a failback may read the note at any time.
 	}
 	// While a partition is mirrored, its note keeps to copiesRate.
 	return mirrored(p) && !s.now().Before(s.copiesDue)

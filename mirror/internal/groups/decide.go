@@ -180,8 +180,8 @@ func (b *Bounds) above(c Offset, cut int64) bool {
 		// The log lacks the commit's leader epoch. If it has had that epoch before, then its records were cut.
 		return c.Epoch <= b.Log.MaxEpoch
 	}
-	// The commit lies beyond the end of its leader epoch. In the newest epoch it may be valid all the same: either the
-	// known end lags, or the next epoch to come will tell.
+	// A commit beyond the end of its leader epoch stands on records that were cut. In the newest epoch it may be valid all the
+	// same: either the known end lags, or the next epoch to come will tell.
 	return c.At > end && c.Epoch != b.Log.Chain.Newest()
 }
 

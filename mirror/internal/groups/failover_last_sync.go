@@ -98,6 +98,7 @@ func (s *Sync) finish(ctx context.Context) {
 			s.dst = c.dst
 		}()
 	}
+
 	s.gather(ctx, last)
 	s.cycles++
 	parts := partSet{}
@@ -111,6 +112,7 @@ func (s *Sync) finish(ctx context.Context) {
 			s.look()
 		}
 	}
+
 	s.mu.Lock()
 	for _, x := range all {
 		for k, b := range x.bounds {
@@ -149,9 +151,10 @@ func (s *Sync) finish(ctx context.Context) {
 	for s.fenced() && ctx.Err() == nil && s.tellDoubts(ctx) != nil {
 		backoff.Sleep(ctx, fencedPace)
 	}
+
 	for _, x := range all {
 		if !asked || !last.fenced {
-			x.quiet = nil
+			x.quiet = nil // A quiet topic can be in step only if the source has responded for all groups behind the fence.
 		}
 		if x.result != nil {
 			// Another owner may make the stops. It would take a new copy for a client's own, which outlives its deletion.
@@ -192,6 +195,7 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 		// A switch's last sync also covers its quiet topics, whose partitions are still mirrored.
 		return parts[p] || (x.quiet[p.Topic] && mirrored(p))
 	}
+
 	var starts map[*Part]int64
 	var beside sync.WaitGroup
 	asking, cancel := context.WithCancel(ctx)
@@ -203,6 +207,7 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	if x.fenced { // nobody joins a group here before the decision
 		beside.Go(func() { here, _ = s.listOn(asking, s.dst, askLimit, time.Time{}) }) // without it, applyAll asks again
 	}
+
 	asked, err := s.readAll(ctx, x)
 	if err != nil {
 		s.log.Warn("the source can't be asked for group offsets, so the newest known ones count", "err", err, "cause", errorCode(err))
@@ -213,6 +218,7 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 		s.here = here.listing
 		x.listed = true
 	}
+
 	if stopping {
 		if err == nil {
 			s.takeStarts(starts)
@@ -220,6 +226,7 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 		s.holdStarts(x)
 		s.passUnread()
 	}
+
 	if x.fenced && err == nil {
 		s.releaseFenced(ctx, x)
 	} else {
@@ -238,24 +245,29 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	}
 	waiting := false
 	rounds := len(s.gate.rounds)
-	wholeSync := err == nil && !x.Force && len(x.only) == 0 // It has asked the source for all groups, and has not bypassed the gate.
+	// The source responds, no operator has forced the offsets past the gate, and the pass covers all groups.
+	wholeSync := err == nil && !x.Force && len(x.only) == 0
 	if rounds > 0 && wholeSync && !s.gate.rounds[rounds-1].asked.IsZero() {
 		// Some offsets still wait for their groups' output. They are written later, if the partitions reach the ends that the
 		// source has told for the newest round.
 		waiting = true
 		s.late = append(s.late, lateRound{maps.Clone(parts), maps.Clone(s.gate.rounds[rounds-1].needs)})
 	}
+
 	for p := range parts {
 		r := p.report
 		r.Asked = asked
 		r.Waiting = waiting && p.stopped
 		r.unsaved = true
+		followed := stopping || !p.stopped // The cycles have followed the source's commits for the partition until now.
 		if asked {
 			r.Heard = s.now().UTC()
-		} else if (stopping || !p.stopped) && p.began <= s.plan.done {
+		} else if followed && p.began <= s.plan.done {
+			// The time up to which the cycles have read the commits counts, because a whole sweep has covered the partition.
 			r.Heard = s.contact.heard.UTC()
 		}
 	}
+
 	s.summarize(parts, parts.has)
 	s.listBehind(parts)
 	return asked
@@ -268,7 +280,7 @@ func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
 	defer cancel()
 	var urgent, settled []string
 	if (x.listed || s.listHere(ctx) == nil) && stopping {
-		urgent = s.onlyHere()
+		urgent = s.onlyHere() // Their commits may stand above the end at which the log stops (H13).
 	}
 	for name, g := range s.groups {
 		concerned := false
@@ -279,12 +291,14 @@ func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
 		})
 		switch {
 		case !concerned || !x.covers(name):
+			// The pass covers none of the group's offsets.
 		case inStep:
 			settled = append(settled, name)
 		default:
 			urgent = append(urgent, name)
 		}
 	}
+
 	s.apply(ctx, urgent, x)
 	ctx, cancel = context.WithTimeout(ctx, lastRecheck)
 	defer cancel()
@@ -319,6 +333,7 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 	}
 	s.checkRights(ctx)
 	s.recall(ctx, x, lastSource)
+
 	picked := map[string]bool{}
 	for name := range s.plan.watched {
 		if x.covers(name) {

@@ -54,6 +54,7 @@ func (s *Sync) repay(ctx context.Context) {
 			}
 		}
 	}
+
 	if len(parts) > 0 && s.listHere(ctx) == nil {
 		for p := range parts {
 			s.restore(p)
@@ -61,6 +62,7 @@ func (s *Sync) repay(ctx context.Context) {
 		s.apply(ctx, slices.Collect(maps.Keys(names)), pass{scope: parts.has})
 		s.listBehind(parts)
 	}
+
 	s.saveCopies(ctx, nil) // first, because the report lets a switch go on, and the other cluster then reads this note once
 	if err := s.save(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("the report on groups is not stored yet", "err", err)
@@ -75,10 +77,12 @@ func (s *Sync) releaseLate() {
 	reach := s.reach()
 	s.late = slices.DeleteFunc(s.late, func(l lateRound) bool {
 		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return p.gone || p.report == nil || !p.report.Waiting })
+		// The output never arrives if a partition is STOPPED short of its end, and an end that is unknown is never reached.
 		hopeless := l.needs.check(reach) == Ended || slices.Contains(slices.Collect(maps.Values(l.needs)), unknownEnd)
 		if len(l.needs) > 0 && !hopeless {
-			return len(l.parts) == 0
+			return len(l.parts) == 0 // The round goes on waiting, unless no partition is left in it.
 		}
+
 		for p := range l.parts {
 			s.restore(p)
 			p.report.Waiting = false
@@ -113,6 +117,7 @@ func (s *Sync) answerRequests(ctx context.Context) {
 				continue
 			}
 			if !p.local() && !mirrored(p) {
+				// The partition can't be synced now. After a while the request is declined, unless that would replace a stop's report.
 				if s.now().Unix()-p.since >= declineAfter && (!p.stopped || p.report == nil) {
 					declined[p] = req.Seq
 				}
@@ -125,6 +130,7 @@ func (s *Sync) answerRequests(ctx context.Context) {
 			parts[req.Seq][p] = true
 		}
 	}
+
 	for seq, req := range requests {
 		for p := range parts[seq] {
 			if p.stopped {

@@ -109,11 +109,13 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 	if !e.compared || e.unsure {
 		row.Here = groupreport.Unknown
 	}
+
 	d := s.decideEntry(g, e, pass{})
 	reason := d.Reason
 	switch {
 	case d.Commit && d.To.At != e.dst.At, e.unsure && (d.Commit || reason == Synced):
-		// after the stop nothing is deleted
+		// The destination lacks the offset, or could not be read and may lack it. A deletion is not owed, because after the stop
+		// nothing is deleted.
 		row.Owed = d.To.At >= 0
 		row.Error = g.err
 		row.Source = groupreport.Commit{Offset: d.To.At, Epoch: d.To.Epoch, Metadata: e.text}
@@ -127,11 +129,14 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 		row.Skips = e.skips
 		row.Error = groupreport.WouldSkip(e.skips)
 	}
+
 	if e.held && e.read.At >= 0 {
 		if v, _ := e.part.bounds.valid(e.read.Offset); e.part.bounds.clamp(v).At != e.dst.At {
 			row.Held = &groupreport.Commit{Offset: e.read.At, Epoch: e.read.Epoch, Metadata: e.read.text}
 		}
 	}
+
+	// What the gate has released is in step, but the offset may be behind for another reason.
 	if reason == Synced || reason == Null {
 		switch {
 		case row.Held != nil:
@@ -176,8 +181,9 @@ func (s *Sync) restore(p *Part) {
 		e.dst = Offset{max(row.Here, -1), -1}
 		e.compared = row.Here != groupreport.Unknown
 		e.skips = row.Skips
-		// The reported offset counts as the one that the stop has left here, unless it is unknown or can't be a copy: the source
-		// has released no offset, nothing is owed, and it lies above any that is held.
+
+		// The offset in the report counts as the one that the stop has left here, if it is known and may be a copy. It is no
+		// copy if the gate has released no offset of the source, and it lies above any offset that still waits there.
 		mayBeCopy := row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At
 		e.ours = e.compared && mayBeCopy
 		e.last.dst = e.dst

@@ -28,11 +28,16 @@ func (p *Part) unsettle() {
 func (s *Sync) needsWork(p *Part) bool {
 	r := p.report
 	switch {
-	case p.unsaved, mirrored(p) && (p.began > s.plan.done || p.bounds.NextStart+p.heldStart > 0), p.bounds.Omitted > 0 && !p.stopped:
-		return true
+	case p.unsaved:
+		return true // Its note about copied offsets may have to be written.
+	case mirrored(p) && (p.began > s.plan.done || p.bounds.NextStart+p.heldStart > 0):
+		return true // No whole sweep has covered it yet, or a log start has yet to pass the gate.
+	case p.bounds.Omitted > 0 && !p.stopped:
+		return true // Groups may stand below the start of its copy, which status has to tell.
 	case p.local() && (r == nil || r.Stop == nil):
-		return true
+		return true // The report of its stop has yet to be loaded.
 	}
+	// Its report has yet to be stored, or lists offsets that have yet to be written.
 	return r != nil && (r.unsaved || slices.ContainsFunc(r.Behind, func(o groupreport.Offset) bool { return o.Owed }))
 }
 
@@ -100,8 +105,8 @@ func (s *Sync) observe() map[partkey.Key]Reach {
 		return nil
 	}
 	if s.lasts(t.rest) && (!t.recovering || !s.busy.Load()) {
-		// No partition's state has changed. The source's ends would change no excuse either, or the source has no group
-		// that they could hold back.
+		// No partition's state has changed, and the source's ends are of no use: they could change no partition's excuse, or the
+		// source has no group to hold back.
 		return nil
 	}
 

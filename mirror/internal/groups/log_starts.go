@@ -54,7 +54,7 @@ func (s *Sync) passUnread() {
 		case r.unscreened.IsZero():
 			continue // All log starts of this round have been looked at.
 		case s.contact.heard.Before(r.unscreened):
-			continue // A commit from before the newest of them may still be unread.
+			continue // A commit from before the round's newest log start may still be unread.
 		case s.plan.done != s.plan.cycle:
 			continue // A sweep over all groups is under way, and may find an offset.
 		case s.plan.misses(), s.feed.gap.Load():

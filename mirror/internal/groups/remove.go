@@ -25,6 +25,7 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 	if len(parts) == 0 || ctx.Err() != nil {
 		return
 	}
+
 	same, err := s.stillMirrored(ctx, j.g.name, parts)
 	why := NoAnswer
 	doomed := kadm.TopicsSet{}
@@ -52,6 +53,7 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 		}
 		why = commitReason(err)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range parts {
@@ -99,7 +101,7 @@ func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Part) (
 // forgetGone forgets the offsets of a group that neither follow the source any more nor wait for anything. mu is held.
 func (s *Sync) forgetGone(g *group) {
 	g.entries = slices.DeleteFunc(g.entries, func(e entry) bool {
-		gone := e.absent && e.reason == Null && !e.follows // The source has no such offset, and no copy of it is left here.
+		gone := e.absent && e.reason == Null && !e.follows // The source has no such offset, and none here counts as its copy.
 		waits := e.held || e.owed                          // It has yet to pass the gate, or to be written after a stop.
 		return gone && !waits
 	})

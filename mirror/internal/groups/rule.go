@@ -93,10 +93,11 @@ func rule(s situation) (action, Reason) {
 func withoutOffset(s situation) (action, Reason) {
 	switch {
 	case s.stopped || s.here == missing:
+		// After a stop nothing is changed, and without an offset here there is nothing to change.
 	case s.there == gone && s.claim == Sources && !s.members:
 		return remove, Null
 	case s.here == onCut:
-		return cutDown, Synced
+		return cutDown, Synced // The group would otherwise skip the records that replace those that were cut (H13).
 	}
 	return leave, Null
 }
@@ -106,9 +107,9 @@ func whileMirrored(s situation) (action, Reason) {
 	case s.here == level:
 		return leave, Synced
 	case s.here == aboveEnd:
-		return leave, EndBehind
+		return leave, EndBehind // The known end may be out of date, and lowering the offset to it would set the group back (M23).
 	case s.here == ahead && s.claim != Sources && !s.Rewind:
-		return leave, Moved
+		return leave, Moved // The offset here may be a client's own, so only an operator sets it back.
 	}
 	return follow, Synced
 }
@@ -120,13 +121,16 @@ func afterStop(s situation) (action, Reason) {
 	case s.here == level:
 		return leave, Synced
 	case s.claim == Skipping && !forward:
+		// The stop found a client's offset ahead of the source's, and only an operator sets it back.
 		if s.Rewind {
 			return follow, Synced
 		}
 	case s.there == unchanged:
-		return leave, Synced
-	case s.claim == Sources, forward && (s.claim != Clients || s.Force):
-		return follow, Synced
+		return leave, Synced // The source has nothing newer than what the stop has carried over.
+	case s.claim == Sources:
+		return follow, Synced // No client has changed what the stop has left here.
+	case forward && (s.claim != Clients || s.Force):
+		return follow, Synced // The group moves forward. If it is known to have committed here, that takes an operator's order.
 	}
 	return leave, Moved
 }

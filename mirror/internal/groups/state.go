@@ -124,6 +124,7 @@ func (e *entry) see(dst Offset, members bool) {
 	e.unsure = false
 	switch {
 	case e.part.bounds.Local:
+		// The partition is STOPPED, so [entry.known] goes by what the stop has left here.
 	case e.news && !members:
 		e.claim(true)
 	case moved:
@@ -221,7 +222,7 @@ func (g *group) add(p *Part, cycle int32, now time.Time) *entry {
 // group that skips records look as if it were in step, so the offset that the stop has found counts instead.
 func (e *entry) echo() bool {
 	mirroredBack := e.part.local() && e.part.echoes
-	// There is an echo only of an offset that exists here. One that the source could not tell last time is read all the same.
+	// The way back can only copy an offset that exists here. One that could not be read on the source is read again.
 	return mirroredBack && e.dst.At >= 0 && e.unread == 0
 }
 
@@ -306,19 +307,24 @@ func (g *group) due(now time.Time, active bool) (due, waits bool) {
 		e := &g.entries[i]
 		switch p := e.part; {
 		case p.stopped:
+			// The source's commits no longer count.
 		case p.reason != 0:
-			waits = true
+			waits = true // The partition is not mirrored now.
 		case active:
 			waits = true
 			e.mark(Active, now)
 		case e.settled():
+			// The offset is in step, and nothing has changed since.
 		case g.touched, e.reason == Synced && e.last.src != e.src:
 			due = true
 		case e.reason == Moved, e.reason == Null && e.src.At == -1, e.reason == Garbled, e.reason == Synced && e.dst.At >= e.src.At:
+			// Nothing is left to write until one of the two offsets changes.
 		case e.reason == Synced, e.reason == EpochUnknown, e.reason == EndBehind:
+			// The offset waits for the log here to reach it, so a comparison is of use only after the log has changed.
 			due = due || p.moved > e.looked
 			waits = true
 		case e.reason == Refused, e.reason == DeniedHere, e.reason == Share:
+			// These errors seldom end by themselves, so the tries are rarer.
 			due = due || now.Sub(g.tried) >= 10*retryPause
 			waits = true
 		default:

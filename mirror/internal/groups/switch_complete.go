@@ -48,7 +48,7 @@ func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 		behind := len(r.Behind)+r.Unlisted > 0
 		unconfirmed := last.fenced && !r.Asked // Behind the fence, the source has not responded for all groups.
 		if behind || r.Heard.IsZero() || unconfirmed {
-			// An offset is not in step, or may not be: it is not known up to when the source's commits were read, or some are unread.
+			// An offset is not in step, or may not be. Heard is zero if it is not known up to when the source's commits were read.
 			x.result.Behind[p.Key] = true
 			continue
 		}
@@ -88,6 +88,7 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 	s.expected = expected{}
 	s.mu.Unlock()
 	s.awaitWaiting(ctx, time.Until(x.until), func(waiting int) bool { return waiting >= x.stops })
+
 	parts := partSet{}
 	asker := map[*Part]*lastSync{}
 	s.mu.Lock()
@@ -113,6 +114,7 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 	if len(all) == 0 {
 		return false
 	}
+
 	parts.markStopped()
 	var byHome [ledger.Partitions][]*lastSync
 	copies := s.changedCopies(parts)
@@ -128,6 +130,7 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 		home := ledger.PartitionOf(p.Topic, p.Partition)
 		byHome[home] = append(byHome[home], x)
 	}
+
 	// A thousand stops take longer to make their records than a transaction takes to begin. In any other order, most ledger
 	// partitions would need a second one.
 	for _, x := range slices.Concat(byHome[:]...) {

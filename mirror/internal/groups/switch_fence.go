@@ -189,7 +189,8 @@ func (n needs) hopeless(reach map[partkey.Key]Reach) bool {
 		case r.Motion == Ended:
 			return true
 		case r.Motion == Ending && r.Mine:
-			// It is STOPPING, and mirrors nothing more. Another instance's may be further than that instance has told yet.
+			// It is STOPPING, and mirrors nothing more. That proves nothing for a partition of another instance, which may not
+			// have told yet how far it has got.
 			return true
 		}
 	}

@@ -252,10 +252,12 @@ func (s *Sync) cycle(ctx context.Context, whole bool) error {
 		s.idle(ctx)
 		return nil
 	}
+
 	srcErr := s.readDue(ctx, x, whole)
 	s.holdStarts(x)
 	s.passUnread()
 	s.release(ctx, x, !s.contact.down, gateWait)
+
 	todo, err := s.recheck(ctx)
 	if err == nil && s.needsListing(cut, whole) {
 		err = s.listHereSince(ctx, s.acceptedSince(cut || whole, s.here.life()))
@@ -263,6 +265,7 @@ func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	if err != nil {
 		return errors.Join(srcErr, err)
 	}
+
 	todo = append(todo, s.due()...)
 	if cut {
 		todo = append(todo, s.onlyHere()...)
@@ -491,8 +494,8 @@ func (s *Sync) due() (todo []string) {
 // After a cut their commits may stand above it (H13).
 func (s *Sync) onlyHere() (out []string) {
 	for name, l := range s.here.groups {
-		idleConsumers := !l.share && !l.active // It is no share group, and has no members.
-		if s.groups[name] == nil && idleConsumers && s.o.Match(name) {
+		emptyConsumerGroup := !l.share && !l.active
+		if s.groups[name] == nil && emptyConsumerGroup && s.o.Match(name) {
 			out = append(out, name)
 		}
 	}

@@ -69,14 +69,20 @@ func (s *Sync) raise(parts partSet) {
 	}
 	for _, o := range s.outcomes.Committed() {
 		p := s.find(o.Topic, o.Partition)
-		if !parts[p] || p.bounds.Replaced || !s.o.Match(o.Group) {
-			continue
+		switch {
+		case !parts[p]:
+			continue // The partition is not among those that stop.
+		case p.bounds.Replaced:
+			continue // The source has another topic of that name now, whose offsets mean nothing here.
+		case !s.o.Match(o.Group):
+			continue // The mirror doesn't select the group.
 		}
+
 		s.mu.Lock()
 		if e := s.group(o.Group).add(p, s.cycles, s.now()); e.src.At < o.Offset {
 			c := commit{Offset: Offset{o.Offset, -1}, meta: metaHash(&o.Metadata), text: &o.Metadata}
 			if e.read.At <= o.Offset || !e.held {
-				e.read = c
+				e.read = c // Only a higher offset that waits at the gate is kept.
 			}
 			e.told = true
 			e.outdated = false
