@@ -182,7 +182,8 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 	src, ok := f.Source[key]
 	switch key {
 	case "cleanup.policy":
-		if src.Value != have.Value && !f.ForFill() { // only a mirrored partition can write its live records again behind dead ones, as compaction needs (H1)
+		if src.Value != have.Value && !f.ForFill() {
+			// Only a mirrored partition can write its live records again behind dead ones, as compaction needs (H1).
 			return have, true
 		}
 	case "retention.bytes":

@@ -33,7 +33,8 @@ func (f Facts) minInSync() int64 {
 	}
 	setByOperator := have.Dynamic && have.Value != f.Set[minInSync]
 	if setByOperator && (!src.Dynamic || number(have.Value) != n) {
-		return 0 // The operator's value wins, unless it is just the one that follows from the source topic's own.
+		// The operator's value wins. It counts as Lockstep's only if the source's topic sets the key, and it equals the wanted one.
+		return 0
 	}
 
 	inherited := have

@@ -48,7 +48,7 @@ func (f Facts) sourceBound(key string) (Entry, bool) {
 	src, ok := f.Source[key]
 	switch old := f.Source[formerBound]; {
 	case old.Value == "":
-		// The source doesn't have the former key.
+		// The source shows no value for the former key.
 	case limit(src.Value) != math.MaxInt64:
 		// The newer key sets a bound, which wins.
 	case !ok || limit(old.Value) < math.MaxInt64:

@@ -78,6 +78,7 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		}
 		return nil
 	}
+
 	plan := func(now topicrules.Configs, replicas int) (_ topicrules.Plan, err error) {
 		if now != nil && s.Rested(name) { // it was stopped meanwhile, and may have its source's configs already
 			fit.at = time.Time{}
@@ -118,6 +119,7 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		}
 		return p, nil
 	}
+
 	d, err := s.fulfil(ctx, topicadmin.Wish{
 		Topic: name, Partitions: len(t.Source.Partitions), Replicas: facts.Replicas.Source, Plan: plan, Optional: facts.Optional(),
 	}, have)
@@ -133,6 +135,7 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	if len(d.Refused) > 0 {
 		fit.altered = nil
 	}
+
 	t.fit = fit
 	t.Dest = &Copy{
 		ID: d.ID, Configs: d.Configs, Compacted: src.Compacted(),
@@ -337,7 +340,8 @@ func (s *Syncer) CarryConfigs(ctx context.Context, topics []string) (synced bool
 		switch note, _ := confignote.TopicNote.Get(s.local.View, topic); { // the sync replaces one that can't be read
 		case now == nil:
 			missed[topic] = "the source did not tell them: " + err.Error()
-		case now[topic] == nil && errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.TopicAuthorizationFailed): // it was deleted
+		case now[topic] == nil && errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.TopicAuthorizationFailed):
+			// The source has deleted the topic.
 		case note == nil || note.Restored || !maps.Equal(topicrules.Relevant(now[topic]), s.lastFit(topic).source):
 			differ = append(differ, topic)
 		}

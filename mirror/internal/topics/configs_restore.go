@@ -48,15 +48,18 @@ func (lc *Local) restoreConfigs(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+
 		due := map[string]*confignote.Topic{}
 		var stale []*ledger.Note
 		for topic := range topics {
 			switch n := confignote.TopicNote.Find(view, topic); {
 			case n == nil || !lc.Owned.Has(ledger.PartitionOf(topic, 0)):
+				// The topic has no configs to restore, or another instance restores them.
 			case view.Partition(topic, 0) == nil:
 				delete(done, topic)
 				stale = append(stale, n.Tombstone())
 			case done[topic] == n || !lc.restorable(topic):
+				// This note has been dealt with, or the topic is not ready for its source's configs.
 			default:
 				// The failover's report names a topic whose note can't be read.
 				if note, _ := confignote.TopicNote.Read(n); note != nil && !note.Restored {
@@ -66,6 +69,7 @@ func (lc *Local) restoreConfigs(ctx context.Context) {
 				}
 			}
 		}
+
 		lc.dropNotes(ctx, stale)
 		if err := lc.restore(ctx, due); err != nil && ctx.Err() == nil {
 			lc.Logger.Warn("topics that are failed over have not got their source's configs yet", "err", err)
@@ -101,6 +105,7 @@ func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) 
 	if err != nil {
 		return err
 	}
+
 	var errs []error
 	plans := map[string]topicrules.Plan{}
 	for topic, note := range due {
@@ -108,6 +113,7 @@ func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) 
 		case !ok || !lc.restorable(topic):
 			delete(due, topic)
 		case errors.Is(d.Err, kerr.UnknownTopicOrPartition), lc.View.Detachment(topic).Step != "":
+			// The topic is deleted, or its detach has begun. It counts as restored without any change.
 		case d.Err != nil:
 			errs = append(errs, fmt.Errorf("describe configs of topic %s (needs DescribeConfigs on it): %w", topic, d.Err))
 			delete(due, topic)
@@ -118,10 +124,12 @@ func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) 
 			}.Plan()
 		}
 	}
+
 	refused, err := topicadmin.AlterEach(ctx, lc.Client, plans)
 	if err != nil {
 		return err
 	}
+
 	var notes []*ledger.Note
 	for topic, note := range due {
 		note.Restored = true

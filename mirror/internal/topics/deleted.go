@@ -40,6 +40,7 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []deletenote.Fate, 
 	if len(all) == 0 {
 		return nil, false, nil
 	}
+
 	there := askAll(ctx, s.o.Client, sortedKeys(all))
 	here := askAll(ctx, s.local.Client, sortedKeys(all))
 	var g errgroup.Group
@@ -129,6 +130,7 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 		}
 		return *much
 	}
+
 	for name := range names {
 		switch {
 		case ledger.DrillTopic(name), !r.means(name):
@@ -150,6 +152,7 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 		}
 		switch Next(d.facts) {
 		case Keep:
+			// The note has to be written if there is none about this copy, or if it is out of date.
 			if !l.note.About(l.Copy) || l.note.Again != (d.facts.Source == Other) || l.note.Cause != d.cause {
 				out[name] = d
 			}
@@ -169,12 +172,16 @@ func (s *Syncer) answersFor(l life) bool {
 	return l.Mirror == s.o.Name && l.Cluster == s.State().Cluster && !l.Unreadable
 }
 
-// due reports whether a deletion of the topic on the source is to follow now. An operator's stop keeps the topic.
+// due reports whether a deletion of the topic on the source is to follow now.
 func (s *Syncer) due(l life, cause deletenote.Cause, r review) bool {
-	if s.o.DeleteAfter <= 0 || cause == deletenote.Disaster || !l.Stop.IsZero() {
-		return false
-	}
-	if r.fenced && cause == deletenote.ByClient {
+	switch {
+	case s.o.DeleteAfter <= 0:
+		return false // No deletion follows without topics.delete_after.
+	case cause == deletenote.Disaster:
+		return false // The source has lost much at once, so this copy may be the last one (M27).
+	case !l.Stop.IsZero():
+		return false // An operator has asked for a failover, which keeps the copy.
+	case r.fenced && cause == deletenote.ByClient:
 		return true // The clients are about to move here, and must not find a topic again that they have deleted.
 	}
 	// Any other deletion follows when it has been noted for topics.delete_after.
@@ -210,8 +217,9 @@ func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, lis
 	case was == is, l.stage == Following && s.restarting(l.Topic, is):
 		return Same
 	case l.stage == Own || !l.Begun:
-		return Other
+		return Other // The ids differ, and no copy here follows the source.
 	}
+
 	// A Lockstep in front of the source may have begun to show another id for the same topic.
 	r := s.theirs.Record(ctx, l.Topic, 0, listed)
 	switch {
@@ -228,7 +236,8 @@ func (s *Syncer) restarting(topic string, present ledger.ID) bool {
 	tied := false
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if r := e.Record; r != nil && r.SourceTopicID != present {
-			// A partition of the earlier topic ties the copy to it while it follows that topic, or starts without --discard-local.
+			// The partition is of an earlier topic. It must not be replaced while it is still bound to that topic, or if it was
+			// started without --discard-local.
 			keepsRecords := r.State != epoch.StateStopped && !r.DiscardLocal
 			tied = tied || Bound(e) || keepsRecords
 		}
@@ -265,6 +274,7 @@ func (s *Syncer) dropCopies(ctx context.Context, now ledger.Current, drop []dele
 		was := lifeOf(now.View(), f.Topic)
 		f.Step = deletenote.Dropping
 		f.Error = ""
+		// The review may have gone by an older ledger. The copy must still be the same, noted as deleted, and not failed over.
 		if f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
 			s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
 			err = errors.Join(err, s.local.renote(ctx, was, &f))
@@ -290,9 +300,9 @@ func (s *Syncer) Notice(source Listing) {
 		shape, sure := source(name)
 		side := compare(shape, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
 		restored := Reason(t.Err) == ledgerLost && !s.local.View.Lost(name)
-		replaced := side == Absent || side == Other // The source has deleted the topic, and may have created it again.
-		grown := side == Grown && t.Err == nil      // A topic that is mirrored has new partitions.
-		changed := sure && (replaced || grown)
+		deleted := side == Absent || side == Other // The source has deleted the topic, and may have created it again.
+		grown := side == Grown && t.Err == nil     // A topic that is mirrored has new partitions.
+		changed := sure && (deleted || grown)
 		if restored || changed {
 			s.Soon()
 			return
@@ -364,6 +374,7 @@ func (s *Syncer) CarryDeletions(
 		_, _, err = s.review(ctx, r)
 		return nil, err // a stop keeps every copy, and its commands may still be on their way
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	kept = map[string]string{}
@@ -376,6 +387,7 @@ func (s *Syncer) CarryDeletions(
 		}
 		drop = slices.DeleteFunc(drop, func(f deletenote.Fate) bool { return !deletenote.CopyOf(now.View(), f.Topic).Stop.IsZero() })
 	}
+
 	var mu sync.Mutex
 	var dropping sync.WaitGroup
 	for _, f := range drop {

@@ -23,8 +23,8 @@ func (s *Syncer) originals(theirs *ledger.View) []*deletenote.Fate {
 	return slices.DeleteFunc(deletenote.All(theirs), func(f *deletenote.Fate) bool {
 		switch {
 		case !f.Switched || !f.Barred(theirs) || !theirs.Clients(f.Mirror).Here:
-			// Only a switch proves that no client uses the topic here any more. So the clients must have deleted it after their
-			// switch to the source, and must still be there.
+			// Only a switch proves that no client uses the topic here any more. So a note counts only if the clients have deleted
+			// the topic after their switch to the source, are still there, and no failback has asked for the topic since.
 			return true
 		case f.Source.IsZero():
 			return true // Without an id, the original can't be told from another topic of its name.
@@ -80,13 +80,14 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 	for _, f := range s.originals(theirs) {
 		l := lifeOf(s.local.View, f.Topic)
 		unrecorded := l.stage == None || l.stage == Ended
-		takenOver := l.stage == Following && l.Here == f.Source // Some partitions of the original may still lack their records.
+		takenOver := l.stage == Following && l.Here == f.Source // Some partitions of the original may still lack a ledger record.
 		if !unrecorded && !takenOver {
 			continue // The ledger has another topic under this name, or the original is past its take-over.
 		}
 		if s.follows(theirs, f) && !s.local.View.Topic(f.Topic) && !s.inTheWay(f.Topic, r) {
-			continue
+			continue // The deletion is to follow, and dropOriginals deletes only an original without ledger records.
 		}
+
 		have, err := s.destination(ctx, f.Topic)
 		if err != nil || have == nil || ledger.ID(have.ID) != f.Source {
 			continue // the next sync looks again
@@ -119,9 +120,9 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 		case !r.means(f.Topic):
 			continue // This review is not about the topic.
 		case s.local.View.Topic(f.Topic):
-			continue // The original has got records, so it is treated like any copy.
+			continue // The original has got ledger records, so it is treated like any copy.
 		case !s.follows(theirs, f), s.inTheWay(f.Topic, r):
-			continue // The original stays for now, and keepOriginals gives it records.
+			continue // The original stays for now, and keepOriginals gives it ledger records.
 		}
 
 		here := func() Side {

@@ -54,7 +54,7 @@ func (s *Syncer) cause(l life, disaster func() bool) deletenote.Cause {
 	case s.witnessed(l):
 		return deletenote.ByClient
 	case noted && (l.note.Cause != "" || time.Since(l.note.At) > lossnote.Window):
-		return l.note.Cause
+		return l.note.Cause // The note has a cause already, or is too old to belong to a loss that is noticed now.
 	case !disaster():
 		return ""
 	case s.witnessed(l): // that has taken a while
@@ -85,7 +85,7 @@ func (s *Syncer) lostMuch(r review) bool {
 		l := lifeOf(s.local.View, name)
 		switch {
 		case l.stage != Following && l.stage != Held:
-			continue // Only a copy counts that follows the source, or is to follow it again.
+			continue // A copy counts only if it follows the source, or is to follow it again.
 		case ledger.DrillTopic(name), !s.o.Filter.Match(name):
 			continue // It is not among the topics that the mirror is configured for.
 		case !s.answersFor(l):
@@ -96,10 +96,12 @@ func (s *Syncer) lostMuch(r review) bool {
 		noted := l.note.About(l.Copy)
 		switch {
 		case !noted && listed && compare(&Shape{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
-			all++
+			all++ // The source still has the topic.
 		case noted && (l.note.Cause == deletenote.ByClient || time.Since(l.note.At) > lossnote.Window), s.witnessed(l):
+			// A client has deleted the topic, or it went too long ago to belong to this loss.
 		default:
-			lost, all = lost+1, all+1
+			lost++
+			all++
 		}
 	}
 	return lossnote.Much(lost, all)

@@ -176,8 +176,8 @@ func (lc *Local) settle(ctx context.Context, work map[string]life) error {
 			home := lc.Owned.Has(deletenote.Home(l.Topic))
 			f := Facts{Source: l.unasked(), Ledger: l.stage}
 			var partitions int32
-			// Any instance may have to record new partitions of a failed-over topic. For other topics only the note's owner asks
-			// the destination, unless the copy is known to be gone.
+			// Every instance asks the destination about a failed-over topic, because it may have to record new partitions. About
+			// any other topic only the note's owner asks, and only while the copy is not known to be gone.
 			if l.stage == Own || (home && l.stage != Ending) {
 				said, err := asked.Get(ctx, func() (witnesses, error) { return askAll(ctx, lc.Client, sortedKeys(work)), nil })
 				if err != nil {
@@ -282,7 +282,7 @@ func (lc *Local) forget(ctx context.Context, l life) error {
 		}
 	})
 	if now := deletenote.Of(view, l.Topic); now == nil || *now != f {
-		return nil
+		return nil // The note has changed meanwhile, so the records may be those of a later topic.
 	}
 
 	onlyFirstLeft := len(old) == 1 && old[0].Partition == 0
@@ -316,7 +316,7 @@ func endsWith(f *deletenote.Fate, e *ledger.Partition) bool {
 	case f.Step != deletenote.Ending:
 		return false // The records are not being removed now, so this one may be about a later topic.
 	}
-	// While the records are being removed, those go too whose topic id can't be compared with the note's.
+	// While the records are being removed, a record also goes if its topic id can't be compared with the note's.
 	return e.Record == nil || e.Record.TopicID.IsZero() || f.Here.IsZero()
 }
 

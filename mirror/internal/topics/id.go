@@ -48,7 +48,7 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	case want == noted:
 		return nil
 	case began && noted.IsZero() && want == view.TopicIDs(name).Own:
-		return nil // The source shows the id that the brokers here have, and clients see that one without a note.
+		return nil // The wanted id is the one that the brokers here have, which clients see without a note.
 	}
 
 	n := ledger.TopicIDNote.New(name, want)

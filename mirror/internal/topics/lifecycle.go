@@ -30,7 +30,7 @@ func lifeOf(view *ledger.View, topic string) life {
 	case copyGone && f.Step == deletenote.Ending:
 		l.stage = Ending
 	case copyGone && !l.Here.IsZero() && l.Here == f.Here:
-		l.stage = Ending // The note calls the records removed, but the view still has some of that very copy.
+		l.stage = Ending // The note says that the records are removed, but the view still has records of that copy.
 	case f.About(l.Copy) && f.Step == deletenote.Dropping:
 		l.stage = Dropping
 	case l.Begun && !l.Follows:

@@ -73,7 +73,7 @@ func Next(f Facts) Action {
 	case f.Ledger == None || f.Ledger == Announced || f.Ledger == Ended || f.Ledger == Retired:
 		return withoutCopy(f)
 	case here == Absent || here == Other:
-		return End
+		return End // The destination no longer has the topic that the ledger describes.
 	case f.Ledger == Dropping:
 		return Delete
 	case f.Ledger == Own && here == Grown:
@@ -103,9 +103,9 @@ func withoutCopy(f Facts) Action {
 	case f.Source == Absent && f.Ledger == None:
 		return Rest
 	case (f.Source == Absent || f.Source == Other) && f.Ledger == Announced:
-		return End
+		return End // The source has deleted the topic before its copy began.
 	case f.Source == Absent, f.Source == Other && f.Ledger == Retired:
-		return Clear
+		return Clear // The source no longer has the topic that the note is about.
 	case f.Ledger == Retired:
 		return Leave
 	case f.Destination != Absent:

@@ -79,7 +79,8 @@ func (s *Syncer) Failed() (rows []Status) {
 		c := s.local.View.Clients(s.o.Name)
 		loopAfterFailover := row.Reason == fault.Loop && c.Unfenced
 		if loopAfterFailover && (s.State().At.Before(c.Since) || !s.KnownEcho(name)) {
-			// The source has failed over since that sync, by the time or by its ledger. It may no longer mirror the topic from here.
+			// The source has failed over since that sync, so it may no longer mirror the topic from here. Either the sync is older
+			// than the failover, or the source's ledger shows its copy as STOPPED.
 			continue
 		}
 		if Elsewhere(t.Err) {
@@ -134,7 +135,7 @@ func (s *Syncer) Unselected(r *ledger.Record) bool {
 	case ledger.DrillTopic(r.Topic):
 		return false // The expressions never apply to a drill's topic.
 	}
-	// A topic that topics.exclude fails over doesn't stand still.
+	// A topic that topics.exclude matches may be failed over instead: see [Syncer.StopExcluded].
 	return !s.o.Filter.Match(r.Topic) && !s.o.Filter.Stops(r.Topic)
 }
 

@@ -48,12 +48,14 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	defer cancel()
 	found := maps.Clone(l.Found)
 	left := maps.Clone(l.Left)
-	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return Discarded(s.local.View, name) }) // the look may be older than a drill's end
+	// The look may be older than a drill's end.
+	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return Discarded(s.local.View, name) })
 	s.leaveToAdopters(found)
 	if s.Deleted() {
 		clear(found)
 		clear(left)
 	}
+
 	was := s.State()
 	if was.Cluster != "" && was.Cluster != l.Cluster {
 		return fmt.Errorf("the source's cluster id changed from %s to %s: is source.bootstrap right? Nothing is mirrored until it is %s again",
@@ -63,6 +65,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		return fmt.Errorf("source and destination are the same cluster (%s): correct source.bootstrap; nothing is mirrored until then",
 			self)
 	}
+
 	old := was.Topics
 	bare := l.Bare
 	src := l.Configs
@@ -76,10 +79,12 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	if err != nil {
 		return err
 	}
+
 	originals := s.originalsDue()
 	owned := s.local.Owned.Mine()
 	unnoted := s.followDeletions(ctx, l)
 	s.begin.err = s.decideBeginnings(ctx, l)
+
 	next := make(map[string]*Topic, len(found))
 	var g errgroup.Group
 	g.SetLimit(atOnce)
@@ -105,6 +110,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		})
 	}
 	_ = g.Wait()
+
 	// A topic can be missing from the list because the user may no longer describe it,
 	// or because a broker's metadata is stale. It counts as gone only after two looks
 	// in a row.
@@ -114,7 +120,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	for name, t := range old {
 		switch {
 		case next[name] != nil:
-			// The source still has the topic.
+			// The source lists the topic, or refuses to describe it.
 		case !t.missed.IsZero() && !t.missed.Equal(l.Began):
 			// An earlier look has lacked it too, so it is gone.
 		case s.Deleted() || !s.o.Filter.Match(name):
@@ -130,6 +136,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 			s.host.Failed(name, "", false)
 		}
 	}
+
 	s.publish(func(st *State) {
 		st.Topics = next
 		st.left = left
@@ -211,9 +218,10 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	by := s.mirroredBy(name)
 	byAnother := by != "" && by != s.o.Name
 	if byAnother && (s.o.Kin == nil || !s.o.Kin(by)) {
-		// A topic may change hands only between the waves of one mirror.
+		// A topic may pass from one name in the ledger to another only if both are waves of one mirror.
 		return refuse("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)
 	}
+
 	have, err := s.destination(ctx, name)
 	if err != nil {
 		return err
@@ -227,6 +235,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	if err != nil {
 		return err
 	}
+
 	next := Next(f)
 	began := l.Begun
 	switch next {
@@ -252,6 +261,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 		s.local.Instance.RefreshDestination()
 		return ErrPending
 	}
+
 	if !s.announced(t) {
 		return ErrPending
 	}
@@ -264,6 +274,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	if err := s.chooseID(ctx, t, began, s.o.Filter.AllSourceIDs()); err != nil {
 		return err
 	}
+
 	// The ledger knows each partition before the topic is created: no client
 	// may ever take the topic for an ordinary one and see physical offsets.
 	if err := s.records(ctx, t, listed); err != nil {
@@ -290,7 +301,7 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 	case listedBeforeNote && f.Source == Same && l.stage != Retired:
 		f.Source = Unknown // The list may be older than the deletion that the ledger notes.
 	case l.stage == Retired && l.note.Mirror != s.o.Name && f.Source == Other:
-		f.Ledger = Ended // The note bars only the topic of another source.
+		f.Ledger = Ended // The note is another mirror's and is about another topic, so it doesn't bar this one.
 	case noCopy && l.stage != Retired && s.Echoes(ctx, l.Topic, listed):
 		f.Source = Echo // The source's topic is a copy of one that this cluster had, so it must not be mirrored back.
 	case l.stage == Following && f.Source == Same && t.grownWithoutID(l.Partitions):

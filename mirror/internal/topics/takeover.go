@@ -43,6 +43,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 			return err
 		}
 	}
+
 	dropped := map[int32]bool{}
 	there := map[int32]epoch.SourceRecord{}
 	for p := range int32(len(t.Source.Partitions)) {
@@ -58,13 +59,14 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 				"topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
 		}
 		if r.Opening {
-			return ErrPending
+			return ErrPending // A switch has brought the clients to the source, and the stop there follows in a moment.
 		}
 		if epoch.CheckLoop(self, true, source, r) != epoch.LoopNone {
 			return echoed()
 		}
 		there[p] = r
 	}
+
 	now, err := s.current(ctx, since) // the clients may have come or left while this cluster was away
 	if err != nil {
 		return err
@@ -93,6 +95,7 @@ func (s *Syncer) take(
 	if n, m := len(t.Source.Partitions), len(have.Partitions); m > n {
 		return s.makeWay(ctx, now, have, partitionCount(name, m, n))
 	}
+
 	full, records, err := s.holding(ctx, name)
 	if err != nil {
 		return err
@@ -103,12 +106,14 @@ func (s *Syncer) take(
 		// A copy that had no record at a failover has no pair either, but it is no stranger.
 		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.Clients(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
+			// No pair proves that the source shares these records, so mirroring into the partition would drop them all.
 			return refuse("foreign_topic",
 				"topic %s exists on the destination with %d offsets of another origin and is left alone: "+
 					"rename or delete it there, exclude it from the mirror, or drop its records with %s",
 				name, records, problem.Run("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
 		if !dropped[p] && !s.mayCut(now, name, p) {
+			// The cut could hide records that exist nowhere else, so it waits for an operator's failback (W25).
 			return refuse(needsFailback,
 				"the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s cuts them, and lets it follow",
 				name, problem.Run("failback --all"))
@@ -164,9 +169,9 @@ func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 	self := s.local.Instance.ClusterID()
 	return slices.ContainsFunc(parts, func(p *ledger.Partition) bool {
 		if p.Record == nil || p.Record.SourceCluster != self {
-			return false // The source doesn't mirror this partition from here.
+			return false // The source's partition is no copy of this cluster's.
 		}
-		// The mirror that copies from here has a front, and its clients have not moved to the other cluster.
+		// The source's mirror has a front, which still sends the clients to this cluster.
 		return !theirs.Clients(p.Record.Mirror).Here && theirs.Fronted(p.Record.Mirror, now)
 	})
 }
@@ -188,7 +193,7 @@ func (s *Syncer) Echoes(ctx context.Context, topic string, since time.Time) bool
 	case r.Reading != epoch.Present:
 		return false // The source's ledger shows no record of the topic.
 	case r.From != self && !slices.Contains(r.Path, self):
-		return false // The source's copy doesn't come from here, neither directly nor over other clusters.
+		return false // The source's copy doesn't come from here, directly or over other clusters.
 	}
 	return r.State.Active() || s.fronted(s.local.View, topic)
 }
