@@ -145,7 +145,7 @@ func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
 	case from.Checked && will != "" && was == "":
 		return notCopied // The principal on the source is not known, so an ACL there is taken to allow the use.
 	case from.Checked && will != "" && here.allow(r, was):
-		return notCopied // An ACL of the source allows the use, and the destination lacks that ACL.
+		return notCopied // The source's ACLs allow the use, and the destination's don't.
 	case from.Checked && (!j.Source.mayBeOpen() || here.guarded(r)):
 		return notProven
 	case !from.Checked && !named:

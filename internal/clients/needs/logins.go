@@ -74,7 +74,7 @@ func (j *judge) standing(r Row) standing {
 	// A managed cluster keeps its users elsewhere, and may list none. Then a trial decides.
 	lacks := r.SCRAM() && j.Destination.Users != nil && !knows(j.Destination)
 	listsAny := len(j.Destination.Users) > 0
-	missingInUse := listsAny && r.Open
+	openAndListsOthers := listsAny && r.Open
 	works := accepted && no == ""
 	namelessWrongNonce := r.Value == WrongNonce && r.Library == ""
 	switch {
@@ -86,10 +86,11 @@ func (j *judge) standing(r Row) standing {
 		return absent // Both clusters list their users, and only the source has this one.
 	case lacks && !accepted && knows(j.Source):
 		return absent // Only the source lists the user, and no login has worked at the destination.
-	case lacks && !accepted && missingInUse:
+	case lacks && !accepted && openAndListsOthers:
 		return absent // The destination lists other users, a client is logged in as this one, and no login has worked there.
 	case works && (!namelessWrongNonce || !j.Destination.kafka4()):
-		// Libraries without a name share one trial, so its success doesn't show that Kafka 4 takes a wrong nonce.
+		// The destination has accepted the login. Only for a wrong nonce at Kafka 4 does that prove nothing if the library has no
+		// name, because such libraries share one trial.
 		return proven
 	case r.Value == WrongNonce && j.Destination.kafka4():
 		return strictNonce

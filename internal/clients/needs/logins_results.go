@@ -83,7 +83,7 @@ func (s Seen) Logins() Seen {
 func (s Seen) Claims(w Ways, now time.Time, into map[Login]bool) {
 	for _, r := range s.Rows {
 		if !r.verifiable() || !r.acceptedFromClient() {
-			continue // No entry can stand for it, or it is no login with which a client has got in.
+			continue // The users file can't have this login, or the row is a refusal or a trial.
 		}
 
 		// The users file matters only at a listener that swaps logins, and only while the row is remembered.

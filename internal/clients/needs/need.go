@@ -69,7 +69,7 @@ func (k Kind) single() bool {
 	case k == Speaks || k == Assumes:
 		return true // It uses one version of each API.
 	}
-	return k == Protocol
+	return k == Protocol // Its group has one protocol.
 }
 
 // held reports whether a need lasts as long as its connection. The others are events. Transactional ids count as such, because

@@ -168,8 +168,8 @@ func Awaited(c Case, moved time.Time) int {
 		case !users[r.Login]:
 			awaited[r.Login] = true // The destination has not seen this login with any library.
 		case r.Value == WrongNonce && !answered[r.Gist()]:
-			// The library matters only for its nonce. franz-go 1.20 names itself only on its first connections, so it comes back as
-			// another.
+			// A library with a wrong nonce needs a response of its own. Other libraries are not told apart, because franz-go 1.20
+			// names itself only on its first connections, and so comes back as another library.
 			awaited[r.Login] = true
 		}
 	}

@@ -145,11 +145,11 @@ func (m *Move) Evictions(
 		failure := m.failed[g.Name]
 		switch {
 		case !moves(g.Name):
-			continue // The group stays on this cluster.
+			continue // The switch does not move the group.
 		case m.Has(g.Name) && e.Why == "":
 			continue // Its members have seats, and keep their partitions.
 		case !m.From.matters(g):
-			continue // It is not taken for one of the fronts' clients.
+			continue // The mirror doesn't select the group, or the group reads none of the mirror's topics.
 		case errors.Is(failure, seats.ErrUnheard) && !m.partial:
 			if g.Kind == groupmove.Consumer || seats.Stable(g.Classic) { // otherwise it is just starting, and its members join the other cluster instead
 				unheard = append(unheard, g.Name)

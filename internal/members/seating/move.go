@@ -227,7 +227,7 @@ func (s *seated) serves(p *seats.Plan, there groupmove.Group) bool {
 	case s == nil:
 		return false // The group has no seats yet.
 	case !s.plan.Equal(p):
-		return false // The group has changed on the cluster that it leaves.
+		return false // The group has changed on the cluster that it leaves, or is to have no seats any more.
 	}
 
 	// The new coordinator may have removed a seat, or taken in another member.

@@ -123,7 +123,7 @@ func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
 		return nil, r, badRequest("--max-pause is out of range", "choose at most "+longestPause.String())
 	case r.Lost && arrives:
 		if r.Mirror == s.Whole || l.IsWave(r.Mirror) {
-			// A failover takes the mirror and all its waves along. The mirror's claim lifts the hold, so it comes first.
+			// A switch with --lost moves the mirror and all its waves. The mirror's claim lifts the hold, so it comes first.
 			all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
 			if i := slices.IndexFunc(all, l.otherSide(nil).claims); i >= 0 {
 				r.Mirror = cmp.Or(all[i], r.Mirror)
@@ -140,6 +140,8 @@ func badRequest(cause, remedy string) error {
 // reporter returns the half that has led a switch's newest attempt towards a cluster, or towards either if to is empty.
 func (s *Service) reporter(mirror, to string) (*leader, string, error) {
 	l, r, err := s.leaderOf(switchover.Request{Mirror: mirror, To: to})
+
+	// The first cluster's ledger has led the newest attempt if the second one's state is a copy, or belongs to an earlier attempt.
 	states := s.States(r.Mirror)
 	firstLedLast := states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt
 	if to == "" && firstLedLast {

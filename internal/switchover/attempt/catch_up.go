@@ -312,7 +312,7 @@ func (a *arrival) await(
 			switch p := view.Partition(left[0].Topic, left[0].Partition); {
 			case !a.awaits(p):
 			case p.Record == nil:
-				return false // Its record is missing or can't be read, so nothing shows how far it has come.
+				return false // Its entries in the ledger can't be read or trusted, so nothing shows how far it has come.
 			case !a.given[keyOf(p)].IsZero() && a.given[keyOf(p)] != p.Record.TopicID:
 				// The destination's topic has been created again, and the command went with the earlier copy.
 				anew = true
@@ -354,7 +354,7 @@ func (a *arrival) taken() []*ledger.Partition {
 		case p.Mark() != a.st.Seq || !p.Stopped():
 			return true // It is not STOPPED by a command of this attempt.
 		case p.Record.Left == nil:
-			return true // It was stopped before its first alignment, so it is no copy of the source.
+			return true // It was stopped before its log was aligned with the source's, so it is no copy of that.
 		}
 		return a.without.has(keyOf(p)) // A forced switch goes on without it.
 	})

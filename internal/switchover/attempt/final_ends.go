@@ -92,7 +92,7 @@ func quiet(p *ledger.Partition, end int64) bool {
 		return false // It is not being copied, or its copy ends elsewhere.
 	}
 
-	// While a transaction of the source is open there, its marker is still to come.
+	// If a transaction of the source was open at the checkpoint's position, its marker is still to come.
 	return p.Checkpoint == nil || !p.Checkpoint.Open
 }
 

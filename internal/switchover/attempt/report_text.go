@@ -139,7 +139,7 @@ func (a *attempt) backlogBefore() (text string) {
 		i := slices.IndexFunc(r.Check.Gates, func(g switchover.Gate) bool {
 			switch {
 			case g.CatchUpMillis <= 0:
-				return false // The gate has measured no backlog.
+				return false // The gate has no estimate of the time for catching up.
 			case g.Limited:
 				return true // The mirror was at its limit of bytes per second.
 			}

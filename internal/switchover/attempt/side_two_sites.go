@@ -187,7 +187,7 @@ func (s *leader) noteReturn(ctx context.Context, m *switchover.Mirror, seq int64
 		case p == nil || p.Record == nil || !p.Record.Begun():
 			noted[k.Topic] = nil // Nothing is known to have been mirrored into it.
 		case p.Mark() != seq:
-			noted[k.Topic] = nil // The state seq has not stopped it.
+			noted[k.Topic] = nil // Its newest command is not from the switch's state with the number seq.
 		case p.Stopped() && p.Record.Left == nil:
 			noted[k.Topic] = nil // A stop before the first alignment leaves the log as it was.
 		}

@@ -52,7 +52,7 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		t, exists := there[name]
 
 		// The mirror must follow a deletion, and set up a topic or partitions that are new.
-		if a.deletedOnSource(name, c, t, exists) || (exists && lacksPartitions(c, t)) {
+		if a.changedOnSource(name, c, t, exists) || (exists && lacksPartitions(c, t)) {
 			a.s.Control.LookAtFence(ctx, a.m.Mirror)
 			break
 		}
@@ -60,9 +60,9 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// deletedOnSource reports whether the mirror has yet to follow the deletion of a topic. c is its copy, and t is the topic that the
-// source has under that name, if one exists.
-func (a *arrival) deletedOnSource(name string, c deletenote.Copy, t kadm.TopicDetail, exists bool) bool {
+// changedOnSource reports whether the source lacks a topic, or has it under another id than its copy knows. c is that copy, which may
+// have no records, and t is the topic that the source has under that name, if one exists.
+func (a *arrival) changedOnSource(name string, c deletenote.Copy, t kadm.TopicDetail, exists bool) bool {
 	followsSource := c.Follows && c.Mirror == a.m.Mirror
 	switch {
 	case c.Records != 0 && !followsSource:
@@ -71,7 +71,7 @@ func (a *arrival) deletedOnSource(name string, c deletenote.Copy, t kadm.TopicDe
 		return false // The switch does not move this topic.
 	}
 
-	// Another id shows that the topic was deleted and created again.
+	// Another id shows that the topic is new, or was deleted and created again.
 	return !exists || ledger.ID(t.ID) != c.Source
 }
 
@@ -138,8 +138,8 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 	for _, f := range deletenote.All(s.View) {
 		// Clients have deleted the topic here, and the source still has the very topic of which it was the copy.
 		t, onSource := there[f.Topic]
-		deletedHere := onSource && f.Cause == deletenote.Retired && f.Mirror == m.Mirror
-		if deletedHere && ledger.ID(t.ID) == f.Source {
+		deletedOnlyHere := onSource && f.Cause == deletenote.Retired && f.Mirror == m.Mirror
+		if deletedOnlyHere && ledger.ID(t.ID) == f.Source {
 			deleted = append(deleted, f.Topic)
 		}
 	}

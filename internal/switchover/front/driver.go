@@ -115,9 +115,9 @@ func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch)
 	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.InUseFor }
 	switch {
 	case recent(worked):
-		return true // This front has just passed clients to it.
+		return true // This front has lately been open to it, and could read its ledger then.
 	case recent(d.served(c)):
-		return true // Some front has just noted in its ledger that it does so.
+		return true // Some front has lately noted in that ledger that it is open to the cluster.
 	}
 
 	// A state that has the clients on it counts too, while it is new.

@@ -23,14 +23,15 @@ func (w *watch) follow(c sites.Course, begin func(epoch.Side) func() ledger.Touc
 		w.end = nil
 		t.Seq = c.Seq
 
-		// Any other state in between may have let writes pass that the watch has not seen.
+		// A watch counts only for the fence that directly follows its ARMED. Without a result, the attempt takes every topic
+		// for touched (W36).
 		followsArmed := c.By == w.armed.By && c.Seq == w.armed.Seq+1
 		if known && c.Step == epoch.SwitchFenced && followsArmed {
 			return &t
 		}
 	}
 
-	// A watch begins with a planned attempt, if this process has run since before it.
+	// A watch begins at the ARMED of a planned attempt, if the last state that this process has seen had no attempt.
 	plannedBegins := known && c.Step == epoch.SwitchArmed && !c.Lost
 	if plannedBegins && w.settled && begin != nil {
 		w.end = begin(c.At.Side())

@@ -60,9 +60,10 @@ func (s *survey) arriving(topic string, partition int32) bool {
 		return false
 	}
 
-	// A partition with a record is new while it is being aligned without an error, and has no command.
-	beingAligned := r != nil && r.State == epoch.StateLogAlignment && r.Lineage != ""
-	return beingAligned && r.Error == "" && p.Command == nil
+	// A partition with a record is new while it is being aligned without an error, and has no command. A log that had records
+	// before the mirror took it over has no lineage yet, and does not count.
+	aligningAsCopy := r != nil && r.State == epoch.StateLogAlignment && r.Lineage != ""
+	return aligningAsCopy && r.Error == "" && p.Command == nil
 }
 
 // undecided reports whether the mirror has yet to find out if it may take over a topic that the clients have left behind. If
@@ -147,7 +148,7 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		f.well = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(arriving), "new partition"), all)
 	}
 
-	// The switch waits if clients would wait for too many new partitions, or if nothing shows yet that the mirror works.
+	// The gate says "not yet" if clients would wait for too many new partitions, or if nothing shows yet that the mirror works.
 	allAreNew := len(arriving) > 0 && len(s.parts) == 0
 	if len(arriving) > mostArriving || allAreNew {
 		troubled[trouble{state: "being set up", passes: true}] = arriving
