@@ -24,16 +24,21 @@ func (s *leader) awaited(mirror string, lost bool) map[string]ledger.Member {
 	out := map[string]ledger.Member{}
 	members := s.View.Members(mirror)
 	siblings := s.Siblings(mirror)
+
+	// A write that an instance has passed on may still land for a while after its lease has ended.
 	for _, i := range s.View.Instances() {
 		if time.Since(i.Lease) < timing.LateWrite {
 			out[i.ID] = members[i.ID]
 		}
 	}
+
+	// The fronts of the source's other mirrors and waves must refuse the topics that move (W30).
 	for _, name := range siblings {
 		for id := range s.Fronts(name) {
 			out[id] = members[id]
 		}
 	}
+
 	for id, m := range members {
 		switch {
 		case m.Front:

@@ -64,18 +64,21 @@ type progress struct {
 	report switchover.Report
 }
 
+// begin checks a request, stores the first state of its attempt, and has the attempt run. It does not wait for the end.
 func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, error) {
 	m, err := s.Mirror(r.Mirror)
 	switch {
 	case err != nil:
 		return nil, err
-	case r.Lost && r.To != s.Cluster: // no ledger is left that could decide
+	case r.Lost && r.To != s.Cluster:
+		// The lost cluster has the only ledger, so none is left that could decide.
 		return s.fronts.OpenUnread(ctx, r.Move)
 	case !r.Lost:
 		if err := s.warmUp(ctx, r, m); err != nil {
 			return nil, switchover.Unavailable(err)
 		}
 	}
+
 	p, err := s.planToArm(ctx, r)
 	if err != nil {
 		return nil, err
@@ -101,6 +104,7 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		At:      time.Now().UTC(),
 		Check:   p.check,
 	}
+
 	if g := switchover.Obstacle(p.check.Gates, r.Force); g != nil {
 		a.report.Outcome = switchover.Refused
 		a.report.Why = g.Text
@@ -111,12 +115,16 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		cause, remedy := s.Remain(left)
 		p.check.Gates = append(p.check.Gates, switchover.Warn("waves", cause+", so the move is not over", remedy))
 	}
+
+	// The cluster that clients go to must know what the gates have found.
 	for _, g := range p.check.Gates {
 		a.orders.Without = append(a.orders.Without, g.Broken...)
 		a.orders.Foretold = append(a.orders.Foretold, g.Replaced...)
 	}
 	a.orders.Force = r.Force
 	a.orders.Without = slices.Compact(slices.Sorted(slices.Values(a.orders.Without)))
+
+	// If the attempt is still in its first state after LimitMillis, any instance gives it up (W12).
 	a.st.By = r.By
 	a.st.LimitMillis = switchover.ArmLimit.Milliseconds()
 	if !r.Lost {
@@ -130,6 +138,7 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	if err != nil {
 		return nil, switchover.Unavailable(err)
 	}
+
 	a.report.Attempt = a.st.Attempt
 	a.report.Outcome = switchover.Running
 	if err := s.Store(ctx, r.Mirror, a.st); err != nil {
@@ -188,6 +197,7 @@ func (s *leader) abandon(ctx context.Context, mirror string, attempt int64, why 
 	}
 }
 
+// run takes an attempt from its first state to its report.
 func (a *attempt) run(ctx context.Context) {
 	number := a.st.Attempt
 	var err error
@@ -199,6 +209,8 @@ func (a *attempt) run(ctx context.Context) {
 		keeping.Go(func() { a.keepSeats(ctx, undecided) })
 	}
 	a.loseWaves(ctx)
+
+	// The steps end at once if the attempt is given up or replaced elsewhere. An attempt that begins settled has no steps.
 	if !a.st.Settled() {
 		a.s.While(ctx, a.m.Mirror, func(st ledger.Switch) bool {
 			return st.Attempt == number && !st.Settled() && st.Leader == ""
@@ -209,6 +221,7 @@ func (a *attempt) run(ctx context.Context) {
 	if err != nil {
 		a.giveUp(ctx, err)
 	}
+
 	a.decided = time.Now()
 	decide()
 	a.conclude(ctx)
@@ -251,6 +264,8 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 	if err != nil {
 		return a.overdue(ctx, limit, err)
 	}
+
+	// The four goroutines run side by side, and the first error ends the others.
 	var got arrived
 	var look *seating.Look
 	final := a.s.finalEnds(a.m, a.from.client, a.orders.Without)
@@ -276,6 +291,8 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 	if a.seats != nil {
 		step("members", func(ctx context.Context) error { return a.finishSeats(ctx, look, got) })
 	}
+
+	// Clients ignore metadata with lower leader epochs than they have seen, so the fronts may have to raise them (W11).
 	raise := max(got.raise, a.along.raise)
 	if err == nil {
 		raise = max(raise, a.other.raise(ctx, a))
@@ -293,6 +310,7 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 	return a.overdue(ctx, limit, err)
 }
 
+// arm waits until ARMED is in effect everywhere.
 func (a *attempt) arm(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
@@ -310,6 +328,8 @@ func (a *attempt) prepare(ctx context.Context) error {
 	return a.to.prepare(ctx, a)
 }
 
+// fence stores FENCED, and waits until every instance has put it into effect. If the source's ends were read earlier, a write could
+// land behind them (W7). A switch from a lost source waits only a moment, and only for the fronts.
 func (a *attempt) fence(ctx context.Context) error {
 	if err := a.advance(ctx); err != nil {
 		return err
@@ -355,14 +375,20 @@ func (a *attempt) giveUp(ctx context.Context, cause error) {
 
 // conclude waits for the stops that follow a decision for the other cluster, so that all works when the command ends.
 func (a *attempt) conclude(ctx context.Context) {
-	if st := a.s.State(a.m.Mirror); st.Attempt == a.st.Attempt && st.Leader == "" && outcome(st) == switchover.Switched {
-		a.st = st
-		a.s.While(ctx, a.m.Mirror, func(now ledger.Switch) bool {
-			return now.Attempt == st.Attempt && now.Side == st.Side
-		}, func(ctx context.Context) {
-			a.to.conclude(ctx, a)
-		})
+	st := a.s.State(a.m.Mirror)
+	switch {
+	case st.Attempt != a.st.Attempt || st.Leader != "":
+		return // A later attempt, or a copy of the other ledger's state, has replaced this attempt.
+	case outcome(st) != switchover.Switched:
+		return // The clients have not moved.
 	}
+
+	a.st = st
+	a.s.While(ctx, a.m.Mirror, func(now ledger.Switch) bool {
+		return now.Attempt == st.Attempt && now.Side == st.Side
+	}, func(ctx context.Context) {
+		a.to.conclude(ctx, a)
+	})
 }
 
 // sumUp puts what the steps behind the fence have found into the report. done says that none has failed.
@@ -412,6 +438,8 @@ func (a *attempt) spread(ctx context.Context) (all watched, _ error) {
 		a.callFronts(ctx, a.st)
 		return all, ctx.Err()
 	}
+
+	// With one ledger, the fronts acknowledge here. At two sites they obey the other ledger, whose half waits for them.
 	if a.s.obeyed() == a.s {
 		if err := a.s.acknowledged(ctx, a.m.Mirror, a.st); err != nil {
 			return all, err

@@ -154,6 +154,7 @@ func (a *arrival) awaitStill(ctx context.Context) error {
 	} else {
 		listing.Go(func() { a.here = destinationTopics(ctx, a.m) })
 	}
+
 	now, err := a.first.get(ctx)
 	if err == nil {
 		err = a.takeStill(ctx, now)
@@ -161,6 +162,7 @@ func (a *arrival) awaitStill(ctx context.Context) error {
 	if err != nil || !a.still.Unsettled() {
 		return err
 	}
+
 	// Only the markers of transactions may still be written. They get a few rounds, which a writer would outlast.
 	for before, markerRounds := a.still, 3; ; before = a.still {
 		if _, err := awaitMarkers(ctx, a.m.Source); err != nil {
@@ -174,14 +176,16 @@ func (a *arrival) awaitStill(ctx context.Context) error {
 		if err := a.takeStill(ctx, now); err != nil {
 			return err
 		}
+
 		grown, markers, unreplicated := growth(before, a.still)
 		switch {
 		case len(grown) > 0 && markers && markerRounds > 0:
-			markerRounds--
+			markerRounds-- // Only logs with an open transaction have grown, perhaps by its marker (W13).
 		case len(grown) > 0 && !a.force:
+			// The fronts pass nothing on, so somebody writes directly to the brokers. Those records would stay behind.
 			return a.pastTheFront(ctx, grown, before.At, a.still.At)
 		case len(unreplicated) == 0:
-			return nil
+			return nil // The high watermarks have reached the earlier log ends, so the mirror can fetch up to those.
 		case !backoff.Sleep(ctx, stillTime):
 			return fmt.Errorf("the replicas of %s have not copied their leader's last records", switchover.Some(unreplicated))
 		}
@@ -255,29 +259,38 @@ func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) err
 	// Even a source that counts as lost is asked once, because every record that it still gives is saved.
 	catchUp := ledger.AllServeMoves(a.s.View.Instances(), now)
 	for _, p := range a.partitions() {
-		// Without a new mark, giving up can't cut records that clients wrote here earlier.
-		if _, given := a.given[keyOf(p)]; !given && (p.Desired() != epoch.StateStopped || p.Mark() > a.st.Keep) {
-			c := stopCommand(p, a.st.Seq, now)
-			c.CatchUp = catchUp && !a.without.has(keyOf(p))
-			if prepared && c.CatchUp && preparable(p) {
-				c.By = ledger.Preparing(a.st.Seq, true)
-			}
-			a.commands = append(a.commands, c)
-			a.given[keyOf(p)] = p.Record.TopicID
+		if _, given := a.given[keyOf(p)]; given {
+			continue
 		}
+		if p.Desired() == epoch.StateStopped && p.Mark() <= a.st.Keep {
+			// Clients may have written here after an earlier failover. With this attempt's mark, the partition would be mirrored
+			// again if the attempt is given up, which would cut their records.
+			continue
+		}
+
+		c := stopCommand(p, a.st.Seq, now)
+		c.CatchUp = catchUp && !a.without.has(keyOf(p))
+		if prepared && c.CatchUp && preparable(p) {
+			c.By = ledger.Preparing(a.st.Seq, true)
+		}
+		a.commands = append(a.commands, c)
+		a.given[keyOf(p)] = p.Record.TopicID
 	}
+
 	if err := a.s.Writer.PutCommands(ctx, a.commands[before:]...); err != nil {
 		return fmt.Errorf("store the failover in the ledger: %w", err)
 	}
 	return nil
 }
 
+// awaitStop waits until each partition is STOPPED, or is complete and may stop after the decision.
 func (a *arrival) awaitStop(ctx context.Context) error {
 	if a.st.Lost { // a sync may have been adding partitions, and no comparison with the source will find them
 		if err := a.command(ctx, time.Now(), false); err != nil {
 			return err
 		}
 	}
+
 	// One broken partition must not keep the clients of all others on a lost source.
 	err := a.await(ctx, "has not failed over", a.unanswered, func(p *ledger.Partition, obeyed bool) bool {
 		failed := obeyed && p.Record.State == epoch.StateFailed
@@ -323,6 +336,7 @@ func (a *arrival) await(
 		}
 		return silent == nil
 	})
+
 	switch {
 	case len(left) == 0 && silent != nil:
 		return a.s.heldUp(a.m.Mirror, keyOf(silent), what)
@@ -387,6 +401,7 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 			behind[name] = true
 		}
 	}
+
 	if len(skips) > 0 {
 		a.Warnings = append(a.Warnings, a.Commands.Keep(skipWarning(a.m.Mirror, a.s.Way().To, skips)))
 	}
@@ -394,6 +409,8 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 		a.Warnings = append(a.Warnings,
 			"the offsets of group "+switchover.Some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
 	}
+
+	// A group without its last offsets would read records again on the destination.
 	switch {
 	case len(behind) > 0:
 		return a.unlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows",

@@ -78,6 +78,7 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 	if err != nil {
 		return unreadEnds(err)
 	}
+
 	c := comparison{all: a.last.Topics, listed: true, end: func(k partkey.Key) (int64, bool) {
 		if e := cmp.Or(a.last.Of[k], a.atFence(k)); e != nil {
 			return e.Log, true
@@ -91,13 +92,18 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	a.noteMoving(c)
 	a.judge(ctx, c)
+
+	// When the cluster that clients leave mirrors this one, it cuts what this one lacks. So a topic that may lack a partition's
+	// records must not count as taken over (see [leader.leave]).
 	unsafe := a.found.Topics(completeness.Uncopied, completeness.Unread, completeness.Waived, completeness.Replaced)
 	a.Topics = slices.DeleteFunc(slices.Collect(maps.Keys(a.moving)), func(topic string) bool {
 		_, found := slices.BinarySearch(unsafe, topic)
 		return found || a.without.inTopic(topic)
 	})
+
 	for _, f := range a.found.Findings() {
 		switch {
 		case f.Kind == completeness.Differs:

@@ -34,6 +34,7 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 		side = st.Side
 		switch {
 		case st.Err != nil || st.Seq == 0:
+			// The state can't be read, or the ledger has none.
 		case st.Settled():
 			var wg sync.WaitGroup
 			defer wg.Wait()
@@ -56,6 +57,7 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 				s.keepMirroring(ctx, mirror, st)
 			}
 		case st.Leader == "":
+			// This ledger leads an attempt. If its driver has died, the clients would wait for ever.
 			s.giveUpWhenOverdue(ctx, mirror, st, st.Instance == s.ID && st.Seq == inherited)
 		}
 	})
@@ -98,18 +100,22 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 					aligning++ // Its owner has yet to obey the start.
 				}
 			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= restartPause:
-			case p.Prepared() || st.Why != "": // the attempt was given up
+				// Its owner has just refused a start, which is given again later.
+			case p.Prepared() || st.Why != "":
+				// The attempt was given up, so the start is not paced.
 				starts = append(starts, startCommand(p, st.Seq, now))
 			case copier.AwaitsSource(mirror, p.Topic, p.Partition):
-				waiting++
+				waiting++ // The other cluster has yet to stop the partition.
 			default:
 				paced = append(paced, startCommand(p, st.Seq, now))
 			}
 		}
+
 		n := pace.admit(now, len(paced), aligning, waiting > 0)
 		if err := s.Writer.PutCommands(ctx, append(starts, paced[:n]...)...); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("the mirror is not started again yet", "mirror", mirror, "err", err)
 		}
+
 		waiting += len(paced) - n
 		if waiting == 0 {
 			pauses.Sleep(ctx)

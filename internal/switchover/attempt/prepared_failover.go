@@ -75,12 +75,14 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 		}
 		return at, a.tellDrained(ctx, d)
 	}
+
 	for name, t := range a.quiet {
 		d.At = t.parts[0].Command.At
 		if !served {
 			a.rouse(name)
 		}
 	}
+
 	d.Read = a.still.At.UTC()
 	d.Surveyed = len(a.quiet) > 0
 	for _, p := range a.partitions() {
@@ -89,7 +91,9 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 		}
 		switch early := p.Record.State == epoch.StateStopping || p.Record.State == epoch.StateStopped; {
 		case p.Command == nil || !p.Command.By.Prepared || p.Mark() != a.st.Seq:
+			// It has no prepared stop for this fence, so [arrival.command] decides about it.
 		case early || !served:
+			// An earlier release knows no prepared stops, and obeys one at once. The copy may then end before the source's log does.
 			return at, errors.New("an instance of an earlier release has started meanwhile: switch again")
 		case preparedFor(p, a.st.Seq) && !a.without.has(keyOf(p)) && p.Log.Open() != nil:
 			d.At = p.Command.At
@@ -98,10 +102,11 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 			case !mayStopLater(p, a.still, a.here):
 				d.List(p.Topic, p.Partition, completenote.StopsFirst)
 			case !quiet(p, end.Log):
-				d.List(p.Topic, p.Partition, end.Log)
+				d.List(p.Topic, p.Partition, end.Log) // Its owner must copy up to this offset.
 			}
 		}
 	}
+
 	slices.Sort(d.Busy)
 	if len(a.commands)+len(a.quiet) == 0 {
 		return at, nil
@@ -193,6 +198,8 @@ func (a *arrival) conclude(ctx context.Context) {
 	if !a.st.Lost {
 		looking.Go(func() { last = a.lookBack(ctx) })
 	}
+
+	// The busy partitions stop first, and then the quiet ones.
 	began := time.Now()
 	due := a.s.awaitDue(ctx, a.complete)
 	a.opened = time.Since(began)
@@ -211,6 +218,8 @@ func (a *arrival) conclude(ctx context.Context) {
 		a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s take no writes yet, such as %v: %s shows why",
 			plural.Of(len(due), "partition"), keyOf(due[0]), problem.Run("describe --topic", due[0].Topic)))
 	}
+
+	// A partition that has stopped below the position at which it was complete has lost records since.
 	parts := slices.Concat(a.complete, quiet)
 	var short []string
 	for _, was := range parts {
@@ -224,6 +233,7 @@ func (a *arrival) conclude(ctx context.Context) {
 			a.Commands.Sprintf("the destination has lost records of partition %s just after the switch: %s shows where each ends",
 				switchover.Some(short), problem.Run("describe")))
 	}
+
 	a.Warnings = append(a.Warnings, confignote.Await(ctx, a.s.View, parts)...)
 	a.concluded = true
 	if a.st.Lost {

@@ -117,6 +117,7 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 		s.dismiss(ctx, m.Mirror)
 		return nil
 	case o.State.Settled():
+		// The attempt has been decided or given up. Only the instance that has run the arrival can conclude it.
 		if o.Arrive && (o.Instance == "" || o.Instance == s.ID) {
 			a.Arrived = s.concludeFor(ctx, m, st)
 		}
@@ -124,14 +125,17 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 	case st.Leader != o.Leader || st.LeaderSeq != o.State.Seq:
 		return fmt.Errorf("it is %s and does not follow this attempt", st.State())
 	case st.Step == epoch.SwitchHeld:
-		return nil
+		return nil // HELD only has to be stored, because the fronts are fenced already.
 	}
+
 	s.While(ctx, m.Mirror, func(now ledger.Switch) bool { return now.Seq == st.Seq }, func(ctx context.Context) {
 		err = s.acknowledged(ctx, m.Mirror, st)
 		if err != nil || !o.Arrive || st.Side != epoch.SideSource {
 			a.Watched = s.watchedAt(m.Mirror, st)
 			return
 		}
+
+		// The clients are to come here. ARMED prepares the stops, and FENCED completes the copy.
 		if st.Step == epoch.SwitchArmed {
 			err = s.prepare(ctx, m, st, o.Without)
 			if err == nil {
@@ -139,6 +143,7 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 			}
 			return
 		}
+
 		final := s.finalEnds(m, m.Source, o.Without)
 		if v := s.surveyed.Swap(nil); v != nil && v.mirror == m.Mirror && v.seq+1 == st.Seq {
 			final.goOnFrom(v, o.Touched, s.View)

@@ -24,6 +24,7 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	d.listed[c].Store(ctx.Err() == nil)
 	d.vouchers.Delete(d.mirror)
 	d.wake()
+
 	ack := ledger.Member{Front: d.front != nil}
 	var call rollCall
 	for more := ctx.Err() == nil; more; {
@@ -38,9 +39,12 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 				Error: "it serves both clusters: give the command to such an instance, once all are",
 			}
 		case e.Shut != "" || e.Vouched:
+			// The front obeys no ledger, so it has nothing new to acknowledge.
 		case e.By == c:
-			ack = e.ack
+			ack = e.ack // The front obeys this ledger.
 		case st.Settled() && e.Step == epoch.SwitchSettled && e.At == d.inUse():
+			// The front obeys the other ledger. No attempt is under way, and the front shows the cluster in use, so this ledger's
+			// state is in effect too.
 			ack = e.ack
 			ack.Seq = st.Seq
 		}
@@ -61,7 +65,8 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 		if heard != nil {
 			with = append(with, heard)
 		}
-		// Comparing with the ledger also mends a note that a late write has replaced.
+
+		// No attempt waits for an acknowledgement of HELD. Comparing with the ledger also mends a note that a late write has replaced.
 		if st.Step != epoch.SwitchHeld && (heard != nil || h.View.Members(d.mirror)[d.ID] != told) {
 			if store(ctx, h, d.mirror, told, with...) == nil {
 				call = answered

@@ -142,6 +142,8 @@ func (d *driver) steer(ctx context.Context) {
 		following.Wait()
 		d.watch.close()
 	}()
+
+	// Each new course first ends the one before it, so that only one goroutine at a time opens or shuts the front.
 	for first, more := true, true; more; first = false {
 		wait := d.await(ctx, d.news[2])
 		if c := d.decide(d.facts(&worked)); c != last || first {
@@ -165,13 +167,18 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 		} else {
 			d.o.Logger.Info("switch", "mirror", d.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", d.Name(c.At))
 		}
+
+		// This must precede the acknowledgement. Otherwise an old file could open the front to the source after a restart, although
+		// the clients have moved.
 		provable = d.voidProofs(ctx, c)
 		d.second.SetRules()
 	}
+
 	err := d.enter(ctx, c)
 	if ctx.Err() != nil {
-		return
+		return // The course has ended and may not be in effect, so it must not be acknowledged.
 	}
+
 	if c.Step == epoch.SwitchArmed {
 		d.figures = switchover.Clients{}
 	}
@@ -189,6 +196,7 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 	}
 	d.effect.Store(&effect{c, ack, d.watch.follow(c, d.o.WatchWrites), d.shown && d.at == c.At})
 	d.wake()
+
 	d.warnIfShut(ctx, d.mirror, c)
 	for ; provable; provable = backoff.Sleep(ctx, timing.ProofRenewal) {
 		d.prove(ctx, d.mirror, c.Raise)
@@ -201,15 +209,20 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 		d.at = c.At
 	}
 	switch {
-	case c.Shut != "", c.Step >= epoch.SwitchFenced && c.Lost:
-		d.abandon(ctx)
+	case c.Shut != "":
+		d.abandon(ctx) // The front may show neither cluster.
+		return nil
+	case c.Step >= epoch.SwitchFenced && c.Lost:
+		d.abandon(ctx) // The cluster is lost, so a fence can't wait for its responses.
 		return nil
 	case c.Step >= epoch.SwitchFenced:
 		return d.fence(ctx, c)
 	}
+
 	armed := c.Step == epoch.SwitchArmed && !c.Lost
 	if d.at != c.At && d.front != nil {
-		d.abandon(ctx) // it may have missed the fence
+		// The clients have moved to the other cluster, and this front may have missed the fence.
+		d.abandon(ctx)
 		d.awaitStopped(ctx, d.Halves[c.At])
 	}
 
@@ -224,6 +237,7 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 		d.fenced = d.fenced && d.front != nil
 		return nil
 	}
+
 	d.open.Store(true)
 	d.front.Open(c.At.Side(), c.Raise)
 	if armed {
@@ -232,6 +246,7 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 		d.front.HoldTransactions(holding)
 		cancel()
 	}
+
 	if d.fenced {
 		d.figures = d.front.Clients()
 	}
@@ -248,11 +263,15 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 func (d *driver) fence(ctx context.Context, c sites.Course) error {
 	d.open.Store(false)
 	d.fenced = true
+
+	// A write that is still on its way could land after the attempt has read the log ends, and would stay behind (W7).
 	if d.front != nil {
 		if err := d.front.Fence(ctx); err != nil {
 			return err
 		}
 	}
+
+	// The fronts of the source's other mirrors and waves stay open, so they must refuse the topics and groups that move (W30).
 	if len(d.halves[c.By].Siblings(d.mirror)) > 0 {
 		seq := d.Stored(d.mirror, sites.First).LeaderSeq
 		if c.By == sites.First { // the rules follow from the second ledger
@@ -263,6 +282,8 @@ func (d *driver) fence(ctx context.Context, c sites.Course) error {
 			return err
 		}
 	}
+
+	// The instance's other listeners may have passed writes to mirror topics on too.
 	return d.Halves[c.By].Drain(ctx)
 }
 
@@ -270,8 +291,9 @@ func (d *driver) fence(ctx context.Context, c sites.Course) error {
 func (d *driver) abandon(ctx context.Context) {
 	d.open.Store(false)
 	if !d.shown {
-		return
+		return // The front has never been open, so it has passed nothing on.
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, switchover.LostAnswers)
 	defer cancel()
 	d.fenced = true
@@ -283,22 +305,29 @@ func (d *driver) abandon(ctx context.Context) {
 // awaitStopped gives a half, which may be nil, a moment to read the partitions' records and checkpoints. They lie in other ledger partitions
 // than the decision, and clients that came earlier would have to retry.
 func (d *driver) awaitStopped(ctx context.Context, h *switchover.Half) {
-	if h != nil {
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		h.View.Until(ctx, func() bool {
-			drained, _ := completenote.DrainedNote.Shared(h.View, d.mirror) // without it, the moment passes
-			topics := maps.Keys(h.View.Topics())
-			if drained != nil && drained.Surveyed && drained.Seq+2 >= h.State(d.mirror).Seq { // HELD and the decision follow a fence
-				topics = slices.Values(drained.Busy)
-			}
-			return !slices.ContainsFunc(h.PartitionsOf(d.mirror, topics), func(p *ledger.Partition) bool {
-				if drained == nil || !h.View.Due(p) {
-					return !p.Stopped()
-				}
-				end, _ := drained.End(p.Topic, p.Partition)
-				return p.Position() < end
-			})
-		})
+	if h == nil {
+		return
 	}
+
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	h.View.Until(ctx, func() bool {
+		drained, _ := completenote.DrainedNote.Shared(h.View, d.mirror) // without it, the moment passes
+		topics := maps.Keys(h.View.Topics())
+		if drained != nil && drained.Surveyed && drained.Seq+2 >= h.State(d.mirror).Seq {
+			// The note is this attempt's, because only two states follow its fence: HELD and the decision. The topics that it does
+			// not call busy were complete before the fence.
+			topics = slices.Values(drained.Busy)
+		}
+
+		return !slices.ContainsFunc(h.PartitionsOf(d.mirror, topics), func(p *ledger.Partition) bool {
+			if drained == nil || !h.View.Due(p) {
+				return !p.Stopped()
+			}
+
+			// The partition stops after the decision, so only its last checkpoint is awaited.
+			end, _ := drained.End(p.Topic, p.Partition)
+			return p.Position() < end
+		})
+	})
 }

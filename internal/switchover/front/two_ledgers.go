@@ -74,10 +74,11 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 		next, due, unusual := d.due(c)
 		switch {
 		case !due || !d.Halves[c].View.Fresh():
-			doubted = time.Time{}
+			doubted = time.Time{} // There is nothing to copy, or this ledger has not been read lately.
 		case unusual && doubted.IsZero():
-			doubted = time.Now()
+			doubted = time.Now() // This ledger seems to have lost states, but its view may only be lagging.
 		case unusual && (!here || !there):
+			// Both ledgers must first have been read to their ends since then.
 		default:
 			try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 			err := d.Halves[c].Store(try, d.mirror, next)
@@ -87,6 +88,8 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 				backoff.Sleep(ctx, switchover.RetryPause)
 			}
 		}
+
+		// The note tells a front that can't read the other ledger that this cluster has been in use lately (W24).
 		if e := d.effect.Load(); e.shows(c) && e.Step == epoch.SwitchSettled && time.Since(d.served(c)) > timing.ServedEvery {
 			try, cancel := context.WithTimeout(ctx, time.Second)
 			_ = d.Halves[c].Writer.PutNotes(try, servedNote.New(d.Whole, time.Now().UTC())) // the next round tries again

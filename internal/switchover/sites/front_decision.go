@@ -69,14 +69,18 @@ func Decide(f Facts) Course {
 	case !ok:
 		return Course{At: at, Shut: Disputed}
 	case s[by].Lost:
+		// An operator has declared the clients' cluster lost, and the attempt that moves them is under way.
 		return Course{At: at, Step: epoch.SwitchFenced, Lost: true, By: by, Seq: s[by].Seq}
 	case !here.Ready:
 		return Course{At: at, Shut: Unread}
 	case s[at].Side != epoch.SideDestination:
+		// Only the other ledger has the clients on this cluster, so nothing shows that its topics are prepared for them.
 		return Course{At: at, Shut: Undecided}
 	case !here.Listed:
+		// A planned switch would not wait for this front, and both clusters could take writes (W6).
 		return Course{At: at, Shut: Unlisted}
 	case !f.Sites[at.Other()].Fresh && !here.UsedLately:
+		// The clients may have failed over meanwhile, and would be drawn back to old data (W24).
 		return Course{At: at, Shut: CutOff}
 	}
 	return f.obey(at, s.Raise(at))
@@ -88,6 +92,7 @@ func DecideAlone(f Facts) Course {
 	case site.Ready && site.Listed:
 		return f.obey(Second, f.States[Second].Raise)
 	case f.Voucher != nil && at == First && f.States[Second].Settled():
+		// The front can't obey the ledger yet, and nothing that it has read there contradicts the voucher.
 		return Course{At: First, Raise: *f.Voucher, Vouched: true}
 	case site.Ready:
 		return Course{At: at, Shut: Unlisted}
@@ -96,10 +101,12 @@ func DecideAlone(f Facts) Course {
 	}
 }
 
+// obey returns the course that the state in one ledger asks for.
 func (f Facts) obey(by Cluster, raise int32) Course {
 	st := f.States[by]
 	c := Course{At: f.States.Says(by), Step: st.Step, Lost: st.Lost, Raise: raise, By: by, Seq: st.Seq}
 	if !st.Passes(f.Sites[by].Fresh) {
+		// A front also shuts if it has read ARMED and then loses its lease, because the fence may be up by now.
 		c.Step = max(c.Step, epoch.SwitchFenced)
 	}
 	return c
@@ -109,8 +116,11 @@ func (f Facts) obey(by Cluster, raise int32) Course {
 // operator has then spoken for that one.
 func (f Facts) inDispute() (c Cluster, ok bool) {
 	for _, decides := range []func(own, other Site) bool{
+		// Only this cluster's ledger can be read.
 		func(own, other Site) bool { return own.Fresh && !other.Fresh },
+		// The front stays with the cluster that it shows.
 		func(own, _ Site) bool { return own.Shown },
+		// It takes the cluster that was in use lately, or the one at its own site if both were.
 		func(own, other Site) bool { return own.UsedLately && (!other.UsedLately || own.Near) },
 	} {
 		for _, c := range []Cluster{Second, First} {

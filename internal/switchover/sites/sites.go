@@ -48,10 +48,15 @@ func (s States) Says(c Cluster) Cluster {
 
 // Later returns the cluster whose ledger counts. ok is false if the two disagree and neither is the later one.
 func (s States) Later() (c Cluster, ok bool) {
+	// The first rule that fits one of the clusters decides (W25).
 	for _, later := range []func(Cluster) bool{
+		// Its state was written in the knowledge of the other one.
 		s.knows,
+		// It has led its state itself, and the other state is only a copy.
 		func(c Cluster) bool { return s[c].Leader == "" && s[c.Other()].Leader != "" },
+		// It alone holds a claim that the other ledger does not know.
 		func(c Cluster) bool { return s.claims(c) && !s.claims(c.Other()) },
+		// Both ledgers have the clients on it, and the other one is not about to take them with a claim.
 		func(c Cluster) bool { return s.Says(c) == c && s.Says(c.Other()) == c && !s[c.Other()].Lost },
 	} {
 		for _, c := range []Cluster{Second, First} {
@@ -145,12 +150,15 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 		return own, false // The copy would bring the clients here, or this ledger lacks states and can't tell.
 	}
 
+	// If the clients have left without HELD, this cluster may have records that the other one lacks. Keep makes its partitions stay
+	// STOPPED until an operator asks for a failback, which cuts those records.
 	if here && side == epoch.SideSource {
 		own.Unfenced = own.Step != epoch.SwitchHeld
 		if own.Unfenced {
 			own.Keep = own.Seq
 		}
 	}
+
 	own.Seq = max(own.Seq, theirs.LeaderSeq) + 1
 	own.Attempt = max(own.Attempt, theirs.Attempt)
 	own.Side = side
