@@ -44,9 +44,11 @@ func (all Bounds) Highest(s *State, k partkey.Key) End {
 	for _, b := range all {
 		switch {
 		case b == nil:
-			end.Known = false
+			end.Known = false // A front without a bound may have shown any end.
 		case b.At <= s.At:
-		case p.Token == 0 || b.Marks[k.Topic][k.Partition].Token != p.Token: // another claim may be about another log
+			// That front has shown nothing by entries that this one lacks.
+		case p.Token == 0 || b.Marks[k.Topic][k.Partition].Token != p.Token:
+			// That front has read further, and names no marks of the claim that this one knows. Another may be about another log.
 			end.Known = false
 		default:
 			m := b.Marks[k.Topic][k.Partition]

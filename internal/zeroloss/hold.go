@@ -49,6 +49,7 @@ func (s *State) Meets(n *Need) bool {
 	p := s.Part(n.Key)
 	compared := s.Compared(n.Key, n.Ask)
 	if n.Unsure {
+		// A transaction may stay open for long, so a comparison with the source can stand in for its marker.
 		return p.Safe >= n.Safe && (p.Stable >= n.Stable || compared)
 	}
 
@@ -83,6 +84,10 @@ func (f Front) Vouched() bool {
 	return w != nil && w.Process == f.Process
 }
 
+// goesByJournal reports whether the front may hold less than the promise asks for, where the journal makes an exception. It
+// may if the journal has terms, and if the others wait for this front to learn that an exception has ended.
+func (f Front) goesByJournal() bool { return !f.Journal.Terms.None() && f.Vouched() }
+
 // Holds reports whether the front must hold a partition's answers until they are safe.
 //
 // A front that nobody waits for must not rely on the journal's exceptions, because it might never hear of their end.
@@ -92,10 +97,10 @@ func (f Front) Holds(k partkey.Key) bool {
 	if inForce && s.From > 0 && !s.Part(k).Behind {
 		return true // The journal protects the topic, its hold has begun, and the partition doesn't have to catch up first.
 	}
-	if !s.Terms.None() && f.Vouched() {
-		return false // The journal has terms and this front's word, so the front may rely on its exceptions.
+	if f.goesByJournal() {
+		return false
 	}
-	// Otherwise the front goes by the promise in the source's ledger, unless that is lifted.
+	// Otherwise the front goes by the promise in the source's ledger, unless the hold is lifted (Z5).
 	return f.Promise.Covers(k.Topic) && !f.Lift.After(f.Promise.Ended)
 }
 
@@ -142,8 +147,9 @@ func (f Front) GoesOn() bool {
 func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due bool) {
 	s, was := f.Journal, f.Journal.Fronts[f.ID]
 	if f.Vouched() && !f.hasNews(was, final) {
-		return w, false
+		return w, false // The journal has this process's word, and that is up to date.
 	}
+
 	w = Word{Front: f.ID, Process: f.Process, Seen: s.At, Lift: f.Lift, Acks0: f.Acks0}
 	owed := Offsets{}
 	for topic, parts := range released {

@@ -84,11 +84,11 @@ func (j judge) of(p *Part) Topic {
 	case j.all.Cause != "":
 		return j.all
 	case p.Behind || j.From == 0:
-		return Topic{Cause: Behind}
+		return Topic{Cause: Behind} // Fronts don't hold the partition yet.
 	case j.seen < max(j.From, p.From):
-		return Topic{Cause: Unconfirmed, Front: j.last}
+		return Topic{Cause: Unconfirmed, Front: j.last} // A slow front may still acknowledge records that the copy lacks.
 	case p.Upto < max(j.Need, p.Need, j.Weak, 1):
-		return Topic{Cause: Behind}
+		return Topic{Cause: Behind} // The copy may still lack what fronts have released without the hold (Z6).
 	case j.weak != "":
 		return Topic{Cause: Acks1, Front: j.weak}
 	}
@@ -175,6 +175,7 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 				x.Copy = completeness.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
 			}
 			x.Copy.Oldest = completeness.OldestKept // a copy that is known to lack them is not Kept
+
 			switch t := j.of(&p); {
 			case !s.Covers(topic):
 				unknown = Topic{Cause: NotBegun}
@@ -183,21 +184,27 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 				x.Copy.Exists = true
 			case has == nil:
 				unknown = Topic{Cause: NotKept}
-			case x.Copy.End < x.End, answered && o.Weak == "" && p.Upto >= max(s.Forgot, 1):
+			case x.Copy.End < x.End:
+				x.Read = true // The copy ends below what clients were told, so the loss is certain.
+			case answered && o.Weak == "" && p.Upto >= max(s.Forgot, 1):
+				// Every front has told what it has released, and none has forgotten any of that since the copy was last complete.
 				x.Read = true
 			case !t.Protected:
 				unknown = t
 			case s.Terms.GoOn:
 				unknown = Topic{Cause: MayGoOn}
 			default:
+				// The partition is protected, so it is whole unless somebody has stored a lift that this instance has not read.
 				x.Read = true
 				conditional = true
 			}
+
 			if !undecided && has != nil {
-				// The failover has kept a transaction only in part, or has left out some that had no marker.
+				// The failover may have kept a transaction only in part, or has left out some that had no marker.
 				undecided = has.Torn || len(has.Open) > 0
 			}
 		}
+
 		found := completeness.Judge(completeness.Evidence{Listed: true, Topics: []completeness.Topic{{Name: topic, Partitions: parts}}})
 		for _, k := range found.Of(completeness.Differs) {
 			r.Lost = append(r.Lost, Loss{topic, numbers[k.Partition], parts[k.Partition].Copy.End, parts[k.Partition].End - 1})

@@ -178,6 +178,7 @@ func (s *State) part(k partkey.Key) *Part {
 func (s *State) claim(c *Claim) {
 	p := s.part(partkey.Of(c.Topic, c.Partition))
 	if p.History != c.History {
+		// The log was cut or begun anew, so what was safe before says nothing about it.
 		p.History = c.History
 		p.MostSafe = 0
 		p.MostStable = 0
@@ -185,6 +186,7 @@ func (s *State) claim(c *Claim) {
 		p.Writers = nil
 	}
 	if p.Token != c.Token {
+		// A new owner vouches for nothing until its first mark. A claim that merely lands twice changes nothing.
 		p.Token = c.Token
 		p.Safe = 0
 		p.Stable = 0
@@ -197,9 +199,16 @@ func (s *State) mark(m Mark) {
 	if p != nil && m.Headers != nil {
 		s.headers(p, m)
 	}
-	if p == nil || p.Token != m.Token || m.Token == 0 {
-		return
+
+	switch {
+	case p == nil:
+		return // The partition was never claimed, or has been dropped.
+	case p.Token != m.Token:
+		return // The mark's claim is void, so the mark could vouch for batches that a new owner hides (Z2).
+	case m.Token == 0:
+		return // No claim has this token. It only matches a partition that has no valid claim.
 	}
+
 	if m.Safe > p.Safe {
 		p.Safe = m.Safe
 		p.Moved = s.At
@@ -208,7 +217,9 @@ func (s *State) mark(m Mark) {
 	p.Upto = max(p.Upto, m.Upto)
 	p.MostSafe = max(p.MostSafe, p.Safe)
 	p.MostStable = max(p.MostStable, p.Stable)
+
 	if p.Behind && p.Upto >= s.Begun && s.Covers(m.Topic) {
+		// The copy has reached an end that the source had after the Begin, so fronts must hold the partition from now on (Z6).
 		p.Behind = false
 		p.From = s.At
 		s.Changed = s.At
@@ -223,7 +234,7 @@ func (s *State) word(w Word) {
 	if was == nil || was.Process != w.Process {
 		s.lose(was)
 		if w.Owes {
-			s.Need = s.At
+			s.Need = s.At // The front has released records that are not safe yet, so the copies must catch up with those (Z6).
 		}
 	}
 	if was != nil {
@@ -264,12 +275,15 @@ func (s *State) begin(b *Begin) {
 	s.Ended = s.Ended.Join(b.Lift)
 	s.beginTxns()
 	s.Restore()
+
 	if b.Terms.None() {
 		s.From = 0
 		s.Parts = map[string]map[int32]*Part{}
 		s.Fronts = nil
 		return
 	}
+
+	// For a topic whose hold begins here, only this entry says which partitions must catch up first.
 	for k, p := range s.Each {
 		if anew || !before.Covers(k.Topic) {
 			p.Behind = false
@@ -286,6 +300,8 @@ func (s *State) begin(b *Begin) {
 			}
 		}
 	}
+
+	// A front that has given no word gets an empty one, so that no partition counts as protected before that front confirms.
 	for _, id := range b.Fronts {
 		if s.Fronts[id] == nil {
 			s.word(Word{Front: id})

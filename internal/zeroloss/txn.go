@@ -138,8 +138,11 @@ func (s *State) txns(yield func(string, *Txn) bool) {
 // that one has ended (Z13).
 func (s *State) Ready(st *Step) bool {
 	if s.Sealed > 0 || !st.Intent {
+		// No step counts after a seal, because all partitions of a failover must go by the same outcomes (Z11). Without a seal,
+		// only an intent may have to wait.
 		return s.Sealed == 0
 	}
+
 	for _, k := range st.Partitions {
 		p := s.Part(k)
 		held := s.Covers(k.Topic) && p.History != "" && !p.Behind
@@ -147,9 +150,10 @@ func (s *State) Ready(st *Step) bool {
 			return false // The owner has not compared its copy with the source yet, so the marks may be about an earlier log.
 		}
 	}
+
 	own := s.undecided(st.ID, st.Identity)
 	if own == nil || own.Intent > 0 {
-		return true
+		return true // The transaction has no offsets in the journal, or an earlier try of its intent has already counted.
 	}
 	shared := func(o Offset) bool { return slices.ContainsFunc(own.Offsets, o.samePlace) }
 	for _, t := range s.txns {
@@ -191,9 +195,14 @@ func (s *State) step(st *Step) {
 	case st.Outcome != Undecided:
 		s.decide(st)
 		return
-	case st.Since < s.Begun, p == nil && st.Since < s.Forgotten, p != nil && st.Since < p.Changed:
-		return
+	case st.Since < s.Begun:
+		return // The step's writer had not read the Begin that is in force, which drops undecided transactions.
+	case p != nil && st.Since < p.Changed:
+		return // Another entry has overtaken the step, which could now be taken for one of the next transaction (Z12).
+	case p == nil && st.Since < s.Forgotten:
+		return // Such an entry may have been about a producer that the journal has forgotten since.
 	}
+
 	p = s.touch(st.ID)
 	if s.undecided(st.ID, st.Identity) == nil {
 		p.Txns = append(p.Txns, Txn{Identity: st.Identity, Began: s.At})

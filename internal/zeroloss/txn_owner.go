@@ -58,7 +58,8 @@ func (x Index) find(k partkey.Key, r Run) (named, bool) {
 // fresh says that the journal has been read to its end since the marker came. Only that proves that there is no intent.
 func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step) {
 	t, found := x.find(k, r)
-	timedOut := !r.Commit && r.Raises // A coordinator raises the epoch when it aborts a transaction by itself.
+	// A coordinator raises the epoch when it aborts a transaction by itself, as after a timeout.
+	abortRaisesEpoch := !r.Commit && r.Raises
 	switch all := x.by[r.Identity]; {
 	case found && t.Outcome != Undecided:
 		return true, nil
@@ -66,9 +67,9 @@ func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step)
 		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Committed}
 	case found:
 		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted}
-	case timedOut && len(all) > 0 && all[len(all)-1].Outcome == Committed:
-		// The journal knows only the producer's earlier commit, and the producer must not be told later that this transaction
-		// has committed (see State.Fate).
+	case abortRaisesEpoch && len(all) > 0 && all[len(all)-1].Outcome == Committed:
+		// The transaction has timed out without an intent. The producer's last one in the journal has committed, and the producer
+		// must not be told later that this one has (see State.Fate).
 		return false, &Step{ID: all[0].id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted, Fenced: true}
 	}
 	return fresh, nil
@@ -78,16 +79,17 @@ func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step)
 // keep a hole. end is where the partition's copy ends, and the journal must be sealed and trusted. A commit without an intent has
 // not passed a front, and its marker decides.
 func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
-	if r.Marker != NoMarker && r.First < x.s.Part(k).MostStable { // an earlier owner has released it, and the journal may have forgotten it since
-		return true
+	if r.Marker != NoMarker && r.First < x.s.Part(k).MostStable {
+		return true // An earlier owner has released it, and the journal may have forgotten it since.
 	}
+
 	t, found := x.find(k, r)
 	if !found {
 		return r.Commit || x.succeeded(k, r)
 	}
 	for _, c := range t.Covers {
 		if c.Key() == k && c.End > end {
-			return false
+			return false // The copy ends below what was safe at the intent, so it may have only a part of the run.
 		}
 	}
 	if t.Outcome == Committed {

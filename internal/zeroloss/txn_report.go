@@ -86,8 +86,8 @@ func (f Front) HoldsTransactions() bool {
 		return true
 	}
 	switch {
-	case !s.Terms.None() && f.Vouched():
-		return false // The journal has terms and this front's word, so the front may rely on the journal alone.
+	case f.goesByJournal():
+		return false // The journal doesn't ask for it, and this front need not consult the promise.
 	case f.Promise == nil || f.Lift.After(f.Promise.Ended):
 		return false // The source's ledger promises nothing, or the hold is lifted.
 	}

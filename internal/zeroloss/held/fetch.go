@@ -34,15 +34,18 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
 			if p.ErrorCode != 0 && len(p.Records) == 0 {
 				continue
 			}
-			// A reader that gets nothing stands at its end of the log.
+
 			n := zeroloss.Need{Key: partkey.Of(t.Name, p.Partition), ID: t.ID, End: p.HighWatermark}
+			// reader is the consumer's position after this response. One that gets nothing stands at its end of the log.
 			reader := p.LastStableOffset
 			if a.uncommitted {
 				reader = p.HighWatermark
 			}
+
 			if len(p.Records) > 0 && len(p.Records[0]) > 0 {
 				n.Safe = endOf(p.Records[0], p.HighWatermark)
 				if !a.uncommitted {
+					// A read_committed consumer also learns how these transactions have ended, so their markers must be copied too.
 					n.Stable = min(n.Safe, p.LastStableOffset)
 				}
 				start := startOf(p.Records[0])
@@ -69,8 +72,9 @@ func (a *Answer) lower(p *protocol.FetchPartition, n *zeroloss.Need, reader int6
 	}
 	end := a.Gate.End(n)
 	if !end.Known {
-		return
+		return // Clients may have been told of later offsets, and a log's end must never go back (Z17).
 	}
+
 	if !a.uncommitted {
 		end.Stable = max(end.Stable, reader)
 	}

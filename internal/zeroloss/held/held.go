@@ -111,13 +111,13 @@ func (a *Answer) Patience() time.Duration {
 	keepsUp := func(p place) bool { return a.Gate.Lag(&p.Need) < zeroloss.LagsAfter }
 	switch {
 	case a.Key == protocol.KeyProduce && a.Timeout > 0:
-		return a.Timeout
+		return a.Timeout // An earlier error than a broker's could make the client reuse its sequence numbers (Z16).
 	case a.Key == protocol.KeyProduce:
 		return usualTimeout
 	case a.Key == protocol.KeyListOffsets && slices.ContainsFunc(a.unmet, func(p place) bool { return !a.Gate.End(&p.Need).Known }):
-		return errorPatience
+		return errorPatience // Without a known end, the client would get an error instead of a lower offset.
 	case (a.gives || a.Key == protocol.KeyListOffsets) && !slices.ContainsFunc(a.unmet, keepsUp):
-		return 0
+		return 0 // Every copy that the response waits for lags, and the client can be given records or offsets now.
 	case a.Key == protocol.KeyShareFetch:
 		return sharePatience
 	}
@@ -127,8 +127,9 @@ func (a *Answer) Patience() time.Duration {
 // Safe returns a body without what is not safe now, in pieces that may alias it. It returns nil if the body can stay as it is.
 func (a *Answer) Safe(body []byte) ([][]byte, error) {
 	if again := a.settle(body); !again && len(a.unmet) == 0 && !a.beyond {
-		return nil, nil
+		return nil, nil // No sequence number may have been reused, no need is unmet, and no log end has to be lowered.
 	}
+
 	return a.walk(body, true, func(number int, _ zeroloss.Need) *zeroloss.Need {
 		if len(a.unmet) == 0 || a.unmet[0].number != number {
 			return nil

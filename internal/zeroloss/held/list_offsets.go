@@ -44,6 +44,7 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 			for _, old := range p.OldStyleOffsets {
 				n.Safe = max(n.Safe, old)
 			}
+
 			asked, known := a.timestamps[n.Key]
 			isLatest := asked == latest
 			byTimestamp := asked >= 0 || asked == largest
@@ -54,8 +55,10 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 				n.Safe++
 			}
 			if !a.uncommitted && (isLatest || found) {
+				// A read_committed client takes all transactions below this offset for ended, so their markers must be copied too.
 				n.Stable = n.Safe
 			}
+
 			number++
 			if p.ErrorCode != 0 || n.Safe <= 0 {
 				continue
@@ -79,12 +82,14 @@ func (a *Answer) lowerOffset(p *kmsg.ListOffsetsResponseTopicPartition, end zero
 		}
 		return
 	}
+
 	p.Offset = -1
 	p.Timestamp = -1
 	p.LeaderEpoch = -1
 	p.OldStyleOffsets = nil
 	switch {
-	case end.Known && found: // no record is that late
+	case end.Known && found:
+		// The record lies beyond the safe end, so the client hears that no record has such a timestamp.
 	case a.Version < withOffsetNotAvailable:
 		p.ErrorCode = kerr.LeaderNotAvailable.Code
 	default:

@@ -51,8 +51,10 @@ func (a *Answer) settle(body []byte) (again bool) {
 		return table.Has(streamOf(&h), h.Batch().ProducerEpoch(), h.Batch().BaseSequence())
 	})
 	if again || a.refused || len(a.unmet) > 0 {
+		// The client may get an error for a batch, and then reuse the sequence numbers of all batches in the request (Z16).
 		a.Overdue(body)
 	}
+
 	for i := 0; i < len(a.Headers); i++ {
 		if a.overdue || a.failed {
 			break // Only a response that is in time and has no error shows that the producer has left its earlier batches behind.

@@ -63,9 +63,15 @@ func fail(p *kmsg.ProduceResponseTopicPartition, err *kerr.Error, message string
 // a batch waits again, and the broker drops it. A transaction's writes wait too, because its timeout ends them.
 func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 	q := kmsg.NewPtrProduceRequest()
-	if protocol.DecodeBody(version, body, q) != nil || q.Acks == 0 || q.TransactionID != nil { // a broker needs no follower for acks=0
-		return nil, nil
+	switch {
+	case protocol.DecodeBody(version, body, q) != nil:
+		return nil, nil // A request that can't be read is the broker's to refuse.
+	case q.Acks == 0:
+		return nil, nil // A broker needs no follower for acks=0.
+	case q.TransactionID != nil:
+		return nil, nil // A transaction's writes wait instead.
 	}
+
 	type place struct {
 		partkey.Key
 		id [16]byte
@@ -76,7 +82,7 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
 			stands := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
 			// A partition that stands still takes only the retry of a batch that the broker has already appended. If the request
-			// names a refused partition again, that is refused too.
+			// names a refused partition a second time, those records are taken out too, because the client gets an error for it.
 			if refused[at] || (stands && !appended(g, hashOf(version, t.Topic, t.TopicID), p)) {
 				t.Partitions[i].Records = []byte{}
 				refused[at] = true
@@ -86,6 +92,7 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 	if len(refused) == 0 {
 		return nil, nil
 	}
+
 	return q.AppendTo(nil), func(body []byte) ([]byte, error) {
 		a := kmsg.NewPtrProduceResponse()
 		if err := protocol.DecodeBody(version, body, a); err != nil {

@@ -34,7 +34,7 @@ func (k *Keeper) mayShow(s *zeroloss.State) bool {
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // nobody relies on one that can't be read
 	beyondPending := pending > 0 && s.At > pending
 	if beyondPending || (stored != nil && s.At > stored.At) {
-		// Other fronts may rely on the promise that this one shows nothing by later entries, so it must be taken back first.
+		// The front has read beyond its bound. Other fronts rely on that bound for the log's end, so it must be taken back first (Z17).
 		wake(k.bound.wake)
 		return false
 	}
@@ -77,8 +77,8 @@ func (k *Keeper) dueBound(idle bool) *ledger.Note {
 	quiet := k.journal.Quiet()
 	needed := idle || quiet
 	if leaving, _ := k.leaving(); leaving || !needed {
-		// A busy front that hears from the journal has no bound. Nor has one whose clients have left, because those that a
-		// switch brings back must not wait for its removal.
+		// A busy front that hears from the journal needs no bound. A front whose clients have left keeps none either, because
+		// clients that a switch brings back would have to wait for its removal.
 		if stored != nil || unsure {
 			return boundNote.Tombstone(k.ownNote)
 		}

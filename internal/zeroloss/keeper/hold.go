@@ -40,19 +40,21 @@ func (k *Keeper) Position() int64 { return k.journal.Position() }
 // Passes implements [zeroloss.Gate].
 func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 	if !k.named(n) {
-		return !k.Active()
+		return !k.Active() // The topic's name is not known yet, so it may be a protected one.
 	}
+
 	k.journal.Read(func(s *zeroloss.State) {
 		f := k.front(s)
 		covered := s.Covers(n.Topic) || f.Promise.Covers(n.Topic) || k.file.Load().covers.Covers(n.Topic)
 		passes = !covered
 		if passes {
-			return
+			return // Neither the journal, nor the promise, nor this instance's file asks for the topic's protection.
 		}
-		free := k.mayShow(s)
+
+		boundAllows := k.mayShow(s)
 		safe := s.Meets(n) || k.ends.bounds.Load().Meet(s, n)
 		switch {
-		case safe && (free || !f.Holds(n.Key)):
+		case safe && (boundAllows || !f.Holds(n.Key)):
 			// The destination has the records. The front's own bound allows their release, or the partition is not held anyway.
 			passes = true
 			return
@@ -67,8 +69,10 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		// A failover's report counts on this front's last word, which is taken under the same lock.
+		// A failover's report counts on this front's last word, which is taken under the same lock. So once the clients are
+		// leaving the source, nothing passes that is not safe.
 		if leaving, _ := k.leaving(); !f.Holds(n.Key) && !leaving {
+			// The partition is not held, as during a lift. The front notes what it releases, so that the report can name a loss.
 			k.released.Raise(n.Key, n.Safe)
 			if n.Stable > s.Part(n.Key).Stable {
 				k.released.Raise(n.Key, n.End) // a reader relies on markers that may lie anywhere below it
@@ -96,14 +100,18 @@ func (w *wait) over(s *zeroloss.State) bool { return s.Meets(&w.Need) || s.Compa
 // await notes that an answer waits, and asks the partition's owner if only that can end the wait. mu is held.
 func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
 	if n.Ask == nil && s.Doubtful(n) {
+		// The marks may be about other records than the response, and only the owner can tell (Z4).
 		n.Ask = k.askedAt
 		k.asks[n.Key] = true
 		wake(k.asked)
 	}
-	if n.Ask == nil && n.Unsure && s.Part(n.Key).Safe >= n.Safe { // such asks are frequent, so they wait for the pace
+	if n.Ask == nil && n.Unsure && s.Part(n.Key).Safe >= n.Safe {
+		// The records are copied, but their transaction may stay open for long, so the owner is asked for a comparison instead.
+		// Such asks are frequent, so they wait for the next round of watch.
 		n.Ask = k.askedAt
 		k.asks[n.Key] = true
 	}
+
 	w := k.waits[n.Key]
 	now := time.Now()
 	if w == nil || w.over(s) {
@@ -165,13 +173,14 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		for key, w := range k.waits {
-			// No wait outlasts the clients' stay on the source.
+			// All waits end when the clients leave the source.
 			if leaving || k.waitEnded(f, s, key, w) {
 				delete(k.waits, key)
 				continue
 			}
 			k.askIfNew(s, w)
 			if w.checked == nil && time.Since(w.since) >= zeroloss.LagsAfter {
+				// The source may have lost the records, in which case no mark would ever end the wait.
 				w.checked = k.askedAt
 				k.asks[key] = true
 			}
@@ -238,7 +247,8 @@ func (k *Keeper) watch(ctx context.Context) {
 func (k *Keeper) goOn(ctx context.Context, cause partkey.Key) {
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
-	if k.o.Writer.PutNotes(ctx, liftNote.New(k.o.Mirror, max(k.lift().Auto+1, time.Now().UnixMilli()))) == nil { // otherwise the answers go on waiting
+	// If the lift can't be stored, the responses go on waiting.
+	if k.o.Writer.PutNotes(ctx, liftNote.New(k.o.Mirror, max(k.lift().Auto+1, time.Now().UnixMilli()))) == nil {
 		k.o.Logger.Warn("answers have waited too long for the other cluster, so the topics of zero_loss go on unprotected until they have caught up",
 			"topic", cause.Topic, "partition", cause.Partition)
 	}
@@ -261,8 +271,10 @@ func (k *Keeper) remember() {
 	if !leaving { // what has left with a wave was complete then
 		maps.DeleteFunc(k.released, func(topic string, _ map[int32]int64) bool { return k.goneBefore(topic, math.MaxInt64) })
 	}
-	leftWithoutFailover := leaving && claim == 0
-	if leftWithoutFailover && (len(k.released) > 0 || k.blind) {
+
+	// The claim is 0 after a planned switch, and also once a failover has ended.
+	clientsHaveLeft := leaving && claim == 0
+	if clientsHaveLeft && (len(k.released) > 0 || k.blind) {
 		// The front forgets what it has released, because a failback may give those offsets to other records.
 		k.released = zeroloss.Offsets{}
 		k.blind = false

@@ -58,9 +58,15 @@ func (k *Keeper) keepJournal(ctx context.Context) {
 
 // giveWord waits until the front is registered, because others remove the word of one that is not.
 func (u *upkeep) giveWord(ctx context.Context) error {
-	if _, ok := u.o.Destination.Members(u.o.Mirror)[u.o.ID]; !ok || u.file.Load().terms.None() || !u.registered()[u.o.ID] {
-		return nil
+	switch _, member := u.o.Destination.Members(u.o.Mirror)[u.o.ID]; {
+	case !member:
+		return nil // The destination's ledger doesn't list this front yet.
+	case u.file.Load().terms.None():
+		return nil // A front whose file lacks zero_loss gives no word. Other instances tell the journal that it may hold nothing.
+	case !u.registered()[u.o.ID]:
+		return nil // The ledgers don't say yet that its file has zero_loss, so other instances would overrule its word.
 	}
+
 	var w zeroloss.Word
 	var due bool
 	acks0 := u.ownAcks0()
@@ -69,7 +75,7 @@ func (u *upkeep) giveWord(ctx context.Context) error {
 		defer u.mu.Unlock()
 		_, final := u.leaving()
 		if u.blind {
-			final = 0
+			final = 0 // The front has released records without knowing their offsets, so it can't give a complete account.
 		}
 		f := u.front(s)
 		f.Acks0 = acks0
@@ -114,6 +120,7 @@ func (u *upkeep) judge(f func(zeroloss.Upkeep)) {
 	}
 	u.journal.Read(func(s *zeroloss.State) {
 		known.Front = u.front(s)
+		// The claims differ if the other cluster has been declared lost since the switch was read above.
 		if known.Lift.Claim == st.Claim {
 			if l := u.lasts(); l != nil {
 				known.Lasting = l.Lift

@@ -53,7 +53,7 @@ func (k *Keeper) Lag(n *zeroloss.Need) (lag time.Duration) {
 			}
 		}
 		if lag > 0 && (!f.Holds(n.Key) || k.copied(n.Topic)) {
-			lag = 0
+			lag = 0 // No response waits for this partition: it is not held, or its wave is on the destination.
 		}
 	})
 	return lag

@@ -79,9 +79,11 @@ func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
 	current := k.journal.Err() == nil
 	synced := true
 	if exact {
+		// The client asks for the log's end, so both the journal and the ledger must have been read after its request (Z17).
 		current = k.ends.journal.since(n.Asked)
 		synced = k.ends.ledger.since(n.Asked) && others.synced.After(n.Asked)
 	}
+
 	k.journal.Read(func(s *zeroloss.State) {
 		if synced && k.front(s).End(n.Key).Known {
 			end = others.Highest(s, n.Key)

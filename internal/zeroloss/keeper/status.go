@@ -103,8 +103,8 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	unheard := time.Since(heard) > timing.UnheardAfter
 	for i := range z.Topics {
 		t := &z.Topics[i]
-		// The journal doesn't know whether a protected topic's copy is still sound. Nor does it know that the source has deleted
-		// a topic that is behind, whose copy then never catches up.
+		// The journal doesn't know whether a protected topic is still mirrored, and with which configs. Nor does it know that
+		// the source has deleted a topic that is behind, whose copy then never catches up.
 		if t.Protected || (t.Cause == zeroloss.Behind && deletenote.Orphan(k.o.Destination, t.Name) != nil) {
 			t.Cause = k.judgeCopy(t.Name)
 			t.Protected = t.Cause == ""

@@ -89,7 +89,7 @@ func (u *txnUpkeep) open(ctx context.Context) error {
 	leaving, _ := u.leaving()
 	u.judge(func(known zeroloss.Upkeep) {
 		clientsBack := known.InUse && !leaving && settled
-		// Only a later state of the switch than that of the sealing failover shows that they have come back since.
+		// The clients have come back only if the switch has moved on since the failover that sealed the journal.
 		due = clientsBack && known.Journal.Sealed > 0 && seq > known.Journal.Sealed
 	})
 	if !due {
@@ -115,12 +115,12 @@ func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 			*e = earlier{} // The wait began at a position that the journal doesn't have, as when the journal was lost.
 		}
 
-		// Only a planned switch brings clients without a lift, and that leaves nothing behind.
 		idle = !known.InUse
 		if !due || e.at != 0 {
 			return // No wait is needed, or it has already begun.
 		}
-		// The wait begins once every front holds every topic (Z15), or at once if the source has no clients.
+		// The wait begins once every front holds every topic (Z15). A source without clients needs no such hold, because only a
+		// planned switch brings clients without a lift, and that leaves nothing behind.
 		if idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered}, u.deleted) {
 			held = s.At
 		}
@@ -252,7 +252,7 @@ func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 		if known && at > o.Offset {
 			passed = append(passed, o)
 		}
-		// An offset for which this returns true is not forgotten here.
+		// The journal forgets the offsets that stay in the list, which are those of groups that were reset or deleted.
 		switch {
 		case !known:
 			return true // The source has not said where the group stands.
