@@ -188,7 +188,7 @@ func (s *source) aclsRest() bool {
 	// Waves may have all the topics. They count only at two sites, where one direction always rests because the clients are there.
 	leads := s.leads() || (s.o.SourceLedger != nil && s.anyLeads())
 	if s.m.opts.View.Clients(s.o.Name).Here {
-		return true // A switch has brought the clients here.
+		return true // This cluster's ledger says that the clients are here.
 	}
 	// They are also here if this mirror carries no records, while the source's own Lockstep mirrors from this cluster.
 	return theirs != nil && !leads && s.mirrorsBack(theirs)

@@ -23,6 +23,7 @@ func (m *Manager) Shared(ctx context.Context, recs []*ledger.Record) ([]int64, e
 	for _, r := range recs {
 		topics = append(topics, r.Topic)
 	}
+
 	for i, r := range recs {
 		s := m.source(r.Mirror)
 		if s == nil {
@@ -35,10 +36,14 @@ func (m *Manager) Shared(ctx context.Context, recs []*ledger.Record) ([]int64, e
 			}
 			ids[r.Mirror] = c
 		}
+
 		theirs := s.sourceRecordSince(ctx, r.Topic, r.Partition, since)
 		if theirs.Reading == epoch.Unreadable && !theirs.Bare {
+			// An unreadable ledger must not count as an absent one (M5). A source whose proxy is bypassed is no error here: it
+			// makes the rehearsal below fail.
 			return nil, errors.New("its ledger can't be read")
 		}
+
 		self, source := s.clusters()
 		al := epoch.Alignment{Book: epochstate.Of(r, self), Cluster: source, Record: &theirs, Discard: true}
 		if t := ids[r.Mirror].Topics[r.Topic]; t != nil {
@@ -49,7 +54,7 @@ func (m *Manager) Shared(ctx context.Context, recs []*ledger.Record) ([]int64, e
 		case al.Rehearse().Do == epoch.AlignFail:
 			out[i] = -1
 		case pair.None():
-			out[i] = r.Log.Start
+			out[i] = r.Log.Start // Nothing proves that the two logs share a record, so a start would cut all of this one.
 		default:
 			out[i] = pair.LMO
 		}

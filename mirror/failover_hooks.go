@@ -147,13 +147,14 @@ func (s *source) carryACLs(ctx context.Context) error {
 	for pauses := backoff.New(aclPoll, time.Second); ; {
 		p, err := s.planACLs(ctx)
 		switch {
-		case errors.Is(err, kerr.SecurityDisabled): // no attempt could do better, and the log says so at each sync
-			return nil
+		case errors.Is(err, kerr.SecurityDisabled):
+			return nil // The destination has no authorizer. No attempt could do better, and the log says so at each sync.
 		case err != nil:
 			return err
 		case p.diff.SourceError != "":
 			return errors.New(p.diff.SourceError)
 		}
+
 		// Rules that are held back count as carried once the ledger has them.
 		memory, err := s.m.opts.View.ACLs(s.o.Name)
 		if err != nil {
@@ -163,6 +164,7 @@ func (s *source) carryACLs(ctx context.Context) error {
 			s.addGains(p, s.knownACLBrokers(ctx))
 			return p.diff.forbids()
 		}
+
 		if asked.IsZero() {
 			asked = time.Now()
 			if err := s.m.opts.Writer.PutNotes(ctx, confignote.ACLsNote.New(s.o.Name, asked)); err != nil {

@@ -29,8 +29,9 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 	alongside := s.alongside(fenced)
 	drained, _ := completenote.DrainedNote.Shared(s.m.opts.View, s.o.Name) // without it, the source is asked for all ends
 	if drained != nil && (!fenced || drained.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
-		drained = nil
+		drained = nil // The note holds only behind the fence for which it was written, because clients may have written since.
 	}
+
 	add := func(e *ledger.Partition) {
 		if e.Record == nil {
 			return
@@ -49,13 +50,14 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		if !selected[e.Topic] {
 			return
 		}
+
 		r := storedReach(e)
 		r.InHand = r.Stored
 		r.Mine = mine[e.Home]
 		r.Switched = e.Mark() > 0
 
-		// The note lists the partitions that were not quiet behind the fence. It speaks only of this mirror, and only of the
-		// stop command that it was written for.
+		// The drained note lists the partitions that were not at the source's end behind the fence. It speaks only of this
+		// mirror, and only of the stop command that it was written for.
 		noted := drained != nil && of == s
 		if noted && e.Prepared() && e.Command.At.Equal(drained.At) {
 			_, listed := drained.End(e.Topic, e.Partition)
@@ -79,6 +81,7 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		}
 		out[partkey.Key{Topic: e.Topic, Partition: e.Partition}] = r
 	}
+
 	for topic := range s.m.opts.View.Topics() {
 		if !onlyBusy || drained == nil || !drained.Quiet(topic) {
 			s.m.opts.View.EachOf(topic, add)
@@ -100,9 +103,15 @@ func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 	view := s.m.opts.View
 	theirs := cmp.Or(s.o.SourceLedger, s.followed())
 	c := view.Clients(s.o.Name)
-	if c.Here || c.Unfenced || time.Since(c.Since) > groups.StuckLimit {
-		return
+	switch {
+	case c.Here:
+		return // The clients are not on the source.
+	case c.Unfenced:
+		return // They have left this cluster by a failover, after which nothing is mirrored back before an operator asks.
+	case time.Since(c.Since) > groups.StuckLimit:
+		return // Offsets have waited for as long as they do for any partition that is stuck.
 	}
+
 	unread := theirs == nil || !theirs.Ready()
 	if unread && c.Attempt > 0 {
 		// An instance that has just started would take these partitions for first copies, and the gate would excuse them for good.
@@ -116,11 +125,16 @@ func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 	if theirs == nil {
 		return
 	}
+
 	self := s.m.self()
 	add := func(e *ledger.Partition) {
-		if e.Record == nil || e.Record.SourceCluster != self || !theirs.Role(e).Awaited() {
-			return
+		if e.Record == nil || e.Record.SourceCluster != self {
+			return // The source's partition is not known as a copy of this cluster's.
 		}
+		if !theirs.Role(e).Awaited() {
+			return // No switch has brought clients to it who could write output there.
+		}
+
 		k := partkey.Of(e.Topic, e.Partition)
 		r, listed := reach[k]
 		ours := view.Partition(k.Topic, k.Partition)

@@ -93,6 +93,7 @@ func (s *source) plan(st *topics.State, topic string, p int32, e *ledger.Partiti
 	if !topics.Begun(e) || e.Record.Mirror != s.o.Name {
 		return plan{}, false
 	}
+	// The partition runs without copying, because a failover must work while the source is down.
 	return plan{idle: true}, true
 }
 

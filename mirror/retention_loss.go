@@ -137,7 +137,7 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 		t := all[e.Topic]
 		switch {
 		case t == nil || t.Dest == nil || t.Configs == nil:
-			// The last sync has not found the topic with its configs on both clusters.
+			// The last sync has not found the topic, its copy, or the source's configs.
 		case topics.Reason(t.Err) == fault.Recreated:
 			// The topic was deleted and created again, so the two logs can't be compared.
 		case !topics.Bound(e) || e.Record.Mirror != w.s.o.Name:
@@ -395,7 +395,7 @@ func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*
 		case physical <= e.Log.Spans[0].PStart:
 			continue // Retention has deleted nothing of the log.
 		case cp == nil || cp.Lineage != e.Record.Lineage || cp.StateEpoch < e.Record.CutAt:
-			continue // No checkpoint tells where the log ends since its last cut.
+			continue // The log has no checkpoint since its last cut, so its end is not known.
 		case cp.P != physical:
 			continue // The broker's log doesn't start at that end, so it is not known to be empty.
 		}

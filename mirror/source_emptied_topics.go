@@ -56,7 +56,7 @@ func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
 		return false, ctx.Err()
 	}
 
-	// A result from before this call is reused only if it is a yes or an error, and then only for a while.
+	// A result from before this call is reused only if it names this topic or is an error, and then only for a while.
 	lasting := last.topics[topic] || last.err != nil
 	if last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
 		last = &sweepAnswer{asked: time.Now()}

@@ -79,11 +79,15 @@ func (s *source) recordIn(v ledger.Current, topic string, partition int32) epoch
 	if r.Reading == epoch.Absent && s.ledgerIsNew(v) {
 		return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "no instance has begun to use that ledger yet"}
 	}
+
 	if v.Held(p) && r.From == s.m.self() && !handsOver(v.Switch(p.Record.Mirror)) {
-		r.State = epoch.StateStopping // the source's switch may still be given up, and clients would then write here (W15)
+		// The source has stopped its copy of this cluster's partition, but the stop must not count yet. The source's switch may
+		// still be given up, and clients would then write here (W15).
+		r.State = epoch.StateStopping
 	}
 	r.Opening = v.Due(p)
 	if r.Opening {
+		// The source's switch has been decided, and only the partition's stop is left to do.
 		r.State = epoch.StateStopping
 	}
 	return withShownIDs(r, v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
@@ -119,7 +123,7 @@ func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()
 // handsOver reports whether a source's switch is moving its clients here, and waits for this Lockstep to catch up. If
 // that is given up, they stay where they are.
 func handsOver(st ledger.Switch) bool {
-	// In the source's own ledger, the source's cluster is the destination, and an attempt leads away from it.
+	// st is from the source's ledger, which calls its own cluster the destination. An attempt leads away from the clients' side.
 	clientsLeave := st.Side == epoch.SideDestination && !st.Settled()
 	otherLockstepTakesPart := st.Peer || st.Leader != ""
 	return clientsLeave && otherLockstepTakesPart

@@ -32,7 +32,7 @@ func (m *Manager) EchoedUpTo(
 	self := m.self()
 	return func(topic string, partition int32) (upTo, ownEnd int64) {
 		if theirs == nil {
-			return 0, -1
+			return 0, -1 // The source is not behind a Lockstep.
 		}
 		p := theirs.Partition(topic, partition)
 		if p == nil || p.Record == nil {

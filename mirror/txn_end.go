@@ -53,6 +53,7 @@ func (m *Manager) endOpen(ctx context.Context, k partkey.Key, open []openProduce
 	if err != nil && m.listsTxns(ctx) {
 		return fmt.Errorf("%s on the destination: %w (needs Describe on transactional ids)", partkey.Of(topic, partition), err)
 	}
+
 	var still []openProducer // a second look, because a transaction that has just ended seems to hang
 	var errs []error
 	for _, x := range open {
@@ -66,7 +67,7 @@ func (m *Manager) endOpen(ctx context.Context, k partkey.Key, open []openProduce
 				}
 			}
 			if !slices.ContainsFunc(still, x.same) {
-				continue
+				continue // It has ended meanwhile, and an abort marker could hit the producer's next transaction.
 			}
 			err = m.abortMarker(ctx, x)
 		} else {

@@ -62,7 +62,7 @@ type Rewriter struct {
 func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) {
 	switch open := r.Log.Open(); {
 	case k.givenUp:
-		return nil, nil // An earlier try was rejected although it merged no batches.
+		return nil, nil // An earlier try has failed for good although it merged no batches.
 	case open.Kind != epoch.Mirrored:
 		return nil, nil // Only the mirror's own batches can be stranded.
 	case open.PEpoch == r.Leader.Epoch:
@@ -70,7 +70,7 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 	case r.Ends.Bound >= r.Ends.End:
 		return nil, nil // Nothing was written under a later leader epoch than the span's.
 	case r.Written.Known && r.Written.Tail.Under == open.Gen && r.Written.Tail.P <= r.Ends.Bound:
-		return nil, nil // No such batch was confirmed, so nobody has counted on one.
+		return nil, nil // No batch under a later leader epoch was confirmed, so nobody has counted on one.
 	case o.Dest.Compacted && r.Recovered.Dead.Any():
 		return nil, nil // The log is rebuilt instead (H1).
 	}
