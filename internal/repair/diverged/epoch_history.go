@@ -54,7 +54,7 @@ func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
 		newest = s
 		// Each start ends a lineage, and later cuts lower what is left of that.
 		for i, ended := range r.Past {
-			next := r.Lineage // The lineage that has followed on the ended one.
+			next := r.Lineage // This is the lineage that has followed the ended one.
 			if i+1 < len(r.Past) {
 				next = r.Past[i+1].Lineage
 			}

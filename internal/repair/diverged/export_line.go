@@ -56,23 +56,23 @@ func parseLine(text []byte) (*Line, error) {
 			return nil, fmt.Errorf("it has no %s", name)
 		}
 	}
+
 	var l Line
-	switch err := json.Unmarshal(text, &l); {
-	case err != nil:
+	if err := json.Unmarshal(text, &l); err != nil {
 		return nil, err
-	case l.Partition < 0 || l.Offset < 0:
+	}
+	if l.Partition < 0 || l.Offset < 0 {
 		return nil, errors.New("its partition or offset is negative")
-	case l.Producer != nil && hasNegativeNumber(l.Producer):
-		return nil, errors.New("a number of its producer is negative")
-	case l.Origin == Late: // a start may have mirrored it since
+	}
+	if p := l.Producer; p != nil {
+		if p.ID < 0 || p.Sequence < 0 || p.Commit < 0 {
+			return nil, errors.New("a number of its producer is negative")
+		}
+	}
+	if l.Origin == Late { // a start may have mirrored it since
 		return nil, problem.Errorf("it is a late record, which %s appends", problem.Run("late append --all"))
 	}
 	return &l, nil
-}
-
-// hasNegativeNumber reports whether a producer's id, sequence number or commit offset is below 0.
-func hasNegativeNumber(p *writeback.Producer) bool {
-	return p.ID < 0 || p.Sequence < 0 || p.Commit < 0
 }
 
 // record returns the record as a consumer would have read it.

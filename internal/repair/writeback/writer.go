@@ -332,7 +332,7 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 	return nil
 }
 
-// stillStopped reports whether a partition, which may be nil, is known to be as STOPPED as it was in an earlier record.
+// stillStopped reports whether a partition is known to have stayed STOPPED since an earlier record of it. p may be nil.
 func stillStopped(p *ledger.Partition, was *ledger.Record) bool {
 	switch {
 	case p == nil || p.Err != nil:

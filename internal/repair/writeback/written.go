@@ -88,8 +88,8 @@ func (w *Written) Add(r *kgo.Record) error {
 	}
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
-	// This run's first record in the block begins a new entry. So does an offset that comes twice, because it belongs to another
-	// history, whose times must not widen those of the first.
+	// The first record that is added after the block was read begins a new run. So does an offset that comes twice, because it
+	// belongs to another history, whose times must not widen those of the first.
 	if last := len(b.runs) - 1; !b.ours || (i < len(b.runs[last].Offsets) && b.runs[last].Offsets[i]&mask != 0) {
 		b.runs = append(b.runs, run{MinTime: at, MaxTime: at})
 		b.ours = true
