@@ -98,12 +98,14 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	if r.Now && r.Verb != Stop {
 		return nil, &Error{Kind: BadRequest, Cause: "now goes with stop only", Remedy: "leave it out"}
 	}
+
 	switch r.Verb {
 	case Stop:
 		return s.stop(ctx, r)
 	case Delete:
 		return s.delete(ctx, r)
 	}
+
 	r = s.named(r)
 	s.awaitEndings(ctx, r)
 	found, err := s.selected(ctx, r)
@@ -114,6 +116,7 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	if err := s.allowed(r, found); err != nil {
 		return nil, err
 	}
+
 	seqs := map[string]int64{}
 	if !r.Poll {
 		if err := s.revive(ctx, r, found); err != nil {
@@ -127,10 +130,12 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 			return nil, err
 		}
 	}
+
 	// A poll does this too, because a deletion that was noticed meanwhile has removed the commands.
 	if err := s.recall(ctx, r); err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.wait())
 	defer cancel()
 	return s.await(ctx, r, found, seqs), nil
@@ -180,8 +185,10 @@ func begun(v Verb, p *ledger.Partition) bool {
 		return false
 	}
 	if p.Record == nil || c.Seq > p.Record.CommandSeq {
+		// No owner is known to have handled the command.
 		return true
 	}
+	// The owner has handled it. It is in effect if the partition is to reach the verb's goal, and a recover has no goal.
 	return v == Recover || p.Record.Desired == goals[v]
 }
 
@@ -193,7 +200,7 @@ func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 		return found
 	}
 	startsAll := r.Verb == Start && len(r.Topics) == 0
-	mirrors := func(p *ledger.Partition) bool {
+	mirrorsAlready := func(p *ledger.Partition) bool {
 		st := stateOf(p)
 		if r.goesOn(p) {
 			// The request continues what this partition has begun, so the partition stays selected in any state.
@@ -208,11 +215,12 @@ func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 		}
 		return false
 	}
-	meant := map[string]bool{}
+
+	mayLeaveOut := map[string]bool{} // by topic
 	for _, p := range found {
-		meant[p.Topic] = meant[p.Topic] || !mirrors(p) || startsAll
+		mayLeaveOut[p.Topic] = mayLeaveOut[p.Topic] || !mirrorsAlready(p) || startsAll
 	}
-	rest := slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool { return meant[p.Topic] && mirrors(p) })
+	rest := slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool { return mayLeaveOut[p.Topic] && mirrorsAlready(p) })
 	if len(rest) == 0 {
 		return found
 	}
@@ -225,6 +233,7 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	if err := s.switchAllows(r, found); err != nil {
 		return err
 	}
+
 	var fits func(ledger.State) bool
 	var remedy problem.Text
 	switch r.Verb {
@@ -246,19 +255,21 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 		fits = func(st ledger.State) bool { return st != stateUnreadable }
 		remedy.Words = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
 	}
+
 	var bad []string
-	aside := 0
+	brokenOnes := 0 // among bad
 	for _, p := range found {
 		if st := stateOf(p); !fits(st) && !r.goesOn(p) {
 			bad = append(bad, name(p)+" "+string(st))
 			if broken(p) {
-				aside++
+				brokenOnes++
 			}
 		}
 	}
+
 	// A healthy partition in the wrong state refuses the verb. Broken ones do so only if the verb would have nothing else to act on.
-	healthyInWrongState := len(bad) > aside
-	allBroken := aside > 0 && aside == len(found)
+	healthyInWrongState := len(bad) > brokenOnes
+	allBroken := brokenOnes > 0 && brokenOnes == len(found)
 	if healthyInWrongState || allBroken {
 		return &Error{
 			Kind: Refused,
@@ -277,8 +288,10 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 func (r Request) needed(p *ledger.Partition) bool {
 	c := p.Command
 	if p.Record == nil {
+		// There is no state to go by, so only a stored command that asks for the same makes a new one needless.
 		return c == nil || c.By.Verb != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
 	}
+
 	if p.Pending() && r.Verb == Recover && c.Desired != "" {
 		// A partition has only one command, so a recover would make it lose the goal of the pending one.
 		return false
@@ -291,16 +304,20 @@ func (r Request) needed(p *ledger.Partition) bool {
 		// The same command is under way. Only a stop that skips catching up has to replace one that still waits to catch up.
 		return r.Now && c.CatchUp
 	}
+
 	st := p.Record.State
 	if r.Verb == Recover {
 		return st == epoch.StateFailed
 	}
 	switch {
 	case st == goals[r.Verb] && p.Record.Desired == goals[r.Verb]:
+		// The partition has reached the goal, and is to stay there.
 		return false
-	case st == epoch.StateFailed: // a new command triggers another try
+	case st == epoch.StateFailed:
+		// A new command triggers another try.
 		return true
 	}
+	// The partition needs no command if it is on its way to the goal, and its newest command comes from this verb.
 	return p.Record.Desired != goals[r.Verb] || c == nil || c.By.Verb != string(r.Verb)
 }
 
@@ -318,8 +335,12 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
 		}
 		if s.o.View.Held(p) && p.Mark() > 0 {
+			// A switch keeps the partition read-only, because its clients write to the other cluster. Without the switch's mark, the
+			// partition would take writes while this command waits, and if the command is refused.
 			c.By.Mark = p.Mark()
 		}
+		// The owner ignores a command whose number is not above that of the last one it has handled. The clock alone doesn't ensure
+		// a higher number, because an instance whose clock is ahead may have given the earlier commands.
 		if p.Record != nil {
 			c.Seq = max(c.Seq, p.Record.CommandSeq+1)
 		}
@@ -329,6 +350,7 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 		seqs[name(p)] = c.Seq
 		cs = append(cs, c)
 	}
+
 	if err := s.store(ctx, cs); err != nil {
 		return nil, &Error{
 			Kind:   Unavailable,
@@ -363,13 +385,14 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 		now := make([]*ledger.Partition, 0, len(found))
 		left := 0
 		failed := false
-		deleted := false
+		deleted := false // a partition has lost its ledger entry since it was selected
 		outs := make([]Outcome, len(found))
 		orphans := map[string]string{}
 		for i, p := range found {
 			cur := s.o.View.Partition(p.Topic, p.Partition)
 			if cur == nil {
-				// the next poll selects without its topic
+				// The partition has no ledger entry yet, or its topic was deleted. After a deletion, waiting would not help, and
+				// the next poll selects without the topic.
 				cur = p
 				deleted = deleted || p.Record != nil
 			}
@@ -389,10 +412,13 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 				left++
 			}
 		}
+
 		if left > 0 && !deleted && ctx.Err() == nil {
 			turn.Wait(ctx, changed)
 			continue
 		}
+
+		// The partitions are described even if the time to wait is up.
 		dctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
 		for i, d := range s.describe(dctx, now) {
@@ -412,10 +438,14 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	}
 	r := p.Record
 	if p.Command != nil && p.Command.By.Verb == string(v) {
+		// A poll or a repeated request has written no command, and waits for the one that the same verb has stored.
 		seq = max(seq, p.Command.Seq)
 	}
+
 	if seq > r.CommandSeq {
+		// The owner has yet to handle the command, so the partition's state says nothing about it.
 		if v == Start && p.Live != nil {
+			// If this instance owns the partition, it may know what holds the start up.
 			if st, ok := p.Live.Status(); ok && st.Error != "" {
 				return OutcomeWaiting, st.Error
 			}
@@ -425,6 +455,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		}
 		return OutcomeWaiting, "the instance that mirrors it has not handled the command yet"
 	}
+
 	if seq == 0 && r.State == epoch.StateFailed {
 		// The partition got no command, so the verb will not move it out of FAILED.
 		return OutcomeFailed, r.Error
@@ -432,6 +463,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	if c := p.Command; c != nil && overtakes(c, r, v, seq) {
 		return OutcomeFailed, fmt.Sprintf("overtaken by `%s`", c.By.Named(Verb(c.By.Verb).Name()))
 	}
+
 	switch st := r.State; {
 	case v == Recover:
 		if st == epoch.StateFailed {
@@ -440,7 +472,10 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		return OutcomeDone, ""
 	case st == goals[v]:
 		return OutcomeDone, ""
-	case st == epoch.StateFailed, v == Start && st == epoch.StateStopped && r.Error != "":
+	case st == epoch.StateFailed:
+		return OutcomeFailed, r.Error
+	case v == Start && st == epoch.StateStopped && r.Error != "":
+		// The owner has refused the start. The partition stays STOPPED, and its record has the reason.
 		return OutcomeFailed, r.Error
 	}
 	return OutcomeWaiting, ""
@@ -454,14 +489,14 @@ func overtakes(c *ledger.Command, r *ledger.Record, v Verb, seq int64) bool {
 		// The owner has handled c, and the partition still stands at v's goal. A command that was refused has overtaken nothing.
 		return false
 	case c.By.Verb == string(v):
-		// The newest command comes from the same verb.
+		// A verb doesn't overtake itself, because repeating it continues the first run.
 		return false
 	case seq > 0 && c.Seq > seq:
 		// Another verb has given its command after v.
 		return true
 	case seq == 0 && v != Recover:
-		// There is no sequence number to compare, so c counts if it leads to another state than v does. A recover has no
-		// such goal, and neither has a command without a desired state.
+		// There is no sequence number to compare, so c overtakes v if it asks for another state. That doesn't apply if v or c is a
+		// recover, which asks for no state.
 		return cmp.Or(c.Desired, goals[v]) != goals[v]
 	}
 	return false
@@ -480,6 +515,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var bad []string
 	for _, p := range found {
 		if st := stateOf(p); !epoch.CanDelete(st) {
@@ -494,6 +530,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 		}.Advise(
 			"%s first", problem.Run("failover --mirror", r.Mirror, "--all"))
 	}
+
 	for _, p := range s.o.View.All() { // its waves end with it
 		wave := mirrorOf(p)
 		if wave == r.Mirror || wavenote.Whole(s.o.View, wave) != r.Mirror || ledger.DrillTopic(p.Topic) {
@@ -509,11 +546,13 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 		}
 		found = append(found, p)
 	}
+
 	if old := s.o.View.MirrorSettings(r.Mirror); !r.Poll && (old == nil || !old.Deleted) {
 		if err := s.change(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) { m.Deleted = true }); err != nil {
 			return nil, err
 		}
 	}
+
 	res := &Result{Verb: Delete, Done: true}
 	for _, d := range s.describe(ctx, found) {
 		res.Partitions = append(res.Partitions, Outcome{Partition: d, Outcome: OutcomeDone})

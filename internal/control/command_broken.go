@@ -13,14 +13,15 @@ func broken(p *ledger.Partition) bool {
 	return st == stateUnreadable || st == epoch.StateFailed
 }
 
-// withoutBroken returns the partitions that get a command. A FAILED one gets it only to try again.
+// withoutBroken returns the partitions that get a command. A FAILED one gets it only to try again. A stop doesn't use this
+// function, and gives broken partitions a command too.
 func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 	return slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
 		if p.Err != nil {
-			// A partition whose ledger entry can't be read gets no command from any verb.
+			// The partition's ledger entry can't be read, so its owner would not obey a command.
 			return true
 		}
-		// A FAILED partition is tried again only by a recover, or by a request that continues what the partition has begun.
+		// A FAILED partition is left out, unless the request is a recover, or continues what the partition has begun.
 		return broken(p) && r.Verb != Recover && !r.goesOn(p)
 	})
 }
@@ -41,7 +42,8 @@ func (r Request) goesOn(p *ledger.Partition) bool {
 		// The request helps only if the alignment has failed because it may not cut the partition's own records unasked.
 		return p.Record.Causes.OwnRecords
 	case epoch.StateLogAlignment:
-		// The request applies only to a first alignment, in which the record doesn't refer to a topic of the destination yet.
+		// The partition was announced in the ledger, but its copy has not begun. The destination's topic may have got records of its
+		// own since the announcement, which the alignment may cut only with --discard-local.
 		return !p.Record.Begun()
 	}
 	return false

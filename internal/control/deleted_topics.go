@@ -220,7 +220,7 @@ func (r Request) discards(p *ledger.Partition) bool {
 		return false
 	}
 	if r.Verb == Recover {
-		// The partition must be FAILED because it keeps records that its source has lost.
+		// LostRecords says that the partition is FAILED because it keeps records that its source has lost at once.
 		return p.Record != nil && p.Record.Causes.LostRecords
 	}
 	return true

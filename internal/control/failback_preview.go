@@ -36,27 +36,32 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 	}
 	ends := s.o.Ends(ctx, slices.Compact(topics))
 	shared, err := s.sharedWithSource(ctx, found)
+
 	var offsets int64
 	unknown, refused := 0, 0
 	for i, p := range found {
 		end, known := ends[p.Topic][p.Partition]
 		if p.Record != nil && openNative(&p.Record.Log) != nil {
+			// The brokers report a physical offset, which has to be compared with the source's offsets.
 			end = p.Record.Log.NativeEnd(end)
 		}
 		c := Cut{Topic: p.Topic, Partition: p.Partition, From: shared[i], Offsets: end - shared[i]}
 		switch {
 		case shared[i] < 0:
+			// The owner would refuse the start, so nothing would be cut.
 			refused++
 			continue
 		case !known:
 			c.Offsets = -1
 			unknown++
 		case c.Offsets <= 0:
+			// The source has all that is here.
 			continue
 		}
 		offsets += max(c.Offsets, 0)
 		out.Cuts = append(out.Cuts, c)
 	}
+
 	amount := plural.Of(offsets, "offset")
 	switch {
 	case len(out.Cuts) == 0 && refused == 0:
@@ -97,6 +102,7 @@ func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partitio
 	var places []int
 	for i, p := range found {
 		if p.Record == nil {
+			// The ledger has no record of the partition. At two sites, the other cluster knows how much of it was copied there.
 			if s.o.LeftAt != nil {
 				out[i] = s.o.LeftAt(p.Topic, p.Partition)
 			}
@@ -108,6 +114,7 @@ func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partitio
 			out[i] = max(p.Record.Left.Offset, 0)
 		}
 	}
+
 	if s.o.Shared == nil || len(recs) == 0 {
 		return out, nil
 	}

@@ -20,10 +20,12 @@ import (
 // stop writes commands for the partitions that the ledger knows, and an order
 // for each mirror to look for more at its source.
 func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
+	// An instance of an older release could not read a command that catches up, so the stop then does without.
 	r.Now = r.Now || s.olderInstance()
 	if err := s.keepOrphans(ctx, r); err != nil {
 		return nil, err
 	}
+
 	found, err := s.find(r.Selection, true, nil)
 	var e *Error
 	notFound := errors.As(err, &e) && e.Kind == NotFound
@@ -43,6 +45,7 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	if err := s.allowed(r, found); err != nil {
 		return nil, err
 	}
+
 	mirrors := s.mirrorsOf(r.Selection, found)
 	var seqs map[string]int64
 	if !r.Poll {
@@ -51,7 +54,7 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 		if err != nil {
 			return nil, err
 		}
-		// The stop waits for the first partition's owner anyway.
+		// The first partition's owner is to carry the orders out, because the stop has to wait for that instance anyway.
 		if err := s.order(ctx, r, mirrors, ledger.StopOrder{Home: found[0].Home, At: now.UTC()}); err != nil {
 			return nil, err
 		}
@@ -63,14 +66,18 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 // catches up. A source may die in the middle of a rolling upgrade.
 func (s *Service) olderInstance() bool { return !ledger.AllServeMoves(s.o.View.Instances(), s.o.Now()) }
 
+// awaitStop waits, for as long as the request allows, until the sources' new topics are known and all partitions have stopped.
+// seqs has the sequence numbers of the commands that this request has written.
 func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, seqs map[string]int64) (*Result, error) {
 	limit, cancel := context.WithTimeout(ctx, r.wait())
 	defer cancel()
 	answers, answered := s.awaitOrders(limit, r.Selection, mirrors)
+	// The orders may have brought in new partitions, so the selection is looked up again.
 	found, err := s.find(r.Selection, true, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	report := topicsOf(answers, mirrors, r.Now)
 	report.OlderRelease = s.olderInstance()
 	var whole bool
@@ -78,6 +85,7 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 		found, whole = report.takeOutNewcomers(found, answers)
 	}
 	res := s.await(limit, r, found, seqs)
+	// While the list of partitions may be incomplete, "done" could leave a new topic of the source behind unnoticed.
 	res.Done = res.Done && whole
 	res.StopReport = report
 	report.Listing = !whole
@@ -85,8 +93,10 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 		s.addProgress(report, found)
 		return res, nil
 	}
+
 	s.lostCopies(r.Selection, report)
 	report.judge(res.Partitions)
+
 	var stopped []*ledger.Partition
 	for i, p := range found {
 		if res.Partitions[i].Outcome == OutcomeDone {
@@ -116,7 +126,7 @@ func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 			// No instance runs the mirror or has run it lately, so nobody would ask its source.
 			return true
 		case wavenote.Deleted(s.o.View, m):
-			// An operator has ended the mirror for good.
+			// An operator has deleted the mirror.
 			return true
 		case sel.Mirror != "" && sel.Mirror != m:
 			// The selection names another mirror.
@@ -220,7 +230,8 @@ func (rep *StopReport) takeOutNewcomers(
 	var newcomers []*ledger.Partition
 	for _, p := range found {
 		runsWithoutCommand := p.Command == nil && p.Err == nil && stateOf(p) != epoch.StateStopped
-		// New counts the partitions that the stop's order has found. The order stops those, so they are no newcomers.
+		// New has the number of partitions of each topic in which the stop's order has found new ones. The order stops the
+		// partitions below that number, so they are no newcomers.
 		if runsWithoutCommand && p.Partition >= answers[mirrorOf(p)].New[p.Topic] {
 			newcomers = append(newcomers, p)
 			continue
@@ -229,13 +240,16 @@ func (rep *StopReport) takeOutNewcomers(
 		count[p.Topic]++
 	}
 	if len(kept) == 0 {
+		// Only newcomers are selected. With no partition left to wait for, the stop would count as done.
 		return found, false
 	}
+
 	for _, p := range newcomers {
 		if rep.LeftOut[p.Topic] == "" {
 			rep.LeftOut[p.Topic] = "it has partitions that appeared meanwhile and take no writes yet: run the failover again"
 		}
 	}
+
 	for _, a := range answers {
 		for topic, n := range a.New {
 			if count[topic] < n {

@@ -47,17 +47,21 @@ type Report struct {
 func (p *Partition) Report() Report {
 	l := p.Left
 	if l == nil {
+		// No stop has noted how far the partition was mirrored.
 		return Report{SourceEnd: -1, Missing: -1}
 	}
 	r := Report{Asked: l.Asked, Heard: l.Heard, SourceEnd: l.SourceEnd, Missing: -1}
 	switch {
 	case p.Late != nil:
+		// The source's late records have been counted since the stop, which is newer than what the stop knew.
 		r.SourceEnd = p.Late.SourceEnd
 		r.Missing = p.Late.Offsets
 		r.Heard = p.Late.Seen
 	case l.SourceEnd >= 0 && l.Offset >= 0:
 		r.Missing = max(l.SourceEnd-l.Offset, 0)
 	}
+
+	// The partition counts as complete only if nothing casts doubt on that.
 	switch {
 	case !l.Asked:
 		// The source did not tell the stop its end, so it may have more than is known.
@@ -126,7 +130,7 @@ func catchesUp(p *ledger.Partition) bool {
 		// The ledger has no readable record of the partition.
 		return false
 	}
-	// The command of such a stop stays pending for as long as the partition is catching up.
+	// A stop with CatchUp stays pending until the partition has caught up.
 	return p.Command != nil && p.Command.CatchUp && p.Pending()
 }
 
@@ -143,10 +147,18 @@ func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 			topics[at][p.Topic] = true
 		}
 	}
+
 	rep.Behind = -1
 	for _, n := range ledger.StopProgressNote.All(s.o.View) {
 		p, err := ledger.StopProgressNote.Read(n) // like a note that is not written yet, it only leaves a count out
-		if err != nil || topics[p.At.UnixNano()] == nil || s.o.Now().Sub(p.Written) > progressLife {
+		switch {
+		case err != nil:
+			continue
+		case topics[p.At.UnixNano()] == nil:
+			// The note is about another stop, or about partitions that are no longer catching up.
+			continue
+		case s.o.Now().Sub(p.Written) > progressLife:
+			// The instance that wrote the note has probably died.
 			continue
 		}
 		rep.Behind = max(rep.Behind, 0)

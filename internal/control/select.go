@@ -92,13 +92,18 @@ func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition,
 		return nil, err
 	}
 	unknown := s.unknown(ctx, r)
-	if unknown == nil || len(r.Topics) > 0 || s.o.Left == nil {
+	// Only a start takes over topics that the ledger lacks. If it names none, they are known only if there is a second site to ask.
+	asksOtherSite := unknown != nil && len(r.Topics) == 0 && s.o.Left != nil
+	if !asksOtherSite {
 		found, err := s.find(r.Selection, true, unknown)
-		if err != nil || unknown == nil || !r.DiscardLocal {
-			return found, err
+		takesOverAndDiscards := unknown != nil && r.DiscardLocal
+		if err == nil && takesOverAndDiscards {
+			// The leave to discard must also reach the partitions of the named topics that the ledger lacks.
+			return s.withUnannounced(found, r.Topics, unknown)
 		}
-		return s.withUnannounced(found, r.Topics, unknown)
+		return found, err
 	}
+
 	reading, cancel := context.WithTimeout(ctx, timing.Lease)
 	defer cancel()
 	left, err := s.o.Left(reading)
@@ -149,6 +154,7 @@ func (s *Service) find(
 	if err := s.stale(); err != nil {
 		return nil, err
 	}
+
 	var out []*ledger.Partition
 	seen := map[string]bool{}
 	all := s.o.View.All()
@@ -166,6 +172,7 @@ func (s *Service) find(
 			Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror),
 		}.Advise("%s shows the mirrors", problem.Run("list"))
 	}
+
 	for _, t := range slices.DeleteFunc(further, func(t string) bool { return seen[t] || !match(t) }) {
 		ps, err := unknown(t)
 		if err != nil {
@@ -186,6 +193,7 @@ func (s *Service) find(
 			return nil, s.notMirrored(t, sel.Mirror)
 		}
 	}
+
 	if len(out) == 0 && change {
 		return nil, Error{
 			Kind:  NotFound,

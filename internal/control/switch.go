@@ -25,14 +25,18 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 	for _, p := range found {
 		mirror := mirrorOf(p)
 		switch clients := s.o.View.Clients(mirror); {
-		case r.Poll || ledger.DrillTopic(p.Topic):
+		case r.Poll:
+			// A poll only waits for a request that was allowed earlier.
+		case ledger.DrillTopic(p.Topic):
+			// A drill's stand-in topic has none of the mirror's clients.
 		case r.Verb == Recover && clients.Moving && clients.Lost:
 			// Its command could cross the failover's stop and replace it. The failover never gives up, so it would wait for ever.
 			return &Error{
 				Kind: Refused, Cause: fmt.Sprintf("recover is refused: the failover of mirror %s is under way", mirror),
 				Remedy: "wait for its end, because it stops FAILED partitions too",
 			}
-		case r.Verb == Recover: // a planned switch may be waiting for it
+		case r.Verb == Recover:
+			// Any other recover is allowed, even during a planned switch, which may be waiting for it.
 		case clients.Moving:
 			return Error{
 				Kind: Refused, Cause: fmt.Sprintf("%s is refused: the switch of mirror %s is under way", r.Verb.Name(), mirror),
