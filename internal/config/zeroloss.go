@@ -51,8 +51,9 @@ func (c *Config) checkZeroLoss(m *Mirror, key string, bad report) {
 		bad(key+".zero_loss.topics", "is missing: nothing would be protected; write [\".*\"] for all topics")
 	case len(topics) == 0:
 	case !c.Paired():
-		bad(key+".zero_loss", "needs the key clusters, because both directions are protected and a hold must be lifted without the other "+
-			"cluster: docs/how-to/two-parts.md says how to convert")
+		bad(key+".zero_loss", "needs the key clusters, "+
+			"because both directions are protected and a hold must be lifted without the other cluster: "+
+			"docs/how-to/two-parts.md says how to convert")
 	case m.ZeroLoss.Transactions && len(m.ZeroLoss.Topics) > 0 && !slices.Contains(m.ZeroLoss.Topics, everyTopic):
 		bad(key+".zero_loss.topics",
 			"can't choose topics beside transactions, which protects all because a transaction may touch any: remove one of the two")

@@ -124,9 +124,9 @@ func (s *Session) find(ctx context.Context, r *Report) error {
 	}
 	r.Groups = moves
 	t, err := s.describe(ctx, r.Topic)
-	// The topic was deleted at the brokers, and may have been created again with another id.
 	deleted := errors.Is(err, kerr.UnknownTopicOrPartition)
 	if deleted || (err == nil && ledger.ID(t.ID) != s.view.TopicIDs(r.Topic).Own) {
+		// The topic was deleted at the brokers. If it was created again, it has another id than the ledger knows.
 		return errors.New("the brokers don't have the topic that the ledger describes: leave it out of the selection")
 	}
 	return err
@@ -151,7 +151,7 @@ func (s *Session) keepsOffsets(topic string, d ledger.Detachment) bool {
 		// An earlier command has begun or finished a detach that keeps them.
 		return true
 	case d.Step != "":
-		// An earlier command has chosen the other way.
+		// An earlier command has begun or finished a detach that doesn't keep them.
 		return false
 	case !s.view.Prepared(topic):
 		// The topic was not filled to the source's offsets before it was mirrored.

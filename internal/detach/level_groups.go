@@ -75,10 +75,10 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 	return slices.Collect(maps.Values(commits)), h.put(ctx, slices.Collect(maps.Values(notes)))
 }
 
-// needsCommit reports whether a group's committed offset now has yet to be replaced as o says.
-func needsCommit(now kadm.Offset, o *Offset) bool {
+// needsCommit reports whether a group's committed offset has yet to be replaced with o.New.
+func needsCommit(committed kadm.Offset, o *Offset) bool {
 	switch {
-	case now.At != o.Old:
+	case committed.At != o.Old:
 		// The offset has been replaced already, or the group has committed another one since.
 		return false
 	case o.New != o.Old:
@@ -86,7 +86,7 @@ func needsCommit(now kadm.Offset, o *Offset) bool {
 		return true
 	}
 	// The offset stays the same, but it must lose its old leader epoch, so that it is valid at the brokers too.
-	return now.LeaderEpoch >= 0 && now.LeaderEpoch == o.OldEpoch
+	return committed.LeaderEpoch >= 0 && committed.LeaderEpoch == o.OldEpoch
 }
 
 // translated returns each group's move in a topic whose logs are level.

@@ -30,7 +30,8 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 		return nil, err
 	}
 	err := eachTopic(ctx, due, func(ctx context.Context, r *Report) error {
-		// An interrupted rewrite is always finished. A new one needs the operator's leave, and a log that differs at the brokers.
+		// An interrupted rewrite is taken up again, even without --rewrite. A new one begins only with that flag, and only if the
+		// brokers would show the log differently than Lockstep does.
 		if r.State == ledger.Rewriting || (s.o.Rewrite && !*r.Same) {
 			return s.rewrite(ctx, r.Topic, false)
 		}

@@ -118,7 +118,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 		if err := c.Post(ctx, "/v1/commands", v.req, &res); err != nil {
 			var ce *control.Error
 			unavailable := errors.As(err, &ce) && ce.Kind == control.Unavailable
-			passing := false
+			passing := false // the error may end by itself, so the request is worth repeating
 			switch {
 			case v.req.Poll:
 				// Once the verb is stored, the instance may be away or unable to serve for a while.
@@ -146,6 +146,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			}
 			continue
 		}
+
 		if res.Over() || !waiting || left <= 0 {
 			return &res, nil
 		}
@@ -153,6 +154,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			v.progress(cmd, &res)
 			step = progressEvery * time.Duration(1+len(res.Partitions)/2000) // each answer describes them all
 		}
+		// The commands are stored. Further requests only wait, so that they can't replace a command that somebody gives meanwhile.
 		v.req.Poll = true
 	}
 }

@@ -118,7 +118,7 @@ func needsAttention(p control.Partition) bool {
 		// The partition waits for its owner to handle a command, or for instances to acknowledge its newest state.
 		return true
 	}
-	// The partition may not have reached the state that was asked for.
+	// What remains is a partition that has not reached the state that was asked for.
 	return p.Desired != "" && p.Desired != p.State
 }
 

@@ -75,7 +75,7 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
 	alreadyNamed := len(problem.Commands{back}.In(r.Watch)) > 0
 	switchedToDestination := r.Outcome == switchover.Switched && !r.Back
-	// The hint is for clusters without names, for which To is empty. The report's sentence about what is watched may have it already.
+	// The hint is only for clusters without names, for which r.To is empty. It is left out if r.Watch names the command already.
 	if switchedToDestination && r.To == "" && !alreadyNamed {
 		a.say("%s says whether the clients can go back.", back)
 	}
@@ -94,7 +94,7 @@ func addFailover(a *answer, r *switchover.Report) {
 	a.list(markWarning, r.Warnings)
 	a.say("%s", withFullStop(r.Data))
 	if r.Check != nil {
-		// Some gates are left out, because the report's warnings and Watch have outdated what they have foreseen.
+		// Some gates are left out, because the report's warnings and r.Watch now say what has become of their forecasts.
 		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
 			switch g.Name {
 			case "instances":

@@ -95,8 +95,8 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 	f := cmd.Flags()
 	f.StringArrayVar(&w.Bootstrap, "destination", nil,
-		"host:port of the destination's proxy; repeat it for several; default: "+
-			"the first listener that is no front, or else a proxy within this command")
+		"host:port of the destination's proxy; repeat it for several; "+
+			"default: the first listener that is no front, or else a proxy within this command")
 	f.BoolVar(&w.TLS, "destination-tls", false, "use TLS to --destination; for the configuration's listener, its own setting applies")
 	f.StringVar(&w.CAFile, "destination-ca", "",
 		"PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")

@@ -85,8 +85,8 @@ func sayLifted(a *answer, c keeper.LiftedCluster) {
 		a.say("Protection returns after %s, when %s has caught up. %s brings it back earlier.",
 			utc(c.Until), c.Other, problem.Run("lift --end"))
 	case c.OtherAnswers:
-		a.entry(markWarning, a.commands.Sprintf("Cluster %s answers, so the lift ends within seconds for each partition whose copy goes "+
-			"on. Before maintenance, run %s",
+		a.entry(markWarning, a.commands.Sprintf("Cluster %s answers, "+
+			"so the lift ends within seconds for each partition whose copy goes on. Before maintenance, run %s",
 			c.Other, problem.Run("lift --for 2h")))
 	default:
 		a.say("Protection returns by itself when %s has caught up.", c.Other)

@@ -51,15 +51,16 @@ func (p Partition) Replaceable(ctx context.Context, c Copy) (end int64, _ error)
 	size, span, err := l.measure(ctx, c)
 	switch {
 	case err != nil:
+		// The log can't be read, or holds more than a small copy.
 	case size <= 0:
-		// The partition has no copied records that could stand in the way.
+		// The partition has no copied records, so the limits below don't apply.
 	case c.Begun:
-		// An earlier try has already begun to replace the copy.
+		// An earlier try has begun to replace the copy, so the limits below no longer apply.
 	case l.start > c.From:
 		// The copy is so old that its first records have been deleted.
 		err = errLarge
 	case !oneSegment(configs[p.Topic], size, span, c.To-l.end):
-		// The old copy, the filler and the new copy would not fit into one segment, so a search by time could miss records.
+		// The old copy, the filler and the new copy would not fit into one segment, so a search by time could miss records (H35).
 		err = errLarge
 	}
 	return l.end, err

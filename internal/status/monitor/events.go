@@ -205,7 +205,7 @@ func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) m
 	}
 	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
 	gone := m.State == verdict.SourceGone
-	justHeard := unheard >= 0 && unheard < 2*time.Second // a negative time is unknown
+	justHeard := unheard >= 0 && unheard < 2*time.Second // a negative duration means "unknown"
 	responds := !gone && (l.otherAnswers || justHeard)
 	if gone && !s.gone {
 		s.gone = true

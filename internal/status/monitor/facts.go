@@ -210,7 +210,7 @@ func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdi
 		}
 		switch c := by[d.Name]; {
 		case c == nil || !c.Empty():
-			// The mirror or wave is left out already, or has partitions to lose.
+			// The mirror or wave is not in the verdict anyway, or it has partitions and so must stay.
 		case d.Whole == "":
 			// Nothing says to which mirror it belongs.
 		case d.Whole == d.Name && !filled[d.Whole]:

@@ -248,7 +248,8 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 			continue
 		}
 		t = w.Problem(t)
-		// Without --cluster, most verbs act on the cluster that has no clients. The commands of these kinds need no such flag.
+		// Without --cluster, most verbs act on the cluster that has no clients, but this trouble is about the cluster in use. The
+		// commands for late records, for a detach and for refused clients don't need the flag.
 		needsNoCluster := t.Kind == verdict.KindLate || t.Kind == verdict.KindDetach || t.Kind == needs.KindRefused
 		if t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && !needsNoCluster {
 			t.Command = t.Command.With("--cluster", p.way().From)

@@ -18,7 +18,7 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 		// Partition 0 stands for its topic.
 		return
 	case m.o.First:
-		// Only the copies on the second of two sites are looked at.
+		// The ledger is that of the first of two sites, whose copies this check leaves out.
 		return
 	case e.Orphaned || e.Unselected:
 		// The topic is no longer copied, because the source has deleted it or the configuration leaves it out.
@@ -27,7 +27,7 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 		// The destination doesn't have the topic yet.
 		return
 	case p.Mark() != 0:
-		// A switch has given the partition its newest command, so the switch has not missed the topic.
+		// The partition's newest command has the mark of a switch, so the switch has not missed the topic.
 		return
 	case p.Desired() == epoch.StateStopped:
 		// The partition takes writes, or will when its failover is done.

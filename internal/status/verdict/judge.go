@@ -236,10 +236,11 @@ func (j *joined) figures(now time.Time) {
 	j.GroupsOff = j.groups.Off
 	j.UnheardSeconds = Age(j.heard, now)
 	j.unheard = !j.alive && j.UnheardSeconds >= SilentAfter.Seconds()
-	// The source is away if an instance can't ask it, and it responds for no partition. That matters while partitions are copied,
-	// and before the mirror has any. After a failover it doesn't.
+	// The source is away if no partition hears from it, and an instance has given a reason why it can't be asked.
 	away := j.hearing == 0 && j.away != ""
-	if away && (j.census.measured > 0 || len(j.States) == 0) {
+	// The mirror needs its source before it has any partition, and for as long as one has not begun to fail over.
+	needsSource := j.census.measured > 0 || len(j.States) == 0
+	if away && needsSource {
 		j.sourceAway()
 	}
 	// An offset can't stand beyond the records that are here.

@@ -91,7 +91,7 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	// A partition is late if it has been behind for longer than is normal, or if a quota spreads its backlog over many fetches.
 	late := loss > s.Quiet || (throttled && bytes > oneFetch)
 	clusterTrouble := t.Kind == KindDestination || t.Kind == KindSource
-	// No quota slows the partition down, and it has not gone without records for longer than is normal.
+	// A partition is unhindered if no quota slows it down, and records have arrived within the normal time.
 	unhindered := r.Still < s.Quiet && !throttled
 	switch {
 	case r.Limited && !clusterTrouble && !throttled:

@@ -255,7 +255,7 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 	unread, _ := split(own, KindSource)
 	// The cluster in use has fallen silent, and not because it has come back without its ledger.
 	inUseSilent := s.Follows && s.FromSilent && !s.FromEmptied
-	// The ledger of To is up to date, but shows no partition that is copied into To.
+	// The ledger of cluster s.To is up to date, but shows no partition that is copied into that cluster.
 	nothingFollows := s.Read && v.Partitions == 0
 	switch {
 	case s.Disputed:
@@ -305,7 +305,7 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 		})
 	}
 	v.despite(v.serious)
-	// To is back and waits for a failback. That is the next step, unless a dispute or a trouble has to be ended first.
+	// Cluster s.To is back and waits for a failback. That is the next step, unless a dispute or a trouble has to be ended first.
 	failbackDue := s.Read && s.Unfenced && !s.Disputed
 	if v.State == NotNow && failbackDue && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
 		v.Next = Step{v.Advice, v.Command}
@@ -350,7 +350,7 @@ func (v *Verdict) restate(s *Sites, blocked bool) {
 	}
 	for _, c := range []*problem.Command{&v.Command, &v.Next.Command} {
 		if s.FromEmptied && isPlannedSwitch(*c) {
-			// A planned switch needs both ledgers, and From has lost its own.
+			// A planned switch needs both ledgers, and cluster s.From has lost its own.
 			*c = c.With("--source-lost")
 		}
 	}

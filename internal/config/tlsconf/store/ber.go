@@ -39,7 +39,7 @@ func berValue(in *cryptobyte.String, depth int) (tag byte, body []byte, ok bool)
 		return 0, nil, false
 	}
 	if !in.ReadUint8(&tag) || tag&0x1f == 0x1f {
-		// The tag is missing, or goes on in further bytes, which this reader doesn't support.
+		// The tag is missing, or its five low bits say that it goes on in further bytes, which this reader doesn't support.
 		return 0, nil, false
 	}
 	if !in.ReadUint8(&size) {

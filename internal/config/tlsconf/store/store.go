@@ -66,10 +66,11 @@ func read(file []byte, passwords []string) (content, error) {
 // beginsAsASN1 reports whether a file begins as an ASN.1 sequence does, and as no text does.
 func beginsAsASN1(file []byte) bool {
 	if len(file) <= 2 || file[0] != 0x30 {
-		// The file doesn't begin with the tag of a sequence.
+		// The file is too short, or doesn't begin with 0x30, the tag of a sequence.
 		return false
 	}
-	// That tag is also the character 0. What follows tells them apart: a long or open length, or a short one and then an integer.
+	// A text that begins with the digit 0 has that byte too. A sequence goes on with a long or open length (0x80 and above), or
+	// with a short length and then an integer.
 	return file[1] >= 0x80 || file[2] == asn1.TagInteger
 }
 
