@@ -110,7 +110,7 @@ func (h *half) despitePolicy(ctx context.Context, refusal error) error {
 	case errors.Is(w.err, errTrimmed):
 		return fmt.Errorf("ledger topic %s has %s, and %w: %s", w.topic, strings.Join(w.has, ", "), w.err, lostLedger)
 	case w.err == nil, errors.Is(w.err, errNotAltered):
-		// No entry is lost, whether or not the destination has let Lockstep set the configs back. So the start goes on, unless
+		// The destination has deleted no entry yet. So the start goes on, even if the configs could not be set back, unless
 		// the topic was refused for something other than its configs.
 		if wrong != nil && wrong.Kind == ledger.WrongConfigs {
 			return nil

@@ -303,7 +303,7 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	case relieved:
 		staysInGroup = relief.by == a.id // The new process is the same static member only if it has the same id.
 	default:
-		staysInGroup = last // Any other live instance of this site should get the partitions instead.
+		staysInGroup = last // If the site has another live instance, this one leaves, so that the other gets its partitions.
 	}
 	for _, h := range a.halves {
 		if m := h.mirrors.running(); m != nil && staysInGroup {

@@ -22,7 +22,7 @@ func (k *checker) lostLedger(ctx context.Context, s *side) {
 	}
 	if len(k.lost) > 0 {
 		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost. "+
-			"Keep them, because they may hold the only copy "+
-			"of their records: import an export of the ledger, or run %s", k.lost, problem.Run("ledger rebuild"))
+			"Keep them, because they may hold the only copy of their records: "+
+			"import an export of the ledger, or run %s", k.lost, problem.Run("ledger rebuild"))
 	}
 }

@@ -118,7 +118,7 @@ func (k *checker) ports() {
 			if !samePort {
 				continue
 			}
-			// Two hosts can have the same port, unless one of them stands for all addresses of the machine.
+			// The same port can be opened on two different addresses, unless one of them stands for all addresses of the machine.
 			if x.host == o.host || everywhere(x.host) || everywhere(o.host) {
 				k.add(Fail, "file", x.key, "%s has port %d too, so Lockstep would not start: choose another", o.key, n)
 			}

@@ -88,8 +88,7 @@ func (k *checker) policies(
 	slices.Sort(compacted)
 	if len(compacted) > 0 && trial.Refused(k.noHold) {
 		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, "+
-			"because the brokers don't let their cleaner be switched off. "+
-			"A failover still works: %v", compacted, k.noHold)
+			"because the brokers don't let their cleaner be switched off. A failover still works: %v", compacted, k.noHold)
 	}
 }
 

@@ -100,7 +100,8 @@ func (d *drill) allowed(ctx context.Context, side string, cl *kgo.Client) error 
 	}
 	if len(lacks) > 0 {
 		return fmt.Errorf("on the %s, Lockstep's user lacks %s on the drill's topics: "+
-			"run `kafka-acls.sh --bootstrap-server BROKER --add --allow-principal User:NAME --operation All --resource-pattern-type prefixed --topic %s --group %[3]s` there",
+			"run `kafka-acls.sh --bootstrap-server BROKER --add --allow-principal User:NAME --operation All "+
+			"--resource-pattern-type prefixed --topic %s --group %[3]s` there",
 			side, strings.Join(lacks, ", "), ledger.DrillPrefix)
 	}
 	if _, err := kadm.NewClient(cl).DeleteTopic(ctx, d.standIns[0]); errors.Is(err, kerr.TopicDeletionDisabled) {

@@ -106,7 +106,7 @@ func try(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err er
 		err = trial.Group(ctx, broker, g.sample())
 	}
 
-	// All includes Delete, which is tried by deleting a group. Only a prefix has a sample that is no real group's name.
+	// All includes Delete, which is tried by deleting a group. That is safe for a prefix, whose sample is a made-up name.
 	groupPrefix := g.Kind == Group && g.Prefix
 	if err == nil && groupPrefix && slices.Contains(g.Operations, "All") {
 		var resp *kmsg.DeleteGroupsResponse

@@ -199,8 +199,8 @@ func (p *partition) dueOnSource(timestamp int64) bool {
 		return false // Without both sides' configs, the limits can't be compared.
 	}
 
-	// Only the source's size limit is left to excuse the record. It doesn't if the destination's retention.ms explains the
-	// deletion, because the source keeps records for longer.
+	// The record has not expired on the source, so only a size limit can excuse its absence. But if it has expired on the
+	// destination, retention.ms is shorter there than on the source, and that counts as a difference.
 	sizeLimited := src.retentionBytes >= 0 && dst.retentionBytes >= src.retentionBytes
 	return sizeLimited && !dst.expired(timestamp)
 }

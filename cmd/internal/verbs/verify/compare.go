@@ -104,7 +104,7 @@ func (c *comparison) next(ctx context.Context) (d *Difference, more bool, err er
 func (c *comparison) sameBatch() (bool, error) {
 	s, d := c.src.batch, c.dst.batch
 	if s.BaseOffset() != d.BaseOffset() || c.src.epoch != c.dst.epoch {
-		return false, nil
+		return false, nil // The batches begin at different offsets, or have different leader epochs.
 	}
 	if len(s) != len(d) || !s.SameContent(d) {
 		return false, nil // The records may still be equal, so the caller compares them one by one.
