@@ -164,7 +164,7 @@ func TestNamesExist(t *testing.T) {
 				continue // It is the name of a file, and no identifier.
 			}
 			if !test.MatchString(m[1]) && !slices.Contains(internals, name) {
-				continue // On the other pages, only the names of tests are checked.
+				continue // Outside the pages about the internals, only the names of tests are checked.
 			}
 			if slices.ContainsFunc(strings.Split(m[1], "."), func(w string) bool { return !have[w] }) {
 				t.Errorf("%s names %s, which the code doesn't have", name, m[1])

@@ -166,7 +166,7 @@ func (l *Lockstep) Reconfigure(change func(*Setup)) {
 	l.t.Helper()
 	change(&l.setup)
 	text := l.config()
-	// Only today's form of the file has the key clusters, and only an older form can have a second listener as its front.
+	// The file must have the key clusters unless Setup.Older is set. Only an older form can have a second listener as its front.
 	if l.paired() != strings.Contains(text, "\nclusters:") || (l.paired() && l.front != nil) {
 		l.t.Fatalf("Setup.Older is %q, which doesn't fit this file:\n%s", l.setup.Older, text)
 	}

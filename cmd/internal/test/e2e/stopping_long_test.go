@@ -80,11 +80,9 @@ func TestKilledWhileStopping(t *testing.T) {
 			at := seen.Add(1) - 1
 			if at == int64(n) {
 				close(reached)
-			}
-			if at == int64(n) {
 				return n%2 == 1 // The last one gets through every other time.
 			}
-			return at < int64(n) // What follows it is of a process that is as good as dead.
+			return at < int64(n) // Later requests are dropped, because their process is about to be killed.
 		})
 		done := make(chan struct{})
 		cctx, cancel := context.WithCancel(ctx)

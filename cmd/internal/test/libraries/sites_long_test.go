@@ -212,7 +212,7 @@ func allowed(p part, st story, f fate) bool {
 	case !p.writes():
 		return outage || p.Role == foreign.Sharer || rejoins(p.Library) || f.doubled+f.errors == 0
 	case outage && f.doubled == 0:
-		return true
+		return true // A writer may get errors during an outage.
 	case outage:
 		// Only a producer that is not idempotent may write a record twice.
 		return p.Role == foreign.Producer && p.Option != "idempotent" && !idempotentByDefault(p.Library)
@@ -222,9 +222,9 @@ func allowed(p part, st story, f fate) bool {
 	impatient := p.Option == "deadline" && f.why == context.DeadlineExceeded.Error() && st.over.Add(f.back).Sub(st.from) > 4*time.Second
 	switch {
 	case f.doubled != 0 && !unfenced:
-		return false // No other writer may repeat a record.
+		return false // Without an outage, only such an unfenced transformer may write a record twice.
 	case f.replaced != 0:
-		return false
+		return false // The application had to replace its producer, which could not go on.
 	}
 	return f.errors == 0 || unfenced || impatient // A writer with a short deadline may miss it during a long wait.
 }

@@ -144,7 +144,7 @@ func (r *swapRig) enrol(c *cast, swaps [2]bool) (entries []string, known [2][]fo
 	}
 	c.parts = slices.DeleteFunc(c.parts, func(p part) bool {
 		if !slices.Contains([]string{"", "all", "commit"}, p.Option) {
-			return true // The actor doesn't have its library's defaults.
+			return true // One producer and one transactor of each library remain, and their variants are left out.
 		}
 		// Most libraries' transformers wait for each record, and so fall behind on a busy machine. Those only commit numbers here.
 		return p.Role == foreign.Transformer && p.Library != "java"

@@ -178,7 +178,7 @@ func (a *auditor) records() error {
 // retryForgotten reports whether a record was under way when a source was lost, shortly after an instance was killed
 // that may have been the only one to know its batch. docs/how-to/two-parts.md names this limit, which zero_loss removes.
 func (a *auditor) retryForgotten(w *write) bool {
-	// zero_loss covers the events in a history with the word zero, and the pipelines' output only in one with the word txn.
+	// zero_loss covers the events if the history has the setting "zero", and the pipelines' output only if it also has "txn".
 	unprotected := w.topic == eventsTopic && !a.Has("zero")
 	if !unprotected {
 		unprotected = ofPipeline(w.value) && !a.Has("txn")

@@ -139,7 +139,7 @@ func (j *journal) behindTransaction(w write, at time.Time) bool {
 		case other.sent.After(w.told):
 			continue // It was sent after the record was acknowledged.
 		case other.topic == eventsTopic && !hangs:
-			continue // Among the events, only the records of the step hang are part of a transaction.
+			continue // Among the events, only the records of a "hang" step are part of a transaction.
 		case ofPipeline(other.value):
 			continue // A pipeline writes without transactions.
 		}

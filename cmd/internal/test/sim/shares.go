@@ -130,7 +130,7 @@ func (a *auditor) shares() error {
 			}
 			got[d.place] = d
 		case w != nil && mayBeAborted(w):
-			// The group reads uncommitted, so it gets such records too.
+			// The group has Kafka's default share.isolation.level, read_uncommitted, so it gets aborted records too.
 		case w != nil && (a.readBeforeLoss(d, d.at) || a.readBeforeLoss(d, w.told)): // it may get a record long before the commit
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
@@ -149,7 +149,7 @@ func (a *auditor) shares() error {
 	return cmp.Or(wrong.err(), skipped.err(), repeated.err())
 }
 
-// mayBeAborted reports whether a record is part of a transaction that is not known to have committed.
+// mayBeAborted reports whether a record of the share group's topics is part of a transaction that is not known to have committed.
 func mayBeAborted(w *write) bool {
 	if w.fate == aborted || w.fate == denied {
 		return true

@@ -218,7 +218,7 @@ func (a *auditor) vouched(l *loss, at place, told time.Time) bool {
 // uncommitted reports whether a write may be absent although zero_loss covers it. Only its commit was acknowledged without a hold.
 func (a *auditor) uncommitted(l *loss, w *write) bool {
 	if w.topic == eventsTopic || strings.HasPrefix(w.value, "probe") || ofPipeline(w.value) {
-		return false // These are written without a transaction, so they have no commit.
+		return false // An acknowledged record of these kinds is part of no transaction, so it has no commit to lose.
 	}
 	return slices.Contains(l.assured.Undecided, w.topic) || !slices.Contains(l.assured.Whole, w.topic)
 }

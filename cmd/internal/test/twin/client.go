@@ -95,7 +95,7 @@ func (c *client) sorted(err error) error {
 	case unknown(err) && !c.insist:
 		return plot.Final(err) // Kafka calls this error retriable, but the client doesn't expect the topic to appear.
 	case !kerr.IsRetriable(err) && !errors.Is(err, kerr.ConcurrentTransactions):
-		return plot.Final(err) // Of the errors that are not retriable, only CONCURRENT_TRANSACTIONS goes away by itself.
+		return plot.Final(err) // CONCURRENT_TRANSACTIONS is the exception, because it ends when the markers are written.
 	}
 	return err
 }

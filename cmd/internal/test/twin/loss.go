@@ -197,11 +197,11 @@ func (r *run) judgeGroups(c *comparison, unseen map[string]change, v verdict) {
 			}
 			switch {
 			case had != has:
-				return false
+				return false // The group has an offset now and had none at that moment, or the reverse.
 			case !had:
 				return true // The group had no offset at that moment either.
 			case got > highest:
-				return false // The group would skip records.
+				return false // The group is further on than it was at that moment, so it could skip records.
 			}
 			// The offset may be lower than it was, as long as the group would read no record again.
 			return next < 0 || p.records[next].Offset >= was

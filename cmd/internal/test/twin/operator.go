@@ -192,8 +192,8 @@ func (o *operator) obey(ctx context.Context, p *process, line string) error {
 	before := o.doublyWritable(ctx)
 	const wrongUsage = 2
 	out := o.operate(ctx, p, line)
-	// A command that only looks tells what it has found by its exit code. So it has failed only if its usage was wrong, and
-	// verify not even then.
+	// A command that only looks tells what it has found by its exit code. So it has failed only if its usage was wrong.
+	// For verify even that code is no failure, because it also means that not all was compared.
 	failed := out.code != 0 && !looks(line)
 	if !failed && out.code == wrongUsage {
 		failed = !strings.HasPrefix(line, "lockstep verify")
@@ -227,9 +227,11 @@ func (o *operator) outdated(ctx context.Context, line string) bool {
 	named := regexp.MustCompile(`^lockstep (?:delete --topic (\w+)|failback (--mirror \w+ )?--topic (\w+) --discard-local)`).FindStringSubmatch(line)
 	switch {
 	case named == nil:
-		return false // A deletion ends the trouble of no other command.
+		return false // The command is neither a delete nor a failback with --discard-local.
 	case !o.Has(follow) && named[2] == "":
-		return false // Deletions don't follow by themselves in this history, and the command is no failback that names a mirror.
+		// Without topics.delete_after, only an administrator can have deleted the topic. That excuses only a failback with
+		// --mirror, which is the advice for a topic that is in the way.
+		return false
 	case !o.wasDeleted(named[1] + named[3]):
 		return false
 	}

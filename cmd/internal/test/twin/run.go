@@ -244,7 +244,9 @@ func (r *run) reach(ctx context.Context) error {
 	address := p.addr(frontPort)
 	down := p.child == nil
 	if !down && !r.whole().onNew {
-		down = other.wanted && other.child == nil // The front reaches the old cluster through the peer, if there is one.
+		// In an installation of two parts, the front reaches the old cluster through the peer. At two sites it connects to
+		// the brokers itself, but the clients are treated alike.
+		down = other.wanted && other.child == nil
 	}
 	if down {
 		if !r.switched {

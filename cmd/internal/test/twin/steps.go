@@ -51,11 +51,11 @@ func (r *run) administer(ctx context.Context, s plot.Step) error {
 func (r *run) copyMayStay(s plot.Step) bool {
 	switch {
 	case !r.Has(follow):
-		return true // Deletions don't follow by themselves in this history.
+		return true // This history doesn't set topics.delete_after.
 	case strings.HasPrefix(s.Verb, "direct-"):
 		return true // The step went straight to the brokers, so no front has seen that the deletion was meant.
 	}
-	return r.front.address == r.Old // While Lockstep is down, clients use the brokers, with the same result.
+	return r.front.address == r.Old // While Lockstep is down, clients use the brokers, so no front has seen the deletion either.
 }
 
 // refusesCompaction reports whether the front has refused to compact a topic that has hidden records. The front goes by

@@ -32,8 +32,8 @@ func (p *producer) settled(try func() (code int16, _ error)) error {
 		code, err := try()
 		require.NoError(p, err)
 		refusal := kerr.TypedErrorForCode(code)
-		notReady := refusal != nil && (refusal.Retriable || refusal == kerr.ConcurrentTransactions)
-		if !notReady {
+		tryAgain := refusal != nil && (refusal.Retriable || refusal == kerr.ConcurrentTransactions)
+		if !tryAgain {
 			return kerr.ErrorForCode(code)
 		}
 		time.Sleep(100 * time.Millisecond)

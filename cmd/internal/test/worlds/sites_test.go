@@ -198,7 +198,8 @@ func (s *twoSites) awaitCheck(at, to string) {
 	s.await(2*time.Minute, func() error {
 		var v struct{ State, Text string }
 		err := s.get(at, "/v1/verdict", &v)
-		mustBeReady := to != "source --mirror dc1" // Before a switch back to the source, only the check has to pass.
+		// On the way back in an installation of two parts, only the check has to pass.
+		mustBeReady := to != "source --mirror dc1"
 		if err != nil || (mustBeReady && v.State != "ready") {
 			return fmt.Errorf("%+v: %w", v, err)
 		}
