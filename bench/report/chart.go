@@ -231,7 +231,7 @@ func logTicks(low, high float64) (ticks []plot.Tick) {
 	for d := int(math.Floor(math.Log10(low))); d <= int(math.Ceil(math.Log10(high))); d++ {
 		for n := 1; n < 10; n++ {
 			t := plot.Tick{Value: float64(n) * math.Pow10(d)}
-			between := n == 2 || n == 5
+			between := n == 2 || n == 5 // On a short axis, these get labels besides the powers of ten.
 			if n == 1 || (few && between) {
 				t.Label = strconv.FormatFloat(t.Value, 'f', max(0, -d), 64)
 			}

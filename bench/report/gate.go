@@ -81,7 +81,7 @@ func (r Ratio) verdict(apart float64) string {
 	case r.N < GateRounds:
 		return undecided
 	case !rose && !fell:
-		return "within noise" // The rounds don't agree on a change, or the change is too small a share.
+		return "within noise" // The ratio is too near to 1 in some round or in the median, or the rounds disagree on its direction.
 	case apart <= noise(r.Metric):
 		return "within noise" // The ratio has changed, but the figures themselves differ too little to count.
 	case rose == Metrics()[r.Metric].Smaller:

@@ -73,14 +73,14 @@ func (s *Scenario) againstBest(kase, metric string) (best Ratio, ok bool) {
 		if r.Case != kase || r.Metric != metric {
 			continue
 		}
-		harder := r.Median > best.Median == Metrics()[metric].Smaller
+		harder := (r.Median > best.Median) == Metrics()[metric].Smaller
 		switch {
 		case !ok:
 			best, ok = r, true
 		case best.Limit && !r.Limit:
 			best = r // A rival takes the place of a limit, whatever its ratio.
 		case best.Limit == r.Limit && harder:
-			best = r // Of two rivals, or of two limits, the one counts against which Lockstep does worse.
+			best = r // Both are rivals, or both are limits, and Lockstep does worse against this one.
 		}
 	}
 	return best, ok

@@ -69,8 +69,9 @@ func large() kind {
 func holes() kind {
 	return kind{
 		name: "catchup-compacted", title: "Catch-up, compacted topic",
-		about: "A compacted topic after the cleaner, which left about half of 1 GiB: batches with holes, 256 B records, 600,000 keys " +
-			"in each of 4 partitions. A broker takes no batch with holes, so Lockstep writes those anew; the peers lose the offsets. " +
+		about: "A compacted topic after the cleaner, which left about half of 1 GiB: batches with holes, 256 B records, " +
+			"600,000 keys in each of 4 partitions. " +
+			"A broker takes no batch with holes, so Lockstep writes those anew; the peers lose the offsets. " +
 			"A direct produce of the same batches isn't possible.",
 		shape: lab.Shape{Topic: "catchup-compacted", Partitions: 4, Bytes: 1 << 30, Record: 256, Min: 50, Max: 100, Keys: 600_000},
 	}

@@ -40,8 +40,9 @@ func consume(l *lab.Lab, o Options) *Scenario {
 			Chart:  "mb_s",
 			Ratios: []string{"mb_s", "cpu_s_gb"},
 			Limits: []string{"direct"},
-			About: "After `lockstep switch`, two connections read 2 GiB of a mirrored topic, which they go through several times, 1 KiB " +
-				"records in batches of about 128 KiB, and throw it away. Through Lockstep offsets and leader epochs are the source's; " +
+			About: "After `lockstep switch`, two connections read 2 GiB of a mirrored topic, which they go through several times, " +
+				"1 KiB records in batches of about 128 KiB, and throw it away. " +
+				"Through Lockstep offsets and leader epochs are the source's; " +
 				"direct and through HAProxy the same bytes come with the destination's offsets and the stamps in them. CPU is the proxy's.",
 			Metrics: []string{"mb_s", "cpu_s_gb", "dest_cpu_s_gb", "rss_mb"},
 		},

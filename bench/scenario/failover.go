@@ -25,8 +25,8 @@ func failover(l *lab.Lab, o Options) *Scenario {
 			Ratios:  []string{"unwritable_s"},
 			About: "A producer writes up to 10,000 records of 1 KiB a second to 50 partitions of the source. " +
 				"It ends, `lockstep failover` runs at once, and a new producer writes through the proxy. " +
-				"The time runs from the last acknowledgement on the source until each partition has acknowledged a write on the " +
-				"destination; nobody's time to decide is in it. " +
+				"The time runs from the last acknowledgement on the source " +
+				"until each partition has acknowledged a write on the destination; nobody's time to decide is in it. " +
 				"In the second case, Lockstep loses all connections to the source with that last acknowledgement, and new ones are refused. " +
 				"Lockstep has the older file with `destination`, and no front.",
 		},

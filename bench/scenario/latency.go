@@ -24,10 +24,11 @@ func latency(l *lab.Lab, o Options) *Scenario {
 			Chart:  "p99_ms",
 			Ratios: []string{"p50_ms", "p99_ms", "cpu_pct"},
 			Limits: []string{"bare pass", "source"},
-			About: "From the producer's acknowledgement on the source to the arrival at a consumer on the destination (of Lockstep: " +
-				"through its proxy, which takes the older file with `destination`), 1 KiB records, 4 partitions, " +
-				"sent on a fixed schedule whatever the answers. The columns from when a record was due count the producer's own delay " +
-				"too, so that nothing is omitted by a sender that waits. " +
+			About: "From the producer's acknowledgement on the source to the arrival at a consumer on the destination " +
+				"(of Lockstep: through its proxy, which takes the older file with `destination`), 1 KiB records, 4 partitions, " +
+				"sent on a fixed schedule whatever the answers. " +
+				"The columns from when a record was due count the producer's own delay too, " +
+				"so that nothing is omitted by a sender that waits. " +
 				"\"bare pass\" reads and writes each batch as it is, one request after the other, " +
 				"and its consumer reads from the broker: what two brokers and this machine take for it. " +
 				"\"source\" is a consumer on the source: no mirror at all.",

@@ -32,15 +32,14 @@ func loginCrowd(l *lab.Lab) *Scenario {
 		Scenario: report.Scenario{
 			Name: "logins-crowd", Title: "2,000 logins at once",
 			About: "At each front of the scenario \"Swapped logins\", 2,000 connections of one user arrive at once. " +
-				"Each makes a TLS handshake, a SCRAM login and a Metadata " +
-				"request, and stays open. It waits 30 s for its login, and tries again a second after a failure. " +
-				"This crowd is a process under `nice`, so full cores slow it down, " +
-				"and it derives SCRAM's keys once. " +
+				"Each makes a TLS handshake, a SCRAM login and a Metadata request, and stays open. " +
+				"It waits 30 s for its login, and tries again a second after a failure. " +
+				"This crowd is a process under `nice`, so full cores slow it down, and it derives SCRAM's keys once. " +
 				"Another client is logged in already, and has a request due every 10 ms on each of two connections. " +
 				"The broker answers one (Metadata), and the front itself the other (ApiVersions of an unknown version). " +
 				"A request that falls due during a wait counts until the end of that wait. " +
-				"In the second case, the crowd is another user, whose login at the broker " +
-				"is OAUTHBEARER. Its token endpoint, a mock, hangs for the first 5 s. " +
+				"In the second case, the crowd is another user, whose login at the broker is OAUTHBEARER. " +
+				"Its token endpoint, a mock, hangs for the first 5 s. " +
 				"A front that passes logins asks no endpoint, so that case has no peer.",
 			Metrics: []string{"broker_p50_ms", "broker_max_ms", "front_max_ms", "served_s", "tried_again"},
 			Ratios:  []string{"broker_max_ms", "front_max_ms", "served_s"},

@@ -43,8 +43,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 		Scenario: report.Scenario{
 			Name: name, Title: "The switch, " + plural(partitions, "partition"), Ratios: []string{"producer_p50_s", "consumer_p50_s"},
 			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python) run at 1,000 records/s, " +
-				"in five bursts a second, " +
-				"while `lockstep switch` moves them there and back by turns. " +
+				"in five bursts a second, while `lockstep switch` moves them there and back by turns. " +
 				"Each site has three brokers and one instance, and the clients use the second site's. " +
 				"The brokers let an empty classic group wait for 3 s, as Kafka does by default. " +
 				"The clients' topics have " + plural(replicas, "replica") +

@@ -23,8 +23,8 @@ func sparseWrites(l *lab.Lab, o Options) *Scenario {
 			Name: "writes", Title: fmt.Sprintf("One record to each of %d failed-over partitions", n),
 			Metrics: []string{"seconds"}, Ratios: []string{"seconds"}, Limits: []string{"ordinary topic"},
 			About: "After `lockstep switch`, a producer writes through Lockstep, and waits for each record before it sends the next. " +
-				"It does that three times, " +
-				"with pauses in which Lockstep forgets what it has checked. The ordinary topic passes through the same Lockstep. " +
+				"It does that three times, with pauses in which Lockstep forgets what it has checked. " +
+				"The ordinary topic passes through the same Lockstep. " +
 				"Neither is copied back, because the source's site has no instance.",
 		},
 		Rounds: o.rounds(),
