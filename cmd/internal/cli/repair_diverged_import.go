@@ -173,8 +173,8 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	}
 	var n diverged.Imported
 	err = withView(cmd.Context(), dest, func(view *ledger.View) (err error) {
-		_, err = d.parts.choose(view.All())
-		if err == nil { // a mistyped topic is an error
+		_, err = d.parts.choose(view.All()) // a mistyped topic is an error
+		if err == nil {
 			d.im.View = view
 			n, err = d.im.Run(cmd.Context())
 		}

@@ -97,8 +97,8 @@ func (a *appending) write(ctx context.Context, all []*Range) (at int, err error)
 	var open []*tally
 	for i, g := range all {
 		t := &tally{g: g}
-		t.noted, err = g.done()
-		if err != nil { // another run may have gone on until the writer fenced it
+		t.noted, err = g.done() // another run may have gone on until the writer fenced it
+		if err != nil {
 			return i, err
 		}
 		g.Appended = t.noted.Records

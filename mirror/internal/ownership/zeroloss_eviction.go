@@ -292,9 +292,8 @@ func (b *beater) store(ctx context.Context, own beat, generation, partition int3
 		return err
 	}
 	p := kmsg.NewOffsetCommitRequestTopicPartition()
-	// so that no monitor shows a lag
 	p.Partition = partition
-	p.Offset = -1
+	p.Offset = -1 // so that no monitor shows a lag
 	p.Metadata = new(string(text))
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = b.group

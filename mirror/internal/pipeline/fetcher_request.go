@@ -58,8 +58,8 @@ func (f *fetcher) fetch(
 	defer buf.Release()
 	resp := kmsg.NewPtrFetchResponse()
 	resp.Version = v
-	err = resp.ReadFrom(buf.Bytes())
-	switch { // record bytes alias buf
+	err = resp.ReadFrom(buf.Bytes()) // record bytes alias buf
+	switch {
 	case err != nil:
 	case session.Lost(resp):
 		return list, -1, nil

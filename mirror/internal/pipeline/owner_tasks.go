@@ -170,13 +170,11 @@ func (p *Pipeline) Advance(d Done) {
 		p.todo.question = nil
 		p.sourceWait = time.Now().Add(advanceEvery)
 	case q == d.Answered && q.Kind == NewLeader:
-		// a newer leader is asked again
 		p.todo.question = nil
-		p.asked = d.Under
+		p.asked = d.Under // a newer leader is asked again
 	case q == d.Answered:
-		// the next fetch may get the same answer
 		p.todo.question = nil
-		p.sourceWait = time.Now().Add(fault.PauseMin)
+		p.sourceWait = time.Now().Add(fault.PauseMin) // the next fetch may get the same answer
 	}
 	if d.Prepared != nil {
 		p.shown = *d.Prepared

@@ -262,9 +262,8 @@ func deletesNone(x Exchange, q *kmsg.DeleteTopicsRequest) {
 		return
 	}
 	if _, newest, _ := x.UpstreamVersion(protocol.KeyMetadata); newest < findsIDs {
-		// all topics
 		look.Version = answersIDs
-		look.Topics = nil
+		look.Topics = nil // all topics
 	}
 	virtual.Ask(x, look, func(r *kmsg.MetadataResponse) {
 		for _, t := range r.Topics {

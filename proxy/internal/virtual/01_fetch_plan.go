@@ -102,8 +102,7 @@ type sessionPlan struct {
 // unchanged.
 func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionPlan {
 	parts, forgotten := wantedOf(q)
-	// read first, so that a topic added meanwhile changes it
-	version := h.view.TopicsVersion()
+	version := h.view.TopicsVersion() // read first, so that a topic added meanwhile changes it
 	mirrored := false
 	for i := range parts {
 		_, mirrored = h.mirrorTopic(parts[i].topic, parts[i].id)

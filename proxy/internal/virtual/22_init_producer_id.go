@@ -27,8 +27,7 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 
 func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	meta := kmsg.NewPtrMetadataRequest()
-	// as old as InitProducerId
-	meta.Version = 4
+	meta.Version = 4 // as old as InitProducerId
 	meta.Topics = []kmsg.MetadataRequestTopic{}
 	if oldest, _, ok := x.UpstreamVersion(protocol.KeyMetadata); ok {
 		meta.Version = max(meta.Version, oldest)

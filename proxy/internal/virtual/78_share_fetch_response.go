@@ -332,9 +332,8 @@ const parkedFor = 30 * time.Second
 // released, so the broker hands them out again.
 func (f *shareFetch) unpark(p *sharePart) (acks []acknowledgement) {
 	for _, k := range p.parked {
-		// before the snapshot, which must be at least as new
 		what := ackGap
-		read := f.h.readSince(k.at)
+		read := f.h.readSince(k.at) // before the snapshot, which must be at least as new
 		now := f.h.shareLog(p)
 		switch _, fate := fateOf(now, k.head, read); {
 		case fate == fateOpen, fate == fateShown && now.Log == k.under && f.h.now().Sub(k.at) < parkedFor:

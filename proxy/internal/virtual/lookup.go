@@ -133,8 +133,7 @@ func (f *search) judge(q int64, h hit, code int16) {
 		f.guess = h.at.P - (h.at.V - f.v)
 	default:
 		f.chart.add(h.at.V, h.at.P)
-		// DeleteRecords may have cut into the batch
-		f.lo = max(h.at.P, f.r.start)
+		f.lo = max(h.at.P, f.r.start) // DeleteRecords may have cut into the batch
 		f.loEnd = h.at.PEnd
 		f.guess = h.at.P + (f.v - h.at.V)
 		end := h.head.ChainEnd()

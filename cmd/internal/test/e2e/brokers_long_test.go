@@ -136,10 +136,9 @@ func TestReadersOutlastTheBroker(t *testing.T) {
 			part := kmsg.NewFetchRequestTopicPartition()
 			part.FetchOffset, part.PartitionMaxBytes = offset, 1<<20
 			q := kmsg.NewPtrFetchRequest()
-			// far beyond the connection's timeout
 			q.Version = 12
 			q.MinBytes = 1
-			q.MaxWaitMillis = 600_000
+			q.MaxWaitMillis = 600_000 // far beyond the connection's timeout
 			q.Topics = []kmsg.FetchRequestTopic{{Topic: "marker", Partitions: []kmsg.FetchRequestTopicPartition{part}}}
 			began := time.Now()
 			resp, err := q.RequestWith(ctx, c)

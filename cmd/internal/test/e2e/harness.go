@@ -44,8 +44,8 @@ type Binary struct {
 func (b *Binary) Path(t testing.TB) string {
 	t.Helper()
 	b.once.Do(func() {
-		b.dir, b.remove, b.err = testkafka.Scratch("lockstep-e2e")
-		if b.err != nil { // it outlives the test
+		b.dir, b.remove, b.err = testkafka.Scratch("lockstep-e2e") // it outlives the test
+		if b.err != nil {
 			return
 		}
 		args := []string{"build", "-o", filepath.Join(b.dir, "lockstep")}

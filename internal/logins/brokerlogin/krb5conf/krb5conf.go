@@ -134,9 +134,8 @@ func (p *parser) include(path string, isDir bool) {
 // libDefaults takes the first value of each setting. One that gokrb5 can't read keeps its default.
 func (c *Config) libDefaults(settings []setting) {
 	const section = "[libdefaults]\n"
-	// the default of Java and MIT
 	first := map[string]string{}
-	understood := section + "dns_lookup_kdc = true\n"
+	understood := section + "dns_lookup_kdc = true\n" // the default of Java and MIT
 	for _, s := range settings {
 		name := strings.ToLower(s.name)
 		if _, repeated := first[name]; repeated || !slices.Equal(s.in, []string{"libdefaults"}) {
