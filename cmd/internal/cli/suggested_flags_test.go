@@ -43,7 +43,9 @@ func TestSuggestedCommandsAreDataAndExist(t *testing.T) {
 		first := call.Args[0]
 		switch name := types.ExprString(call.Fun); {
 		case logs.MatchString(name):
-			logged[first] = true
+			for part := range ast.Preorder(first) { // A long message is a sum of literals.
+				logged[part] = true
+			}
 		case strings.HasPrefix(name, "fmt."):
 			for _, arg := range call.Args {
 				assert.NotRegexp(t, `^problem\.(Run|Say)\(.*\)$`, types.ExprString(arg), "%v: package fmt drops the command", at)
