@@ -121,8 +121,11 @@ func (h *half) warnings() []control.Warning {
 	for _, w := range h.mirrors.manager().Warnings() {
 		out = append(out, control.Warning(w))
 	}
+	// process.replaced is set once a destination has turned into another cluster, or has got a new ledger. h serves one
+	// destination, and warns only about its own.
 	if e := h.process.replaced; e != nil && e.of == h.name {
-		// The warning is about another cluster at the destination's address. A new ledger on the same cluster gets none.
+		// For a while, the operator is told that another cluster is at the destination's address. That would be untrue if only
+		// the ledger is new.
 		if !e.onlyLedger && time.Since(e.at) <= replacedWarning {
 			out = append(out, control.Warning{Kind: "destination_replaced", Text: e.Error()})
 		}

@@ -112,10 +112,12 @@ func (h *half) routes() admin.Routes {
 // waitView waits for the first full read of the ledger. It returns false if ctx ends first.
 func (h *half) waitView(ctx context.Context) bool { return h.view.WaitReady(ctx) == nil }
 
-// onlyOne fails if a live instance at another admin address has the same id, because the two would fence each other for
-// ever. A restart at the same address passes at once.
+// onlyOne fails if a live instance at another admin address has the same id, because the two would push each other
+// out of the instances' consumer group for ever. A restart at the same address passes at once.
 func (h *half) onlyOne(address string) error {
 	for _, i := range h.view.Instances() {
+		// Each instance renews an entry in the ledger, with its admin address. It counts as alive until the entry's Lease. An
+		// entry without an address may be this instance's own, from before a restart.
 		elsewhere := i.Address != "" && i.Address != address
 		if i.ID == h.id && elsewhere && time.Now().Before(i.Lease) {
 			return fmt.Errorf("instance.id %q is in use by a live instance (admin address %s, seen alive until %s): "+

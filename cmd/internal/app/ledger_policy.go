@@ -100,6 +100,7 @@ var errNotAltered = errors.New("the destination refuses the change")
 
 // despitePolicy returns nil if the start may go on although the ledger's topic was refused. A wrong policy alone is no
 // reason to leave clients without a proxy, as long as no entry is lost.
+// refusal is the error with which ledger.EnsureTopic has rejected the existing topic.
 func (h *half) despitePolicy(ctx context.Context, refusal error) error {
 	wrong, _ := errors.AsType[*ledger.TopicError](refusal)
 	switch w := h.tendPolicy(ctx); {
@@ -110,8 +111,8 @@ func (h *half) despitePolicy(ctx context.Context, refusal error) error {
 	case errors.Is(w.err, errTrimmed):
 		return fmt.Errorf("ledger topic %s has %s, and %w: %s", w.topic, strings.Join(w.has, ", "), w.err, lostLedger)
 	case w.err == nil, errors.Is(w.err, errNotAltered):
-		// The destination has deleted no entry yet. So the start goes on, even if the configs could not be set back, unless
-		// the topic was refused for something other than its configs.
+		// The configs were set back, or the brokers have refused that. Either way the ledger is still whole, so the instance
+		// may start. That doesn't hold if the topic was rejected for something other than its configs.
 		if wrong != nil && wrong.Kind == ledger.WrongConfigs {
 			return nil
 		}
@@ -121,10 +122,11 @@ func (h *half) despitePolicy(ctx context.Context, refusal error) error {
 
 const lostLedger = `see "The ledger topic is lost or unreadable" in docs/troubleshooting.md`
 
+// trouble returns what `lockstep status` says about wrong configs of the ledger's topic, or nil if there is nothing to say.
 func (p *ledgerPolicy) trouble() *verdict.Trouble {
 	w := p.found.Load()
 	if w == nil {
-		return nil
+		return nil // The configs were never found wrong, or an operator has mended them.
 	}
 	if w.err == nil && time.Since(w.at) > verdict.IncidentLife {
 		return nil // The configs were set back so long ago that the warning has expired.

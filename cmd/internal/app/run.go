@@ -67,11 +67,13 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 		p.log.Info("starting", "instance", p.id, "version", version.String(), "mirrors", len(c.Mirrors))
 		c, err = a.run(ctx, c)
 		a.close()
+		// again says that the destination has become another cluster or has a new ledger, so the app must be built anew.
+		// relieved says that a new Lockstep process takes over the listening sockets, as in an upgrade.
 		replaced, again := errors.AsType[*replacedError](err)
 		_, relieved := errors.AsType[*relievedError](err)
 		if !relieved && again {
-			// The app would be built again for the replaced destination. But if a new process already has the sockets and
-			// waits for this one to end, that process takes over instead.
+			// A new process may already have the sockets, and wait for this one to end. It would go on waiting if this one
+			// built another app.
 			relieved = p.sockets.Awaited()
 		}
 		switch {
@@ -294,8 +296,8 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 		return site == c.Instance.Site
 	})
 
-	// A static member that stays in the group gets its partitions back at once. An
-	// empty group would make it wait for group.initial.rebalance.delay.ms (3 s).
+	// The instances share the partitions to mirror as static members of a consumer group. A member that stays in the group gets
+	// its partitions back at once. An empty group would make it wait for group.initial.rebalance.delay.ms (3 s).
 	var staysInGroup bool
 	switch {
 	case replaced:
@@ -307,7 +309,7 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	}
 	for _, h := range a.halves {
 		if m := h.mirrors.running(); m != nil && staysInGroup {
-			m.Stay()
+			m.Stay() // The running mirrors will end without leaving the group.
 		}
 	}
 	if !replaced {

@@ -79,7 +79,8 @@ func (s *selfCheck) brokenTLS() *verdict.Trouble {
 	return nil
 }
 
-// followFile judges a file only when two reads agree, as a reload does.
+// followFile keeps checking whether the instance could start again with its configuration file, which it calls judging the
+// file. It does so only when two reads in a row agree, because the file may be half written.
 func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
 	var last, judged []byte
 	var due time.Time
@@ -94,8 +95,8 @@ func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
 	}
 }
 
-// needsJudging reports whether there is a reason to judge the file again. now is its content, and judged was its content
-// the last time.
+// needsJudging reports whether there is a reason to judge the file again. now is its content, and judged was its content the
+// last time. due is when the files that it names are to be loaded again.
 func (s *selfCheck) needsJudging(now, judged []byte, due time.Time) bool {
 	switch {
 	case !bytes.Equal(now, judged):

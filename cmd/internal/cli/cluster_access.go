@@ -104,10 +104,11 @@ func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo
 	return c, dest, err
 }
 
+// takesTopic reports whether the flags select a topic.
 func (d *partitionFlags) takesTopic(topic string) bool {
 	switch {
 	case ledger.DrillTopic(topic):
-		// A drill's stand-in topic is never selected.
+		// A drill fails its stand-in topic over and deletes it on purpose, so its records are nothing to export or repair.
 		return false
 	case len(d.sel.Topics) > 0 && !slices.Contains(d.sel.Topics, topic):
 		// --topic names only other topics.

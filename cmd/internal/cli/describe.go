@@ -201,6 +201,8 @@ func addWarnings(a *answer, ws []control.Warning) {
 // addPartitions adds the partitions that need attention or lag, the worst first. If they were named, it adds all.
 func addPartitions(a *answer, ps []control.Partition, named bool) {
 	unusual := func(p control.Partition) bool {
+		// A partition is unusual if it has an error or waits for something, or is neither being mirrored nor failed over. It is
+		// then listed first, and even without lag.
 		usualState := p.State == epoch.StateMirroring || p.State == epoch.StateStopped
 		return needsAttention(p) || !usualState
 	}

@@ -50,7 +50,8 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 		return err
 	}
 	a := newAnswer(cmd, "%s", groupsDescribed(got.Groups, len(away) > 0))
-	// With --wide, or if groups or topics were named, the table has every offset. Otherwise it has only those that are out of step.
+	// With --wide, or if groups or topics were named, the table has every offset. Otherwise it has only those that are out of
+	// step, which Lockstep has not carried over from the source. The many others would bury them.
 	groupsNamed := g.regex != "" || len(g.names) > 0
 	named := a.wide || groupsNamed || namesTopics(q)
 	header := table.Row{"mirror", "group", "topic", "partition", "source offset", "offset here", "epoch", "lag", "state", "age", "notes"}

@@ -29,7 +29,8 @@ func createOutput(path string) (*outputFile, error) {
 	case err != nil:
 		return nil, fmt.Errorf("--output: %w", err)
 	case !earlier.Mode().IsRegular() || (earlier.Size() > 0 && !beginsAsExport(path)):
-		// The export will replace what is there, which must therefore be a regular file that is empty or an earlier export.
+		// The export will take this path. A mistyped --output must not displace a device, a directory or somebody's file, so
+		// only an empty file or an earlier export may be there.
 		return nil, fmt.Errorf("--output: %s exists and is no export: name another file", path)
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")

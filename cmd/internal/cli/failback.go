@@ -29,7 +29,8 @@ that mirror already or are PAUSED.`)
 	var dryRun bool
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say how much would be cut")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		// A dry run is only the preview. A real failback begins with it if a person can be asked, which --json rules out.
+		// The preview says which records the failback would cut, and a dry run ends with it. A real failback shows it too and
+		// asks for consent, but only if a person is at the terminal. --json means that a script reads the output.
 		if dryRun || (!v.json && canAsk(cmd)) {
 			if goOn, err := previewStart(cmd, v, dryRun); !goOn {
 				return err

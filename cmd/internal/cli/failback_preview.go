@@ -9,7 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 )
 
-// previewStart says what a start would cut, and reports whether to carry it out. Unless this is a dry run, it asks.
+// previewStart says which records a failback would cut, and reports whether to carry it out. Unless this is a dry run, it asks.
+// The admin API calls a failback start.
 func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error) {
 	sel := v.sel.Selection
 	if !sel.All && sel.Regex == "" && len(sel.Topics) == 0 {
@@ -26,7 +27,8 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 	notUnderstood := refusal != nil && (refusal.Kind == control.BadRequest || refusal.Kind == control.NotFound)
 	switch {
 	case !dryRun && notUnderstood:
-		// The start goes on without a preview. An earlier release has none, and the start itself names any other mistake.
+		// An instance of an earlier release has no preview, which must not prevent the failback. If the request itself is
+		// wrong, the failback will fail and say why.
 		return true, nil
 	case err != nil:
 		return false, err

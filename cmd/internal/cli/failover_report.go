@@ -215,10 +215,12 @@ func (s stopSum) addDetails(a *answer, sel control.Selection) {
 	}
 }
 
-// verdict is the answer's second sentence. It is empty if no partition has failed over.
+// verdict returns the sentence that tells the operator what the failover has left behind. It is empty if no partition has
+// failed over. s.Complete says that the source was asked, and that all its records are here.
 func (s stopSum) verdict() string {
 	g := s.groups
-	// Some groups' offsets are not in step with the source's, or it is not known whether they are.
+	// Some groups' committed offsets here differ from those on the source, or could not be compared. "Nothing is missing" would
+	// hide that their consumers may read records again.
 	groupsInDoubt := g != nil && (g.NotInStep > 0 || g.Unknown > 0)
 	switch {
 	case s.partitions == 0:

@@ -73,7 +73,8 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	g.req.Selection = g.sel.Selection
 	var res control.GroupSyncResult
 	end := time.Now().Add(g.timeout)
-	// The first request begins the sync, and is sent even with a timeout of 0. The others poll until it is done or the time is up.
+	// The instance numbers each sync, so res.Seq is 0 only before the first request. That request begins the sync, and is sent
+	// even with a timeout of 0. The others name the number, and wait until that sync is done or the time is up.
 	for res.Seq == 0 || (!res.Done && time.Now().Before(end)) {
 		g.req.Seq = res.Seq
 		g.req.WaitMillis = int(min(time.Until(end), control.MaxWait-5*time.Second).Milliseconds())

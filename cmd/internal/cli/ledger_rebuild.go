@@ -84,6 +84,7 @@ func ledgerRebuildCommand() *cobra.Command {
 }
 
 // origins returns the selected lost topics. Each gets the only mirror that selects it, or the one that --mirror names.
+// A topic is lost if Lockstep has mirrored it, but the ledger no longer has its state.
 func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]rescue.Origin, error) {
 	out := map[string]rescue.Origin{}
 	claims := map[string]int{}
@@ -140,19 +141,20 @@ func sourceTopics(ctx context.Context, c *config.Config, m *config.Mirror) (md k
 	return md
 }
 
-// sides says where the clients of each front are whose switch the ledger has lost. They are on the source if every
-// partition was still mirrored, and otherwise only the operator knows.
+// sides returns, by mirror, the cluster that a front's clients use, for each front of which the ledger has lost that fact. They
+// are on the source if every partition was still mirrored. Otherwise only the operator knows, and told is the value of
+// --clients-on.
 func sides(c *config.Config, view *ledger.View, result *rescue.Rebuilt, told string) (map[string]epoch.Side, error) {
 	out := map[string]epoch.Side{}
 	mirrored := !slices.ContainsFunc(result.Outcomes, func(o rescue.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
 	for _, l := range c.Listeners {
 		switch {
 		case l.Cutover == "":
-			// The listener is no front.
+			// Cutover names the mirror of a front. Any other listener always leads to the destination.
 		case c.Paired():
-			// At two sites, the other cluster's ledger has the state of the switch too.
+			// Both clusters have a ledger, and the other one still knows where the clients are.
 		case view.Clients(l.Cutover).Known:
-			// The ledger has a state of this switch.
+			// This ledger still knows where the clients are, and a guess must not replace that.
 		case len(result.Outcomes) == 0:
 			// The rebuild has found no partition to bring back.
 		case told == "" && !mirrored:

@@ -93,7 +93,8 @@ func (a *answer) some(n, most int, add func(i int)) {
 	for i := range shown {
 		before := a.text.String()
 		add(i)
-		// Only a terminal has a height, and --wide asks for every entry.
+		// The output must fit only a terminal, and height is 0 for a file or a pipe. With --wide it may scroll, so that nothing
+		// is left out.
 		mustFit := height > 0 && !a.wide
 		if i > 0 && mustFit && strings.Count(a.text.String(), "\n") > max(height-linesBelow, linesOfScreen) {
 			a.text.Reset()

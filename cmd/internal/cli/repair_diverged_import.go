@@ -108,11 +108,13 @@ func (d *importFlags) check() error {
 	return nil
 }
 
+// selected reports whether the flags select the mirror, topic and partition of an exported record.
 func (d *importFlags) selected(l *diverged.Line) bool {
 	if mirror := d.parts.sel.Mirror; mirror != "" {
 		switch p := d.im.View.Partition(l.Topic, l.Partition); {
 		case p == nil && d.im.Paired != mirror:
-			// A partition that the ledger lacks belongs to no mirror, except to the only one of an installation at two sites.
+			// The ledger lacks the partition, so nothing shows that it belongs to this mirror. The exception is an installation
+			// at two sites. It has only one mirror, whose name is in Paired, and all partitions count for that.
 			return false
 		case p != nil && p.Err == nil && p.Record.Mirror != mirror:
 			// The ledger gives the partition to another mirror than --mirror names.
@@ -122,6 +124,7 @@ func (d *importFlags) selected(l *diverged.Line) bool {
 	return d.parts.takesTopic(l.Topic) && d.parts.takesPartition(l.Partition)
 }
 
+// chosen reports whether an exported record passes --key, --since, --until, --from-offset (first) and --to-offset (last).
 func (d *importFlags) chosen(l *diverged.Line) bool {
 	at := time.UnixMilli(l.Timestamp)
 	switch {

@@ -109,7 +109,7 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 // selects reports whether the flags choose an entry of either cluster's ledger.
 func (d *partitionFlags) selects(p *ledger.Partition) bool {
 	if p.Record == nil {
-		// The entry can't be read.
+		// The ledger has no readable state of the partition, so its mirror is not known.
 		return false
 	}
 	if !d.takesTopic(p.Topic) || !d.takesPartition(p.Partition) {
@@ -167,10 +167,13 @@ func (d *partitionFlags) originals(
 	}), nil
 }
 
-// awaitFailback reports whether a selected partition has not followed the other cluster since clients left it in a failover.
-// If it has never been a copy, only the other cluster's ledger knows it. there may be nil.
+// awaitFailback reports whether clients have left a selected partition in a failover, and no failback has followed. Its
+// diverged records are then not cut yet, so a scan would miss them. here is this cluster's ledger. there is the other
+// cluster's, and may be nil.
 func (d *partitionFlags) awaitFailback(here, there *ledger.View) bool {
 	kept := func(p *ledger.Partition) bool { return d.selects(p) && here.Role(p).Kept() }
+	// original takes an entry of the other ledger. It matches if a switch has failed that copy over (its Mark is not 0), and
+	// this ledger has no entry. Unfenced says that the clients left without a planned switch's wait for the last records.
 	original := func(p *ledger.Partition) bool {
 		if !d.selects(p) || p.Mark() == 0 || here.Partition(p.Topic, p.Partition) != nil {
 			return false
@@ -179,7 +182,7 @@ func (d *partitionFlags) awaitFailback(here, there *ledger.View) bool {
 		return clients.Unfenced && !clients.Here
 	}
 	if slices.ContainsFunc(here.All(), kept) {
-		// This cluster's ledger keeps a partition as it is until an operator asks for a failback.
+		// The partition may hold records that the other cluster lacks, so it stays STOPPED until an operator asks for a failback.
 		return true
 	}
 	// A partition that has never been a copy on this cluster is found only in the other cluster's ledger.

@@ -96,9 +96,10 @@ func (l *lateRun) mirrors() []string {
 		case p.Err != nil && l.takesTopic(p.Topic) && l.takesPartition(p.Partition):
 			l.troubles = append(l.troubles, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err))
 		case !latenote.Stopped(r):
-			// Only a partition that has failed over, and knows where it left its source, can have late records.
+			// Late records begin at the offset up to which the partition was mirrored when it failed over. This one has not
+			// failed over, or the ledger lacks that offset.
 		case ledger.DrillTopic(p.Topic):
-			// The failover of a drill's stand-in topic doesn't make its mirror a failed-over one.
+			// A drill fails over only its stand-in topic. The mirror's real topics are still mirrored, and have no late records.
 		case l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:
 			// --mirror names another mirror.
 		case l.takesTopic(p.Topic):

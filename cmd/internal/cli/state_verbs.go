@@ -19,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// verb holds the flags and logic that all state-changing verbs share.
+// verb holds the flags and logic that all commands share which change partitions' states, such as failover and pause.
 type verb struct {
 	to      target
 	sel     selection
@@ -121,10 +121,11 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			passing := false // the error may end by itself, so the request is worth repeating
 			switch {
 			case v.req.Poll:
-				// Once the verb is stored, the instance may be away or unable to serve for a while.
+				// Poll says that an earlier request has stored the command in the ledger. Lockstep carries it out even if this
+				// instance is away for a while, so an error would wrongly tell the operator that it has failed.
 				passing = errors.Is(err, admin.ErrUnreachable) || unavailable
 			case v.req.Verb == control.Stop:
-				// Even before it is stored, a stop waits for a destination that is only just coming back.
+				// A failover is urgent, so even its first request is repeated while the destination is only just coming back.
 				passing = unavailable
 			}
 			if !passing || !waiting || left <= 0 {

@@ -101,12 +101,13 @@ type fullStatus struct {
 	Waves      []monitor.Wave         `json:"waves,omitempty"`
 }
 
+// needsAttention reports whether a partition is one of those that status lists for the operator.
 func needsAttention(p control.Partition) bool {
 	switch {
 	case p.Error != "":
 		return true
 	case p.LagUnknown:
-		// The instance should know the lag, but has no current end of the source.
+		// This instance mirrors the partition, but doesn't know the source's current end offset. The copy may be far behind.
 		return true
 	case isLate(p):
 		// The partition has failed over, and its source has records that are not here.
@@ -115,7 +116,8 @@ func needsAttention(p control.Partition) bool {
 		// An open transaction on the source holds the copy back.
 		return true
 	case p.Pending != "" || len(p.WaitingFor) > 0:
-		// The partition waits for its owner to handle a command, or for instances to acknowledge its newest state.
+		// The instance that mirrors the partition has yet to handle a command, or other instances have yet to acknowledge the
+		// partition's newest state.
 		return true
 	}
 	// What remains is a partition that has not reached the state that was asked for.
@@ -152,13 +154,15 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	addInstances(a, got.Instances)
 	addMirrors(a, got.Mirrors)
 	addTopics(a, got.Topics, 0, false)
-	// The table lacks lags and what only other instances see, so an empty one alone doesn't mean that all is well.
+	// The table of partitions lacks lags and what only other instances see, so an empty one alone doesn't mean that all is
+	// well. The verdict's troubles are the problems that all instances have found. elsewhere says that one of them contradicts
+	// the line "no partition needs attention".
 	elsewhere := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
 		if t.Blocks && len(got.Topics) == 0 {
 			// Something blocks a failover, and no topic in the table above accounts for it.
 			return true
 		}
-		// Lag and trouble with a cluster concern the partitions, even if the table lists none of them.
+		// Lag (KindBehind) and a failing cluster concern the partitions, even if the table lists none of them.
 		return slices.Contains([]string{verdict.KindBehind, verdict.KindSource, verdict.KindSourceGone, verdict.KindDestination}, t.Kind)
 	})
 	switch {
@@ -168,7 +172,8 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 		// No partition needs attention, and the verdict has no trouble that says otherwise.
 		a.say("%s", allWell(len(got.Topics), partitions))
 	case partitions == 0 && !o.Verdict.UnderWay():
-		// No partition is mirrored, and waiting won't change that, so the line says where to look for the cause.
+		// No partition is mirrored, and Lockstep is not just starting or beginning to copy. So the line says where to look for
+		// the cause.
 		a.say("%s", allWell(len(got.Topics), partitions))
 	}
 	addWarnings(a, got.Warnings)

@@ -124,7 +124,8 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	case len(s.Apart) > 0:
 		a.say("The clients of %s are on %s, and the others on %s.", problem.Some(s.Apart, 5), s.Other(), s.InUse)
 	case s.Shut != "" && v.Situation == verdict.IsStarting:
-		// The instance is starting and its front is still shut. A ledger that it has not read may know better where the clients are.
+		// The instance is starting, and its front leads to neither cluster yet; Shut says why. InUse may be wrong, because a
+		// ledger that the instance has yet to read may have a later switch.
 	default:
 		a.say("The clients are on %s.", s.InUse)
 	}
@@ -152,13 +153,15 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	return a
 }
 
-// showsAdvice reports whether the first screen has the verdict's advice and its command, below the next step.
+// showsAdvice reports whether the first screen has v.Advice and v.Command. They come in addition to v.Next, the step that the
+// operator should take next, which is always shown.
 func showsAdvice(v *verdict.Result, wide bool) bool {
 	if v.State == verdict.Ready {
 		// Below good news, a command would read as an order. So only --wide shows it, and only if the next step has no command.
 		return wide && v.Next.Command == nil
 	}
-	// An earlier release names neither a situation nor a next step, so its advice is all that there is.
+	// Only the verdict of an earlier release has no Situation. It has no next step either, so without its advice the operator
+	// would get none.
 	return v.Situation == ""
 }
 

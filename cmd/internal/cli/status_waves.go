@@ -119,7 +119,8 @@ func addChecks(a *answer, o *monitor.Overview) {
 			continue
 		}
 		if o.Verdict.Situation == verdict.IsGone && o.Clusters != nil {
-			// Of two sites, the one in use is gone. The "no" of a planned switch would pass for a "no" to the failover.
+			// The installation stands at two sites, and the cluster that the clients use is unreachable. These gates are those
+			// of a planned switch, which needs that cluster. The operator would take their "no" for a "no" to the failover.
 			continue
 		}
 		if inWaves(o, c.Mirror) {

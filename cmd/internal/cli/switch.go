@@ -91,7 +91,7 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 // spell turns --to and --lost into a request. One for the source or the destination is what every release understands.
 func (v *switchVerb) spell() error {
 	r := &v.req
-	// These older flags name a direction, so they could contradict --to.
+	// --back, --source-lost and --destination-lost are older than --to. Each says where the clients go, and so could contradict it.
 	namesDirection := r.Back || r.SourceLost || r.DestinationLost
 	switch {
 	case r.To != "" && namesDirection:
@@ -222,7 +222,8 @@ type switchAttempt struct {
 func (a *switchAttempt) beginInTime(ctx context.Context, limit time.Duration) error {
 	for began := time.Now(); ; a.report = (switchover.Report{}) {
 		err := a.begin(ctx)
-		// Only a request that is refused for states which pass by themselves is worth repeating, and only within the limit.
+		// A gate may refuse the switch for a reason that ends by itself, such as partitions that are about to be MIRRORING.
+		// Passing says that all reasons are of that kind, apart from those that --force overrules. Only then can waiting help.
 		refusedForNow := err == nil && a.report.Outcome == switchover.Refused && a.report.Check.Passing(a.req.Force)
 		if !refusedForNow || time.Since(began) >= limit {
 			return err
@@ -270,15 +271,16 @@ func (a *switchAttempt) follow(ctx context.Context) error {
 	return nil
 }
 
-// lookAtClients renews the report while logins have yet to come to the new side, or a no about the clients was overruled.
+// lookAtClients renews the report for a few seconds after a switch, so that it names the clients that the new cluster refuses.
 func (a *switchAttempt) lookAtClients(ctx context.Context) {
+	// doubted says that a gate expected the new cluster to refuse some clients, and that the switch went on all the same.
 	doubted := a.report.Check != nil && slices.ContainsFunc(a.report.Check.Gates, func(g switchover.Gate) bool {
 		return g.Level == switchover.No && needs.IsGate(g.Name)
 	})
 	ctx, cancel := context.WithTimeout(ctx, switchArrival)
 	defer cancel()
 	r := &a.report
-	// After a switch, the new side may still refuse clients: those whose logins it has yet to see, or those that a check doubted.
+	// Awaited counts the logins that were in use before the switch, and that the new cluster has neither accepted nor refused yet.
 	for r.Outcome == switchover.Switched && (r.Awaited > 0 || doubted) {
 		if !backoff.Sleep(a.cmd.Context(), 4*switchPoll) {
 			return

@@ -20,8 +20,8 @@ func addGates(a *answer, gates []switchover.Gate) {
 	a.commands.Add(switchover.Commands(gates)...)
 	for _, mark := range []string{markBad, markWarning, markGood} {
 		for _, g := range gates {
+			// A mark is the symbol before a line. Each round lists the gates with one mark, so that those which say no come first.
 			if markOf(g.Level) != mark {
-				// The gates are listed by their marks, the worst first.
 				continue
 			}
 			if mark == markGood && !a.wide {
@@ -75,7 +75,8 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
 	alreadyNamed := len(problem.Commands{back}.In(r.Watch)) > 0
 	switchedToDestination := r.Outcome == switchover.Switched && !r.Back
-	// The hint is only for clusters without names, for which r.To is empty. It is left out if r.Watch names the command already.
+	// r.To is empty if the configuration gives the clusters no names, and only then is the way back suggested with --back.
+	// r.Watch is the report's closing sentence, which may have suggested the same command already.
 	if switchedToDestination && r.To == "" && !alreadyNamed {
 		a.say("%s says whether the clients can go back.", back)
 	}
@@ -94,13 +95,14 @@ func addFailover(a *answer, r *switchover.Report) {
 	a.list(markWarning, r.Warnings)
 	a.say("%s", withFullStop(r.Data))
 	if r.Check != nil {
-		// Some gates are left out, because the report's warnings and r.Watch now say what has become of their forecasts.
+		// The gates ran before the failover. Some are left out, because the report's warnings and its closing sentence,
+		// r.Watch, now say what has really happened.
 		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
 			switch g.Name {
 			case "instances":
-				return true
+				return true // Left out: it has predicted which instances would miss the switch.
 			case "source":
-				// This gate is left out if the clusters have names, or if it only warned that the source still responded.
+				// Left out if the clusters have names (r.To is set), or if it only warned that the lost source still responded.
 				return r.To != "" || g.Answers
 			}
 			return false

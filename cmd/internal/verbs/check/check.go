@@ -137,14 +137,15 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 	})
 }
 
-// withCluster completes the commands for a ledger in a text about one of two clusters, each of which has its own.
+// withCluster adds --cluster to the `lockstep ledger` commands that a finding suggests. If two clusters mirror each other
+// (Paired), each has a ledger, and the command must say which one it means. where is the finding's subject.
 func (k *checker) withCluster(where string) problem.Wording {
 	return problem.Wording{Command: func(c problem.Command) problem.Command {
 		aboutOneOfTwo := where == k.name && k.c.Paired()
 		if !aboutOneOfTwo {
 			return c
 		}
-		forLedger := c.Ours() && c[1] == "ledger"
+		forLedger := c.Ours() && c[1] == "ledger" // The command begins with `lockstep ledger`.
 		if forLedger && !slices.Contains(c, "--cluster") {
 			return c.With("--cluster", where)
 		}

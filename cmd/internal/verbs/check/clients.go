@@ -20,7 +20,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// clients holds what the running fronts have seen against the destination. Before the first start, it only compares the clusters.
+// clients checks whether the destination offers all that the clients rely on, as far as the running fronts have seen them.
+// Before the first start, it only compares the clusters.
 func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *side) {
 	m := both.Config
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
@@ -53,7 +54,8 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 	}
 	k.report(m.Name, needs.GateUsers, users, err)
 
-	// Without findings, the settings may be called fine only if those of both clusters could be read.
+	// Settings holds a cluster's broker configs, and is nil if they could not be read. A report without findings says that they
+	// are fine, which nobody knows unless both were read.
 	bothRead := c.Source.Settings != nil && c.Destination.Settings != nil
 	if bothRead || len(settings.Found) > 0 {
 		k.report(m.Name, needs.GateSettings, settings, nil)

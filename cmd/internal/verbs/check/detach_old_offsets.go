@@ -30,6 +30,9 @@ func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.Top
 				keeps = keeps && due.Lookup(topic, n)
 				continue
 			}
+			// lead is how far the brokers' offsets are ahead of those that clients see, and each hole in the source's log
+			// lowers it by one. A fill with Room has gone beyond the source's offsets, to allow for such holes. Room and a
+			// negative lead both mean that the records don't lie at the source's offsets on the brokers.
 			lead, _ := p.Lead()
 			keeps = keeps && f.Room == 0 && lead >= 0
 			moved = moved || f.Shifted(p)

@@ -109,7 +109,8 @@ func (k *checker) sameOffsets(
 
 func roundUp(d time.Duration) time.Duration { return (d + time.Second - 1).Truncate(time.Second) }
 
-// fillsDue returns the partitions that have no log yet, and the topics that have begun without a fill. view may be nil.
+// fillsDue returns the partitions that can still be filled, because nothing has been mirrored into them. unfilled has the
+// topics for which it is too late. view is the destination's ledger, and is nil if there is none.
 func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet, unfilled []string) {
 	selected.EachPartition(func(p kadm.PartitionDetail) {
 		var e *ledger.Partition
@@ -120,9 +121,9 @@ func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet
 		case e == nil:
 			due.Add(p.Topic, p.Partition) // The ledger doesn't know the partition yet.
 		case e.Record != nil && e.Log.Open() == nil:
-			due.Add(p.Topic, p.Partition) // The ledger knows the partition, but its copy has not begun.
+			due.Add(p.Topic, p.Partition) // The ledger has its state, but no log for it yet, so its copy has not begun.
 		case p.Partition == 0 && !view.Prepared(p.Topic):
-			unfilled = append(unfilled, p.Topic)
+			unfilled = append(unfilled, p.Topic) // The copy has begun without a fill. Partition 0 stands for the topic.
 		}
 	})
 	slices.Sort(unfilled)

@@ -96,12 +96,13 @@ func (k *checker) withRecords(
 		shared, plural.Of(cut, "offset"))
 }
 
-// mirrorsFrom reports whether a partition of the source follows that cluster now.
+// mirrorsFrom reports whether a partition of the source is itself a copy, of the cluster with the given id. p is its entry in
+// the source's ledger.
 func mirrorsFrom(p *ledger.Partition, cluster string) bool {
 	if p == nil || p.Record == nil {
 		return false // The source's ledger has no readable state for it.
 	}
-	return p.Record.SourceCluster == cluster && p.Record.State.Active()
+	return p.Record.SourceCluster == cluster && p.Record.State.Active() // Active includes PAUSED and FAILED, but not STOPPED.
 }
 
 // sharedUpTo returns the offset below which the source's partition equals the destination's, according to the source's

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
-// farApart is the round trip from which a stock window is worth a warning.
+// farApart is the round trip between the clusters from which the brokers' default TCP window is worth a warning.
 const farApart = 20 * time.Millisecond
 
 // window warns of a source whose send buffers are small for its distance. The check may run at either cluster's site, or at neither.
@@ -46,7 +46,7 @@ func (k *checker) window(ctx context.Context, src, dst *side) {
 func (s *side) roundTrip(ctx context.Context) (shortest time.Duration) {
 	for try := 0; try < 5 && len(s.meta.Brokers) > 0; try++ {
 		if shortest != 0 && shortest <= farApart/10 {
-			break // The cluster is so near that a still shorter round trip would hardly change the distance.
+			break // The cluster is so near that further tries would hardly change the estimate of the round trip between the clusters.
 		}
 		sent := time.Now()
 		if _, err := ask.Versions().RequestWith(ctx, s.cl.Broker(int(s.meta.Brokers[0].NodeID))); err != nil {

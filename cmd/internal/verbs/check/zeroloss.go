@@ -55,6 +55,7 @@ func (k *checker) pastTheFronts(ctx context.Context, src *side, names []string) 
 	for _, r := range found {
 		err = errors.Join(err, r.Err)
 		for _, rule := range r.Described {
+			// An ACL covers a topic by Kafka's wildcard *, by its exact name, or by a prefix.
 			matches := func(name string) bool {
 				if rule.Name == "*" || rule.Name == name {
 					return true

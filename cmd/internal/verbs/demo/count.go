@@ -81,7 +81,8 @@ func (d *demo) count(ctx context.Context) error {
 		s.Doubled = doubled
 	})
 
-	// No record may ever be lost. One may be written twice, but only once the primary has died.
+	// The demo fails if an acknowledged record is missing. A duplicate is allowed only once the demo has killed the primary
+	// cluster, because the producer then sends records again that may have been mirrored already.
 	if lost > 0 || (doubled > 0 && !d.now().PrimaryDead) {
 		return fmt.Errorf("%d records were lost and %d doubled", lost, doubled)
 	}

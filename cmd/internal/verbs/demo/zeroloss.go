@@ -28,6 +28,8 @@ func (s *site) protect(ctx context.Context) error {
 		if err := s.api.Get(ctx, "/v1/verdict", nil, &v); err != nil {
 			return err
 		}
+		// The verdict lists no topic under ZeroLoss until the instance has reloaded its file. The demo has only one topic. It
+		// is protected once the fronts hold its acknowledgements back until the standby has the records.
 		if z := v.ZeroLoss; z == nil || len(z.Topics) == 0 || !z.Topics[0].Protected {
 			return errors.New("the topic is not protected")
 		}

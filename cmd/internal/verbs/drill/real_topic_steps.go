@@ -185,6 +185,9 @@ func (d *drill) groupsBack(ctx context.Context) (string, error) {
 	return d.result.Commands.Keep(describeGroups(names, d.Topics, source.FetchManyOffsets(ctx, names...), here)), nil
 }
 
+// describeGroups says how far the groups would go back after a failover. there has their committed offsets on the source, and
+// here those on the destination. A group that lacks an offset here gets a warning instead, because its consumers would fall
+// back on auto.offset.reset.
 func describeGroups(names, topics []string, there, here kadm.FetchOffsetsResponses) problem.Text {
 	var unknown []string
 	var known int

@@ -125,8 +125,9 @@ func (r *run) readLedger(ctx context.Context) (*ledger.View, error) {
 		return nil, err
 	}
 	if !listed.Topics.Has(ledger.Topic) {
-		// The ledger may still have its former name. But a topic of that name is no ledger if it is Kafka's own (KIP-1279),
-		// or doesn't have a ledger's number of partitions.
+		// Earlier releases named the ledger __mirror_state, and it may still have that name. But Kafka's own mirroring
+		// (KIP-1279) has an internal topic of the same name. Neither that nor a topic with another number of partitions is a
+		// ledger.
 		if former.IsInternal || len(former.Partitions) != ledger.Partitions {
 			return nil, nil
 		}

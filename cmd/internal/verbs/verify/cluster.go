@@ -193,6 +193,7 @@ func (c configs) mayHaveDeleted(timestamp int64) bool {
 func (p *partition) dueOnSource(timestamp int64) bool {
 	src, dst := p.src.configs, p.dst.configs
 	if src.expired(timestamp) {
+		// The source is about to delete the record too. Its absence is still a difference unless retention explains it.
 		return dst.mayHaveDeleted(timestamp)
 	}
 	if !src.known || !dst.known {

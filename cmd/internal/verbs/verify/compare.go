@@ -68,7 +68,9 @@ func (c *comparison) next(ctx context.Context) (d *Difference, more bool, err er
 	case s == nil && t == nil:
 		return nil, false, nil
 	case t == nil, s != nil && s.offset < t.offset:
-		// Only the source has the record s: the destination has ended, or goes on at a higher offset.
+		// Only the source has the record s: the destination has ended, or goes on at a higher offset. That is a difference,
+		// unless the topic is compacted. Then the destination's cleaner may have removed s, so c.keys keeps it to be judged by
+		// its key.
 		if c.keys == nil {
 			return c.missing(s, t), false, nil
 		}
@@ -155,7 +157,8 @@ func (c *comparison) corrupt(err *corruptError) *Difference {
 	d := &Difference{Kind: KindCRC, Offset: err.base}
 	side := "destination"
 	if b := c.src.batch; b != nil && !c.src.decoded {
-		// The error doesn't say which side it is from. It is the source's if that has a batch at the offset, and can't decode it.
+		// The error doesn't say which cluster's batch is damaged. It is the source's if that side's current batch begins at the
+		// error's offset and can't be decoded. Otherwise the report would blame the wrong cluster.
 		if b.BaseOffset() == err.base && c.src.decode() != nil {
 			side = "source"
 		}

@@ -154,6 +154,7 @@ func (p *partition) starts(ctx context.Context) (*Difference, error) {
 	case first != nil:
 		detail := fmt.Sprintf("the destination's log begins at offset %d: it lacks offsets %d to %d, which the source still keeps",
 			p.dst.start, first.Offset, min(p.dst.start, p.src.end)-1)
+		// If the destination's retention.ms or retention.bytes can explain the gap, the operator is pointed to them.
 		if x := p.dst.configs; x.mayHaveDeleted(first.Timestamp) {
 			detail += fmt.Sprintf("; its retention has deleted them (retention.ms=%d, retention.bytes=%d)", x.retentionMS, x.retentionBytes)
 		}
@@ -269,6 +270,9 @@ func (p *partition) epochChain(ctx context.Context, seen epochsSeen) (*Differenc
 			case err != nil:
 				return nil, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.what, err)
 			case gotEpoch == e.Epoch && end >= e.End:
+				// e is an epoch of the compared records, which lie in [e.First, e.End). gotEpoch and end are the broker's
+				// response. If they don't fit the records, a consumer that validates its position could see a truncation that
+				// never happened.
 				if last := i+1 == len(seen); last || end <= seen[i+1].First {
 					continue // The epoch ends after its last record, and not beyond the next epoch's first.
 				}
