@@ -2,8 +2,9 @@ package epoch
 
 import "fmt"
 
-// LocalLog describes the destination's log, which the owner has re-read to its end after client writes stopped. Offsets
-// are virtual unless a field says otherwise.
+// LocalLog describes the destination's log, which the partition's owner has re-read to its end after client writes stopped.
+// Offsets are virtual, as clients see them, unless a field says that they are the broker's physical ones. Live batches are
+// those that clients see. A native span holds what clients have written here since a failover.
 type LocalLog struct {
 	PEnd   int64 // physical end
 	PEpoch int32 // the leader epoch under which the log was read
@@ -191,7 +192,8 @@ func (a *Alignment) foreign(keep string) AlignStep {
 	}
 }
 
-// phaseOne returns the cut that leaves only the records which both clusters share, or a step that must come first.
+// phaseOne returns the cut that leaves only the records which both clusters share, or a step that must come first. It relies on
+// a pair, which a failover has stored: the last mirrored leader epoch (LME) and the offset up to which it had mirrored (LMO).
 func (a *Alignment) phaseOne() AlignStep {
 	pair, holder := a.pair()
 	empty := AlignStep{Do: AlignCut, Empty: true, Live: a.Local.VEnd > a.Local.VStart, Pair: pair, Holder: holder}
@@ -231,11 +233,13 @@ func (a *Alignment) phaseOne() AlignStep {
 		return empty // The cut would leave no record.
 	}
 
-	// A cut that removes only transaction markers takes no record from anybody.
+	// t is the offset of the cut, and VEnd the end of the records that clients see. OnlyMarkers says that nothing but
+	// transaction markers lies from Rounded on, so a cut there takes no record from anybody.
 	cutsRecords := t < a.Local.VEnd && (!a.OnlyMarkers || t < *a.Rounded)
 	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: cutsRecords, Pair: pair, Holder: holder}
 
-	// After a cut of records a compacted topic is rebuilt, or the cleaner would keep them in place of live ones (H1, H15).
+	// Cut records stay in the broker's log, and its cleaner would keep them in place of older records with the same keys. So a
+	// compacted topic is written again in a second, hidden log, the shadow (H1, H15).
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {

@@ -60,7 +60,7 @@ func (c Chain) AdvanceStart(n int64) Chain {
 	i := sort.Search(len(c), func(i int) bool { return c[i].Start > n })
 	switch {
 	case i == 0:
-		return c // Every entry starts above n, so none collapses.
+		return c // Every epoch begins above the new log start, so no entry changes.
 	case i == 1 && c[0].Start == n:
 		return c // The chain starts at n already.
 	}

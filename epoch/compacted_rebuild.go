@@ -5,10 +5,11 @@ import (
 	"fmt"
 )
 
-// Shadow is a hidden second log that will replace the log shown (H1, H15). A compacted topic can't simply continue
-// after a cut. Dead records would follow live ones with the same keys, and the cleaner keeps the later record. So the
-// owner writes all records again after the dead ones, while readers see the old log up to the cut. When the shadow
-// reaches the cut, one ledger write makes it the log shown.
+// Shadow is a hidden second log that will replace the log shown, which is the one that clients read (H1, H15). A compacted
+// topic can't simply continue after a cut. The records that were cut are dead: clients don't see them, but the broker still has
+// them. They would follow live ones with the same keys, and the cleaner keeps the later record. So the owner writes all records
+// again after the dead ones, while readers see the old log up to the cut. When the shadow reaches the cut, one ledger write
+// makes it the log shown.
 //
 // Meanwhile the log shown is frozen. Its open span is the empty generation that the cut opened, so every new batch is
 // dead in it.
@@ -53,8 +54,9 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 		n = n.AdvanceStart(b.Log.Start)
 	}
 
-	// A shadow that is copied from the source begins at the source's log start if it keeps no records. It counts as
-	// such a shadow too if it keeps the records of one.
+	// A shadow from the source that keeps no records begins at the source's log start, and so restores every key's value. So
+	// does one that keeps the records of an earlier such shadow. A local shadow can't, because the cleaner may have removed
+	// values here.
 	fromStart := !s.Keep || (b.Shadow != nil && b.Shadow.Anew)
 	anew := !s.Local && fromStart
 	b.Shadow = &Shadow{Log: *n, Target: s.Target, Local: s.Local, Anew: anew}
@@ -127,12 +129,12 @@ func (b Book) ViewLost(c CutTo) (Book, error) {
 // Due reports whether the shadow may be complete at this position. The caller then uses a Truncation to check that the
 // source still has the log shown. If it does and position is below Target, the shadow must continue.
 //
-// A source that has lost more records may end below Target for good, so a shadow is also due at sourceEnd, which is -1
-// if unknown.
+// A source that has lost more records may end below Target for good, so a shadow is also due at sourceEnd, which is -1 if
+// unknown. position is the first source offset that the shadow has not copied.
 func (s *Shadow) Due(position, sourceEnd int64) bool {
 	switch {
 	case s == nil || s.Local:
-		return false // No shadow is being copied from the source.
+		return false // There is no shadow, or it is copied from the local log, to which positions on the source don't apply.
 	case position >= s.Target:
 		return true
 	}

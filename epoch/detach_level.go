@@ -7,6 +7,10 @@ import (
 
 // Lead returns by how many offsets the physical log is ahead of the virtual one where the open span begins. In a native
 // span that holds for every offset.
+//
+// Physical offsets are the broker's, and virtual offsets are those that clients see. A span is a stretch of the log with one
+// mapping between the two, and the open span is the newest. A native span holds what clients have written here since a
+// failover.
 func (l *Log) Lead() int64 {
 	s := l.Open()
 	return s.PStart - s.VStart
@@ -78,8 +82,8 @@ func (l *Log) Continued() *Span {
 	return nil
 }
 
-// Skipped returns where the hole begins that Level has left before the open span. Without one, it returns that span's
-// start.
+// Skipped returns where the hole begins that Level has left before the open span. Without one, it returns that span's start.
+// l.Chain lists the leader epochs that clients see, each with its first virtual offset.
 func (l *Log) Skipped() int64 {
 	open := l.Open()
 	if s := l.Continued(); s != nil {
@@ -93,8 +97,10 @@ func (l *Log) Skipped() int64 {
 	if open.Kind != Native || l.Lead() != 0 {
 		return open.VStart // The log is not level, so Level has left no hole.
 	}
+	// Clients see the broker's leader epochs in this span raised by Bump, above all earlier ones. None is below PEpoch+Bump.
 	if l.Chain[n-1].Epoch >= open.PEpoch+open.Bump && open.Bump > 0 {
-		// The newest epoch is the span's own. It still begins where the span began before Level moved the empty span.
+		// So the newest epoch is one of this span. If Level has moved the span while it was empty, that epoch still begins at
+		// the span's former start, which is where the hole begins.
 		return min(l.Chain[n-1].Start, open.VStart)
 	}
 	return open.VStart

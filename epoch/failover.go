@@ -8,6 +8,9 @@ import (
 
 // Repair says that a STOPPED log has lost its tail below its native span (H4, F5). The writes from P on need a new
 // native span. The first of them has the physical epoch PEpoch.
+//
+// The native span is the stretch of the log that clients have written since the failover. It begins at the broker's offset
+// PStart. Physical offsets and epochs are the broker's, and virtual ones are those that clients see.
 type Repair struct {
 	P      int64
 	PEpoch int32
@@ -33,15 +36,16 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 		return nil
 	}
 
-	// The chain can prove a loss only if it reaches back to the batch before the span.
-	seen := len(broker) > 0 && broker[0].Start < max(s.PStart, 1)
-	same := s.sameLogBelow(broker)
+	// The broker's epochs can prove a loss only if they reach back to the batch before the span.
+	reachesBack := len(broker) > 0 && broker[0].Start < max(s.PStart, 1)
+	intact := s.sameLogBelow(broker)
 	switch {
 	case pEnd < s.PStart:
-		// The log ends below the span, so clients' next writes would be acknowledged and stay hidden (H4).
-	case !seen:
-		return nil // The chain begins later, as it does after retention, so nothing shows a loss.
-	case same:
+		// An unclean election has left the log shorter than the span's start. Clients' next writes would land outside the span,
+		// so they would be acknowledged and stay hidden (H4).
+	case !reachesBack:
+		return nil // The broker's epochs begin later, as they do after retention, so nothing shows a loss.
+	case intact:
 		return nil
 	}
 
@@ -263,7 +267,9 @@ func (s *Stop) Next() StopStep {
 	return s.write(l, n, lme, err)
 }
 
-// atEnd takes the last steps of a bare stop.
+// atEnd takes the last steps of a stop that appends no batch of its own (Bare). r is the stop's reading of the log, and o is
+// what the leader has since said about the log's end. lmo and lme are the offset and the leader epoch up to which the log was
+// mirrored.
 func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
 	r, o := s.Read, s.Opened
 	switch {
@@ -273,12 +279,13 @@ func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
 		// The destination has had an election, or its log has become shorter, so the reading is outdated (F6).
 		return StopStep{Do: StopRead, Again: true}
 	case o.PEnd > r.PEnd && s.Compacted:
-		// Writes have landed since the reading. On a compacted topic they must be inspected, because the cleaner could
-		// keep them in place of live records (H1).
+		// Writes have landed since the reading, which clients would never see. On a compacted topic they must be inspected,
+		// because the cleaner could keep them in place of records that clients do see (H1).
 		return StopStep{Do: StopRead, Landing: true}
 	case o.PEnd > r.PEnd && s.Waited < patience && r.Log == nil:
-		// Writes have landed since the reading, and may still count. But they aren't worth a long wait, or appending
-		// the window again.
+		// Writes have landed since the reading. They may be mirrored batches, which another reading would save. But the
+		// failover waits only a few times for that. It doesn't wait at all once it has appended the committed records that were
+		// still in memory (r.Log is set), because it would have to append those again.
 		return StopStep{Do: StopRead, Landing: true}
 	case s.Unstable:
 		// A transaction that is open below the span would block read_committed consumers (H9).

@@ -132,16 +132,18 @@ func OutOfRange(position, sourceStart, sourceEnd int64) (a RangeAction, at int64
 	return RangeGoOn, position
 }
 
-// HighWatermark returns the virtual high watermark for an answer whose last batch is last, which is zero for an empty
-// answer. hw is the broker's physical high watermark, and knownEnd is the newest virtual end known to lie below it. The
-// distance hw - PEnd counts only inside the open native span, where no dead batches lie in between (H14).
+// HighWatermark returns the high watermark to show in a Fetch response whose last batch is last, which is zero for an empty
+// response. Clients see virtual offsets (V), while the broker has physical ones (P). hw is the broker's physical high
+// watermark, and knownEnd is the newest virtual end known to lie below it.
 func (l *Log) HighWatermark(last Placed, hw, knownEnd int64) int64 {
 	end := max(last.VEnd, knownEnd)
 	if last.PEnd <= last.P {
 		return end // The response is empty, so there is no batch to count from.
 	}
 	if open := len(l.Spans) - 1; open >= 0 && last.Span == open && l.Spans[open].Kind == Native {
-		// The last batch lies in the open native span, where each further physical offset adds one virtual offset.
+		// The last batch lies in the open native span, which holds what clients have written since the failover. There each
+		// further physical offset adds one virtual offset. Elsewhere hidden batches may lie below hw, and consumers would never
+		// reach a high watermark that counted them (H14).
 		end = max(end, last.VEnd+hw-last.PEnd)
 	}
 	return end

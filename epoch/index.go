@@ -2,8 +2,8 @@ package epoch
 
 import "sort"
 
-// Sample says that a live batch begins at virtual offset V and physical
-// offset P.
+// Sample says that a live batch, one that clients see, begins at virtual offset V and physical offset P. Virtual offsets are
+// the clients', and physical offsets are the broker's.
 type Sample struct{ V, P int64 }
 
 // Index is a bounded, sparse list of samples of one partition's live batches. It helps to find the physical offset of a
@@ -41,7 +41,8 @@ func (x *Index) Add(v, p int64) {
 		return
 	}
 
-	// A sample that lies less than a step from a neighbour is left out, to keep the index sparse.
+	// The old samples from i to j-1 are outdated, so the neighbours are i-1 and j. A new sample that lies less than x.step
+	// offsets from one of them is left out, or the index would fill up with samples that save no reading.
 	nearPrevious := i > 0 && v-x.s[i-1].V < x.step
 	if nearPrevious || (j < len(x.s) && x.s[j].V-v < x.step) {
 		x.s = append(x.s[:i], x.s[j:]...)

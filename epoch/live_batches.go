@@ -1,6 +1,11 @@
 package epoch
 
 // Verdict classifies a physical batch. Clients may see only Live batches.
+//
+// The broker's log has physical offsets (P), and clients see virtual ones (V). A span is a stretch of the log with one mapping
+// between them, and only the newest span is open for writes. A mirrored span holds batches whose headers the mirror has stamped
+// with their virtual offsets and the span's number, its generation. A native span holds what clients have written after a
+// failover.
 type Verdict uint8
 
 // These are the verdicts. The zero value is not a verdict.
@@ -77,6 +82,8 @@ func (l *Log) classify(i int, b *Batch) (Placed, Verdict) {
 	return pl, Live
 }
 
+// classifyNative classifies a batch in the native span s, whose index is i. b.PEpoch is the leader epoch that the broker has
+// written into the batch, and least is the lowest that a client's batch in s can have.
 func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdict) {
 	if b.Stamped {
 		if b.Flags&FlagHidden != 0 {
@@ -90,10 +97,11 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 	}
 	switch {
 	case b.PEpoch >= 0 && b.PEpoch < least:
-		// The batch is older than any that a client can have written in this span, as in a replica's stale tail.
+		// No client can have written the batch in this span. It comes from an outdated replica that has won an unclean election.
 		return pl, DeadEpoch
 	case i+1 < len(l.Spans) && b.PEpoch > l.Spans[i+1].PEpoch:
-		// The batch was written after the span was closed, in the place of a tail that the destination had lost (F4c).
+		// The batch has a later leader epoch than the next span began with, so it was written after this span was closed. It
+		// has taken the place of records that the destination had lost (F4c).
 		return pl, DeadEpoch
 	}
 
@@ -171,6 +179,7 @@ func (w *Walker) Broken() bool { return w.broken }
 func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	l := w.l
 	i := w.span
+	// Most batches lie in the same span as the one before, which saves the search.
 	if !l.spanHoldsP(i, b.P) {
 		i = l.SpanAtP(b.P)
 		if i != w.span {
@@ -214,7 +223,10 @@ func (w *Walker) enter(i int) {
 	}
 }
 
-// chain checks that no batch is missing before the otherwise live batch b, and moves the walker past it.
+// chain checks that no batch is missing before the otherwise live batch b, and moves the walker past it. Each stamp has the
+// size of the hole before its batch, which is the number of offsets that the source left without a record. w.expect is the
+// virtual offset at which that hole must begin. While w.loose is set, the walk has seen no live batch in this span, and
+// w.expect is only the reader's position or the span's start.
 func (w *Walker) chain(b *Batch, vEnd int64) Verdict {
 	if w.broken {
 		return Gap
@@ -230,11 +242,11 @@ func (w *Walker) chain(b *Batch, vEnd int64) Verdict {
 			return Below
 		}
 	case w.loose && b.mayReachDownTo(w.expect):
-		// This is the first live batch of the walk in this span, and it shows no gap after the reader's position.
+		// This is the walk's first live batch in this span. It or its hole may reach down to w.expect, so nothing shows a lost batch.
 	case !w.loose && b.V < w.expect:
 		return Duplicate
 	case !w.loose && b.follows(w.expect):
-		// The batch continues the chain.
+		// The batch and its hole begin where the previous live batch ends, so nothing is missing.
 	case b.P < w.lenient:
 		// Batches are missing before this one, but the cleaner may have removed them.
 	default:

@@ -130,8 +130,9 @@ func (l *Log) WithLiveEnd(p int64) *Log {
 	return n
 }
 
-// WithEpoch adds the leader epoch e of the source batch at start to the chain. Skipped control batches count too. If
-// nothing changes it returns l itself, and only then may the caller skip the ledger write.
+// WithEpoch adds the leader epoch e of the source batch at start to the chain, which lists the log's leader epochs with their
+// first offsets. Skipped control batches count too. If nothing changes it returns l itself, and only then may the caller skip
+// the ledger write.
 //
 // It first drops the entries from start on, because a new owner at a lower position adds the same batches again. Assign
 // alone would mistake their older epoch for a new branch and drop the entries below it.
@@ -139,6 +140,7 @@ func (l *Log) WithEpoch(e int32, start int64) *Log {
 	c := l.Chain.Truncate(start).Assign(e, start)
 	// All but the newest entry of c come from l.Chain, so only the lengths and that entry need comparing.
 	sameChain := len(c) == len(l.Chain) && (len(c) == 0 || c[len(c)-1] == l.Chain[len(c)-1])
+	// MaxEpoch is the highest epoch that the log has ever had. A rise must be stored too, so that no epoch is used twice (F2).
 	if sameChain && e <= l.MaxEpoch {
 		return l
 	}

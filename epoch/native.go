@@ -6,6 +6,10 @@ import (
 )
 
 // End is the place in the physical log at which a native span begins without a batch of Lockstep's before it.
+//
+// Physical offsets and epochs are the broker's, and virtual ones are those that clients see. A span is a stretch of the log
+// with one mapping between them. A native span holds what clients write after a failover, and a mirrored span what the mirror
+// has copied. Clients see live batches, while dead ones, such as those that were cut, are hidden.
 type End struct {
 	V        int64 // the span's virtual start
 	P        int64 // its physical start: the end of a batch, and not above the last stable offset, so no transaction is open there (H9)
@@ -30,7 +34,9 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 		anchor = e.Leader
 	}
 
-	// A leader epoch never falls, so it can't be older than the batch before the span, or than the open span.
+	// A leader epoch never falls. If e.Leader is lower than that of the batch before the span, or than that of the newest span
+	// so far, it was read from stale metadata or from another topic. step raises the epoch that clients see, which must not
+	// fall either.
 	o := l.Open()
 	staleLeader := e.Leader < anchor || (o != nil && e.Leader < o.PEpoch)
 	if step < 0 || staleLeader {
@@ -60,15 +66,19 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 
 	closed := len(n.Spans) - 2
 	if closed >= 0 && n.Spans[closed].Kind == Mirrored {
+		// s is the span that the new one closes. Its PEnd says where its live batches end, so that readers can skip the dead
+		// rest. It is -1 while that is unknown.
 		switch s := n.Spans[closed]; {
 		case s.PEnd < 0 && e.LivePEnd > s.PStart:
 			// The span has live batches, and has yet to record where they end.
 			n = n.WithLiveEnd(e.LivePEnd)
 		case s.PEnd > max(e.LivePEnd, s.PStart):
-			// A cut into a closed span leaves its end too high, and after a Level only that end keeps the cut batches dead.
+			// A cut has hidden the span's last batches, and has left PEnd above them. A detach may later move the next span's
+			// virtual start up (Level). Then only PEnd keeps those batches hidden.
 			n = n.WithLiveEnd(e.LivePEnd)
 		}
 	}
+	// Earlier releases began each native span with a hidden batch. Unmarked is stored only where they would misread a span without one.
 	n.Open().Unmarked = n.misleadsEarlierReleases(closed, e)
 	return n.WithEpoch(e.Leader+bump, n.Open().VStart), nil
 }
@@ -82,9 +92,10 @@ func (l *Log) misleadsEarlierReleases(closed int, e End) bool {
 	case closed < 0:
 		return false
 	case l.Spans[closed].PStart == e.P:
-		return true // They know no first span without a physical offset of its own.
+		return true // The span before has no batch, and they reject two spans that begin at the same physical offset.
 	}
-	// They would take a single dead record before the span for the span-opening batch (M17).
+	// If exactly one dead record lies before the span, they would take it for their own hidden batch. They would then not
+	// notice that compaction can keep it in place of a live record (M17).
 	return l.packedEnd(closed) == e.P-1 && e.P > 0
 }
 

@@ -85,7 +85,8 @@ func (p Pair) For(id Identity) Pair {
 	case p.Cluster != id.Cluster:
 		return NoPair() // The pair is about another cluster's log.
 	case p.TopicID != id.TopicID && (id.OwnTopicID == "" || p.TopicID != id.OwnTopicID):
-		// The pair names neither the id that Lockstep shows nor the brokers' own (W1), so it is about another topic.
+		// Lockstep may show a copy under its source's topic id, so a pair may name that id or the brokers' own (W1). This one
+		// names neither, so it is about another topic, such as a deleted one of the same name.
 		return NoPair()
 	}
 
@@ -106,7 +107,7 @@ func (p Pair) below(q Pair) bool {
 	if p.None() || q.None() {
 		return p.None() && !q.None()
 	}
-	// The offset decides, and the epoch breaks a tie.
+	// The pair with the lower last mirrored offset (LMO) covers fewer records. The last mirrored epoch (LME) breaks a tie.
 	return p.LMO < q.LMO || (p.LMO == q.LMO && p.LME < q.LME)
 }
 

@@ -1,11 +1,18 @@
 package epoch
 
-// Checkpoint is the part of a ledger checkpoint that recovery needs. An owner that lowers the position must open a span
-// with Cut, even if it removes no live record. Recovery recognises an outdated Position by that span.
+// Checkpoint is the part of a ledger checkpoint that recovery needs. The instance that mirrors a partition, its owner, stores
+// one now and then. It describes the last live batch, which is the last one that clients see. Hidden batches are called dead.
+//
+// Clients see virtual offsets (V), and the broker has physical ones (P). A span is a stretch of the log with one mapping
+// between them, and the newest span is the open one. A mirrored span has a number, its generation. A native span holds what
+// clients have written after a failover.
+//
+// An owner that lowers the position must open a span with Cut, even if it removes no live record. Recovery recognises an
+// outdated Position by that span.
 type Checkpoint struct {
 	Gen       int16
 	V         int64 // virtual end of the last live batch confirmed below the high watermark
-	ChainEnd  int64 // its chain end
+	ChainEnd  int64 // its chain end: the virtual offset from which the hole before the next batch counts
 	P         int64 // its physical end
 	Position  int64 // first source offset not yet mirrored, skipped ones counted
 	EndShown  int64 // highest end ever shown since the last cut
@@ -74,7 +81,8 @@ func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	case b.Control:
 		// The cleaner never removes a live record in favour of a marker.
 	case b.Stamped && b.Flags&FlagHidden != 0:
-		// A hidden batch is Lockstep's own, and displaces no live record.
+		// The mirror stamps the header of each batch that it writes. With this flag, the batch has only Lockstep's own padding
+		// or bookkeeping, and so displaces no client's record.
 	case !c.sameBranch(&b, top):
 		d.Foreign++
 	case b.V < from:
@@ -171,7 +179,8 @@ func (r *Recovery) limit() int64 {
 	return r.end
 }
 
-// cpSpan is the span that the checkpoint can belong to, -1 for none.
+// cpSpan returns the index of the span that holds the checkpoint's batch. It returns -1 if there is none, because an outdated
+// checkpoint would let the owner continue after records that the log no longer shows.
 func (r *Recovery) cpSpan() int {
 	cp := r.in.Checkpoint
 	if cp == nil {
@@ -231,6 +240,7 @@ func (r *Recovery) Next() (from, to int64, ok bool) {
 		r.verified = false
 		v := s.VStart
 		if r.canStartAtCheckpoint(to) {
+			// This saves reading the whole span. P-1 is the last offset of the checkpoint's batch, which Feed then verifies.
 			r.anchored = true
 			from = r.in.Checkpoint.P - 1
 		}
@@ -261,7 +271,9 @@ func (r *Recovery) canStartAtCheckpoint(to int64) bool {
 // Feed takes the next batch of the range. Batches outside of it are ignored.
 func (r *Recovery) Feed(b Batch) {
 	if r.w == nil {
-		// The reading is over. But the caller may feed the last live batch again, with its VCount (Recovered.NeedVCount).
+		// The reading is over. But the header of the last live batch may not tell how many virtual offsets it covers, because
+		// the mirror has closed the holes between its records. The caller then counts them, and feeds the batch again with that
+		// VCount (Recovered.NeedVCount).
 		isLast := r.found && b.P == r.last.P && b.Gen == r.last.Gen
 		if isLast && b.VCount > 0 {
 			r.live(b)
@@ -325,9 +337,9 @@ func (r *Recovery) live(b Batch) {
 func (r *Recovery) dead(b Batch, end int64) {
 	switch {
 	case b.Control || b.Flags&FlagHidden != 0:
-		return // Neither a marker nor a hidden batch can displace a live record.
+		return // Neither a transaction marker nor a batch with Lockstep's own padding has a client's key.
 	case r.span == 0 && !r.found:
-		return // No live record lies before b, so it can displace none.
+		return // This is the oldest span, and no live batch was found before b, so b can displace none.
 	}
 
 	d := &r.out.Dead
@@ -380,17 +392,19 @@ func (r *Recovery) Result() Recovered {
 
 	o.LastChainEnd = o.ChainEnd
 	if open := len(r.l.Spans) - 1; o.noBatchIn(open, cpSpan) {
-		// The open generation has no batch yet, and the hole of its first one counts from the span's start.
+		// The open span has no live batch yet. Readers count the hole before its first one from the span's start. If the owner
+		// counted from an older batch, they would take the difference for a lost batch.
 		o.ChainEnd = r.l.Spans[open].VStart
 	}
 	if r.l.Open().Kind == Native {
 		o.ChainEnd = o.VEnd
 	}
+	// A chain end comes from the stamp in a mirrored batch's header. Without one, the next checkpoint gets the virtual end instead.
 	switch {
 	case o.Basis == BasisSpan:
-		o.LastChainEnd = o.VEnd // No batch is left to take a chain end from.
+		o.LastChainEnd = o.VEnd // No live batch is left.
 	case o.Basis == BasisLog && r.l.Spans[o.Last.Span].Kind == Native:
-		o.LastChainEnd = o.VEnd // A client wrote the last live batch, so it has no stamp to take a chain end from.
+		o.LastChainEnd = o.VEnd // A client wrote the last live batch, so it has no stamp.
 	}
 	o.LastEpoch = r.l.Chain.Truncate(o.Position).Newest()
 	return r.verdict(o)
@@ -428,7 +442,9 @@ func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 	}
 	o.VEnd = o.Position
 
-	// The checkpoint stands in for its batch if retention has removed that batch, but not if the log has lost it.
+	// The checkpoint stands in for its batch if retention has removed that batch, but not if the log has lost it. Without it,
+	// the owner would go back to the span's start and mirror expired records again. A later span's start may lie higher, and
+	// then wins.
 	expired := cpSpan >= 0 && cp.P <= r.in.PStart && cp.P <= r.in.PEnd
 	if expired && cp.V >= o.VEnd {
 		o.Basis = BasisCheckpoint
@@ -439,6 +455,7 @@ func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 	}
 }
 
+// verdict adds to o whether the owner must open a new generation before it writes, and why.
 func (r *Recovery) verdict(o Recovered) Recovered {
 	s := r.l.Open()
 	o.Lost = r.lostTail(s)
@@ -487,13 +504,15 @@ func (r *Recovery) lostTail(open *Span) bool {
 // which it was noted, and only if the log is certain up to that one's start: bound is the physical offset below which
 // it is. Count the dead batches first, because those among the skipped offsets get no live copy.
 func (r *Recovered) Skip(l *Log, bound int64, own Checkpoint) {
+	// Only the last case raises the position. In the others, the owner goes on from what the log and the checkpoint prove.
 	switch o := l.Open(); {
 	case own.Gen >= 0:
 		// The owner knows a mirrored batch, so a checkpoint can describe what was skipped after it.
 	case own.Under != o.Gen:
-		// The position was noted in another generation, and a cut may have lowered it since.
+		// The owner reached its position while another span was open, and a cut may have lowered the position since.
 	case bound < o.PStart || r.Lost:
-		// Batches below the generation's start may be missing, and their records must not be skipped.
+		// The log is not certain up to the open span's start, or has lost its tail. Batches may be missing, and skipping would
+		// leave their records out for good.
 	case own.Position > r.Position:
 		lastEpoch := l.Chain.Truncate(own.Position).Newest()
 		r.Position = own.Position

@@ -71,10 +71,11 @@ func Allowed(from, to State) bool {
 
 // AllowedBack is like Allowed, but also lets a retry or `recover` return from FAILED to the previous state. Neither
 // returns to an earlier one, because a second alignment could cut mirrored records (F13).
+// previous is the state that the partition was in before it became FAILED.
 func AllowedBack(from, previous, to State) bool {
 	retry := from == StateFailed && to == previous
 	if retry && previous.Valid() && previous != StateStopped {
-		// A retry returns to whichever state has failed, and a STOPPED partition can't have failed.
+		// A retry repeats whichever state has failed. STOPPED never leads to FAILED, so a partition must not become writable this way.
 		return true
 	}
 	return Allowed(from, to)

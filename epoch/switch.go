@@ -112,8 +112,10 @@ func (s Switch) SourceLost() Switch {
 	return s
 }
 
-// Follow takes over the state of the Lockstep in front of the source, whose mirror runs in the opposite direction. It
-// returns false for a state that is not news, and for a leader that disagrees about where the clients are.
+// Follow takes over the state of the Lockstep in front of the source, whose mirror runs in the opposite direction. While that
+// one decides about the switch it is the leader, and leader is its cluster's id. theirs is its state, in which source and
+// destination are swapped. Follow returns false for a state that is not news, and for a leader that disagrees about where the
+// clients are.
 func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	side := theirs.Side.Other()
 
@@ -123,7 +125,7 @@ func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	agrees := s.Seq == 0 || s.Side == side
 	joins := invited && agrees
 	if !joins && (s.Leader != leader || theirs.Seq <= s.LeaderSeq) {
-		return s, false // The state is not the leader's, or has been taken over already.
+		return s, false // The sender is not this side's leader, or the state is an old one, which would set the switch back.
 	}
 
 	if s.Side == SideDestination && side == SideSource && s.Step != SwitchHeld {
@@ -138,29 +140,34 @@ func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	return s, true
 }
 
-// Passes reports whether a registered instance's fronts pass requests on to Side. leased says that the instance has
-// read the ledger lately. A settled front needs no lease, because no attempt can go on without its acknowledgement.
+// Passes reports whether an instance's fronts pass requests on to the cluster Side. The instance must have registered in the
+// ledger, so that switches wait for it. leased says that it has read the ledger lately.
+//
+// While no attempt is under way that doesn't matter, because none can go on without this instance's acknowledgement. In ARMED
+// it does, because the attempt may have reached FENCED meanwhile, in which requests must wait.
 func (s Switch) Passes(leased bool) bool { return s.Settled() || (s.Step == SwitchArmed && leased) }
 
-// Writable reports whether clients may write to a STOPPED partition. mark is the Seq under which a switch stopped it,
-// or 0 if an operator did. The mark makes the answer right even if s is older than the partition's record.
+// Writable reports whether clients may write to a STOPPED partition. A switch marks each partition that it fails over with its
+// Seq at that time. mark is that number, or 0 if an operator failed the partition over. It makes the result right even if s is
+// older than the partition's state.
 func (s Switch) Writable(mark int64) bool {
 	switch {
 	case s.Step >= SwitchFenced:
-		return false // Nobody writes behind the fence.
+		return false // In FENCED and HELD the last records are copied and compared, and a write now could be left behind.
 	case mark == 0:
-		return true // An operator's failover holds wherever the fronts point.
+		return true // An operator's failover opens the partition for writes, whichever cluster the fronts show.
 	}
 	// The switch that stopped the partition must have brought the clients here, and s must not be older than that stop.
 	return s.Side == SideDestination && s.Seq >= mark
 }
 
-// Restarts reports whether a stopped partition with this mark is to be mirrored again.
+// Restarts reports whether a STOPPED partition is to be mirrored again without an operator's failback, because its clients are
+// on the source. mark is as for Writable.
 func (s Switch) Restarts(mark int64) bool {
 	if !s.Settled() || s.Side != SideSource {
 		return false // The clients use the destination, or an attempt is under way.
 	}
-	// Only an operator starts a partition with a mark up to Keep, which may hold records that the source lacks. A mark
-	// above Seq comes from a switch that s doesn't know yet.
+	// A partition with a mark up to Keep may hold records that the source lacks. A failback would cut them, so only an operator
+	// may ask for it. A mark above Seq comes from a switch that s doesn't know yet.
 	return s.Keep < mark && mark <= s.Seq
 }

@@ -72,10 +72,11 @@ func (x *Truncation) begin() {
 func (x *Truncation) Diverging(epoch int32, end int64) {
 	x.begin()
 	x.ask = -1
+	// x.t is the offset to which the log must be cut so far, at first the mirror's position. c has the local leader epochs below it.
 	c := x.Chain.Truncate(x.t)
 	newestEpoch := end >= 0 && epoch >= 0 && epoch == c.Newest() // The source knows the newest local epoch, and its end.
 	if newestEpoch && end >= x.t {
-		return // the source has all records of that epoch
+		return // The source has all local records of that epoch, so nothing more is cut.
 	}
 	t, again := c.TruncateTo(epoch, end, x.t)
 	if t < 0 {

@@ -33,8 +33,8 @@ func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
 // fail for ever (AddPartitionsToTxnHandler in transaction_manager.py). A front lets
 // that request succeed instead, whoever sends it.
 func ReplacesProducer(hdr protocol.RequestHeader) bool {
-	first := hdr.Key == protocol.KeyAddPartitionsToTxn || hdr.Key == protocol.KeyAddOffsetsToTxn
-	return IsStreams(hdr) || (first && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python")))
+	beginsTransaction := hdr.Key == protocol.KeyAddPartitionsToTxn || hdr.Key == protocol.KeyAddOffsetsToTxn
+	return IsStreams(hdr) || (beginsTransaction && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python")))
 }
 
 // IsStreams tells whether a client belongs to Kafka Streams.

@@ -15,7 +15,8 @@ import (
 // AllowEveryone is a key of the authorizer. Brokers list it if it is set, but hide its value.
 const AllowEveryone = "allow.everyone.if.no.acl.found"
 
-// right is what a use needs, in Kafka's terms and in those of kafka-acls.sh.
+// right is the permission that a use needs, in Kafka's terms and in those of kafka-acls.sh. A use is a Row which says that a
+// login has written to or read from a topic, joined a group, or used a transactional id. Row.Name names that resource.
 type right struct {
 	resource   kmsg.ACLResourceType
 	operation  kmsg.ACLOperation
@@ -79,7 +80,8 @@ func matchesName(a kadm.DescribedACL, name string) bool {
 	return false
 }
 
-// allow gives a rule for one host the benefit of the doubt, because it is not known which address of Lockstep the brokers see.
+// allow reports whether the ACLs let a principal make the use r. It gives a rule for one host the benefit of the doubt, because
+// it is not known which address of Lockstep the brokers see.
 func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	need := rightFor(r.Kind)
 	for _, principal := range []string{user, "User:*"} {
@@ -92,7 +94,7 @@ func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 			case a.Permission == kmsg.ACLPermissionTypeAllow:
 				allowed = true
 			case a.Host == "*":
-				return false
+				return false // A Deny for all hosts outranks every Allow.
 			}
 		}
 	}
@@ -130,12 +132,15 @@ const (
 	notProven         // it may be a super user's, or the principal may be another than it seems
 )
 
-// accessTo takes only an ACL of the destination for a proof. Without one, it looks for the reason why the source allows a use. A no needs
-// evidence that this reason does not hold at the destination.
+// accessTo takes only an ACL of the destination for a proof. Without one, it looks for the reason why the source allows a use.
+// A no needs evidence that this reason does not hold at the destination. here has the source's ACLs, and there the
+// destination's.
 func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
+	// was and will are the client's principals on the source and on the destination. Each is "" if it is not known.
 	was := j.principal(r.Login, j.To.Other())
 	will := j.principal(r.Login, j.To)
-	from := j.Source.Rights
+	from := j.Source.Rights // nil if they could not be read; Checked says that the source has an authorizer
+	// named says that the principal on the destination is certain. Otherwise an ACL for another name may be the client's.
 	named := will != "" && j.keepsItsName(r)
 	switch {
 	case there.allow(r, will):
@@ -143,13 +148,13 @@ func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
 	case from == nil:
 		return notProven
 	case from.Checked && will != "" && was == "":
-		return notCopied // The principal on the source is not known, so an ACL there is taken to allow the use.
+		return notCopied // The source has accepted the use under an unknown principal, so one of its ACLs is taken to allow it.
 	case from.Checked && will != "" && here.allow(r, was):
 		return notCopied // The source's ACLs allow the use, and the destination's don't.
 	case from.Checked && (!j.Source.mayBeOpen() || here.guarded(r)):
-		return notProven
+		return notProven // Neither an ACL nor AllowEveryone explains why the source allows it, so it may be a super user's.
 	case !from.Checked && !named:
-		return notProven
+		return notProven // The source has no ACLs, and the destination's may know the client by another name.
 	}
 	closed := j.Destination.knownClosed()
 	if there.guarded(r) {

@@ -72,20 +72,23 @@ func asked(r Row) string {
 	return strconv.FormatInt(r.Value, 10)
 }
 
-// refusedBy returns the needs that a value of a config does not allow, and what the most demanding of them does.
+// refusedBy returns the needs that a value of a broker config does not allow, and what the most demanding of them does. A need
+// is something that the fronts have seen clients rely on, such as a session timeout, and each has a row. r is the rule for the
+// config, and r.worse(a, b) reports whether a is stricter than b.
 func (j *judge) refusedBy(r rule, value string) (rows []Row, does, wanted string) {
-	here, known := j.Source.worst(r)
+	here, known := j.Source.worst(r) // the source's value of the config
 	rows = where(j.needs[r.need], func(row Row) bool {
-		_, born := j.Source.Topics[row.Name]
+		_, exists := j.Source.Topics[row.Name]
 		switch {
 		case row.API != r.api.Int16() || !r.worse(value, asked(row)):
-			return false // The config is about another API, or the value allows the need.
+			return false // Not refused: the config is about another API, or the value allows what the clients ask for.
 		case known && r.worse(here, asked(row)):
-			return false // A need that the source no longer allows either has ended.
+			return false // The source now refuses it too, so no working client relies on it any more.
 		}
 
-		// A client relies on the creation of a topic only if the source has in fact created it.
-		return row.Kind != Creates || born
+		// Creates means that a client has asked for the metadata of an absent topic. It relies on automatic creation only if
+		// the source has in fact created that topic.
+		return row.Kind != Creates || exists
 	})
 	if now := where(rows, j.current); len(now) > 0 {
 		rows = now

@@ -47,10 +47,12 @@ func (o *Offer) inForce(topic, key string) string {
 func (j *judge) safety() {
 	from, to := &j.Source, &j.Destination
 
-	// A listener may have its own way to each cluster. Without any such listener, clients go the way that Lockstep itself does.
-	bared := func(both [2]Way) bool { return both[j.To.Other()].TLS && !both[j.To].TLS }
+	// j.Ways says, for each of Lockstep's listeners, how its clients are connected to each cluster, and j.To is the
+	// destination's index. It is empty if all clients are connected as Lockstep itself is. A switch should not silently drop
+	// their encryption.
+	losesTLS := func(both [2]Way) bool { return both[j.To.Other()].TLS && !both[j.To].TLS }
 	ownWayLosesTLS := len(j.Ways) == 0 && from.TLS && !to.TLS
-	if ownWayLosesTLS || slices.ContainsFunc(j.Ways, bared) {
+	if ownWayLosesTLS || slices.ContainsFunc(j.Ways, losesTLS) {
 		j.warn(GateSafety, "the clients' records and logins would reach the destination without TLS",
 			"Give Lockstep a listener of the destination that has TLS.", nil)
 	}

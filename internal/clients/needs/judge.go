@@ -107,17 +107,21 @@ type judge struct {
 	found []Finding
 }
 
+// newJudge collects the needs that the destination must meet. A need is something that a client relies on, such as a login or
+// an API version. Each row has one need, the cluster (Side) at which a front has seen it, and whether that cluster accepted it.
 func newJudge(c Case) *judge {
 	c.Seen.Rows = c.named(where(c.Seen.Rows, func(r Row) bool { return c.Now.Sub(r.Last) <= waves.Memory }))
 	j := &judge{Case: c, next: successorsIn(c.Seen.Rows), needs: map[Kind][]Row{}, there: answersOf(c.Seen.Rows, c.To)}
 	for _, r := range c.Seen.Rows {
 		switch {
 		case !r.acceptedFromClient():
-			// No client relies on a need that was refused, or that only a trial has shown.
+			// The brokers have refused it, or a front has only tried it in a client's place. So no working client relies on it.
 		case r.Side == c.To && !r.Kind.lasting():
-			// The destination has met it. Only a lasting need, such as a timeout, counts on either cluster.
+			// It was seen at the destination, which therefore meets it. A lasting need, such as a timeout, counts all the same,
+			// because a client states it once and then relies on it at either cluster.
 		case j.recent(r) || !j.next.replaced(r):
-			// An old need counts too, unless its clients have come back with another one.
+			// An old need may be that of a monthly job. So it counts too, unless its clients have since come back with another
+			// one in its place, as with a newer API version after an upgrade.
 			j.needs[r.Kind] = append(j.needs[r.Kind], r)
 		}
 	}
@@ -220,7 +224,8 @@ func who(rows []Row) string {
 			groups = append(groups, quoted(r.Name))
 		}
 
-		// The library is named where it is the cause: it chooses the APIs' versions, and makes the nonce of a SCRAM login.
+		// The client library is named where the operator has to upgrade it. It chooses the API versions, which Speaks and
+		// Unserved are about. And librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses.
 		wrongNonce := r.Kind == LogsIn && r.Value == WrongNonce
 		libraryMatters := r.Kind == Speaks || r.Kind == Unserved || wrongNonce
 		for _, c := range r.Clients {

@@ -67,15 +67,20 @@ func (j *judge) barred(r Row) string {
 	return ""
 }
 
+// standing judges a login that the source has accepted. j.there has the destination's responses to clients and to trials. In a
+// trial, a front tests a client's login at the other cluster.
 func (j *judge) standing(r Row) standing {
 	knows := func(o Offer) bool { return slices.Contains(o.Users[r.User], r.Mechanism) }
 	_, accepted := j.there.accepted[r.Gist()]
-	no := j.there.refusal(r.Need)
-	// A managed cluster keeps its users elsewhere, and may list none. Then a trial decides.
+	no := j.there.refusal(r.Need) // the error, if the newest response was one
+	// Users has the SCRAM users that a cluster lists, and is nil if they could not be read. A managed cluster keeps its users
+	// elsewhere, and may list none. Then a trial decides.
 	lacks := r.SCRAM() && j.Destination.Users != nil && !knows(j.Destination)
 	listsAny := len(j.Destination.Users) > 0
 	openAndListsOthers := listsAny && r.Open
 	works := accepted && no == ""
+	// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. Library is empty if the client has
+	// not told the brokers its library's name.
 	namelessWrongNonce := r.Value == WrongNonce && r.Library == ""
 	switch {
 	case j.barred(r) != "":
@@ -89,8 +94,8 @@ func (j *judge) standing(r Row) standing {
 	case lacks && !accepted && openAndListsOthers:
 		return absent // The destination lists other users, a client is logged in as this one, and no login has worked there.
 	case works && (!namelessWrongNonce || !j.Destination.kafka4()):
-		// The destination has accepted the login. Only for a wrong nonce at Kafka 4 does that prove nothing if the library has no
-		// name, because such libraries share one trial.
+		// The destination has accepted the login. That proves nothing for a nameless library with a wrong nonce at Kafka 4. All
+		// nameless libraries share one result, so the accepted login may have been that of a correct one.
 		return proven
 	case r.Value == WrongNonce && j.Destination.kafka4():
 		return strictNonce
@@ -123,24 +128,27 @@ func Untried(c Case, since time.Time) bool {
 	if c.Seen.ProvenBefore(since) {
 		return true
 	}
+	// stillRefused takes a row of the kind Connects, which has only a login's mechanism and certificate. If the destination has
+	// refused those earlier, a new trial must show whether that has been mended.
 	stillRefused := func(r Row) bool {
 		if !j.passes(r) || r.Last.Before(since) {
-			return false // No front's trial decides about it, or it is not in use.
+			return false // Lockstep swaps this login, so no front tries it. Or no client has used it since that time.
 		}
 		return !tried[r.Gist()] && j.there.refusal(r.Need) != ""
 	}
 	awaitsTrial := func(r Row) bool {
 		switch {
 		case swaps(j.Ways.of(r.Login)):
-			return false // The instances' proofs decide about it.
+			return false // Its listener swaps logins, so the instances try the credentials of the users file instead.
 		case r.Last.Before(since):
 			return false // It is not in use.
 		case !r.Triable() || tried[r.Gist()]:
 			return false // It can have no trial, or has had one.
 		}
 
-		// The trial of the same login with another library will do, unless the nonce is wrong or the destination has refused this one.
-		// franz-go 1.20 names itself only on its first connections, so no later login is like those.
+		// If the same login was tried with another client library (users), that will do. franz-go 1.20 names its library only
+		// on its first connections, so a trial under that name would never come. But a library with a wrong nonce needs its own
+		// trial, because Kafka 4 refuses it whatever the password. So does one that the destination has refused.
 		return r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != ""
 	}
 	return slices.ContainsFunc(j.needs[Connects], stillRefused) || slices.ContainsFunc(j.needs[LogsIn], awaitsTrial)
@@ -174,13 +182,16 @@ func (j *judge) logins() {
 		j.unmet(GateUsers, what, rows, why,
 			"Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
+	// withoutSASL has the clients without a SASL login that the destination could refuse all the same. way says how Lockstep
+	// would connect them to it.
 	withoutSASL := where(j.needs[Connects], func(r Row) bool {
 		way := j.way(r.Login, j.To)
 		if r.Mechanism != "" {
-			return false // Its row of the kind LogsIn is judged instead.
+			return false // It uses SASL, and is judged by its row of the kind LogsIn, which has the user.
 		}
 
-		// Without SASL, the destination may still refuse a certificate, or a client that comes to another port than Lockstep does.
+		// The destination may refuse a TLS certificate, whose Subject is the client's own or the one that the listener shows
+		// for all. And a Port other than 0 is a listener of the brokers that Lockstep's own connections have not tested.
 		showsCertificate := r.Subject+way.Subject != "" && way.TLS
 		return showsCertificate || way.Port != 0
 	})

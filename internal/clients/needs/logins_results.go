@@ -60,13 +60,15 @@ func (l Login) Claim() Login {
 	return l
 }
 
-// verifiable reports whether a need is a whole login of a kind that an entry of the users file can have.
+// verifiable reports whether a need is a whole login of a kind that an entry of the users file can have. That file has the
+// passwords and certificate subjects by which Lockstep verifies clients itself. A need of the kind Connects has only a
+// mechanism and a certificate's subject. One of the kind LogsIn has a SASL login's user too.
 func (n Need) verifiable() bool {
 	if n.Mechanism == "" {
 		return n.Kind == Connects && n.Subject != ""
 	}
 	if n.Kind != LogsIn || n.User == "" {
-		return false // It is only a part of a SASL login, or its mechanism hides the user.
+		return false // Without the user's name, which some mechanisms hide, no entry can be looked up.
 	}
 
 	// The users file has passwords, and only these mechanisms prove one.
@@ -79,14 +81,16 @@ func (s Seen) Logins() Seen {
 	return s
 }
 
-// Claims adds the logins that each instance is to prove with its users file.
+// Claims adds the logins that each instance is to test at the clusters with the credentials of its users file. It takes them
+// from the rows, each of which is a login or another need that a front has seen.
 func (s Seen) Claims(w Ways, now time.Time, into map[Login]bool) {
 	for _, r := range s.Rows {
 		if !r.verifiable() || !r.acceptedFromClient() {
-			continue // The users file can't have this login, or the row is a refusal or a trial.
+			continue // No entry can have this login, or no client is known to work with it: it was refused, or only a front has tried it.
 		}
 
-		// The users file matters only at a listener that swaps logins, and only while the row is remembered.
+		// The users file matters only at a listener that swaps logins. A login that no client has used for waves.Memory is
+		// taken to be gone.
 		if swaps(w.of(r.Login)) && now.Sub(r.Last) <= waves.Memory {
 			into[r.Claim()] = true
 		}

@@ -10,12 +10,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Where a listener swaps logins, the fronts' rows only say who the clients are. Whether they work is in each instance's [Proof].
+// A row is something that a front has seen clients rely on, such as a login. Where a listener swaps logins, the rows only say
+// who the clients are. Whether they work is in each instance's [Proof]: its results of trying the credentials of its users file
+// at both clusters.
 
 // rollout is how long the instances' users may differ. Kubernetes takes up to two minutes to bring a changed Secret into a pod.
 const rollout = 5 * time.Minute
 
-// way returns that of a login into a side.
+// way returns how Lockstep connects the clients of a login to one cluster: whether it swaps the login, and at which port. c.To
+// is the destination's side.
 func (c *Case) way(l Login, side epoch.Side) Way {
 	switch {
 	case len(c.Ways) > 0:
@@ -37,13 +40,14 @@ func (c *Case) try() problem.Command {
 	return problem.Run("switch --mirror", c.Mirror, "--check", "--try-logins")
 }
 
-// passes reports whether a front's trial decides about a login, and not the instances' proofs.
+// passes reports whether a login is judged by a front's trial, in which the client's own login is tested at the destination.
+// Otherwise the instances' proofs decide.
 func (j *judge) passes(r Row) bool {
 	switch {
 	case j.way(r.Login, j.To).Swap:
 		return false // Lockstep logs in at the destination for the client.
 	case r.Kind != LogsIn || !r.verifiable():
-		return true // It is no SASL login that the users file can have.
+		return true // The users file can have no password for it, so only a front can try it.
 	}
 
 	// If the listener swaps logins at the source, the instances try the password of the users file at the destination.
@@ -186,6 +190,8 @@ func (j *judge) swapped() {
 
 // prepared judges the entries, ports and files of each instance, whichever clients were seen.
 func (j *judge) prepared() {
+	// Each w is about entries of the users file that a cluster has not accepted. Swap says that the login in question is the
+	// one that Lockstep makes there, and not the client's own. Felt says that it has lately failed for a client too.
 	for _, d := range j.unseen() {
 		switch w := d.what; {
 		case w.Felt && w.Side != j.To: // see shutOut
@@ -194,7 +200,9 @@ func (j *judge) prepared() {
 		case w.Swap && w.Side == j.To:
 			j.awaits(d)
 		case w.Side == j.To || (!w.Swap && w.State != Partly):
-			// No front has seen these logins, so their mechanism is a guess, and the check only warns.
+			// A client's own password is in doubt. No front has seen these logins, so their SASL mechanism is a guess, and the
+			// check only warns. Partly means that only one of an entry's two passwords works, which is reported only for the
+			// destination.
 			j.warn(GateUsers, d.on()+w.cause, w.remedy, nil)
 		}
 	}
@@ -333,14 +341,17 @@ func (j *judge) alike() {
 	}
 }
 
-// lack reports whether a listener swaps or has a port only among the other ways. The ports' numbers may differ between sites.
+// lack reports whether some listener swaps logins or leads to a special port of the brokers in other, but not in w. Each has
+// the listeners of one instance or file, so a client would be treated differently depending on where it connects. Port 0 is the
+// one that Lockstep itself uses. Other ports' numbers may differ between sites.
 func (w Ways) lack(other Ways) bool {
 	for i, both := range other {
 		for side, o := range both {
 			own := w.of(Login{Listener: i})[side]
 			switch {
 			case len(w) > 0 && i >= len(w):
-				// Only the other ways have this listener at all.
+				// w has no such listener, so no client can meet a difference. An empty w stands for listeners that all have the
+				// defaults.
 			case o.Swap && !own.Swap:
 				return true
 			case o.Port != 0 && own.Port == 0:
@@ -385,7 +396,8 @@ func (j *judge) shutOut() map[Login]bool {
 	return named
 }
 
-// swappedAt returns the logins that Lockstep would verify for a side, wherever they were seen.
+// swappedAt returns the logins that Lockstep would verify for a side, wherever they were seen. It takes only those that the
+// users file can have, and with which a real client has logged in, so that a stranger's failed login raises no alarm.
 func (j *judge) swappedAt(side epoch.Side) []Row {
 	return where(j.Seen.Rows, func(r Row) bool {
 		return r.verifiable() && r.acceptedFromClient() && j.way(r.Login, side).Swap

@@ -61,7 +61,8 @@ func (k Kind) use() bool {
 // lasting reports whether a client says a need once, and then relies on it over all its connections, on either cluster.
 func (k Kind) lasting() bool { return k == TransactionTimeout || k == SessionTimeout || k == Assignor }
 
-// single reports whether a client has one need of a kind at a time.
+// single reports whether a client has only one need of a kind at a time. A newer need of that kind then replaces the older one,
+// which would otherwise go on forbidding a switch.
 func (k Kind) single() bool {
 	switch {
 	case k.login() || k.lasting():
@@ -100,16 +101,17 @@ type Need struct {
 	Value   int64  `json:"value,omitempty"`
 }
 
-// Triable reports whether a front can try a login at the other cluster.
+// Triable reports whether a front can test a client's login at the other cluster before a switch. To divert a SCRAM login, the
+// front lets the other cluster challenge the client, and then closes the connection.
 func (n Need) Triable() bool {
 	switch n.Value {
 	case Delegated:
 		return false // A delegation token is valid only on the cluster that has issued it.
 	case Fragile:
-		return false // The client's library would not survive a diverted login.
+		return false // The client's library, such as kafkajs or kafka-python, could stop after a diverted login.
 	}
 
-	// A front diverts the client's own SCRAM login, and repeats a login that is one token.
+	// A SCRAM login is diverted. A token of PLAIN or OAUTHBEARER is simply sent to the other cluster too.
 	return n.SCRAM() || n.Repeatable()
 }
 
@@ -247,9 +249,9 @@ func (s Seen) Of(mirror string, sel *waves.Selection) Seen {
 		}
 		switch {
 		case r.Tried:
-			return true // A login that works for one wave works for all.
+			return true // A front has tried this login at the other cluster, and the result holds for every wave.
 		case r.More && r.Front == mirror:
-			return true // The row has further clients than its examples, and those count for its own front.
+			return true // The row lists only some of its clients. The others may belong to the wave under which it was stored.
 		}
 		return slices.ContainsFunc(r.Clients, belongs)
 	})
@@ -312,6 +314,8 @@ func successorsIn(rows []Row) successors {
 	s := successors{}
 	for _, r := range rows {
 		for _, c := range r.Clients {
+			// A slot is one client id and one kind of need. The newest need in it wins, but only if the client has really
+			// worked with it. A refused request, or a front's trial, doesn't show that the client has given up its older need.
 			if k := slotOf(r.Need, c); r.Kind.single() && r.acceptedFromClient() && c.At.After(s[k].at) {
 				s[k] = successor{r.Need, c.At}
 			}

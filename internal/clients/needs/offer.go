@@ -113,7 +113,7 @@ func (o *Offer) kafka4() bool { return slices.ContainsFunc(o.APIs, kafka4) }
 // kafka4 reports whether a broker runs Kafka 4.0 or later. Brokers hide from version 3 of ApiVersions that they support a
 // feature which may be 0 (KAFKA-17492), so metadata.version tells it too.
 func kafka4(r *kmsg.ApiVersionsResponse) bool {
-	const firstLevel = 22
+	const firstLevel = 22 // the first metadata.version of Kafka 4.0, which also introduced the feature group.version
 	return slices.ContainsFunc(r.SupportedFeatures, func(x kmsg.ApiVersionsResponseSupportedFeature) bool {
 		return x.Name == "group.version" || (x.Name == "metadata.version" && x.MaxVersion >= firstLevel)
 	})
@@ -139,13 +139,14 @@ func (o *Offer) Tool(tool string, args ...string) problem.Command {
 	return c.With(args...)
 }
 
-// named returns the rows with the names of the topics that a front has known only by id.
+// named returns the rows with the names of the topics that a front has known only by id. A row says what clients rely on. Newer
+// requests have only a topic's id, and the row's Name is then ByID and that id, which no ACL would match.
 func (o *Offers) named(rows []Row) []Row {
 	var names map[string]string
 	rows = slices.Clone(rows)
 	for i, r := range rows {
 		id, byID := strings.CutPrefix(r.Name, ByID)
-		namesTopic := r.Kind == Reads || r.Kind == Writes
+		namesTopic := r.Kind == Reads || r.Kind == Writes // A group or a transactional id may merely happen to begin with ByID.
 		if !byID || !namesTopic {
 			continue
 		}

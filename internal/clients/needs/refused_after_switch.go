@@ -133,6 +133,7 @@ func (j *judge) unverified(rows []Row) {
 }
 
 // neverCreated reports whether a client waits in vain for a topic that the source would have created.
+// r says that the client has asked for the metadata of the absent topic r.Name.
 func (j *judge) neverCreated(r Row) bool {
 	_, exists := j.Destination.Topics[r.Name]
 	switch {
@@ -142,7 +143,8 @@ func (j *judge) neverCreated(r Row) bool {
 		return false // The source would not have created it either, or the destination still may.
 	}
 
-	// The destination's list of topics may be out of date. A client that has used the topic there shows that it exists.
+	// The destination's list of topics may be out of date. The other rows say what the fronts have seen clients do. If the
+	// destination (j.To) has accepted a request for that name, such as a write or a read, the topic is taken to exist.
 	return !slices.ContainsFunc(j.Seen.Rows, func(o Row) bool {
 		usesTopic := o.Side == j.To && o.Kind.use() && o.Name == r.Name
 		return usesTopic && o.Refusal == ""
@@ -150,6 +152,8 @@ func (j *judge) neverCreated(r Row) bool {
 }
 
 // Awaited counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since.
+// The report of a switch waits a little for them. moved is the time of the switch, and c.To is the destination. Each row is one
+// login with one client library at one cluster.
 func Awaited(c Case, moved time.Time) int {
 	rows := where(c.Seen.Rows, func(r Row) bool { return r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) })
 	answered := map[Need]bool{}
@@ -164,12 +168,13 @@ func Awaited(c Case, moved time.Time) int {
 	for _, r := range rows {
 		switch {
 		case r.Refusal != "":
-			// A login that was refused was not in use.
+			// No client was working with a login that was refused, so none is expected to come with it.
 		case !users[r.Login]:
 			awaited[r.Login] = true // The destination has not seen this login with any library.
 		case r.Value == WrongNonce && !answered[r.Gist()]:
-			// A library with a wrong nonce needs a response of its own. Other libraries are not told apart, because franz-go 1.20
-			// names itself only on its first connections, and so comes back as another library.
+			// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. So the same user's success
+			// with another library proves nothing for it. Other libraries are not told apart, because franz-go 1.20 names
+			// itself only on its first connections, and so would be awaited under that name for ever.
 			awaited[r.Login] = true
 		}
 	}

@@ -14,8 +14,9 @@ import (
 // MostRows bounds each kind in a table, and all refusals together. So many topics can't crowd out a login.
 const MostRows = 2000
 
-// Table collects what one instance's fronts see. Its zero value is ready, and it is safe for concurrent use. No method holds its
-// lock for longer than a copy of the rows takes, so an event loop may call them.
+// Table collects the needs that one instance's fronts see. A need is something that a client relies on, such as a login or a
+// timeout. A Table's zero value is ready, and it is safe for concurrent use. No method holds its lock for longer than a copy of
+// the rows takes, so an event loop may call them.
 type Table struct {
 	mu      sync.Mutex
 	rows    map[Key]*entry
@@ -68,6 +69,7 @@ func (t *Table) entry(k Key, at time.Time) *entry {
 	return t.rows[k]
 }
 
+// changed raises the version, so that the other instances get the table anew. With urgent, they should get it at once.
 func (t *Table) changed(urgent bool) {
 	t.version.Any++
 	if urgent {
@@ -84,18 +86,19 @@ func (t *Table) Note(k Key, c Sighting, held Held) {
 		return
 	}
 
-	// A client that merely repeats itself makes no change.
+	// A client that merely repeats itself makes no change, or the table would be stored in the ledger again and again. stale
+	// says that no client has relied on the need for a minute, and that no open connection does.
 	stale := c.At.Sub(e.Last) > time.Minute && e.open == 0
-	mended := !t.refused.Before(e.shown())
+	refusedSince := !t.refused.Before(e.shown()) // Some need has been refused since a request last showed this one.
 	switch {
 	case k.Tried:
-		t.changed(true) // The result of a trial is being waited for.
+		t.changed(true) // A front has tested a login at the other cluster, and a check may be waiting for the result.
 	case k.Kind.login() && (stale || t.cameBack(e)):
-		t.changed(true) // A login is in use again, after a break or after its clients have moved.
+		t.changed(true) // A login is back after a break or a switch, and the report of a switch waits to hear of it.
 	case stale:
-		t.changed(false) // The other instances know only of an old use.
-	case mended || k.Refusal != "":
-		t.changed(false) // This is a refusal, or an acceptance that may outdate one.
+		t.changed(false) // The other instances would take the need for one that is no longer in use.
+	case refusedSince || k.Refusal != "":
+		t.changed(false) // This is a refusal, or an acceptance which may show that an earlier refusal is over.
 	}
 
 	if k.Refusal != "" {
@@ -201,7 +204,9 @@ func (t *Table) Tend(now time.Time, connected func(clients.Client) bool) {
 	for _, r := range rows {
 		counts[r.shelf()]++
 
-		// Clients say a lasting need only once, so it stays in use for as long as one of them is connected.
+		// A client states its timeouts and its assignor only once, which makes them lasting needs. They would be forgotten
+		// while it still relies on them. So they are renewed while it is connected, unless it has since stated another value
+		// (replaced).
 		stillHolds := goesOn[r.Kind] && r.Refusal == "" && !next.replaced(r)
 		switch {
 		case stillHolds && slices.ContainsFunc(r.Clients, func(c Sighting) bool { return connected(c.Client) }):
