@@ -50,17 +50,19 @@ func (c *Config) Take(next *Config) *Config {
 	return &out
 }
 
-// reshaped reports whether two configurations differ in their ledgers, or in the mirror that their named clusters have fronts for.
+// reshaped reports whether two configurations differ in how their clusters are set up. A reload can't apply that, so the running
+// mirrors then stay as they are until a restart.
 func reshaped(a, b *Config) bool {
 	switch {
 	case a.Paired() != b.Paired():
-		// Only one of the configurations has a ledger on both clusters.
+		// Only one of them is paired: it mirrors back after a switch, and so has a ledger on both clusters.
 		return true
 	case a.Named() != b.Named():
-		// Only one of the configurations names its two clusters.
+		// Only one of them gives its two clusters names, such as primary and standby.
 		return true
 	}
-	// Named clusters have exactly one mirror, to which all fronts belong.
+	// A configuration with named clusters has exactly one mirror. The running fronts refer to it by name, so a reload can't rename
+	// it.
 	return a.Named() && a.Mirrors[0].Name != b.Mirrors[0].Name
 }
 

@@ -170,8 +170,8 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 	a := l.shown()
 	b := o.shown()
 	sameHost := strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost)
-	// A port leads to different brokers if the two ranges count the broker ids from different ports, or if the listeners are not
-	// fronts of the same mirror, and so may show different clusters.
+	// A port leads to different brokers if the two ranges count the broker ids from different ports. It may also do so if the
+	// listeners differ in Cutover, the mirror whose front they are, because they can then show different clusters.
 	otherBrokers := a.First != b.First || l.Cutover != o.Cutover
 	if sameHost && otherBrokers && a.meets(b) {
 		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only",

@@ -83,7 +83,8 @@ func (c *Config) checkLogins(bad report) {
 		host, _, err := net.SplitHostPort(l.Address)
 		reachableFromOutside := err == nil && !loopback(host)
 		if reachableFromOutside && !l.TLS.Enabled && slices.ContainsFunc(sides[:], l.Swaps) {
-			// The clients' logins would cross the network unencrypted.
+			// Lockstep verifies these clients' credentials itself on at least one of the two clusters. Without TLS, their logins
+			// would cross the network unencrypted.
 			bad(key+".tls", "is needed, because Lockstep verifies the logins of these clients, and other machines can reach %s", l.Address)
 		}
 	}

@@ -144,10 +144,11 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 // unknown returns a function that lists the partitions of a destination topic that the ledger lacks. That lets a
 // configured mirror take over such a topic with start --discard-local. For other verbs it returns nil.
 func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
+	twoSites := s.o.Left != nil
 	switch {
 	case r.Verb != Start:
 		return nil
-	case r.Mirror == "" && s.o.Left == nil:
+	case r.Mirror == "" && !twoSites:
 		// The request names no mirror to take the topic over, and there is no second site whose ledger could name one.
 		return nil
 	case s.o.PartitionCount == nil:
@@ -178,7 +179,9 @@ func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledge
 	}
 }
 
-// begun reports whether the partition's newest command comes from this verb and is still pending or in effect.
+// begun reports whether the partition's newest command comes from this verb and is still pending or in effect. A verb stores a
+// command in the ledger for each partition. The partition's owner, the instance that mirrors it, handles the command, and stores its
+// sequence number and the new state in the partition's ledger record.
 func begun(v Verb, p *ledger.Partition) bool {
 	c := p.Command
 	if c == nil || c.By.Verb != string(v) {
@@ -203,7 +206,8 @@ func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 	mirrorsAlready := func(p *ledger.Partition) bool {
 		st := stateOf(p)
 		if r.goesOn(p) {
-			// The request continues what this partition has begun, so the partition stays selected in any state.
+			// The request repeats a verb that is already at work on this partition, or lets its alignment go on with --discard-local.
+			// The partition stays selected in any state, so that the request waits for it and reports its outcome.
 			return false
 		}
 		switch st {
@@ -298,10 +302,12 @@ func (r Request) needed(p *ledger.Partition) bool {
 	}
 	if p.Pending() {
 		if c.By.Verb != string(r.Verb) || c.DiscardLocal != r.discards(p) {
-			// The pending command asks for something else than this request.
+			// The command that the owner has yet to handle comes from another verb, or differs in whether it may discard records.
+			// Without a new command, the owner would carry out that one instead of this request.
 			return true
 		}
-		// The same command is under way. Only a stop that skips catching up has to replace one that still waits to catch up.
+		// The same command is under way. A stop with CatchUp first copies the source's remaining records, so a stop that is to happen
+		// now must replace it.
 		return r.Now && c.CatchUp
 	}
 
@@ -481,8 +487,9 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	return OutcomeWaiting, ""
 }
 
-// overtakes reports whether c, the newest command of the partition with record r, has taken the place of verb v. seq is the
-// sequence number of v's own command, or 0 if none is known.
+// overtakes reports whether c, the newest command of the partition with ledger record r, has taken the place of verb v. The caller
+// then reports v as failed, instead of waiting for a state that will not come. seq is the sequence number of v's own command, or 0 if
+// none is known.
 func overtakes(c *ledger.Command, r *ledger.Record, v Verb, seq int64) bool {
 	switch {
 	case c.Seq <= r.CommandSeq && r.Desired == goals[v] && r.State == goals[v]:

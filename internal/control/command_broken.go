@@ -18,16 +18,17 @@ func broken(p *ledger.Partition) bool {
 func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 	return slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
 		if p.Err != nil {
-			// The partition's ledger entry can't be read, so its owner would not obey a command.
+			// The partition is left out. Its ledger entry can't be read, so the instance that mirrors it would not obey a command.
 			return true
 		}
-		// A FAILED partition is left out, unless the request is a recover, or continues what the partition has begun.
+		// A FAILED partition is left out, unless the request is a recover, or tries again what has failed there.
 		return broken(p) && r.Verb != Recover && !r.goesOn(p)
 	})
 }
 
-// goesOn reports whether the request continues what a partition has begun. For a topic that it names, --discard-local also
-// lets an alignment go on that a switch or the mirror itself has begun, and that may not cut records unasked.
+// goesOn reports whether the request continues what a partition has begun, so that the partition's state is no reason to refuse it.
+// That holds if its newest command comes from the same verb. It also holds for a start with --discard-local on a named topic, if the
+// alignment needs that flag to cut records which only the destination has.
 func (r Request) goesOn(p *ledger.Partition) bool {
 	if begun(r.Verb, p) {
 		return true
@@ -39,11 +40,11 @@ func (r Request) goesOn(p *ledger.Partition) bool {
 	}
 	switch st {
 	case epoch.StateFailed:
-		// The request helps only if the alignment has failed because it may not cut the partition's own records unasked.
+		// The request helps only if the alignment has failed on records of the destination that are not known to be the source's.
 		return p.Record.Causes.OwnRecords
 	case epoch.StateLogAlignment:
-		// The partition was announced in the ledger, but its copy has not begun. The destination's topic may have got records of its
-		// own since the announcement, which the alignment may cut only with --discard-local.
+		// The ledger has an entry for the partition, but copying has not begun. Clients may have written to the destination's topic
+		// since that entry was made, and the alignment may cut their records only with --discard-local.
 		return !p.Record.Begun()
 	}
 	return false
@@ -51,7 +52,8 @@ func (r Request) goesOn(p *ledger.Partition) bool {
 
 // Over reports whether waiting longer changes nothing. One partition's failure doesn't end a verb for the others.
 func (r *Result) Over() bool {
-	// A stop that still looks for the source's new topics may get more partitions to wait for.
+	// Only the result of a stop has a StopReport. While that stop still lists the source's topics, it may find more partitions to
+	// wait for.
 	listing := r.StopReport != nil && r.Listing
 	waits := listing || slices.ContainsFunc(r.Partitions, func(o Outcome) bool { return o.Outcome == OutcomeWaiting })
 	return r.Done || (r.Failed && !waits)

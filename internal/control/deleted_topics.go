@@ -18,7 +18,8 @@ import (
 // stateDeleted stands for the state of a partition whose topic is gone.
 const stateDeleted ledger.State = "DELETED"
 
-// fates returns the notes about the selected topics.
+// fates returns the ledger's notes about the selected topics. Such a note says that a topic was deleted on one of the clusters, and
+// what has become of its copy.
 func (s *Service) fates(sel Selection) []*deletenote.Fate {
 	match, err := sel.matcher(false)
 	if err != nil {
@@ -26,25 +27,27 @@ func (s *Service) fates(sel Selection) []*deletenote.Fate {
 	}
 	return slices.DeleteFunc(deletenote.All(s.o.View), func(f *deletenote.Fate) bool {
 		if !match(f.Topic) {
-			return true
+			return true // The topic is not selected, so its note is dropped.
 		}
-		// A selection that names no mirror takes the topics of all mirrors.
+		// The notes of other mirrors are dropped too, if the selection names a mirror.
 		return sel.Mirror != "" && f.Mirror != sel.Mirror
 	})
 }
 
-// orphaned returns why a request can't make a topic follow, if that is because the source has deleted it.
+// orphaned returns why a request can't have a topic mirrored, or "" unless the topic is an orphan. An orphan is a topic that the
+// source has deleted, and whose copy has been neither failed over nor dropped yet.
 func (s *Service) orphaned(r Request, topic string) string {
 	f := deletenote.Orphan(s.o.View, topic)
 	switch {
 	case f == nil:
-		// The source has not deleted the topic, or somebody has already decided about its copy.
+		// The topic is no orphan.
 		return ""
 	case goals[r.Verb] != epoch.StateMirroring:
 		// Only a verb that leads to MIRRORING needs the source's topic.
 		return ""
 	case f.Again && r.Verb == Start && r.DiscardLocal:
-		// With leave to discard the copy, a start follows the new topic that has taken the deleted one's name.
+		// The source has created a topic of that name again. With --discard-local, a start gives up the old copy and mirrors the new
+		// topic.
 		return ""
 	}
 	why := "the source has deleted the topic"
@@ -175,8 +178,8 @@ func (s *Service) recall(ctx context.Context, r Request) error {
 	return nil
 }
 
-// keepOrphans opens the named topics that a switch has stopped and can't start again, because the source has deleted
-// them. An operator's command takes the switch's mark away.
+// keepOrphans opens the named orphans for writes. A switch has left them STOPPED and read-only until they are mirrored again, which
+// can't happen without the source's topic. An operator's stop replaces the switch's command, and so makes them writable.
 func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 	var cs []ledger.Command
 	now := s.o.Now()
@@ -189,10 +192,10 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 			// The operator must name a topic to open it. --all and --regex don't.
 			continue
 		case deletenote.Orphan(s.o.View, f.Topic) == nil:
-			// The source has not deleted the topic, or somebody has already decided about its copy.
+			// The topic is no orphan: the source still has it, or its copy has been failed over or dropped already.
 			continue
 		case s.o.View.Clients(f.Mirror).Moving:
-			// A switch is under way, and its partitions must stay read-only until it is decided.
+			// A switch is under way. Its partitions must stay read-only until it has moved the clients or has been given up.
 			continue
 		}
 		s.o.View.EachOf(f.Topic, func(p *ledger.Partition) {
@@ -213,20 +216,22 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 	return nil
 }
 
-// discards reports whether the request lets a partition drop records. A recover does so only for those that the source
-// has lost at once, and never for a failback that has failed.
+// discards reports whether the request lets a partition drop records that the source lacks.
 func (r Request) discards(p *ledger.Partition) bool {
 	if !r.DiscardLocal {
 		return false
 	}
 	if r.Verb == Recover {
-		// LostRecords says that the partition is FAILED because it keeps records that its source has lost at once.
+		// LostRecords says that the source has lost many records at once, and that the partition is FAILED because its copy may be
+		// the last. A recover gives up only such records. It never drops what clients have written here, on which a failback may have
+		// failed.
 		return p.Record != nil && p.Record.Causes.LostRecords
 	}
 	return true
 }
 
-// acceptLosses lets the groups and ACLs go that the sources of whole mirrors have lost at once.
+// acceptLosses confirms that a source has lost its groups or ACLs on purpose. If many vanish there at once, the mirror suspects a
+// disaster and keeps their copies until an operator accepts the loss.
 func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.Partition) error {
 	if r.Verb != Recover || !r.DiscardLocal {
 		// Only recover --discard-local accepts a loss.

@@ -17,8 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// stop writes commands for the partitions that the ledger knows, and an order
-// for each mirror to look for more at its source.
+// stop fails the selected topics over. It writes a command for each partition that the ledger knows. For each mirror it also writes
+// an order, a ledger entry that asks an instance to look at the source for new partitions and to stop those too. Unless r.Now is set,
+// a partition first catches up with the source.
 func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	// An instance of an older release could not read a command that catches up, so the stop then does without.
 	r.Now = r.Now || s.olderInstance()
@@ -32,8 +33,8 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	// A poll only waits for an earlier request, and a stop that skips catching up doesn't ask the source.
 	mayAskSource := !r.Poll && !r.Now
 	if notFound && mayAskSource {
-		// The topic may be younger than the last sync. Nothing is stopped before
-		// it is found, so that a mistyped name still changes nothing.
+		// The source may have created the topic since the mirror last listed its topics. Nothing is stopped before it is found, so
+		// that a mistyped name still changes nothing.
 		err = s.lookAtSources(ctx, r)
 		if err == nil {
 			found, err = s.find(r.Selection, true, nil)
@@ -108,8 +109,8 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 	return res, nil
 }
 
-// mirrorsOf names the mirrors whose sources may have more of a selection. A
-// mirror that no instance declares has no source to ask.
+// mirrorsOf names the mirrors whose sources may have selected partitions that the ledger lacks. found holds the selected partitions
+// that the ledger has, or is nil if they were not looked up.
 func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 	set := map[string]bool{}
 	for _, m := range s.Declared() {
@@ -120,9 +121,11 @@ func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 			set[m] = set[m] || s.o.Now().Before(i.Lease.Add(ledger.StopOrderLife))
 		}
 	}
+	// Each true result leaves a mirror out.
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(set)), func(m string) bool {
+		hasRunLately := set[m]
 		switch {
-		case !set[m]:
+		case !hasRunLately:
 			// No instance runs the mirror or has run it lately, so nobody would ask its source.
 			return true
 		case wavenote.Deleted(s.o.View, m):
@@ -159,7 +162,7 @@ func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledg
 			// This stop doesn't wait for the source, so it takes the earlier order and its result back.
 			err = s.o.Writer.PutNotes(ctx, ledger.StopOrderNote.Tombstone(id), ledger.StopTopicsNote.Tombstone(id))
 		case !r.Now && !underWay(old, a, o.LookOnly):
-			// The source is to be asked for new topics, and no earlier order will do all that this one does.
+			// An order that is under way is not written again, because an instance would then begin its search anew.
 			err = s.o.Writer.PutNotes(ctx, ledger.StopOrderNote.New(id, o))
 		}
 		if err != nil {
@@ -219,9 +222,9 @@ func (s *Service) lookAtSources(ctx context.Context, r Request) error {
 	return nil
 }
 
-// takeOutNewcomers removes the partitions that were first mirrored after the
-// stop had its list: they have no command, so waiting for them would never end.
-// whole is false while this instance's view lacks a partition that an order found.
+// takeOutNewcomers removes the partitions that were first mirrored after the stop had listed the source's topics. They have no
+// command to stop, so waiting for them would never end. whole is false while this instance has not read the ledger entry of every
+// partition that an order found.
 func (rep *StopReport) takeOutNewcomers(
 	found []*ledger.Partition,
 	answers map[string]ledger.StopTopics,

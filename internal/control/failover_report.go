@@ -47,7 +47,7 @@ type Report struct {
 func (p *Partition) Report() Report {
 	l := p.Left
 	if l == nil {
-		// No stop has noted how far the partition was mirrored.
+		// Left holds how far the partition was mirrored at its failover. Without it, nothing is known about missing records.
 		return Report{SourceEnd: -1, Missing: -1}
 	}
 	r := Report{Asked: l.Asked, Heard: l.Heard, SourceEnd: l.SourceEnd, Missing: -1}
@@ -124,13 +124,13 @@ func (rep *StopReport) judge(parts []Outcome) {
 	}
 }
 
-// catchesUp reports whether a partition's stop waits for it to reach the source's end.
+// catchesUp reports whether a partition's failover is waiting for the mirror to reach the source's end.
 func catchesUp(p *ledger.Partition) bool {
 	if p == nil || p.Record == nil {
-		// The ledger has no readable record of the partition.
+		// The partition's ledger entry is missing or unreadable, so nothing tells whether its command has been carried out.
 		return false
 	}
-	// A stop with CatchUp stays pending until the partition has caught up.
+	// The instance that mirrors the partition leaves a stop command with CatchUp pending until it has reached the source's end.
 	return p.Command != nil && p.Command.CatchUp && p.Pending()
 }
 

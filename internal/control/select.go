@@ -203,8 +203,9 @@ func (s *Service) find(
 	return out, nil
 }
 
-// belongingTo returns the test for a mirror's partitions, or for all if the name is empty. The partitions of a topic go from a mirror
-// to its wave one by one. A change takes the whole topic meanwhile, because it would otherwise report success for a part.
+// belongingTo returns the test for a mirror's partitions, or for all if the name is empty. change is set for a verb that changes
+// partitions. The partitions of a topic go from a mirror to its wave one by one. Such a verb takes the whole topic meanwhile, because
+// it would otherwise report success for a part.
 func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change bool) func(*ledger.Partition) bool {
 	topics := map[string]bool{}
 	for _, p := range all {
@@ -216,7 +217,8 @@ func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change boo
 		if mirror == "" || mirrorOf(p) == mirror {
 			return true
 		}
-		// The partition still counts for a change if its topic is just being handed over between a mirror and its wave.
+		// topics has those of which some partition belongs to the mirror. Their other partitions count too if they may be on their
+		// way: both names are parts of one mirror, their clients are on the same cluster, and neither is being switched.
 		return topics[p.Topic] && wavenote.Together(s.o.View, mirrorOf(p), mirror)
 	}
 }

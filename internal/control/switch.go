@@ -47,7 +47,8 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 				Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
 			}.Advise("%s moves them to the source, and mirrors that again", problem.Run("switch --mirror", mirror, "--back"))
 		case stopsAll && !clients.Here && s.hasFront(mirror):
-			// A failover moves no client, so a front would go on passing its clients to the source.
+			// The mirror's clients are still on the source, and connect through a front. A failover moves no client, so that front
+			// would go on passing their writes to the source, and nothing would copy them.
 			return Error{
 				Kind:  Refused,
 				Cause: fmt.Sprintf("failover is refused: the clients of mirror %s would go on writing to the source", mirror),

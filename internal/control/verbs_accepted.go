@@ -19,10 +19,10 @@ func (s *Service) Offers(mirror string) []Verb {
 		concerned := r.concerned(found)
 		switch {
 		case !slices.ContainsFunc(concerned, r.needed):
-			// No partition needs a command, so the verb would change nothing.
+			// The verb is not offered, because every partition has reached its goal or is on the way there.
 			return true
 		case v == Start && s.startIsFutile(mirror, concerned):
-			// The start might be accepted, but the source is away or all topics are detached.
+			// The start is not offered although it might be accepted, because it would not be carried out.
 			return true
 		}
 		// A verb that would be refused is not offered.
@@ -30,7 +30,8 @@ func (s *Service) Offers(mirror string) []Verb {
 	})
 }
 
-// startIsFutile reports whether the owners would not carry a start out.
+// startIsFutile reports whether a failback can't be carried out, because the source doesn't respond, or because a detach has begun or
+// finished for every topic.
 func (s *Service) startIsFutile(mirror string, found []*ledger.Partition) bool {
 	if s.o.SourceAway != nil {
 		if since, _ := s.o.SourceAway(mirror); !since.IsZero() {

@@ -126,7 +126,8 @@ func (s *Session) find(ctx context.Context, r *Report) error {
 	t, err := s.describe(ctx, r.Topic)
 	deleted := errors.Is(err, kerr.UnknownTopicOrPartition)
 	if deleted || (err == nil && ledger.ID(t.ID) != s.view.TopicIDs(r.Topic).Own) {
-		// The topic was deleted at the brokers. If it was created again, it has another id than the ledger knows.
+		// The topic was deleted at the brokers. If it was created again, its id differs from Own, the id that the ledger has for the
+		// destination's topic. The ledger's offsets would then be applied to another log.
 		return errors.New("the brokers don't have the topic that the ledger describes: leave it out of the selection")
 	}
 	return err
@@ -144,7 +145,8 @@ func (s *Session) look(r *Report) {
 	}
 }
 
-// keepsOffsets reports whether a topic, whose state is d, leaves with its offsets.
+// keepsOffsets reports whether clients can go on at the brokers with the offsets that they have seen through Lockstep. Otherwise the
+// detach must translate their groups' offsets. d says how far an earlier detach of the topic has come.
 func (s *Session) keepsOffsets(topic string, d ledger.Detachment) bool {
 	switch {
 	case d.Keeps():
@@ -154,10 +156,11 @@ func (s *Session) keepsOffsets(topic string, d ledger.Detachment) bool {
 		// An earlier command has begun or finished a detach that doesn't keep them.
 		return false
 	case !s.view.Prepared(topic):
-		// The topic was not filled to the source's offsets before it was mirrored.
+		// The topic was not filled to the source's offsets before it was mirrored, so the brokers' offsets may be lower than the
+		// clients'.
 		return false
 	}
-	// The topic can keep its offsets, unless the operator asks for a translation or a rewrite.
+	// The topic can keep its offsets, unless the operator asks to translate them, or to rewrite the log without its hidden records.
 	return !s.o.Translate && !s.o.Rewrite
 }
 
@@ -208,7 +211,8 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	}
 	rewrite = rewrite && !*r.Same
 	r.findGroupWaitsInMoves(rewrite)
-	// An undo that has begun must be finished first. A rewrite needs an undo too, if the groups' offsets are translated already.
+	// Reattaching means that an undo was interrupted, and it must be finished first. A rewrite copies the visible records to new
+	// offsets, so groups whose offsets an earlier detach has begun to translate would point at the wrong records.
 	if r.State == ledger.Reattaching || (rewrite && begun) {
 		r.object("its groups were translated for the log as it is: run %s first", problem.Run("detach --undo --topic", topic))
 	}

@@ -59,7 +59,8 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 		if r.From == 0 && r.Step == 0 {
 			out.firstShown = r.To + 1
 		}
-		// A row with a step of 0 has no records, so it can't show that a record has another offset at the brokers.
+		// A row maps the offsets From to To, as clients see them through Lockstep, to the brokers' offsets from New on. A row with a
+		// step of 0 covers a hole, so it can't show that a record has another offset at the brokers.
 		out.shifted = out.shifted || (r.Step != 0 && r.New != r.From)
 		for ; len(offsets) > 0 && offsets[0].Old <= r.To; offsets = offsets[1:] {
 			offsets[0].New = r.Translate(offsets[0].Old)

@@ -130,14 +130,15 @@ func (s *Session) skipped(topic string, same []int64) []int64 {
 	return skipped
 }
 
-// differsBelowLevel reports whether any offset that clients may have stored is another one at the brokers. If an earlier
-// command has levelled a log whose records are gone, only the offset of its failover still tells.
+// differsBelowLevel reports whether any offset that clients may have stored is another one at the brokers. To level a log is to make
+// the offsets that clients see jump forward to the brokers', so only offsets from before that jump can differ.
 func (s *survey) differsBelowLevel() bool {
 	if s.shifted {
 		// The survey has found a record with another offset at the brokers.
 		return true
 	}
-	// The offsets have jumped since the failover if the open span no longer begins where the copy ended.
+	// An earlier command may have levelled a log whose records are gone by now. The open span, the newest stretch of the log, begins
+	// at the clients' offset VStart. A failover begins it where the copy ended, at Left.Offset, and levelling begins a later one.
 	failoverKnown := s.Left != nil && s.Left.Offset >= 0
 	return failoverKnown && s.Left.Offset != s.Log.Open().VStart
 }

@@ -75,7 +75,8 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 	return slices.Collect(maps.Values(commits)), h.put(ctx, slices.Collect(maps.Values(notes)))
 }
 
-// needsCommit reports whether a group's committed offset has yet to be replaced with o.New.
+// needsCommit reports whether a group's committed offset has yet to be replaced. o.Old is the offset that the group had through
+// Lockstep, and o.New is the same position in the brokers' offsets.
 func needsCommit(committed kadm.Offset, o *Offset) bool {
 	switch {
 	case committed.At != o.Old:
@@ -85,7 +86,8 @@ func needsCommit(committed kadm.Offset, o *Offset) bool {
 		// The position has another offset at the brokers.
 		return true
 	}
-	// The offset stays the same, but it must lose its old leader epoch, so that it is valid at the brokers too.
+	// The offset stays the same, but its leader epoch is one that Lockstep has shown, which may be above the brokers'. That would
+	// stall a consumer at the brokers, so the offset is committed again without an epoch.
 	return committed.LeaderEpoch >= 0 && committed.LeaderEpoch == o.OldEpoch
 }
 

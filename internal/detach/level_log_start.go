@@ -96,8 +96,9 @@ func (l *log) surveyBehindFront(ctx context.Context, offsets []*Offset, conf con
 	if err != nil {
 		return nil, err
 	}
-	// A limit of the size takes young records too, and the two clusters end their segments at different offsets. If the rest
-	// of the log comes near that limit, the front is retention's, and goes by itself.
+	// f.kept counts the records at the log's beginning that the source has deleted although they have not expired, and for which the
+	// operator is asked. But retention.bytes deletes young records too, and the two clusters end their segments at different offsets.
+	// If the rest of the log reaches half of that limit, retention is taken for the cause, and nobody is asked.
 	limit, err := strconv.ParseInt(conf.get("retention.bytes"), 10, 64)
 	sizeLimited := err == nil && limit >= 0 && conf.policy("delete")
 	if sizeLimited && found.bytes-f.bytes >= limit/2 {

@@ -44,14 +44,15 @@ func stopped(p *ledger.Partition) bool {
 		return false
 	}
 	r, c := p.Record, p.Command
-	// A failback counts from the moment at which its command is stored, even if the owner has not handled it yet.
+	// A failback counts as soon as its command is in the ledger, even if the instance that mirrors the partition has not handled it.
 	starting := r.Desired == epoch.StateMirroring || (p.Pending() && c.Desired == epoch.StateMirroring)
 	switch {
 	case r.State != epoch.StateStopped || p.Log.Open().Kind != epoch.Native:
-		// No failover has opened the log for clients' writes.
+		// The failover is not complete. It ends by opening a native span, the stretch of the log that takes clients' writes.
 		return false
 	case r.Cleaner != nil:
-		// The owner has yet to restore the topic configs that it changed to keep the log cleaner off.
+		// The mirror has changed topic configs to keep the log cleaner off while it rebuilt a compacted log, and has yet to restore
+		// them.
 		return false
 	}
 	return !starting

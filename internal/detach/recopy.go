@@ -145,7 +145,8 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 			return nil, p.Err
 		}
 		r, c := p.Record, p.Command
-		// A failover counts from the moment at which its command is stored, even if the owner has not handled it yet.
+		// A failover counts as soon as its command is in the ledger, even if the instance that mirrors the partition has not handled
+		// it.
 		stopping := r.Desired == epoch.StateStopped || (p.Pending() && c.Desired == epoch.StateStopped)
 		switch {
 		case stopping || r.State == epoch.StateStopped:
@@ -262,7 +263,8 @@ func readersHere(ctx context.Context, source *kadm.Client, topic string, groups 
 		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 			return obstacles, fmt.Errorf("read the source's offsets of group %s: %w", problem.Quoted(g.Group), err)
 		}
-		// A group reads the copy if it has members on this cluster, or if the source has no offsets of it for the topic.
+		// The mirror brings back only offsets that the source has. So a group would lose its position if it has members that read the
+		// copy, or if the source has no offsets of it for the topic.
 		hasMembers := g.State != "Empty" && g.State != "Dead"
 		if hasMembers || !there {
 			obstacles = append(obstacles,

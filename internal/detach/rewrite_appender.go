@@ -107,7 +107,8 @@ func (a *appender) send(ctx context.Context) error {
 
 // await takes the answers that have come, and waits until at most so many are left. It returns the first failure.
 func (a *appender) await(left int) error {
-	// The loop waits for the oldest response while too many are outstanding. Otherwise it takes that one only if it has come.
+	// Each request in flight has a channel in a.answers. The loop waits for the oldest response while more than left are outstanding.
+	// After that it takes only responses that are in their channels already, so that a failure shows early.
 	for len(a.answers) > left || (len(a.answers) > 0 && len(a.answers[0]) > 0) {
 		err := <-a.answers[0]
 		a.answers = a.answers[1:]

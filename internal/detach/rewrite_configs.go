@@ -262,8 +262,8 @@ func (s *Session) knowsConfigs(ctx context.Context, broker int32, topic string, 
 		return passingError{err}
 	}
 	for _, c := range changes {
-		// A change without a value removes the config. The broker is behind if it lacks a config that was set, still has one that
-		// was removed, or has another value.
+		// Own says whether the topic itself sets the config, and a change without a value removes that setting. The broker has not
+		// applied the change if it lacks a config that was set, still has one that was removed, or has another value.
 		set := all[topic].Own[c.Name]
 		shouldBeSet := c.Value != nil
 		if set != shouldBeSet || (set && all[topic].Values[c.Name] != *c.Value) {

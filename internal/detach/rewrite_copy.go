@@ -154,10 +154,11 @@ func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, lead
 func (c *copier) canMerge(b protocol.Batch, leaderEpoch int32) bool {
 	switch {
 	case c.stamp.Epoch != leaderEpoch:
-		// The stamp of a batch holds only one leader epoch.
+		// Each copied batch has a stamp in its header, with the leader epoch that clients are shown for all its records. Merging
+		// would give some of them a wrong epoch.
 		return false
 	case c.size+len(b) > min(mergedBytes, c.limit/2):
-		// The merged batch would be too large.
+		// The merged batch would grow beyond mergedBytes, or come too near max.message.bytes, above which the broker refuses it.
 		return false
 	}
 	// Among other things, b must begin where the last batch ends, and use the same codec.

@@ -30,8 +30,8 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 		return nil, err
 	}
 	err := eachTopic(ctx, due, func(ctx context.Context, r *Report) error {
-		// An interrupted rewrite is taken up again, even without --rewrite. A new one begins only with that flag, and only if the
-		// brokers would show the log differently than Lockstep does.
+		// A rewrite copies the log without the records that Lockstep hides. An interrupted one is taken up again, even without
+		// --rewrite. A new one needs that flag, and is skipped if readers at the brokers would get the same records anyway.
 		if r.State == ledger.Rewriting || (s.o.Rewrite && !*r.Same) {
 			return s.rewrite(ctx, r.Topic, false)
 		}
@@ -147,6 +147,8 @@ func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, e
 	})
 }
 
+// committedAtBrokers reports whether a group has an offset that the detach can't account for, so that a consumer must have committed
+// it directly at the brokers. A group's move in r.Groups holds its offsets through Lockstep (Old) and their translations (New).
 func (r *Report) committedAtBrokers(g group) bool {
 	done := r.State == ledger.Detached
 	i := slices.IndexFunc(r.Groups, func(m Move) bool { return m.Group == g.Group })

@@ -46,16 +46,20 @@ func (c *Checkpoint) Shown(r *Record) int64 {
 	return c.EndShown
 }
 
-// Stands reports whether the offsets from V to Position still hold no record in the log of r. That is a fact about the source's log, so
-// it outlasts the generations that the checkpoint names. Only a cut ends it.
+// Stands reports whether the checkpoint's Position still holds for the log that the ledger record r describes. The mirror has skipped
+// the offsets from V, the end of the last copied batch, to Position, because the source has no records to copy there. That is a fact
+// about the source's log, so it outlasts restarts of the mirroring. Only a cut ends it.
 func (c *Checkpoint) Stands(r *Record) bool {
 	switch {
 	case c.Lineage != r.Lineage:
-		return false // The checkpoint describes another history of the log.
+		return false // A lineage is the id of one unbroken history of a log, so the checkpoint is about other records.
 	case r.Shadow != nil || c.StateEpoch < r.CutAt:
-		return false // The log is being rebuilt, or has been cut since the checkpoint.
+		// A compacted log is being copied anew (Shadow), or the log was cut after the checkpoint. Position may then no longer be its
+		// end.
+		return false
 	}
-	// Another leader epoch at the last of those offsets would mean another branch of the source's log.
+	// The chain holds the log's leader epochs by offset. Another epoch just below Position would mean that the source's log has
+	// diverged from the one that the checkpoint saw, and may have records at the skipped offsets.
 	return r.Log.Chain.At(c.Position-1) == c.LastEpoch
 }
 

@@ -54,30 +54,35 @@ func (v *View) Filling(p *Partition) *Fill {
 	return nil
 }
 
-// UnderWay reports whether a partition's copy has yet to begin behind the filler. f may be nil.
+// UnderWay reports whether a partition is still being filled, so that its copy has yet to begin. f is nil if it has had no fill.
 func (f *Fill) UnderWay(p *Partition) bool {
 	switch {
 	case f == nil || p.Record == nil:
 		return false
 	case p.Log.Open() == nil:
-		return true // The first span opens only when the fill is done.
+		// A span is a stretch of the log with one mapping from the source's offsets to the brokers'. The first one opens when the
+		// fill is done.
+		return true
 	}
-	// A log that is copied again with room has a span already, which must first move behind the filler.
+	// Anew says that the log is being emptied, filled further and copied again. It has a span already, so that fill is done only when
+	// the newest span begins at the fill's target or above.
 	return f.Anew && f.AwaitsRoom(p.Log.Open(), 0)
 }
 
-// AwaitsRoom reports whether the owner of a log with the given open span and [Partition.Lead] has yet to give it room, or to
-// say why it doesn't. f may be nil.
+// AwaitsRoom reports whether the instance that mirrors a log has yet to give it room, or to say why it doesn't. Room means filling
+// beyond the source's offsets, because each hole in the source's log brings the brokers' offsets down by one against the source's.
+// open is the log's newest span, and lead is how far the brokers' offsets are ahead ([Partition.Lead]). f may be nil.
 func (f *Fill) AwaitsRoom(open *epoch.Span, lead int64) bool {
 	switch {
 	case f == nil || f.Kept != "":
-		return false // The log has had no fill, or the owner has said why it leaves the copy to the operator.
+		return false // The log has had no fill, or Kept says why only an operator may have it copied again.
 	case open.Kind != epoch.Mirrored:
-		return false // The log has been failed over, so it is not copied again.
+		return false // The log has been failed over and takes clients' writes, which copying it again would delete.
 	case f.Room == 0 && lead < 0:
 		return true // The log has no room, and holes have left the brokers' offsets behind the source's.
 	}
-	// A log that is copied again with room lacks that room while its open span begins below the fill's target.
+	// The log is being copied again (Anew), and gets its room when the newest span begins at the fill's target in the brokers'
+	// offsets.
 	return f.Anew && open.PStart < f.Target
 }
 
@@ -126,7 +131,7 @@ func (v *View) Fill(topic string, partition int32) *Fill {
 	case f == nil:
 		return nil
 	case !own.IsZero() && !f.TopicID.IsZero() && own != f.TopicID:
-		return nil // The fill was for an earlier topic of the same name.
+		return nil // The destination's topic has another id by now, so the fill was for an earlier topic of that name.
 	}
 
 	h, err := HolesNote.Shared(v, key)
@@ -154,9 +159,14 @@ func (p *Partition) Lead() (lead int64, ok bool) {
 	cp := p.Checkpoint
 	switch {
 	case cp == nil || cp.Lineage != p.Record.Lineage:
-		return p.Log.Lead(), true // This log has no checkpoint, so only the open span's start tells.
+		// No checkpoint records the mirror's progress in this history (lineage) of the log, so the lead at the newest span's start is
+		// all that is known.
+		return p.Log.Lead(), true
 	case s.Kind != epoch.Mirrored || cp.Under != s.Gen:
-		return p.Log.Lead(), true // The checkpoint was not made under the open span.
+		// The lead at the newest span's start counts here too. After a failover it no longer changes. A checkpoint with another
+		// generation number than the span's was made under another span, whose lead may differ.
+		return p.Log.Lead(), true
 	}
+	// P and PStart are the brokers' offsets, and Position and VStart are the source's.
 	return max(cp.P, s.PStart) - max(cp.Position, s.VStart), true
 }

@@ -67,6 +67,7 @@ func (d Detachment) Keeps() bool {
 // Unfinished reports whether a command is at work on the topic, or has been interrupted.
 func (d Detachment) Unfinished() bool {
 	midway := d.Step != "" && d.Step != Detached // The topic is neither attached nor detached.
+	// A command still has groups' offsets to commit after it has stored Detached, and clears Hold only when it is done.
 	return midway || d.Hold != ""
 }
 
@@ -81,17 +82,19 @@ func (d Detachment) SameFrom(partition int32) int64 {
 	return d.Same[partition]
 }
 
-// InJump reports whether an offset lies within the jump of a partition whose log is l. No record has had it through
-// Lockstep, so it can mean what it means at the brokers. A group that is behind is shown such an offset, and its lag
-// doesn't count the jump (H26).
+// InJump reports whether an offset lies within the jump of a partition whose log is l. The jump is the range of offsets that a detach
+// skips, so that those which clients see catch up with the brokers'. No record has had such an offset through Lockstep, so it can
+// mean what it means at the brokers. A group that lags is shown such an offset, so that its lag doesn't count the jump (H26).
 func (d Detachment) InJump(partition int32, l *epoch.Log, offset int64) bool {
 	switch {
 	case partition < 0 || int(partition) >= len(d.Skipped):
 		return false // The partition's log has not jumped.
 	case offset <= d.Skipped[partition] || offset >= d.SameFrom(partition):
-		return false // The offset is an old one, or lies behind the jump.
+		return false // The offset is from before the jump, or at or above its end.
 	}
-	return l.Open().VStart == d.Same[partition] && l.Lead() == 0 // an unclean election can take the jump back
+	// An unclean election can take the jump back. It stands while the log's newest stretch begins at its end, with the same offsets
+	// for clients and brokers.
+	return l.Open().VStart == d.Same[partition] && l.Lead() == 0
 }
 
 // Move is the translation of one group's offsets in one topic.
@@ -201,7 +204,7 @@ func (v *View) Detachment(topic string) Detachment {
 	case !ok:
 		return Detachment{}
 	case !d.TopicID.IsZero() && d.TopicID != v.TopicIDs(topic).Own:
-		return Detachment{} // An earlier topic of the same name was detached.
+		return Detachment{} // The destination's topic has another id by now, so only an earlier topic of that name was detached.
 	}
 	return *d
 }

@@ -53,7 +53,8 @@ func (o *StopOrder) Matcher() (func(topic string) bool, error) {
 	if o.Regex == "" {
 		return func(t string) bool {
 			if len(o.Topics) == 0 && !DrillTopic(t) {
-				return true // An order that names no topic means all, except for a drill's stand-ins.
+				// An order that names no topic means all, except for the stand-in topics of drills, which must be named.
+				return true
 			}
 			return slices.Contains(o.Topics, t)
 		}, nil

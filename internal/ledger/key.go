@@ -98,7 +98,7 @@ func ParseKey(b []byte) (Key, error) {
 		mirror, num, _ := strings.Cut(id, "/")
 		n, err := strconv.Atoi(num)
 		validShard := err == nil && n >= 0 && n < ACLShards
-		// A number such as "01" or "+1" would give a shard a second key.
+		// A mirror's ACLs are spread over ACLShards entries. A number such as "01" or "+1" would give one of them a second key.
 		if mirror == "" || !validShard || strconv.Itoa(n) != num {
 			return Key{}, errors.New("ledger key " + strconv.Quote(s) + ": want a//mirror/shard")
 		}

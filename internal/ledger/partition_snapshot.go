@@ -56,9 +56,10 @@ func (p *Partition) Flows() bool {
 	case p == nil || p.Record == nil:
 		return false
 	case p.Record.Shadow != nil:
-		return false // The log shown stands still while it is being rebuilt.
+		// A compacted log is being copied anew into Shadow. Clients see the old log meanwhile, and that gets no new records.
+		return false
 	}
-	// EPOCH_FENCING only raises the epoch shown, and then goes on mirroring.
+	// EPOCH_FENCING only raises the leader epoch that clients see, and then goes on mirroring.
 	return p.Record.State == epoch.StateMirroring || p.Record.State == epoch.StateEpochFencing
 }
 

@@ -74,7 +74,8 @@ type switches struct {
 	arrived   atomic.Int64 // when a switch was last about to bring clients here, in ms
 }
 
-// apply takes in a note, or its removal if n is nil. A state never goes back, not even if the ledger loses writes.
+// apply takes in a note, which is a ledger entry, or its removal if n is nil. An instance changes a switch's state by writing a
+// proposal with the next sequence number, Seq. A state never goes back, not even if the ledger loses writes.
 func (s *switches) apply(k noteKey, n *Note, offset int64) {
 	if id, ok := partOf(memberNote.name, k.subject); ok {
 		s.applyMember(k.id, id, n)
@@ -99,12 +100,16 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 	case seq < now.Seq:
 		return // The proposal is for an earlier state.
 	case seq == now.Seq && offset >= now.offset:
-		return // Of the proposals for one state, the first in the ledger counts (W8).
+		// Two instances may propose different states with one Seq. The first in the ledger counts, so that all instances agree on it
+		// (W8).
+		return
 	}
 
 	next, err := switchNote.Read(n)
 	if err == nil {
-		// The value must have the Seq that its key names, and a side and a step that this release knows.
+		// The value must have the Seq that its key names. Side (the clients' cluster) and Step (the switch's progress) must not be
+		// above the highest values that this release knows. Otherwise the state counts as FENCED, so that the fronts don't guess a
+		// cluster.
 		known := next.Seq == seq && next.Side <= epoch.SideDestination && next.Step <= epoch.SwitchHeld
 		if !known {
 			err = fmt.Errorf("ledger entry %q holds no known state", n.Key())
@@ -208,13 +213,16 @@ func (p *Partition) Prepared() bool {
 	return p.Mark() > 0 && p.Command.By.Prepared && p.Record.State != epoch.StateStopped
 }
 
-// Mark returns the [Origin.Mark] of the partition's newest command.
+// Mark returns the [Origin.Mark] of the partition's newest command: the Seq of the state in which a switch has given that command. It
+// is 0 if no switch has a part in the command.
 func (p *Partition) Mark() int64 {
 	switch {
 	case p == nil || p.Command == nil || p.Record == nil:
 		return 0
 	case p.Command.Seq < p.Record.CommandSeq:
-		return 0 // The owner has handled a newer command, so this one has landed late and doesn't count.
+		// The instance that mirrors the partition has handled a newer command. This one has reached the ledger late, and is never
+		// obeyed.
+		return 0
 	}
 	return p.Command.By.Mark
 }

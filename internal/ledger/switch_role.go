@@ -65,7 +65,8 @@ func (c Clients) Of(p *Partition) sites.Partition {
 // Role is [Clients.Of] under the partition's own mirror. It takes no lock.
 func (v *View) Role(p *Partition) sites.Partition { return v.Clients(p.Record.Mirror).Of(p) }
 
-// Held reports whether a switch keeps clients from writing to a STOPPED partition, which may be nil. It takes no lock.
+// Held reports whether a switch keeps clients from writing to a STOPPED partition, for example because they write to the other
+// cluster. p may be nil. It takes no lock.
 func (v *View) Held(p *Partition) bool {
 	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
 	return stopped && v.Role(p).Held()
@@ -85,23 +86,26 @@ func (v *View) Complete(p *Partition) bool {
 	return read && now.Partition(p.Topic, p.Partition) == p
 }
 
-// Provisional reports whether readers of a partition must wait. A switch's stop has appended records that lie behind an
-// open transaction, and they are cut again unless the switch is pointed (W15). Or the readers come from a lost source, and
-// only the stop can tell those who are ahead where the log ends (W35). It takes no lock.
+// Provisional reports whether readers of a partition must wait for a switch, which fails each partition over with a stop command. It
+// takes no lock.
 func (v *View) Provisional(p *Partition) bool {
 	if v.Due(p) {
+		// The switch has moved the clients here, and the stop has yet to be carried out. Readers from a lost source may be ahead of
+		// this log, and only the stop can tell them where it ends (W35).
 		return p.Command.By.Lost
 	}
 
 	switch {
 	case p.Mark() <= 0:
-		return false // The newest command is no switch's.
+		return false // The partition's newest command doesn't come from a switch.
 	case !(epoch.Book{Log: &p.Record.Log}).BeforeCut():
-		return false // The open span is mirrored, so the stop has not been stored, or has been undone.
+		return false // The log is not open for clients' records, so the stop has not been stored, or has been undone.
 	case !v.Role(p).Undecided():
-		return false // The stop is final.
+		return false // The switch can no longer be given up, so what its stop has appended stays.
 	}
-	// The stop's pair tells whether it has appended records behind an open transaction.
+	// The stop has stored a pair, which says how much this log shares with the source's. Unsettled is set if a source transaction may
+	// have been open there. The stop has then appended the records that waited for that transaction. They are cut again if the switch
+	// is given up, so nobody may read them yet (W15).
 	return slices.ContainsFunc(p.Record.Pairs, func(pair Pair) bool {
 		return pair.Cluster == p.Record.SourceCluster && pair.Unsettled != nil
 	})

@@ -32,17 +32,18 @@ type Current struct{ *view }
 // View is for the functions that serve both kinds of readers, such as [Subject.All].
 func (c Current) View() *View { return c.view }
 
-// Since reports whether the view has all that was written before t. It asks no broker and takes no lock, so an event loop can use it.
+// Since reports whether the view, this instance's copy of the ledger, has all that was written before t. It asks no broker and takes
+// no lock, so an event loop can use it.
 func (v *View) Since(t time.Time) (Current, bool) {
-	read := v.fresh.Load()
-	asked := v.synced.Load()
+	read := v.fresh.Load()   // when its fetches last reached the end of every ledger partition
+	asked := v.synced.Load() // when Sync last asked the leaders for ends that have been reached since
 	switch {
 	case read == nil:
-		// A ledger partition is still loading, or the view may not be used.
+		// The view proves nothing: a ledger partition is still being read from its start, or the topic may not be the valid ledger.
 	case read.After(t):
-		return Current{v}, true // The view's own fetches have reached the ledger's end since.
+		return Current{v}, true // Fetches that were sent after t have reached the ledger's end.
 	case asked != nil && asked.After(t):
-		return Current{v}, true // The view has reached the ends that the leaders told a later Sync.
+		return Current{v}, true // The leaders were asked for their ends after t, and the view has read that far.
 	}
 	return Current{}, false
 }

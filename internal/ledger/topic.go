@@ -169,15 +169,15 @@ func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
 	return own, nil
 }
 
-// HoldFormerName creates the empty topic that keeps earlier releases from making a ledger of their own after a move. It is no
-// error if the brokers refuse that, as they would then refuse those releases.
+// HoldFormerName creates an empty topic under the name that earlier releases gave the ledger. Once the ledger has moved to its new
+// name, such a release would otherwise create an empty ledger there and believe it.
 func HoldFormerName(ctx context.Context, adm *kadm.Client, rf int) error {
 	_, err := adm.CreateTopic(ctx, 1, int16(rf), nil, FormerTopic)
 	switch {
 	case err == nil || errors.Is(err, kerr.TopicAlreadyExists):
-		return nil // The name is held.
+		return nil // The topic exists, so no earlier release can create it.
 	case denied(err) || trial.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor):
-		return nil // The brokers would refuse an earlier release too.
+		return nil // The brokers would not let an earlier release create the topic either.
 	}
 	return fmt.Errorf("create topic %s: %w", FormerTopic, err)
 }

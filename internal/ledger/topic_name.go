@@ -161,7 +161,8 @@ var errTwice = fmt.Errorf("%s: %w", twoLedgers, kerr.LeaderNotAvailable)
 // deniedLooks is how many look-ups leave out a name that the user may not describe, because brokers log each denial.
 const deniedLooks = 7
 
-// look returns the metadata of the view's topic, after finding out that this is still the cluster's ledger.
+// look returns the metadata of the topic that the view, this instance's copy of the ledger, reads. It normally asks for both names
+// that a ledger can have, to find out whether that topic is still the cluster's ledger.
 func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 	v := r.v
 	names := Names()
@@ -170,7 +171,9 @@ func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 	case v.opts.Topic != "":
 		names = []string{v.name} // The view reads a given topic, whether or not that is the cluster's ledger.
 	case r.skip >= 0 && !v.Gone():
-		names = []string{v.name} // The user may not describe the other name, and brokers log each denial.
+		// A recent look-up was denied one of the names, and brokers log each denial. So the next deniedLooks ask only for the view's
+		// own, unless that topic is gone and the ledger may have moved.
+		names = []string{v.name}
 	}
 
 	md, err := askFor(ctx, r.cl, names...)

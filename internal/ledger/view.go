@@ -470,8 +470,8 @@ func topicID(p *Partition) ID {
 	return p.Record.TopicID
 }
 
-// markFresh recomputes when all partitions were read to their ends; v.mu is
-// held.
+// markFresh recomputes when all ledger partitions were last read to their ends. It stores nil if the view must not be used, so that
+// no client is served from it. v.mu is held.
 func (v *View) markFresh() {
 	oldest := v.parts[0].endAt
 	for i := range v.parts {
@@ -482,13 +482,16 @@ func (v *View) markFresh() {
 
 	switch {
 	case oldest.IsZero():
-		v.fresh.Store(nil) // A partition is still loading.
+		v.fresh.Store(nil) // A ledger partition has not been read to its end yet, so entries may be missing.
 		return
 	case v.opts.Guard != nil && !v.vouched:
-		v.fresh.Store(nil) // The guard has yet to rule out that this ledger stands in for a lost one.
+		// The ledger may be an empty replacement of a lost one, and mirror topics would then pass for ordinary ones.
+		// ViewOptions.Guard has yet to rule that out.
+		v.fresh.Store(nil)
 		return
 	case v.halted() != nil:
-		v.fresh.Store(nil) // The topic is gone, or the other name holds a ledger too.
+		// The ledger's topic is gone, or its current and its former name both hold a ledger, so neither can be believed.
+		v.fresh.Store(nil)
 		return
 	}
 

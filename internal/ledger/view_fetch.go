@@ -421,6 +421,8 @@ func (v *View) take(s *stretch, sent time.Time) (moved bool) {
 		}
 	}
 	atEnd := st.position >= s.stable
+	// The first read of a partition collects its entries in st.loading, and shows them only at the end. Reaching that end counts as a
+	// move even without new records, because WaitFor waits for it.
 	finishesLoading := atEnd && st.loading != nil
 	moved = s.next > s.from || finishesLoading
 	if st.loading == nil {

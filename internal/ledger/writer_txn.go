@@ -173,7 +173,9 @@ func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 		err := w.ask(ctx, n, req, func(r kmsg.Response) error {
 			err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode)
 			if !unclear && err != nil && !refused(err) {
-				unclear = true // The coordinator may have stored the commit in spite of this error.
+				// The coordinator may have stored the commit in spite of this error, so a later refusal doesn't prove that the write
+				// failed.
+				unclear = true
 			}
 			return err
 		})

@@ -152,7 +152,8 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 			if on {
 				enabled = append(enabled, a+"->"+b)
 			}
-			// An enabled flow fits unless an alias that was given rules it out. A flow that is named in full need not be enabled.
+			// source and target are the aliases that the user has given, and an empty one matches any cluster. A user who gives both
+			// gets that flow even if the file doesn't enable it.
 			enabledAndFits := on && cmp.Or(source, a) == a && cmp.Or(target, b) == b
 			namedInFull := a != b && source == a && target == b
 			if enabledAndFits || namedInFull {
@@ -183,8 +184,8 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 	for key, p := range s {
 		owner, _, _ := strings.Cut(key, ".")
 		ours := strings.HasPrefix(key, chosen+".") || owner == source || owner == target
-		// The keys of the other clusters and flows count as used, so that they are not listed as left behind. A key with a
-		// misspelt alias is still listed.
+		// The user is told of each key that is not marked as used. The keys of other clusters and flows would only clutter that list,
+		// so they are marked. A key with a misspelt alias is still listed.
 		p.used = p.used || (!ours && isClusterOrFlow(owner, aliases))
 	}
 	return source, target, nil

@@ -93,7 +93,8 @@ func list(value string) (out []string) {
 
 var keyRE = regexp.MustCompile(`^[A-Za-z][\w>-]*(?:\.[\w>-]+)*$`)
 
-// name returns the key, or else the place, if the key may be a piece of a password or of a key that has lost its backslash.
+// name returns what a message calls the property: its key, or its file and line if the key may be a piece of a secret. That happens
+// when a password or a private key spans several lines, and one of them lacks the backslash that continues it.
 func (p *property) name() string {
 	// Such a piece reads as a key without a value, or with the = of base64's padding as the value. JSON has no such pieces.
 	ofJSON := p.line == 0

@@ -70,7 +70,8 @@ func matches(name, host string) bool {
 	return ok
 }
 
-// mayName holds a host against the authorities' name constraints, which Go applies only to names that it would take.
+// mayName reports whether the name constraints of all authorities in a chain allow a host. Go applies them only to names that it
+// would accept itself, so an authority could otherwise evade them with a common name.
 func mayName(chain []*x509.Certificate, host string) bool {
 	covers := func(domain string) bool {
 		domain = strings.ToLower(domain)
@@ -78,7 +79,7 @@ func mayName(chain []*x509.Certificate, host string) bool {
 	}
 	return !slices.ContainsFunc(chain[1:], func(ca *x509.Certificate) bool {
 		if slices.ContainsFunc(ca.ExcludedDNSDomains, covers) {
-			// The authority excludes the host.
+			// The authority excludes the host, so it forbids the name.
 			return true
 		}
 		// An authority that lists permitted domains forbids all others.

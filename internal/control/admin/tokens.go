@@ -92,7 +92,8 @@ func (f tokenFiles) guard(h http.Handler) http.Handler {
 		case sites.Check(r) != nil:
 			forbid(w, "the request comes from another site's page", "use Lockstep's own page or the command line")
 		case f.act == "" && acts && fromForeignPage(r):
-			// A site can point its own name at this address. Its page is then of the same origin, and may send any header.
+			// No token is configured, so a page in the operator's browser could change things. A web site can point its own DNS name
+			// at this address. Its page then passes the cross-origin check above, and may send any header.
 			forbid(w, fmt.Sprintf("a page of host %q may not act while no token is configured", r.Host),
 				"use the address of admin.address, or set admin.token_file")
 		case f.act == "" && !acts && !privateName(r.Host):

@@ -53,11 +53,11 @@ func (p Partition) Replaceable(ctx context.Context, c Copy) (end int64, _ error)
 	case err != nil:
 		// The log can't be read, or holds more than a small copy.
 	case size <= 0:
-		// The partition has no copied records, so the limits below don't apply.
+		// The partition has no mirrored records, so deleting it loses nothing, and nothing is copied twice.
 	case c.Begun:
-		// An earlier try has begun to replace the copy, so the limits below no longer apply.
+		// An earlier try may have hidden or deleted the old copy already, so the limits below must not keep it from being finished.
 	case l.start > c.From:
-		// The copy is so old that its first records have been deleted.
+		// The log no longer begins where the fill ended, so the copy is old enough to have lost records. It is left to the operator.
 		err = errLarge
 	case !oneSegment(configs[p.Topic], size, span, c.To-l.end):
 		// The old copy, the filler and the new copy would not fit into one segment, so a search by time could miss records (H35).

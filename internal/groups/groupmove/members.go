@@ -56,7 +56,8 @@ func (g Group) Denied() bool { return errors.Is(g.err, kerr.TopicAuthorizationFa
 // MayRead reports whether the group reads a selected topic, or doesn't tell.
 func (g Group) MayRead(topic func(string) bool) bool {
 	if g.hidden && len(g.topics) == 0 {
-		return true // The group doesn't tell its topics, so it may read any.
+		// The group is rebalancing, or reads a topic that the user may not describe. Its topics are unknown, so it may read any.
+		return true
 	}
 	return slices.ContainsFunc(g.topics, topic)
 }

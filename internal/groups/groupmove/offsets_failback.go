@@ -97,7 +97,9 @@ func (w Way) read(
 	return ours, theirs, err
 }
 
-// plan leaves in ours the offsets to commit, and returns those to delete.
+// plan leaves in ours the offsets to commit, and returns those to delete. ours are the offsets in From, which the groups leave, and
+// theirs are those in To, to which they return. An offset in To is untouched if it is still the one that the group had at the
+// failover.
 func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
 	untouched := func(name string, o kadm.Offset) bool { return o.At == w.AtStop(name, o.Topic, o.Partition) }
 	gone := theirs.notIn(ours, func(name string, o kadm.Offset) bool { return o.At >= 0 && untouched(name, o) })
@@ -106,11 +108,12 @@ func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
 			there, ok := theirs[name].Lookup(o.Topic, o.Partition)
 			switch {
 			case !ok || there.At < 0:
-				return true // The cluster that the group returns to has no offset.
+				return true // The offset is committed, because To has none.
 			case there.At < o.At:
-				return true // The group has read further in From.
+				return true // The offset is committed, because the group has read further in From.
 			}
-			// A higher offset in To is set back only if it is still that of the stop. Otherwise the group has gone on reading there.
+			// If To has a higher offset that is untouched, the group was set back in From, and To must follow. If that offset has
+			// changed since the failover, the group has gone on reading in To, and would read records twice.
 			return there.At > o.At && untouched(name, there)
 		})
 	}

@@ -89,13 +89,16 @@ func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(
 		beginAtEnd(ctx, from, name, of, theirs[name])
 		of.Each(func(o kadm.Offset) {
 			end := ends.Of(o.Topic, o.Partition)
+			// beginAtEnd has put this placeholder where the group has no start offset yet, and would begin at the log's end.
 			beginsAtEnd := o.At == epoch.MaxVirtualOffset
-			doneBeforeEnd := o.Metadata == noLag && o.At < end.Offset // The group has no lag, but its stored start is behind.
+			// A group without lag has consumed everything, but its stored start offset may be lower. It would get those records
+			// again.
+			doneBeforeEnd := o.Metadata == noLag && o.At < end.Offset
 			switch {
 			case end.Err == nil && (beginsAtEnd || doneBeforeEnd):
 				o.At = end.Offset
 				of[o.Topic][o.Partition] = o
-			case beginsAtEnd: // The partition is newer than the reading of the ends.
+			case beginsAtEnd: // The partition's end is unknown, because it is newer than the reading of the ends.
 				of.Delete(o.Topic, o.Partition)
 			}
 		})

@@ -153,15 +153,16 @@ func carrySharesBack(ctx context.Context, w Way) (Offsets, error) {
 	return ours, err
 }
 
-// beginAtEnd gives a group the log's end where neither cluster has a start, if that is where it would begin. Otherwise
-// it would skip what is written before its first fetch.
+// beginAtEnd gives a share group the log's end where neither cluster has a start offset for it, if that is where it would begin.
+// Otherwise it would skip what is written before its first fetch. starts are its start offsets in the cluster that it leaves, and
+// there are those in the other one. A negative offset means that it has none.
 func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, there kadm.Offsets) {
 	var asked, atEnd bool
 	starts.Each(func(o kadm.Offset) {
 		had, ok := there.Lookup(o.Topic, o.Partition)
 		startsThere := ok && had.At >= 0
 		if o.At >= 0 || startsThere {
-			return // One of the clusters has a start.
+			return // The group has a start offset on one of the clusters, and the log's end would skip its unread records.
 		}
 		if !asked {
 			atEnd, _ = sharereset.AtEnd(ctx, cl, group) // the other cluster's config decides then

@@ -194,7 +194,8 @@ func (o Listed) follow(ctx context.Context, p *Picture, m logread.Which) {
 			err := o.of[k].Err
 			_, notHere := errors.AsType[notHereError](err)
 			if k.Partition == wholeTopic {
-				// An error about a whole topic is not the error of a leader.
+				// The metadata had an error for the whole topic, so there is no leader to follow. The key is dropped from those to
+				// ask again.
 				return true
 			}
 			// A leader may have moved if its broker doesn't have the partition, doesn't lead it, or can't be reached.

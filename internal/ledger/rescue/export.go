@@ -58,8 +58,8 @@ func NewExport(ctx context.Context, cl *kgo.Client, read func() (entries []ledge
 	return x, nil
 }
 
-// Covers reports whether x makes an earlier export needless: it is of the same cluster's ledger at the brokers, and has each
-// partition that the earlier one has.
+// Covers reports whether x makes an earlier export needless, so that it may replace it. x must have been read from the same cluster's
+// brokers, and have the ledger entry of each partition that the earlier one has.
 func (x *Export) Covers(earlier *Export) bool {
 	has := map[string]bool{}
 	for _, e := range x.Entries {
@@ -70,7 +70,8 @@ func (x *Export) Covers(earlier *Export) bool {
 	case earlier.Format != x.Format || earlier.Cluster != x.Cluster:
 		return false // The earlier export is of another format, or of another cluster's ledger.
 	case x.Remembered:
-		return false // The entries come from an instance's memory, and not from the brokers.
+		// The entries come from an instance's memory of a ledger that is gone, and may be older than the earlier export's.
+		return false
 	}
 	return !slices.ContainsFunc(earlier.Entries, func(e ledger.Entry) bool {
 		k, _ := ledger.ParseKey([]byte(e.Key))
@@ -201,7 +202,8 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 // judge reads what was written after the export, and fails unless the record describes that too. It adds the source's
 // later leader epochs to the record.
 func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust bool) error {
-	// The partition is gone, or its topic has been created again under the same name.
+	// logs holds the brokers' logs of the topic, by partition. Another topic id means that the topic was created again under the same
+	// name, and the exported entry would map the offsets of another log.
 	gone := int(p.Partition) >= len(logs)
 	if gone || (!p.record.TopicID.IsZero() && p.record.TopicID != logs[p.Partition].TopicID) {
 		return errors.New("the brokers no longer have the topic that the export describes")

@@ -23,7 +23,8 @@ import (
 // stopFormat is the only format of a Stop so far.
 const stopFormat = 1
 
-// Stop describes one native span.
+// Stop describes one native span: the stretch of a log that clients have written between a failover (a stop) and the next failback. A
+// span begins at offset PStart at the brokers, which clients see as VStart. Bump is added to its leader epochs for clients.
 type Stop struct {
 	Format    int        `json:"v"`
 	Topic     string     `json:"topic"`
@@ -101,9 +102,10 @@ func ReadStops(ctx context.Context, cl *kgo.Client) (Stops, error) {
 		case s.Format > stopFormat:
 			return nil, fmt.Errorf("the entry %q of topic %s: %w", e.Key, ledger.StopsTopic, ledger.ErrNewer)
 		case err != nil || s.key() != e.Key:
-			// The entry is no description, or not the one that its key names.
+			// The entry is skipped, because it is no Stop in JSON, or not the one that its key names.
 		case s.Log.Open() != nil && s.Log.Validate() == nil:
-			// Only a description with a valid log can rebuild a partition.
+			// Log maps the clients' offsets to the brokers'. A description can rebuild a partition only if that has a span and is
+			// consistent.
 			all.put(s)
 		}
 	}
@@ -176,9 +178,11 @@ func (s *Stop) endsAtSpan(l *epoch.Log, i int) bool {
 	case i >= len(l.Spans):
 		return false // No span begins above the described one.
 	case i == 0 || l.Spans[i-1].PStart < s.Span.PStart:
-		return true // The log no longer has the described span, and no other begins in its place.
+		// The log has dropped the described span, and no other begins at its offset, so span i is the next one that is known.
+		return true
 	}
-	// A span begins at the same offset, but only one with the same bump is the described one.
+	// Span i-1 begins at the described offset. Each failover raises the bump, so with another bump it is a later failover's span,
+	// whose end says nothing about the described one.
 	return l.Spans[i-1].Bump == s.Span.Bump
 }
 

@@ -32,8 +32,9 @@ type keeper struct {
 	loaded bool                 // stops includes what others have written
 }
 
-// Keep describes every native span that the view shows, until ctx ends. The view must be ready. rf is the replication
-// factor with which the topic is created. It looks at the view also while it writes, so that it misses no span.
+// Keep copies into a second topic how the offsets and epochs of each failed-over partition map to the brokers', so that a lost ledger
+// can be rebuilt. It runs until ctx ends. The view, this instance's copy of the ledger, must be ready. rf is the replication factor
+// with which the topic is created. Keep looks at the view also while it writes, so that it misses no failover.
 func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 	k := &keeper{Site: s, stops: Stops{}, due: changes{}, ids: map[string]ledger.ID{}, away: map[string]bool{}}
 	feed := s.View.Feed()
@@ -48,8 +49,8 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 	creating.Go(func() { s.createAhead(ctx, rf) })
 	failing := false
 	for pauses := backoff.New(200*time.Millisecond, time.Minute); ; {
-		// Only one job runs at a time, and none in the pause after a failure. It reads the stored descriptions, or writes
-		// those that are due.
+		// Only one background job runs at a time, and none in the pause after a failure. The first job reads the descriptions of
+		// failovers that the topic has already. Later ones write those in k.due, which it still lacks.
 		idle := working == nil && pause == nil
 		if idle && (!k.loaded || len(k.due) > 0) {
 			working = k.start(ctx, rf)

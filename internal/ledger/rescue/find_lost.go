@@ -140,7 +140,9 @@ func Lost(ctx context.Context, cl *kgo.Client, view *ledger.View) (topics []stri
 // places if some topic has shown that a ledger was lost.
 const fewPlaces, manyPlaces = 2, 16
 
-// find returns the partitions that have no entry in the view and show signs of one, sorted by topic.
+// find returns the partitions that were mirrored but have no entry in the ledger, sorted by topic. One sign of that is a stamp, which
+// Lockstep puts into the header of each mirrored batch. The others are a stored description of a failover, a raised leader epoch in a
+// group's offset, and an entry that this process remembers from the earlier ledger.
 func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []ledger.Entry) (found []*physical, err error) {
 	all, err := describe(ctx, cl)
 	if err != nil {
@@ -153,7 +155,7 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 		if t.IsInternal || ledger.Owns(name) || strings.HasPrefix(name, "__lockstep") {
 			return true // Kafka's and Lockstep's own topics are not searched.
 		}
-		return known >= len(t.Partitions) // The ledger has an entry for each of its partitions.
+		return known >= len(t.Partitions) // A topic is not searched either if the ledger has an entry for each of its partitions.
 	})
 	if len(topics) == 0 {
 		return nil, nil
@@ -184,11 +186,11 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	for _, places := range []int64{fewPlaces, manyPlaces} {
 		var doubtful []*physical
 		for i, name := range names {
-			// The first pass may have judged the topic already.
+			// by[i] holds the topic's lost partitions, and is set if the first pass has found some.
 			undecidedWithoutRecord := by[i] == nil && unknown(view, name)
 			if undecidedWithoutRecord && (was[name] || view.Topic(name)) {
-				// The ledger has no record of the topic, but a sign or a mark of a loss shows that it was mirrored. So all
-				// its partitions are lost, and none needs to be read.
+				// The topic was mirrored: was has a sign of that, or an earlier search has marked some of its partitions as lost. The
+				// ledger knows nothing else about it, so all its partitions are lost, and none needs to be read.
 				by[i] = logs[name]
 			}
 			if by[i] == nil {
@@ -258,7 +260,8 @@ func raisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails)
 				return // The group's leader epoch can't be compared with the partition's.
 			}
 			if o.LeaderEpoch > p.LeaderEpoch+epoch.BumpStep/2 {
-				// Only a stop's bump takes the epoch that clients see so far above the broker's.
+				// A failover raises the leader epoch that clients see, by BumpStep by default. Nothing else takes a committed epoch
+				// so far above the broker's, so the topic was failed over.
 				out[o.Topic] = true
 			}
 		})

@@ -105,10 +105,12 @@ func (x *part) read(ctx context.Context) (err error) {
 		switch {
 		case h.Flags&epoch.FlagHidden != 0:
 			err = recoder.Records(b, func(rec protocol.RecordView) bool {
+				// At a failover, earlier releases wrote a hidden record that says where the copy ended (LMO). Its format V is 1.
 				var o epoch.Opening
 				readable := json.Unmarshal(rec.Value, &o) == nil && o.V == 1
 				if readable && o.Key() == string(rec.Key) && o.LMO == h.V {
-					// The value fits the record's key and the batch's stamp, so a stop has written it to open its span.
+					// The value fits the record's key, and the source offset h.V in the batch's header. So this is that record, and
+					// not another hidden one, such as the padding of a detach.
 					stop = &o
 				}
 				return false
@@ -157,7 +159,8 @@ func (out *Rebuilt) add(view *ledger.View, parts []*part, from Origin, asIs bool
 		switch {
 		case x.Problem != "":
 		case asIs && (x.at == nil || stateUnknown):
-			// The partition is gone, or nothing is known of its topic. So it gets no record, and its mark is deleted.
+			// The operator accepts the brokers' offsets, and the partition is gone or nothing is known of its topic. It gets no new
+			// ledger entry. The entry that marks it as lost is deleted, so that Lockstep treats it as an ordinary partition.
 			out.released = append(out.released, ledger.Entry{Key: ledger.RecordKey(x.Topic, x.Partition)})
 		case x.log == nil && stateUnknown:
 			x.Problem = "it holds nothing of Lockstep's, and no other partition tells the topic's state"

@@ -10,6 +10,11 @@ import (
 
 // replay finds a partition's virtual log again from its batches alone. It does no I/O.
 //
+// The virtual log is what clients see: the live batches, with the source's offsets (V), while the brokers have their own (P). It
+// consists of spans, of which the newest is called open. A mirrored span holds copied batches, whose headers have a stamp with their
+// source offset and the span's generation number. A native span holds what clients have written after a failover (a stop), without
+// stamps.
+//
 // A generation's first batch tells where its span began, and a stop's description (H3) where the native span did. What
 // leaves no batch can't be seen, such as a cut after which nothing was written. So each step from one span to the next
 // needs evidence that the records kept before it belong to the same history. The best evidence is a later stop's epoch
@@ -115,7 +120,8 @@ func (r *replay) add(b epoch.Batch, stop *epoch.Opening) error {
 	case r.gen < 0 || later(b.Gen, r.gen):
 		return r.generation(b)
 	case s.Kind == epoch.Native && r.beginsAfterDeletion(s, b):
-		// An earlier release may have copied the log, deleted what was in front and opened another span.
+		// A stamped batch follows a failover, and the batches before it are gone. A detach of an earlier release may have rewritten
+		// the log, deleted the original and opened another native span, whose offsets nothing here tells.
 		return errNoDescription
 	default:
 		r.continued(b)
@@ -153,7 +159,9 @@ func (r *replay) continued(b epoch.Batch) {
 	s := r.open()
 	hole := b.V - r.chainEnd
 	ofOpenSpan := s.Kind == epoch.Mirrored && s.Gen == b.Gen && s.PEpoch == b.PEpoch
-	// A batch below the chain's end is a duplicate, and no batch counts behind a gap (H2).
+	// Only a batch that was written for the open span, under its generation and the broker's leader epoch, can be live. chainEnd is
+	// where the previous live batch ended, so a batch below that is a duplicate. Each stamp says how large the hole before its batch
+	// is. Another size means that a write was lost, and then no later batch of the span is live (H2).
 	if ofOpenSpan && hole >= 0 && !r.broken {
 		r.broken = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole)
 		if !r.broken {
@@ -219,10 +227,13 @@ func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 func (r *replay) begin(s epoch.Span) error {
 	switch {
 	case s.VStart > r.end() && (r.stray || r.assumed):
-		// The span begins above the live records, and clients have written batches whose true offsets are unknown.
+		// The span begins above the known records, so others may lie in between. Clients have written batches whose offsets no
+		// failover's description tells: they lie in a mirrored span (stray), or at a beginning whose earlier batches are gone
+		// (assumed).
 		return errNoDescription
 	case r.assumed && s.VStart <= r.pieces[0].v:
-		// The span would cut all records that were found, although their offsets are only assumed.
+		// The span would hide all records that were found. They were only assumed to have the brokers' offsets, and at their true
+		// ones they may still count.
 		return errNoDescription
 	}
 
@@ -262,7 +273,8 @@ func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	case s.Kind == epoch.Native && r.base != nil:
 		return r.base, nil
 	case s.Kind == epoch.Mirrored && r.base != nil && r.onlyRemoved(s, pEnd):
-		// The description tells where the span began, but no batch is left to tell how far it has come.
+		// The stored description (base) tells where mirroring resumed after a failback. The brokers have removed all batches since,
+		// so nothing tells which source offset the copy has reached.
 		return nil, errNoBatches
 	case s.Kind == epoch.Native:
 		l := r.stop.Log(s.PStart, s.PEpoch)

@@ -101,7 +101,8 @@ func hasOwnKeys(source any) bool {
 	case p.RoleARN != "":
 		return true // The profile names a role of its own.
 	case p.Source != nil:
-		return false // The SDK would go by the source_profile, which may lead to the machine's role.
+		// The profile has a source_profile but no role. The SDK would use that other profile, which may lead to the machine's role.
+		return false
 	}
 	return p.Credentials.HasKeys() || p.CredentialProcess != ""
 }

@@ -65,7 +65,7 @@ func (c blockCipher) decrypt(key, iv, data []byte) ([]byte, error) {
 	}
 	block, err := c.create(key)
 	if err != nil || len(iv) != block.BlockSize() {
-		// The key or the initialisation vector doesn't fit the cipher.
+		// The key or the initialisation vector doesn't fit the cipher. A vector of the wrong length would cause a panic below.
 		return nil, errDamaged
 	}
 	if len(data) == 0 || len(data)%len(iv) != 0 {
@@ -233,7 +233,7 @@ func pbes2(parameters, data []byte, password string) ([]byte, error) {
 // key derives a key. A size of 0 leaves the size to the parameters.
 func (s scheme) key(password string, size int) ([]byte, error) {
 	switch s.Derive.Algorithm.String() {
-	case "1.2.840.113549.1.5.12":
+	case "1.2.840.113549.1.5.12": // PBKDF2
 		var p struct {
 			Salt       []byte
 			Iterations int
@@ -252,7 +252,7 @@ func (s scheme) key(password string, size int) ([]byte, error) {
 			return nil, err
 		}
 		return pbkdf2.Key(h, password, p.Salt, p.Iterations, cmp.Or(size, p.Size))
-	case "1.3.6.1.4.1.11591.4.11":
+	case "1.3.6.1.4.1.11591.4.11": // scrypt
 		var p struct {
 			Salt    []byte
 			N, R, P int

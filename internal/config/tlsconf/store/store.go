@@ -55,6 +55,7 @@ func read(file []byte, passwords []string) (content, error) {
 	case bytes.HasPrefix(file, []byte(jksMagic)), bytes.HasPrefix(file, []byte(jceksMagic)):
 		return readJKS(file, passwords)
 	case beginsAsASN1(file):
+		// A binary file of this kind is either a single certificate in DER or a PKCS12 store.
 		if _, err := x509.ParseCertificate(file); err == nil {
 			return content{trusted: [][]byte{file}, chains: [][][]byte{{file}}}, nil
 		}
