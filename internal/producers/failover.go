@@ -12,7 +12,7 @@ import (
 // default producer.id.expiration.ms.
 const Retention = 24 * time.Hour
 
-// Stop is what a partition's newest stop noted about the source's producers.
+// Stop is what a partition's newest failover, or stop, noted about the source's producers.
 // Readers share it and must not change it.
 type Stop struct {
 	At         time.Time `json:"at"`
@@ -62,7 +62,7 @@ func (s *Stop) Written(b protocol.Batch) (offset int64, ok bool) {
 	p := s.Producers[ofClient(b.ProducerID())]
 	switch {
 	case p == nil || b.ProducerID() < 0:
-		return -1, false // The stop knows no such producer, or the batch names none.
+		return -1, false // None of the producer's batches on the source is known, or the batch has no producer id to recognise it by.
 	case b.IsTransactional() || b.IsControl():
 		return -1, false // A transaction is judged as a whole, by Recall.
 	}

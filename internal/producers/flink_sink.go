@@ -52,7 +52,8 @@ func (s Sink) NeededBy(open []string, epoch int16) Need {
 			continue
 		}
 
-		// An id that is taken for the first time names its checkpoint, which all sinks of a job share.
+		// At producer epoch 0 the transactional id is used for the first time, so its Number is a checkpoint's, which all sinks of a job
+		// share. A switch that made a needed transaction wait would wait in vain for the open one to end.
 		if epoch == 0 {
 			switch {
 			case o.Number == s.Number:

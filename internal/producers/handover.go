@@ -21,10 +21,11 @@ func (h *Holder) aborted() bool {
 // vacant reports whether Lockstep has taken the id to end its transaction, and no producer has taken it since.
 func (h *Holder) vacant() bool { return h.TimeoutMillis == FenceTimeoutMillis }
 
+// numbers reports whether the coordinator has t's producer id for the transactional id, under any epoch.
 func (h *Holder) numbers(t Txn) bool { return h != nil && h.ProducerID == t.ProducerID }
 
-// is reports whether t's producer is the holder. The end of a transaction may have raised the epoch without the
-// producer's knowledge.
+// is reports whether t's producer is the one to which the coordinator last gave the transactional id, and not a zombie. The end of a
+// transaction may have raised the epoch without the producer's knowledge.
 func (h *Holder) is(t Txn) bool {
 	switch {
 	case !h.numbers(t) || h.Epoch < t.Epoch:
@@ -46,8 +47,8 @@ func (h *Holder) is(t Txn) bool {
 // successor. And as both clusters count from 0, it may accept the producer's id and epoch as its own, and commit the
 // second half of a transaction.
 type Handover struct {
-	Here, There *Holder
-	Blind       bool // the cluster that clients left did not answer
+	Here, There *Holder // by the coordinators of the cluster that clients came to, and of the one that they left
+	Blind       bool    // the cluster that clients left did not answer
 }
 
 // Ruling says what becomes of a producer while nobody has taken its transactional id here.
@@ -68,6 +69,7 @@ func (o Handover) Judge(t Txn) Ruling {
 	case o.There.is(t), o.Blind && o.Here.numbers(t):
 		return Moves
 	case !o.Here.is(t):
+		// Neither coordinator is known to take the producer for the present holder. If it has had a successor, it must stay fenced.
 		switch {
 		case o.Here.numbers(t):
 			return Zombie // The coordinator here has the same producer id, under an epoch that is not this producer's.
@@ -109,9 +111,9 @@ func (o Handover) Uncommitted(t Txn) bool {
 	h := o.own(t)
 	switch {
 	case o.Blind:
-		return false // The cluster that clients left may have committed it.
+		return false // The cluster that clients left could not be asked, and may have committed it.
 	case !h.committed():
-		return true
+		return true // By its coordinator, the producer's newest transaction is open, aborted or not begun.
 	}
 	// With KIP-890 a commit raises the epoch. So if the producer has the holder's epoch, the commit was an earlier transaction's.
 	return t.OwnEpoch && h.Epoch == t.Epoch

@@ -61,7 +61,7 @@ func (o *Order) Admits(who Arrival, b protocol.Batch, next bool, now time.Time) 
 	case len(who.Topic) > maxTopicName:
 		return true // The broker refuses such a name, so it must take up no memory here.
 	case !ok && !o.hasRoom(now):
-		return true // The memory is bounded, so further producers pass unguarded.
+		return true // No further producer can be remembered. If its batch were refused, so would every retry be.
 	}
 
 	if !ok || a.epoch != b.ProducerEpoch() {

@@ -128,8 +128,9 @@ func (t *Table) Observe(b protocol.Batch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// The headers that are saved ahead change if the batch replaces what was known from its offset on, or if an
-	// idempotent producer without transactions has written it.
+	// t.ahead tracks which batch headers have yet to be saved ahead of a failover, after which they tell a producer's retry from a new
+	// batch. They change if an idempotent producer without transactions has written the batch. They also change if the batch replaces
+	// what was known from its offset on, as the table's first one does (t.next is 0).
 	replaces := t.next == 0 || b.BaseOffset() < t.next
 	if replaces || (b.ProducerID() >= 0 && !b.IsTransactional()) {
 		t.ahead.changed(b.BaseOffset())

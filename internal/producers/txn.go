@@ -65,7 +65,8 @@ func (h History) Succeeds(startMillis int64, timeoutMillis int32) bool {
 	return startMillis < h.ActiveMillis
 }
 
-// Recall puts together what the stops of all partitions know about a transaction.
+// Recall puts together what the stops of all partitions know about a transaction. A stop is what a partition's failover noted about the
+// source's producers: their last batches, and what the source's coordinator said about them.
 func Recall(stops iter.Seq[*Stop], t Txn) History {
 	var h History
 	t.OwnEpoch = t.OwnEpoch || t.raisedByItsCommit(stops)
@@ -100,8 +101,8 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 		case last.Kind == Commit && t.endedBy(last) && s.has(last):
 			here = true
 			h.CommitMillis = max(h.CommitMillis, last.Time)
-			// With a shared epoch, a marker from before the coordinator's newest
-			// transaction began is an earlier transaction's, or the clocks differ.
+			// Without KIP-890, a producer's transactions share one epoch, so the marker may be an earlier transaction's. It is confirmed
+			// as the newest one's only if the coordinator has committed that one, and began it no later than the marker.
 			if c := p.Coordinator; c != nil && c.Committed && last.Time >= c.StartMillis {
 				confirmed = true
 			}

@@ -70,7 +70,8 @@ func (p *Pair) Lags(mirror string, c sites.Cluster) bool {
 // Stays reports whether a mirror's clients are on the first cluster.
 func (p *Pair) Stays(mirror string) bool { return p.Where(mirror).Side == epoch.SideSource }
 
-// Born reports whether a name is the mirror's, or that of a wave which is cut out in a cluster's ledger.
+// Born reports whether a name can have a switch state of its own in a cluster's ledger. The whole mirror always can. A wave can once it
+// is cut out of the mirror, which a WaveNote in that ledger records. Until then, its clients move with the mirror's.
 func (p *Pair) Born(mirror string, c sites.Cluster) bool {
 	if mirror == p.Whole {
 		return true

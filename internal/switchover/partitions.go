@@ -42,7 +42,8 @@ func (s *Half) Concerns(m *Mirror) func(topic string, internal bool) bool {
 	}
 }
 
-// Moves is false for a partition that an operator has failed over and taken out of the mirror.
+// Moves reports whether a switch moves a partition. It leaves out only one that an operator has failed over and taken out of the mirror.
+// A Mark above 0 says that a switch has failed it over instead.
 func Moves(m *Mirror, p *ledger.Partition) bool {
 	return !p.Stopped() || p.Mark() > 0 || m.Topic(p.Topic)
 }

@@ -83,7 +83,8 @@ func (t *task) take(r result, now time.Time) {
 
 func idOf(l needs.Login) users.ID { return users.ID{Username: l.User, Subject: l.Claim().Subject} }
 
-// plan makes the tasks for a table and the seen logins. Those of an entry that has not changed keep their results.
+// plan makes the tasks for a table of users. claims holds the seen logins, which are those that clients have lately made through
+// Lockstep. The tasks of an entry that has not changed keep their results.
 func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 	was := r.byKey
 	r.table = table
@@ -126,8 +127,10 @@ func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 	for side := range epoch.Side(2) {
 		attempts := r.guesses(side)
 		for _, u := range table.All() {
+			// Nothing has to be guessed for a seen user, whose clients' real logins are tried above. And attempts is empty if no listener
+			// that swaps logins has an address on this side's cluster, so that there is nowhere to try a user.
 			if seen[u] || len(attempts) == 0 {
-				continue // The user's seen logins are tried instead, or there is no way to guess.
+				continue
 			}
 			// A user with only a certificate can be tried only where logins are swapped, because Lockstep lacks the client's key.
 			if u.Username != "" || (u.Subject != "" && attempts[0].Swap) {

@@ -108,6 +108,7 @@ func (r *run) work(ctx context.Context, once bool) {
 	}
 	step := time.NewTimer(0)
 	defer step.Stop()
+	// A trial is one test of a login or a port. With once, the loop ends when each has been tested, and otherwise only with ctx.
 	for !once || r.unfinished(stepped, running) {
 		select {
 		case <-ctx.Done():
@@ -135,7 +136,7 @@ func (r *run) work(ctx context.Context, once bool) {
 	}
 }
 
-// unfinished reports whether a single round of trials has more to do. stepped is the time of its last step.
+// unfinished reports whether [Prover.Once] has more to do. stepped is when the step timer last fired, or zero before that.
 func (r *run) unfinished(stepped time.Time, running int) bool {
 	switch {
 	case stepped.IsZero():
@@ -143,7 +144,7 @@ func (r *run) unfinished(stepped time.Time, running int) bool {
 	case running > 0:
 		return true // Trials are under way.
 	}
-	return slices.ContainsFunc(r.tasks, r.owed)
+	return slices.ContainsFunc(r.tasks, r.owed) // A login or a port may still be waiting for its trial.
 }
 
 // try reads only those fields of a task that stay as they are while it runs.

@@ -126,9 +126,12 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 	}
 	switch {
 	case !a.safe:
-		return result{state: needs.Unsafe} // The password would be less protected here than on its way to Lockstep.
+		// The trial would send the user's own password to the broker with less protection than clients give it on their way to Lockstep.
+		// So it is not made.
+		return result{state: needs.Unsafe}
 	case a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified:
-		// The clients may use SCRAM, which never sends the password itself, so no guess sends it to an unverified broker.
+		// PLAIN would reveal the password to a broker whose certificate is not verified. No client was seen to take that risk: they may
+		// all use SCRAM, which never sends the password itself.
 		return result{state: needs.Unsafe}
 	}
 

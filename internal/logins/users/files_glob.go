@@ -11,7 +11,7 @@ func matches(pattern string) []string {
 	paths, _ := filepath.Glob(pattern) // The configuration has checked the pattern.
 	return slices.DeleteFunc(paths, func(path string) bool {
 		if hidden(path, pattern) {
-			return true
+			return true // The file is left out, because it may be an editor's or a kubelet's outdated copy.
 		}
 		// A backup is left out, unless the pattern itself asks for such names.
 		return isBackup(filepath.Base(path)) && !isBackup(filepath.Base(pattern))

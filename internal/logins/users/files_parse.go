@@ -195,7 +195,8 @@ func (r *reader) try(e fileEntry, inForce bool) *User {
 	if mistake != nil {
 		r.note(e.path, fmt.Errorf("users file %s: line %d: %w", e.path, e.Line(), mistake))
 	}
-	// A mistake in a password file keeps out only an entry that is new or has changed.
+	// err says that a name, login or principal is taken or not allowed, which keeps any entry out. ofSecret is a mistake in a password
+	// file, which keeps out only an entry that is new or has changed.
 	if err != nil || (ofSecret != nil && !inForce) {
 		r.release(u)
 		return nil
@@ -303,8 +304,10 @@ func (r *reader) account(s config.SASL, was *Account) (*Account, error) {
 	}
 	same := was != nil && reflect.DeepEqual(was.settings, s)
 	if c.err != nil {
-		// An unchanged account stays as it was, unless it had a password and somebody has taken that away.
-		if same && (!c.gone() || was.unusable != nil) {
+		// A read error leaves open what the file holds, so an account with unchanged settings stays as it was. But whoever deletes or
+		// empties the file of a usable account means to take its password away.
+		passwordRemoved := same && c.gone() && was.unusable == nil
+		if same && !passwordRemoved {
 			return was, c.err
 		}
 		return unusableAccount(s, c.err), c.err

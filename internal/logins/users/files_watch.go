@@ -154,6 +154,7 @@ func (k fileKey) missing() content {
 // sweep forgets the files that nobody has asked for since the last sweep, and the users files that are deleted.
 func (w *watch) sweep() {
 	maps.DeleteFunc(w.files, func(k fileKey, f *watched) bool {
+		// A users file that has just appeared is missing only in taken. It must stay watched until its content has settled.
 		deleted := k.kind == usersFile && f.taken.missing && f.seen.missing
 		return !f.used || deleted
 	})

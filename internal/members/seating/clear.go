@@ -22,12 +22,12 @@ func (c Cluster) ended() (all []seatnote.Attempt) {
 	return all
 }
 
-// over reports whether an attempt has ended.
+// over reports whether an attempt, which is one try of a switch, has ended. Until then, its clients may still come for its seats.
 func (c Cluster) over(a seatnote.Attempt) bool {
 	st := c.Book.View.Clients(a.Mirror)
-	replaced := st.Attempt > a.Number
-	settled := st.Attempt == a.Number && !st.Moving
-	return replaced || settled
+	laterAttemptBegun := st.Attempt > a.Number
+	movedOrGivenUp := st.Attempt == a.Number && !st.Moving
+	return laterAttemptBegun || movedOrGivenUp
 }
 
 // Clear removes the seats of the attempts that were given up, and leaves those of the others to their clients. Any instance may

@@ -45,7 +45,8 @@ func seatable(g groupmove.Group) bool {
 	case groupmove.Classic:
 		return true
 	case groupmove.Consumer:
-		// Brokers tell nothing about such a group if Lockstep may not describe a topic that it reads.
+		// The group has group.protocol=consumer. Denied means that the brokers tell nothing about it, as when Lockstep may not describe a
+		// topic that it reads. Unfit names what else rules seats out, such as a mix with classic members.
 		return !g.Denied() && seats.Unfit(g.Consumer) == ""
 	}
 	return false
@@ -145,7 +146,7 @@ func (m *Move) Evictions(
 		failure := m.failed[g.Name]
 		switch {
 		case !moves(g.Name):
-			continue // The switch does not move the group.
+			continue // The group's clients stay where they are, so the switch evicts none of them.
 		case m.Has(g.Name) && e.Why == "":
 			continue // Its members have seats, and keep their partitions.
 		case !m.From.matters(g):

@@ -105,8 +105,11 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 	})
 }
 
-// mayCommitLate reports whether a copied offset may still be on its way, and could overwrite a client's commit (W43). New seats
-// then fence it. An owner notes a commit without an answer before it calls its partitions complete. One that has lost them can't.
+// mayCommitLate reports whether an OffsetCommit with a copied offset may still be on its way, and could overwrite a moved client's commit
+// (W43). The seats must then be replaced, so that the coordinator refuses it.
+//
+// Such commits are sent in a seat's name, by [Move.Commit] and by the owners, which are the instances that mirror the partitions. An
+// owner that gets no response stores a DoubtNote in the ledger before it reports that its partitions have caught up.
 func (m *Move) mayCommitLate(ctx context.Context) bool {
 	var reading errgroup.Group
 	var now ledger.Current
@@ -119,12 +122,12 @@ func (m *Move) mayCommitLate(ctx context.Context) bool {
 	case cmp.Or(reading.Wait(), err) != nil:
 		return true // The ledger or the owners could not be read, so nothing rules it out.
 	case m.doubt.Load():
-		return true // A commit of this attempt's own has had no response.
+		return true // A request of [Move.Commit] has had no response, and may still land.
 	case !maps.Equal(owners, m.owners):
-		return true // Partitions have changed hands, and their former owner can't note such a commit.
+		return true // Partitions have changed hands since the seats were made, and a former owner's DoubtNote can't be relied on.
 	}
 
-	// An owner has noted a commit without a response.
+	// With a DoubtNote, an owner's commit has had no response.
 	return seatnote.DoubtNote.Find(now, m.Attempt.ID()) != nil
 }
 

@@ -130,7 +130,8 @@ func (m *Move) Prepare(ctx context.Context, l *Look, moves func(group string) bo
 // Finish runs behind the fence, after the last offsets have been copied. It follows the changes since Prepare, so l must be from
 // behind the fence too. With unsure, the attempt has not waited for every copy.
 func (m *Move) Finish(ctx context.Context, l *Look, moves func(group string) bool, until time.Time, unsure bool) error {
-	// If a copied offset may still be on its way, all seats are replaced, so that the coordinator refuses it (W43).
+	// The mirror commits copied offsets in a seat's name. If such a commit may still be on its way, it could overwrite a later one of the
+	// moved client. All seats are then replaced, so that the coordinator refuses it (W43).
 	anew := unsure || (len(m.all()) > 0 && m.mayCommitLate(ctx))
 	x := pass{until: until, sealed: true, anew: anew}
 	plans, _ := m.plan(l, moves)
@@ -163,7 +164,9 @@ func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	plans := map[string]*seats.Plan{}
-	maps.DeleteFunc(m.failed, func(_ string, err error) bool { // these may have passed
+	// Some failures end by themselves, so they are forgotten and the group is tried again. The other cluster's members may have left
+	// (errOccupied), a front may have seen a heartbeat (ErrUnheard), or a rebalance may be over (the other two).
+	maps.DeleteFunc(m.failed, func(_ string, err error) bool {
 		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrUnheard) ||
 			errors.Is(err, seats.ErrUnsettled) || errors.Is(err, seats.ErrRevoking)
 	})
@@ -214,6 +217,7 @@ func (m *Move) apply(ctx context.Context, l *Look, plans map[string]*seats.Plan,
 	all := newCrew()
 	for name, s := range m.all() {
 		p, there := plans[name], l.to[name]
+		// A client takes over its seat's partitions, so seats that no longer match the group must be replaced or removed.
 		if x.anew || !s.serves(p, there) {
 			all.start(ctx, name, p, func() error { return m.follow(ctx, timely, name, p, x) })
 		}
@@ -221,7 +225,8 @@ func (m *Move) apply(ctx context.Context, l *Look, plans map[string]*seats.Plan,
 	return all.wait(ctx)
 }
 
-// serves reports whether a group's seats can stay for a plan. there is the group as its new coordinator describes it. s may be nil.
+// serves reports whether a group's seats can stay. p describes the seats that the group needs now, or is nil if it is to have none. there
+// is the group as its new coordinator describes it. s may be nil.
 func (s *seated) serves(p *seats.Plan, there groupmove.Group) bool {
 	switch {
 	case s == nil:
@@ -230,7 +235,7 @@ func (s *seated) serves(p *seats.Plan, there groupmove.Group) bool {
 		return false // The group has changed on the cluster that it leaves, or is to have no seats any more.
 	}
 
-	// The new coordinator may have removed a seat, or taken in another member.
+	// The seats can stay unless the new coordinator has removed one, taken in another member, or begun a rebalance.
 	return seats.Stable(there.Classic) && len(there.Members) == len(s.ids)
 }
 

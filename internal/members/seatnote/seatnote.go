@@ -98,10 +98,10 @@ func (b Book) Untaken(a Attempt) bool {
 }
 
 // Committer returns the seat as which the source's offsets may be committed now, and its attempt. Brokers refuse a commit
-// without a member while a group has any. last says that the attempt waits for the answer.
+// without a member while a group has any. An attempt is one try of a switch, and last says that it waits for this commit's response.
 //
-// The client will commit as the same seat, so no coordinator could fence a copy that came late (W43). Behind the fence, the
-// decision may fall before this view shows it, and only a commit that the attempt waits for is safe.
+// The client will commit as the same seat, so the coordinator can't refuse a copied offset that comes late and overwrites the client's
+// (W43). Once the switch is FENCED, the clients may move before this instance reads that in the ledger.
 func (b Book) Committer(group string, last bool) (seat seats.Name, of Attempt, ok bool) {
 	g := b.Group(group)
 	if g == nil || g.Sealed || len(g.Seats) == 0 {
@@ -110,7 +110,7 @@ func (b Book) Committer(group string, last bool) (seat seats.Name, of Attempt, o
 	st := b.View.Clients(g.Mirror)
 	switch {
 	case st.Attempt != g.Number:
-		// The seats are those of another attempt.
+		// The attempt that made the seats is not the current one, so clients may be using them by now.
 	case st.Step() == epoch.SwitchArmed:
 		ok = true // No client has moved yet.
 	case st.Step() == epoch.SwitchFenced:

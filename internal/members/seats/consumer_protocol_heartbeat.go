@@ -27,7 +27,8 @@ func (q *Request) readHeartbeat(r *reader) {
 	r.text() // the assignor
 	q.owned = r.CompactArrayLen()
 
-	// A full heartbeat has the rebalance timeout, the subscription and the partitions that the member owns.
+	// A full heartbeat has the rebalance timeout, the subscription and the partitions that the member owns. A timeout of -1, or a null
+	// array, whose length is negative, stands for "unchanged".
 	noSubscription := topics < 0 && !regex
 	q.partial = timeout == -1 || noSubscription || q.owned < 0
 	if timeout > 0 {

@@ -24,7 +24,8 @@ func NamesMember(key, version int16) bool {
 	return KeepsMember(key) || kmsg.Key(key) == kmsg.LeaveGroup
 }
 
-// KeepsMember reports whether the answers of an API tell a member that it is in its group.
+// KeepsMember reports whether the responses of an API tell a member that it is in its group. A front reads those to learn which members
+// its clients are, so that a switch can make seats for them.
 func KeepsMember(key int16) bool {
 	switch key {
 	case protocol.KeyHeartbeat, protocol.KeyJoinGroup, protocol.KeySyncGroup, protocol.KeyConsumerGroupHeartbeat:
@@ -150,7 +151,8 @@ func (q *Request) readProtocols(r *reader) {
 	}
 }
 
-// Translate returns the body that the coordinator gets, or nil if that is the client's. c may be nil.
+// Translate returns the body that the coordinator gets, in which the member id and generation of the client's seat replace its own. It
+// returns nil if the body stays as it is. c has the group's seats, or is nil.
 func (q *Request) Translate(c *Chart, body []byte) []byte {
 	if c == nil {
 		return nil
@@ -165,15 +167,18 @@ func (q *Request) Translate(c *Chart, body []byte) []byte {
 	}
 	q.rejoin = at == ahead
 	q.base = c.Base
-	// In the consumer protocol, an id has only one client. One that is behind has missed an answer, which coordinators allow for.
-	// But a transaction may bring the epoch of a partition that the client has given up since.
+	// c.Base is 0 for a classic group. In the consumer protocol, it is the highest member epoch that a client may have brought along from
+	// the other cluster, and an id has only one client. So a client with a lower epoch than its seat was made for (behind) has just
+	// missed a response, which coordinators allow for. But a TxnOffsetCommit with such an epoch may be for a partition that the client
+	// has given up since.
 	missedAnswer := at == behind && c.Base > 0 && q.key != protocol.KeyTxnOffsetCommit
 	if missedAnswer {
 		q.seat.Generation = c.Generation
 	}
 
-	// A client that has just come may have other partitions than its seat, and only a full heartbeat gets it the whole assignment
-	// (W45). So a partial one goes to the coordinator with an epoch that is refused.
+	// A client that has just come may have other partitions than its seat, if its group was rebalancing at the switch (Unsettled) or it
+	// has missed a response. A partition could then have two consumers or none. Only a full heartbeat gets the client its whole
+	// assignment, so a partial one goes to the coordinator with an epoch that is refused (W45).
 	justCome := q.Client.Generation <= c.Base && q.seat.Generation == c.Generation
 	mayDiffer := c.Unsettled || missedAnswer
 	if q.partial && justCome && mayDiffer {
@@ -221,8 +226,10 @@ func (q *Request) translateLeaving(c *Chart, body []byte) []byte {
 	return leave.AppendTo(nil)
 }
 
-// findLeader has a leaderless group rebalance when a static member restarts. That may have been the only client which watched for
-// new partitions, and its successor would be told that it follows. So it joins with a made-up protocol, and is asked to join again.
+// findLeader has a leaderless group rebalance when a static member restarts. A group is leaderless if the switch did not know which
+// client led it, so that the coordinator may take another one for the leader. The member that restarts may have been the real leader,
+// which alone watched for new partitions, and would now be told that it follows. So it joins with a made-up protocol, and is asked to
+// join again.
 func (q *Request) findLeader(c *Chart, body []byte) []byte {
 	q.rejoin = c.Leaderless && q.Client.Generation == c.Generation
 	staticRestart := q.static && q.Client.ID == ""
@@ -247,8 +254,8 @@ func (q *Request) NeedsAnswer() bool { return KeepsMember(q.key) || len(q.leavin
 // Answer returns the body that the client gets, which may be the coordinator's own after a change in place. The sighting is nil
 // unless the coordinator has accepted the member.
 //
-// left says that the clients may have left that cluster. Lockstep then removes their members there, which must not evict a client
-// whose front has yet to read the decision.
+// left says that a switch may have moved the clients away from the responding cluster. Lockstep then removes their members there, which
+// must not evict a client whose front has yet to learn of the move.
 func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
 	if len(q.leaving) > 0 {
 		return q.answerLeaving(body), nil

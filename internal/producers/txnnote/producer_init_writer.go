@@ -106,14 +106,15 @@ func (b Book) tryNotes(ctx context.Context, log *slog.Logger, notes ...*ledger.N
 	return err == nil
 }
 
-// PutLatest stores what [Book.Latest] goes by, unless the ledger has it. It tries for as long as current returns true.
+// PutLatest stores a stay for [Book.Latest], unless the ledger has it. A stay describes the transactional ids as they were when a switch
+// moved the clients, which a failover must know even if their cluster is lost. It tries for as long as current returns true.
 func (b Book) PutLatest(ctx context.Context, log *slog.Logger, s Stay, current func() bool) {
 	for ; ctx.Err() == nil && current(); backoff.Sleep(ctx, writePause) {
 		if !b.View.Fresh() {
 			continue
 		}
 		if had := b.Latest(nil); had != nil && !had.At.Before(s.At) {
-			return // The ledger has this stay already, or a later one.
+			return // The ledger has this stay already, or that of a later switch, which must not be overwritten.
 		}
 		if b.tryNotes(ctx, log, latestNote.New(b.Mirror, latest{s})) {
 			return

@@ -64,12 +64,14 @@ func (s *Stay) SetUnseen() { s.IDs[""] = Passage{} }
 // unseenSlack allows for the clocks of Lockstep and the brokers.
 const unseenSlack = 2 * time.Second
 
-// HeldBefore reports whether a holder stands in for a Here that was not seen, because its last transaction is older than the stay.
+// HeldBefore reports whether the producer that holds a transactional id now already held it before the switch, because its last
+// transaction is older than that. It then stands in for a [Passage.Here] that the cluster did not describe.
 func (s *Stay) HeldBefore(now *producers.Holder) bool {
 	if _, unseen := s.IDs[""]; !unseen || now == nil {
-		return false // The cluster did describe its ids at the switch, or the id has no holder.
+		// Without the empty id of [Stay.SetUnseen], the holders at the switch are known. With a nil now, the id has no holder.
+		return false
 	}
-	// A holder that has begun no transaction has no time to compare.
+	// StartMillis is when the holder's last transaction began. It is not positive if there was none.
 	return now.StartMillis > 0 && now.StartMillis < s.At.Add(-unseenSlack).UnixMilli()
 }
 
@@ -129,8 +131,8 @@ func (p Passage) Shown(given Identity) Identity {
 	return given
 }
 
-// Outdated reports whether an identity belongs to a predecessor of the producer that has come. The coordinator here
-// can't tell, and may even know that identity as the valid one.
+// Outdated reports whether an identity belongs to a predecessor of the producer that has come with the switch, and so must be fenced. The
+// coordinator here can't tell, and may even know that identity as the valid one.
 func (p Passage) Outdated(i Identity) bool {
 	if p.Client == nil || i == *p.Client {
 		return false
@@ -139,13 +141,13 @@ func (p Passage) Outdated(i Identity) bool {
 	at := i.Real()
 	switch {
 	case at != i && i.ID == p.Client.ID:
-		return p.claimed(i) // The alias tells it from the holder here.
+		return p.claimed(i) // The id has an alias bit (see [Passage.Shown]), so it is not that of the earlier holder on this cluster.
 	case p.claimed(i):
 		return true // It has an id of the producer that has come, and no later epoch.
 	case !p.Replaced || p.Here == nil:
-		return false // The producer that has come has replaced no holder here.
+		return false // No earlier producer on this cluster has lost the transactional id to the one that has come.
 	}
-	// It is the holder that was replaced, or a predecessor of that one.
+	// The producer that held the transactional id on this cluster before the switch is outdated, as are its earlier epochs.
 	return at.ID == p.Here.ProducerID && at.Epoch <= p.Here.Epoch
 }
 
@@ -196,8 +198,9 @@ func (l Leaving) fromLost(here *producers.Holder) Passage {
 	switch {
 	case here == nil, p.Client == nil:
 	case p.Client.Real().ID != here.ProducerID:
-		// The producer is later than the holder here if it has started on the lost cluster, or if that holder has been
-		// idle since the clients left.
+		// The producer that comes is not the one that holds the transactional id on this cluster. It is the later of the two if it is
+		// known to have called InitProducerId on the lost cluster (started), or if the holder here has been idle since the clients left.
+		// The holder here must then be fenced.
 		p.Replaced = l.started != nil || was.idleSince(here)
 	case l.started != nil && *l.started != there: // both clusters have the same id, and only the alias tells the two producers apart
 		p.Replaced = was.Client != nil && *was.Client == Of(here)

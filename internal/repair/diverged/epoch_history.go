@@ -10,7 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 )
 
-// branch proves that the history which clients see has had a record, although the live log no longer holds it (H21).
+// branch proves that the history which clients see has had a record, although retention or compaction has removed it since. A hidden copy
+// of such a record has not diverged, and is not exported (H21). The batches that clients see are live, and hidden ones are dead.
 //
 // The epoch chain is no such proof. A mirror learns of an epoch at its first batch, so the hole before that batch counts
 // for the epoch before it, also where that one was cut. Only the end of a batch, or of what a start has kept, shows how
@@ -31,7 +32,7 @@ type branch struct {
 	adoptedEnd, adoptedData int64 // where the adopted batches end, with and without markers
 }
 
-// start says what a start has kept: the batches that are live in its log and end at or below an offset.
+// start says what a failback, or start, has kept: the batches that are live in its log and end at or below an offset.
 type start struct {
 	log   *epoch.Log
 	below int64
@@ -52,7 +53,9 @@ func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
 			continue
 		}
 		newest = s
-		// Each start ends a lineage, and later cuts lower what is left of that.
+		// A lineage is one unbroken history of the log. Each start ends one, and r.Past lists those with the offset below which their
+		// records remain. s.Lineage is the one that the start after the failover s has begun. So the lineage before it tells what that
+		// start has kept.
 		for i, ended := range r.Past {
 			next := r.Lineage // This is the lineage that has followed the ended one.
 			if i+1 < len(r.Past) {
@@ -70,13 +73,15 @@ func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
 	return b
 }
 
-// jumpedAfter reports whether the log has jumped to the source's log start right after a generation began, as it does if
-// the source has deleted all that the two shared. The jump forgets the lineages, but no other cut lies in between, so the
-// last start's cut still counts.
+// jumpedAfter reports whether the log has jumped to the source's log start right after a generation began, as it does if the source has
+// deleted all that the two shared. The jump empties r.Past, but no other cut lies in between. So r.Cut, which the last start has stored,
+// still tells what that start kept.
+//
+// A generation is a counter in each mirrored batch, which rises whenever the mirror begins a new stretch of the log, called a span.
 func (b *branch) jumpedAfter(gen int16) bool {
 	r := b.record
 	cutWithoutLineages := len(r.Past) == 0 && r.Cut != nil
-	// The log's first span must have the generation right after gen.
+	// A jump replaces all spans. Unless the first one has the generation right after gen, another cut may lie in between.
 	return cutWithoutLineages && len(r.Log.Spans) > 0 && r.Log.Spans[0].Gen == (gen+1)&epoch.MaxGeneration
 }
 
@@ -89,11 +94,12 @@ func (b *branch) foreign(d *dead) bool {
 	case d.origin == Direct:
 		return true // It was written past the proxy, so it has only the brokers' offsets and no epoch.
 	case d.kept:
-		return false // A start has kept it, so it was part of the branch.
+		return false // A failback has kept it, so it was part of the history that clients see.
 	case d.adopted:
 		return true // It seems to be from before Lockstep took the topic over, but may have been written past the proxy.
 	}
-	return d.earlier && b.emptied // A log that was dropped as a whole may have been that of another topic.
+	// An earlier batch is from before the present log began. If a log was dropped as a whole, it may have been another topic's.
+	return d.earlier && b.emptied
 }
 
 // take learns from the next physical batch, which may be a marker.
@@ -107,9 +113,10 @@ func (b *branch) take(h epoch.Batch, d *dead, live bool) {
 	d.kept = !live && slices.ContainsFunc(b.starts, func(s start) bool {
 		pl, v := s.log.Classify(h)
 		if v != epoch.Live || pl.VEnd > s.below {
-			return false // The batch was dead before this start, or the start has cut it.
+			return false // The batch was hidden already before this failback, or the failback has cut it.
 		}
-		// A span that notes where its live batches end has none beyond that.
+		// PEnd is the brokers' offset at which the span's live batches end, or -1 if that is unknown. Clients never saw a batch of the
+		// span that lies beyond it.
 		end := s.log.Spans[pl.Span].PEnd
 		return end < 0 || h.P < end
 	})
@@ -124,13 +131,15 @@ func (b *branch) take(h epoch.Batch, d *dead, live bool) {
 	}
 }
 
-// adoptedKept returns the offset below which the first start has kept the topic that it took over.
+// adoptedKept returns the offset below which the first start has kept the adopted batches. Those are the ones that the topic had before
+// Lockstep took it over.
 func (b *branch) adoptedKept() int64 {
 	switch r := b.record; {
 	case len(r.Past) > 0 && !b.emptied && !b.bornMirror:
 		return r.Past[0].Below
 	case b.jumpedAfter(1) && !b.stopped && b.endsWithAdopted(r.Cut):
-		// A jump has forgotten the lineages. No stop is described and only adopted batches were cut, so the cut is the first start's.
+		// A jump right after generation 1 has emptied r.Past. No failover is known, and only adopted batches were cut. So r.Cut is the
+		// first start's, which has kept all below it.
 		return r.Cut.From
 	}
 	return 0
@@ -166,7 +175,7 @@ func (b *branch) end(all []dead) {
 func (b *branch) had(d *dead, v int64) bool {
 	switch {
 	case b.foreign(d):
-		return false // The batch's epoch and offsets prove nothing.
+		return false // The batch may be of another history, so its epoch and offsets prove nothing.
 	case v >= b.reach[d.epoch]:
 		return false // The branch is not known to have come that far in the batch's epoch.
 	}

@@ -51,6 +51,7 @@ func parseLine(text []byte) (*Line, error) {
 		return nil, err
 	}
 	for _, name := range []string{"topic", "partition", "offset", "epoch", "timestamp", "key", "value"} {
+		// Kafka allows a null key or value. Any other null would be read as 0 or "", and pass for what the export said.
 		nullable := name == "key" || name == "value"
 		if v, ok := fields[name]; !ok || (string(v) == "null" && !nullable) {
 			return nil, fmt.Errorf("it has no %s", name)

@@ -56,8 +56,9 @@ func (l *lookup) shows(ctx context.Context, k partkey.Key, virtual *epoch.Log, w
 		l.keep(k, w)
 	}
 	has, ok := w.records[want.v]
+	// The offset alone proves nothing, because after a failover the two clusters may have different records there.
 	sameContent := ok && has.content == want.content
-	sameEpoch := want.epoch < 0 || has.epoch == want.epoch
+	sameEpoch := want.epoch < 0 || has.epoch == want.epoch // A negative epoch stands for none.
 	return sameContent && sameEpoch, nil
 }
 

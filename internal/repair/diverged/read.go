@@ -102,8 +102,9 @@ func (r *Reader) dial(ctx context.Context, mirror string) *source {
 // mostScans is more than a failback with a rebuild needs.
 const mostScans = 8
 
-// settled scans a log until the ledger is the same before and after. A record that is older than the log takes all batches
-// of a newer span for dead, although clients read them.
+// settled scans a log until the partition's ledger entry, its Record, is the same before and after. The entry lists the spans, which are
+// the stretches of the log that clients see. By an outdated entry, all batches of a newer span would seem hidden (dead), and be exported
+// as diverged although clients read them.
 func settled(rec *ledger.Record, scan func(*ledger.Record) (*found, error), newest func() (*ledger.Record, error)) (*found, error) {
 	for range mostScans {
 		f, err := scan(rec)
@@ -122,15 +123,15 @@ func settled(rec *ledger.Record, scan func(*ledger.Record) (*found, error), newe
 	return nil, errors.New("its mirror began anew each time that the log was read: pause the topic, and run this command again")
 }
 
-// sameSpans reports whether no span has begun and no generation was given out between two records.
+// sameSpans reports whether a scan by ledger entry a still holds under the later entry b. Log.Open is the newest span, or nil.
 func sameSpans(a, b *ledger.Record) bool {
 	x := a.Log.Open()
 	y := b.Log.Open()
 	switch {
 	case a.Lineage != b.Lineage || a.Log.LastGen != b.Log.LastGen:
-		return false // A new history has begun, or a generation was given out.
+		return false // The log has begun a new history (Lineage), or the mirror has a new number for its batches (LastGen).
 	case x == y:
-		return true // Neither has an open span, or they share it.
+		return true // Neither has any span, or they share the newest one.
 	}
 	return x != nil && y != nil && *x == *y
 }
@@ -146,7 +147,7 @@ func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledge
 		return nil, err
 	}
 	p := now.Partition(k.Topic, k.Partition)
-	// A partition that has neither a record nor an error is gone too. With an error, its record just can't be read.
+	// Without a Record, p only means that the partition's ledger entry can't be read if p.Err says so. Otherwise the entry is gone.
 	if p == nil || (p.Record == nil && p.Err == nil) {
 		return nil, errors.New("it was removed from the ledger while its log was read")
 	}

@@ -34,7 +34,7 @@ type place struct {
 	origin  Origin
 }
 
-// dead is a dead batch.
+// dead is a batch that Lockstep hides from clients. Those that it shows are live.
 type dead struct {
 	place
 	p int64 // physical base offset
@@ -57,7 +57,12 @@ type scan struct {
 	err    error
 }
 
-// zone is a stretch that was native and may not be in the ledger any more.
+// zone is a stretch of the log that clients have written, and that the ledger may have forgotten. It tells at which offsets they saw its
+// batches.
+//
+// The ledger describes a log as a list of stretches, called spans. Clients have written the native ones, and the mirror the others. Only
+// the mirror's batches are stamped, which means that their headers carry the source's offset and a generation. That is a counter, and a
+// mirrored span shows only the batches of its own generation.
 type zone struct {
 	start   int64 // physical
 	o       epoch.Opening
@@ -75,8 +80,9 @@ func newScan(r *ledger.Record, stops []*rescue.Stop, compacted bool) *scan {
 		found: &found{log: &whole, start: r.Log.Start, compacted: compacted, branch: newBranch(r, stops)},
 		stops: stops, open: map[int64][]int{},
 	}
-	// The first unstamped batches belong to the topic as it was before Lockstep took it over, and had the brokers' offsets.
-	// Such a start begins a lineage, and a rebuild drops that span.
+	// The first unstamped batches may be from before Lockstep took the topic over, when clients saw the brokers' offsets. Without a zone,
+	// they could pass for writes past the proxy, because the ledger may have dropped their span. The failback that takes a topic over
+	// gives its log a Lineage, the id of its history.
 	if all := whole.Spans; len(all) > 0 && r.Lineage != "" && mayHaveAdopted(&all[0]) {
 		s.zone = &zone{adopted: true}
 	}
@@ -87,11 +93,12 @@ func newScan(r *ledger.Record, stops []*rescue.Stop, compacted bool) *scan {
 func mayHaveAdopted(first *epoch.Span) bool {
 	switch {
 	case first.PStart > 0:
-		return true // They may lie in front of the span.
+		return true // The span begins above the brokers' offset 0, so they may lie in front of it.
 	case first.PEnd == 0:
-		return true // The span has no live batch, so all that it lies over may be such batches.
+		return true // The span's live batches end at offset 0, so it has none, and all that it covers may be such batches.
 	}
-	return first.Kind == epoch.Native && first.Bump == 0 // No failover has raised the span's epochs, so it is the adopted one.
+	// A failover raises the leader epochs of the native span that it opens (Bump). One without that is the topic as it was taken over.
+	return first.Kind == epoch.Native && first.Bump == 0
 }
 
 // header is [logread.Header] with the length of a renumbered batch.
@@ -135,6 +142,7 @@ func (s *scan) take(b protocol.Batch) {
 		s.live.interrupt()
 		return
 	case v == epoch.Live && s.zone.endsAtLiveBatch():
+		// The ledger knows this batch, so the forgotten stretch is over, and its offsets must not be given to later batches.
 		s.zone = nil
 	}
 	d := s.placed(h, pl, v == epoch.Live)
@@ -157,11 +165,12 @@ func (s *scan) take(b protocol.Batch) {
 	}
 }
 
-// endsAtLiveBatch reports whether the zone is one that a stop has begun and whose end is not described. z may be nil.
+// endsAtLiveBatch reports whether the zone began at a failover, and its end is not known. z may be nil.
 func (z *zone) endsAtLiveBatch() bool { return z != nil && z.end == 0 && !z.adopted }
 
-// coming reports whether a batch belongs to a generation that the owner fills before it shows it: that of a rebuild, or one
-// that it has reserved for a stop's window or for stranded batches. No cut has removed such a batch.
+// coming reports whether a batch is hidden only because the mirror writes its generation first and shows it later. It does so when it
+// rebuilds a compacted topic, writes its buffered records at a failover, or writes batches again after a change of the leader epoch. No
+// cut has removed such a batch, so it has not diverged.
 func coming(r *ledger.Record, h epoch.Batch) bool {
 	open := r.Log.Open()
 	switch {
@@ -170,13 +179,14 @@ func coming(r *ledger.Record, h epoch.Batch) bool {
 	case open == nil || open.Kind != epoch.Mirrored:
 		return false // The log is not being mirrored into.
 	case h.P < open.PStart:
-		return false // The batch is older than the open span.
+		return false // The batch is older than the newest span, so it is not waiting to be shown.
 	case r.Log.HasGeneration(h.Gen):
-		return false // A span already has its generation.
+		return false // Its generation is shown already, so the batch is hidden for another reason.
 	case h.Gen == r.Log.LastGen:
-		return true // Its generation is the newest one that was reserved.
+		return true // Its generation is the newest one that was given out, and has no span yet.
 	}
-	return r.Shadow != nil && r.Shadow.Log.HasGeneration(h.Gen) // A rebuild has written it.
+	// r.Shadow is the new copy of a compacted topic that is being rebuilt, and will replace the log that clients see.
+	return r.Shadow != nil && r.Shadow.Log.HasGeneration(h.Gen)
 }
 
 // begins returns the physical start of the first span.
@@ -226,7 +236,8 @@ func (s *scan) placed(h epoch.Batch, pl epoch.Placed, live bool) dead {
 		}
 		d.place = place{h.V, pl.VEnd, h.Epoch, Mirrored}
 		if !d.earlier && pl.Span >= 0 {
-			// A generation from before that of the first span belongs to a log that was replaced.
+			// The batch lies within a span (pl.Span is -1 otherwise). But if its generation is older than the first span's, it was still
+			// written for a log that has been replaced since.
 			d.earlier = s.log.Spans[0].Kind == epoch.Mirrored && newer(s.log.Spans[0].Gen, h.Gen)
 		}
 	case s.ofNativeSpan(pl, live, zoned):

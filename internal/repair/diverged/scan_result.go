@@ -107,21 +107,24 @@ func (f *found) lacking(ctx context.Context, d *dead, id identity) bool {
 	return !has
 }
 
-// cutAsUnshared reports whether a start has cut a record because the source's log ended before it. A start also cuts records that
-// the source has: all of a log that it replaces, and those that follow the first of a transaction which it can't keep (R7).
+// cutAsUnshared reports whether a failback has cut the record at offset v because the source's log ended before it, which proves that the
+// source lacks it. A failback also cuts records that the source has: all of a log that it replaces, and those that follow the first of a
+// transaction which it can't keep (R7).
 func (f *found) cutAsUnshared(d *dead, v int64) bool {
 	cut := f.branch.record.Cut
 	if d.origin != Native || d.earlier {
-		return false // No client has written it to the present log.
+		return false // No client has written it here (Native), or it belongs to a log that was replaced as a whole (earlier).
 	}
+	// cut is the latest failback's, or nil if that is unknown. Below cut.Same, it has cut only because of a transaction.
 	return cut != nil && v >= cut.Same
 }
 
-// removed reports whether the record at offset v of a dead batch may lack a live copy because retention or the cleaner
-// has removed that.
+// removed reports whether clients miss the record at offset v of a hidden (dead) batch only because retention or the cleaner has removed
+// the copy that they saw. Such a record has not diverged.
 func (f *found) removed(d *dead, v int64) bool {
-	// The offset lies below the log start, or before the first live batch that is left.
+	// Retention has passed the offset if it lies below the log start, or before the first batch that clients still see (live).
 	trimmed := v < f.start || (len(f.live.runs) > 0 && v < f.live.runs[0].v)
+	// That is not enough: the leader epochs must also prove that the log which clients see has once had this very record.
 	return (f.compacted || trimmed) && f.branch.had(d, v)
 }
 

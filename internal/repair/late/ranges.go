@@ -95,11 +95,11 @@ func (s *Source) choose(
 		retired := f.Over() && f.Cause == deletenote.Retired && f.Source == ledger.ID(t.ID)
 		switch {
 		case s.View.Topic(name):
-			// The ledger knows the topic, so it counts only if it has stopped partitions.
+			// The topic was mirrored here. It has late records only if it has failed over, and then topics lists it already.
 		case retired:
 			// The records of a topic that clients have deleted here are not late.
 		case s.Topic(name) && s.Mirrors(name, t.IsInternal):
-			// The topic is selected, and the mirror would have copied it, but it never came here.
+			// The command selects the topic, and the mirror would have copied it, but it never came here. All its records are late.
 			topics = append(topics, name)
 		}
 	}
@@ -126,14 +126,16 @@ func list(ctx context.Context, p *ask.Picture, topics []string, mark logread.Whi
 	return maps.Collect(p.Offsets(ctx, mark, p.Keys(topics...)).Known())
 }
 
-// rangesOf returns a range for each stopped partition of a topic, and for each that the source has gained.
+// rangesOf returns a range for each partition of a topic that has failed over (stopped). It adds one for each that the source has gained,
+// which is a partition that was never mirrored here.
 func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.Record) (out []Range) {
 	for _, r := range stopped {
 		out = append(out, s.stoppedRange(l, r))
 	}
 	t := l.meta.Topics[topic]
 	rulesOutGains := func(g Range) bool {
-		// The source has failed back, or the topic has a worse error than a leader that doesn't respond.
+		// After a failback, the source's further partitions hold copies of this cluster's records. An error may concern them too, unless
+		// it only says that one partition's leader doesn't respond.
 		return g.FailedBack || (g.Err != nil && !errors.Is(g.Err, errSilent))
 	}
 	if t.Err != nil || s.copiesFromHere(l, topic) || slices.ContainsFunc(out, rulesOutGains) {
@@ -166,7 +168,8 @@ func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.Record) (out 
 	return out
 }
 
-// leaveOutOwn is for a partition that was never mirrored here. What the source has copied from it is not late.
+// leaveOutOwn is for a partition that was never mirrored here. What the source has copied from it is not late, and appending it would
+// duplicate it. self is this cluster's id, and theirs is the partition in the source's ledger, or nil.
 func (g *Range) leaveOutOwn(self string, theirs *ledger.Partition) {
 	if g.here == nil {
 		return // The ledger has no stopped partition of the topic here.
@@ -198,7 +201,7 @@ func (s *Source) copiesFromHere(l *look, topic string) (copies bool) {
 // mayCopyFrom reports whether a partition of the source's ledger may be a copy of a cluster's, directly or through other clusters.
 func mayCopyFrom(p *ledger.Partition, cluster string) bool {
 	if p.Record == nil {
-		return true // Its entry can't be read.
+		return true // Its entry can't be read. If it were a copy, this cluster's own records would be appended again as late ones.
 	}
 	return p.Record.SourceCluster == cluster || slices.Contains(p.Record.Path, cluster)
 }

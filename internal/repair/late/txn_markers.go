@@ -31,7 +31,8 @@ type marker struct {
 	commit bool
 }
 
-// has reports whether a batch's offsets are missing here. Below the fork, only the transactions that were left out are.
+// has reports whether a batch's offsets are missing here. The fork is the offset from which the source's log differs from the copy. Below
+// it, the copy lacks only the transactions that were open at the failover, which has left them out.
 func (g *Range) has(b protocol.Batch) bool {
 	return b.NextOffset() > g.fork || g.leftOut(b)
 }
@@ -47,10 +48,10 @@ func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Writt
 	leftOut := g.leftOut(b)
 	return writeback.Records(b, commit, func(r writeback.Record) error {
 		if r.Offset < g.From {
-			return nil // The batch begins before the range.
+			return nil // The batch begins before the range, and this record is no part of it.
 		}
 		if r.Offset < g.fork && !leftOut {
-			return nil // Below the fork, this cluster lacks only the transactions that the failover has left out.
+			return nil // The record was mirrored before the failover, so it is not late.
 		}
 		r.Topic = g.Topic
 		r.Partition = g.Partition

@@ -79,7 +79,7 @@ func CountOf(v *ledger.View, r *ledger.Record) *Count {
 	s := SeenOf(v, r)
 	a, _ := AppendedOf(v, r) // an unreadable note only makes the count too high
 	if s.Over {
-		return nil // The source has failed back, which has cut its late records.
+		return nil // The source has failed back, which has cut its late records. Its log now grows by copies from this cluster.
 	}
 	if s.End <= s.From && a.Records == 0 {
 		return nil // No late record was seen on the source, and none was appended here.

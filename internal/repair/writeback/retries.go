@@ -150,18 +150,19 @@ func (x *Retries) SearchSource(ctx context.Context, there Log, l *epoch.Log) err
 
 var errEnough = errors.New("every producer has gone on")
 
-// search ends when every producer has gone beyond its wanted records, because each writes in order.
+// search ends when every producer has gone beyond its wanted records, because each writes in order. counts reports whether clients can
+// read a batch.
 func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource bool, counts func(protocol.Batch) bool) error {
 	beyond := map[sender]bool{}
 	err := in.Batches(ctx, from, to, func(b protocol.Batch) error {
 		who := sender{producers.Sender(b.ProducerID()), b.ProducerEpoch()}
 		switch {
 		case x.epochs[who.id] == nil || b.ProducerID() < 0:
-			return nil // The batch is from none of the wanted producers.
+			return nil // The batch has no producer id, or its producer has written none of the records that Want has added.
 		case b.IsTransactional():
 			return nil // A transaction's records are never sent again to another cluster.
 		case !counts(b):
-			return nil // Clients can't read the batch.
+			return nil // A retry that clients can't read doesn't make up for the record.
 		}
 
 		for _, e := range x.epochs[who.id] {

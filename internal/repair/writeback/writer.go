@@ -332,7 +332,8 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 	return nil
 }
 
-// stillStopped reports whether a partition is known to have stayed STOPPED since an earlier record of it. p may be nil.
+// stillStopped reports whether a partition is known to have stayed STOPPED since its ledger entry was as in was. If it has not, the
+// brokers would acknowledge records that clients may never see. p may be nil.
 func stillStopped(p *ledger.Partition, was *ledger.Record) bool {
 	switch {
 	case p == nil || p.Err != nil:
@@ -340,9 +341,9 @@ func stillStopped(p *ledger.Partition, was *ledger.Record) bool {
 	case !p.Record.State.Writable():
 		return false // It is mirrored again.
 	case p.Record.Lineage != was.Lineage:
-		return false // It has failed back in between, because every start that cuts begins a new lineage.
+		return false // It has failed back in between, because a failback that cuts gives the log's history a new id, its Lineage.
 	}
-	return !p.Pending() // A command that its owner has yet to obey may start it.
+	return !p.Pending() // A command that is not obeyed yet may be a failback.
 }
 
 func entryOf(topic string, note *ledger.Note) (*kgo.Record, error) {

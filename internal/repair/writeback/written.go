@@ -40,7 +40,7 @@ type block struct {
 	ours bool // the last run is this one
 }
 
-// run holds the records of a block that one run has written.
+// run holds the records of a block that one run of an append or an import has written.
 type run struct {
 	Offsets []byte `json:"offsets"` // one bit for each
 	MinTime int64  `json:"minTime"`
@@ -75,6 +75,7 @@ func (w *Written) Has(r *kgo.Record) (bool, error) {
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
 	return err == nil && slices.ContainsFunc(b.runs, func(x run) bool {
+		// With a timestamp outside the run's, it is another record at the same offset, as in a topic that was created again.
 		hasOffset := i < len(x.Offsets) && x.Offsets[i]&mask != 0
 		return hasOffset && x.MinTime <= at && at <= x.MaxTime
 	}), err
@@ -88,8 +89,9 @@ func (w *Written) Add(r *kgo.Record) error {
 	}
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
-	// The first record that is added after the block was read begins a new run. So does an offset that comes twice, because it
-	// belongs to another history, whose times must not widen those of the first.
+	// The first record that this process adds to the block begins a new run. So does an offset that comes twice, because it belongs to
+	// another history, as of a topic that was created again. If the two shared a run, its wider times could make Has report a record that
+	// was never written.
 	if last := len(b.runs) - 1; !b.ours || (i < len(b.runs[last].Offsets) && b.runs[last].Offsets[i]&mask != 0) {
 		b.runs = append(b.runs, run{MinTime: at, MaxTime: at})
 		b.ours = true

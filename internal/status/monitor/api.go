@@ -69,7 +69,8 @@ func (m *Monitor) Overview() *Overview {
 	m.addWaves(o)
 	o.setChecksAside()
 	for i, t := range o.Verdict.Troubles {
-		// While waiting is the next step, only a way to speed the copy up may stand beside it.
+		// A verdict is under way if all that blocks a failover ends by itself, and it then tells the operator to wait. A remedy for a
+		// blocking trouble would contradict that, unless it speeds up a copy that lags or a fill.
 		aboutSpeed := t.Kind == verdict.KindBehind || t.Kind == verdict.KindFill
 		if t.Blocks && o.Verdict.UnderWay() && !aboutSpeed {
 			o.Verdict.Troubles[i].Remedy = ""
@@ -137,8 +138,8 @@ func (m *Monitor) historyOf(mirror string) []Point {
 	return slices.Clone(m.history[mirror])
 }
 
-// withdraw takes back a "yes" that was stored before one of the mirror's clusters fell silent, or before some of its
-// partitions ceased to be mirrored.
+// withdraw takes back a "Ready to switch: yes" that was stored before one of the mirror's clusters fell silent, or before some of its
+// partitions ceased to be mirrored. The overview would otherwise show it beside troubles that contradict it.
 func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.Trouble) {
 	halting := []string{verdict.KindDestination, verdict.KindSource, verdict.KindFailed, verdict.KindPaused}
 	halted := slices.ContainsFunc(troubles, func(t verdict.Trouble) bool {
@@ -149,7 +150,7 @@ func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.T
 		case c.Mirror != m.Name || !c.Ready:
 			// The check is no "yes" about this mirror.
 		case halted && !c.Back:
-			// Some partitions are no longer copied, and a switch to the destination needs a complete copy.
+			// Some partitions are no longer copied. A switch to the destination needs a complete copy, unlike one back to the source.
 			forget(c)
 		case m.State == verdict.SourceGone || m.State == verdict.Unknown:
 			// The source has fallen silent, or nothing is known about the mirror, so a "yes" holds for neither direction.

@@ -38,8 +38,8 @@ const (
 	sourceUnreachable = "The source became unreachable"
 )
 
-// journal finds events by comparing each look with the one before. Every instance sees the same ledger, and so keeps
-// the same journal.
+// journal is the list of recent events that operators see. It finds them by comparing each look, which is a snapshot of the ledger and
+// the verdict, with the one before. Every instance sees the same ledger, and so keeps the same journal.
 type journal struct {
 	events  []Event // newest first
 	version int
@@ -85,7 +85,7 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 			// The new event concerns no partition, or the earlier one no longer counts partitions, so they can't be merged.
 			return false
 		}
-		// The same thing has happened in the same mirror at about the same time.
+		// The same thing in the same mirror at about the same time is one event. Otherwise many partitions would flood the list.
 		return o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventPeriod
 	})
 	if i < 0 {
@@ -167,9 +167,10 @@ func (j *journal) leftUnreachable(mirror string) bool {
 	return i >= 0 && j.events[i].Text == sourceUnreachable
 }
 
-// switchText words a settled state that follows another. It is empty for a state that is no news.
+// switchText words the state in which a switch has ended. was is the state in which the one before ended. The text is empty for a state
+// that is no news.
 func switchText(was epoch.Switch, sw ledger.Switch) string {
-	copied := sw.Leader != ""
+	copied := sw.Leader != "" // The other cluster's ledger has led the switch, and this ledger only has a copy of its state.
 	moved := sw.Side != was.Side
 	switch {
 	case sw.Attempt == 0:
@@ -181,10 +182,11 @@ func switchText(was epoch.Switch, sw ledger.Switch) string {
 	case sw.Claim > was.Claim:
 		return "Clients were failed over to the destination, and the source was declared lost"
 	case copied && !moved:
-		// The state is a copy of what the other cluster's ledger has decided, and it leaves the clients where they were.
+		// The copy leaves the clients where they were, so "Clients were switched" would be false.
 		return ""
 	case copied && sw.Unfenced && sw.Side == epoch.SideSource:
-		// This ledger is back, and only now learns that the clients have left its cluster without a fence.
+		// This ledger's cluster is back, and only now learns that a switch with --lost has taken its clients (Unfenced). That happened
+		// earlier, and is an event of the other ledger.
 		return ""
 	}
 	return "Clients were switched to the " + sw.Side.String()
@@ -206,6 +208,7 @@ func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) m
 	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
 	gone := m.State == verdict.SourceGone
 	justHeard := unheard >= 0 && unheard < 2*time.Second // a negative duration means "unknown"
+	// After a failover, no mirror asks the source. Then only the reading of its ledger (otherAnswers) shows that it is back.
 	responds := !gone && (l.otherAnswers || justHeard)
 	if gone && !s.gone {
 		s.gone = true
@@ -251,7 +254,8 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	case stopped:
 		add(r.Left.At, "failover", "Failed over"+by)
 	}
-	// A failover and a failback can both lie between two looks, so the partition need not have been seen STOPPED.
+	// stopped says that a failover has happened since the last look, and started that a failback has. Both can lie between two looks, so
+	// the partition need not have been seen STOPPED.
 	wasStopped := stopped || was.State == epoch.StateStopped
 	started := wasStopped && r.State != epoch.StateStopped && r.State != epoch.StateStopping
 	switch {
@@ -270,26 +274,28 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 		add(now, "resume", "Resumed"+by)
 	}
 	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) {
-		// The latest start has cut offsets that the source lacks. That is news only if the last look has not seen this cut.
+		// The latest failback has cut the offsets [From, End), of which the source has those below Same. So it has cut some that the
+		// source lacks. That is news only if the last look has not seen this cut.
 		if was.Cut == nil || *was.Cut != *c {
 			add(now, "cut", "Records that the source lacks were cut")
 		}
 	}
+	// a and b describe the newest stretch of the log, or span, at the two looks. They are nil while the log has none.
 	a := was.Log.Open()
 	b := r.Log.Open()
 	// The remaining events compare the log at two looks, which tells something only if it was being mirrored all the while.
 	switch {
 	case started:
-		// The changes of the log belong to the start, which has its own event.
+		// The changes of the log belong to the failback, which has its own event.
 		return
 	case a == nil || b == nil:
 		// The log had not begun at one of the looks.
 		return
 	case a.Kind != epoch.Mirrored || b.Kind != epoch.Mirrored:
-		// The end of the log was not a copy at one of the looks.
+		// At one of the looks, the end of the log was written by clients, and not by the mirror.
 		return
 	case was.State == epoch.StateLogAlignment:
-		// An alignment cuts the log and opens a new span without any election.
+		// LOG_ALIGNMENT cuts the log and opens a new span, which would pass for an election.
 		return
 	}
 	if r.CutAt > was.CutAt {

@@ -198,6 +198,8 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 }
 
 // dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
+// by holds the counted partitions of each mirror and wave that the verdict will cover. The Whole of a wave is the mirror that it is part
+// of, and that of a mirror is its own name.
 func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdict.Census) {
 	declared := m.o.Control.Declared()
 	filled := map[string]bool{} // the mirrors that have partitions, themselves or in one of their waves
@@ -212,11 +214,11 @@ func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdi
 		case c == nil || !c.Empty():
 			// The mirror or wave is not in the verdict anyway, or it has partitions and so must stay.
 		case d.Whole == "":
-			// Nothing says to which mirror it belongs.
+			// Nothing says to which mirror it belongs, so it stays.
 		case d.Whole == d.Name && !filled[d.Whole]:
 			// It is a mirror without any partition, even in its waves. The verdict has to say that nothing is mirrored.
 		case m.pair.hasTopics(d.Name):
-			// The other cluster's ledger has topics of it, which this cluster may have yet to follow.
+			// The other cluster's ledger has topics of it, so it does write. It stays, because this cluster may have yet to copy them.
 		default:
 			delete(by, d.Name)
 			for _, t := range m.o.Clients(d.Name) { // a failover moves their clients too
@@ -235,7 +237,8 @@ func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Cen
 	}
 	c.Retired = len(declared) == 0 && m.o.View.Clients(name).Here
 	for _, member := range m.o.View.Members(name) {
-		// A front counts only while its clients are still on the source, from where a switch can move them.
+		// Each member is an instance's entry for the mirror's switch. With c.Front, the verdict advises a switch in place of a failover.
+		// That helps only until the clients are here, on the destination.
 		c.Front = c.Front || (member.Front && !m.o.View.Clients(name).Here)
 	}
 	differing := m.o.Control.Differing()[name]

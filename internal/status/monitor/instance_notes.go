@@ -74,12 +74,15 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 		return len(n.Value)
 	}
 	outline := outlineOf(l)
-	if len(l.samples)+len(l.own.Findings) > 0 && o.reportDue(outline, shared, l.now) {
+	// A report holds what this instance has measured of its mirrors (samples), and its own troubles (Findings).
+	hasContent := len(l.samples)+len(l.own.Findings) > 0
+	if hasContent && o.reportDue(outline, shared, l.now) {
 		add(reportNote.New(m.o.ID, *l.own))
 		o.outline = outline
 		o.report = l.now.Add(loneReports)
 	}
-	// Details serve only the tables of other instances. A brief look can't give them, because it reads only some partitions.
+	// Details are the figures of each partition, which only other running instances need (shared), for their tables. If l is brief, only
+	// some partitions were measured, and the others would show as "not measured".
 	hasDetailsToShare := len(l.samples) > 0 && shared && !l.brief
 	if hasDetailsToShare && l.now.After(o.details) {
 		size := add(detailsNote.New(m.o.ID, *m.ownDetails(l)))
@@ -114,7 +117,8 @@ func (o *outbox) reportDue(outline string, shared bool, now time.Time) bool {
 		// The other instances need every report for their own verdicts.
 		return true
 	}
-	// A single instance reports only for its successor: when the last report would mislead that one, and every loneReports.
+	// A single instance reports only for the one that will replace it. It does so every loneReports, and when the outline has changed,
+	// which sums up each mirror's verdict and partitions.
 	return outline != o.outline || now.After(o.report)
 }
 

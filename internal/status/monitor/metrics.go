@@ -60,7 +60,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) { c.collect(ch, c.m.Ver
 func (m *Monitor) lastDrill(mirror string) *ledger.DrillResult {
 	own := m.o.View.LastDrill(mirror)
 	if m.pair == nil {
-		return own
+		return own // Only an installation at two sites has a second ledger, with the drills of the opposite direction.
 	}
 	other := m.pair.Other.o.View.LastDrill(mirror)
 	if own == nil {

@@ -64,19 +64,20 @@ func placeOf(p *ledger.Partition, fill *ledger.Fill) (at place, underWay bool) {
 	return at, true
 }
 
-// hasWorkLeft reports whether a partition is on its way although it is in a state in which it could stay. fill may be nil.
+// hasWorkLeft reports whether a partition has unfinished work, although its state is one in which it could stay. Only then is a lack of
+// progress a standstill to tell the operator of. fill is nil if the partition has had none.
 func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
 	r := p.Record
 	if r.Shadow != nil {
-		// The log of a compacted topic is being rebuilt.
+		// A compacted topic is being copied anew, into a shadow log that will replace the one that clients see.
 		return true
 	}
 	filledAnew := r.State == epoch.StateMirroring && fill != nil && fill.Anew
 	if filledAnew && fill.UnderWay(p) {
-		// The partition is being filled a second time, and its copy has yet to begin behind the filler.
+		// The partition is being filled a second time, and its copy can begin only after the fill's empty records.
 		return true
 	}
-	// The owner may have a command still to obey.
+	// The instance that mirrors the partition may have yet to obey a command, such as a pause or a failover.
 	return p.Pending()
 }
 

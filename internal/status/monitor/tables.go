@@ -63,7 +63,8 @@ type RowTrouble struct {
 	Blocks bool   `json:"blocks"`
 }
 
-// worse prefers t, unless only the other one is set or blocks.
+// worse returns the trouble that a row shows, because it has room for only one. A trouble that blocks a failover must not be hidden by a
+// warning. An empty Title stands for no trouble.
 func (t RowTrouble) worse(other RowTrouble) RowTrouble {
 	onlyOtherBlocks := other.Blocks && !t.Blocks
 	if t.Title == "" || onlyOtherBlocks {

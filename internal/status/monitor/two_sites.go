@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// At two sites, the verdict is that of the half whose cluster has no clients. This file adds what only both halves
-// together know, and puts it in the clusters' names.
+// At two sites, an instance has a half for each cluster, with that cluster's ledger and the mirrors into it. The verdict is that of the
+// half whose cluster has no clients. This file adds what only both halves together know, and puts it in the clusters' names.
 
 // Pair tells a monitor that it belongs to one half of an installation at two sites.
 type Pair struct {
@@ -63,7 +63,7 @@ func (p *Pair) verdict(m *Monitor) *verdict.Result {
 func (p *Pair) hasTopics(mirror string) (has bool) {
 	if p != nil {
 		p.Other.o.View.Each(func(x *ledger.Partition) {
-			has = has || (x.Record != nil && x.Record.Mirror == mirror)
+			has = has || (x.Record != nil && x.Record.Mirror == mirror) // Without a readable entry, the partition's mirror is unknown.
 		})
 	}
 	return has
@@ -88,8 +88,9 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	m.opened.CompareAndSwap(false, other.Claimed.After(m.born))
 	l := p.look(m, s)
 	res := l.Result
-	all := p.follows(s) && len(s.Apart) == 0
-	// The clients have left this half's cluster without a fence, or have all come to the other one with --lost.
+	all := p.follows(s) && len(s.Apart) == 0 // The other cluster has the clients of all waves.
+	// A switch with --lost has taken the clients from this half's cluster. Either this cluster's ledger knows that and waits for a
+	// failback (Unfenced), or the other cluster's ledger says that it got them all in that way.
 	failedOver := own.Unfenced || (all && other.FailedOver)
 	at := &verdict.Sites{
 		From:         other.Name,
@@ -119,7 +120,8 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	// The clients have failed over, and only the ledger of the cluster that they have left can't be read.
 	lostClusterAway := at.FailedOver && !at.Read && other.Readable
 	if lostClusterAway && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
-		// The failover explains the trouble about that ledger, unless the ledger was deleted or this instance is only starting.
+		// The first trouble says that this ledger can't be read, and the failover explains that better. It doesn't if the ledger was
+		// deleted (Gone), or if this instance is only starting.
 		t := &res.Troubles[0]
 		t.Cause = "it was given up as lost, so " + other.Name + " has the only copy of new records"
 		t.Remedy = "Start its brokers and the instances at its site. If they are running, test the way there."
@@ -203,17 +205,18 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 	}
 }
 
-// shutFrontNeedsAdvice reports whether this instance's front is shut, and this half is to say how to open it.
+// shutFrontNeedsAdvice reports whether this instance's front is shut, so that it passes clients to neither cluster, and this half is to
+// say how to open it.
 func (p *Pair) shutFrontNeedsAdvice(s switchover.Sites) bool {
 	switch {
 	case s.Shut == "":
-		// The front is open.
+		// The front is open, because Shut would say why it is not.
 		return false
 	case s.Disputed:
-		// No front moves until an operator ends the dispute, which is a trouble of its own.
+		// Each cluster was put in use without the other's knowledge. Only an operator's choice helps, which another trouble asks for.
 		return false
 	case p.own(s).Emptied && s.InUse == p.way().To:
-		// The cluster in use has come back without its ledger, and no advice may send clients to an empty cluster.
+		// This half's cluster is in use, but has come back without its ledger. It may be empty, so no advice may send clients there.
 		return false
 	}
 	return true
@@ -249,7 +252,7 @@ func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.T
 		}
 		t = w.Problem(t)
 		// Without --cluster, most verbs act on the cluster that has no clients, but this trouble is about the cluster in use. The
-		// commands for late records, for a detach and for refused clients don't need the flag.
+		// commands for late records, for a detach and for refused clients don't need the flag, and only Lockstep's own (Ours) know it.
 		needsNoCluster := t.Kind == verdict.KindLate || t.Kind == verdict.KindDetach || t.Kind == needs.KindRefused
 		if t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && !needsNoCluster {
 			t.Command = t.Command.With("--cluster", p.way().From)

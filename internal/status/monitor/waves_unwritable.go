@@ -15,10 +15,10 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 	p, view := e.Partition, m.o.View
 	switch {
 	case p.Partition != 0:
-		// Partition 0 stands for its topic.
+		// Partition 0 stands for its topic, which would otherwise be counted once for each partition.
 		return
 	case m.o.First:
-		// The ledger is that of the first of two sites, whose copies this check leaves out.
+		// The ledger is that of the cluster on which the clients began. This check covers only the copies on the other one.
 		return
 	case e.Orphaned || e.Unselected:
 		// The topic is no longer copied, because the source has deleted it or the configuration leaves it out.
@@ -27,7 +27,7 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 		// The destination doesn't have the topic yet.
 		return
 	case p.Mark() != 0:
-		// The partition's newest command has the mark of a switch, so the switch has not missed the topic.
+		// A switch marks the commands that it gives with a number above 0. So a switch has handled the topic, and has not missed it.
 		return
 	case p.Desired() == epoch.StateStopped:
 		// The partition takes writes, or will when its failover is done.

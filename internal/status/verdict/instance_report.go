@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
-// Measured reports whether a partition's owner has to measure it.
+// Measured reports whether the instance that mirrors a partition, its owner, has to measure what a failover would lose of it.
 func Measured(p *ledger.Partition) bool {
 	r := p.Record
 	switch {
@@ -106,11 +106,12 @@ type Vouched struct {
 	Safe, Heard time.Time
 }
 
-// Plain reports whether a reading may be counted as [Vouched] for as long as its partition stays quiet.
+// Plain reports whether a reading may be counted as [Vouched] for as long as its partition stays quiet. Such a partition is no longer
+// looked at by itself, so it must have no lag or trouble that the verdict would miss.
 func (r *Reading) Plain(now time.Time) bool {
 	switch {
 	case !flows(r.Entry.Record.State) || r.Unselected || r.Unlisted:
-		// The partition is not being copied: its state, the configuration or the source's list of topics rules that out.
+		// The partition is not being copied. Its state is no mirroring one (flows), or the configuration or the source has dropped it.
 		return false
 	case r.Safe.IsZero() || r.Records != 0:
 		// The copy is not known to have all of the source's records.
@@ -264,7 +265,8 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	return sh
 }
 
-// caughtUpBefore reports whether an earlier owner has reached the source's end with the log as it is now.
+// caughtUpBefore reports whether an earlier owner has reached the source's end with the log as it is now. Otherwise an earlier report
+// would understate the loss. It goes by the checkpoint, in which an owner stores its progress in the ledger.
 func caughtUpBefore(p *ledger.Partition) bool {
 	c, r := p.Checkpoint, p.Record
 	switch {
@@ -272,13 +274,14 @@ func caughtUpBefore(p *ledger.Partition) bool {
 		// No checkpoint says that the copy has reached the source's end.
 		return false
 	case c.Lineage != r.Lineage:
-		// The checkpoint belongs to an earlier history of the log.
+		// A lineage names one unbroken history of the log, so the checkpoint is about an earlier one.
 		return false
 	case c.StateEpoch < r.CutAt:
-		// The log was cut after the checkpoint, so the offsets that it reports may be gone.
+		// Both numbers count the writes of the partition's ledger entry. The log was cut after the checkpoint, so the offsets that it
+		// reports may be gone.
 		return false
 	}
-	// An alignment may be about to cut the log.
+	// In LOG_ALIGNMENT, the log may be about to be cut.
 	return r.State != epoch.StateLogAlignment
 }
 

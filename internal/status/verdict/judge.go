@@ -238,7 +238,8 @@ func (j *joined) figures(now time.Time) {
 	j.unheard = !j.alive && j.UnheardSeconds >= SilentAfter.Seconds()
 	// The source is away if no partition hears from it, and an instance has given a reason why it can't be asked.
 	away := j.hearing == 0 && j.away != ""
-	// The mirror needs its source before it has any partition, and for as long as one has not begun to fail over.
+	// The mirror needs its source while some partitions have not begun to fail over (measured), and before it has any (States is empty).
+	// After a failover, a source that is away is no trouble.
 	needsSource := j.census.measured > 0 || len(j.States) == 0
 	if away && needsSource {
 		j.sourceAway()
@@ -254,7 +255,8 @@ func (j *joined) figures(now time.Time) {
 	j.GroupsBackSeconds = Age(j.groups.Safe, now)
 	uncounted := j.Coverage.Uncopied > 0 || j.Coverage.Listed.IsZero()
 	j.AtLeast = j.AtLeast || uncounted
-	// A count of 0 that leaves some partitions out would pass for "nothing is missing", so it becomes "unknown" too.
+	// The loss is unknown (-1) if the source has topics that are not copied yet, or has never listed its topics (uncounted). So is a
+	// count of 0 that leaves some partitions out (AtLeast), because it would pass for "nothing is missing".
 	partialZero := j.AtLeast && j.LossRecords == 0
 	if uncounted || partialZero {
 		j.LossRecords = -1

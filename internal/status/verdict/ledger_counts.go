@@ -72,7 +72,7 @@ func (e Entry) aligns() bool {
 		// The partition has met an error, or has not moved on for too long.
 		return false
 	}
-	// It is aligning its log with the source's, or waits for its turn to do so after a switch.
+	// It is in LOG_ALIGNMENT, or waits for its turn to begin that after a switch has moved the clients to the source (Restarts).
 	return e.Record.State == epoch.StateLogAlignment || e.Restarts
 }
 
@@ -155,7 +155,8 @@ func (c *Census) Count(e Entry) {
 	}
 	next := len(c.Findings)
 	name := nameOf(e.Partition)
-	// A fill, and an alignment that nothing holds up, are steps of a first copy, which end by themselves.
+	// A fill, and an alignment that nothing holds up, are steps of a first copy, which end by themselves. For such a passing trouble, the
+	// verdict tells the operator to wait, and not to mend anything.
 	passing := t.Kind == KindFill || (t.Kind == KindWaiting && e.aligns())
 	c.Findings.add("partition", name, passing, t)
 	isFirst := len(c.Findings) > next // a finding keeps only the cause of its first partition
@@ -196,6 +197,7 @@ func (c *Census) findings() Findings {
 	return fs
 }
 
+// diagnose returns what the operator must know about a partition. The empty Trouble says that all is well.
 func (c *Census) diagnose(e Entry) Trouble {
 	r := e.Record
 	if flows(r.State) && !e.Fill.UnderWay(e.Partition) {
@@ -203,7 +205,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 		return Trouble{}
 	}
 	if r.State == epoch.StateStopped && !e.Held && e.Late == 0 {
-		// The partition has failed over and takes writes, and the source has no late records.
+		// The partition has failed over, no switch keeps clients from writing to it, and the source has no late records.
 		return Trouble{}
 	}
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}

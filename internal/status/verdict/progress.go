@@ -78,7 +78,8 @@ type backlogSum struct {
 	worst       float64 // the bytes of the partition in Why; infinite if it does not move
 }
 
-// add counts a partition with its trouble, which may be none.
+// add counts a partition with its trouble, which may be none. Its missing bytes go to b.slow if they will take as long as their measured
+// pace suggests, and to b.quick if they can be expected at assumedRate at least.
 func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	if r.Records <= 0 || !flows(r.Entry.Record.State) {
 		return
@@ -88,14 +89,15 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	loss := now.Sub(r.Safe)
 	weight := bytes
 	b.Bytes += int64(bytes)
-	// A partition is late if it has been behind for longer than is normal, or if a quota spreads its backlog over many fetches.
+	// r.Safe is when the copy last had all of the source's records, and s.Quiet is the longest normal wait for the source. A partition is
+	// late if it has lagged for longer than that, or if a quota spreads its backlog over many fetches.
 	late := loss > s.Quiet || (throttled && bytes > oneFetch)
 	clusterTrouble := t.Kind == KindDestination || t.Kind == KindSource
-	// A partition is unhindered if no quota slows it down, and records have arrived within the normal time.
+	// A partition is unhindered if no quota slows it down, and the time since records last arrived (r.Still) is normal.
 	unhindered := r.Still < s.Quiet && !throttled
 	switch {
 	case r.Limited && !clusterTrouble && !throttled:
-		// Only the mirror's own limit holds the partition back, and a stop lifts that.
+		// Only the mirror's own limit holds the partition back, and a failover lifts that.
 		b.Limited = true
 		b.quick.bytes += bytes
 	case !late || r.Held != nil: // a switch deals with open transactions before it copies
@@ -106,7 +108,8 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 		// The partition has only just begun to catch up, so it has no pace yet.
 		b.quick.bytes += bytes
 	case r.Safe.IsZero() && bytes <= oneFetch && unhindered:
-		// The copy has not been seen at the source's end yet, but lacks only one fetch. Its pace so far is that of its producers.
+		// The copy has not been seen at the source's end yet, but lacks only one fetch. Its pace so far is only that of its producers,
+		// and would overstate the time.
 		b.quick.bytes += bytes
 	default:
 		b.slow = load{b.slow.bytes + max(bytes, 1), b.slow.rate + r.Pace}

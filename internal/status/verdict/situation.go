@@ -115,10 +115,11 @@ func (j *joined) decide(findings Findings, young bool) {
 		j.say(IsReady, headReady, j.cost(headReady), Step{Text: nothingToDo})
 		j.advise("The source still answers. If you want to fail over, this catches up first:", failover)
 	}
-	// The copy is the better one when its source has lost much, so "not ready" would lead away from the data.
+	// lost are the troubles which say that the source has lost data that the copy still has. A plain "not ready" would then keep the
+	// operator away from the better cluster.
 	lost, others := split(blockers, KindSourceLoss)
 	notReady := j.State == NotNow || j.State == Unknown
-	// If all partitions are failing over already, the headline that says so stays.
+	// If no partition is mirrored any more (measured) and some are failing over (stopping), the headline that says so stays.
 	notFailingOver := c.measured > 0 || c.stopping == 0
 	if len(lost) > 0 && notReady && notFailingOver {
 		j.State = NotNow
@@ -183,7 +184,8 @@ func (j *joined) stopped(switchover problem.Command) {
 	j.despite(j.serious)
 }
 
-// Sites is what only both halves of an installation at two sites know, as one of them sees it.
+// Sites is what only both halves of an installation at two sites know, as one of them sees it. A half serves one cluster's ledger, and
+// the mirrors into that cluster. A cluster follows the other one while it copies from it.
 type Sites struct {
 	From, To string // the half copies from the first to the second
 	// Follows says that From has clients, and Apart that To has those of some waves.
@@ -191,7 +193,7 @@ type Sites struct {
 	Migration      bool // the clients are meant to end up on the second cluster of the file
 	Moved          bool // From is that cluster, and has all clients
 	FailedOver     bool // the clients came to From with --lost, and To has not followed since
-	Disputed       bool
+	Disputed       bool // each cluster was put in use without the other's knowledge
 	Lately         bool // the clients have come to From within [StillAfter]
 	// Read says that the ledger of To is up to date, and Unfenced that To waits for a failback.
 	Read, Unfenced bool
@@ -220,10 +222,12 @@ func (res *Result) Place(s *Sites) {
 	res.sumUp()
 }
 
-// explains reports whether a trouble only says that the cluster which was given up as lost does not follow yet.
+// explains reports whether a trouble only says that the cluster which was given up as lost does not follow yet. That is to be expected
+// after a failover, so the headline doesn't call it a serious problem.
 func (s *Sites) explains(t Trouble) bool {
 	switch {
 	case !s.FailedOver:
+		// No cluster was given up as lost.
 		return false
 	case AwaitsFailback(t):
 		// Some topics are mirrored only after a failback.
@@ -252,7 +256,7 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 	if s.Migration {
 		notReady = "Not ready to move"
 	}
-	unread, _ := split(own, KindSource)
+	unread, _ := split(own, KindSource) // the serious troubles with reading the source
 	// The cluster in use has fallen silent, and not because it has come back without its ledger.
 	inUseSilent := s.Follows && s.FromSilent && !s.FromEmptied
 	// The ledger of cluster s.To is up to date, but shows no partition that is copied into that cluster.
@@ -265,8 +269,8 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 		v.general = true
 	case v.State == SourceGone:
 	case inUseSilent && v.unheard && len(unread) > 0:
-		// No partition hears from the source either, and the mirror has trouble with it. The mirror takes longer to be sure
-		// that the source is gone, but "not ready" would read as "don't" meanwhile.
+		// No partition gets responses from the source either (unheard), and the mirror reports errors about it. The mirror takes longer
+		// to be sure that the source is gone. Meanwhile, the operator would read "not ready" as "don't fail over".
 		v.say(IsGone, "Cluster "+s.From+" silent for "+Duration(v.UnheardSeconds), v.costAtLeast(), Step{
 			ifDown, problem.Run("switch --to", s.To, "--lost"),
 		})
@@ -278,7 +282,8 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 		// The cluster that was given up as lost is still away, or has not begun to follow.
 		v.failedOver(s, all)
 	case s.Moved && s.Lately && nothingFollows:
-		// The clients have only just moved, and the mirror for the way back has not found its topics yet.
+		// The clients have only just moved, and the mirror for the way back has not found its topics yet. That is no reason to alarm the
+		// operator with "not known".
 		v.moved(s)
 	case v.Situation == IsNotReady && v.Headline != headNotReady, v.Situation == IsUnknown && !uncopied, v.State == FailedOver:
 		// Each has a headline that tells more.
@@ -305,7 +310,8 @@ func (v *Verdict) place(s *Sites, all []Trouble) {
 		})
 	}
 	v.despite(v.serious)
-	// Cluster s.To is back and waits for a failback. That is the next step, unless a dispute or a trouble has to be ended first.
+	// Cluster s.To is back and waits for a failback, which restate has put into Advice and Command. That is the next step, unless the
+	// operator must first choose a cluster (Disputed), or mend something that stops the clients or the failback.
 	failbackDue := s.Read && s.Unfenced && !s.Disputed
 	if v.State == NotNow && failbackDue && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
 		v.Next = Step{v.Advice, v.Command}

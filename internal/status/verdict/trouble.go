@@ -132,7 +132,8 @@ func (fs *Findings) join(f Finding) *Finding {
 		passing := to.passing && f.passing // the steps of what ends by itself need no entry each
 		mayStayApart := causes < maxCauses && !passing
 		if mayStayApart && to.Cause != f.Cause && to.gist() != f.gist() {
-			// A cause that differs in more than numbers and names gets an entry of its own, up to maxCauses entries for a title.
+			// The cause differs in more than numbers and names, and an entry shows only its first cause. So this one gets an entry of its
+			// own, up to maxCauses entries for a title.
 			continue
 		}
 		if to.Cause == f.Cause && to.Remedy == f.Remedy { // only this instance's own report still has the commands

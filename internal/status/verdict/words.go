@@ -91,7 +91,8 @@ func (j *joined) copied(blockers []Trouble) string {
 		s += "; at least " + plural.Of(j.LossRecords, "record") + " to go"
 	}
 	b := j.Backlog
-	// The time to go is worth telling only if it rests on a measured rate. Under the mirror's own limit, it rests on an assumed one.
+	// Amount words the bytes and the time to go, which would mislead unless they rest on a measured rate. While the mirror's configured
+	// limit in bytes per second slows the copy (Limited), the time rests on an assumed rate.
 	measured := b.Rate > 0 && !b.Limited
 	if j.LossRecords > 0 && measured && b.Amount() != "" {
 		s += " (" + b.Amount() + ")"

@@ -17,13 +17,14 @@ import (
 
 // awaited returns the acknowledgements of the instances that an attempt waits for: those with a front, and those
 // that may still pass writes on. A switch from a lost source needs only the fronts.
+// An attempt is one try of a switch. Each instance acknowledges its states in a ledger entry, a [ledger.Member].
 func (s *leader) awaited(mirror string, lost bool) map[string]ledger.Member {
 	if lost {
 		return s.Fronts(mirror)
 	}
 	out := map[string]ledger.Member{}
 	members := s.View.Members(mirror)
-	siblings := s.Siblings(mirror)
+	siblings := s.Siblings(mirror) // the other mirrors and waves of the same source
 
 	// A write that an instance has passed on may still land for a while after its lease has ended.
 	for _, i := range s.View.Instances() {
@@ -42,9 +43,11 @@ func (s *leader) awaited(mirror string, lost bool) map[string]ledger.Member {
 	for id, m := range members {
 		switch {
 		case m.Front:
-			out[id] = m // A registered front is awaited even if its lease has expired (W6).
+			// A front whose lease has expired may only be cut off. If it missed the switch, both clusters would take writes (W6).
+			out[id] = m
 		case len(siblings) > 0 && s.View.Instance(id) == nil:
-			out[id] = m // The instance is so new that the view has only its note, and it may have a sibling's front.
+			// The instance is so new that its acknowledgement has been read, but not its lease. It may have a sibling's front.
+			out[id] = m
 		}
 	}
 	return out

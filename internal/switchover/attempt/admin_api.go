@@ -96,7 +96,9 @@ func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*swi
 	return l.check(ctx, r)
 }
 
-// leaderOf translates a request, and returns the half that leads its attempt. No code behind it knows the older flags.
+// leaderOf translates a request, and returns the half that leads its attempt. A half serves one cluster's ledger, and an attempt is one
+// try of a switch. sites.First is the cluster on which the clients began, and sites.Second is the other one. No later code knows the
+// older flags Back, SourceLost and DestinationLost.
 func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
 	r := request{unnamed: asked.Mirror == "", Move: switchover.Move{
 		Mirror: cmp.Or(asked.Mirror, s.Whole), By: asked.By, To: sites.Second, Lost: asked.SourceLost || asked.DestinationLost,
@@ -104,7 +106,7 @@ func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
 		MaxPause: cmp.Or(time.Duration(asked.MaxPauseMillis)*time.Millisecond, switchover.DefaultMaxPause),
 	}}
 
-	// The older flags name a direction, which counts only without --to.
+	// Back and DestinationLost both ask for the way back to where the clients began. They count only without --to.
 	backByFlag := asked.To == "" && (asked.Back || asked.DestinationLost)
 	if asked.To == s.Name(sites.First) || backByFlag {
 		r.To = sites.First
@@ -123,7 +125,8 @@ func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
 		return nil, r, badRequest("--max-pause is out of range", "choose at most "+longestPause.String())
 	case r.Lost && arrives:
 		if r.Mirror == s.Whole || l.IsWave(r.Mirror) {
-			// A switch with --lost moves the mirror and all its waves. The mirror's claim lifts the hold, so it comes first.
+			// A switch with --lost moves the whole mirror and all its waves, whichever of them the request names. It begins with the
+			// first that needs an attempt (claims). The mirror comes before its waves, because its attempt lifts the hold.
 			all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
 			if i := slices.IndexFunc(all, l.otherSide(nil).claims); i >= 0 {
 				r.Mirror = cmp.Or(all[i], r.Mirror)
@@ -141,7 +144,8 @@ func badRequest(cause, remedy string) error {
 func (s *Service) reporter(mirror, to string) (*leader, string, error) {
 	l, r, err := s.leaderOf(switchover.Request{Mirror: mirror, To: to})
 
-	// The first cluster's ledger has led the newest attempt if the second one's state is a copy, or belongs to an earlier attempt.
+	// leaderOf has chosen the second cluster if to is empty, but only the half that has led an attempt has its report. The first
+	// cluster's has led the newest one if the second ledger only has a copy of its state (Leader is set), or an earlier attempt.
 	states := s.States(r.Mirror)
 	firstLedLast := states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt
 	if to == "" && firstLedLast {

@@ -25,7 +25,7 @@ import (
 // have nothing to return to.
 const longestPause = 10 * time.Minute
 
-// attempt drives one switch from ARMED to its decision.
+// attempt drives one try of a switch from ARMED to its decision, which is the ledger write that moves the clients or gives up.
 type attempt struct {
 	progress
 	s        *leader
@@ -179,13 +179,16 @@ func (s *leader) warmUp(ctx context.Context, r request, m *switchover.Mirror) (e
 	return err
 }
 
-// abandon returns nil when the ledger shows that an attempt has ended, one way or the other.
+// abandon gives an attempt up. It returns nil when the ledger shows that the attempt has ended, one way or the other.
+//
+// A state with a Leader is a copy of what the other cluster's ledger has decided, so it can't be given up here. It is Foreign if a
+// separate installation serves that ledger.
 func (s *leader) abandon(ctx context.Context, mirror string, attempt int64, why string) error {
 	for {
 		st := s.State(mirror)
 		switch {
 		case st.Attempt != attempt || st.Settled():
-			return nil // The attempt has been decided or given up.
+			return nil // A later attempt has begun, or this one has moved the clients or been given up.
 		case st.Leader != "" && !s.Foreign(st):
 			return nil // A copy of the other site's later state has replaced the attempt.
 		case st.Leader != "":

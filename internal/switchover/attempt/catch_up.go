@@ -46,7 +46,10 @@ type arrived struct {
 	zeroLossText string
 }
 
-// arrival prepares a mirror's destination for the clients of its source, which are behind a fence.
+// arrival prepares a mirror's destination for the clients of its source, whose requests wait because the switch is FENCED.
+//
+// It gives each partition a stop, which is the command to fail over. The instance that mirrors the partition, its owner, obeys that. A
+// partition is complete if it has caught up, and its stop can wait until after the decision, the ledger write that moves the clients.
 type arrival struct {
 	arrived
 	s       *leader
@@ -253,7 +256,10 @@ func (a *arrival) reached(p *ledger.Partition) bool {
 	return end != nil && p.Checkpoint != nil && p.Checkpoint.Position >= end.High
 }
 
-// command gives a stop command to each partition that needs one and has none of this attempt.
+// command gives a stop command to each partition that needs one and has none of this attempt, that is, of this try of the switch.
+//
+// A command's mark is the Seq of the switch state in which it was given, and 0 for an operator's failover. Partitions with marks up to
+// a.st.Keep may hold records that the source lacks, so only an operator may have them mirrored again.
 func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) error {
 	before := len(a.commands)
 	// Even a source that counts as lost is asked once, because every record that it still gives is saved.
@@ -306,7 +312,8 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 	return err
 }
 
-// await waits until each partition is complete or done, and other names none. obeyed says that its record has acknowledged the command.
+// await waits until each partition is complete or done, and other names no further partition to wait for. obeyed says that the
+// partition's ledger entry has acknowledged the stop command.
 func (a *arrival) await(
 	ctx context.Context,
 	what string,
@@ -331,7 +338,7 @@ func (a *arrival) await(
 				anew = true
 				return true
 			case !a.isComplete(p) && !done(p, p.Record.CommandSeq >= left[0].Seq):
-				return false // Its owner has not got there yet.
+				return false // The partition is neither complete nor done, so the wait goes on.
 			}
 		}
 		return silent == nil
@@ -352,11 +359,11 @@ func (a *arrival) await(
 func (a *arrival) awaits(p *ledger.Partition) bool {
 	switch {
 	case p == nil:
-		return false
+		return false // The ledger no longer has the partition, so nobody will obey its command.
 	case a.without.has(keyOf(p)):
 		return false // A forced switch goes on without it.
 	case a.st.Lost && p.Record != nil && !p.Record.Begun():
-		return false // It has no records, and without its source no owner may ever run it.
+		return false // The destination doesn't have its topic yet. With the source lost, it may never get it, or obey the stop.
 	}
 	return true
 }
@@ -366,11 +373,13 @@ func (a *arrival) taken() []*ledger.Partition {
 	return slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool {
 		switch {
 		case p.Mark() != a.st.Seq || !p.Stopped():
-			return true // It is not STOPPED by a command of this attempt.
+			return true // It is left out, because it is not STOPPED by a command of this attempt.
 		case p.Record.Left == nil:
-			return true // It was stopped before its log was aligned with the source's, so it is no copy of that.
+			// Left says where the copy ended. A partition without it was stopped before its log was aligned with the source's. It is left
+			// out, because it is no copy of that.
+			return true
 		}
-		return a.without.has(keyOf(p)) // A forced switch goes on without it.
+		return a.without.has(keyOf(p)) // It is left out if a forced switch goes on without it.
 	})
 }
 
@@ -381,7 +390,9 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 	case a.m.Group == nil:
 		return nil // The mirror leaves groups alone.
 	case !a.stopsLater() && !slices.ContainsFunc(a.taken(), exists):
-		return nil // No partition moves: a wave may only read, or the source has deleted its topics.
+		// No partition stops after the decision, and none that has stopped exists on the source. So no group offsets were to be copied,
+		// as when a wave only reads, or the source has deleted its topics.
+		return nil
 	}
 
 	a.groups = a.s.Control.GroupsAtStop(ctx, a.taken(), a.answers.Groups()...)

@@ -52,7 +52,8 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	doubt(p.check)
 	s.noteSkipping(ctx, p)
 
-	// The status shows the newest check that has run to its end, without options, for the direction that is possible.
+	// The check is kept for `lockstep status` only if it tells whether a plain switch would work. So it must have run to its end, without
+	// options, and towards the cluster that lacks the clients.
 	withoutOptions := !r.Lost && !r.DiscardLocal && r.MaxPause == switchover.DefaultMaxPause
 	if ctx.Err() == nil && withoutOptions && r.To == s.away(p.st) {
 		s.mu.Lock()
@@ -182,7 +183,8 @@ func longerPause(needed time.Duration) string {
 	return fmt.Sprintf("add --max-pause %v if your clients can wait that long", min(2*needed, longestPause).Round(time.Second))
 }
 
-// stateGate says whether the ledgers allow an attempt.
+// stateGate says whether the ledgers allow an attempt, which is one try of a switch. here and there are the switch's states in this
+// cluster's ledger and in the other one's. A state is settled while no attempt is under way.
 func (s *leader) stateGate(r request) switchover.Gate {
 	const name = "state"
 	other := s.otherSide(nil)
@@ -196,7 +198,7 @@ func (s *leader) stateGate(r request) switchover.Gate {
 		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster),
 			problem.Say("look at %s", problem.Run("status")))
 	case here.Err != nil || (there.Err != nil && !r.Lost):
-		// A switch from a lost cluster needs only this ledger's state, and a planned one needs both.
+		// A state can't be decoded. A switch from a lost cluster needs only this ledger's state, and a planned one needs both.
 		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(),
 			problem.Say("run the release that wrote it; %s shows the releases", problem.Run("instances")))
 	case r.Lost && (here.Leader != "" || other.claims(r.Mirror)):
@@ -211,7 +213,8 @@ func (s *leader) stateGate(r request) switchover.Gate {
 		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()),
 			problem.Say("if that cluster is lost, run %s", lost))
 	case (!here.Settled() && !s.Foreign(here)) || !there.Settled():
-		// One of the ledgers has an attempt under way. One that another installation leads is left to other.obstacle.
+		// One of the ledgers has an attempt under way. If a separate installation leads it (Foreign), other.obstacle refuses the switch
+		// below instead, and says where to run the command.
 		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
 			"wait for its end, which its --max-pause bounds")
 	}

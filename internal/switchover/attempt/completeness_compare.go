@@ -20,8 +20,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
-// A planned switch holds all topics of the source against their copies twice (W39). The comparison before the decision can still give
-// the attempt up. Clients wait for it, so it asks for few ends. The one after the decision asks for all, and alone gives the assurance.
+// A planned switch compares all topics of the source with their copies twice (W39): before and after the decision, which is the ledger
+// write that moves the clients. The first comparison can still give the switch up. Clients wait for it, so it asks for few ends. The
+// second one asks for all, and alone gives the assurance that nothing is missing.
 
 // comparison is what one of them has read of the source.
 type comparison struct {
@@ -124,6 +125,7 @@ func (a *arrival) noteMoving(c comparison) {
 		a.moving[name] = t.parts
 	}
 	for _, p := range a.takenOrComplete() {
+		// Without --force, such a partition stays among the moving ones, so that its missing records give the switch up.
 		if end, _ := c.end(keyOf(p)); a.force && failedBefore(p, end) {
 			a.goWithout(keyOf(p))
 		} else {
@@ -152,16 +154,17 @@ func (a *arrival) differs(k partkey.Key, c comparison) error {
 	return problem.Errorf("%v ends at offset %d, but was mirrored up to %d: %s", k, end, p.Position(), why)
 }
 
-// newest returns a partition as this attempt's stop has left it, or else as it was.
+// newest returns a partition as this switch's failover has left it, which tells where the copy really ended. Otherwise it returns was, an
+// earlier snapshot of the partition.
 func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 	p := a.s.View.Partition(was.Topic, was.Partition)
 	switch {
 	case p == nil || p.Record == nil:
-		return was
+		return was // The partition's ledger entry is gone, or can't be read.
 	case p.Record.Left == nil || !p.Stopped():
-		return was // No stop has stored yet where the copy ended.
+		return was // The failover has yet to store where the copy ended (Left), or the partition is to be mirrored again.
 	case p.Record.TopicID != was.Record.TopicID:
-		return was // The record is about a later topic of that name.
+		return was // The ledger entry is about a later topic of that name.
 	}
 	return p
 }
@@ -187,7 +190,8 @@ func (a *arrival) judge(ctx context.Context, c comparison) {
 	}
 }
 
-// evidence describes a topic that moves. It adds the partitions that were written to behind the fence to grown.
+// evidence describes a topic that moves. It adds to grown the partitions that were written to behind the fence, that is, after the fronts
+// had stopped passing writes on. Their writers use the brokers directly.
 func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int64) completeness.Topic {
 	there := c.all.Topics[name]
 	_, known := a.still.Topics.Topics[name]

@@ -80,7 +80,8 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completen
 	return topics
 }
 
-// retired reports whether clients have deleted the copy of this very topic. Without ids, it may be a later one of that name.
+// retired reports whether clients have deleted the copy of the source's topic t, so that a switch must not report it as missing. f is the
+// ledger's entry about a deleted copy of that name, or nil. Without topic ids, t may be a later topic of the same name.
 func retired(f *deletenote.Fate, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
 	deletedByClients := f.Over() && f.Cause == deletenote.Retired

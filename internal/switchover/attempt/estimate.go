@@ -123,13 +123,15 @@ func workOf(r switchover.Report) (work, drain time.Duration, planned bool) {
 func (s *leader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimate {
 	logins, _ := m.Source.OptValue(kgo.SASL).([]sasl.Mechanism)
 	all := s.Partitions(m.Mirror)
+	// A switch skips most of its steps for a quiet topic, which has caught up and gets no writes. All other topics are busy, and make the
+	// clients wait longer.
 	busy := map[string]bool{}
 	for _, p := range all {
 		switch {
 		case !p.Flows():
 			busy[p.Topic] = true // A partition that is not being copied never counts as quiet.
 		case p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter:
-			busy[p.Topic] = true // A recent checkpoint suggests that clients write to it.
+			busy[p.Topic] = true // The mirror has lately stored its progress in a checkpoint, which suggests that clients write.
 		}
 	}
 	quiet := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] }))

@@ -78,8 +78,8 @@ func (s *leader) giveUpWhenOverdue(ctx context.Context, mirror string, st ledger
 	}
 }
 
-// keepMirroring starts the partitions that a switch has stopped. It keeps looking, because the stop of an attempt that
-// was given up may land late.
+// keepMirroring gives a start, which is the command to mirror again, to the partitions that a switch has failed over (stopped) although
+// the clients are on the source now. It keeps looking, because the stop of a switch that was given up may land late.
 func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Switch) {
 	pace := startPace{began: time.Now()}
 	for pauses := backoff.New(switchover.QuickPause, switchover.AskLimit); ctx.Err() == nil; {
@@ -92,12 +92,13 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 		for _, p := range all {
 			switch {
 			case !st.Clients().Of(p).Restarts() || p.Desired() != epoch.StateStopped:
-				// It needs no start. Those that are starting count, because only so many may align at a time.
+				// It needs no start. But those that are starting are counted, because too many in LOG_ALIGNMENT at once would take the
+				// brokers away from the clients.
 				switch {
 				case p.Record.State == epoch.StateLogAlignment:
 					aligning++
 				case p.Record.State == epoch.StateStopped && p.Desired() != epoch.StateStopped:
-					aligning++ // Its owner has yet to obey the start.
+					aligning++ // The instance that mirrors it has yet to obey the start.
 				}
 			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= restartPause:
 				// Its owner has just refused a start, which is given again later.

@@ -37,8 +37,10 @@ type finalEnds struct {
 	unlisted []ledger.TopicHash // the touched topics that it lacks
 }
 
-// goOnFrom limits the reading to the topics that clients have touched since a survey. Either may be nil. A topic that is not quiet
-// for another reason counts too, because its writer may go past the fronts.
+// goOnFrom limits the reading to the partitions whose ends may have moved, because clients wait for it. The survey v holds the ends that
+// the switch read while the clients still worked. t names the topics that they have written to (touched) since. Either may be nil.
+//
+// v.quiet, unless it is nil, has the topics whose copies had caught up at the survey, and that have not changed since.
 func (f *finalEnds) goOnFrom(v *survey, t *ledger.Touched, view *ledger.View) {
 	if v == nil || t == nil {
 		return
@@ -50,11 +52,11 @@ func (f *finalEnds) goOnFrom(v *survey, t *ledger.Touched, view *ledger.View) {
 	for k, end := range v.ends.Of {
 		switch {
 		case topics[k.Topic]:
-			f.stale = append(f.stale, k) // A client has touched the topic.
+			f.stale = append(f.stale, k) // A client has written to the topic through a front.
 		case end.Stable != end.Log:
-			f.stale = append(f.stale, k) // A transaction was open, or records were not replicated yet.
+			f.stale = append(f.stale, k) // A transaction was open, or records were not replicated yet, so the ends will still move.
 		case v.quiet != nil && v.quiet[k.Topic] == nil:
-			f.stale = append(f.stale, k) // The topic is not quiet, so somebody may write to it past the fronts.
+			f.stale = append(f.stale, k) // The topic is not quiet, so somebody may write to it directly at the brokers.
 		}
 	}
 }
@@ -86,13 +88,14 @@ func (s *leader) finalEnds(m *switchover.Mirror, cl *kgo.Client, w without) *fin
 	return r
 }
 
-// quiet reports whether the checkpoint of a partition, which may be nil, stands at the source's log end.
+// quiet reports whether the ledger shows that a partition, which may be nil, has nothing left to copy up to the source's log end. The
+// mirror stores its progress there in a checkpoint.
 func quiet(p *ledger.Partition, end int64) bool {
 	if !p.Flows() || p.Position() != end {
 		return false // It is not being copied, or its copy ends elsewhere.
 	}
 
-	// If a transaction of the source was open at the checkpoint's position, its marker is still to come.
+	// The partition is quiet unless a transaction of the source was open at the checkpoint, whose marker is still to come.
 	return p.Checkpoint == nil || !p.Checkpoint.Open
 }
 
@@ -142,9 +145,9 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 		maps.DeleteFunc(ending, func(id string, _ kadm.ListedTransaction) bool {
 			_, was := awaited[id]
 			if !first && !was {
-				return true // It has ended since the first list.
+				return true // It is not awaited, because its commit or abort began only after the first list.
 			}
-			return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Lockstep's own transactions don't count.
+			return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Lockstep's own transactions are not awaited either.
 		})
 		awaited = ending
 		if len(awaited) == 0 {

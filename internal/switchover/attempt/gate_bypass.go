@@ -25,7 +25,8 @@ const (
 	lookEachWave = 15 * time.Second
 )
 
-// writersGate looks for writers past the fronts on the cluster that the clients are to leave. It returns no gate without a front.
+// writersGate looks for producers that write directly to the brokers of the cluster that the clients are to leave, because a switch can't
+// move those. Wanted selects the partitions to watch. It returns no gate without a front.
 func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirror, st ledger.Switch) []switchover.Gate {
 	fronts := s.obeyed()
 	if fronts.counter == nil || !s.HasFront(m.Mirror) {
@@ -37,7 +38,7 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 		Wanted: func(k partkey.Key) bool {
 			p := s.View.Partition(k.Topic, k.Partition)
 			if !p.Flows() || p.Record.Mirror != m.Mirror {
-				return false // This mirror is not copying it.
+				return false // This mirror is not copying the partition, so its writers don't concern this switch.
 			}
 			return !ledger.DrillTopic(k.Topic) && m.Topic(k.Topic)
 		},
@@ -52,7 +53,7 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 		c.Wanted = func(k partkey.Key) bool {
 			p := s.View.Partition(k.Topic, k.Partition)
 			if p == nil || p.Record == nil {
-				return false
+				return false // No readable ledger entry says that the partition belongs to this mirror.
 			}
 
 			// The clients leave the destination, where they write to the mirror's partitions that have failed over.

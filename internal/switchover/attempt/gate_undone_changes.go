@@ -78,7 +78,7 @@ func (a *shape) otherConfigs(b *shape) (keys []string) {
 			continue
 		}
 
-		// If neither topic sets the key, only the brokers' defaults differ.
+		// Own says that a topic sets the key itself. If neither does, only the brokers' defaults differ, and no change would be undone.
 		if a.configs.Own[key] || b.configs.Own[key] {
 			keys = append(keys, key)
 		}

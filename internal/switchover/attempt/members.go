@@ -121,7 +121,8 @@ func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) 
 	return err
 }
 
-// hearFronts waits for each front's answer to the present state.
+// hearFronts waits until each front has responded to the present state of this attempt, which is one try of a switch. A front responds in
+// the ledger, with the group members whose requests it has passed on. Seats are made from those lists.
 func (a *attempt) hearFronts(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
@@ -129,6 +130,7 @@ func (a *attempt) hearFronts(ctx context.Context) error {
 	for _, id := range slices.Sorted(maps.Keys(there.Fronts(a.m.Mirror))) {
 		if !there.View.UntilSwitch(ctx, func() bool {
 			h := there.View.Heard(a.m.Mirror, id)
+			// Seq numbers the states. A response to an earlier one may lack members that have joined since.
 			responded := h.Attempt == a.st.Attempt && h.Seq >= a.st.Seq
 			return responded || !there.Fronts(a.m.Mirror)[id].Front // A front that has left the ledger will never respond.
 		}) {

@@ -23,6 +23,9 @@ import (
 // The decision needs a complete copy, not a stopped one. So an attempt prepares the stops before the fence, and their owners
 // hold them back. Behind the fence it tells the owners where the source's logs end, and waits until each partition is either
 // complete or STOPPED. The complete ones stop after the decision.
+//
+// Here an attempt is one try of a switch, and its decision is the ledger write that moves the clients. The fence is the state FENCED, in
+// which they wait. A stop is a partition's failover, and its owner is the instance that mirrors it.
 
 // prepare gives a prepared stop to each partition that is being copied. st is ARMED, and the stops are marked for its fence.
 func (s *leader) prepare(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w without) error {
@@ -114,8 +117,9 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 	return d.At, a.tellDrained(ctx, d)
 }
 
-// mayStopLater reports whether a partition's source is stable, and the destination still has its log under the leader that has
-// confirmed its records. Its owner may hear of a deletion or an election only seconds later.
+// mayStopLater reports whether a partition's stop may wait until after the decision. Its source (there) must be stable, and the
+// destination (here) must still have its log under the leader that has confirmed its records. Otherwise the clients could move to a copy
+// that lacks records, because its owner may hear of a deletion or an election only seconds later.
 func mayStopLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bool {
 	end := there.Of[keyOf(p)]
 	id := ledger.ID(there.Topics.Topics[p.Topic].ID)
@@ -137,7 +141,8 @@ func mayStopLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bo
 		return false // The destination's topic has been created again.
 	}
 
-	// Batches that were written under a later leader epoch than their span's are dead (F4a).
+	// PEpoch is the destination's leader epoch under which the mirror began the newest stretch of the log. Batches that were written
+	// under a later one are hidden from clients, because the election may have lost records before them (F4a).
 	return is.LeaderEpoch == p.Log.Open().PEpoch
 }
 
@@ -156,14 +161,15 @@ func (a *arrival) readAnswers() {
 	}
 }
 
-// isComplete reports whether a partition may stop after the decision. Its checkpoint is the proof of its records (W34).
+// isComplete reports whether a partition may stop after the decision. Its owner's word in a.answers is not enough, because it may be a
+// former owner's. The proof is the position in the ledger, which only the present owner can store (W34).
 func (a *arrival) isComplete(p *ledger.Partition) bool {
 	if !preparedFor(p, a.st.Seq) || !a.answers.Has(p) {
 		return false
 	}
 	end := a.still.Of[keyOf(p)]
 	if a.st.Lost {
-		return true // A lost source has no end that the copy could be held against.
+		return true // A lost source has no end to compare the copy with.
 	}
 	return end != nil && p.Position() >= end.Log
 }
@@ -252,7 +258,8 @@ func (s *leader) stillDue(parts []*ledger.Partition) []*ledger.Partition {
 func (s *leader) concludeFor(ctx context.Context, m *switchover.Mirror, st ledger.Switch) arrived {
 	a := s.following.Load()
 
-	// Only one call takes the arrival, so that it is concluded once.
+	// An arrival holds what this instance found while it prepared its cluster for the clients. Only one call takes it, so that it is
+	// concluded once. Any other call, and one about another attempt, just waits for the stops.
 	seenHere := a != nil && a.m.Mirror == m.Mirror && a.st.Attempt == st.Attempt
 	if !seenHere || !s.following.CompareAndSwap(a, nil) {
 		s.awaitDue(ctx, s.Partitions(m.Mirror))
