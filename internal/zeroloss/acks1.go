@@ -31,12 +31,14 @@ func (s *State) Weakest(earlier map[string]bool) string {
 	return ""
 }
 
-// lose notes that a process has ended or another has begun. was is the front's last word, or nil.
+// lose notes that a front's process has ended or another has begun, so that nobody knows any more what it has acknowledged. was is the
+// front's last report in the journal (its word), or nil. s.At is the present position in the journal, the topic in which instances share
+// their progress. No partition counts as protected until its copy has been compared with the source after s.Weak.
 func (s *State) lose(was *Word) {
 	s.Forgot = s.At
 	switch {
 	case s.Weak == 0:
-		s.Weak = s.At // A snapshot in which Weak is 0 would look like that of an earlier release.
+		s.Weak = s.At // Earlier releases store no Weak. So a 0 in a snapshot of this state is read as Forgot, and must not stay.
 	case was != nil && !was.holdsAcks1():
 		s.Weak = s.At // The former process may have acknowledged writes with acks=1 before they were copied.
 	}

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// Upkeep is what an instance knows that has lately read the journal and both ledgers. Every instance keeps the promise and
-// the journal in order, so each of its steps may be taken twice.
+// Upkeep is what an instance knows that has lately read the journal and both ledgers. The journal is a topic on the destination, which has
+// the zero_loss settings in force (the terms) and each copy's progress. The promise repeats the terms in the source's ledger, for fronts
+// that can't read the journal. Every instance keeps both in order, so each of its steps may be taken twice.
 type Upkeep struct {
 	Front
 	// Agreed are the terms in every living instance's file. It is nil while they differ, so one changed file changes nothing.
@@ -61,7 +62,8 @@ func (u Upkeep) Due() *Promise {
 	return NewPromise(ended, terms...)
 }
 
-// Begin returns the entry that is due, or nil. If clients use the source, the caller must fill in Behind.
+// Begin returns the journal entry that puts terms into force or ends a lift, or nil if none is due. If clients use the source, the caller
+// must fill in Behind with the partitions that must catch up before they are held. Anew starts the hold over for all topics.
 func (u Upkeep) Begin() *Begin {
 	s := u.Journal
 	b := &Begin{
@@ -73,11 +75,13 @@ func (u Upkeep) Begin() *Begin {
 	}
 	termsUnknown := u.Agreed == nil && s.Terms.None()
 	if termsUnknown && u.Promise != nil && len(u.Promise.Terms) > 0 {
-		// The instances' files differ and the journal was lost, so only the promise still has the terms.
+		// The instances' configurations differ, and the journal has no terms, as after its loss. Without the promise's terms, the topics
+		// would lose their protection.
 		b.Terms = u.Promise.Terms[0]
 	}
 
-	// The hold begins with the first partition that catches up. None will if the clients have left, or if all were deleted.
+	// The hold begins when the first partition has caught up, and s.From is 0 until then. None will if the clients have left, or if all
+	// were deleted. A new entry without partitions in Behind then lets the hold begin at once.
 	if !u.InUse || s.From == 0 {
 		behind := false
 		for _, p := range s.Each {
@@ -93,7 +97,7 @@ func (u Upkeep) Begin() *Begin {
 
 	switch {
 	case !u.Promise.Equal(u.Due()):
-		return nil // The promise must be stored first, because it must never ask for less than the journal (Z5).
+		return nil // The promise must be stored first. A front that goes by it must never hold less than the journal asks for (Z5).
 	case !b.Terms.Equal(s.Terms):
 		return b // The terms change.
 	case b.Anew && !s.Terms.None():
@@ -102,17 +106,18 @@ func (u Upkeep) Begin() *Begin {
 	return nil
 }
 
-// Roll returns the entries about other fronts: for those without the key, which give no word, and for those that have left.
+// Roll returns the journal entries about fronts that can't report for themselves. A front's report is called its word. loose is for fronts
+// whose configuration lacks zero_loss, and gone for those that have left.
 func (u Upkeep) Roll() (loose, gone []Entry) {
 	s := u.Journal
 	for _, id := range slices.Sorted(maps.Keys(u.Registered)) {
 		switch w := s.Fronts[id]; {
 		case u.Registered[id]:
-			// The front's file has the key zero_loss, so the front gives its own word.
+			// The front's configuration has zero_loss, so the front reports for itself.
 		case s.Terms.None():
 			// No topic is protected, so it doesn't matter that the front holds nothing.
 		case w == nil || !w.Loose:
-			// The journal doesn't say yet that this front may hold nothing.
+			// The journal doesn't say yet that this front may hold nothing (Loose). Until it does, topics could pass for protected.
 			loose = append(loose, Entry{Word: &Word{Front: id, Loose: true}})
 		}
 	}

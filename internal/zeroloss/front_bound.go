@@ -2,7 +2,9 @@ package zeroloss
 
 import "github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 
-// Each front reads the journal by itself, so they stand at different marks when it falls silent. They still share the source.
+// The journal is a topic on the destination that has marks, which say how far each partition is copied. All records below a mark's Safe are
+// copied, and all transactions below its Stable have their markers copied too. Each front reads the journal by itself, so the fronts know
+// different marks when it falls silent. They still share the source.
 
 // Bound is a front's promise in the source's ledger: it has shown nothing by the journal's later entries, and won't while the
 // promise stands.
@@ -59,17 +61,18 @@ func (all Bounds) Highest(s *State, k partkey.Key) End {
 	return end
 }
 
-// Meet reports whether the marks of another front cover a need, so that readers reach the end that they are told. Nobody can
-// say whether such a mark is older than the request, so it covers no answer in which the source has less (Z4).
+// Meet reports whether a response may pass by the marks that another front has read, so that consumers can reach the end that they are
+// told. n has the offsets that must be copied for the response, and n.End is the source's log end that it shows, or -1. Nobody can say
+// whether such a mark is older than the request, so it covers no response in which the source has less (Z4).
 func (all Bounds) Meet(s *State, n *Need) bool {
 	end := all.Highest(s, n.Key)
 	switch {
 	case n.Blind:
-		return false // The response has no offset that could be compared with a mark.
+		return false // The response acknowledges records without their offset, so no mark can cover it.
 	case n.Ask != nil:
-		return false // The partition's owner has been asked about this need, and a bound doesn't tell what it has found.
+		return false // The response waits for the copying instance to compare its copy with the source, and a bound can't tell the result.
 	case n.End >= 0 && n.End < end.Safe:
-		return false // The source has less than the mark says, so the mark may be about other records (Z4).
+		return false // The source's log ends below the mark, so the mark may be about an earlier topic of that name, or lost records (Z4).
 	}
 	return n.Safe <= end.Safe && n.Stable <= end.Stable
 }

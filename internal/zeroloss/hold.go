@@ -9,7 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 )
 
-// Need is what must be safe before a client may get one partition's part of an answer.
+// Need is what must be copied before a client may get one partition's part of a response. The instance that copies a partition, its owner,
+// reports its progress as marks in the journal, a topic on the destination whose entries are numbered by position. All records below a
+// mark's Safe are copied, and all transactions below its Stable have their markers copied too.
 type Need struct {
 	partkey.Key          // Topic is empty if the answer has only the id
 	ID          [16]byte // as clients see it
@@ -32,14 +34,16 @@ type Need struct {
 	Ask *atomic.Int64
 }
 
-// Doubtful reports whether the marks may be about other records than the answer. The source had less than they had said
-// before the request, so it has answered a retry, has lost records, or has a new topic of that name. Only the owner can tell.
+// Doubtful reports whether the marks may be about other records than the response. That is so if the response shows a shorter log than a
+// mark from before the request. The source has then responded to a retry, has lost records, or has a new topic of that name. Only the owner
+// can tell, by comparing its copy with the source.
 func (s *State) Doubtful(n *Need) bool {
 	p := s.Part(n.Key)
 	if n.Blind {
 		return true // The response has no offset that could be compared with the marks.
 	}
 	sourceHadLess := n.End >= 0 && n.End < p.Safe
+	// Moved is the position at which Safe last rose. A mark from after the request may simply be ahead of the response.
 	markIsOlder := p.Moved <= n.Since
 	return sourceHadLess && markIsOlder
 }
@@ -49,7 +53,8 @@ func (s *State) Meets(n *Need) bool {
 	p := s.Part(n.Key)
 	compared := s.Compared(n.Key, n.Ask)
 	if n.Unsure {
-		// A transaction may stay open for long, so a comparison with the source can stand in for its marker.
+		// A transaction may stay open for long. So instead of its marker, it is enough that the copy has all that the source had after the
+		// response.
 		return p.Safe >= n.Safe && (p.Stable >= n.Stable || compared)
 	}
 
@@ -69,7 +74,9 @@ func (s *State) Compared(k partkey.Key, ask *atomic.Int64) bool {
 	return ask != nil && ask.Load() > 0 && s.Part(k).Upto >= ask.Load()
 }
 
-// Front is what one front knows.
+// Front is what one front knows. The zero_loss settings are called terms. The journal has those in force. The promise repeats them in the
+// source's ledger, for a front that can't read the journal. A front's word is its own report in the journal, which says how far it has
+// read, and thus what it holds.
 type Front struct {
 	ID, Process string
 	Journal     *State   // as far as it has read; empty if it has not
@@ -84,8 +91,9 @@ func (f Front) Vouched() bool {
 	return w != nil && w.Process == f.Process
 }
 
-// goesByJournal reports whether the front may hold less than the promise asks for, where the journal makes an exception. It
-// may if the journal has terms, and if the others wait for this front to learn that an exception has ended.
+// goesByJournal reports whether the front may release what the promise covers, if the journal doesn't ask to hold it, as for a partition
+// that must catch up first. It may if the journal has terms and this process's word, because such a partition then counts as protected only
+// once this front has confirmed that it holds it again.
 func (f Front) goesByJournal() bool { return !f.Journal.Terms.None() && f.Vouched() }
 
 // Holds reports whether the front must hold a partition's answers until they are safe.
@@ -93,14 +101,17 @@ func (f Front) goesByJournal() bool { return !f.Journal.Terms.None() && f.Vouche
 // A front that nobody waits for must not rely on the journal's exceptions, because it might never hear of their end.
 func (f Front) Holds(k partkey.Key) bool {
 	s := f.Journal
+	// f.Lift has the lifts that were ordered, and Ended those that are over, so After means that the hold is lifted now.
 	inForce := s.Covers(k.Topic) && !f.Lift.After(s.Ended)
-	if inForce && s.From > 0 && !s.Part(k).Behind {
+	holdBegun := s.From > 0 // It begins when the first partition has caught up.
+	if inForce && holdBegun && !s.Part(k).Behind {
 		return true // The journal protects the topic, its hold has begun, and the partition doesn't have to catch up first.
 	}
 	if f.goesByJournal() {
 		return false
 	}
-	// Otherwise the front goes by the promise in the source's ledger, unless the hold is lifted (Z5).
+	// Otherwise the front goes by the promise, unless the hold is lifted. Without this, a front that starts while the destination is away
+	// would acknowledge records that are not copied (Z5).
 	return f.Promise.Covers(k.Topic) && !f.Lift.After(f.Promise.Ended)
 }
 
@@ -111,19 +122,22 @@ type End struct {
 	Known bool
 }
 
-// End is known only for a partition whose marks cover all that any front has released without reading further (Z17).
+// End returns the marks as the log's end for consumers. They count as Known only if no front can have shown a later offset without reading
+// further in the journal, because a log's end must never go back (Z17).
 func (f Front) End(k partkey.Key) End {
 	s := f.Journal
 	p := s.Part(k)
 
 	held := s.Covers(k.Topic) && f.Holds(k) && !p.Behind
-	// The copy must have been compared with the source since the hold began, or it may lack what was released before.
+	// The copy has reached an end that the source had after the position Upto, which is 0 if it never has. s.Need and p.Need are the
+	// positions at which a front last began to hold. With a lower Upto, the copy may lack what that front had released before.
 	compared := p.Upto >= max(s.Need, p.Need, 1)
-	// A new owner's marks begin at 0, and clients may have seen those of an earlier owner.
+	// A new owner's marks begin at 0, and clients may have seen the higher ones of an earlier owner (MostSafe, MostStable).
 	highest := p.Safe >= p.MostSafe && p.Stable >= p.MostStable
 	known := held && compared && highest
 	for _, w := range s.Fronts {
-		// A front that has not confirmed the hold may show offsets beyond the marks.
+		// A front may show offsets beyond the marks if it runs without zero_loss (Loose). It also may until it has confirmed the position
+		// at which the hold began (From).
 		known = known && !w.Loose && w.Seen >= max(s.From, p.From)
 	}
 	return End{p.Safe, p.Stable, known}
@@ -142,8 +156,8 @@ func (f Front) GoesOn() bool {
 	return f.Journal.Terms.None() || f.Journal.Terms.GoOn
 }
 
-// Word returns the word that the front has to give now, if any. released is what it has let pass without a mark, and final
-// is as in [Word].
+// Word returns the word that the front has to write to the journal now, if any. released has the offsets that it has let pass before they
+// were copied. final identifies the failover that the front has followed, and is 0 if there is none.
 func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due bool) {
 	s, was := f.Journal, f.Journal.Fronts[f.ID]
 	if f.Vouched() && !f.hasNews(was, final) {
@@ -170,9 +184,9 @@ func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due 
 func (f Front) hasNews(was *Word, final int64) bool {
 	switch {
 	case was.Seen < f.Journal.Changed:
-		return true // The journal has asked fronts to hold more, and this one has yet to confirm that.
+		return true // The journal has asked fronts to hold more since the last word. That counts as protected only once all confirm it.
 	case f.Lift.After(was.Lift):
-		return true // The front has learned of another lift.
+		return true // The front has learned of another lift, of which the destination must know in case the source is lost.
 	case final > was.Final:
 		return true // The front has followed a failover, whose report needs to know what the front has released.
 	}

@@ -18,13 +18,14 @@ type Headers struct {
 	producers.Headers
 }
 
-// Writers is a partition's share of a [State] in that.
+// Writers has those headers for one partition, in a [State].
 type Writers struct {
 	Producers producers.Set   `json:"producers"`
 	Heard     map[int64]int64 `json:"heard"` // when each has last written
 }
 
-// Sound reports whether writers that were decoded can be used. w may be nil.
+// Sound reports whether writers that were decoded from a snapshot can be used. A missing map would make a later update panic. w is nil for
+// a partition without saved headers, which is fine.
 func (w *Writers) Sound() bool {
 	if w == nil {
 		return true

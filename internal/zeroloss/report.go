@@ -200,7 +200,8 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			}
 
 			if !undecided && has != nil {
-				// The failover may have kept a transaction only in part, or has left out some that had no marker.
+				// The failover may have kept a transaction only in part (Torn), or has left out some whose marker was not copied (Open).
+				// Their commits may have been acknowledged, so the report must name the topic even if no record below the end is missing.
 				undecided = has.Torn || len(has.Open) > 0
 			}
 		}

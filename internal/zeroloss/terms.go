@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// Terms say which topics are protected, and how. The zero value protects none.
+// Terms are the zero_loss settings, which say which topics are protected, and how. The zero value protects none.
 type Terms struct {
 	// Topics, Include and Exclude are RE2 expressions for whole names. The last two are the mirror's, because nobody would
 	// ever release an answer about a topic that is not mirrored.

@@ -6,8 +6,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// A producer ends a transaction only when its records are acknowledged, and so safe. What the journal adds is which records and
-// offsets belong together, and what the source has made of them.
+// A producer ends a transaction only when its records are acknowledged, and so safe, which means copied to the destination. The journal is
+// a topic there, whose entries are numbered by position and add up to a [State]. It says which records and offsets belong together, and
+// what the source has made of them. It also has marks, by which the instance that copies a partition, its owner, reports how far it has
+// come.
 
 // Identity is a producer id with its epoch, as the source's brokers know them. Without KIP-890, one transaction after the
 // other has the same.
@@ -89,16 +91,17 @@ type Cover struct {
 // Key returns the partition.
 func (c Cover) Key() partkey.Key { return partkey.Of(c.Topic, c.Partition) }
 
-// awaits reports whether a partition has yet to see the marker. One that has been compared with the source since, and has less
-// than before, is another log.
+// awaits reports whether a partition's copy has yet to get a transaction's commit or abort marker.
 func (s *State) awaits(t *Txn, c Cover) bool {
 	p := s.Part(c.Key())
 	switch {
 	case p.History == "":
-		return false // No owner has claimed the partition.
+		return false // No owner has announced itself in the journal, so there is no copy to wait for.
 	case p.MostStable >= c.End:
-		return false // The destination has the marker.
+		return false // All transactions below MostStable have their markers on the destination.
 	}
+	// Since the EndTxn was announced (Intent), the copy has reached the source's end (Upto), yet it ends below the transaction's records.
+	// So the source has another log now, in which the marker will never come.
 	anotherLog := p.Upto > t.Intent && p.MostSafe < c.End
 	return !anotherLog
 }
@@ -138,16 +141,17 @@ func (s *State) txns(yield func(string, *Txn) bool) {
 // that one has ended (Z13).
 func (s *State) Ready(st *Step) bool {
 	if s.Sealed > 0 || !st.Intent {
-		// No step counts after a seal, because all partitions of a failover must go by the same outcomes (Z11). Without a seal,
-		// only an intent may have to wait.
+		// The first partition that fails over seals the journal. No step counts after that, because all partitions must go by the same
+		// outcomes (Z11). Without a seal, only an intent, which announces an EndTxn, may have to wait.
 		return s.Sealed == 0
 	}
 
 	for _, k := range st.Partitions {
 		p := s.Part(k)
+		// The partition is held if zero_loss covers it, it has an owner (History), and it doesn't have to catch up first (Behind).
 		held := s.Covers(k.Topic) && p.History != "" && !p.Behind
 		if held && p.Upto == 0 {
-			return false // The owner has not compared its copy with the source yet, so the marks may be about an earlier log.
+			return false // Upto is 0 until the copy has once reached the source's end. Until then, the marks may be about an earlier log.
 		}
 	}
 

@@ -7,7 +7,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Run is a transaction as one partition's log shows it.
+// Run is a transaction as one partition's log shows it to its owner, the instance that copies the partition. The journal, a topic on the
+// destination, knows a transaction by its intent: the entry that a front writes before it passes the EndTxn on. The intent has a [Cover]
+// for each partition, which says how far that was copied then.
 type Run struct {
 	Identity
 	First  int64 // the first record that the owner has seen
@@ -68,8 +70,9 @@ func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step)
 	case found:
 		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted}
 	case abortRaisesEpoch && len(all) > 0 && all[len(all)-1].Outcome == Committed:
-		// The transaction has timed out without an intent. The producer's last one in the journal has committed, and the producer
-		// must not be told later that this one has (see State.Fate).
+		// The transaction has timed out before any EndTxn, so the journal doesn't know it. There, the last one of this producer id and
+		// epoch has committed. Without an entry for the abort, a producer that sends its commit after a failover would be told that this
+		// one has committed (see State.Fate).
 		return false, &Step{ID: all[0].id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted, Fenced: true}
 	}
 	return fresh, nil
@@ -93,9 +96,9 @@ func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
 		}
 	}
 	if t.Outcome == Committed {
-		return true
+		return true // The journal decides for all partitions alike, even if this one's marker has not come.
 	}
-	// An aborted run is kept, as a hole, only if its marker has come.
+	// An aborted run whose marker has come is kept as a hole: its offsets stay, without records. Any other run is left out.
 	return t.Outcome == Aborted && r.Marker != NoMarker
 }
 

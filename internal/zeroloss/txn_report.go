@@ -79,7 +79,9 @@ func (s *State) AllHeld(o Others, deleted func(topic string) bool) bool {
 	return j.all.Cause == "" && s.From > 0 && j.seen >= s.From
 }
 
-// HoldsTransactions reports whether the front must put offsets, intents and outcomes into the journal. It reasons as Holds does.
+// HoldsTransactions reports whether the front must record transactions in the journal, the topic on the destination by which a failover
+// keeps each one whole. The zero_loss settings (Terms) are in the journal. The promise repeats them in the source's ledger, for a front
+// that can't read the journal. Lift.After(Ended) means that the hold is lifted now.
 func (f Front) HoldsTransactions() bool {
 	s := f.Journal
 	if s.Terms.Transactions && !f.Lift.After(s.Ended) {
@@ -87,9 +89,9 @@ func (f Front) HoldsTransactions() bool {
 	}
 	switch {
 	case f.goesByJournal():
-		return false // The journal doesn't ask for it, and this front need not consult the promise.
+		return false // The journal has settings and knows this front, so it overrules the promise. It doesn't ask for this now.
 	case f.Promise == nil || f.Lift.After(f.Promise.Ended):
-		return false // The source's ledger promises nothing, or the hold is lifted.
+		return false // The source's ledger has no zero_loss settings, or the hold is lifted.
 	}
 	return slices.ContainsFunc(f.Promise.Terms, func(t Terms) bool { return t.Transactions })
 }

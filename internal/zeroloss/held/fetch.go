@@ -21,7 +21,8 @@ func (q *Request) readFetch(version int16, body []byte) {
 	if version < withoutReplicaID {
 		at += 4
 	}
-	// A version without an isolation level reads uncommitted records, and so does level 0.
+	// A version without an isolation level reads uncommitted records, and so does level 0 (read_uncommitted). Such a consumer doesn't have
+	// to wait until transaction markers are copied.
 	q.uncommitted = version < withIsolation || (len(body) > at && body[at] == 0)
 }
 

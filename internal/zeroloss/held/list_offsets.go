@@ -51,11 +51,12 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 			// A search by timestamp finds a record, except in version 0, which returns the offsets of segments.
 			found := known && a.Version > 0 && byTimestamp
 			if found {
-				// The offset is that of a record, which must itself be safe.
+				// Safe is the offset below which all must be copied before the response passes. Here that includes the record found.
 				n.Safe++
 			}
 			if !a.uncommitted && (isLatest || found) {
-				// A read_committed client takes all transactions below this offset for ended, so their markers must be copied too.
+				// A read_committed client takes all transactions below this offset for ended. Stable makes the response wait until their
+				// markers are copied too.
 				n.Stable = n.Safe
 			}
 

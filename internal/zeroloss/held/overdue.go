@@ -41,7 +41,9 @@ func (a *Answer) Overdue(body []byte) {
 	}
 }
 
-// settle precedes the last look at a Produce's answer. It reports whether a batch has the sequence number of an overdue one.
+// settle runs before a Produce's response is checked for the last time. A batch is overdue if the broker has appended it, but its producer
+// may take it for failed, because the response was late or an error. settle reports whether a batch of this request has the sequence number
+// of an overdue one. The broker may then have dropped other records as a duplicate.
 func (a *Answer) settle(body []byte) (again bool) {
 	if len(a.Headers) == 0 {
 		return false
@@ -51,13 +53,15 @@ func (a *Answer) settle(body []byte) (again bool) {
 		return table.Has(streamOf(&h), h.Batch().ProducerEpoch(), h.Batch().BaseSequence())
 	})
 	if again || a.refused || len(a.unmet) > 0 {
-		// The client may get an error for a batch, and then reuse the sequence numbers of all batches in the request (Z16).
+		// The client may get an error: for a reused sequence number (again), for a write that was refused because the copy stands still
+		// (refused), or for records that are not copied in time (unmet). It may then reuse the sequence numbers of all batches in the
+		// request, so all count as overdue (Z16).
 		a.Overdue(body)
 	}
 
 	for i := 0; i < len(a.Headers); i++ {
 		if a.overdue || a.failed {
-			break // Only a response that is in time and has no error shows that the producer has left its earlier batches behind.
+			break // Passed forgets a producer's earlier overdue batches. After a late or failed response, it may still reuse their numbers.
 		}
 		if table.Empty() {
 			break // No overdue batch is left to forget.

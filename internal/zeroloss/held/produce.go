@@ -31,7 +31,8 @@ func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 			duplicate := p.ErrorCode == kerr.DuplicateSequenceNumber.Code
 			withoutOffset := p.ErrorCode == 0 && p.BaseOffset < 0
 			if duplicate || withoutOffset {
-				// Clients take both for a success, but the response doesn't say at which offset the records are.
+				// Clients take both for a success, but the response doesn't say at which offset the records are. Blind makes it wait until
+				// the copy has reached the source's present end, instead of a certain offset.
 				n.Safe = 0
 				n.End = -1
 				n.Blind = true
@@ -81,8 +82,9 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 		for i, p := range t.Partitions {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
 			stands := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
-			// A partition that stands still takes only the retry of a batch that the broker has already appended. If the request
-			// names a refused partition a second time, those records are taken out too, because the client gets an error for it.
+			// A partition stands still if its copy has made no progress for StandsAfter. It then takes only the retry of a batch that the
+			// broker has already appended. If the request names a refused partition a second time, those records are taken out too, because
+			// the client gets an error for the partition.
 			if refused[at] || (stands && !appended(g, hashOf(version, t.Topic, t.TopicID), p)) {
 				t.Partitions[i].Records = []byte{}
 				refused[at] = true

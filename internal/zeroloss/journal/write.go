@@ -130,6 +130,7 @@ func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
 		var err error
 		j.mu.RLock()
 		older, since := j.snapshot, j.state.At-j.snapshot
+		// since counts the records after the last snapshot. Without any, a new snapshot would only repeat that one.
 		if since >= every || (since > 0 && j.snapshotAged(started)) {
 			value, err = record{State: j.state}.encode()
 		}

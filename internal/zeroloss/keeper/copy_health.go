@@ -17,7 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/replication"
 )
 
-// The journal says what a copy has once confirmed. This file judges whether that copy still follows its topic, and keeps its records.
+// The journal, a topic on the destination, says how far each copy has once come. This file judges whether that copy still follows its
+// topic, and keeps its records.
 
 const (
 	// settingsEvery is how soon a changed config is noticed.
@@ -47,10 +48,10 @@ func (k *Keeper) watchSettings(ctx context.Context) {
 			return !ok && k.o.Destination.Topic(topic)
 		}
 		if len(topics) == 0 {
-			continue
+			continue // zero_loss covers no topic whose copy has reported.
 		}
 		if time.Since(asked) < settingsEvery && !slices.ContainsFunc(topics, unknown) {
-			continue // The settings are recent, and no copy lacks them.
+			continue // The topic configs were read lately, and no new copy lacks them, so the brokers need not be asked again.
 		}
 
 		asked = time.Now()
@@ -84,6 +85,7 @@ func (k *Keeper) deleted(topic string) bool {
 
 // judgeCopy returns why a topic that the journal calls protected is not, or "".
 func (k *Keeper) judgeCopy(topic string) zeroloss.Cause {
+	// The destination's ledger must have the topic, and must not say that the source has deleted its original (Orphan).
 	follows := k.o.Destination.Topic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
 	k.o.Destination.EachOf(topic, func(p *ledger.Partition) {
 		follows = follows && followsSource(p)

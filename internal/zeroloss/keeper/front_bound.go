@@ -11,7 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// boundNote holds the position in the journal beyond which a front shows nothing.
+// boundNote is the entry in the source's ledger with a front's bound. The journal is a topic on the destination whose marks say how far
+// each partition is copied. A bound is a position in it, and promises that the front shows clients nothing by later marks. Fronts that
+// can't read the journal need each other's bounds to agree on where a log ends.
 var boundNote = ledger.Declare[zeroloss.Bound]("zero-loss-bound", ledger.PerInstance, "5678b828")
 
 // idleAfter is how long a front has had no protected answer when it stores a bound. One at the destination's site can store none
@@ -32,6 +34,7 @@ func (k *Keeper) mayShow(s *zeroloss.State) bool {
 	}
 	pending := k.bound.pending.Load()                    // first, because it is cleared when the view has the note
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // nobody relies on one that can't be read
+	// s.At is how far the front has read the journal. A bound binds it as soon as its write has begun (pending).
 	beyondPending := pending > 0 && s.At > pending
 	if beyondPending || (stored != nil && s.At > stored.At) {
 		// The front has read beyond its bound. Other fronts rely on that bound for the log's end, so it must be taken back first (Z17).
@@ -55,7 +58,8 @@ func (k *Keeper) keepBound(ctx context.Context) {
 		err := k.putNotes(ctx, note)
 		leaving, _ := k.leaving()
 		firstFailure := err != nil && !failing
-		// A note without a value takes the bound back, and the responses to the source's clients wait for that.
+		// A note without a value is a tombstone, which takes the bound back. Responses wait for that, so its failure is worth one warning,
+		// unless the clients are leaving the source anyway.
 		clientsBeginToWait := firstFailure && !leaving && note.Value == nil
 		if clientsBeginToWait && ctx.Err() == nil {
 			k.o.Logger.Warn("the answers about protected topics wait until this instance can write to the source's ledger", "err", err)
@@ -73,6 +77,7 @@ func (k *Keeper) keepBound(ctx context.Context) {
 // dueBound returns the note to write, or nil. A front that has never read the journal leaves its predecessor's as it is.
 func (k *Keeper) dueBound(idle bool) *ledger.Note {
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // one that can't be read is replaced
+	// unsure says that a write of a bound may have landed unseen. quiet says that a response from the journal is overdue.
 	unsure := k.bound.pending.Load() > 0
 	quiet := k.journal.Quiet()
 	needed := idle || quiet
@@ -91,7 +96,9 @@ func (k *Keeper) dueBound(idle bool) *ledger.Note {
 		}
 		surelyStored := stored != nil && !unsure
 		if surelyStored && (idle || stored.At == s.At) {
-			return // An idle front keeps the bound that it has. A busy one needs another only when it has read further.
+			// An idle front keeps the bound that it has. A busy one needs another only when it has read further, or its responses would
+			// wait.
+			return
 		}
 		// The state can't move on during this call, so no answer passes by a later one.
 		k.bound.pending.CompareAndSwap(0, s.At)

@@ -37,7 +37,8 @@ const (
 // Position implements [zeroloss.Gate].
 func (k *Keeper) Position() int64 { return k.journal.Position() }
 
-// Passes implements [zeroloss.Gate].
+// Passes implements [zeroloss.Gate]. n says how far a partition must be copied before a response may pass. s is the state of the journal, a
+// topic on the destination. In it, the instance that copies a partition (its owner) reports its progress as marks.
 func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 	if !k.named(n) {
 		return !k.Active() // The topic's name is not known yet, so it may be a protected one.
@@ -48,9 +49,11 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 		covered := s.Covers(n.Topic) || f.Promise.Covers(n.Topic) || k.file.Load().covers.Covers(n.Topic)
 		passes = !covered
 		if passes {
-			return // Neither the journal, nor the promise, nor this instance's file asks for the topic's protection.
+			return // Neither the journal, nor the source's ledger (Promise), nor this instance's configuration protects the topic.
 		}
 
+		// A front's bound is its promise to the other fronts to use no marks beyond a position in the journal. It must be taken back before
+		// the front does. The others' bounds also tell of marks that this front has not read.
 		boundAllows := k.mayShow(s)
 		safe := s.Meets(n) || k.ends.bounds.Load().Meet(s, n)
 		switch {
@@ -59,11 +62,11 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 			passes = true
 			return
 		case k.copied(n.Topic):
-			// The topic is written on the destination, and the source only shows a copy of it.
+			// The topic's wave has moved to the destination, and the source only shows a copy. So the destination has these records.
 			passes = true
 			return
 		case safe:
-			// The response waits only until the front has taken its bound back, so it is no wait for the copy.
+			// The response waits only until the front has taken its bound back, so it doesn't count as a stall of the copy.
 			return
 		}
 
@@ -100,14 +103,15 @@ func (w *wait) over(s *zeroloss.State) bool { return s.Meets(&w.Need) || s.Compa
 // await notes that an answer waits, and asks the partition's owner if only that can end the wait. mu is held.
 func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
 	if n.Ask == nil && s.Doubtful(n) {
-		// The marks may be about other records than the response, and only the owner can tell (Z4).
+		// The response shows a shorter log than an older mark, or no offset. The marks may be about other records, such as those of an
+		// earlier topic of that name. An ask is a journal entry that has the owner compare its copy with the source again (Z4).
 		n.Ask = k.askedAt
 		k.asks[n.Key] = true
 		wake(k.asked)
 	}
 	if n.Ask == nil && n.Unsure && s.Part(n.Key).Safe >= n.Safe {
-		// The records are copied, but their transaction may stay open for long, so the owner is asked for a comparison instead.
-		// Such asks are frequent, so they wait for the next round of watch.
+		// The records are copied (Safe), but the response doesn't tell whether their transaction has ended (Unsure). That may stay open for
+		// long, so the owner is asked for a comparison instead. Such asks are frequent, so they wait for the next round of watch.
 		n.Ask = k.askedAt
 		k.asks[n.Key] = true
 	}
@@ -173,7 +177,7 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		for key, w := range k.waits {
-			// All waits end when the clients leave the source.
+			// A wait that stayed would be reported as a stall, or make go_on lift the hold. All end when the clients leave the source.
 			if leaving || k.waitEnded(f, s, key, w) {
 				delete(k.waits, key)
 				continue
@@ -272,10 +276,12 @@ func (k *Keeper) remember() {
 		maps.DeleteFunc(k.released, func(topic string, _ map[int32]int64) bool { return k.goneBefore(topic, math.MaxInt64) })
 	}
 
-	// The claim is 0 after a planned switch, and also once a failover has ended.
+	// claim identifies a `switch --lost` that is under way, whose report still needs to know what this front has released before it was
+	// copied. It is 0 after a planned switch, and once such a failover has ended. blind says that some of those offsets are unknown.
 	clientsHaveLeft := leaving && claim == 0
 	if clientsHaveLeft && (len(k.released) > 0 || k.blind) {
-		// The front forgets what it has released, because a failback may give those offsets to other records.
+		// The front forgets what it has released, because a failback may give those offsets to other records. A new process id tells the
+		// other instances that it has forgotten.
 		k.released = zeroloss.Offsets{}
 		k.blind = false
 		k.newProcess()

@@ -100,14 +100,15 @@ func (k *Keeper) agreed() *zeroloss.Terms {
 	return &f.terms
 }
 
-// judge calls f with all that the instance knows, unless that may be old, or a switch is under way.
+// judge calls f with all that the instance knows, unless that may be old, or a switch is under way. Callers change the zero_loss settings
+// in force by it, or end lifts, which they must not do on outdated facts.
 func (u *upkeep) judge(f func(zeroloss.Upkeep)) {
 	st := u.o.Source.Switch(u.o.Mirror)
 	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() {
-		return // A view of a ledger may be outdated.
+		return // One of the ledgers has not lately been read to its end, so a lift or a switch may be missing.
 	}
 	if st.Seq == 0 || st.Err != nil {
-		return // The source's ledger has no state of the switch, or that state can't be read.
+		return // The source's ledger doesn't say yet where the clients are (Seq counts from 1), or that entry can't be read.
 	}
 
 	known := zeroloss.Upkeep{Agreed: u.agreed(), Registered: u.registered()}

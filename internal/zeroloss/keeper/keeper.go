@@ -143,13 +143,15 @@ func (k *Keeper) Protects(topic string) (covered bool) {
 		return false
 	}
 	loaded := k.journal.Read(func(s *zeroloss.State) {
-		// A drill's topic counts as soon as the journal has any terms.
+		// The journal, a topic on the destination, has the zero_loss settings in force (Terms). No setting names a drill's stand-in topic,
+		// so that counts as soon as any topic is protected.
 		covered = s.Covers(topic) || (ledger.DrillTopic(topic) && !s.Terms.None())
 	})
+	// The promise repeats the settings in the source's ledger, and a front that can't read the journal holds by it.
 	if covered || k.promise().Covers(topic) {
 		return true
 	}
-	// Until the journal has been read, this instance's file stands in for it.
+	// Until the journal has been read, this instance's configuration stands in for it.
 	return !loaded && k.file.Load().covers.Covers(topic)
 }
 

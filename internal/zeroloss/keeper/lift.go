@@ -26,17 +26,17 @@ type lasting struct {
 	By    string    `json:"by,omitempty"`
 }
 
-// lasts returns the note of a lift that must not end yet, or nil. The note is written before its lift, and into the same
-// partition. So a caller that has read the lifts first can't miss it.
+// lasts returns the ledger entry of a `lockstep lift --for` that must not end yet, or nil. The entry is written before its lift, and into
+// the same partition. So a caller that has read the lifts first can't miss it.
 func (k *Keeper) lasts() *lasting {
 	l, _ := lastingNote.Shared(k.o.Source, k.o.Mirror) // one that can't be read lets the protection return
 	switch p := k.promise(); {
 	case l == nil:
-		return nil
+		return nil // No operator has asked for a lift that lasts.
 	case !time.Now().Before(l.Until):
 		return nil // The time for which the operator has asked is over.
 	case p != nil && p.Ended.Auto >= l.Lift:
-		return nil // The promise says that this lift has already ended.
+		return nil // Lifts have rising numbers, and p, from the source's ledger, has the highest that has ended. So this one is over.
 	}
 	return l
 }

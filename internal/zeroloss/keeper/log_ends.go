@@ -14,8 +14,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// A log's end never goes back at a broker (KIP-207), and sarama resets a group whose offset lies beyond it. So a front calls its
-// marks the end only if it has made sure after the question that no front has shown more (Z17).
+// A log's end never goes back at a broker (KIP-207), and sarama resets a group whose offset lies beyond it. The journal, a topic on the
+// destination, has marks that say how far each partition is copied. A front calls its marks the end only if it has made sure after the
+// request that no front has shown more (Z17). A front that is idle or can't read the journal helps with a bound: its promise, in the
+// source's ledger, to use no marks beyond a position in the journal.
 
 // ends has what that takes.
 type ends struct {
@@ -89,9 +91,12 @@ func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
 			end = others.Highest(s, n.Key)
 			switch {
 			case !k.mayShow(s) && exact:
-				end.Known = false // The client asks for the log's end, and this front's own bound forbids it to show these marks.
+				// The client asks for the log's end, but these marks lie beyond this front's bound, on which other fronts rely.
+				end.Known = false
 			case current:
-				end.Known = true // The front is up to date with the journal, so it doesn't need every other front's bound.
+				// This front reads the journal itself, and has done so after any request for the log's end. So it knows the marks that
+				// other fronts may have shown, and a missing bound doesn't matter.
+				end.Known = true
 			}
 		}
 	})
@@ -99,17 +104,19 @@ func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
 	return end
 }
 
-// outdated reports whether marks may be those of the clients' last stay on the source, which the journal has until the destination
-// follows again. p is the source's own partition, or nil. Clients read it before it has stopped, and only the stop notes its end.
+// outdated reports whether marks may date from an earlier time in which clients used the source, and so lie below what they have read
+// since. The journal keeps those marks until the destination mirrors again. Meanwhile the source was itself a copy, and p is its
+// partition's entry in its own ledger, or nil if it never was. Returning clients read the partition before it has failed over, and only the
+// failover stores where it ends (Left).
 func outdated(end zeroloss.End, p *ledger.Partition) bool {
 	if p == nil || p.Record == nil {
 		return false
 	}
 	r := p.Record
 	if r.State != epoch.StateStopped {
-		return true // The source's partition has not failed over yet, so no end is noted with which to compare the marks.
+		return true // The source's partition has not failed over yet, so no end is stored with which to compare the marks.
 	}
-	// Marks below the offset at which the partition has failed over may be from the earlier stay.
+	// Marks below the offset at which the partition has failed over may date from that earlier time.
 	return r.Left != nil && min(end.Safe, end.Stable) < r.Left.Offset
 }
 

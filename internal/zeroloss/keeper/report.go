@@ -46,14 +46,15 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 	return r, words(r, heard, k.uncovered()) + acks0Words(r.Acks0)
 }
 
-// listed is for [zeroloss.Others].Listed. It counts the partitions whose entries can't be read too.
+// listed returns the topics that a failover's report must speak of, with their numbers of partitions ([zeroloss.Others].Listed). It counts
+// the partitions whose entries can't be read too. claim identifies the failover.
 func (k *Keeper) listed(v ledger.Current, claim int64) map[string]int32 {
 	counts := map[string]int32{}
 	for topic := range v.Topics() {
 		asked := k.Protects(topic) || k.file.Load().covers.Covers(topic)
 		switch {
 		case !asked:
-			// Neither the terms in force nor this instance's file ask for the topic's protection.
+			// Neither the zero_loss settings in force nor this instance's configuration ask for the topic's protection.
 		case ledger.DrillTopic(topic):
 			// A drill's topic has no records of clients.
 		case k.deleted(topic):
@@ -81,6 +82,8 @@ func (k *Keeper) awaitWords(ctx context.Context, st epoch.Switch) {
 	_ = k.journal.Await(ctx, func(s *zeroloss.State) bool { return s.Answered(others, st.Claim) }) // the report says less then
 }
 
+// kept returns what the failover has kept of a partition. It returns nil if the copy can't vouch for all records below its end, so that the
+// report doesn't call the topic whole. r is the partition's ledger entry, and r.Left is what its failover has stored.
 func (k *Keeper) kept(key partkey.Key) *zeroloss.Kept {
 	p := k.o.Destination.Partition(key.Topic, key.Partition)
 	if p == nil || p.Record == nil || p.Record.State != epoch.StateStopped {
@@ -93,9 +96,9 @@ func (k *Keeper) kept(key partkey.Key) *zeroloss.Kept {
 	case r.Left.Trimmed:
 		return nil // The destination's retention has deleted records that the source still kept.
 	case r.Lacks:
-		return nil // The copy may lack values that the source still has.
+		return nil // The copy of a compacted topic may lack values of keys that the source still has.
 	case beginnote.Of(k.o.Destination, r) > 0:
-		return nil // The oldest records were left out of the copy on purpose.
+		return nil // topics.begin_at has left the oldest records out of the copy.
 	}
 	return &zeroloss.Kept{End: r.Left.Offset, Open: r.Left.Open, Torn: r.Left.Part}
 }

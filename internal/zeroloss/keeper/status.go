@@ -49,7 +49,9 @@ func unlessLifted(heard time.Time) string {
 
 func clock(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 MST") }
 
-// Status says which topics are protected at this moment, and what needs attention. It returns nil unless the keeper is active.
+// Status says which topics are protected at this moment, and what needs attention. It returns nil unless the keeper is active. The
+// zero_loss settings in force (Terms) are in the journal, a topic on the destination that also has each copy's progress. The promise
+// repeats them in the source's ledger, for fronts that can't read the journal.
 func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	if !k.Active() {
 		return nil, nil
@@ -58,17 +60,18 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	others := k.others()
 	file := k.file.Load()
 	var inForce zeroloss.Terms
-	var holds bool
+	var holds bool // Writes would wait if the journal could not be read.
 	loaded := k.journal.Read(func(s *zeroloss.State) {
 		z.Topics = append(z.Topics, s.Topics(others)...)
 		inForce = s.Terms
 		switch f := k.front(s); {
 		case f.Promise == nil || f.Lift.After(f.Promise.Ended):
-			// No write waits, because no protection is promised, or the hold is lifted.
+			// No write waits: the source's ledger has no settings, or has a lift that is newer than those that have ended.
 		case f.GoesOn():
 			// With go_on, the front lifts the hold by itself when writes have waited for long.
 		default:
-			// Without terms in the journal, the front goes by the promise. With them, it holds once a partition has caught up.
+			// If the journal has no settings, the front holds by the promise. Otherwise it holds once a partition has caught up, and From
+			// is 0 until then.
 			holds = s.Terms.None() || s.From > 0
 		}
 	})
@@ -86,9 +89,10 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	for _, names := range []map[string]bool{k.o.Destination.Topics(), k.o.Source.Topics()} {
 		for name := range names {
 			if named[name] || !file.covers.Covers(name) {
-				continue
+				continue // It is listed already, or this instance's zero_loss doesn't select it.
 			}
-			// A topic that only the source's ledger has is listed only while the journal is unread or the hold is lifted.
+			// A topic that only the source's ledger has is not mirrored to the destination yet, or any more. It is listed only while the
+			// journal is unread or the hold is lifted, which are then the causes to show.
 			if !loaded || k.o.Destination.Topic(name) || missing == zeroloss.Lifted {
 				z.Topics = append(z.Topics, zeroloss.Topic{Name: name, Cause: missing})
 				named[name] = true
@@ -103,8 +107,9 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	unheard := time.Since(heard) > timing.UnheardAfter
 	for i := range z.Topics {
 		t := &z.Topics[i]
-		// The journal doesn't know whether a protected topic is still mirrored, and with which configs. Nor does it know that
-		// the source has deleted a topic that is behind, whose copy then never catches up.
+		// The journal doesn't know whether a protected topic is still mirrored, and with which configs, so judgeCopy checks that. It also
+		// corrects the cause for a topic that seems to be catching up (Behind), but whose original the source has deleted (Orphan). That
+		// copy never catches up.
 		if t.Protected || (t.Cause == zeroloss.Behind && deletenote.Orphan(k.o.Destination, t.Name) != nil) {
 			t.Cause = k.judgeCopy(t.Name)
 			t.Protected = t.Cause == ""
