@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// connectIDs returns the client ids of each Connect cluster, by its group. A worker's clients share no name, and its tasks can't
-// do without each other. They are known by the ids that Connect makes up on a host whose worker reads the config topic.
+// connectIDs returns the client ids of each Kafka Connect cluster, by its group. A worker's clients share no name, and its tasks can't do
+// without each other, so they must move in one wave. They are known by the ids that Connect makes up on a host whose worker reads the
+// config topic. Each of uses is something that a front has seen a client do, such as joining a group.
 func connectIDs(uses []Use) map[string][]string {
 	readers := map[string][]string{} // of a config topic, by host
 	for _, u := range uses {
@@ -27,7 +28,8 @@ func connectIDs(uses []Use) map[string][]string {
 	store := regexp.MustCompile(`-(configs|configs-leader|offsets|statuses)\z`)
 	for _, u := range uses {
 		for _, group := range onHost[u.Host] {
-			// Every task's client on a worker's host counts. The client of a config, offset or status topic must also name the group.
+			// A task's client id doesn't name its Connect cluster, so each one on a worker's host counts. The ids of a worker's clients for
+			// the config, offset and status topics begin with the group, which tells apart two clusters on one host.
 			if task.MatchString(u.ID) || (store.MatchString(u.ID) && strings.HasPrefix(u.ID, group+"-")) {
 				clusters[group] = append(clusters[group], u.ID)
 			}

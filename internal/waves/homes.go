@@ -19,7 +19,8 @@ type Home struct {
 
 // HomeOf returns the home of what belongs to a mirror whose switch has a state.
 func HomeOf(mirror string, st epoch.Switch) Home {
-	// A planned switch counts from its fence on, and a switch away from a lost source for as long as it is under way.
+	// A planned switch takes topics and groups away from FENCED on, when clients wait. A switch from a lost source (Lost) does so for as
+	// long as it is under way, which is until its state is Settled.
 	moving := st.Step >= epoch.SwitchFenced || (st.Lost && !st.Settled())
 	return Home{Mirror: mirror, Side: st.Side, Moving: moving}
 }
@@ -27,7 +28,8 @@ func HomeOf(mirror string, st epoch.Switch) Home {
 // Elsewhere reports whether it lives on the other cluster than a side.
 func (h Home) Elsewhere(side epoch.Side) bool { return h.Mirror != "" && h.Side != side }
 
-// Away reports whether a client on a side can't change it.
+// Away reports whether a client on a side (the source or the destination) can't change the topic or group, because the change would be
+// lost.
 func (h Home) Away(side epoch.Side) bool {
 	if h.Elsewhere(side) {
 		return true

@@ -251,7 +251,8 @@ func (g *graph) planned(c component) Planned {
 	return p
 }
 
-// holder tries the nodes with the most edges, and prefers a topic.
+// holder finds the topic or application that does most to tie a large wave together, so that the operator knows where to split it. It
+// leaves out each of the nodes with the most edges in turn, and measures the largest part that remains.
 func (g *graph) holder(nodes []int) (best *Holder) {
 	tried := slices.Clone(nodes)
 	slices.SortFunc(tried, func(a, b int) int { return cmp.Or(cmp.Compare(len(g.edges[b]), len(g.edges[a])), cmp.Compare(b, a)) })

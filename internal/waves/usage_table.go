@@ -29,14 +29,15 @@ type entry struct {
 	Fact
 }
 
-// Note takes a fact. It never waits for long, so an event loop may call it.
+// Note records a fact: something that a client does, such as writing to a topic or joining a group. It never waits for long, so an event
+// loop may call it.
 func (t *Table) Note(c clients.Client, f Fact, at time.Time) {
 	if len(f.Name) > longestName {
-		// Clients choose the names, so their length must be bounded.
+		// Clients choose the names, and could otherwise fill the instance's memory with long ones.
 		return
 	}
 	if !f.ByID && !utf8.ValidString(f.Name) {
-		// A name must be valid text. Only a topic's id may consist of any bytes.
+		// Names are stored in the ledger as JSON, which would alter invalid UTF-8. With ByID, Name holds the raw bytes of a topic id.
 		return
 	}
 

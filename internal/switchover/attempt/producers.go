@@ -97,6 +97,8 @@ func holder(all kadm.DescribedTransactions, id string) *producers.Holder {
 	}
 }
 
+// passages returns, by transactional id, what the fronts must know to let its producer go on after the switch. here has the ids on the
+// cluster that clients go to, and there those on the cluster that they leave. lost says that the latter can't list its ids.
 func (a *attempt) passages(
 	ctx context.Context,
 	h *handover,
@@ -150,22 +152,27 @@ func (a *attempt) passages(
 			p.Next = nil
 		}
 
-		// An id that has expired on both clusters is forgotten.
+		// An id that fits no case has expired on both clusters, and is left out so that the ledger doesn't grow for ever. p has the id's
+		// producer id and epoch three times, each of which may be nil: on the cluster that clients go to (Here), the newest on any cluster
+		// (There), and as the producer knows them (Client).
 		switch {
 		case p.Here != nil:
 			out[id] = p // The cluster that clients go to knows the id.
 		case (lost || l.Holder != nil) && p.There != nil:
 			out[id] = p // The cluster that they leave knows it, or can't tell whether it still does.
 		case l.Adoption != nil:
-			out[id] = p // Lockstep has taken it for a moved producer during the stay that ends now.
+			out[id] = p // A producer had moved to the cluster that they leave, and Lockstep has given it a producer id there.
 		case p.Client != nil && takenLately(id):
-			out[id] = p // It can't have expired yet. A cluster that has come back empty must not forget whom it had fenced.
+			// A producer has lately initialized the id, so it can't have expired yet. A cluster that has come back empty must not forget
+			// which producers it had fenced.
+			out[id] = p
 		}
 	}
 	return out
 }
 
-// takenLately returns what asks the fronts' notes about a transactional id. Clients wait, so those are read only when needed.
+// takenLately returns a function that reports whether a producer has lately taken a transactional id with InitProducerId, as the fronts
+// have recorded in the ledgers. Clients wait, so those entries are read only when needed.
 func (a *attempt) takenLately() func(id string) bool {
 	whole := wavenote.Whole(a.s.View, a.m.Mirror)
 	own := sync.OnceValue(a.s.Book(whole).Takings)

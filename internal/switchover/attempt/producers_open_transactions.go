@@ -81,7 +81,8 @@ func (a *attempt) openTransactions(
 			continue
 		}
 
-		// One that has only offsets so far may go on to any topic, unless only other mirrors' clients use its id.
+		// A transaction that has only group offsets so far may go on to write to any topic, so it counts too. The exception is a bystander:
+		// an id that only the clients of other mirrors use, and that this switch doesn't move.
 		mayWriteAnywhere := len(topics) == 0 && !a.bystanders[t.TxnID]
 		if mayWriteAnywhere || slices.ContainsFunc(topics, func(topic string) bool { return wanted(topic, false) }) {
 			names = append(names, "transaction "+problem.Quoted(t.TxnID))

@@ -41,7 +41,8 @@ func (a *attempt) readProducersAhead(ctx context.Context) *producersAhead {
 	return &producersAhead{e, described}
 }
 
-// holds reports whether what x, which may be nil, says of a partition is still true at a later reading.
+// holds reports whether the producers that x lists for a partition are still right, so that its leader need not be asked again while
+// clients wait. now is a later reading of the log ends. x may be nil.
 func (x *producersAhead) holds(k partkey.Key, now ends.Cluster) bool {
 	if x == nil {
 		return false
@@ -51,7 +52,7 @@ func (x *producersAhead) holds(k partkey.Key, now ends.Cluster) bool {
 	case was == nil || is == nil:
 		return false // One of the readings lacks the partition.
 	case was.Log != is.Log || was.Epoch != is.Epoch:
-		return false // The log has another end, or has had an election.
+		return false // The log end offset or the leader epoch has changed, so the producers' sequence numbers may have too.
 	}
 
 	// A topic that was created again may have reached the same end with other producers.

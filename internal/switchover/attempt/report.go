@@ -57,6 +57,7 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	}
 	r.State = st.State()
 	r.Way = s.Way()
+	// After a move to the destination, Arrival names the clients that it refuses, and counts the logins that have yet to come.
 	movedToDestination := r.Outcome == switchover.Switched && !r.Back
 	if m := s.Mirrors()[mirror]; movedToDestination && m != nil && m.Arrival != nil {
 		r.Refused, r.Awaited = m.Arrival(r.At)
@@ -67,8 +68,9 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	return &r, nil
 }
 
-// opening reports whether the stops that follow a decision are still under way. The attempt's own report waits for them. This
-// serves where another instance drives the attempt, or has died after the decision. It gives up as late as that report would.
+// opening reports whether partitions are still being failed over after the switch has moved the clients, so that the report must not say
+// "switched" yet. The attempt's own report waits for them. This serves where another instance drives the attempt, or has died since. It
+// gives up as late as that report would.
 func (s *leader) opening(mirror string, st ledger.Switch) bool {
 	since := st.At
 	if me := s.View.Instance(s.ID); me != nil && me.Started.After(since) {
@@ -79,7 +81,7 @@ func (s *leader) opening(mirror string, st ledger.Switch) bool {
 			return true // The partition has yet to fail over.
 		}
 
-		// Its topic may still have the configs that mirroring needed. Partition 0 stands for the topic.
+		// Mirroring overrides some topic configs, and the topic may not have the source's values back yet. One partition is enough to ask.
 		return p.Partition == 0 && confignote.Restoring(s.View, p.Topic)
 	})
 }

@@ -129,8 +129,9 @@ func (s *leader) heldUp(mirror string, k partkey.Key, what string) error {
 	return problem.Errorf("%v %s; %s shows its state", k, what, problem.Run("describe --topic", k.Topic))
 }
 
-// backlogBefore returns what the check said about a backlog that an attempt has failed to copy, if the error can't say it:
-// the mirror's own limit is lifted by then, and a peer's answer comes too late.
+// backlogBefore returns what the check before the switch said about a backlog that the attempt has then failed to copy, if the error can't
+// name the cause itself. A switch suspends max_bytes_per_second, so that limit no longer shows. On a switch back, a second Lockstep in
+// front of the source does the copying, and its response comes too late.
 func (a *attempt) backlogBefore() (text string) {
 	a.note(func(r *switchover.Report) {
 		if r.Doing != "catch up" || r.Check == nil {
@@ -139,11 +140,11 @@ func (a *attempt) backlogBefore() (text string) {
 		i := slices.IndexFunc(r.Check.Gates, func(g switchover.Gate) bool {
 			switch {
 			case g.CatchUpMillis <= 0:
-				return false // The gate has no estimate of the time for catching up.
+				return false // Only a gate about a backlog estimates the time for catching up.
 			case g.Limited:
-				return true // The mirror was at its limit of bytes per second.
+				return true // max_bytes_per_second had slowed the mirror down.
 			}
-			return r.Back && g.Level != switchover.OK // On the way back, the peer has warned of its backlog.
+			return r.Back && g.Level != switchover.OK // On a switch back, the second Lockstep has warned of its backlog.
 		})
 		if i >= 0 {
 			text = ". Before the switch, " + r.Check.Gates[i].Text

@@ -14,7 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// order is a request to the ledger that follows an attempt, here called the peer.
+// order is a request from the side that leads a switch to the other side, whose ledger stores copies of the switch's states. That other
+// side is called the peer here.
 type order struct {
 	Mirror string `json:"mirror"`
 	Leader string `json:"leader"` // the id of the sender's destination cluster
@@ -54,10 +55,10 @@ func (o *order) understood() bool {
 	case o.Leader == "":
 		return false // Every order names its sender's cluster.
 	case o.State == nil:
-		return true // It only asks for the gates.
+		return true // The sender only asks for the checks before a switch, so there is no state to misread.
 	}
 
-	// Another release may have further sides or steps.
+	// A newer release may send a side or a step that this one doesn't know, and could not make its fronts obey.
 	return o.State.Side <= epoch.SideDestination && o.State.Step <= epoch.SwitchHeld
 }
 
@@ -104,6 +105,9 @@ func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a
 	return nil
 }
 
+// obey stores the sender's state in this ledger, and does this side's work for it. A state is settled while no switch is under way. Its
+// Side says where the clients are, and each ledger calls its own cluster the destination. Its Leader is empty unless the state is a copy of
+// the other ledger's.
 func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *answer) error {
 	st, err := s.adopt(ctx, m, o)
 	if err != nil {
@@ -113,7 +117,8 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 	leaderHasClients := o.State.Side == epoch.SideDestination && o.State.Settled()
 	switch {
 	case leaderHasClients && st.Leader == "" && st.Side == epoch.SideSource:
-		// The clients have left in a failover, which no state here has followed. Their members are still in the groups here.
+		// Both ledgers have the clients on the sender's cluster, but this one has not copied that from the sender. So the clients have left
+		// in a failover, and the groups here still list their members, which must be removed.
 		s.dismiss(ctx, m.Mirror)
 		return nil
 	case o.State.Settled():

@@ -170,8 +170,10 @@ func (otherHalf) raise(ctx context.Context, a *attempt) int32 {
 	return max(a.req.joint.raise, raiseAbove(a.m, a.s.States(a.m.Mirror)))
 }
 
-// noteReturn tells the fronts where the logs end that the state seq has not stopped. Unless the clients come back from a lost
-// source, it only removes what an earlier return has noted. behind says that there may be such logs.
+// noteReturn is for clients that come back from a lost source to topics that have not been mirroring it. Their consumers may have read
+// further there, and would skip new records here. So it stores in the ledger where those topics' logs end, for the fronts. seq numbers the
+// state of the switch that has failed the other topics over. Without fromLost, it only removes what an earlier return has stored. behind
+// says that there may be such topics.
 func (s *leader) noteReturn(ctx context.Context, m *switchover.Mirror, seq int64, fromLost bool) (warnings []string, behind bool) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
@@ -182,14 +184,15 @@ func (s *leader) noteReturn(ctx context.Context, m *switchover.Mirror, seq int64
 	}
 	noted := returnnote.Ends{}
 	for k := range here.Of {
+		// One partition that has not mirrored the source puts its topic on the list. The next loop fills in the ends.
 		p := s.View.Partition(k.Topic, k.Partition)
 		switch {
 		case p == nil || p.Record == nil || !p.Record.Begun():
 			noted[k.Topic] = nil // Nothing is known to have been mirrored into it.
 		case p.Mark() != seq:
-			noted[k.Topic] = nil // Its newest command is not from the switch's state with the number seq.
+			noted[k.Topic] = nil // This switch has not ordered its failover. A switch's commands carry its state's number as their mark.
 		case p.Stopped() && p.Record.Left == nil:
-			noted[k.Topic] = nil // A stop before the first alignment leaves the log as it was.
+			noted[k.Topic] = nil // It has failed over before it was compared with the source's log, so no end of a copy (Left) is known.
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(here.Of), partkey.Compare) {
@@ -213,12 +216,12 @@ func (s *leader) wereHere(mirror string) bool {
 	stay, err := s.Book(mirror).Stay(epoch.SideDestination)
 	switch {
 	case s.Cluster == sites.First:
-		return true // The clients begin on the first cluster.
+		return true // This cluster is the first in the configuration, on which all clients begin.
 	case stay != nil || err != nil:
-		return true // A switch to this cluster has noted their stay, or its note can't be read.
+		return true // A switch to this cluster has left an entry in the ledger (the stay), or may have, if that can't be read.
 	}
 
-	// A wave's clients may have been here with the whole mirror, before the wave was cut out.
+	// A wave's clients may have been here before the wave was defined, when they still belonged to its mirror, s.Whole.
 	return mirror != s.Whole && s.wereHere(s.Whole)
 }
 

@@ -72,7 +72,7 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 		case !s.View.Topic(k.Topic):
 			own[k.Topic] = true
 		case p == nil || p.Record == nil:
-			written[k.Topic] = true // The ledger has no record of this partition, so its records don't count as mirrored.
+			written[k.Topic] = true // The ledger has no readable entry for this partition, so nothing shows that its records are copies.
 		case p.Record.Mirror == m.Mirror && writtenHere(p.Record, e.Log):
 			written[k.Topic] = true // Clients have written to it since its failover.
 		}
@@ -82,7 +82,9 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 	return l, nil
 }
 
-// writtenHere reports whether a log with this physical end holds anything but what was mirrored.
+// writtenHere reports whether a log that ends at this offset on the broker may have records that clients have written, and that the source
+// therefore lacks. Such records lie in a native span, which a failover opens as the log's newest part. r.Left has the offset at which the
+// copy ended then.
 func writtenHere(r *ledger.Record, end int64) bool {
 	if open := r.Log.Open(); open == nil || open.Kind != epoch.Native {
 		return false

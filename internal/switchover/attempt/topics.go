@@ -51,7 +51,8 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		c := deletenote.CopyOf(a.s.View, name)
 		t, exists := there[name]
 
-		// The mirror must follow a deletion, and set up a topic or partitions that are new.
+		// If the source has deleted a topic, or has new topics or partitions, the mirror must look at it now, while clients wait. Otherwise
+		// they would find outdated topics here.
 		if a.changedOnSource(name, c, t, exists) || (exists && lacksPartitions(c, t)) {
 			a.s.Control.LookAtFence(ctx, a.m.Mirror)
 			break
@@ -60,8 +61,8 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// changedOnSource reports whether the source lacks a topic, or has it under another id than its copy knows. c is that copy, which may
-// have no records, and t is the topic that the source has under that name, if one exists.
+// changedOnSource reports whether the source lacks a topic, or has it under another id than its copy knows. c sums up the ledger's entries
+// for that copy, and c.Records is 0 if there are none. t is the source's topic of that name, if one exists.
 func (a *arrival) changedOnSource(name string, c deletenote.Copy, t kadm.TopicDetail, exists bool) bool {
 	followsSource := c.Follows && c.Mirror == a.m.Mirror
 	switch {
@@ -95,7 +96,7 @@ func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool
 	}
 	echoes := map[string]bool{}
 	for topic, t := range there {
-		// A copy has no more partitions than its original. The source's ledger is read only for a topic that looks like one.
+		// A copy shows its original's id, and has no more partitions. Only then is the source's ledger read, which makes clients wait.
 		sameID := !ledger.ID(t.ID).IsZero() && t.ID == here[topic].ID
 		looksCopied := sameID && len(t.Partitions) <= len(here[topic].Partitions)
 		echoes[topic] = looksCopied && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
@@ -115,8 +116,8 @@ func (s *leader) orphans(mirror string) (again map[string]bool) {
 	return again
 }
 
-// undoneGates names what clients have done to topics here that the way back may undo. A peer's own gates cover the
-// topics that it has mirrored.
+// undoneGates names what clients have done to topics here that a switch back to the source may undo. peer says that a second Lockstep runs
+// in front of the source, whose own gates cover the topics that it has mirrored.
 func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer bool) (gates []switchover.Gate) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
@@ -136,7 +137,8 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 	}
 	var deleted, created, grown []string
 	for _, f := range deletenote.All(s.View) {
-		// Clients have deleted the topic here, and the source still has the very topic of which it was the copy.
+		// Retired means that clients have deleted the topic here after its failover. If the source still has the very topic from which it
+		// was copied, they would find it again after a switch back.
 		t, onSource := there[f.Topic]
 		deletedOnlyHere := onSource && f.Cause == deletenote.Retired && f.Mirror == m.Mirror
 		if deletedOnlyHere && ledger.ID(t.ID) == f.Source {
@@ -144,7 +146,8 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		}
 	}
 	for name := range there {
-		// The mirror may not have noticed a deletion at the brokers yet. With a peer, the topics here were not listed.
+		// The ledger still has the topic but the brokers here don't, so it was deleted and the mirror has yet to notice. With a peer, the
+		// topics here were not listed, so their absence says nothing.
 		_, listed := here[name]
 		goneHere := !peer && !listed
 		if goneHere && s.View.Topic(name) && !slices.Contains(deleted, name) {

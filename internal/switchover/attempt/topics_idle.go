@@ -11,9 +11,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// A topic is quiet if the survey has found the checkpoint of each partition at the source's end, and no client has touched it
-// since. An arrival leaves it out of every step, and only waits for its owners' notes. If one of those excepts a partition, or
-// any of its entries in the ledger changes, the topic takes the steps after all.
+// Before clients have to wait, a switch reads the source's log ends, which is called the survey. A topic is quiet if each partition was
+// copied up to its end then, and no client has touched it since. While clients wait, the switch leaves such a topic out of every step, and
+// only waits until the instances that copy it (its owners) report it as complete. If a report excepts a partition, or any of the topic's
+// entries in the ledger changes, the topic takes the steps after all.
 
 // quietTopic is such a topic as the survey has seen it.
 type quietTopic struct {
@@ -40,15 +41,16 @@ func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *
 	return t
 }
 
-// quietPartition reports whether a partition needs no work behind the fence. end and start are those of the source's log.
+// quietPartition reports whether a partition needs no work while clients wait, so that it can fail over after they have moved. end and
+// start are those of the source's log.
 func (v *survey) quietPartition(p *ledger.Partition, end *ends.End, start logread.Offset) bool {
 	switch {
 	case !preparedFor(p, v.seq+1) || p.Record.Mirror != v.mirror:
-		return false // It has no prepared stop for this attempt's fence.
+		return false // This switch has not stored its failover command in advance for FENCED, which is the state after the survey's.
 	case p.Log.Open() == nil || !mayStopLater(p, v.ends, v.here):
-		return false // Its copy is not certain enough for a stop after the decision.
+		return false // Its copy has not begun, or a transaction, an election or a new topic id casts doubt on the copy's completeness.
 	case !quiet(p, end.Log):
-		return false // Its checkpoint does not stand at the source's end.
+		return false // By the progress that is stored in the ledger, it is not copied up to the source's end.
 	}
 
 	// If the source has deleted records, the copy's log start has yet to follow.

@@ -89,26 +89,29 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 	return r
 }
 
-// formerWaves returns those that a failover can't take along, because no instance runs them any more.
+// formerWaves returns the waves that a switch from a lost source leaves behind, because they were removed from the configuration and no
+// instance runs them any more. The report warns of them.
 func (a *attempt) formerWaves() []string {
 	if !a.req.Lost || a.req.along {
 		return nil
 	}
 	view := a.s.View
+	// Switched lists the mirrors and waves that have had a front or a switch. Whole gives a wave's mirror, or else the name itself.
 	return slices.DeleteFunc(view.Switched(), func(name string) bool {
 		whole := wavenote.Whole(view, name)
 		switch {
 		case whole == name || whole != wavenote.Whole(view, a.m.Mirror):
-			return true // It is no wave of this mirror.
+			return true // Drop it, because it is no wave of this mirror.
 		case a.m.Waves.Has(name):
-			return true // The configuration still has it, so the failover takes it along.
+			return true // Drop it, because the configuration still has it, so it fails over too.
 		}
-		return view.Clients(name).Here // Its clients have moved already.
+		return view.Clients(name).Here // Drop it if its clients are on the destination already.
 	})
 }
 
-// awaitLostInputs waits a while for the siblings that fail over at the same time. A reader that is ahead of a partition would
-// reset if it came before the stop, which tells it where the log was cut.
+// awaitLostInputs waits a while for the siblings, the other mirrors and waves of the same source, that fail over at the same time. This
+// mirror's consumers may read their topics. A consumer whose position is beyond the end of a copy would reset its offset if it came before
+// that partition's failover. Afterwards it is told where the log was cut.
 func (s *leader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -121,7 +124,8 @@ func (s *leader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limi
 		return !slices.ContainsFunc(siblings, func(name string) bool {
 			st := s.State(name)
 
-			// A wave of this mirror is taken along, even if its own attempt has not begun yet.
+			// A switch from a lost source also fails over each wave of the mirror that is still there, even if the wave's own switch has
+			// not begun yet. st.Lost says that the sibling's has.
 			takenAlong := m.Waves.Has(name) && st.Side == epoch.SideSource
 			failsOver := st.Lost || takenAlong
 			return failsOver && slices.ContainsFunc(s.Partitions(name), underWay)

@@ -131,13 +131,15 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	return got, nil
 }
 
-// stayingWith returns the other mirror with which a topic stays, or "". That may not have seen the topic yet.
+// stayingWith returns the other mirror or wave that has a topic and whose clients are on the source, or "". c.Estate.Topics names the
+// mirror or wave of each topic that the ledger knows.
 func (a *escort) stayingWith(c *routing.Company, topic string) string {
 	of := c.Estate.Topics[topic]
 	sel := a.m.Waves
 	ownerUnknown := of == "" && sel != nil
 	if ownerUnknown && a.req.To == sites.Second && a.m.Whole(topic) {
-		// The mirror selects the topic on the source, but has not seen it yet. So the configuration must tell its wave.
+		// The clients go to the destination (sites.Second), and the mirror or one of its waves selects the topic, but the ledger doesn't
+		// know it yet. The configuration must tell its wave, or the switch would not wait for the copy that its readers need.
 		of = sel.OfTopic(topic)
 	}
 	if moved, sibling := c.Estate.Moved[of]; of == a.m.Mirror || moved || !sibling {
@@ -150,8 +152,9 @@ func (a *escort) stayingWith(c *routing.Company, topic string) string {
 func (a *escort) copies(k partkey.Key, source *ask.Picture) bool {
 	p := a.s.View.Partition(k.Topic, k.Partition)
 	if p == nil || p.Record == nil {
-		return false
+		return false // The ledger has no readable entry for the partition.
 	}
+	// The entry is stored before the topic is created on the destination, and Begun says that this has happened.
 	return p.Record.Begun() && copies(p.Record, source.Topic(k.Topic))
 }
 

@@ -104,7 +104,8 @@ func (r *reader) producersRecords(ctx context.Context, b protocol.Batch) (int64,
 	return int64(b.NumRecords()), nil
 }
 
-// isOwn goes by the transactional id. Lockstep's user may describe its own ones.
+// isOwn reports whether a producer id belongs to one of Lockstep's own transactional ids, whose records must not be taken for those of a
+// client that bypasses the fronts. Lockstep's user has the right to describe its own ids, so the brokers list them.
 func (r *reader) isOwn(ctx context.Context, producer int64) (bool, error) {
 	own, known := r.own[producer]
 	if known {

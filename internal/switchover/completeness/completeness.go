@@ -170,6 +170,7 @@ func (t Topic) judge() (_ Kind, settled bool) {
 	case len(t.Partitions) == 0:
 		return Unread, true
 	case t.New && !slices.ContainsFunc(t.Partitions, Partition.needsJudging):
+		// The topic was created during the switch and has no records to lose, so its missing copy must not block the switch.
 		return Empty, true
 	}
 	return whole, false

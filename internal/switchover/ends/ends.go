@@ -166,7 +166,8 @@ func (r Reading) changed(was, now *ask.Picture) bool {
 	return false
 }
 
-// Alike reports whether two lists have the same topic under a name, with as many partitions.
+// Alike reports whether two Metadata responses have the same topic under a name, with as many partitions. If not, the log ends that were
+// read with the first one no longer describe the topic.
 func Alike(was, now *ask.Picture, name string) bool {
 	a := was.Topic(name)
 	b := now.Topic(name)

@@ -49,7 +49,10 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 			ack.Seq = st.Seq
 		}
 
-		// The acknowledgement names a client whose writes hold up the present fence, or would hold up the next one.
+		// A fence is the state FENCED, which a front acknowledges only when the brokers have handled all writes that it has passed on.
+		// Holdup names a client whose writes delay that, so that the operator learns whom a switch waits for, or would wait for. Seq
+		// numbers the switch's states, so a lower one in ack means that the fence is not complete yet. Settled means that no switch is
+		// under way. An Error that ack has already says why the instance can't take part, and must not be overwritten.
 		told := ack
 		fencing := st.Step == epoch.SwitchFenced && ack.Seq < st.Seq
 		takesPart := d.front != nil && ack.Error == ""

@@ -110,17 +110,19 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 	return f
 }
 
-// usedLately reports whether a cluster has had clients without a long break (W24). st is the state in its ledger.
+// usedLately reports whether a cluster has had clients without a long break. If not, a front that can't read the other cluster's ledger
+// stays shut, because it may have missed a failover and would draw the clients back to old data (W24). st is the switch's state in the
+// cluster's own ledger.
 func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch) bool {
 	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.InUseFor }
 	switch {
 	case recent(worked):
-		return true // This front has lately been open to it, and could read its ledger then.
+		return true // This front has lately passed clients to the cluster, and could read its ledger then.
 	case recent(d.served(c)):
-		return true // Some front has lately noted in that ledger that it is open to the cluster.
+		return true // Some front has lately written to the cluster's ledger that it passes clients there.
 	}
 
-	// A state that has the clients on it counts too, while it is new.
+	// A switch may have just brought the clients, before any front could write that. A ledger calls its own cluster the destination.
 	return st.Side == epoch.SideDestination && recent(st.At)
 }
 
@@ -226,8 +228,9 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 		d.awaitStopped(ctx, d.Halves[c.At])
 	}
 
-	// This comes before transactions are held back and ARMED is acknowledged, so that no client waits for it. A front that is shut
-	// skips it, because its clients are waiting already.
+	// ReadAhead opens the connections that the switch will need, and finds the topics that are completely copied already. That comes before
+	// transactions are held back and ARMED is acknowledged, so that no client waits for it. A front that is shut skips it, because its
+	// clients are waiting already. to serves the cluster that clients go to, and is nil if that has no ledger.
 	shut := d.fenced || (d.front != nil && !d.shown)
 	if to := d.Halves[c.At.Other()]; armed && to != nil && !shut {
 		to.Copier().ReadAhead(ctx, d.mirror)
@@ -315,8 +318,9 @@ func (d *driver) awaitStopped(ctx context.Context, h *switchover.Half) {
 		drained, _ := completenote.DrainedNote.Shared(h.View, d.mirror) // without it, the moment passes
 		topics := maps.Keys(h.View.Topics())
 		if drained != nil && drained.Surveyed && drained.Seq+2 >= h.State(d.mirror).Seq {
-			// The note is this attempt's, because only two states follow its fence: HELD and the decision. The topics that it does
-			// not call busy were complete before the fence.
+			// The ledger entry drained has the source's log ends from the state FENCED. Seq numbers the states, and only HELD and POINTED
+			// follow FENCED, so the entry is from this switch. Surveyed says that the ends were also read before clients had to wait. The
+			// topics that are not in Busy were completely copied by then, and need no wait.
 			topics = slices.Values(drained.Busy)
 		}
 

@@ -15,8 +15,8 @@ type rollCall struct {
 	version  int64        // the roll's, at that answer
 }
 
-// answer returns the note that is due in c's ledger or nil, and what the call is once that is stored. acked is the state that the
-// front acknowledges with it.
+// answer returns the ledger entry with the members that is due in cluster c's ledger or nil, and what the call is once that is stored. The
+// switch needs them to create their seats. acked is the number (Seq) of the state that the front acknowledges with it.
 func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.Note, rollCall) {
 	if d.front == nil {
 		return nil, call
@@ -24,21 +24,23 @@ func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.No
 	var due ledger.Heard
 	own := d.Stored(d.mirror, c)
 	leading := d.Stored(d.mirror, c.Other())
+	// The ledger of the cluster that clients go to leads a switch, and the other one stores copies of its states. Only a copy has a Leader,
+	// and its LeaderSeq is the original's number. A Foreign state is a copy from another installation.
 	fencedByOther := own.Step == epoch.SwitchFenced && own.Leader != "" && !d.Halves[c].Foreign(own)
 	armedByOther := leading.Step == epoch.SwitchArmed && leading.Leader == "" && !leading.Lost
 	switch {
 	case fencedByOther && acked == own.Seq:
-		// The front has put the fence of the other ledger's attempt into effect, so the last changes are due.
+		// The front now makes requests wait (FENCED) for the switch away from c, so the last changes of the members are due.
 		due = ledger.Heard{Attempt: own.Attempt, Seq: own.LeaderSeq}
 	case own.Settled() && armedByOther:
-		// The other ledger leads a planned attempt, which needs the members before it copies ARMED into this ledger.
+		// A planned switch away from c has begun, and c's ledger shows none yet. The switch needs the members before it copies ARMED here.
 		due = ledger.Heard{Attempt: leading.Attempt, Seq: leading.Seq}
 	}
 
 	again := due.Attempt == call.answered.Attempt
 	switch {
 	case due.Seq == 0:
-		return nil, call // No attempt is asking.
+		return nil, call // Neither case above applies, so no switch needs the members.
 	case again && due.Seq <= call.answered.Seq:
 		return nil, call // The front has responded to this state already.
 	}

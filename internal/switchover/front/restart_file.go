@@ -38,15 +38,17 @@ func (s *Service) proofFile(mirror string) string {
 	return filepath.Join(s.o.Dir, fmt.Sprintf("front-%.16x", sha256.Sum256([]byte(s.ID+"/"+mirror))))
 }
 
-// voidProofs returns when no file claims more than a course allows. It reports whether the front could follow that course without
-// the ledger. Producers that have come back need its notes.
+// voidProofs returns when no file claims more than c allows, which is what the front is about to do. It reports whether the front could do
+// that after a restart without the ledger.
 func (d *driver) voidProofs(ctx context.Context, c sites.Course) (provable bool) {
 	if d.o.Dir == "" {
 		return false
 	}
 	stay, err := d.second.Book(d.mirror).Stay(epoch.SideSource)
+	// A file can only say that no switch is under way, and that the clients are on the source, which is sites.First.
 	atRestOnSource := c.Step == epoch.SwitchSettled && c.At == sites.First
 	provable = err == nil && d.front != nil && atRestOnSource
+	// stay lists the transactional ids of a switch back to the source. A producer that has come back (Client) needs that ledger entry.
 	if stay != nil {
 		for _, p := range stay.IDs {
 			provable = provable && p.Client == nil
@@ -81,7 +83,8 @@ func (s *Service) dropProofs(ctx context.Context, mirror string, own bool) (err 
 	}
 	defer s.proving.End()
 	for _, name := range append(s.second.Siblings(mirror), mirror) {
-		// A file is void too once a sibling of its mirror leaves the source, because the front then needs the ledger.
+		// Siblings are the other mirrors and waves of the same source. AtRest is false once one of name's siblings leaves the source.
+		// name's front must then refuse the topics and groups that have moved, and only the ledger says which those are.
 		ownIsVoid := name == mirror && !own
 		if ownIsVoid || !s.second.AtRest(name) {
 			err = errors.Join(err, s.dropProof(name))

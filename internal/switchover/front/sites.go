@@ -15,7 +15,8 @@ import (
 
 // This file describes an installation at two sites.
 
-// stayedNote holds the newest claim that has moved no client.
+// stayedNote holds the newest claim that has moved no client. A claim is a `switch --lost`, and is known by the number (Seq) of the state
+// that it has stored.
 var stayedNote = ledger.Declare[stayed]("switch-stayed", ledger.PerMirror, "14f2fcff")
 
 type stayed struct {
@@ -39,7 +40,8 @@ func (s *Service) Sites() switchover.Sites {
 		moved := s.lastMove(c, states[c].Claim)
 		broughtByClaim := moved > 0 && states.Says(c) == c
 		if broughtByClaim && states[c].Settled() && x.Readable {
-			// A `switch --lost` has moved clients to this cluster, and no attempt is under way now.
+			// A `switch --lost` has moved clients to this cluster, its ledger still has them there, and no switch is under way. The status
+			// then names the fronts that have not acknowledged the move (Silent), because they may still serve the lost cluster.
 			x.FailedOver = !x.Claimed.IsZero() && states[c].Seq-moved < thereAndBack
 			acks := s.Halves[c].View.Members(s.Whole)
 			// This instance has read the claim, even if its front is shut and has acknowledged nothing.
@@ -64,10 +66,12 @@ func (s *Service) Sites() switchover.Sites {
 	return out
 }
 
-// awaitsFailback reports whether a partition that the clients have left on c without a fence does not follow yet.
+// awaitsFailback reports whether a partition on cluster c waits for an operator's failback. That is so after clients have left c without a
+// planned switch (Unfenced), because c may then have records that the other cluster lacks. st is the state in c's ledger, which calls the
+// other cluster the source.
 func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 	if !st.Unfenced || st.Side != epoch.SideSource {
-		return false // The clients have not left without a fence, or are back.
+		return false // The clients have not left c in that way, or are back on c.
 	}
 
 	return slices.ContainsFunc(d.Halves[c.Other()].Partitions(d.mirror), func(there *ledger.Partition) bool {
@@ -79,7 +83,8 @@ func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 			return true // Nothing has been mirrored into it on c yet.
 		}
 
-		// Only an operator starts a STOPPED partition whose mark is at most Keep.
+		// Mark is the number of the switch's state that has given the partition its newest command, or 0 for an operator's command. Up to
+		// Keep, the command is from before the clients left, so the partition stays STOPPED until an operator starts it.
 		return here.Record != nil && here.Stopped() && here.Mark() <= st.Keep
 	})
 }

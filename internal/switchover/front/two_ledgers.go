@@ -99,7 +99,8 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 	}
 }
 
-// due returns the state that c's ledger lacks. An unusual one rests on an entry's absence, which only a full read proves.
+// due returns the switch's state that cluster c's ledger lacks, and whether there is one to store. unusual says that this ledger seems to
+// have lost states. That rests on an entry's absence, which only a full read proves.
 func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 	own := d.Stored(d.mirror, c)
 	theirs := d.Stored(d.mirror, c.Other())
@@ -110,12 +111,13 @@ func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 	case own.Err != nil || theirs.Err != nil:
 		return next, false, false // A state can't be read.
 	case !theirs.Settled():
-		return next, false, false // An attempt is under way, and only decisions are copied here.
+		return next, false, false // The other ledger has a switch under way, which copies its own states. Only the outcome is copied here.
 	case !d.Born(d.mirror, c):
-		return next, false, false // The wave is not cut out of its mirror in this ledger yet.
+		return next, false, false // This ledger doesn't know the wave yet. The wave must first inherit its mirror's state there.
 	case own.Seq == 0 && theirs.Seq == 0:
-		// Both ledgers are empty. Only the whole mirror gets a first state, in the first cluster's ledger, and only if the second
-		// ledger is known to have no sign of an earlier move.
+		// Neither ledger has a state. The first state says that the clients are on the cluster that is first in the configuration, and goes
+		// into its ledger. Only the mirror (Whole) gets it, because waves inherit theirs. It would draw clients back to old data if they
+		// had moved, so the second ledger must have been read lately, and nothing may suggest a move.
 		next.Switch = sites.Start()
 		getsFirstState := d.mirror == d.Whole && c == sites.First
 		return next, getsFirstState && d.Halves[sites.Second].View.Fresh() && d.untouched(), false

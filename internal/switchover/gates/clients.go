@@ -55,10 +55,11 @@ const keepingEach = 30 * time.Millisecond
 
 func (s *survey) safety(ctx context.Context, f *findings) {
 	f.well = "the destination keeps the records as safely as the source does"
+	// Keeping has the topic configs that decide how safely a cluster keeps records. s.known has them from an earlier check, or nil.
 	k := s.known.Destination.Keeping
 	readBefore := k != nil && s.known.Source.Keeping != nil
 	if s.Regular && readBefore && time.Since(k.At) < keepingEach*time.Duration(len(k.Topics)) {
-		return // A check that nobody has asked for reuses a recent reading of both clusters.
+		return // A periodic check reuses a recent reading, because describing every topic's configs is costly.
 	}
 
 	for _, c := range []*cluster{s.src, s.dst} {

@@ -45,8 +45,9 @@ func (s *survey) deletedTopics(f *findings) {
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Again, lost: o.Cause == deletenote.Disaster}
 
-		// The switch deletes the copy too if topics.delete_after is set, unless the source has lost much at once. It does so when that
-		// delay is over, or at once if a client has deleted the topic through a front.
+		// follows says that the switch deletes the copy too, which needs topics.delete_after. It does so when that delay is over, or at
+		// once if a client has deleted the topic through a front. If the source has lost many topics at once (lost), that may be an
+		// accident, and the copy stays because it may be the last.
 		mayFollow := after > 0 && !k.lost
 		k.follows = mayFollow && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
 		by[k] = append(by[k], topic)

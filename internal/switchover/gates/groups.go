@@ -158,7 +158,8 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
 			_, mirrored := starts.Lookup(o.Topic, o.Partition) // no sync could set the group back in any other partition
 
-			// The destination has no offset for the group, or a lower one than the source.
+			// The destination has no offset for the group, or a lower one than the source, so the switch has yet to commit one there. The
+			// brokers refuse that while the group has members there.
 			lowerHere := !committedHere || n < 0
 			if mirrored && o.At >= 0 && lowerHere {
 				behind = true
@@ -167,7 +168,8 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			// A partition that the mirror has yet to set up can't have an offset on the destination.
 			lacks = lacks || (!committedHere && !s.arriving(o.Topic, o.Partition))
 
-			// Consumers would skip records below a higher offset, unless that is Lockstep's own copy.
+			// After a switch, consumers would skip the records between the source's offset and a higher one on the destination. That
+			// doesn't apply to an offset that Lockstep has itself committed there (copied), because the switch sets it back.
 			higherHere := committedHere && n > 0
 			if higherHere && mirrored && !copied(name, o) {
 				skipped += n

@@ -68,7 +68,9 @@ func (s *survey) shareStarts(
 	return here, there
 }
 
-// dropUnstarted keeps a start of -1 only if the mirror has yet to put the log's end in its place.
+// dropUnstarted removes the source's share-partition start offsets that need no comparison. A start of -1 means that the group has not
+// begun to read the partition. If such a group begins at the log's end (share.auto.offset.reset), the mirror sets that end as its start on
+// the destination. So a -1 is kept only while that is still to be done.
 func (s *survey) dropUnstarted(ctx context.Context, f *findings, here, there groupmove.Offsets) {
 	failed := map[string]error{}
 	for name, starts := range there {
@@ -76,9 +78,9 @@ func (s *survey) dropUnstarted(ctx context.Context, f *findings, here, there gro
 		starts.KeepFunc(func(o kadm.Offset) bool {
 			switch h, ok := here[name].Lookup(o.Topic, o.Partition); {
 			case o.At >= 0:
-				return true // The source has a start to compare.
+				return true // Keep it, because the source has a start to compare.
 			case ok && h.At >= 0:
-				return false // The destination has a start already, so the mirror has nothing left to put there.
+				return false // Drop it, because the destination has a start already, and the mirror has nothing left to put there.
 			}
 
 			if !asked {

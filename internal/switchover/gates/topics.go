@@ -48,8 +48,8 @@ func (s *survey) index() {
 	}
 }
 
-// arriving reports whether a partition of the source is so new that the mirror has yet to set it up. Such partitions never
-// run out where clients make topics all the time, so the switch takes them in behind its fence.
+// arriving reports whether a partition of the source is so new that the mirror has yet to set it up. Such partitions never run out where
+// clients make topics all the time, so they don't block a switch, which sets them up while clients wait.
 func (s *survey) arriving(topic string, partition int32) bool {
 	p := s.entries[partitionName(topic, partition)]
 	if s.refused[topic] != "" || p == nil {
@@ -60,30 +60,33 @@ func (s *survey) arriving(topic string, partition int32) bool {
 		return false
 	}
 
-	// A partition with a record is new while it is being aligned without an error, and has no command. A log that had records
-	// before the mirror took it over has no lineage yet, and does not count.
+	// r is the partition's entry in the ledger. The partition is still new in its first state, LOG_ALIGNMENT, unless it has an error, or
+	// somebody has given it a command such as a failback. Lineage is the id that Lockstep gives to a log which it begins itself. A log
+	// without one had records before it was mirrored, which may have to be cut, so it does not count as new.
 	aligningAsCopy := r != nil && r.State == epoch.StateLogAlignment && r.Lineage != ""
 	return aligningAsCopy && r.Error == "" && p.Command == nil
 }
 
-// undecided reports whether the mirror has yet to find out if it may take over a topic that the clients have left behind. If
-// it may not, a switch would learn that only behind its fence.
+// undecided reports whether the mirror has yet to find out if it may copy into a topic that the destination already has. Unfenced says that
+// clients have left the destination without a planned switch. Such a topic may then have records that the source lacks, and need an
+// operator's failback. A switch would learn that only while clients wait.
 func (s *survey) undecided(topic string) bool {
 	judged := slices.ContainsFunc(s.Topics, func(t control.Topic) bool { return t.Mirror == s.Mirror && t.Topic == topic })
 	if !s.Unfenced || judged {
-		return false // The clients have not left without a fence, or the mirror has judged the topic.
+		return false // Clients have left no such records, or the mirror's status already says what it makes of the topic.
 	}
 
 	// The destination has the topic, but the ledger has no entry for it yet.
 	return s.entries[partitionName(topic, 0)] == nil && s.dst.meta.Topics.Has(topic)
 }
 
-// outlived reports whether a partition has failed because the source has deleted its topic, or is about to because the name is
-// in use again. The mirror notes that at its next sync, and the gates then warn of it.
+// outlived reports whether a partition has failed because the source has deleted its topic, or is about to because the name is in use
+// again. The mirror notices that when it next lists the topics, and the gates then warn of it. r is the partition's entry in the ledger, or
+// nil if that can't be read.
 func (s *survey) outlived(r *ledger.Record) bool {
 	switch {
 	case r == nil || r.State == epoch.StateStopped:
-		return false // It can't be read, or has failed over and no longer depends on the source.
+		return false // Nothing is known of it, or it has failed over and no longer depends on the source.
 	case s.refused[r.Topic] != "":
 		return false // The mirror refuses the topic for another reason.
 	case r.SourceCluster != s.src.meta.Cluster:
@@ -148,7 +151,8 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		f.well = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(arriving), "new partition"), all)
 	}
 
-	// The gate says "not yet" if clients would wait for too many new partitions, or if nothing shows yet that the mirror works.
+	// The gate says "not yet" if clients would wait for too many new partitions. It also does if the ledger has no partition of the mirror
+	// (s.parts), because nothing shows then that the mirror works.
 	allAreNew := len(arriving) > 0 && len(s.parts) == 0
 	if len(arriving) > mostArriving || allAreNew {
 		troubled[trouble{state: "being set up", passes: true}] = arriving
@@ -192,7 +196,7 @@ func (s *survey) grownHere(f *findings) {
 		here := s.dst.meta.Topics[p.Topic]
 		switch {
 		case p.Partition != 0 || p.Record == nil:
-			continue // The record of partition 0 stands for the topic.
+			continue // Each topic is checked once, by the ledger's entry for its partition 0.
 		case p.Record.SourceTopicID != ledger.ID(there.ID):
 			continue // The source no longer has the topic that was copied.
 		case s.refused[p.Topic] != "":
@@ -243,13 +247,15 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 	return trouble{}
 }
 
-// startsAgain reports whether a STOPPED partition will be mirrored again without a further command. r is its record.
+// startsAgain reports whether a STOPPED partition will be mirrored again without a further command, so that the gate need not advise a
+// failback. r is its entry in the ledger.
 func (s *survey) startsAgain(p *ledger.Partition, r *ledger.Record) bool {
 	if r.Desired == epoch.StateMirroring {
-		return true // Its owner has accepted a start.
+		return true // The instance that copies it has accepted a failback.
 	}
 
-	// A partition that a switch has stopped starts by itself, unless an error stands in the way.
+	// Restarts is true if a switch has failed the partition over, and the clients are on the source with all its records, as after a switch
+	// that was given up. Lockstep then starts the failback itself. Error says why the last one was refused.
 	return s.Restarts != nil && s.Restarts(p) && r.Error == ""
 }
 
@@ -413,8 +419,9 @@ func (s *survey) topicIDs(_ context.Context, f *findings) {
 		case source.IsZero():
 			// The source lacks the topic, or has no topic ids.
 		case s.arriving(p.Topic, p.Partition) || s.outlived(p.Record):
-			// The mirror has yet to set the topic up, or to note that the source has deleted it.
+			// The ledger has no id yet for the topic that the source has now, because that is new, or has replaced a deleted one.
 		case source != cmp.Or(here.Shown, here.Own):
+			// Clients see the id that Lockstep shows for the copy, or else the destination's own, and that is not the source's.
 			changing = append(changing, p.Topic)
 		}
 	}

@@ -51,12 +51,13 @@ func (s *survey) users(ctx context.Context, f *findings) {
 	f.take("whether the destination has the source's users", r, err)
 	switch {
 	case len(s.offers.Source.Users)+len(seen) > 0:
-		// There were users or logins to compare.
+		// The source lists SCRAM users, or fronts have seen clients log in, so the comparison had something to go by.
 	case err != nil || len(r.Found) > 0:
-		// The gate has something to say already.
+		// The comparison has failed or has found problems, and take has reported that.
 	case !s.known.Ways.Pass():
-		// Every listener swaps logins, so the instances' own trials tell whether they work.
+		// Every listener swaps logins. The instances try those logins at the destination themselves, so no client needs to be seen.
 	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
+		// Clients probably log in: Lockstep needs SASL at the source, or some listener swaps logins or has a port of its own (Ways).
 		f.notKnown(needs.UnknownLogins,
 			"it is not known whether the destination accepts the clients' logins, because no front has seen one",
 			"run the clients through the front before the switch")

@@ -2,10 +2,12 @@ package sites
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// Role is what a mirror's switch makes of a partition that is STOPPED, or is about to be.
+// Role is what a mirror's switch makes of a partition that is STOPPED, or is about to be. To stop a partition is to fail it over, and
+// "here" is the destination. The fence is the states FENCED and HELD, in which clients wait. A switch is decided when it moves them.
 type Role uint8
 
-// These are the roles. A switch marks each of its commands with its Seq, and the mark of the newest command decides.
+// These are the roles. A switch numbers its states (Seq), and puts that number on each command that it gives a partition. This is the
+// command's mark, and the mark of the newest command decides the role.
 const (
 	Own      Role = iota // no switch has marked it, so only an operator's commands count
 	InUse                // a switch has brought the clients to it
@@ -76,13 +78,13 @@ func (p Partition) Due() bool {
 	return p.Prepared && p.State != epoch.StateStopped && !p.Undecided()
 }
 
-// Opening reports whether a partition that takes no writes may do so in a moment.
+// Opening reports whether a partition that takes no writes may do so in a moment, so that a write should wait instead of failing.
 func (p Partition) Opening() bool {
 	switch {
 	case p.fenced():
-		return true // A switch is behind its fence, and may be decided or given up at any moment.
+		return true // Clients wait for a switch, which may move them or be given up at any moment.
 	case p.Role() == Unknown:
-		return true // The state that has marked the partition is not read yet, and may have brought the clients.
+		return true // Its newest command is from a state of the switch that is not read yet, and that may have brought the clients.
 	case !p.here():
 		return false // The clients are on the source.
 	}
@@ -95,9 +97,10 @@ func (p Partition) Opening() bool {
 // Leaving reports whether its clients are behind the fence of a switch to the source.
 func (p Partition) Leaving() bool { return p.here() && p.fenced() }
 
-// Draining reports whether it takes the writes that have passed a front before that fence, which waits for their answers.
+// Draining reports whether it still takes the writes that passed a front just before a switch to the source reached FENCED. The fronts wait
+// for the responses to those writes, so they must not be held back.
 func (p Partition) Draining() bool {
-	// A switch from a lost cluster expects no responses, and in HELD all of them have come.
+	// Only FENCED of a planned switch waits for responses. A switch from a lost cluster expects none, and in HELD all have come.
 	fenceWaits := p.here() && p.under.Step == epoch.SwitchFenced && !p.under.Lost
 	return fenceWaits && p.State.Writable() && p.Role().rights().written
 }
@@ -123,25 +126,25 @@ func (p Partition) Kept() bool {
 func (p Partition) Follows() bool {
 	switch {
 	case p.State != epoch.StateStopped && !p.Due():
-		return true // It has not failed over, and no switch has decided that it will.
+		return true // It has not failed over, and no switch has moved the clients to it with its failover still to come.
 	case p.here():
 		return false // It has failed over or is about to, and the clients use it.
 	case p.Role().rights().returns:
-		return true // It starts again by itself, because the clients are on the source.
+		return true // The clients are on the source, so Lockstep starts its failback without an operator.
 	}
 
-	// Otherwise it follows only if a switch has already ordered it to start.
+	// Otherwise it follows only if its newest command is a failback, and comes from a switch (Mark > 0).
 	return p.Mark > 0 && p.Asked == epoch.StateMirroring
 }
 
-// MayCut reports whether a log that was never mirrored into may be cut to what the source has. If the clients have left it
-// without a fence, only an operator's failback allows that.
+// MayCut reports whether a log that was never mirrored into may be cut to what the source has. If the clients have left it without a
+// planned switch (Unfenced), only an operator's failback allows that.
 func (p Partition) MayCut() bool {
 	leftWithoutFence := p.under.Unfenced && !p.here()
 	if !leftWithoutFence {
 		return true
 	}
 
-	// The log may have records that the source lacks, so the start must be an operator's command.
+	// The cut may hide records that the source lacks, so the newest command must be an operator's failback.
 	return p.Role() == Own && p.Asked == epoch.StateMirroring
 }

@@ -68,11 +68,11 @@ func (s States) Later() (c Cluster, ok bool) {
 	return 0, false
 }
 
-// MayHave reports whether c's ledger has the clients on c, and the other ledger is not known to be the later one.
+// MayHave reports whether clients may be on c: its own ledger says so, and the other ledger is not known to be the later one.
 func (s States) MayHave(c Cluster) bool {
 	later, ordered := s.Later()
 	if s[c].Seq <= 0 || s.Says(c) != c {
-		return false // The ledger is empty, or has the clients on the other cluster.
+		return false // c's ledger has no state (Seq counts from 1), or has the clients on the other cluster.
 	}
 	return !ordered || later == c
 }
@@ -88,7 +88,7 @@ func Covers(own, mirror, wave epoch.Switch) bool {
 // its cluster has been replaced.
 func Start() epoch.Switch { return epoch.Switch{Seq: 1, Side: epoch.SideDestination} }
 
-// Agreed reports whether both ledgers are settled, and have the clients on c.
+// Agreed reports whether both ledgers have the clients on c, and are settled, which means that no switch is under way.
 func (s States) Agreed(c Cluster) bool {
 	if _, ordered := s.Later(); !ordered {
 		return false // Neither ledger is the later one, so the clients' place is in dispute.
@@ -140,7 +140,7 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 	case theirs.Seq == 0:
 		return own, false // The other ledger is empty.
 	case theirs.Leader != "" && !s.Behind(c):
-		return own, false // The other state is itself a copy, and this ledger has not lost the original.
+		return own, false // Only a copy has a Leader. The other state is a copy of one of this ledger's, which has not been lost.
 	}
 
 	// The clients begin on the first cluster, so an empty ledger there has them too.
@@ -150,8 +150,9 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 		return own, false // The copy would bring the clients here, or this ledger lacks states and can't tell.
 	}
 
-	// If the clients have left without HELD, this cluster may have records that the other one lacks. Keep makes its partitions stay
-	// STOPPED until an operator asks for a failback, which cuts those records.
+	// The copy takes the clients away from c. Unless c's ledger has reached HELD, in which the other cluster has everything, c may have
+	// records that the other one lacks (Unfenced). Keep then makes the partitions that were failed over up to this state stay STOPPED until
+	// an operator asks for a failback, which cuts those records.
 	if here && side == epoch.SideSource {
 		own.Unfenced = own.Step != epoch.SwitchHeld
 		if own.Unfenced {
@@ -170,19 +171,21 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 	return own, true
 }
 
-// Raise returns what, by c's ledger, a front adds to the leader epochs of the cluster with the clients (W11). The
-// exceptions are for states that an installation in two parts has left, where only the source's epochs were raised.
+// Raise returns what, by c's ledger, a front adds to the leader epochs of the cluster with the clients. Clients would ignore metadata with
+// lower epochs than they have seen on the other cluster (W11). The exceptions are for states from the older form of the configuration, with
+// a separate Lockstep for each cluster. There, only the first cluster's epochs were ever raised.
 func (s States) Raise(c Cluster) int32 {
 	own := s[c]
 	theirs := s[c.Other()]
+	// The older form made no claims. Leader is empty in a state that this ledger has led, and set in a copy.
 	ledWithoutClaim := own.Leader == "" && own.Claim == 0
 	copyOrEmpty := own.Leader != "" || own.Seq == 0
 	switch {
 	case c == Second && own.Side == epoch.SideDestination && ledWithoutClaim:
-		// The clients are on the second cluster, and a raise in such a state is meant for the first one's epochs.
+		// The clients are on the second cluster. The older form may have stored this state, and meant its raise for the first cluster.
 		return 0
 	case c == First && theirs.Side == epoch.SideSource && copyOrEmpty:
-		// The second ledger has sent the clients back to the first cluster, and may be the only one that has the raise.
+		// The second ledger has sent the clients back to the first cluster. In the older form, it may be the only one that has the raise.
 		return max(own.Raise, theirs.Raise)
 	default:
 		return own.Raise

@@ -77,7 +77,8 @@ func (w Way) command(c problem.Command) problem.Command {
 		case "--mirror":
 			i++
 
-			// Only a wave's name stays in the command, unless the source is lost: that switch takes all waves along.
+			// An installation that names its clusters has only one mirror, so --mirror is needed only to name a wave. It is dropped even
+			// then if the source is lost, because such a switch moves all waves.
 			namesWave := w.Whole != "" && i < len(c) && c[i] != w.Whole
 			if namesWave && !slices.Contains(c, "--source-lost") {
 				rest = append(rest, "--mirror", c[i])

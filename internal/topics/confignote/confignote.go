@@ -68,11 +68,11 @@ func FailedOver(v *ledger.View, topic string) bool {
 func staysStopped(p *ledger.Partition) bool {
 	switch r := p.Record; {
 	case r == nil || r.State != epoch.StateStopped:
-		return false
+		return false // Its entry in the ledger can't be read, or it has not failed over.
 	case r.Desired == epoch.StateMirroring:
-		return false // Its owner has taken up a failback.
+		return false // The instance that copies it has accepted a failback.
 	}
-	// A failback may also be asked for by a command that the owner has not obeyed yet.
+	// A failback may also be waiting in the ledger, as a command that the copying instance has not obeyed yet (Pending).
 	return !p.Pending() || p.Command.Desired != epoch.StateMirroring
 }
 

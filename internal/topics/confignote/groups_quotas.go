@@ -92,9 +92,9 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 		id := entitiesID(kind, mirror, n)
 		switch old, _ := entitiesNote.Shared(v, id); { // ReadEntities has failed for one that can't be read
 		case old == nil && s.Set == nil:
-			// The shard is empty, and has no note to remove.
+			// No entity falls into this shard, and the ledger has no entry for it that would have to be removed.
 		case old != nil && old.equal(&s):
-			// The ledger has the shard as it is.
+			// The ledger's entry for this shard is up to date, so a write is spared.
 		case s.Set == nil:
 			notes = append(notes, entitiesNote.Tombstone(id))
 		default:

@@ -26,7 +26,7 @@ type Copy struct {
 	Epoch int32 // the highest leader epoch that clients are known to have seen
 }
 
-// CopyOf sums up the records of a topic.
+// CopyOf sums up the records of a topic, which are the ledger's entries for its partitions.
 func CopyOf(v *ledger.View, topic string) Copy {
 	c := Copy{Topic: topic}
 	running := false
@@ -47,9 +47,11 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		c.Source = cmp.Or(c.Source, r.SourceTopicID)
 		c.Begun = c.Begun || r.Begun()
 		running = running || r.State != epoch.StateStopped
+		// role says what the mirror's switch makes of the partition. Follows means that it is being mirrored, or will be again.
 		role := v.Role(p)
 		c.Follows = c.Follows || role.Follows()
-		// A switch has brought clients who want to write here, and the owner has yet to obey the partition's newest command.
+		// A switch has already moved the clients here (Awaited), but the instance that copies the partition has yet to carry out its newest
+		// command (Pending). If such a copy had not begun, the topic counts as lost with the source, and clients may create it again.
 		c.Overtaken = c.Overtaken || (role.Awaited() && role.Pending)
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.By.Mark == 0 {
 			c.Stop = cmd.At

@@ -132,11 +132,11 @@ func (f *Fate) Over() bool { return f != nil && (f.Step == Ending || f.Step == E
 func (f *Fate) About(c Copy) bool {
 	switch {
 	case f == nil || f.Step == Unreadable:
-		return false
+		return false // The ledger tells of no deletion that can be read.
 	case f.Over():
 		return false // The copy that the note is about is gone.
 	}
-	// The ids tell the note's copy from a later topic of the same name.
+	// Begun says that the destination has had c's topic. Both topic ids must match, or c is a later topic of the same name.
 	return c.Begun && f.Here == c.Here && f.Source == c.Source
 }
 

@@ -27,12 +27,14 @@ func AnnounceRecopy(r *ledger.Record, now time.Time) *ledger.Note {
 // CallOffRecopy returns the deletion of that note.
 func CallOffRecopy(topic string) *ledger.Note { return recopyNote.Tombstone(topic) }
 
-// Recopied reports whether the copy that a record describes may have been deleted by a command.
+// Recopied reports whether a command may have just deleted a copy, so that the verdict must not vouch for it. r is the ledger's entry for
+// one of its partitions.
 func Recopied(v *ledger.View, r *ledger.Record, now time.Time) bool {
 	n, err := recopyNote.Shared(v, r.Topic)
 	if err != nil {
-		return true // A note that can't be read may be about this copy.
+		return true // An announcement that can't be read may be about this copy.
 	}
+	// n is nil if no deletion is announced. Another topic id means that r is about the new copy already.
 	aboutThisCopy := n != nil && n.Here == r.TopicID
 	return aboutThisCopy && now.Sub(n.At) < recopyLife
 }

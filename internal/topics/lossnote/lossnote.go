@@ -15,8 +15,8 @@ import (
 // Window is how close together losses must be noticed to count as one.
 const Window = time.Hour
 
-// Much reports whether a source that lacks lost of all its things has had a disaster. That is more than half of them, or
-// at least ten that are also a tenth.
+// Much reports whether a source has had a disaster, if lost of all its things of one kind, such as topics, are gone. That is so if they are
+// more than half, or at least ten that are also at least a tenth.
 func Much(lost, all int) bool { return 2*lost > all || (lost >= 10 && 10*lost >= all) }
 
 // Kind is what a source has lost. Topics and records have no note here: the former have their fate, and partitions that

@@ -29,7 +29,8 @@ func AtMost(r *ledger.Record, offset, physical int64) Trim {
 	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: -1}
 }
 
-// Holds reports whether t says anything while the broker's log starts at physical. t may be nil.
+// Holds reports whether t says anything while the broker's log starts at physical. r is the partition's entry in the ledger, or nil if that
+// can't be read. t is nil if the partition has no trim.
 func (t *Trim) Holds(r *ledger.Record, physical int64) bool {
 	if t == nil || r == nil {
 		return false

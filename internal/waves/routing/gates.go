@@ -109,7 +109,9 @@ const conflictsNamed = 3
 // A group that no front has seen would not move with its clients.
 const leastWatch = 6 * time.Second
 
-// orderGates says whether a mirror's clients can move while those of its siblings stay where they are.
+// orderGates says whether a mirror's clients can move while those of its siblings, the other mirrors and waves of its source, stay where
+// they are. It goes by what the fronts have seen clients write, read and join (seen.Uses). A conflict is a client that the switch would
+// part from a topic, a group or a transactional id that it needs.
 func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	f := s.families()
 	if len(f.siblings(r.Mirror)) == 0 {
@@ -129,7 +131,8 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	silent, starting := s.unwatched(f, r.Mirror)
 	inputs, coming := s.unreadyInputs(r, e)
 	found := slices.Concat(silent, s.conflicts(r, recent, true), inputs, s.conflicts(r, old, false))
-	// Uses without the time at which the watch began mean that no instance has stored its first note yet.
+	// Since is when the fronts began to watch, and comes from the instances' reports in the ledger. If clients were seen but Since is zero,
+	// no instance has stored a report yet, so the watch has only just begun.
 	firstNoteDue := seen.Since.IsZero() && len(seen.Uses) > 0
 	if now.Sub(seen.Since) < leastWatch || firstNoteDue {
 		found = append(found, problem.Problem{
@@ -151,7 +154,8 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 		}
 	}
 	g := switchover.GateOf(found...)
-	// Waiting doesn't mend a recent conflict, an instance that stays silent long after its start, or an input that is stuck.
+	// Passing makes a switch wait for the "no" to end, instead of refusing. Waiting doesn't mend a recent conflict, or an instance that
+	// still hasn't reported long after its start. Nor does it mend a stuck copy of a sibling's topic that the clients read (!coming).
 	staysSilent := len(silent) > 0 && !starting
 	lasts := len(recent) > 0 || staysSilent || !coming
 	g.Name = "order"
@@ -166,7 +170,8 @@ func watched(since, now time.Time) string {
 	return "as far as the fronts have seen in " + now.Sub(since).Round(time.Second).String()
 }
 
-// unwatched finds the fronts that would neither close the source nor tell of their clients. starting says that all have just started.
+// unwatched finds the running fronts that have not reported what their clients do, as those of an earlier release never do. They would not
+// refuse the moved topics on the source either. starting says that all of them have just started.
 func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, starting bool) {
 	ids := map[string]bool{}
 	starting = true
@@ -175,11 +180,11 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 			i := s.View.Instance(id)
 			switch {
 			case !m.Front || id == s.ID:
-				// The instance has no front, or is this one, which knows its own clients without a note.
+				// The instance has no front. Or it is this one, which knows its own clients without a report.
 			case i == nil || !time.Now().Before(i.Lease):
-				// The instance is gone.
+				// The instance has left, or has stopped renewing its lease in the ledger, so no report can be expected.
 			case !wavenote.Watches(s.View, i):
-				// It has stored no note about its clients since its start.
+				// It has stored no report since its start, so a conflict among its clients would go unnoticed.
 				ids[id] = true
 				starting = starting && time.Since(i.Started) < switchover.ArmLimit
 			}
@@ -257,8 +262,8 @@ func (s *Service) mend(r switchover.Move, c waves.Conflict) problem.Text {
 	return problem.Say("move the readers first with %s, or %s", s.Towards(c.Mirror, sites.Second), join)
 }
 
-// unreadyInputs finds the topics of other mirrors that the clients would find out of date. coming says that each ends by itself, as
-// with a new partition.
+// unreadyInputs finds the topics of other mirrors that the moving clients read (their inputs), and whose copies are out of date. coming
+// says that each of these problems ends by itself, as with a new partition.
 func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []problem.Problem, coming bool) {
 	if r.To == sites.First {
 		return nil, true
@@ -308,11 +313,13 @@ func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []strin
 	for _, f := range deletenote.All(s.View) {
 		if f.Again && e.Staying(mirror, f.Topic) && deletenote.Orphan(s.View, f.Topic) != nil {
 			m := s.Mirrors()[f.Mirror]
-			// With topics.delete_after, the old copy is dropped by itself, unless the source has lost the topic in a disaster.
+			// With topics.delete_after, Lockstep deletes the old copy by itself, and then mirrors the new topic. It doesn't if the source
+			// has lost many topics at once (Disaster), because the copy may be the last.
 			expires := m != nil && m.DeleteAfter > 0 && f.Cause != deletenote.Disaster
 			expiresSoon := expires && time.Until(f.At.Add(m.DeleteAfter)) < dropsSoon
 			aboutToGo := expiresSoon || f.Step == deletenote.Dropping
 			topics = append(topics, f.Topic)
+			// Waiting helps only if the deletion is near or under way (Dropping), and has not failed (Error).
 			coming = coming && f.Error == "" && aboutToGo
 		}
 	}

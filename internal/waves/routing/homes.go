@@ -42,7 +42,8 @@ func (h homes) Name(id [16]byte) string {
 	return name
 }
 
-// Topic goes by the ledger, and for a topic that it lacks by the wave that names it.
+// Topic says with which other mirror or wave a topic moves, and on which cluster it lives. The zero Home means that no other has it. Topic
+// goes by the ledger, and for a topic that the ledger lacks by the wave that names it.
 func (h homes) Topic(name string, id [16]byte) waves.Home {
 	view := h.s.View
 	if name == "" {
@@ -59,9 +60,9 @@ func (h homes) Topic(name string, id [16]byte) waves.Home {
 		}
 		return home
 	case name == "" || sel == nil:
-		// The topic's id is unknown, or this instance knows no waves of the mirror.
+		// The ledger has no topic with this id, or this instance has no configuration of waves (sel) that could name the topic.
 	case h.s.IsWave(sel.OfTopic(name)) && h.s.selects(sel.OfTopic(name), name):
-		// The ledger lacks the topic, but a wave names it and would mirror it.
+		// The topic is not mirrored yet. But a wave's patterns name it and the wave would mirror it, so it lives with that wave's clients.
 		return h.of(sel.OfTopic(name))
 	}
 	return waves.Home{}

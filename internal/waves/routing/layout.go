@@ -95,22 +95,23 @@ func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 	return s.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 }
 
-// removed reports whether a name in the ledger is that of a wave which no instance has any more, and which is where its mirror is.
+// removed reports whether a name in the ledger is that of a wave which is in no instance's configuration any more, and whose clients are on
+// the same cluster as its mirror's. The mirror can then take the wave's topics back.
 func (s *Service) removed(wave string) bool {
 	mirror := wavenote.Whole(s.View, wave)
 	sel := s.Selection(mirror)
 	switch {
 	case mirror == wave:
-		// By the ledger, the name is no wave's.
+		// Whole returns a wave's mirror, and any other name unchanged. So this is no wave.
 		return false
 	case sel == nil:
 		// This instance doesn't know the wave's mirror, so it can't tell which waves that has.
 		return false
 	case s.Selection(wave) != nil:
-		// This instance still has the wave.
+		// This instance's configuration still has the wave.
 		return false
 	case len(wavenote.Dissenters(s.View, sel, time.Now())) > 0:
-		// A running instance has other waves in its file, and this one may be among them.
+		// Another running instance is configured with different waves, and may still run this one.
 		return false
 	}
 	// The mirror can take the wave's topics back only while both have their clients on one side, and neither is being switched.
@@ -129,9 +130,11 @@ func (s *Service) putBack(ctx context.Context) error {
 		own := s.State(wave)
 		left := len(s.Partitions(wave)) > 0
 
-		// The wave's clients have seen its raised epochs, and would ignore the mirror's lower ones (W11).
+		// next and own are the switch states of the mirror and of the wave. Raise is what a front adds to the leader epochs. The wave's
+		// clients would ignore metadata with lower epochs than they have seen, so the mirror must add at least as much (W11).
 		raisesLess := next.Raise < own.Raise
-		// A partition takes writes only from the state on that has stopped it, so the mirror's state must not be an earlier one.
+		// A failed-over partition takes writes only if its switch's state number (Seq) has reached the one that ordered the failover. The
+		// partitions that the wave has left to hand over would become read-only under a mirror with a lower number.
 		stateBehind := left && next.Side == epoch.SideDestination && next.Seq < own.Seq
 		if raisesLess || stateBehind {
 			next.Seq++

@@ -68,7 +68,7 @@ func (s *Service) Moves(mirror string) func(group string) bool {
 	}
 	return func(group string) bool {
 		if used.Has(group) || noted.Has(group) {
-			// The mirror's clients use the group, or their switch has noted that it moves.
+			// Fronts have seen the mirror's clients use the group, or their switch has listed it in the ledger among those that move.
 			return true
 		}
 		// A group that the wave's patterns name moves too, even if no front has seen it.
@@ -104,8 +104,9 @@ func (s *Service) DismissAlong(ctx context.Context, mirror string, left epoch.Si
 	return err
 }
 
-// NoteEnds runs behind a mirror's fence, and stores what its clients may have been told of the topics that stay. It leaves out a
-// partition whose leader doesn't answer in time, because that must not hold up the switch of another mirror.
+// NoteEnds runs while a mirror's clients wait for their switch. It stores the source's end offsets of the topics that stay, so that moved
+// clients never see an end go back on the copies. It leaves out a partition whose leader doesn't answer in time, because that must not hold
+// up the switch of another mirror.
 func (s *Service) NoteEnds(ctx context.Context, m *switchover.Mirror, e *waves.Estate) error {
 	topics := slices.DeleteFunc(slices.Sorted(maps.Keys(e.Topics)), func(topic string) bool { return !e.Staying(m.Mirror, topic) })
 	if len(topics) == 0 {
@@ -122,11 +123,11 @@ func (s *Service) NoteEnds(ctx context.Context, m *switchover.Mirror, e *waves.E
 	for k, end := range high.Known() {
 		p := s.View.Partition(k.Topic, k.Partition)
 		if p == nil || p.Record == nil {
-			// The partition has no copy.
+			// The ledger knows no copy of the partition.
 			continue
 		}
-		// Moved clients could be told a lower end if the copy lags. They could also if its checkpoint is young, because other
-		// instances may not have read that yet.
+		// Moved clients could be told a lower end if the copy lags. They could also if its progress (Position) was stored in the ledger
+		// only lately, as its checkpoint, because other instances may not have read that yet.
 		if end > p.Position() || (p.Checkpoint != nil && time.Since(p.Checkpoint.At) < time.Minute) {
 			ends.Add(p, min(max(stable.Of(k.Topic, k.Partition).Offset, 0), end), end)
 		}

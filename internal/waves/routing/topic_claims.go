@@ -36,7 +36,8 @@ const (
 
 var errContested = errors.New("a client on the other cluster has just asked for a topic of that name")
 
-// unnamed reports whether the mirror selects a topic that neither the ledger nor a wave has.
+// unnamed reports whether the mirror would copy a topic that is not in the ledger yet, and belongs to no wave. Nothing says then on which
+// cluster it is to be created.
 func (h homes) unnamed(name string) bool {
 	s := h.s
 	sel := s.Selection(h.mirror)
@@ -45,16 +46,16 @@ func (h homes) unnamed(name string) bool {
 		// This instance doesn't know the mirror.
 		return false
 	case s.View.Topic(name):
-		// The ledger has the topic, and says whose it is.
+		// The topic is mirrored already, and the ledger says by which mirror or wave.
 		return false
 	case sel.OfTopic(name) != sel.Mirror():
-		// A wave names the topic, or has adopted it.
+		// A wave's patterns name the topic, or the wave has adopted it because one of its clients created it.
 		return false
 	}
 	return s.selects(sel.Mirror(), name)
 }
 
-// contested reports whether such topics must be claimed. With a peer they are the mirror's, because it would hear of no adoption.
+// contested reports whether such topics must be claimed, because clients on both clusters could create the same one.
 func (h homes) contested() bool {
 	s := h.s
 	sel := s.Selection(h.mirror)
@@ -64,10 +65,11 @@ func (h homes) contested() bool {
 		// This instance doesn't know the mirror.
 		return false
 	case m.Peer != nil:
-		// The second Lockstep in front of the source would not hear that a wave has adopted a topic.
+		// A second Lockstep runs in front of the source, and would not hear that a wave has adopted a topic. So such topics always belong
+		// to the mirror.
 		return false
 	case !s.Stays(sel.Mirror()):
-		// The mirror's own clients have left the source too.
+		// The clients that belong to no wave have left the source too, so such topics live with them on the destination.
 		return false
 	}
 	// Clients can create a topic on both clusters only if some wave has left the source, or is leaving it.

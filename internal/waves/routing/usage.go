@@ -26,7 +26,8 @@ func (t *told) lacks(u waves.Use) bool {
 	return t == nil || !(*t)[u]
 }
 
-// ownUses returns what this instance's fronts have seen.
+// ownUses returns what this instance's fronts have seen their clients do, such as writing to a topic or joining a group. The callback
+// returns a topic's name, or "" to leave out a topic that has no bearing on the order of waves.
 func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
 	if s.o.Uses == nil {
 		return seen

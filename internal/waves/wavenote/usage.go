@@ -28,7 +28,7 @@ type Seen struct {
 
 // Add takes in what another has seen.
 func (s *Seen) Add(o Seen) {
-	// The earliest beginning of a watch counts. A zero time means that none is known.
+	// Since is when fronts began to watch their clients. The earliest time counts, and zero means that none is known.
 	if s.Since.IsZero() || (!o.Since.IsZero() && o.Since.Before(s.Since)) {
 		s.Since = o.Since
 	}

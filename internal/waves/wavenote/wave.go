@@ -23,8 +23,9 @@ func Whole(v ledger.Notes, name string) string {
 	return name
 }
 
-// Together reports whether topics can change hands between a mirror and its waves: the clients of both are on one side, and
-// no attempt is under way.
+// Together reports whether topics can be reassigned between a and b, which are a mirror or its waves. The clients of both must be on the
+// same cluster (Side), and both must be Settled, which means that no switch is under way. Otherwise a topic would be parted from its
+// writers.
 func Together(v *ledger.View, a, b string) bool {
 	x := v.Switch(a)
 	y := v.Switch(b)
@@ -51,7 +52,8 @@ func Has(v *ledger.View, s *waves.Selection, name, topic string) (has bool) {
 	case s.OfTopic(topic) == name && Together(v, holder, name):
 		return true
 	}
-	// The partitions change hands one by one, so any other than the first may be this mirror's or wave's.
+	// A topic is reassigned one partition at a time. So name may have another partition, although partition 0 is not its own. Record is a
+	// partition's entry in the ledger, and is nil if that can't be read.
 	v.EachOf(topic, func(p *ledger.Partition) {
 		has = has || (p.Record != nil && p.Record.Mirror == name)
 	})
@@ -71,7 +73,8 @@ func Dissenters(v *ledger.View, s *waves.Selection, now time.Time) (ids []string
 	return ids
 }
 
-// Deleted reports whether a verb has deleted a mirror or a wave. A wave ends with its mirror.
+// Deleted reports whether an operator's command has deleted a mirror or a wave. The ledger has settings only for those that a command has
+// changed.
 func Deleted(v *ledger.View, name string) bool {
 	own := v.MirrorSettings(name)
 	whole := v.MirrorSettings(Whole(v, name))
