@@ -136,7 +136,8 @@ func (s *source) followACLs(ctx context.Context) error {
 		if watch.contested() {
 			soon = time.After(aclContestedEvery)
 		}
-		// While somebody deletes rules that Lockstep has added, they are synced more often.
+		// The rules are contested while somebody deletes those that Lockstep has added. They are then synced more often, because clients
+		// are refused until the rules are back.
 		due = due || (watch.contested() && time.Since(watch.seen) >= aclContestedEvery)
 		select {
 		case <-tick.C:
@@ -154,7 +155,8 @@ func (s *source) followACLs(ctx context.Context) error {
 // aclPause bounds how often a busy ledger is scanned for topics that were stopped or started.
 const aclPause = time.Second
 
-// mirrored maps each topic in the ledger to whether it is closed for writes.
+// mirrored maps each topic in the ledger to whether any of its partitions is closed for writes. Rules that allow writes to such a topic are
+// held back.
 func (s *source) mirrored() map[string]bool {
 	out := map[string]bool{}
 	s.m.opts.View.Each(func(e *ledger.Partition) {
@@ -174,18 +176,20 @@ func (s *source) closedForWrites(e *ledger.Partition) bool {
 	case e.Record.State == epoch.StateStopped:
 		return false // It has failed over.
 	}
-	return !s.m.opts.View.Due(e) // It counts as open once a switch has been decided, and only its stop is left to do.
+	// A due partition counts as open: a switch has moved the clients here for good, and the partition is about to fail over.
+	return !s.m.opts.View.Due(e)
 }
 
-// aclsRest reports whether the clients are here, and no rule is left to give. A sync would then undo what their
-// administrators revoke.
+// aclsRest reports whether the sync of ACLs must pause, because the clients are on this cluster and no rule is still held back. A sync
+// would then undo what their administrators revoke.
 func (s *source) aclsRest() bool {
 	// A cluster that has never taken a rule, such as the one that has always had the clients, holds none back.
 	if taken, err := s.m.opts.View.ACLs(s.o.Name); !s.o.ACLs.AtOnce && (err != nil || len(taken) > 0) {
 		return false
 	}
 	theirs, _ := topicsHost{s}.Followed()
-	// Waves may have all the topics. They count only at two sites, where one direction always rests because the clients are there.
+	// theirs is the ledger of the source's own Lockstep, or nil. A mirror leads while it still copies a topic, and its waves may have all
+	// the topics. The waves count only at two sites (SourceLedger is set), where one direction always pauses because the clients are there.
 	leads := s.leads() || (s.o.SourceLedger != nil && s.anyLeads())
 	if s.m.opts.View.Clients(s.o.Name).Here {
 		return true // This cluster's ledger says that the clients are here.

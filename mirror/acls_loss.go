@@ -33,7 +33,8 @@ func (s *source) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []led
 	return lost
 }
 
-// unwitnessedACLs leaves out the rules that a client has deleted through a front, of this Lockstep or of the source's.
+// unwitnessedACLs leaves out the rules that a client has deleted through a front, of this Lockstep or of the source's. Fronts note each
+// such deletion in their ledger. theirs is the source's ledger, or nil if this instance doesn't read one.
 func (s *source) unwitnessedACLs(gone []ledger.ACL) []ledger.ACL {
 	theirs, _ := topicsHost{s}.Followed()
 	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {

@@ -46,6 +46,7 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 	}
 	ended := topics.Discarded(h.m.opts.View, d.Group())
 	st := s.topics.State()
+	// The mirror's list of topics needs a sync if it disagrees with the drill about any stand-in topic.
 	differs := slices.ContainsFunc(d.StandIns(), func(topic string) bool {
 		t := st.Topics[topic]
 		if ended {

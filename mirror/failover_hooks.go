@@ -132,7 +132,7 @@ const aclWait = 10 * time.Second
 // aclPoll is the first pause between two comparisons meanwhile.
 const aclPoll = 25 * time.Millisecond
 
-// carryACLs has the ACLs synced if they differ. Only their owner may change them, so it is asked through the ledger.
+// carryACLs has the ACLs synced before a failover, if they differ. Only one instance may change them, so that is asked through the ledger.
 func (s *source) carryACLs(ctx context.Context) error {
 	switch {
 	case !s.o.ACLs.Enabled || s.o.ACLs.DryRun:
@@ -140,7 +140,7 @@ func (s *source) carryACLs(ctx context.Context) error {
 	case s.topics.Deleted():
 		return nil // An operator has deleted the mirror.
 	case s.aclsRest():
-		return nil // The clients are here already, and a sync would undo what their administrators revoke.
+		return nil // The clients use the destination already, and a sync would undo what their administrators revoke.
 	}
 
 	var asked time.Time

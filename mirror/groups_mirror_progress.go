@@ -16,7 +16,7 @@ import (
 // of its own output (R9).
 func (s *source) groupReach() map[partkey.Key]groups.Reach { return s.reachOf(false) }
 
-// reachOf can leave out the topics that a switch has found quiet.
+// reachOf is groupReach. With onlyBusy, it leaves out the quiet topics, which a switch has found fully copied and no longer written to.
 func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 	out := map[partkey.Key]groups.Reach{}
 	mine := s.m.owned.Mine()
@@ -52,12 +52,14 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		}
 
 		r := storedReach(e)
+		// InHand is the source offset up to which the destination has the records. It begins as the position that the ledger has stored.
 		r.InHand = r.Stored
-		r.Mine = mine[e.Home]
-		r.Switched = e.Mark() > 0
+		r.Mine = mine[e.Home]     // Each partition is copied by the instance that owns its ledger partition.
+		r.Switched = e.Mark() > 0 // The partition's newest command comes from a switch.
 
-		// The drained note lists the partitions that were not at the source's end behind the fence. It speaks only of this
-		// mirror, and only of the stop command that it was written for.
+		// When a switch is FENCED, it lists in the drained note the partitions whose copies are not yet at the source's end. The others are
+		// quiet: offsets need not wait for them. The note holds only for this mirror, and for the failover command that the switch has
+		// prepared, which is known by its time.
 		noted := drained != nil && of == s
 		if noted && e.Prepared() && e.Command.At.Equal(drained.At) {
 			_, listed := drained.End(e.Topic, e.Partition)
@@ -71,7 +73,7 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		p := of.engine.Partition(e.Topic, e.Partition)
 		runsHere := p != nil && r.Mine
 		if runsHere && r.Motion != groups.Ended && !r.Quiet {
-			// A partition that may still get records can be further than the ledger says.
+			// This instance copies the partition, which is neither STOPPED nor quiet. So its copy can be further than the ledger says.
 			if kept, ok := p.Kept(fenced); ok {
 				r.InHand = kept
 			}
@@ -137,14 +139,15 @@ func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 
 		k := partkey.Of(e.Topic, e.Partition)
 		r, listed := reach[k]
+		// e is the source's entry for the partition, and ours is this cluster's. listed says that offsets wait for it already.
 		ours := view.Partition(k.Topic, k.Partition)
 		aligning := ours != nil && ours.Record != nil && ours.Record.State == epoch.StateLogAlignment
 		switch {
 		case ours == nil || (aligning && !listed):
-			// Mirroring back has not begun here, so the partition joins the reach as one that is stuck.
+			// Mirroring back has not begun here. It is added as stalled, or offsets would run ahead of the output on the source.
 			r = groups.Reach{Stored: -1, Motion: groups.Stalled}
 		case !listed || r.Stop != 0:
-			return // The partition is no part of this reach, or it has been told to fail over.
+			return // This mirror doesn't copy the partition, or it has been told to fail over.
 		}
 		r.Switched = true
 		if r.Stored < 0 { // this cluster has all that the source has copied from it

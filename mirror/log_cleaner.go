@@ -65,6 +65,7 @@ func (t topicCleaner) hold(ctx context.Context, topic string, patience time.Dura
 	if err != nil {
 		return err
 	}
+	// lacking are the brokers whose log cleaner may still run on the topic.
 	lacking, err := t.unheld(ctx, brokers, topic)
 	var refusals []error
 	for _, hold := range topicrules.Holds() {

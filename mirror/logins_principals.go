@@ -42,11 +42,13 @@ func (o *ACLOptions) copied(all []ledger.ACL, n principals.Names, topics *TopicF
 		return isOwn || n.Excluded(o.Users, principal)
 	}
 	selected := func(r ledger.ACL) bool { return !leftOut(r.Principal) && acls.Selects(rules, r, filter) }
-	// A DENY for everybody or for Lockstep could lock it out of its ledger, and the destination's other users out of their own topics.
-	// So only the operator adds one that is not selected, and a switch is refused until then.
+	// A DENY that is not selected follows a selected ALLOW that it restricts, or the user would gain a right at the destination. But a DENY
+	// for everybody or for Lockstep could lock it out of its ledger, and the destination's other users out of their own topics. So only the
+	// operator adds such a rule, and a switch is refused until then. own is Lockstep's user on the source, and Quotas.User its user on the
+	// destination.
 	mayFollow := func(r ledger.ACL) bool {
 		if leftOut(r.Principal) {
-			return false
+			return false // None of this principal's rules are copied.
 		}
 		return r.Principal != users.Everybody && r.Principal != own && r.Principal != principals.User+o.Quotas.User
 	}

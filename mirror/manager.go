@@ -222,8 +222,8 @@ func New(o Options) (*Manager, error) {
 	return m, nil
 }
 
-// absent lists the partitions that should run here and don't. Either the source has been unreachable since the start,
-// or the instance has lost the group and can't tell who owns them.
+// absent lists the partitions that should run here and don't, for the metrics. Either the source has been unreachable since the start, or
+// the instance has dropped out of the consumer group in which the instances share the partitions, and can't tell who owns them.
 func (m *Manager) absent() []engine.Place {
 	var out []engine.Place
 	lost := !m.owner.Healthy()
@@ -232,11 +232,11 @@ func (m *Manager) absent() []engine.Place {
 		r := e.Record
 		switch {
 		case r == nil || r.State == epoch.StateStopped:
-			return // The partition is not known to be mirrored.
+			return // The partition's ledger entry can't be read, or it has failed over.
 		case ledger.DrillTopic(e.Topic):
 			return // A drill's topic has no records of clients.
 		case !lost && !mine[e.Home]:
-			return // The instance is in the group, and doesn't own the partition.
+			return // Another instance copies the partition, because it owns the partition's ledger partition (Home).
 		}
 		for _, s := range m.sources {
 			if s.o.Name == r.Mirror && s.engine.Partition(e.Topic, e.Partition) == nil {

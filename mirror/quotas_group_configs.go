@@ -133,7 +133,7 @@ func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
 	for _, s := range c.parts {
 		st := view.Switch(s.o.Name)
 		attempts += st.Attempt
-		plannedAndArmed := st.Step == epoch.SwitchArmed && !st.Lost
+		plannedAndArmed := st.Step == epoch.SwitchArmed && !st.Lost // Lost marks `switch --lost`, whose source can't be read.
 		now = now || plannedAndArmed
 	}
 	return attempts, now
@@ -146,9 +146,9 @@ func anyMirrored(view *ledger.View, counts func(*ledger.Record) bool) (found boo
 		case found:
 			// One such partition is enough.
 		case r == nil || r.State == epoch.StateStopped:
-			// The partition is not known to be mirrored.
+			// The partition's ledger entry can't be read, or it has failed over.
 		case view.Due(p):
-			// A switch has been decided, and only the partition's stop is left to do.
+			// A switch has moved the clients for good, and the partition is about to fail over.
 		case ledger.DrillTopic(p.Topic):
 			// A drill's topic says nothing about where the clients are.
 		default:
@@ -251,7 +251,8 @@ func (e *entitySync) round(ctx context.Context, leads bool, told string) (text s
 	return text
 }
 
-// sync brings the destination in step. Unless this instance is the keeper, it writes only if something has to change.
+// sync brings the destination in step. keeper is true for the regular sync, which only one instance runs. Any other caller writes only if
+// something has to change.
 func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, error) {
 	if err := e.turn.Take(ctx); err != nil {
 		return nil, err
@@ -277,9 +278,9 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 	case d.Blind:
 		return d.Gaps, nil // Nothing could be compared, and the gaps say why.
 	case d.Due == 0 && !keeper:
-		return d.Gaps, nil // Nothing has to change, and only the keeper writes the ledger's notes then.
+		return d.Gaps, nil // No value has to change, so updating the ledger is left to the regular sync.
 	case d.Due > 0 && !s.anyLeads():
-		return d.Gaps, nil // A failover may have come meanwhile, after which the configs belong to the clients here.
+		return d.Gaps, nil // The last topic has failed over meanwhile. Changes would overwrite configs that now belong to the clients here.
 	}
 
 	var example string

@@ -97,19 +97,21 @@ func (s *source) plan(st *topics.State, topic string, p int32, e *ledger.Partiti
 	return plan{idle: true}, true
 }
 
-// canCopy reports whether this mirror can copy partition p of a topic by what the last sync has found. t may be nil.
+// canCopy reports whether this mirror can copy partition p of a topic. st and t are what the last sync of the source's topics has found,
+// and t may be nil. e is the partition's ledger entry.
 func (s *source) canCopy(st *topics.State, t *topics.Topic, topic string, p int32, e *ledger.Partition) bool {
 	switch {
 	case t == nil || t.Dest == nil:
 		return false // The sync has not selected the topic, or its copy is not ready.
 	case st.Bare[topic]:
-		return false // The source's topic is itself a mirror, and its proxy is bypassed, so its offsets are wrong (H18).
+		// The source's topic is itself a copy, and is read without its Lockstep. Its brokers show other offsets than its clients see (H18).
+		return false
 	case int(p) >= len(t.Source.Partitions):
 		return false // The source's topic lacks the partition.
 	case e.Record != nil && e.Record.Mirror != s.o.Name:
 		return false // The ledger gives the partition to another mirror.
 	}
-	return !s.m.local.Outlived(t, e.Record) // The sync may have seen an earlier topic of that name.
+	return !s.m.local.Outlived(t, e.Record) // What the sync has found must not be about a deleted topic of the same name.
 }
 
 // reconcile starts and stops partitions until they match the plans.
@@ -296,8 +298,8 @@ func (m *Manager) names() map[string]bool {
 	return names
 }
 
-// kept reports whether a partition belongs to a mirror that is no longer
-// configured.
+// kept reports whether a partition must still run although its mirror is no longer configured, so that it can be failed over. names holds
+// the configured mirrors.
 func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
 	switch {
 	case !topics.Begun(e):
@@ -305,7 +307,7 @@ func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
 	case names[e.Record.Mirror]:
 		return false // Its mirror is still configured.
 	case ledger.DrillTopic(e.Topic):
-		return false // A drill's topic is removed, and not kept.
+		return false // A drill's stand-in topic is deleted when the drill ends.
 	}
 	return !m.local.Leaving(e.Topic) // A partition whose ledger entries are being removed must not run.
 }

@@ -137,13 +137,13 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 		t := all[e.Topic]
 		switch {
 		case t == nil || t.Dest == nil || t.Configs == nil:
-			// The last sync has not found the topic, its copy, or the source's configs.
+			// The last sync of the topics has not found this one on the source, its copy, or the source's configs.
 		case topics.Reason(t.Err) == fault.Recreated:
 			// The topic was deleted and created again, so the two logs can't be compared.
 		case !topics.Bound(e) || e.Record.Mirror != w.s.o.Name:
-			// This mirror doesn't copy the partition now.
+			// The partition has failed over, has yet to be aligned with the source, or belongs to another mirror.
 		case e.Log.Open() == nil:
-			// The copy has not begun.
+			// The ledger describes no part of the log yet, so the copy has not begun.
 		default:
 			parts[partkey.Of(e.Topic, e.Partition)] = e
 			synced[e.Topic] = t
@@ -380,22 +380,25 @@ func (w *retentionWatch) publish() {
 	w.s.warn("retention", all...)
 }
 
-// pinEmptied pins the starts of this instance's mirrored logs that retention has emptied.
+// pinEmptied pins the starts of this instance's mirrored logs that retention has emptied: it stores them in the ledger. The proxy derives a
+// log's start from its first record, so the start would otherwise jump over a hole before the next record. Physical offsets (P) are the
+// broker's, and virtual ones (V) are those that clients see.
 func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.Listed) error {
 	m := w.s.m
 	var notes []*ledger.Note
 	for k, e := range parts {
+		// The checkpoint says where the log ended a few seconds ago.
 		cp := e.Checkpoint
 		physical := starts.Of(k.Topic, k.Partition).Offset
 		switch {
 		case !m.owned.Has(e.Home):
 			continue // Another instance owns the partition.
 		case e.Log.Open().Kind != epoch.Mirrored || e.Record.Shadow != nil:
-			continue // The log is not being mirrored into, or it is being rebuilt.
+			continue // The log ends in what clients have written here, or it is compacted and is being copied again.
 		case physical <= e.Log.Spans[0].PStart:
-			continue // Retention has deleted nothing of the log.
+			continue // Retention has deleted nothing that clients could see.
 		case cp == nil || cp.Lineage != e.Record.Lineage || cp.StateEpoch < e.Record.CutAt:
-			continue // The log has no checkpoint since its last cut, so its end is not known.
+			continue // No checkpoint was stored since the log was last cut or replaced, so its end is not known.
 		case cp.P != physical:
 			continue // The broker's log doesn't start at that end, so it is not known to be empty.
 		}

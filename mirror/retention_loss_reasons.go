@@ -82,7 +82,8 @@ func (w *retentionWatch) judgeStarts(ctx context.Context, source *ask.Picture, l
 	return losses, failed
 }
 
-// loss weighs the evidence. size is that of the copy if sized is true, and hasRecords reads the source.
+// loss weighs the evidence. young is the source's first offset that is within its retention.ms. size is that of the copy if sized is true,
+// and hasRecords reads the source.
 func (x lateStart) loss(young, size int64, sized bool, hasRecords func(from, to int64) (bool, error)) retentionLoss {
 	to := x.front.deleted
 	l := retentionLoss{from: x.from, kept: min(max(young, x.from), to), to: to}
@@ -90,7 +91,8 @@ func (x lateStart) loss(young, size int64, sized bool, hasRecords func(from, to 
 	expired := l.kept == to
 	atSizeLimit := limited && sized && size >= x.src.Bytes
 	if expired || atSizeLimit {
-		// The missing offsets are past the source's own retention.ms, or the copy has as much as its retention.bytes allows.
+		// The missing offsets are past the source's own retention.ms, or the copy has as much as its retention.bytes allows. Both are
+		// normal, so no warning is due.
 		l.kept = to
 		return l
 	}

@@ -52,15 +52,15 @@ func (x *purger) due() (recs []*ledger.Record, names map[string]bool) {
 		k := partkey.Of(e.Topic, e.Partition)
 		switch {
 		case !mine[e.Home]:
-			// Another instance owns the partition.
+			// Another instance copies the partition, and purges it too.
 		case t == nil || t.Err != nil || t.Dest == nil:
-			// The last sync has not found the topic in order on both clusters.
+			// The last sync of the topics has failed for this one, or has not found it on both clusters.
 		case !t.Dest.Configs.Purgeable():
 			// The topic has a retention of its own, or the brokers accept no DeleteRecords for it.
 		case !topics.Bound(e) || r.Mirror != x.s.o.Name:
-			// This mirror doesn't copy the partition now.
+			// The partition has failed over, has yet to be aligned with the source, or belongs to another mirror.
 		case r.State != epoch.StateMirroring || r.Shadow != nil:
-			// The partition is not simply being mirrored: it is in another state, or its log is being rebuilt.
+			// The partition is in another state, or its log is being copied a second time (Shadow). The purge can wait for that to end.
 		case r.Log.Start == 0:
 			// Nothing lies below the log start.
 		case x.done[k] == purgeKey(r):
@@ -133,6 +133,7 @@ func (x *purger) deleteBelow(ctx context.Context, upTo kadm.Offsets) error {
 		warned := map[string]bool{}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
+				// These two refusals last until an operator acts. After any other error, the next round simply tries again.
 				err := kerr.ErrorForCode(p.ErrorCode)
 				if !warned[t.Topic] && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.PolicyViolation)) {
 					warned[t.Topic] = true

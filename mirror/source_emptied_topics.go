@@ -56,7 +56,8 @@ func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
 		return false, ctx.Err()
 	}
 
-	// A result from before this call is reused only if it names this topic or is an error, and then only for a while.
+	// An older "no" is never reused, because the topic may have been emptied since, and its copy would then lose its records too. An older
+	// "yes" or error deletes nothing, so it is reused for a while.
 	lasting := last.topics[topic] || last.err != nil
 	if last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
 		last = &sweepAnswer{asked: time.Now()}
@@ -87,7 +88,8 @@ func (w *sweeps) shown() map[string][]shownRange {
 	out := map[string][]shownRange{}
 	view := s.m.opts.View
 	view.Each(func(e *ledger.Partition) {
-		// The partitions of one failback don't start at the same moment, so those count too that are about to be mirrored.
+		// The partitions of one failback don't start at the same moment, so those count too that are about to be mirrored. These have been
+		// told to mirror, or are STOPPED while a switch keeps clients from writing to them (Held).
 		starts := e.Record != nil && (view.Held(e) || toldToMirror(e))
 		switch {
 		case !topics.Bound(e) && !starts:
@@ -114,9 +116,9 @@ func (w *sweeps) shown() map[string][]shownRange {
 	theirs, _ := topicsHost{s}.Followed()
 	maps.DeleteFunc(out, func(topic string, _ []shownRange) bool {
 		if time.Since(deletenote.Trimmed(view, topic)) < lossnote.Window {
-			return true // A client has lately deleted records through a front of this Lockstep.
+			return true // Leave the topic out: a client has lately sent DeleteRecords for it through a front of this Lockstep.
 		}
-		// It may also have done so through a front of the source's Lockstep.
+		// The same goes for a front of the source's Lockstep, whose ledger is theirs.
 		return theirs != nil && time.Since(deletenote.Trimmed(theirs, topic)) < lossnote.Window
 	})
 	return out

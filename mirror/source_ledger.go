@@ -123,8 +123,10 @@ func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()
 // handsOver reports whether a source's switch is moving its clients here, and waits for this Lockstep to catch up. If
 // that is given up, they stay where they are.
 func handsOver(st ledger.Switch) bool {
-	// st is from the source's ledger, which calls its own cluster the destination. An attempt leads away from the clients' side.
+	// st is from the source's ledger, which calls its own cluster the destination. So the clients are on the source, and a switch that is
+	// under way (not settled) leads them here.
 	clientsLeave := st.Side == epoch.SideDestination && !st.Settled()
+	// Peer says that the source's Lockstep runs the switch together with another, and Leader names the cluster of another that runs it.
 	otherLockstepTakesPart := st.Peer || st.Leader != ""
 	return clientsLeave && otherLockstepTakesPart
 }
@@ -209,7 +211,8 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 		l.proxied = e.proxied
 		l.bare = e.bare
 		l.err = err
-		l.there = e.there || (err != nil && l.there) // A look that has failed doesn't show that the ledger is gone.
+		// there says that the source has a ledger, but is reached without its Lockstep. An error doesn't show that the ledger is gone.
+		l.there = e.there || (err != nil && l.there)
 		if e.addrs != nil {
 			l.addrs = e.addrs
 		}
@@ -226,17 +229,18 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 	return s.follow(), nil, nil
 }
 
-// findLoops checks the upstream paths for a loop again, because they can grow during mirroring (M18).
+// findLoops fails the partitions whose records the source mirrors from this cluster, directly or through others. The source's ledger lists
+// the clusters that each partition has come through, and that path can grow during mirroring (M18).
 func (s *source) findLoops() {
 	v := s.followed()
 	self, source := s.clusters()
 	switch {
 	case v == nil:
-		return // The source's ledger, which has the paths, is not followed.
+		return // This instance doesn't read the source's ledger.
 	case self == "" || source == "":
 		return // The id of a cluster is not known yet.
 	case !v.Fresh():
-		return // The view of that ledger may be outdated.
+		return // What was read of that ledger may be outdated, and could fail a partition for a loop that has ended.
 	}
 
 	for _, p := range s.engine.All() {

@@ -39,7 +39,7 @@ func (m *Manager) EchoedUpTo(
 			return 0, -1 // The source's ledger doesn't know the partition as a copy, or its entry can't be read.
 		}
 		if p.Record.SourceCluster != self && !slices.Contains(p.Record.Path, self) {
-			return 0, -1 // It was copied from this cluster neither directly nor through others.
+			return 0, -1 // It is no copy of this cluster's partition, not even through other clusters, which Path lists.
 		}
 
 		upTo = max(p.Position(), 0)

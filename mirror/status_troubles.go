@@ -85,9 +85,10 @@ func (s *source) grownSinceStop(now time.Time) (grown []string) {
 		if n := int32(len(t.Source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.topics.Rested(name) {
 			continue
 		}
+		// Partition 0 stands for the topic. Left.At is the time of its failover.
 		p := view.Partition(name, 0)
 		failedOver := p != nil && latenote.Stopped(p.Record) && p.Record.Mirror == s.o.Name
-		// The source is watched only for a while after the failover.
+		// New partitions on the source hint at a client that has stayed there. They are reported only for a while after the failover.
 		if failedOver && now.Sub(p.Record.Left.At) < s.o.WatchAfterStop {
 			grown = append(grown, name)
 		}

@@ -62,13 +62,13 @@ func (s *source) misplaced() map[*ledger.Partition]string {
 		r := e.Record
 		switch {
 		case !mine[e.Home] || r == nil:
-			return // Only the owner may rewrite a partition's record, and only one that it can read.
+			return // Only the instance that copies a partition may rewrite its ledger record, and only if it can read that.
 		case ledger.DrillTopic(e.Topic):
 			return // A drill's topic stays with the mirror that it was made for.
 		case r.Mirror == s.o.Name:
 			// Each mirror and each wave hands over its own partitions.
 		case s.whole() != s || s.m.source(r.Mirror) != nil:
-			return // Of the others, only the whole mirror hands any over, and only those whose mirror is no longer configured.
+			return // A wave leaves others' partitions alone. The whole mirror does so too, unless their mirror is no longer configured.
 		}
 
 		if wanted[e.Topic] == "" {
@@ -90,17 +90,19 @@ func portable(view *ledger.View, e *ledger.Partition, to string) bool {
 	was := view.Role(e)
 	now := view.Clients(to).Of(e)
 	if r.State != epoch.StateStopped {
-		return true // Clients can't write to it under either switch.
+		return true // The partition is still a copy, so clients can't write to it under either mirror.
 	}
-	// Both switches must agree on whether clients may write to it, and neither may be about to start it again.
+	// The partition is STOPPED, so its mirror's switch decides whether it is closed to writes (Held), and whether it fails back by itself
+	// (Restarts). The handover must neither open or close it, nor begin or lose a failback.
 	return was.Held() == now.Held() && !was.Restarts() && !now.Restarts()
 }
 
-// stranded reports whether a switch has stopped a partition for a wave that has left the file before it could start it again.
+// stranded reports whether a switch has failed a partition over for a wave that was removed from the configuration before the partition
+// could fail back. Nobody would mirror it again, unless the mirror named by to takes it.
 func (s *source) stranded(e *ledger.Partition, to string) bool {
 	view, r := s.m.opts.View, e.Record
 	stoppedForFormerWave := s.m.source(r.Mirror) == nil && r.State == epoch.StateStopped
-	// The clients of both mirrors must be settled on the same side, and the partition must be due to be mirrored again.
+	// The clients of both mirrors must be on the same cluster with no switch under way, and the partition must be due to fail back.
 	return stoppedForFormerWave && wavenote.Together(view, r.Mirror, to) && view.Role(e).Restarts()
 }
 
@@ -173,7 +175,8 @@ func (c *common) followWaves(ctx context.Context) {
 			}
 		})
 		for _, s := range c.parts {
-			// The whole mirror looks at all strays, because it also hands over those of its former waves.
+			// Strays are partitions that the configuration now gives to another wave or mirror than the ledger does. The whole mirror looks
+			// at all of them, because it also hands over those of waves that were removed.
 			mayHaveStrays := strays[s.o.Name] || (s == whole && len(strays) > 0)
 			if mayHaveStrays && len(s.misplaced()) > 0 {
 				s.due.Store(true)

@@ -50,7 +50,8 @@ const (
 	producersEvery = time.Minute
 )
 
-// keepTransactions takes the steps that only transactions need, until ctx ends.
+// keepTransactions takes the steps that only transactions need, until ctx ends. They maintain the journal, the topic on the destination in
+// which fronts record the outcomes of transactions. A position is an entry's place in the journal.
 func (k *Keeper) keepTransactions(ctx context.Context) {
 	u := &txnUpkeep{upkeep: upkeep{Keeper: k}}
 	for ctx.Err() == nil {
@@ -77,7 +78,8 @@ func (k *Keeper) keepTransactions(ctx context.Context) {
 	}
 }
 
-// open ends a seal when the clients are back on the source.
+// open ends a seal when the clients are back on the source. A failover seals the journal, which then ignores all entries about
+// transactions. Sealed is the sequence number that the switch's state had at that failover, or 0 without a seal.
 func (u *txnUpkeep) open(ctx context.Context) error {
 	var seq int64
 	settled, due := true, false
@@ -88,8 +90,9 @@ func (u *txnUpkeep) open(ctx context.Context) error {
 	}
 	leaving, _ := u.leaving()
 	u.judge(func(known zeroloss.Upkeep) {
+		// The clients use the source, no failover is taking them away, and no switch is under way.
 		clientsBack := known.InUse && !leaving && settled
-		// The clients have come back only if the switch has moved on since the failover that sealed the journal.
+		// A state that is no newer than the seal may be from before the failover. It must not end the seal that the failover relies on.
 		due = clientsBack && known.Journal.Sealed > 0 && seq > known.Journal.Sealed
 	})
 	if !due {
@@ -98,19 +101,24 @@ func (u *txnUpkeep) open(ctx context.Context) error {
 	return u.journal.Append(ctx, zeroloss.Entry{Open: seq})
 }
 
-// awaitEarlier takes the next step towards the entry from which on transactions are protected.
+// awaitEarlier takes the next step towards the entry from which on transactions are protected. That entry must wait until the destination
+// has the transactions that began before the fronts held responses (Z15).
 func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 	e := &u.earlier
 	var due, idle bool
 	var held int64
 	u.judge(func(known zeroloss.Upkeep) {
 		s := known.Journal
+		// The entry is due if transactions are to be protected and are not yet. This instance must also know of every lift that the journal
+		// has ended, or its knowledge is outdated.
 		due = s.ExactDue() && !s.Ended.After(known.Lift)
 		switch {
 		case !due || !known.InUse:
-			*e = earlier{} // There are no earlier transactions to wait for.
+			*e = earlier{} // The entry is not due, or the source has no clients whose transactions could be open.
 		case e.at < max(s.Begun, s.Need, s.Forgot):
-			*e = earlier{} // A wait that began before the hold or the fronts last changed must start over.
+			// Since the wait began, the hold has begun again, or a front has joined it or was lost. More transactions may have begun
+			// without the hold, so the wait starts over.
+			*e = earlier{}
 		case e.at > s.At:
 			*e = earlier{} // The wait began at a position that the journal doesn't have, as when the journal was lost.
 		}
@@ -162,9 +170,9 @@ func (u *txnUpkeep) awaitEnded(ctx context.Context, held int64) error {
 	ids := slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool {
 		_, was := e.open[id]
 		if held == 0 && !was {
-			return true // The transaction has begun after the wait did.
+			return true // Drop it from the list: it has begun after the wait did, so the hold covers it.
 		}
-		return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Lockstep's own transactions don't count.
+		return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Drop Lockstep's own writes to the ledger too.
 	})
 	open, err := u.describe(ctx, ids)
 	if err != nil {
@@ -252,14 +260,16 @@ func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 		if known && at > o.Offset {
 			passed = append(passed, o)
 		}
-		// The journal forgets the offsets that stay in the list, which are those of groups that were reset or deleted.
+		// The journal forgets the offsets that stay in the list, which are those of groups that were reset or deleted. Returning true takes
+		// an offset off the list, so that the journal keeps it.
 		switch {
 		case !known:
 			return true // The source has not said where the group stands.
 		case at >= o.Offset:
 			return true // The group has not been reset. If it has gone further, the destination is asked below.
 		}
-		// A group without an offset may still be waiting for the marker of a recent transaction.
+		// A group without an offset may still be waiting for the commit marker of a recent transaction. Intent is the position at which
+		// that transaction asked to commit.
 		return at < 0 && o.Intent > u.old
 	})
 	here := fetchOffsets(ctx, kadm.NewClient(u.o.DestinationClient), passed)

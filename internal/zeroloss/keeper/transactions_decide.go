@@ -18,7 +18,8 @@ import (
 
 var _ zeroloss.Decider = (*Keeper)(nil)
 
-// Decides implements [zeroloss.Decider]. An instance that has read neither the journal nor a promise goes by its file.
+// Decides implements [zeroloss.Decider]. It reports whether fronts must record each commit in the journal before they respond. The journal
+// is a topic on the destination, and tells a failover which transactions to keep.
 func (k *Keeper) Decides() (decides bool) {
 	if !k.Active() {
 		return false
@@ -27,6 +28,8 @@ func (k *Keeper) Decides() (decides bool) {
 	if decides {
 		return true
 	}
+	// The promise is the copy of the zero_loss settings in the source's ledger. Without it and the journal, the configuration file decides,
+	// so that an instance that has just started lets no commit pass unrecorded.
 	neitherRead := !loaded && k.promise() == nil
 	return neitherRead && k.file.Load().terms.Transactions
 }
@@ -78,7 +81,8 @@ func (k *Keeper) lifted(ctx context.Context, waitsSince time.Time) bool {
 	var goOn bool
 	k.journal.Read(func(s *zeroloss.State) { goOn = k.front(s).GoesOn() })
 	leaving, _ := k.leaving()
-	// With go_on, a front whose clients stay on the source lifts the hold when a request has waited for too long.
+	// The setting go_on puts availability first: the front lifts the hold when a request has waited for too long. It must not do so once
+	// the clients are leaving the source, because the destination would lack what it then acknowledges.
 	mayLift := goOn && !leaving
 	if mayLift && time.Since(waitsSince) >= timing.StalledAfter && k.Decides() {
 		k.goOn(ctx, partkey.Of(journal.Topic, 0))
@@ -120,19 +124,20 @@ func (k *Keeper) record(ctx context.Context, st *zeroloss.Step) (has bool, _ err
 	return has, err
 }
 
-// Seal ends the decisions for the failover in a state of the switch, if the journal makes any.
+// Seal makes the journal ignore later entries about transactions, so that all partitions of a failover keep the same transactions. seq is
+// the sequence number of the switch's state in that failover.
 func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
 	for k.Active() {
 		var sealed, decides bool
 		loaded := k.journal.Read(func(s *zeroloss.State) {
-			sealed = max(s.Sealed, s.Opened) >= seq
+			sealed = max(s.Sealed, s.Opened) >= seq // Opened is the state in which a seal was last ended.
 			decides = s.Terms.Transactions
 		})
 		if loaded && (sealed || !decides) {
-			break // The journal has already been sealed for this failover, or it decides no transactions.
+			break // The journal has been sealed for this failover already, or zero_loss.transactions is off.
 		}
 		if !loaded && !k.Decides() {
-			break // The journal has not been read, and this instance knows of no hold on transactions.
+			break // The journal is unread, but nothing else says that transactions are protected. The failover need not wait for it.
 		}
 
 		limit, cancel := context.WithTimeout(ctx, requestLimit)

@@ -23,7 +23,8 @@ func (k *Keeper) apart() bool {
 	return false
 }
 
-// copied reports whether the source only shows a copy of a topic, whose wave is on the destination. Clients may read all of that.
+// copied reports whether the source only shows a copy of a topic, whose wave is on the destination. Responses for such a topic are not
+// held, because its records come from the destination.
 func (k *Keeper) copied(topic string) bool {
 	p := k.o.Source.Partition(topic, 0)
 	if p == nil || p.Record == nil {
@@ -32,7 +33,8 @@ func (k *Keeper) copied(topic string) bool {
 	if p.Record.State == epoch.StateStopped {
 		return false // The topic has failed over to the source, so clients write it there.
 	}
-	// The topic's wave must be on the destination, while other clients are still on the source.
+	// The topic's wave must be on the destination, while other clients are still on the source. In the source's ledger, Here means on the
+	// source.
 	return !k.o.Source.Clients(p.Record.Mirror).Here && k.apart()
 }
 

@@ -72,7 +72,7 @@ func (b Batch) Expired() bool { return time.Since(time.Unix(b.At, 0)) > KeptFor 
 // samePlace reports whether the broker has taken two batches of a stream for one.
 func (b Batch) samePlace(o Batch) bool {
 	sameSequence := b.Owner.mayBe(o.Owner) && b.Epoch == o.Epoch && b.Sequence == o.Sequence
-	// An offset that the broker has not said matches any other.
+	// The broker acknowledges a duplicate at the first batch's offset. If its response had no offset (-1), the sequence must suffice.
 	return sameSequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
 }
 

@@ -212,7 +212,8 @@ func (c *comparison) known(m move, rule ledger.ACL) bool {
 	if c.blamed[rule] {
 		return true // A certain gain names this rule already.
 	}
-	// Each guess about a user's principals is told only once, whatever the rule.
+	// m is a user who moves. It has a guess if it is not known which principal the brokers give that user. Such a doubt is reported only
+	// once, whatever the rule.
 	return m.guess != nil && c.doubted[*m.guess]
 }
 

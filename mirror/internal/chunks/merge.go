@@ -64,8 +64,8 @@ type Run struct {
 	ChainEnd int64
 }
 
-// Joins reports whether c can be merged with the gathered batches, and whether the result has holes. compacted allows
-// holes between batches that have none inside.
+// Joins reports whether c can be merged with the gathered batches (ok), and whether the result has holes (sparse). compacted allows holes
+// between batches that have none inside.
 func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
 	n := len(r.list)
 	if n == 0 {
@@ -80,23 +80,26 @@ func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
 	case r.size+c.Batch.Size() > r.most():
 		return false, false // The merged batch would be too large.
 	case last.Epoch != c.Epoch || differ != 0:
-		return false, false // One stamp has only one leader epoch and one set of flags.
+		// The merged batch's header has room for only one of the source's leader epochs, and one set of flags (its stamp).
+		return false, false
 	case first.Base < r.Bound && c.Base >= r.Bound:
-		return false, false // The merged batch would lie across the bound.
+		return false, false // The caller needs a batch to end at Bound.
 	case codec != r.codec && !worthMerging(stronger(r.codec, codec), max(r.largest, c.Batch.Size()), r.Eager):
 		return false, false // The batches are too large to be worth compressing with the stronger of the two codecs.
 	case !r.sparse && last.Batch.Adjoins(c.Batch):
-		return true, false // The merged batch has no holes.
+		return true, false // The offsets of c follow without a gap, so the merged batch has no holes.
 	}
 
-	// The merged batch would have holes, so each of its records would get a header.
+	// The merged batch would have holes. Its records must then be renumbered, and each gets a header with its source offset. That costs
+	// nothing more if some of the batches have holes already.
 	renumberedAnyway := r.sparse || Holed(c)
 	if !renumberedAnyway && !compacted && !r.Pressed {
-		return false, true // Those headers are worth it only on a compacted topic, or when a backlog presses.
+		return false, true // Those headers are worth it only on a compacted topic, or when the mirror has a backlog (Pressed).
 	}
 	if c.Next-first.Base > MergeOffsets {
-		return false, true // It would cover too many offsets.
+		return false, true // It would cover too many offsets, and a reader of any of them must fetch the whole batch.
 	}
+	// The two batches must also be in order and fit to be rewritten. Either both have LogAppendTime, or neither.
 	return last.Batch.Precedes(c.Batch) || last.Batch.PrecedesAppended(c.Batch), true
 }
 
@@ -177,12 +180,12 @@ func Small(c Chunk) bool { return (&Run{}).Wants(c) }
 func (r *Run) Wants(c Chunk) bool {
 	switch {
 	case c.Batch == nil:
-		return false // The chunk only skips offsets.
+		return false // The chunk has no records. It only skips offsets, such as those of a transaction marker.
 	case c.Batch.HasDeleteHorizon():
 		return false // Its header says when the cleaner may remove its tombstones, and a merged batch would lose that.
 	case c.Batch.LogAppendTime() && (!r.Pressed || !r.Times):
-		// Its append time would have to move into its records. That is done only when a backlog presses, and if all proxies can
-		// restore the times.
+		// Its append time would have to move into its records. That is done only when the mirror has a backlog (Pressed), and if all
+		// proxies can restore the times (Times).
 		return false
 	}
 	return worthMerging(c.Batch.Codec(), c.Batch.Size(), r.Eager)

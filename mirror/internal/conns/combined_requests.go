@@ -116,7 +116,8 @@ func (s *shared) subjectOf(req kmsg.Request) (_ subject, ok bool) {
 	case *kmsg.FetchRequest:
 		s.reads++
 		onePartition := len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1
-		// The merged Fetch reads uncommitted records and doesn't wait, so it can only stand in for requests that do the same.
+		// The merged Fetch reads uncommitted records and doesn't wait, so it can only stand in for requests that do the same. A caller that
+		// has fetched often is scanning a log, and gets larger responses by asking alone.
 		plain := r.IsolationLevel == 0 && r.MaxWaitMillis == 0
 		if onePartition && plain && s.reads <= sharedReads {
 			t := &r.Topics[0]

@@ -261,7 +261,7 @@ func (p *Pool) Long(ctx context.Context, addr string, f func(c *kconn.Conn) erro
 		case try >= lookupConns:
 			return err // More connections have broken than the pool keeps idle, so the cause is not their age.
 		case ctx.Err() != nil:
-			return err
+			return err // The caller has given up, so there is no further try.
 		}
 	}
 }

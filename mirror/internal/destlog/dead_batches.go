@@ -9,8 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// On a compacted topic, Kafka's cleaner keeps the later record of a key, even a dead one (H1). These methods find the
-// dead batches that could displace a live record.
+// Clients see only the live batches of a log. The others are dead, as after a cut or a write that landed twice. On a compacted topic,
+// Kafka's cleaner keeps the later record of a key, even a dead one, and clients then lose the key (H1). These methods find the dead batches
+// that could displace a live record.
 
 // GivenUp adds to r the dead batches that still lack a live copy (H1). It reads between the live end of each closed
 // generation and the start of the next, where writes of unknown outcome land. It skips everything below physical offset
@@ -47,9 +48,9 @@ func (d *Reader) GivenUp(
 	return nil
 }
 
-// CopyClean reads the copy from span own on. clean is false if it finds a dead batch that no live copy will follow
-// (H1). shared is true if such batches concern only the copy's own records, so that the part shared with the shown log
-// can be kept.
+// CopyClean reads the copy that a rebuild has appended to replace the log that clients see, the shown log. own is the first stretch of that
+// copy. clean is false if it finds a dead batch whose records the copy will not write again behind it (H1). shared is true if such batches
+// concern only the copy's own records, so that the part shared with the shown log can be kept.
 func (d *Reader) CopyClean(
 	ctx context.Context,
 	c conns.Broker,
@@ -70,11 +71,11 @@ func (d *Reader) CopyClean(
 		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
 		switch _, v := w.Next(x); {
 		case v == epoch.Live || v == epoch.Hidden || x.Control:
-			// Live batches, the records that open a span, and transaction markers displace no live record.
+			// Neither a live batch, nor Lockstep's own padding (Hidden), nor a transaction marker can displace a live record.
 		case x.P < own.PStart:
-			// The batch lies before the copy.
+			// The broker has the batch before the copy, so the copy's records are the later ones.
 		case same && x.V >= w.V():
-			// Its live copy will follow.
+			// The batch repeats records of the shown log that the copy has not reached yet, so they will be written again behind it.
 		default:
 			clean = false
 			shared = shared && same && x.V >= own.VStart

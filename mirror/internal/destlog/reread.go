@@ -134,8 +134,9 @@ func (d *Reader) anchor(
 			Under:     cp.Under,
 		}, nil
 	}
-	// Without a tail or a checkpoint, the open generation of a compacted log may hold dead batches that nobody has inspected (H1).
-	// So the search starts before it.
+	// Neither this owner nor the ledger knows where the log ends. So its newest mirrored stretch (the open span) may hold dead batches,
+	// which clients don't see, and which nobody has inspected. The log cleaner could keep those in place of live records (H1). The search
+	// starts before that stretch, so that the recovery reads all of it.
 	uninspected := d.Compacted && !m.Known && cp == nil
 	if o := l.Open(); uninspected && o != nil && o.Kind == epoch.Mirrored {
 		ph.Bound = min(ph.Bound, o.PStart)
@@ -268,8 +269,9 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Lea
 	return t, err
 }
 
-// Passed adds to a reading the offsets that this owner has passed without writing a batch. If it remembers nothing, those of
-// the checkpoint count, which may be nil. Readers have been taken that far. rec is needed only with a checkpoint.
+// Passed adds to a reading the source offsets that this owner has passed without writing a batch, such as those of transaction markers. If
+// it remembers nothing, those of the checkpoint count, which is the log's end as the ledger has stored it, and may be nil. Readers have
+// been taken that far. rec is needed only with a checkpoint.
 func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Checkpoint, got *epoch.Recovered) {
 	t := m.Tail
 	switch {
@@ -278,7 +280,8 @@ func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Ch
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
 	case cp == nil:
 	case endsAtCheckpoint(got, cp) && got.Position < cp.Position && cp.Stands(rec):
-		// The checkpoint's last batch has been written again since (H31). The offsets behind it still hold no record.
+		// The log ends with the same record as at the checkpoint, although that batch may have been written again after an election (H31).
+		// The checkpoint had passed more offsets, and they still hold no record, because the log was not cut since (Stands).
 		got.Position = cp.Position
 		got.Open = cp.Open
 		got.LastEpoch = cp.LastEpoch
@@ -287,7 +290,8 @@ func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Ch
 	}
 }
 
-// endsAtCheckpoint reports whether a reading has found a last live batch in the log, with the checkpoint's virtual end.
+// endsAtCheckpoint reports whether a reading has found a batch that clients see, and the last one ends at the same source offset as at the
+// checkpoint.
 func endsAtCheckpoint(got *epoch.Recovered, cp *ledger.Checkpoint) bool {
 	return got.Basis == epoch.BasisLog && got.VEnd == cp.V
 }

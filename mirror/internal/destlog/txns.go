@@ -46,6 +46,7 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 	// Only markers tell the time: producers choose the timestamps of their records.
 	oldest := time.Now().UnixMilli()
 	newest := int64(0)
+	// Read backwards in growing steps, until each producer's previous marker or the log's start is reached.
 	for step := int64(64); err == nil && at > ph.Start && len(sought) > 0; step *= 2 {
 		if newest-oldest >= longestTxn.Milliseconds() {
 			break // The search has gone back further than a transaction is expected to last.

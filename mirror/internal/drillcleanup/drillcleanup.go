@@ -141,7 +141,7 @@ func (s *Sweeper) abandon(ctx context.Context, now ledger.Current, d *ledger.Dri
 }
 
 // undo takes the next step towards removing a drill. The records go first, because a mirror partition whose topic
-// disappears is FAILED.
+// disappears is FAILED. end is the result of the last removal as the ledger has it, or zero before the first.
 func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd, w *watch) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*patience)
 	defer cancel()
@@ -151,7 +151,7 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 		return err
 	}
 	if !s.Mirrors.Owns(home) {
-		return nil // Another instance deletes the topics.
+		return nil // Only the instance that owns this ledger partition deletes the topics.
 	}
 	if end != (ledger.DrillEnd{}) && time.Now().Before(w.due) {
 		return nil // A removal has already succeeded or failed, and the next one is not due yet.

@@ -308,6 +308,7 @@ func (p *aligning) alignCut(
 	if err != nil {
 		return fault.ForGood(fault.Ledger, "%w", err)
 	}
+	// anew says that the whole log is dropped, and begins again at the source's log start.
 	anew := step.Empty
 	b, err := al.Cut(step, start, gen, epochstate.NewLineage())
 	if first := al.Book.Log.Open() == nil; err == nil && first {
@@ -318,8 +319,9 @@ func (p *aligning) alignCut(
 		return fault.New(fault.Ledger, "%w", err)
 	}
 
-	// The source may be a copy of this log that has begun above offset 0. If it still starts there, it has deleted nothing, and the
-	// older records here are kept. They are also kept if that offset is unknown.
+	// After a failover, the source is a copy of this log, and may have skipped the old records: begun is the offset at which that copy
+	// began. If the source still starts there, it has deleted nothing, so the log start here must not follow and hide the older records.
+	// They are also kept if that offset is unknown (-1).
 	begun := p.begunThere()
 	followsStart := begun >= 0 && start != begun
 	if !anew && followsStart {
@@ -333,6 +335,7 @@ func (p *aligning) alignCut(
 	// If nothing but filler was ever written, the cut takes nothing from any reader, so there is no need to wait
 	// for the other instances.
 	b.State = epoch.StateLogAlignment
+	// untouched says that the log has never had a record for clients, and needs no rebuild.
 	untouched := al.Book.Log.Open() == nil && !step.Shadow
 	if untouched {
 		b.State = epoch.StateMirroring
@@ -353,12 +356,13 @@ func (p *aligning) alignCut(
 	if anew {
 		t.VEnd = o.VStart
 	}
-	// All records of a new topic have its first leader's epoch, so the first one needs no ledger write of its own.
-	// askAhead learns the source's end only from a leader of epoch 0.
+	// All records of a new topic have its first leader's epoch. That epoch is stored with the cut, which spares the first batch a ledger
+	// write of its own. early has the source's end only if askAhead has asked this leader, and its epoch is 0.
 	firstLeaderHasRecords := early != nil && early.from == src && early.end > 0
 	if untouched && start == 0 && firstLeaderHasRecords {
 		b.Log = b.Log.WithEpoch(src.Epoch, start)
 	}
+	// OpenAt says that a transaction of the source may be open where mirroring resumes. A log that begins anew has no part of one.
 	t.OpenAt = !anew && txnMaySpanCut(step)
 	if step.Shadow {
 		s := epoch.ShadowStart{From: start, Target: o.VStart, PEnd: end, PEpoch: dst.Epoch}
@@ -429,7 +433,9 @@ func (p *aligning) alignCut(
 	p.aligned = time.Now()
 	p.mu.Unlock()
 
-	// A topic that was filled may get its own policy back, and one that is now bound to its source may get that one's id.
+	// The topic's settings are synced soon in three cases. A compacted topic that was filled needs its cleanup policy back, which was
+	// changed to delete the filler. A log that was replaced may now belong to another source topic. Or clients are shown another topic id
+	// than the source's.
 	if c := p.eng.Configs; c != nil {
 		wasFilled := untouched && p.compacted && end > 0
 		logReplaced := !untouched && anew
@@ -446,8 +452,10 @@ func (p *aligning) alignCut(
 // txnMaySpanCut reports whether a transaction may be open at the offset at which a step cuts the log.
 func txnMaySpanCut(step epoch.AlignStep) bool {
 	if step.Same > step.T && len(step.Pair.LeftOut()) > 0 {
-		return true // A transaction that the failover left out may have lowered the cut (R7), into the middle of another one.
+		// The logs agree up to Same, but the cut at T is lower, to remove a transaction that the failover left out (R7). That may be in the
+		// middle of another transaction.
+		return true
 	}
-	// The failover of this log itself may have kept only a part of a transaction.
+	// The pair says where a copy ended at its failover. If that copy is this log (HeldByUs), it may have kept only a part of a transaction.
 	return step.Pair.Part() && step.Holder == epoch.HeldByUs
 }

@@ -52,9 +52,9 @@ const measureLife = 1500 * time.Millisecond
 func (p *Partition) fetchesAnswered(s pipeline.Snapshot) bool {
 	switch {
 	case !s.Flowing || s.Error != "":
-		return false // The pipeline is halted, or has had an error since its last success.
+		return false // The partition doesn't fetch now, or has had an error since its last success.
 	case s.Asking || s.Verified != p.src.Epoch:
-		return false // The present leader has objected to the end of the log, or has not accepted it yet.
+		return false // The source's leader has objected to the fetch offset (Asking), or has not accepted it under its present epoch yet.
 	}
 	return time.Since(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 }
@@ -106,7 +106,7 @@ func (p *Partition) holdsBack(cmd *ledger.Command) bool {
 	return p.probe.stop.Seq != cmd.Seq || !p.probe.stop.Released
 }
 
-// tellLeft adds to left what is known about the source. It takes mu.
+// tellLeft adds what is known about the source to left, the report of a failover that ends the copy at left.Offset. It takes mu.
 func (p *Partition) tellLeft(left *ledger.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -140,8 +140,8 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	if h := p.probe.high; h.at.After(heard) && left.Offset >= left.SourceEnd {
 		heard = h.at
 	}
-	// An owner that doesn't know when the copy was last complete takes that time from the checkpoint. The time says nothing
-	// if the log has been further than it is now.
+	// heard is when the copy last had all of the source's records. If this instance doesn't know that, it takes the time from the
+	// checkpoint, the progress that is stored in the ledger. That time would understate the loss if the log has since lost records.
 	useCheckpoint := heard.IsZero() && !fellBack
 	if e := p.eng.Store.Partition(p.topic, p.partition); useCheckpoint && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp
@@ -169,9 +169,10 @@ func (p *Partition) Sight(refused string) catchup.Sight {
 	}
 	x := catchup.Sight{
 		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.Carrying(),
-		Agreed:  p.fetchesAnswered(s) && !p.shadowing(),
-		Failed:  p.rec.State == epoch.StateFailed,
-		Excused: (p.dst.Known && p.dst.Broker < 0) || p.filling.getsOn(), // The destination has no leader, or the log is being filled.
+		Agreed: p.fetchesAnswered(s) && !p.shadowing(),
+		Failed: p.rec.State == epoch.StateFailed,
+		// An excused partition doesn't count as stalled: the destination has no leader, or the log is being filled.
+		Excused: (p.dst.Known && p.dst.Broker < 0) || p.filling.getsOn(),
 		Trouble: cmp.Or(s.Error, p.rec.Error),
 	}
 	x.Position = max(x.Position, s.InHand)
@@ -236,7 +237,8 @@ func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.Record) {
 	for _, p := range e.Active() {
 		p.mu.Lock()
 		r := p.rec
-		follows := r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping // Only such a partition has a lag.
+		// Only a partition that has begun, and is not failing over or failed over, has a lag.
+		follows := r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping
 		if follows && !p.fetchesAnswered(p.look()) {
 			parts = append(parts, p)
 			recs = append(recs, r)

@@ -45,8 +45,8 @@ func begunState(r *ledger.Record) bool {
 	return false
 }
 
-// accepts reports whether a command makes sense in a state. A pause
-// needs MIRRORING.
+// accepts reports whether a command makes sense in a state. Only a partition that is mirroring or is pausing already can be paused. An
+// empty desired state asks for no change.
 func accepts(state, desired ledger.State) bool {
 	switch desired {
 	case epoch.StatePaused:
@@ -71,7 +71,8 @@ func (p *Partition) command() *ledger.Command {
 	return nil
 }
 
-// pendingCommand returns the newest command, unless the record has already acknowledged it. mu is held.
+// pendingCommand returns the operator's or the switch's newest command, unless it has been obeyed. p.rec is the partition's state as the
+// ledger stores it, and has the sequence number of the last command that was obeyed. mu is held.
 func (p *Partition) pendingCommand() *ledger.Command {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	switch {
@@ -80,7 +81,7 @@ func (p *Partition) pendingCommand() *ledger.Command {
 	case p.rec == nil:
 		return nil // The partition has not begun, so it can't obey anything.
 	case s.Command.Seq <= p.rec.CommandSeq:
-		return nil // The record has acknowledged the command.
+		return nil // The command has been obeyed already.
 	}
 	return s.Command
 }
@@ -91,7 +92,8 @@ func (p *Partition) awaitsSwitch() bool {
 	return cmd != nil && cmd.By.Prepared
 }
 
-// forLostSource reports whether a command's mark is that of a switch which leaves a lost source behind. mu is held.
+// forLostSource reports whether a command comes from `switch --lost`. Its mark names the state of the switch that has given it, and is 0
+// for an operator's own command. mu is held.
 func (p *Partition) forLostSource(mark int64) bool {
 	return p.eng.store.Clients(p.rec.Mirror).Under(mark).SourceLost()
 }
@@ -104,8 +106,9 @@ func (p *Partition) stepDue() bool {
 	if is[pausing](p.state) || is[stopping](p.state) {
 		return false // The transition that is under way must end first.
 	}
+	// The engine without a mirror's name runs the partitions of all mirrors that were removed from the configuration.
 	if p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
-		return false // The partition belongs to another mirror.
+		return false // The partition belongs to another mirror, whose engine takes the step.
 	}
 	_, ok := nextState(p.rec.State, p.rec.Desired)
 	return ok
@@ -127,7 +130,8 @@ func (p *Partition) obey(ctx context.Context) error {
 	}
 	leaves := p.leaves(cmd)
 	due := p.watchDue()
-	// A switch away from a lost source stops a partition again, even if it is still STOPPED from an earlier failover.
+	// `switch --lost` fails a partition over again, even if it is still STOPPED from an earlier failover. That happens when the source is
+	// lost before the partition has failed back. A log without an open span has never had records for clients.
 	stops := cmd != nil && cmd.Desired == epoch.StateStopped
 	again := stops && p.rec.Log.Open() != nil && p.forLostSource(cmd.By.Mark)
 	st := p.asStopped()
@@ -219,8 +223,8 @@ func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
 	if cmd.DiscardLocal && !cmd.Recover && r.State == epoch.StateLogAlignment {
 		r.DiscardLocal = true // the topic has got records of its own since it was announced
 	}
-	// A retry takes a FAILED partition back to the state in which it has failed. If it went through LOG_ALIGNMENT again, an old
-	// pair could make it cut mirrored records (F13).
+	// A retry takes a FAILED partition back to the state in which it has failed. Another LOG_ALIGNMENT would cut the log where an old
+	// failover has ended, and so drop records that were mirrored since (F13).
 	retries := again && r.State == epoch.StateFailed
 	if retries && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
 		r.State = r.Previous

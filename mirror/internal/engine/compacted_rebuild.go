@@ -17,10 +17,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// When the log cleaner could keep a dead record instead of a live one, a compacted partition is rebuilt (H1, H15). The
-// mirror writes a second log, the shadow ([epoch.Shadow]), while readers go on seeing the old one, the shown log.
-// During that time the pipeline writes the shadow like any other log. This file begins a shadow, keeps
-// serving the shown log, and switches over.
+// Clients see only live records. The others are dead, as after a cut or a write that landed twice. When the log cleaner could keep a dead
+// record instead of a live one with the same key, a compacted partition is rebuilt (H1, H15). The mirror writes a second log, the shadow
+// ([epoch.Shadow]), while readers go on seeing the old one, the shown log. During that time the pipeline writes the shadow like any other
+// log. This file begins a shadow, keeps serving the shown log, and switches over.
 
 // compaction is the part of a partition's state that only compacted topics need.
 type compaction struct {
@@ -287,11 +287,11 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 	p.mu.Unlock()
 	switch {
 	case last.IsZero():
-		return // This is still the first copy.
+		return // The mirror has never caught up, so this is still the first copy.
 	case rec.Shadow != nil:
 		return // A rebuild is under way already.
 	case r.hasRestart, r.rebuild != nil && !r.rebuild.keep:
-		return // This recovery has the whole log copied again anyway.
+		return // This recovery copies the whole log again anyway: it empties the log, or rebuilds it and keeps nothing.
 	}
 	if away := time.Since(last); epoch.TombstonesMissed(p.compacted, away.Milliseconds(), p.keepTombs.Milliseconds()) {
 		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is rebuilt",
@@ -353,7 +353,8 @@ func (p *running) inspect(ctx context.Context) error {
 			}
 			d := deadBehind(chain, b, s.From, s.V)
 			dead = dead.merge(d)
-			// Mirrored records that need no rebuild are harmless only once their live copies have followed, so those are awaited.
+			// A dead batch that needs no rebuild (d is nil) may be a former owner's copy of source records, which its stamp shows. It is
+			// harmless only once this mirror has written the same records behind it, so awaits notes the source offset at which they end.
 			mirrored := b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0
 			if d == nil && b.P >= s.From && mirrored {
 				awaits = max(awaits, b.V+max(b.Count, b.VCount, 1))
@@ -383,12 +384,14 @@ func (p *running) inspect(ctx context.Context) error {
 // (H1), so dead records are harmless only if live copies follow them. Mirroring continues at virtual offset v, and
 // batches below physical offset p are ignored.
 func deadBehind(chain epoch.Chain, b epoch.Batch, p, v int64) *rebuild {
+	// The stamp in a mirrored batch's header has its source offset (V) and leader epoch. If the log has the same epoch at that offset, the
+	// batch holds the same records.
 	same := b.Stamped && chain.At(b.V) == b.Epoch
 	switch {
 	case b.P < p:
 		return nil // The batch lies before the range that is inspected.
 	case b.Control, b.Stamped && b.Flags&epoch.FlagHidden != 0:
-		return nil // Neither a transaction marker nor the hidden record that opens a span displaces a live record.
+		return nil // Neither a transaction marker nor Lockstep's own padding (FlagHidden) can displace a live record.
 	case same && b.V >= v:
 		return nil // The mirror has yet to copy the same records, so their live copies will follow.
 	}

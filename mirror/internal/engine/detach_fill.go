@@ -191,9 +191,10 @@ func (f *filler) allowed(ctx context.Context, p *Partition) (bool, error) {
 	})
 }
 
-// room returns the room that a partition gets.
+// room returns how far a partition is filled beyond the source's end. Holes take offsets on the source and none here, so without such room
+// the broker's offsets would fall behind the source's.
 func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
-	// A compacted topic, and one that the configuration names, gets room without a look for holes.
+	// Compaction will leave holes, and an operator can name other topics that will get some. These need no search for holes.
 	if p.compacted || (f.RoomFor != nil && f.RoomFor.Match(p.topic)) {
 		return f.Room, nil
 	}
@@ -251,6 +252,7 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 	}
 	note.TopicID = id
 	note.At = min(end, note.Target)
+	// The note is the ledger's entry about the fill, with its target and its progress. It must be stored before any filler is written.
 	if was := f.noteOf(p); p.filling.noteDue(was, note) {
 		if err := f.Writer.PutNotes(ctx, ledger.FillNote.New(ledger.RecordKey(p.topic, p.partition), note)); err != nil {
 			return end, false, err
@@ -355,7 +357,7 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 	f := p.eng.filler
 	switch {
 	case !f.wanted(p.topic) || f.noteOf(p.Partition) == nil:
-		return true, nil // The topic gets no fills, or this log has never had one.
+		return true, nil // The topic gets no fills, or this log has never had one. It can begin at once.
 	case p.compacted:
 		return true, nil // Brokers may refuse to delete the filler of a compacted topic, so only its new logs are filled.
 	case rec.Cut != nil && rec.Cut.End > rec.Cut.From:
@@ -392,13 +394,13 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record) bool {
 	switch {
 	case p.eng.filler == nil || p.primed:
-		return false // This engine writes no filler, or the stop has had its one try.
+		return false // This engine writes no filler, or this failover has had its one try.
 	case p.compacted:
 		return false // Brokers may refuse to delete the filler of a compacted topic.
 	case st.Read == nil || st.Read.PEnd > 0:
-		return false // The log has not been read yet, or has had a record.
+		return false // The failover has not read the log yet, or the broker's end offset shows that it has had a record.
 	case st.Book.BeforeCut():
-		return false // Mirroring has not begun.
+		return false // Mirroring has not begun, so the log knows of no record of the source.
 	}
 	start := st.Book.Log.Start
 	end := st.Read.Recovered.Position

@@ -61,16 +61,18 @@ func (p *Partition) seekRoom(s pipeline.Snapshot) {
 // undisturbed reports whether the clients are on the source, and nobody is about to change that. mu is held.
 func (p *Partition) undisturbed() bool {
 	c := p.eng.store.Clients(p.rec.Mirror)
-	onSource := c.Err == nil && !c.Here
+	onSource := c.Err == nil && !c.Here // Err means that the switch's state can't be read, and Here that the clients use the destination.
+	// A switch that is under way (Moving) or a pending command may fail the partition over, which must not find its log emptied.
 	return onSource && !c.Moving && p.pendingCommand() == nil
 }
 
-// makesRoom reports whether the partition's position stands still for step 3. mu is held.
+// makesRoom reports whether the partition copies nothing because it is in step 3 above. mu is held.
 func (p *Partition) makesRoom() bool {
 	r, ok := p.state.(*recovering)
 	if !ok || r.regen == nil {
-		return false
+		return false // Step 3 runs as a part of a recovery, and none has been asked for.
 	}
+	// room is set if the recovery is to copy the log again, and emptied once step 2 is done.
 	return r.regen.room != nil && r.regen.room.emptied
 }
 

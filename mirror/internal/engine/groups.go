@@ -32,18 +32,21 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	if is[complete](p.state) || p.due() {
 		return groups.Bounds{}, groups.Stopped
 	}
-	// A partition that has failed or is paused still knows where its log ends, if it has run under this owner.
+	// The bounds need the log's end. That is known while batches are being copied (Flowing). A partition that has failed or is paused still
+	// knows it, if this instance has copied it before.
 	paused := is[idle](p.state) && p.rec.State == epoch.StatePaused
 	resting := p.everRan && (is[failed](p.state) || paused)
 	if !s.Flowing && !resting {
 		return groups.Bounds{}, groups.NotReady // The end of the log is not known now.
 	}
 	if p.rec.Work().Open().Kind != epoch.Mirrored {
-		return groups.Bounds{}, groups.NotReady // The log still ends in what clients have written here.
+		// The log still ends in what clients have written here, so the source's offsets don't apply to it yet.
+		return groups.Bounds{}, groups.NotReady
 	}
 	refill := p.refill()
-	// No group may be clamped to an end that is about to come back. It isn't if the source has deleted the next record, and
-	// the partition then stands still until the groups' sync has let the new start pass.
+	// A failback may have cut records that both clusters had, and copies them again up to refill.To. The sync waits for that, or it would
+	// lower groups' offsets to an end that is about to rise again. It must not wait if the source lacks the next record. After a deletion
+	// there, the partition itself stands still until the groups have been synced.
 	at := s.Tail.Position
 	sourceHasNext := at >= s.SourceStart && (s.SourceEnd < 0 || at < s.SourceEnd)
 	if at < refill.To && sourceHasNext {
@@ -84,6 +87,8 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	if was := st.Book.Log.Open(); was == nil || was.Kind == epoch.Native || l.Open() == nil {
 		return true // nothing was mirrored since clients last wrote here, so their commits stand
 	}
+	// groupsDone is the failover as it was at the last sync. That sync counts only if the log's end (Opened) has not been read again since.
+	// LastGroups is nil if the mirror syncs no groups.
 	synced := p.groupsDone != nil && p.groupsDone.Opened == st.Opened
 	if p.eng.LastGroups == nil || synced {
 		// The log start follows the source's, unless the source has lost most of its records at once.

@@ -21,6 +21,8 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 	switch {
 	case l.Known:
 		p.goneSince = time.Time{}
+		// Another topic id means another log, whose records must not be appended to the old ones. A partition that isn't copying now checks
+		// that when it resumes.
 		if mirrored := p.mirroredID(); p.copying() && knownToDiffer(l.ID, mirrored) {
 			p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s",
 				l.ID, mirrored, topics.Choices(p.topic)))

@@ -28,10 +28,10 @@ func (p *Partition) trying(r *ledger.Record) {
 func (p *Partition) foreign() bool {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if p.rec == nil || s == nil || s.Record == nil {
-		return false // There are no two records to compare.
+		return false // This instance or the ledger has no usable record of the partition, so nothing can be compared.
 	}
 	if s.Record.StateEpoch <= p.rec.StateEpoch {
-		return false // The ledger's record is no newer than this owner's.
+		return false // StateEpoch counts the writes of the record, so nobody has written it since this owner did.
 	}
 	have, err := s.Record.Encode()
 	if err != nil {
@@ -45,8 +45,9 @@ func (p *Partition) foreign() bool {
 	return true
 }
 
-// superseded is like foreign, but false for an idle or closed partition, which another mirror may rightly have taken
-// over.
+// superseded reports whether another instance has taken the partition over, so that this one must quit. It is false for a partition that
+// this mirror doesn't copy now: one that is paused or not selected (idle), or has ended here (closed). Another mirror may rightly have
+// written its record.
 func (p *Partition) superseded() bool {
 	inCharge := !is[idle](p.state) && !is[closed](p.state) && !p.idleOnly
 	return inCharge && p.foreign()
@@ -82,7 +83,9 @@ func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledg
 	}
 	next := base.Next()
 	change(next)
-	// A log that has become compacted in its first generation has hidden nothing, and each later one is looked at as it begins.
+	// Plain says that the topic was uncompacted for a while, when nobody looked for hidden batches. The log cleaner could keep those in
+	// place of visible records, so such a log is rebuilt once it is compacted. Plain is cleared, to spare that rebuild, if the log is still
+	// one unbroken stretch of mirrored batches (one span), because that has hidden nothing. Each later span is checked as it begins.
 	inFirstGeneration := base.State == epoch.StateMirroring && len(base.Log.Spans) <= 1
 	next.Plain = !p.compacted || (next.Plain && !inFirstGeneration)
 	if !next.State.Valid() {
@@ -135,7 +138,7 @@ func (p *Partition) reload() (moved bool) {
 		p.failIfRecreated()
 	}
 	if sameLogAndState(was, s) {
-		return false
+		return false // What the caller has computed from the old record still holds.
 	}
 	if s, ok := p.state.(interface{ forgetCut() }); ok {
 		s.forgetCut()
@@ -147,7 +150,8 @@ func (p *Partition) reload() (moved bool) {
 	return true
 }
 
-// sameLogAndState reports whether the ledger's entry has the same state and the same logs as an earlier record.
+// sameLogAndState reports whether the ledger's entry has the same state and the same logs as an earlier record. Lineage identifies the
+// log's history, Shadow is the second log of a rebuild, and Pairs say what the log shares with other clusters' logs.
 func sameLogAndState(was *ledger.Record, now *ledger.Partition) bool {
 	return was.State == now.Record.State &&
 		was.Lineage == now.Record.Lineage &&

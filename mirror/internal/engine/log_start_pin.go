@@ -21,17 +21,18 @@ func Pin(v *ledger.View, r *ledger.Record, offset, physical int64) *ledger.Note 
 	return trimnote.Subject.New(r.Key(), trimnote.AtMost(r, offset, physical))
 }
 
-// pinEmptied pins the start of a log of which a cut at t will leave no record. physical is the broker's log start.
+// pinEmptied pins the start of a log of which a cut at t will leave no record. physical is the log start in the broker's offsets, and t is
+// an offset as clients see it. The log's spans map the one to the other, and a native span holds what clients have written here.
 func (p *aligning) pinEmptied(ctx context.Context, l *epoch.Log, physical, t int64) error {
 	switch s := l.Open(); {
 	case p.eng.filler == nil:
-		return nil // This engine writes no such notes.
+		return nil // The filler has the writer for the ledger, so without it no pin can be stored.
 	case s == nil || s.Kind != epoch.Native:
-		return nil // The log doesn't end in what clients have written.
+		return nil // Clients have not written here last. While a log is mirrored, the watch on retention pins it.
 	case physical <= l.Spans[0].PStart:
-		return nil // The broker has deleted nothing of the log.
+		return nil // The broker has deleted nothing, so the first record still shows the start.
 	case physical < s.PStart || l.NativeAt(physical) < t:
-		return nil // The broker may still have records below the cut.
+		return nil // The broker may still have records below the cut, of which the first shows the start.
 	}
 	p.mu.Lock()
 	rec := p.rec

@@ -49,7 +49,7 @@ func (e *Engine) FirstSource(c *Cluster) {
 func (e *Engine) Distrust(topic string, source, dest ledger.ID) {
 	without := func(c *Cluster, id ledger.ID) *Cluster {
 		if c == nil || c.Topics[topic] == nil || !knownToDiffer(c.Topics[topic].ID, id) {
-			return c
+			return c // The metadata lacks the topic, or its id doesn't prove it to be an earlier one.
 		}
 		next := *c
 		next.Topics = maps.Clone(c.Topics)
@@ -136,6 +136,8 @@ func overlay[V any](old, newer map[string]V, keys map[string]bool) map[string]V 
 	return out
 }
 
+// equal reports whether two snapshots have the same brokers, topics and leaders, and errors for the same topics. A missing snapshot equals
+// none, so that all partitions hear of the first one.
 func (c *Cluster) equal(o *Cluster) bool {
 	if c == nil || o == nil {
 		return false

@@ -247,21 +247,22 @@ func (p *Partition) Poke() {
 func (p *Partition) needsWaking() bool {
 	switch c, completed := p.state.(*complete); {
 	case completed && c.next() != nil:
-		return true // Another command has replaced the stop for which a switch has halted the partition.
+		return true // A switch has halted the partition to fail it over, but another command has replaced that failover. It must resume.
 	case p.command() != nil:
 		return true // There is a command to obey.
 	case p.superseded():
 		return true // Another instance has written the partition's record, so this owner must quit (M20).
 	case p.holdDue():
-		return true // The log cleaner is held off for a rebuild, and that must be renewed.
+		return true // The compacted log is being copied again, and the configs that keep the log cleaner off meanwhile must be renewed.
 	case p.pipe.Needs().Chore != nil:
 		return true // The pipeline has I/O for the goroutine to do, such as writing the spool.
 	}
 	return false
 }
 
-// checkpoint returns the current checkpoint. ok is false if it has not changed since the last call, or if none may be
-// written now. final says that the partition has ended here, and clean that no write was in flight then.
+// checkpoint returns the current checkpoint, which tells the partition's next owner where the log ends. ok is false if it has not changed
+// since the last call, or if none may be written now. final says that the partition has ended here, and clean that no write was in flight
+// then.
 func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -275,6 +276,8 @@ func (p *Partition) position(s pipeline.Snapshot, final, clean bool) (cp ledger.
 	if p.rec == nil || p.rec.Work().Open() == nil || p.live == nil {
 		return cp, false
 	}
+	// The pipeline's tail is the last write that the broker has confirmed. The log is known to end there while batches flow, and after an
+	// orderly halt: for a pause, for a switch that has all it needs (complete), or at the end.
 	paused := is[idle](p.state) && p.everRan && p.rec.State == epoch.StatePaused
 	resting := paused || is[complete](p.state)
 	closedCleanly := final && is[closed](p.state) && clean
@@ -282,9 +285,13 @@ func (p *Partition) position(s pipeline.Snapshot, final, clean bool) (cp ledger.
 	case !s.Flowing && !resting && !closedCleanly:
 		return cp, false // The pipeline has halted, and the log may not end at its tail.
 	case s.Suspect != nil:
-		return cp, false // A new owner would read on from the checkpoint, and miss another writer's batches before it (H1).
+		// Another writer's batches in this compacted log have not been inspected. A new owner would read on from the checkpoint and miss
+		// them, although the log cleaner could keep them in place of mirrored records (H1).
+		return cp, false
 	case p.awaits > s.Tail.Position && !p.shadowing():
-		return cp, false // A new owner takes a checkpoint as proof that all dead batches before it have live copies (H1).
+		// Up to p.awaits, the log has hidden copies of records that the mirror has yet to write again. A new owner would take a checkpoint
+		// as proof that this is done (H1). A rebuild (shadowing) is exempt, because a new owner inspects all of it.
+		return cp, false
 	}
 	cp = ledger.Checkpoint{
 		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: s.Tail.Gen, Under: s.Tail.Under,
@@ -311,14 +318,15 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	if p.compacted && !final {
 		defer func() { p.touchIn(time.Until(p.saved.CaughtUp.Add(p.keepTombs / 24))) }()
 	}
-	// On a compacted topic the time counts even if nothing else is new, because a mirror that was away for
-	// long may have missed tombstones (M26).
+	// Vouched is when the copy last had all of the source's records. On a compacted topic that time is stored even if nothing else is new,
+	// because a mirror that was away for long may have missed tombstones (M26).
 	switch {
 	case !p.compacted:
 	case s.Vouched.IsZero():
 		cp.CaughtUp = p.saved.CaughtUp // This owner doesn't know yet when the copy was caught up.
 	case s.Vouched.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero():
-		cp.CaughtUp = p.saved.CaughtUp // The time has moved too little to be worth a write by itself.
+		// Compared with the tombstones' retention, the time has moved too little to be worth a write by itself.
+		cp.CaughtUp = p.saved.CaughtUp
 	default:
 		cp.CaughtUp = s.Vouched
 	}
@@ -343,7 +351,7 @@ func (p *Partition) caughtUpEarlier(cp ledger.Checkpoint) time.Time {
 	old := p.usable(p.rec)
 	switch {
 	case old == nil:
-		return time.Time{}
+		return time.Time{} // The ledger has no checkpoint of this log.
 	case old.StateEpoch < p.rec.CutAt || old.Position > cp.Position:
 		return time.Time{} // The log has been cut or has fallen back since, so it may lack what it had at that time.
 	case p.rec.Shadow != nil:
@@ -356,7 +364,8 @@ func (p *Partition) caughtUpEarlier(cp ledger.Checkpoint) time.Time {
 // is known.
 func (p *Partition) quiesce(ctx context.Context) bool {
 	p.mu.Lock()
-	// The pipeline knows its writes if it has flowed until now, or was halted for a pause or a switch.
+	// The outcome of all earlier writes is known if the partition was copying until now. It is also known if this instance has halted it in
+	// order, for a pause or for a switch that has all it needs (complete).
 	flowed := p.pipe.Halt()
 	paused := is[idle](p.state) && p.everRan
 	sure := flowed || paused || is[complete](p.state)

@@ -115,7 +115,8 @@ type audited struct {
 	bounds uint64 // a hash
 }
 
-// audit names the work of a partition that has been quiet since a moment, or returns "".
+// audit names the work of a partition that has been quiet, that is not active, since a moment. Such work shows that a wake-up was missed.
+// It returns "" if there is none.
 func (p *Partition) audit(since active.Cursor) string {
 	if what := p.pipe.Audit(); what != "" {
 		return what
@@ -129,11 +130,11 @@ func (p *Partition) audit(since active.Cursor) string {
 	defer p.mu.Unlock()
 	switch _, quiet := p.member.Quiet(); {
 	case !quiet:
-		return "" // It has become active meanwhile.
+		return "" // It has become active meanwhile, so it will do its work anyway.
 	case p.rec == nil || is[closed](p.state):
-		return "" // It has not begun, or has ended here.
+		return "" // It has not read its state from the ledger yet, or this instance has given it up.
 	case p.due():
-		return "" // A switch has been decided, and stops such partitions in turns.
+		return "" // A switch has moved the clients, and fails such partitions over a few at a time. So this one waits on purpose.
 	}
 	src := p.eng.source.Leader(p.topic, p.partition)
 	dst := p.eng.dest.Leader(p.topic, p.partition)

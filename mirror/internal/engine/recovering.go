@@ -69,8 +69,9 @@ func (r *regen) merge(o regen) *regen {
 	return &m
 }
 
-// step re-reads the destination's tail and takes up work there.
-// A new generation is in the ledger before anything is fetched or written.
+// step re-reads the destination's tail and takes up work there. Each mirrored batch carries a generation number. Clients see only the live
+// batches, which have the generation that the ledger names for their offsets. All others are dead. So a new generation hides late writes
+// and cut records, and is in the ledger before anything is fetched or written.
 func (p *recovering) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
@@ -122,7 +123,9 @@ func (p *recovering) step(ctx context.Context) error {
 		p.nowCompacted(r, rec)
 		var anchor *epoch.Checkpoint
 		got, anchor, err = p.reread(ctx, c, l, dst, ph, cp, m)
-		// A new owner of a compacted log looks for dead batches that still lack a live copy (H1), unless the log starts over.
+		// The log cleaner would keep a dead record in place of an earlier live one with the same key (H1). An instance that has had no
+		// write confirmed yet (!m.Known) doesn't know what former owners have left, so it looks for dead batches. That is needless if the
+		// log starts over.
 		inheritsLog := !m.Known && !r.hasRestart
 		if err == nil && p.compacted && inheritsLog {
 			err = p.givenUpBefore(ctx, c, l, dst, ph, cp, &got)
@@ -171,9 +174,10 @@ func (p *recovering) step(ctx context.Context) error {
 		}
 	}
 
-	fresh := genOf(next) != genOf(l)
+	fresh := genOf(next) != genOf(l) // The recovery opens a new generation.
 	state := epoch.StateMirroring
-	// A cut after an unclean election on the source leads to ULE_RECOVERY. That state outlasts a change of the owner and a failure.
+	// A cut after an unclean election on the source leads to ULE_RECOVERY, which waits until all instances know of the cut. A change of the
+	// owner or a failure must not skip that wait.
 	interrupted := rec.State == epoch.StateULERecovery || (rec.State == epoch.StateFailed && rec.Previous == epoch.StateULERecovery)
 	if r.ule || interrupted {
 		state = epoch.StateULERecovery
@@ -185,7 +189,8 @@ func (p *recovering) step(ctx context.Context) error {
 			p.slog.Info("new generation", "why", r.why, "gen", o.Gen, "v", o.VStart, "p", o.PStart, "epoch", o.PEpoch)
 		}
 		err := p.put(ctx, func(rec *ledger.Record) {
-			// While the record has a shadow, a cut or a restart concerns only that, and not the log that readers see.
+			// A shadow is a second log that is being written to replace a compacted one. While there is one, a cut or a restart concerns
+			// only that, and not the log that readers see.
 			renewsShown := fresh && rec.Shadow == nil
 			cut := renewsShown && (r.hasCut || r.hasRestart)
 			restarted := renewsShown && r.hasRestart
@@ -193,7 +198,8 @@ func (p *recovering) step(ctx context.Context) error {
 			if cut {
 				rec.CutAt = rec.StateEpoch
 			}
-			// The copy of a compacted log is timed, because it may miss tombstones if it takes too long (M26).
+			// A rebuild or a restart copies a compacted log again. Its start is noted, because the source may remove tombstones before a
+			// slow copy has reached them, and their keys would live on here (M26).
 			copiesAgain := r.rebuild != nil || (fresh && r.hasRestart)
 			if p.compacted && copiesAgain {
 				rec.CopyFrom = time.Now().UTC()
@@ -229,6 +235,7 @@ func (p *recovering) step(ctx context.Context) error {
 		done.Window = pipeline.ParkWindow
 	}
 	p.mu.Lock()
+	// p.awaits is the offset up to which records must still be mirrored, so that each dead batch is followed by a live copy (H1).
 	switch {
 	case fresh && r.hasRestart:
 		p.awaits = 0 // The log starts over, so no live record precedes the dead batches any more.
@@ -238,7 +245,8 @@ func (p *recovering) step(ctx context.Context) error {
 	p.pipe.Advance(done)
 	p.mu.Unlock()
 
-	// A new owner takes up what earlier ones have left in the spool. That continues only a log that is neither cut nor rebuilt.
+	// A new owner takes up what earlier ones have left in the spool, because the source may not be there to send it again. Those records
+	// continue the log only if that is neither cut, emptied nor being rebuilt.
 	logContinues := b.Shadow == nil && !r.hasCut && !r.hasRestart
 	if !m.Known && logContinues {
 		if err := p.pipe.RestoreWindow(ctx, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {

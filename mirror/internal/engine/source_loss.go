@@ -20,14 +20,15 @@ import (
 const acceptLife = 10 * time.Minute
 
 // cutsMuch reports whether a cut takes more than an unclean election does, whose new leader has only lagged. That is a
-// whole log, or most of a long one.
+// whole log, or most of a long one. shown counts the log's offsets, and lost those that the cut takes. The minimums keep an ordinary
+// election on a short log from failing the partition.
 func cutsMuch(lost, shown int64) bool {
 	wholeLog := lost >= shown && lost >= 10
 	mostOfLongLog := 2*lost > shown && lost >= 10_000
 	return wholeLog || mostOfLongLog
 }
 
-// lossAccepted reports whether an operator has just asked the partition to follow its source's loss.
+// lossAccepted reports whether an operator has just allowed the copy to drop the records that its source has lost.
 func (p *Partition) lossAccepted() bool {
 	e := p.eng.Store.Partition(p.topic, p.partition)
 	if e == nil || e.Command == nil {
@@ -46,10 +47,12 @@ func (p *Partition) lostMuch(what, first string) error {
 
 // mayCut returns an error if a step would take much of a log that shows the offsets from start to end.
 func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
+	// TruncULE cuts records after an unclean election, and TruncShadow does so by rebuilding a compacted log. NeedsULE marks such a cut
+	// that the mirror's settings forbid.
 	cutsLive := step.Do == epoch.TruncULE || step.Do == epoch.TruncShadow || step.NeedsULE
 	switch {
 	case !cutsLive:
-		return nil // The step takes no record that clients have seen, nor would it if unclean elections were followed.
+		return nil // The step neither takes nor asks to take a record that clients have seen.
 	case !cutsMuch(end-max(step.T, start), end-start):
 		return nil // It takes no more than an unclean election does.
 	case p.lossAccepted():
@@ -70,11 +73,13 @@ func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (e
 	hidesMost := end > start && 2*(to-start) > end-start
 	switch {
 	case p.eng.Swept == nil || !hidesMost:
+		// This engine has no source to ask, or most of the records stay.
 	case lossnote.Transient(p.topic):
 		// The topic's application deletes its records as soon as it has read them.
 	case p.lossAccepted():
 		// An operator has allowed the loss.
 	default:
+		// Swept reports whether most topics of the source were emptied too. That is taken for a disaster, which the copy must survive.
 		swept, err = p.eng.Swept(ctx, p.topic)
 	}
 	p.keepsStart.Store(swept)

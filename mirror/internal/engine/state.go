@@ -144,7 +144,8 @@ func (p *Partition) enter(why string) {
 	case epoch.StateStopped, epoch.StateStopping, epoch.StateFailed, epoch.StatePausing, epoch.StatePaused:
 		copies = false
 	}
-	// The partition rests if it belongs to another mirror now, or if it would copy a topic that this mirror doesn't select.
+	// The partition stays idle if it belongs to another mirror now, or if it would copy a topic that this mirror doesn't select (idleOnly).
+	// The engine without a mirror's name runs the partitions of all mirrors that were removed from the configuration.
 	otherMirror := p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != ""
 	rests := otherMirror || (copies && p.idleOnly)
 	if rests || !copies || !p.mayFail() {

@@ -80,7 +80,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 
 // blame says which cluster keeps the partition from mirroring, if one does. mu is held.
 func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destination string) {
-	sourceResponds := p.src.Known && !p.probe.high.stale
+	sourceResponds := p.src.Known && !p.probe.high.stale // stale means that the last request for its end has failed.
 	switch {
 	case refusal != nil:
 		return "", refusal.Error()
@@ -89,7 +89,8 @@ func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destinati
 	case p.src.Known && p.src.Broker < 0:
 		return cmp.Or(s.Error, "they have no leader there"), ""
 	case is[recovering](p.state) && sourceResponds && s.Error != p.rec.Error:
-		// A recovery reads the destination's log, so its error comes from there, unless it is the one that the record has stored.
+		// While it recovers, a partition reads the end of the destination's log. So if the source responds, a new error is the
+		// destination's. The error that the ledger has stored (p.rec.Error) is from an earlier failure, and may be the source's.
 		return "", s.Error
 	}
 	return s.Error, ""

@@ -94,9 +94,9 @@ func (p *stopped) watch(ctx context.Context) error {
 	return p.put(ctx, func(r *ledger.Record) { r.Checked = dst.Epoch })
 }
 
-// watchDue reports whether the destination has a leader epoch that watch has not checked. mu is held.
+// watchDue reports whether the destination has had an election since watch last checked that the log has lost nothing. mu is held.
 func (p *Partition) watchDue() bool {
-	// A partition without a leader can't be read, and one without a span has nothing to lose.
+	// A partition without a leader can't be read. One without an open span has never had records for clients, so it has nothing to lose.
 	hasLeader := p.dst.Known && p.dst.Broker >= 0
 	return hasLeader && p.dst.Epoch > p.rec.Checked && p.rec.Log.Open() != nil
 }
@@ -186,7 +186,8 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	}
 }
 
-// replaced reports whether the source has another topic than the one that a record names.
+// replaced reports whether the source's topic was deleted and created again since it was mirrored: the cluster is the one that the ledger's
+// record names, but the topic's id differs.
 func replaced(rec *ledger.Record, source string, id ledger.ID) bool {
 	return rec.SourceCluster == source && knownToDiffer(rec.SourceTopicID, id)
 }
@@ -217,16 +218,17 @@ func (p *stopped) unstartable(discard bool) string {
 	return s.Unstartable(p.topic, p.partition, discard)
 }
 
-// leftEmpty reports whether a failback may cut the whole log if no pair says what the source shares with it. That is so when
-// the clients have left it without a fence, and either log is a copy of the other that had no record at its stop. theirs is nil until
-// it has been read.
+// leftEmpty reports whether a failback may cut the whole log if no pair says what the source shares with it. A pair is the offset and
+// leader epoch at which a copy ended at its failover. The cut is allowed if either log is a copy of the other that had no record then, and
+// the clients have left this cluster without the state FENCED (Unfenced), as in `switch --lost`. theirs is the partition's entry in the
+// source's ledger, and is nil until it has been read.
 func (p *Partition) leftEmpty(rec *ledger.Record, theirs *epoch.SourceRecord, id ledger.ID) bool {
 	self, source := p.eng.Clusters()
 	theyCopied := theirs != nil && theirs.From == self && theirs.TopicID == epochstate.IDText(id)
 	weCopied := slices.ContainsFunc(rec.Pairs, func(pair ledger.Pair) bool { return pair.Cluster == source && pair.TopicID == id })
 	switch {
 	case !theyCopied && !weCopied:
-		return false // Neither log is a copy of the other.
+		return false // Neither log is a copy of the other, so the records here may be unrelated and must stay.
 	case replaced(rec, source, id):
 		return false // The source has created the topic again, so the old records exist only here.
 	}

@@ -20,19 +20,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A stop's local copy (stopping_compacted.go) may start over, and a cleaner that can't be held may have run since its
-// first try. That cleaner has kept the first try's batches, which are dead now, and has removed their originals. So
-// the copy reads the shown log together with the spares: all batches after its end that repeat records of it.
+// The failover of a compacted partition may have to append the records that clients see, the shown log, once more from the destination's
+// own log (stopping_compacted.go). This local copy may start over, and a log cleaner that can't be switched off may have run since its
+// first try. That cleaner has kept the first try's batches, which clients don't see, and has removed their originals. So the copy reads the
+// shown log together with the spares: all batches after its end that repeat records of it.
 
 // spare returns a batch's place, and whether it is a spare.
 func (x *localCopy) spare(raw protocol.Batch) (at spares.Place, ok bool, _ error) {
+	// The header of a mirrored batch is stamped with its source offset (V) and leader epoch. P is its offset at the broker.
 	b := logread.Header(raw)
-	view := &x.rec.Log
+	view := &x.rec.Log // the shown log
 	switch {
 	case !b.Stamped || b.Flags&epoch.FlagHidden != 0 || raw.NumRecords() == 0:
-		return at, false, nil // The batch holds no mirrored record.
+		return at, false, nil // The batch is a client's, is Lockstep's padding, or has been emptied by the cleaner.
 	case b.P < view.Open().PStart:
-		return at, false, nil // It lies before the end of the shown log.
+		return at, false, nil // It lies before the end of the shown log, so it is no later repetition.
 	case view.Chain.At(max(b.V, view.Start)) != b.Epoch:
 		return at, false, nil // The shown log has another leader epoch at that offset, and so other records.
 	}

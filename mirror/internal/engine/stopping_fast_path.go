@@ -12,10 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Most partitions that a switch stops are clean: all that the source has is confirmed, and nothing waits in a window. Such a
-// partition takes the same steps as any other, with two short cuts (W26). It reads only its log's last batch. And STOPPING is
-// not written by itself, but with the next write, which is mostly STOPPED. Until then the stop changes nothing in the log, and
-// the pending command makes a new owner start over.
+// A stop is the failover of a partition. Most partitions that a switch stops are clean: the destination has confirmed all that the source
+// has, and nothing waits in the window, the buffer for records behind an open transaction. Such a partition takes the same steps as any
+// other, with two short cuts (W26). It reads only its log's last batch. And STOPPING is not written by itself, but with the next write,
+// which is mostly STOPPED. Until then the stop changes nothing in the log, and the pending command makes a new owner start over.
 //
 // At the first doubt, the partition writes STOPPING and reads its log as usual.
 
@@ -35,12 +35,15 @@ func (p *Partition) cleanEnd() cleanEnd {
 		return cleanEnd{}
 	}
 	if s.Expected == 0 && max(s.Tail.Position, p.rec.Log.Start) > 0 {
-		return cleanEnd{} // The source has had records and this log never has, so the stop must write filler (W20).
+		// The source has had records, but the broker's log here still ends at offset 0. From Kafka 4.5 on, such a log refuses a producer
+		// that moves here, so the full stop must write a filler record first (W20).
+		return cleanEnd{}
 	}
 	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected, s.Window.Open}
 }
 
-// undoubted reports whether the log is known to end at the pipeline's tail, and nothing waits to be written. mu is held.
+// undoubted reports whether the log is known to end at the pipeline's tail, and nothing waits to be written. mu is held. The tail is the
+// last write that the broker has confirmed.
 func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 	switch open := p.rec.Log.Open(); {
 	case p.rec.State != epoch.StateMirroring && p.rec.State != epoch.StateStopping:
@@ -50,15 +53,17 @@ func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 	case len(p.tries) > 0:
 		return false // A write to the ledger has failed, and may have landed.
 	case p.rec.Shadow != nil, p.awaits > s.Tail.Position:
-		return false // The compacted log is being rebuilt, or has dead batches that still lack their live copies (H1).
+		// The compacted log is being copied again, or has hidden batches whose records the mirror has yet to write behind them. The log
+		// cleaner would keep the hidden ones, so the full stop must mend that (H1).
+		return false
 	case open == nil, open.Kind != epoch.Mirrored:
-		return false // Mirroring has not begun.
+		return false // The log doesn't end in mirrored records, so mirroring has not begun.
 	case open.PEpoch != p.dst.Epoch, destlog.Reachable(p.rec, p.dst) != nil:
 		return false // The destination has had an election, or its log can't be reached.
 	case s.Busy, s.Window.Open && !s.Window.Drained:
 		return false // Batches are queued or in flight, or the window still has records or an open transaction.
 	case s.Suspect != nil:
-		return false // Another writer's batches have not been inspected.
+		return false // Somebody else has written to this compacted log, and those batches have not been inspected.
 	case p.pipe.Written().Unsure >= 0:
 		return false // The outcome of a write is unknown.
 	case p.pipe.Needs().Err != nil:
@@ -69,9 +74,10 @@ func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 
 // stopClean begins the stop of a switch without a ledger write, if the partition is clean. mu is held.
 func (p *Partition) stopClean(cmd *ledger.Command) bool {
+	// v is the result of catching up with the source, which comes before a stop.
 	v := p.probe.stop
 	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 {
-		return false // There is no stop, or it is not that of a switch.
+		return false // There is no stop, or it is an operator's. Only a switch gives its commands a mark.
 	}
 	if v.Seq != cmd.Seq {
 		return false // What is known about catching up belongs to another command.
@@ -79,13 +85,13 @@ func (p *Partition) stopClean(cmd *ledger.Command) bool {
 	p.look()
 	switch {
 	case is[complete](p.state):
-		// The partition has been halted with all that the switch needs.
+		// The switch has found the copy at the source's end, and has halted it there.
 	case !is[running](p.state):
-		return false // The pipeline doesn't flow, so its tail may not be the end of the log.
+		return false // The partition isn't copying, so its last confirmed write may not be the end of the log.
 	case p.forLostSource(cmd.By.Mark):
 		return false // A lost source can't confirm that the copy has everything.
 	case !v.Asked || v.Why != "":
-		return false // The source has not told its end, or catching up was given up.
+		return false // The source has not told its end (Asked), or catching up was given up, for the reason in Why.
 	}
 	at := p.cleanEnd()
 	if at == (cleanEnd{}) {
@@ -155,7 +161,9 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	dst := at.leader
 	m := destlog.Written{Known: true, Tail: at.tail, Unsure: -1}
 	ph := destlog.Ends{End: at.end, Bound: at.end}
-	// The log start matters only if more than the last batch is read. If retention has taken that, the read fails.
+	// The log start costs a request, and matters only if more than the last batch is read. That is so for a compacted log, which is
+	// searched for hidden batches, and if the last batch is not this mirror's newest write. Otherwise, if retention has taken the last
+	// batch, the read fails.
 	if at.end > 0 && (p.compacted || !at.endsInOpenGeneration(l)) {
 		ph.Start, err = p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest)
 		if err != nil {
@@ -194,7 +202,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	})
 }
 
-// endsInOpenGeneration reports whether the last batch of the physical log is a live one of the open generation of l.
+// endsInOpenGeneration reports whether the broker's log ends with the last confirmed write, and that belongs to the generation that is
+// being written. The mirror begins a new generation of batches when it recovers or cuts the log.
 func (at cleanEnd) endsInOpenGeneration(l *epoch.Log) bool {
 	return at.tail.Gen == l.Open().Gen && at.tail.P == at.end
 }

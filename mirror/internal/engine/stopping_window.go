@@ -232,16 +232,17 @@ func (x *windowCopy) flush(ctx context.Context) error {
 	return nil
 }
 
-// withLiveEnd notes p as the physical end of the live batches in the mirrored span that a stop has closed. That tells
-// the proxy whether the topic may become compacted (M17). Readers skip what follows, so p must lie in that span.
+// withLiveEnd notes p as the broker's offset at which the batches that clients see end, in the stretch of mirrored batches (the span) that
+// a failover has closed. That is the last span but one. The end tells the proxy whether hidden batches follow, and so whether the topic may
+// become compacted (M17). Readers skip what follows, so p must lie in that span.
 func withLiveEnd(l *epoch.Log, p int64) *epoch.Log {
 	switch n := len(l.Spans); {
 	case n < 2 || l.Spans[n-2].Kind != epoch.Mirrored:
-		return l // No mirrored span has been closed.
+		return l // No span precedes the newest, or that one holds what clients have written here.
 	case l.Spans[n-2].PEnd >= 0:
-		return l // The end of its live batches is noted already.
+		return l // Its end is noted already. It is negative until then.
 	case p <= l.Spans[n-2].PStart:
-		return l // The last live batch lies before that span.
+		return l // The last batch that clients see lies before that span.
 	}
 	return l.WithLiveEnd(p)
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
+// A switch gives each partition a failover command in advance, the prepared stop. The switch's decision is the moment from which the
+// clients use the destination for good. Most partitions fail over only after that, which keeps the clients' wait short.
+
 // complete is the state of a partition that has all that a switch needs of it, and whose stop may follow the decision. The
 // ledger still says MIRRORING, and has the prepared stop. The pipeline is halted, so nothing that happens at the source
 // reaches the log any more (W35).
@@ -34,8 +37,9 @@ func (p *complete) next() job {
 	}
 }
 
-// Complete halts a partition that has a prepared stop, if it has all that d asks for. Otherwise soon says whether that may
-// still come about.
+// Complete halts a partition that has a prepared stop, if it has all that d asks for. Otherwise soon says whether that may still come
+// about. A partition that never gets complete is stopped before the decision. d has the source's ends as the switch has read them while
+// clients wait, unless the source is lost.
 func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, soon bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -53,9 +57,12 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 	case !d.Lost():
 		end = p.drainedEnd(d)
 	case p.pipe.Spooling():
-		return false, false // Without the source, only the stop can decide what it keeps of the window and the spool.
+		// Records may wait behind an open transaction, in memory or in the spool. With the source lost, only the stop can tell which of
+		// them it keeps, so the log's end is not known yet.
+		return false, false
 	case p.protected(), p.eng.Journal != nil && p.eng.Journal.Decides():
-		return false, false // The stop decides what it keeps, and zero_loss reports on that before the switch's decision.
+		// zero_loss protects the partition or transactions. Its report of what was kept is due before the decision, and needs the stop.
+		return false, false
 	}
 
 	// Waiting for a partition that is not ready yet is of use only while the source is there.
@@ -97,13 +104,15 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 // mayComplete reports whether the partition runs, and its stop would have nothing to mend. mu is held.
 func (p *Partition) mayComplete() bool {
 	if !is[running](p.state) {
-		return false
+		return false // It isn't copying, so the end of its log may be in doubt.
 	}
-	// A compacted partition must not be in a rebuild, have the log cleaner held off, or lack values that the source has.
+	// A compacted partition must not be in the middle of a second copy (Shadow), have its log cleaner switched off for one (Cleaner), or
+	// lack values that the source has after an earlier failover (Lacks).
 	return p.rec.Shadow == nil && p.rec.Cleaner == nil && !p.rec.Lacks
 }
 
-// Quiet reports whether the partition would be complete and stored at once, if the source ends at its checkpoint.
+// Quiet reports whether a switch need do nothing for the partition before its decision, provided that the source ends at the position that
+// the ledger has stored. The partition would then be complete at once.
 func (p *Partition) Quiet() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -113,7 +122,7 @@ func (p *Partition) Quiet() bool {
 	case !p.mayComplete():
 		return false
 	case e == nil || e.Record == nil || e.Position() != s.Tail.Position:
-		return false // The ledger doesn't have the partition's position yet.
+		return false // The ledger doesn't have the offset up to which the partition is copied yet.
 	case s.SourceHigh > s.Tail.Position:
 		return false // The source has more to copy.
 	case max(s.SourceStart, s.AllowedStart) > p.rec.Log.Start:
@@ -123,7 +132,7 @@ func (p *Partition) Quiet() bool {
 	case !p.fetchesAnswered(s):
 		return false // The source's present leader has not confirmed the copy lately.
 	}
-	// A stop that raises the leader epoch must come before the decision.
+	// A stop that raises the leader epoch must come before the decision, or readers would have to find their leader twice.
 	return p.bumpStep(false) == 0
 }
 
@@ -190,7 +199,7 @@ func (p *Partition) holdsPrepared(cmd *ledger.Command) bool {
 	}
 }
 
-// due reports whether a switch has been decided without this partition's stop. mu is held.
+// due reports whether a switch has made its decision, and the partition's prepared stop is still to be done. mu is held.
 func (p *Partition) due() bool {
 	e := p.eng.Store.Partition(p.topic, p.partition)
 	return e.Prepared() && p.eng.store.Clients(p.rec.Mirror).Of(e).Due()
@@ -203,7 +212,8 @@ func (p *Partition) permitDue() {
 		return
 	}
 	cmd := p.eng.Store.Partition(p.topic, p.partition).Command
-	// The permit is made anew if it is for another command, or has neither the source's end nor a reason why that is missing.
+	// The permit allows the stop, and tells its report whether the copy had caught up. It is made anew if it is for another command, or has
+	// neither the source's end (Asked) nor a reason why that is missing (Why). The report could otherwise not say that the copy is whole.
 	v := p.probe.stop
 	saysNothing := !v.Asked && v.Why == ""
 	if v.Seq != cmd.Seq || saysNothing {

@@ -12,7 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Journal is where the owner of a protected partition says how far that is safe. Only Claim and Seal may block.
+// Journal is the topic in which the owner of a partition with zero_loss tells the fronts how far that is copied, so that they can release
+// responses. Only Claim and Seal may block.
 type Journal interface {
 	Outcomes
 	Headers
@@ -27,7 +28,8 @@ type Journal interface {
 	Moved(*Partition)
 }
 
-// claim is a partition's standing in the journal.
+// claim is an owner's statement in the journal that it has taken a partition over. Fronts believe only the reports of progress that carry
+// the token of the newest claim.
 type claim struct {
 	token   uint64 // 0 if it has none
 	history string
@@ -43,7 +45,7 @@ func historyOf(r *ledger.Record) string { return r.Lineage + "/" + strconv.Forma
 // protected reports whether clients may be waiting for the partition. mu is held.
 func (p *Partition) protected() bool {
 	if p.eng.Journal == nil || p.rec == nil {
-		return false
+		return false // The mirror has no zero_loss, or the partition has not read its state from the ledger.
 	}
 	// Clients write to a STOPPED partition here, so nobody waits for its copy.
 	return p.rec.State != epoch.StateStopped && p.eng.Journal.Protects(p.topic)
@@ -66,22 +68,23 @@ func (p *Partition) tellDemand() {
 func (p *Partition) claimDue() bool {
 	switch {
 	case !p.protected():
-		return false
+		return false // No front waits for its progress.
 	case p.claimed.token == 0:
 		return true // It has no claim.
 	case p.claimed.history != historyOf(p.rec):
-		return true // The log has been cut or replaced since the claim.
+		return true // The log has been cut or replaced since the claim, so the progress reported under that no longer holds.
 	}
 	return p.eng.Journal.Voided(p.Key(), p.claimed.token)
 }
 
-// claimFirst reports whether a claim must come before the log is read. A former owner that was only frozen could otherwise
-// promise a batch behind the end that is found, which the next generation hides (Z2). mu is held.
+// claimFirst reports whether a claim must come before a recovery or a failover reads the log's end. A former owner that was only frozen
+// could otherwise write a batch behind that end, and have a front acknowledge it, although the batch is hidden (Z2). mu is held.
 func (p *Partition) claimFirst() bool {
 	readsLog := is[recovering](p.state) || is[stopping](p.state)
 	if !readsLog || !p.claimDue() {
 		return false
 	}
+	// If the journal stays out of reach, the partition goes on without a claim.
 	return p.claimed.failing.IsZero() || time.Since(p.claimed.failing) < claimPatience
 }
 
@@ -165,14 +168,16 @@ func (p *Partition) unwritten() bool {
 	case !p.protected():
 		return false
 	case p.rec.Log.Open() != nil || p.rec.Lineage == "":
-		return false // The log has a span, or held records before it was mirrored. Such a log has the empty lineage.
+		// The log has been mirrored or written to before, or held records when Lockstep found it, which leaves its lineage id empty.
+		return false
 	case c.Err != nil:
 		return false // It is not known where the clients are.
 	case c.Here || c.Moving:
 		return false // They are on this cluster, or a switch is under way.
 	case c.Unfenced:
-		return false // They have left this cluster without a fence, so some may still write here.
+		return false // They have left this cluster without the state FENCED, as in `switch --lost`, so some may still write here.
 	}
-	// After a switch, an instance may act on its old view until its lease ends, and its last write may take a while to land.
+	// Attempt is 0 if there has never been a switch. After one, an instance that has not heard of it may pass writes on until its lease in
+	// the ledger ends, and its last write may take a while to land.
 	return c.Attempt == 0 || time.Since(c.Since) > timing.Lease+timing.LateWrite
 }

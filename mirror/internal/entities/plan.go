@@ -83,8 +83,8 @@ func (k *Kind) plan(f facts) *plan {
 	return p
 }
 
-// ours returns the destination's values that count as Lockstep's. On the way back those include the originals of what
-// was copied from here, so that changes and removals come back too.
+// ours returns the destination's values that count as Lockstep's, and that it may therefore change or remove. After the clients have moved,
+// those include the originals of what was once copied from here, so that changes and removals come back too.
 func (k *Kind) ours(f facts) Values {
 	ours := Values{}
 	for entity, values := range f.here {
@@ -94,9 +94,11 @@ func (k *Kind) ours(f facts) Values {
 			case f.unknown[entity]:
 				// A cluster has not told the entity's values, so none of them may be changed.
 			case returned:
-				ours.Put(entity, key, v)
+				ours.Put(entity, key, v) // The value was copied to the source, where clients may change it now.
 			case f.memory.Set.Has(entity, key, v), f.memory.Was.Has(entity, key, v):
-				ours.Put(entity, key, v) // Lockstep has set the value, and nobody has changed it since (I40).
+				// The ledger remembers that Lockstep has set the value, last (Set) or before a change that may not have arrived (Was). So
+				// nobody else has changed it since (I40).
+				ours.Put(entity, key, v)
 			}
 		}
 	}
@@ -107,7 +109,7 @@ func (k *Kind) ours(f facts) Values {
 func (k *Kind) returned(f *facts, entity, key, v string) bool {
 	switch {
 	case f.Runs:
-		return false // The source's Lockstep still copies from here, so the original leads.
+		return false // The source's Lockstep still copies from here, so changes go from the original to the copy.
 	case !f.Copied.Has(entity, key, v):
 		return false // The source's Lockstep has not copied this value.
 	}
@@ -130,7 +132,9 @@ func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
 			_, set := f.here[entity][key]
 			mine, isOurs := ours[entity][key]
 			why := k.leaves(entity, key)
-			ownValueWins := k.modest && set && !isOurs // Somebody else has set the key on the destination, and this kind yields to that.
+			// Somebody else has set the key on the destination. A modest kind, which quotas are, never overwrites such a value. why is nil
+			// unless the value is left out for another reason.
+			ownValueWins := k.modest && set && !isOurs
 			if why == nil && ownValueWins {
 				why = &reason{
 					cause:  "the destination keeps its own value in place of %s",

@@ -112,8 +112,8 @@ func (q quotas) selects(entity string) bool {
 		return ok && !q.names.Excluded(q.Exclude, principal)
 	}
 
-	// A quota for Lockstep's user alone is meant for Lockstep. One that also names a client id may be an application's, and
-	// the anonymous user is that of all clients without a login.
+	// A quota for Lockstep's user alone is meant for Lockstep, and a copy could throttle the mirror. One that also names a client id may be
+	// an application's, and the anonymous user is that of all clients without a login. So those two are selected.
 	lockstepsUser := name == q.User || name == q.SourceUser
 	if lockstepsUser && name != anonymous && w[clientID] == "" {
 		return false

@@ -32,7 +32,8 @@ func (q quotas) ranks(id string) []string {
 	return out
 }
 
-// reachesLockstep reports whether an entity's quota may apply to Lockstep's connections to the destination.
+// reachesLockstep reports whether an entity's quota may apply to Lockstep's connections to the destination. An empty or missing name
+// matches any user or client id.
 func (q quotas) reachesLockstep(w whom) bool {
 	_, byAddress := w[address]
 	switch {

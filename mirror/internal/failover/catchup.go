@@ -21,9 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A stop command with CatchUp stays pending while its partition mirrors up to
-// the source's end. Each instance runs one catchUp for the commands of one stop,
-// which it recognises by their common time, and then releases its partitions.
+// A stop is a failover. Its command with CatchUp stays pending while the partition mirrors up to the source's end. Each instance runs one
+// catchUp for the commands of one stop, which it recognises by their common time, and then releases its partitions, so that they fail over.
 
 // followStops starts a catchUp for each stop that a partition holds back.
 func (s *Mirror) followStops(ctx context.Context) {
@@ -151,8 +150,9 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 			p.Heard(ends)
 		}
 
-		// Catching up is over when each partition has caught up or was given up, and no other has joined the stop during the round.
-		// If the source is silent about any partition, all stop at once, because a failover must not wait for a source that is gone.
+		// Round reports whether each partition has caught up or was given up. Catching up is then over, unless a partition has got its
+		// command during this round, which makes all longer than recs. If the source has not responded for some partition (Silent), all
+		// stop at once, because a failover must not wait for a source that is gone.
 		silent := len(ends.Silent) > 0
 		over := !silent && c.plan.Round(ends.At, c.sights(recs, held, ends)) && len(all) == len(recs)
 		if silent || over {
@@ -218,7 +218,7 @@ func (c *catchUp) gather(ctx context.Context) {
 	c.eachBusy(func(e *ledger.Partition) {
 		r := e.Record
 		if r == nil || r.Mirror != c.s.Name {
-			return // The partition is not of this mirror.
+			return // The partition's ledger entry can't be read, or it belongs to another mirror.
 		}
 		// No command is expected for a partition that is STOPPED, nor for the stand-in topic of a drill.
 		if r.State != epoch.StateStopped && !ledger.DrillTopic(e.Topic) {
@@ -231,7 +231,7 @@ func (c *catchUp) gather(ctx context.Context) {
 		changed := view.Changed()
 		awaited = slices.DeleteFunc(awaited, func(e *ledger.Partition) bool {
 			e = view.Partition(e.Topic, e.Partition)
-			// The wait for a partition ends when it is gone, or has the command of this stop.
+			// Drop a partition from the awaited ones when it has left the ledger, or has the command of this stop.
 			return e == nil || (e.Command != nil && e.Command.At.Equal(c.at))
 		})
 		if len(awaited) == 0 {
@@ -273,10 +273,12 @@ func (c *catchUp) members() (recs []*ledger.Record, held map[Partition]int64) {
 		p := c.s.Host.Partition(r.Topic, r.Partition)
 		cmd := heldStop(p)
 		if cmd == nil || !cmd.At.Equal(c.at) {
-			continue // The partition doesn't wait here for this stop.
+			continue // This instance doesn't run the partition, or that has no command of this stop that waits for catching up.
 		}
 		if c.drained == nil && cmd.By.Prepared {
-			continue // A prepared stop waits until its switch has drained the fronts.
+			// A switch gives its commands in advance (Prepared). They wait until the fronts have stopped all writes, and the switch has
+			// noted the source's final ends in c.drained.
+			continue
 		}
 		held[p] = cmd.Seq
 		own = append(own, r)
