@@ -119,11 +119,13 @@ const (
 	lastEpochFrom = 12 // the first version of Fetch that has it
 )
 
+// weigh lists a kept partition in s.heavy, so that lighten later sends it without its last epoch, the request's LastFetchedEpoch.
 func (s *Session) weigh(e *entry) {
 	if e.heavy {
 		return // It is in the list already.
 	}
-	// A partition can later go without its last epoch only if the request has that epoch, and the leader's epoch too.
+	// Without a last epoch in the request, the broker has no look-up to be spared. Without the leader's epoch, nothing else would
+	// reveal a new leader that has cut the log.
 	if e.sent.LastEpoch >= 0 && e.sent.LeaderEpoch >= 0 && s.version >= lastEpochFrom {
 		e.heavy = true
 		s.heavy = append(s.heavy, e)

@@ -116,13 +116,13 @@ func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) 
 	}
 }
 
-// needsFull reports whether the next request must begin a new session. same is the result of match.
+// needsFull reports whether the next request must begin a new session. same is false if a partition has another topic id or leader epoch.
 func (s *Session) needsFull(req *kmsg.FetchRequest, same bool, now time.Time) bool {
 	switch {
 	case !s.inStep:
-		return true // There is no session, or the last request has had no flawless response.
+		return true // There is no session, the last response is missing, or it had a partition that was not [settled].
 	case !same:
-		return true // A partition has another topic id or leader epoch, so what the broker has cached may be about another log.
+		return true // The broker's cached offsets may be about another log, so an omission would prove nothing.
 	case req.Version != s.version:
 		return true // The session was begun with another version of Fetch.
 	}
@@ -238,6 +238,7 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) er
 			if e == nil {
 				return fmt.Errorf("the Fetch answer names %s/%d, which was not asked for", name, a.Partition)
 			}
+			// The caller hears of every partition that it has asked for, but of an idle one that the session keeps only if it has changed.
 			news := !e.kept || e.changedBy(a)
 			e.told = s.request
 			e.high = a.HighWatermark

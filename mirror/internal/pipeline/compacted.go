@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// A compacted partition is sometimes written once more, so that Kafka's cleaner keeps no dead record in place of a live
-// one (H1). The record then has a second log, the shadow. The pipeline fills it like any other, but shows readers the
-// end of the old log until the owner switches over.
+// A compacted partition is sometimes written once more, so that Kafka's cleaner keeps no hidden record in place of a visible
+// one (H1). Its ledger entry, rec, then has a second log, the shadow. The pipeline fills it like any other, but shows readers the
+// end of the old log until the owner switches over. The owner is the partition's goroutine, which does all that may block.
 
 // compaction is what only compacted topics need.
 type compaction struct {
@@ -24,7 +24,7 @@ type compaction struct {
 	switches bool        // the switch to the shadow is under way, so nothing is sent
 }
 
-// FoundBehind takes the physical range [from, to), which the leader dst has behind the last mirrored batch. The owner
+// FoundBehind takes the broker's offsets [from, to), which the leader dst has after the last mirrored batch. The owner
 // of a compacted partition must inspect it. If the pipeline has written since from was its end, the range may hold its own
 // batches. It is then ignored, because the answer to that write tells the same.
 func (p *Pipeline) FoundBehind(dst conns.Leader, from, to int64) {
@@ -32,9 +32,9 @@ func (p *Pipeline) FoundBehind(dst conns.Leader, from, to int64) {
 	defer p.mu.Unlock()
 	switch {
 	case !p.compacted:
-		// Only the log cleaner could keep another writer's record in place of a mirrored one (H1).
+		// Without compaction, another writer's record can't displace a mirrored one with the same key (H1).
 	case !p.flowing:
-		// The owner reads the log again before a halted pipeline goes on.
+		// The pipeline is halted, and the owner reads the log again before it goes on.
 	case p.inflight != nil:
 		// The range may hold the batch in flight.
 	case p.suspect != nil:
@@ -62,9 +62,9 @@ func (p *Pipeline) switchDue() bool {
 		return false // There is no shadow, or the end of the shown log is not known yet.
 	}
 	if !p.rec.Shadow.Due(p.tail.Position, p.stats.SourceEnd) {
-		return false // The shadow has reached neither its target nor the source's end.
+		return false // The shadow has reached neither its Target, the offset at which it is complete, nor the source's end.
 	}
-	// A shadow below its target replaces the shown log only if the source has lost records. The owner asks the source about
+	// A shadow below its Target replaces the shown log only if the source has lost records. The owner asks the source about
 	// that at most once a second.
 	return p.tail.Position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second
 }
@@ -94,7 +94,7 @@ func (p *Pipeline) lateCopy() {
 		return // The topic has no tombstones to miss, or it is not known when its copy began.
 	}
 	if p.caught.After(began) || p.caughtOnce.After(began) {
-		// The copy has caught up before, under this owner or a former one.
+		// This is not the first time that the copy has caught up, in this process or in an earlier one.
 		return
 	}
 	if took := time.Since(began); epoch.TombstonesMissed(true, took.Milliseconds(), p.keepTombs.Milliseconds()) {

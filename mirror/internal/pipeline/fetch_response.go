@@ -66,16 +66,16 @@ func (p *Pipeline) noteWork(due *wakeUps) {
 	}
 }
 
-// took takes in an answer without an error, unless the position has been reset since the request. It reports whether
-// the source's metadata is out of date. mu is held.
+// took takes in a response without an error, unless it is of no use any more. token and spec are those of its request. It reports
+// whether the source's metadata is out of date, which a response that is ignored doesn't show. mu is held.
 func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
 	switch {
 	case p.token != token || !p.flowing:
 		return false // Since the request, the position was reset, the leader has changed, or the pipeline has halted.
 	case p.todo.question != nil:
-		return false // The source has objected to the end of the log, and the owner must look into that first.
+		return false // The source may lack the end of the copy. No record is appended until it is known whether the copy must be cut.
 	case p.fetchOffset() != spec.offset:
-		return false // The response doesn't continue what the pipeline has.
+		return false // The response doesn't continue what the pipeline has, so its records would leave a gap or be doubled.
 	}
 
 	p.sourceTry = 0

@@ -114,9 +114,10 @@ func (f *fetcher) run(ctx context.Context) {
 		f.pace.done(asked, last, time.Now())
 
 		turn++
-		// A response with records may have been full, so the partitions after the last one that got any go first next time.
-		// That doesn't apply to a request for only some partitions: those suspected of breaking requests, those that are read
-		// with READ_UNCOMMITTED while others wait, or the backlog under a rate limit.
+		// A broker fills a response in the order of the request, so the partitions at its end could starve. Those after the last one
+		// that got records (last, or -1) therefore go first next time. A request for only some partitions must not change that order.
+		// Such a request is for partitions that are suspected of breaking requests (kind), for those that are read with READ_UNCOMMITTED while
+		// others wait (levels), or for those that lag under a rate limit (pace).
 		mayBeFull := kind == fetchAll && last >= 0
 		if mayBeFull && !levels.uncommitted && !f.pace.forBacklog() {
 			turn = asked[last].at + 1
@@ -428,27 +429,30 @@ func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 	return p.nextFetch(broker, truncates, limit, now)
 }
 
-// nextFetch is fetchSpec for whoever reads the partition now. It names the position also if the queue is full. mu is held.
+// nextFetch is fetchSpec for whoever reads the partition now. It names the position also if the queue of unwritten batches is full,
+// which it is from limit bytes on. truncates says that the source has Fetch v12, which tells of diverged logs. mu is held.
 func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.refillAt = 0
 	switch {
 	case !p.flowing || p.src.Broker != broker:
 		return fetchSpec{}, 0, fetchNot // The pipeline is halted, or another broker leads the partition.
 	case p.todo.question != nil || p.todo.err != nil:
-		return fetchSpec{}, 0, fetchNot // The owner must first deal with the source's objection, or with an error.
+		return fetchSpec{}, 0, fetchNot // The copy may have to be cut to match the source, or the partition is about to fail.
 	case p.shadowing() && !p.prepared():
-		return fetchSpec{}, 0, fetchNot // The owner has yet to prepare the rebuild of a compacted partition.
+		// A compacted partition is to be rebuilt, but it is not known yet where the old log ends, which readers see meanwhile.
+		return fetchSpec{}, 0, fetchNot
 	case now.Before(p.sourceWait):
-		return fetchSpec{}, 0, fetchWaits // The partition backs off.
+		return fetchSpec{}, 0, fetchWaits // The partition backs off, as after a failed fetch.
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
-		return fetchSpec{}, 0, fetchFull // The source has cast doubt on the end of the log, so the writes must end first.
+		return fetchSpec{}, 0, fetchFull // The source may lack the end of the copy. That is checked only when no write is left.
 	}
 
 	spec := fetchSpec{offset: p.walk.Position, current: p.src.Epoch, lastEpoch: p.walk.Epoch, id: p.src.ID, asked: now}
 	spec.first = p.walk.Epoch < 0 && p.stats.LastFetch.IsZero()
 	full := p.queued >= limit || len(p.queue) >= maxQueue
 	if !full && p.crowded() {
-		// Small batches wait in the source, so that they come together and can be merged. An occasional fetch tells the lag.
+		// Enough small batches are queued (crowded), and each costs a Produce. Further ones wait in the source, so that they come in one
+		// response and can be merged. An occasional fetch tells the lag.
 		full = now.Sub(p.stats.LastFetch) < heardEvery
 	}
 	if w := p.runningWindow(); w != nil {

@@ -77,8 +77,9 @@ func (f *fetcher) measure(list []asked, took, rtt time.Duration) {
 	each := perTrip(f.brought, took, rtt)
 	atHand := f.behind
 	f.skipped = f.fit > 0 && slices.ContainsFunc(list, func(a asked) bool { return a.spec.lags && !a.fed })
-	// The fetcher has a backlog if a distant broker's response has left records behind, and was not small. It has left some if a
-	// partition has more to come, if a lagging partition got nothing, or if it has reached its size limit.
+	// The response has left records on the source if a partition has more to come (heavy), if a lagging one got nothing (skipped), or
+	// if its size (brought) has reached the limit. That is a backlog only at a distant broker (fit > 0), and only if the response was not
+	// small. Without a backlog, its time says nothing about the connection's speed, so the measurements begin anew.
 	leftBehind := f.heavy.p != nil || f.skipped || f.brought >= max(int(f.fit), leastAnswer)
 	full := f.fit > 0 && leftBehind && f.brought >= largeBatch/2
 	f.setBehind(full)

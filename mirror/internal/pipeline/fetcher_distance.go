@@ -43,9 +43,9 @@ func (d *distance) learn(rtt, farAway time.Duration, needed bool) (news bool) {
 	return d.near != was.near || d.far != was.far
 }
 
-// sound corrects a round trip above near that a busy broker has caused, which no large request could do. Distance delays
-// all answers alike, and load does not. So it sends small requests until one is quick, or two in a row confirm the shortest.
-// It closes the connection at an error.
+// sound finds out whether c.RTT, the connection's shortest round trip, is above near only because the broker was busy. Distance delays
+// all responses alike, and load does not. So it sends small requests until one is quick, or two in a row take about as long as the
+// shortest. It sends no more than most of them, and closes the connection at an error.
 func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) error {
 	for alike, began := 0, time.Now(); most > 0 && alike < 2; most-- {
 		if c.RTT() <= near {
@@ -68,10 +68,11 @@ func sound(ctx context.Context, c *kconn.Conn, near time.Duration, most int) err
 	return nil
 }
 
-// learnDistance is called after each answer. Protected partitions don't wait for soundings.
+// learnDistance is called after each response, and finds out whether the broker is far, and so gets further connections. Partitions that
+// zero_loss protects never wait for a measurement, because their clients would wait too.
 func (f *fetcher) learnDistance(ctx context.Context, c *kconn.Conn, way *distance) error {
 	protected := f.level == priority.Protected
-	backlog := f.behind || f.brought >= trickleBytes
+	backlog := f.behind || f.brought >= trickleBytes // The last response has left records on the source, or was large.
 	// Small requests measure the round trip if a backlog depends on it. That is needless once this connection has found the broker
 	// near or far, or another connection has found it far.
 	needsDistance := backlog && !protected

@@ -93,15 +93,17 @@ func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Tim
 	for i := range list {
 		has[list[i].spec.rank] = true
 	}
+	// The permit says whether a limit applies (Limited), and whether it has room for the backlog. If Backlog stays set, this request is
+	// for the backlog alone.
 	p := c.reader.Permit(now, has[backlog] && !has[hurried], most)
 	due := p.Backlog
 	switch {
 	case !p.Limited:
 	case has[hurried]:
-		// Somebody waits for a hurried partition, so the backlog doesn't get this request.
+		// A failover or clients wait for a hurried partition, so the backlog doesn't get this request.
 		p.Backlog = false
 	case has[live] && c.forBacklog():
-		// The last request was for the backlog, and the two kinds of requests take turns.
+		// The last request was for the backlog, so the partitions that are caught up (live) get this one, and don't fall behind.
 		p.Backlog = false
 	}
 	if has[hurried] {

@@ -18,8 +18,8 @@ import (
 // requests is what a fetcher's goroutine keeps from one request to the next.
 type requests struct {
 	session fetchsession.Session
-	// aside sends the requests that have no session: those for suspects and for a limited backlog, and those for windows, which must hear of
-	// every move of the last stable offset.
+	// aside sends the requests that have no session: those for suspects and for a limited backlog, and those for windows, which must hear
+	// of every move of the last stable offset.
 	aside     fetchsession.Session
 	confirmed time.Time // when the omitted partitions last heard that nothing has changed
 	trickles  bool      // the last answer was small, and left no records behind
@@ -185,7 +185,9 @@ func (f *fetcher) handOut(
 			a.p.leftOut(a.token)
 			due.source = true
 		}
-		// A partition at the source's end falls quiet, if it has nothing left to do and the fetch session can keep it.
+		// An idle partition at the source's end falls quiet: the fetch session keeps asking for it, and the fetcher is spared looking at
+		// it until a response has news. f.aside leaves no session on the broker, and so can't do that. mayKeep is false for partitions
+		// with transactions, and during the search for a partition that breaks requests.
 		canKeep := session == &f.session && f.mayKeep
 		if canKeep && session.AtEnd(i) && a.p.fallQuiet(f, a, now) {
 			session.Keep(i)

@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Small batches are gathered, and then queued as one. Normally that happens at the end of each answer. But a trickle's batches
+// Small batches are gathered, and then queued as one. Normally that happens at the end of each response. But a small response's batches
 // linger while an earlier batch is still unwritten, as they do in a producer, and the next answers add to them. A single write
 // then makes up for a pause of the destination. Each further write would add its round trip to the tail of the latency.
 
@@ -88,8 +88,8 @@ func batchesUpTo(records []byte, end int64) int {
 // last one. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 	p.gathered.Pressed = p.backlogged() && p.mayPress()
-	// In a backlog, batches are merged across markers and aborted records. So the first such chunk behind the gathered batches
-	// is held back, because the next batch may be merged across it.
+	// A chunk without a batch stands for markers or aborted records. While the partition lags, batches are merged across those (Pressed).
+	// So the first such chunk after the gathered batches waits in p.skipped, because queueing it would end the merge.
 	mergesAcross := p.gathered.Pressed && c.Batch == nil
 	if mergesAcross && p.gathered.Size() > 0 && p.skipped.Next == 0 {
 		p.skipped = c
@@ -165,7 +165,8 @@ func (p *Pipeline) flushBatches() error {
 
 // endGathering follows the last chunk of an answer. mu is held.
 func (p *Pipeline) endGathering() error {
-	// The batches of a small response may linger, unless the source has transactions or skipped offsets follow them.
+	// Only the batches of a small response (trickle) may linger. Those of a source with transactions (txns.window) are queued at once,
+	// and so are those that offsets without a record follow (skipped).
 	mayLinger := p.trickle != nil && p.txns.window == nil && p.skipped.Next == 0
 	if mayLinger && p.awaitsWrite() && !tooMuchToLinger(p.answers) {
 		return nil // They have to wait for an earlier write anyway, and the next responses can add to them meanwhile.

@@ -36,7 +36,7 @@ func (l *link) sawAnswer(bytes int, took, rtt time.Duration, now time.Time) {
 	}
 }
 
-// limit returns the TCP window if that is what limits a backlog.
+// limit returns the TCP window, for a warning in the status, if that is what limits the copying of a backlog from a source broker.
 func (l *link) limit(now time.Time) (none tcpwindow.Window) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -44,9 +44,9 @@ func (l *link) limit(now time.Time) (none tcpwindow.Window) {
 	case l.kept < 0.8:
 		return none // Too few responses have kept their pace beside other connections, so the bandwidth may be the limit.
 	case now.Sub(l.heard) > evidenceFor:
-		return none // The backlog is over.
+		return none // No response has been measured lately, so the backlog is over.
 	case l.window.Bytes < 2*laneBytes:
-		return none // So small a window was never tried with further connections.
+		return none // Socket buffers hardly limit a connection to so little, so the bandwidth may be the limit.
 	case l.window.Bytes > tcpwindow.Small:
 		return none // So large a window is not worth a warning.
 	}

@@ -91,7 +91,8 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 	return context.Cause(ctx)
 }
 
-// reserve counts n bytes for a range, if they are free now. A range is urgent if others that were fetched ahead wait for it.
+// reserve counts n bytes for a range, if they are free now. Ranges are consecutive stretches of one partition that are fetched in
+// parallel, and written in order. A range is urgent if it is the next to be written, and later ones hold memory while they wait for it.
 func (m *Memory) reserve(n int64, urgent bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -99,11 +100,11 @@ func (m *Memory) reserve(n int64, urgent bool) bool {
 	case m.used+n > m.Limit:
 		return false
 	case urgent:
-		// An urgent range may take all that is free.
+		// It may take all that is free, because the later ranges free their memory only after it.
 	case len(m.waiting) > 0:
-		return false // A range that lies ahead can't be written yet, so it yields to waiting responses.
+		return false // This range may not be writable yet, so it yields to the responses that wait for memory.
 	case m.used+n > m.Limit-m.Limit/8:
-		return false // The last eighth is left to the urgent ranges, for which those that lie ahead wait.
+		return false // The last eighth is left to urgent ranges, or those that wait for them could take all memory.
 	}
 	m.used += n
 	return true

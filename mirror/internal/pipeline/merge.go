@@ -6,19 +6,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 )
 
-// merges reports whether batches may be merged. mu is held.
+// merges reports whether small batches of the source may be merged into one, which saves round trips to the destination. mu is held.
 func (p *Pipeline) merges() bool {
 	switch {
 	case p.ws.Tuning.KeepBatches:
 		return false // The operator has turned merging off.
 	case p.ws.Unclean(p.topic):
-		// After an unclean election on the source, a cut inside a merged batch would hide its earlier records until they are
-		// mirrored again.
+		// The source may lose records in an unclean election, and the copy is then cut. A cut inside a merged batch would also hide that
+		// batch's earlier records, until they are mirrored again.
 		return false
 	case p.shadowing():
-		// A compacted partition is being rebuilt. A downstream mirror that stands between two merged batches would have to go
-		// back to the first, because a batch can only be appended whole (F8). That is the lesser evil only with a slow
-		// destination or a long backlog.
+		// A compacted partition is being rebuilt. Another mirror that copies from here may then stand inside a newly merged batch. It
+		// would have to go back to that batch's start, because a batch can only be appended whole (F8). That is worth it only with
+		// a long backlog, or with a destination so slow that even compressed batches are merged.
 		return p.gathered.Eager >= chunks.Compressed || p.backlogged()
 	}
 	return true
@@ -34,12 +34,12 @@ func (p *Pipeline) Merges() bool {
 // longQueue is the number of batches whose round trips take longer than fetching them again.
 const longQueue = 64
 
-// mergeFor takes in how slow the destination is. Batches are merged as they are fetched, so those of the first answers
-// are not, unless distance makes it slow. A long queue of them is fetched again. That happens only once, because the
-// source's traffic may cost money. mu is held.
+// mergeFor takes in how slow the destination is. eager rises with that, and from Compressed on even compressed batches are merged.
+// Batches are merged as they are fetched, so the first ones may have been queued singly, before that was known. A long queue of them
+// is dropped and fetched again. That happens only once, because the source's traffic may cost money. mu is held.
 func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
 	p.gathered.Eager = eager
-	// The queue is far behind if writing it takes several times the lag from which batches are merged across markers.
+	// Fetching again pays only if writing the queue takes several times pressingLag, from which batches are merged across markers.
 	farBehind := len(p.queue) >= longQueue && p.trip()*time.Duration(len(p.queue)) >= 4*pressingLag
 	mayRegather := farBehind && !p.regathered
 	if mayRegather && p.mayPress() && p.parted() {
@@ -59,7 +59,7 @@ func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
 	case !p.merges() || p.unmerged:
 		return // The batches would not be merged the second time either.
 	case p.txns.window != nil:
-		return // The queue is filled from the window of the source's transactions, and not from responses.
+		return // The source has transactions, so the queue is filled from the buffer where they await their markers, and not by fetches.
 	}
 	if it := p.queue[0]; it.merged == 0 && !it.logTime && p.gathered.Wants(chunks.Chunk{Batch: it.batch}) {
 		// The first batch was queued singly, and would be merged now.
@@ -84,24 +84,27 @@ func (p *Pipeline) trip() time.Duration { return min(p.trips[0], p.trips[1]) }
 func (p *Pipeline) small(it *item) bool {
 	run := chunks.Run{Eager: p.gathered.Eager, Pressed: p.mayPress(), Times: p.gathered.Times}
 	if it.logTime && (!run.Pressed || !run.Times) {
-		return false // Batches with LogAppendTime are merged only if their records may get a header that all proxies understand.
+		// Batches with LogAppendTime would lose their separate times. They are merged only if their records may get a header
+		// (Pressed), and all instances are new enough to show each record's own time (Times).
+		return false
 	}
 	return it.size <= chunks.MergeMax/2 && run.Wants(chunks.Chunk{Batch: it.batch})
 }
 
-// parted reports whether markers, holes or their times lie between the small batches at the head of a long queue. mu is held.
+// parted reports whether only markers, holes or their LogAppendTime keep the first two batches of a long queue apart. mu is held.
 func (p *Pipeline) parted() bool {
 	a, b := p.queue[0], p.queue[1]
-	mergeable := p.small(a) && p.small(b) && a.epoch == b.epoch
+	mergeable := p.small(a) && p.small(b) && a.epoch == b.epoch // A batch has only one leader epoch.
+	// vEnd is the source offset after a batch, and base is its first one.
 	return mergeable && (a.vEnd < b.base || a.logTime)
 }
 
-// crowded reports whether further batches had better stay in the source or in the window for now. Only those that come
-// together are merged, so a queue that took each one at once would grow for as long as they come faster than round trips.
+// crowded reports whether further batches had better not be queued for now. Only those that come together are merged, so a queue
+// that took each one at once would grow for as long as they come faster than round trips.
 // Each queued batch also delays all later records by a round trip, so one is enough where the source is quick. mu is held.
 func (p *Pipeline) crowded() bool {
 	n := len(p.queue)
-	// The source is quick if its last response was small and came from a near broker, and no transaction holds records back.
+	// The source is quick if its last response was small and came from a near broker (handy), and it has no transactions (txns.window).
 	quickSource := p.handy && p.txns.window == nil
 	oneIsEnough := n > 0 && p.inflight != nil && quickSource
 	switch {
@@ -116,12 +119,14 @@ func (p *Pipeline) crowded() bool {
 	return p.small(p.queue[0]) && p.small(p.queue[n-1])
 }
 
-// mayPress reports whether records may get the header that merging across markers takes. mu is held.
+// mayPress reports whether batches may be pressed, that is, merged across markers and holes. The merged batch then has holes, so each
+// of its records gets a header. mu is held.
 func (p *Pipeline) mayPress() bool {
 	if !p.merging || p.unmerged {
 		return false // Merging is not allowed now, or has failed for this partition.
 	}
-	// Only the proxy takes the header off again. So a topic that is to be read at the brokers later gets none, unless it is compacted.
+	// Only the proxy takes the header off again. So a topic that is to be read at the brokers later (NoNewHeaders) gets none, unless it
+	// is compacted, because then its batches are merged across holes in any case.
 	return p.compacted || !p.ws.Tuning.NoNewHeaders
 }
 

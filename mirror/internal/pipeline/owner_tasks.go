@@ -179,8 +179,8 @@ func (p *Pipeline) Advance(d Done) {
 	if d.Prepared != nil {
 		p.shown = *d.Prepared
 	}
-	// When the rebuild of a compacted log begins, readers are told where the old log ends. When the rebuilt log has replaced
-	// it, they are told the new end.
+	// A compacted partition is rebuilt in a second log, the shadow. When that begins (Prepared), publish tells readers where the old log
+	// ends. When the shadow has replaced it (Switched), they are told the new end. A halted pipeline tells that when it is started.
 	if d.Prepared != nil || (d.Switched && p.flowing) {
 		p.publish()
 	}

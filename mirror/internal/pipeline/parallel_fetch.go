@@ -10,7 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
 )
 
-// A partition whose backlog a small window limits leaves its fetcher for a while. A reader fetches consecutive ranges of it on several
+// A partition whose backlog a small TCP window limits leaves its fetcher for a while. A reader fetches consecutive ranges of it on several
 // connections, and gives the pipeline their answers in order, as if each had been asked for at the end of the one before.
 //
 // A reader handles only what goes well, and only below the last stable offset. At any error, objection of the source or change of the
@@ -132,7 +132,7 @@ func (r *reader) end() {
 	r.p.kick()
 }
 
-// look returns where the pipeline goes on, and the source's last stable offset.
+// look returns where the pipeline goes on, and the source's last stable offset. The state fetchNot ends the reader.
 func (r *reader) look() (_ fetchSpec, stable int64, _ fetchState) {
 	p := r.p
 	p.mu.Lock()
@@ -142,9 +142,9 @@ func (r *reader) look() (_ fetchSpec, stable int64, _ fetchState) {
 	case p.token != r.token:
 		return spec, 0, fetchNot // The position was reset or the leader has changed, so the ranges don't count any more.
 	case p.Priority() != r.f.level:
-		return spec, 0, fetchNot // The partition belongs to the fetchers of another priority now.
+		return spec, 0, fetchNot // The partition has another priority for zero_loss now, and each has its own connections and memory.
 	case state == fetchWaits || spec.asked.IsZero():
-		return spec, 0, fetchNot // The pipeline backs off, or names no position to fetch at.
+		return spec, 0, fetchNot // The pipeline backs off after an error, or can't fetch now and has returned an empty spec.
 	}
 	spec.uncommitted = false
 	spec.urgent = false
@@ -177,13 +177,15 @@ func (r *reader) step(ctx context.Context) bool {
 		if r.flying > 0 {
 			return true // Responses are still to come.
 		}
-		// Without a request under way, the reader waits only for the pipeline to take more, and not for ever.
+		// No request is under way. The reader stays only if it has fetched ranges left (plan), or the pipeline's queue is full. It gives up
+		// after a time without progress, because its ranges hold memory.
 		awaitsPipeline := r.plan.Len() > 0 || state == fetchFull
 		return awaitsPipeline && time.Since(r.moved) < patience
 	}
 }
 
-// passOn drops an answer that may be of another log. It is then asked for at the position, where the broker checks that.
+// passOn gives a fetched range to the pipeline, which goes on at spec. It drops a range that may be of another log, after an election on
+// the source. That range is then asked for again with the pipeline's last leader epoch, which the broker checks.
 func (r *reader) passOn(q *rangeRequest, spec fetchSpec) {
 	defer r.forget(q)
 	checked := q.spec.offset == spec.offset && q.spec.lastEpoch == spec.lastEpoch
@@ -226,7 +228,9 @@ func (r *reader) askMore(ctx context.Context, spec fetchSpec, stable int64) {
 		case next == nil:
 			return // There is no further range to ask for now.
 		case r.flying > 0 && (r.flying >= share || !free):
-			return // Beyond its first request, a reader keeps to its share of the connections, and to the room on the link.
+			// A reader may always have one request under way. More must fit into its share of the connections to this broker, and one of
+			// those must be free. Otherwise it would slow the other partitions' backlogs down.
+			return
 		}
 		if !r.ask(ctx, next, spec) {
 			return

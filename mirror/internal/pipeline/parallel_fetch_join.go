@@ -5,21 +5,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
 )
 
-// join appends the small answers that follow q without a gap or an overlap. Only batches of one answer are merged, and each
-// would otherwise take a round trip to the destination. Transactions need no joining, because they are merged from their window.
+// join appends to q the small responses that follow it without a gap or an overlap. Each holds one of the ranges of offsets that were
+// fetched in parallel. Only batches of one response are merged, and each would otherwise take a round trip to the destination.
+// Transactions need no joining, because they are merged from the buffer in which they await their markers.
 func (r *reader) join(q *rangeRequest) {
 	run := []*rangeRequest{q}
 	size := q.Size
 	for last := q; len(q.answer.AbortedTransactions) == 0; {
 		next := r.requests[r.plan.After(last.Range)]
 		if next == nil || size+next.Size > chunks.MergeMax {
-			break // No range follows, or it would not fit into one merged batch.
+			break // No fetched range follows, or it would not fit into one merged batch.
 		}
 		if len(next.answer.AbortedTransactions) > 0 {
 			break // Only the records are joined, so its list of aborted transactions would be lost.
 		}
 		if !ranges.Adjoins(last.whole(), next.whole()) {
-			break // It may be of another log, after an election on the source (M33).
+			break // It begins in another leader epoch than the last one ends in, so it may be of a log that has diverged (M33).
 		}
 		run = append(run, next)
 		size += next.Size

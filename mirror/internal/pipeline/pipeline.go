@@ -336,7 +336,8 @@ func (p *Pipeline) publish() {
 	}
 }
 
-// settled wakes whoever waits until no write is in flight. mu is held.
+// settled wakes whoever waits until no write is in flight. That may be the owner, the partition's goroutine, which does all that may
+// block. mu is held.
 func (p *Pipeline) settled() {
 	if p.inflight != nil {
 		return
@@ -349,6 +350,8 @@ func (p *Pipeline) settled() {
 	case !p.flowing:
 		p.wake() // The owner of a halted pipeline waits for the last write to end.
 	case p.todo.question != nil || p.suspect != nil || p.switchDue():
-		p.wake() // The owner can now ask the source, inspect another writer's batches, or switch to the shadow.
+		// The owner has work that needs the log to stand still. It asks the source whether the copy has diverged (question), inspects
+		// another writer's batches (suspect), or replaces a compacted log with its rebuilt copy (switchDue).
+		p.wake()
 	}
 }

@@ -176,8 +176,8 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	return nil
 }
 
-// advance moves the position over the items at the head of the queue that need no write. It never passes a batch that
-// was given up. mu is held.
+// advance moves the position, the next source offset to mirror, over the items at the head of the queue that need no write, such as
+// markers. It does nothing after an error or during a write, because it could pass a batch that never arrives. mu is held.
 func (p *Pipeline) advance() {
 	moved := false
 	for p.todo.err == nil && len(p.queue) > 0 && p.inflight == nil {
@@ -225,7 +225,8 @@ func (p *Pipeline) knownEpoch(head *item) bool {
 	return false
 }
 
-// take hands the next batch to the writer for broker, if one may be sent now. It locks mu.
+// take hands the next batch to the writer for broker, whose request has room for so many bytes. It returns false if none may be sent
+// now. It locks mu.
 func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Leader, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -252,7 +253,8 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	}
 	it.alone = p.cutOff.times > 0 && p.cutOff.base == it.base
 	if it.alone && room < roomForOne {
-		// A connection has broken while this large batch was sent, so it waits until it can have a request of its own.
+		// A connection has broken while this large batch was sent (cutOff), as happens when a request exceeds socket.request.max.bytes.
+		// So it waits for a request of its own. Only an empty request offers roomForOne.
 		return nil, conns.Leader{}, false
 	}
 	switch {
@@ -263,7 +265,9 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	case !p.knownEpoch(it):
 		return nil, conns.Leader{}, false // The ledger must name a leader epoch before its first batch is written.
 	case p.producers.Holds(it.vEnd):
-		return nil, conns.Leader{}, false // With zero_loss, the journal gets its header first, or a retry could be doubled (W3).
+		// With zero_loss, the batch's producer id and sequence are stored on the destination first. Otherwise a crash could lose them,
+		// and the producer's retry after a failover would be written twice (W3).
+		return nil, conns.Leader{}, false
 	}
 
 	p.pop()
@@ -285,17 +289,17 @@ func (p *Pipeline) maySend(broker int32, now time.Time) bool {
 	case p.todo.err != nil:
 		return false // The partition is about to fail, and an earlier batch may be missing.
 	case p.inflight != nil:
-		return false // A second batch could land although the one in flight has failed (M21).
+		return false // A second batch could land although the one in flight has failed, and so leave a gap (M21).
 	case p.switches:
-		return false // The owner is replacing the shown log of a compacted partition with its rebuilt copy, the shadow.
+		return false // The log of a compacted partition is being replaced with its rebuilt copy, whose end must stand still.
 	case p.suspect != nil:
-		return false // The owner must first inspect what another writer has put into the compacted log (H1).
+		return false // Another writer's records must be inspected first, because compaction may keep them in place of mirrored ones (H1).
 	case p.dst.Broker != broker:
 		return false // Another broker leads the partition.
 	case now.Before(p.writeWait):
 		return false // The partition backs off after a refused write.
 	case p.switchDue():
-		return false // The owner can switch to the shadow only while no write is in flight.
+		return false // The rebuilt copy is ready to replace the log, which it can only while no write is in flight.
 	}
 	return true
 }

@@ -165,7 +165,8 @@ func (p *Pipeline) Spooling() bool {
 	return p.spooling()
 }
 
-// fallQuiet lets f vouch for the pipeline, if that has taken the answer of this moment and has nothing left to do.
+// fallQuiet makes the pipeline quiet if it has nothing left to do, and reports whether it did. q is its part of f's last request, whose
+// response came at now.
 func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -175,7 +176,7 @@ func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
 	case p.voucher != nil:
 		return false // It is quiet already.
 	case p.token != q.token || !p.stats.LastFetch.Equal(now):
-		return false // It has not taken this response, or its position has been reset since the request.
+		return false // Its position was reset since the request (token), or it has ignored the response, which so proves nothing.
 	case p.walk.Position != q.spec.offset:
 		return false // The fetch session would keep asking at another offset than the pipeline's.
 	case p.unfinished() != "":

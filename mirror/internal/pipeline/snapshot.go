@@ -108,8 +108,8 @@ func (p *Pipeline) snapshot() Snapshot {
 	if s.Caught.Before(s.Vouched) {
 		s.Vouched = s.Caught
 	}
-	// The TCP window towards the source can be the limit only if the partition lags although the destination keeps up. It keeps
-	// up if nothing waits to be written, or if little does while several ranges are fetched in parallel.
+	// Status blames the TCP window towards the source only if the fetches lag although the destination keeps up. It keeps up if nothing
+	// waits to be written. While the partition is fetched over several connections (ranged), a queue below half its limit counts too.
 	behind := p.flowing && p.walk.Position < p.stats.SourceEnd
 	destKeepsUp := !s.Busy || (p.ranged && p.queued < aheadQueue/2)
 	if behind && destKeepsUp {

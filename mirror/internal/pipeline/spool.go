@@ -23,8 +23,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The spool is a topic on the destination that takes what a window can't keep in
-// memory, or has kept there for long (R4). Each record is one [window.Entry]: its
+// A window holds a partition's batches in memory while they wait for the markers of the source's transactions. The spool is a topic on
+// the destination that takes what a window has no room for, or has kept for long (R4). Each record is one [window.Entry]: its
 // key is a spoolKey in JSON, and its value is the source's batches as they came.
 
 const (
@@ -82,18 +82,20 @@ func (p *Pipeline) spoolJob() func(context.Context) error {
 		return nil
 	}
 	if t.window == nil && t.spool.start >= t.spool.end {
-		return nil // There is no window to write, and no entry to trim.
+		return nil // The source has no transactions, and the spool is empty, so there is nothing to write or to delete.
 	}
 	_, size := t.window.Spooled()
 	switch now := time.Now(); {
 	case now.Before(t.spool.retryAt):
 		// The spool rests after a failure.
 	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
-		return p.trimSpool // This comes first, so that a spool which can't be trimmed doesn't grow.
+		// The oldest entries are no longer needed. They stay while a compacted partition is rebuilt (shadowing), because a failover would
+		// go on in the old log, and may need them. Trimming comes before writing, so that a spool which can't be trimmed doesn't grow.
+		return p.trimSpool
 	case t.window == nil || size >= p.ws.Tuning.SpoolMaxBytes:
 		// There is nothing to write, or the spool has reached its limit.
 	case t.window.Full() || p.spoolDue(now):
-		// The window is out of memory, or has batches that must not stay in memory alone any longer (R4).
+		// The window is out of memory, or has batches that are due to be stored, because a crash and a lost source would lose them (R4).
 		return func(ctx context.Context) error {
 			p.spill(ctx)
 			return nil

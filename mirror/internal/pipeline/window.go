@@ -15,7 +15,8 @@ import (
 )
 
 // A partition without transactions queues an answer's batches without copying them. From the first transaction on,
-// answers go into a [window.Window] instead, and the queue is filled from there.
+// answers go into a [window.Window] instead. That holds batches until their transactions have ended, and then releases the committed
+// ones to the queue of batches that are to be written.
 
 // txnState is what a partition keeps for the source's transactions.
 type txnState struct {
@@ -204,13 +205,13 @@ func (p *Pipeline) takesReleased(room int) bool {
 	case p.queued >= room || len(p.queue) >= maxQueue:
 		return false // The queue is full.
 	case p.crowded():
-		return false // Small batches wait in the window, so that they are queued together and can be merged.
+		return false // Enough small batches are queued. Further ones wait, so that they are queued together and can be merged.
 	case p.drain || p.todo.question != nil:
-		return false // The source has cast doubt on the end of the log, so these records may be cut.
+		return false // The source may lack the end of the copy, so these records may have to be cut.
 	case p.todo.err != nil:
 		return false // The partition is about to fail.
 	case p.shadowing() && !p.prepared():
-		return false // The owner has yet to prepare the rebuild of a compacted partition.
+		return false // A compacted partition is to be rebuilt, but the end of the old log, which readers see meanwhile, is not known yet.
 	case p.queued > 0 && p.memory().exhausted():
 		return false // Queued batches are copies, so without free memory only an empty queue gets any.
 	}
@@ -245,7 +246,7 @@ func (p *Pipeline) CheckWindow(ctx context.Context, c *kconn.Conn, src conns.Lea
 	return err
 }
 
-// Leftover is the window of a halted pipeline. A stop appends what has committed in it.
+// Leftover is the window of a halted pipeline. A failover appends what has committed in it.
 type Leftover struct {
 	End    int64       // the source offset after it
 	Open   []epoch.Txn // the transactions that have not ended
@@ -262,9 +263,11 @@ func (p *Pipeline) Leftover(ctx context.Context, at window.Start, restore bool) 
 	}
 	switch {
 	case !p.txns.window.Covers(at.Offset):
-		p.setWindow(nil) // The window doesn't continue the log.
+		p.setWindow(nil) // There is no window, or it doesn't continue the log, which ends at at.Offset.
 	case restore && p.owes(at.Offset):
-		p.setWindow(nil) // The spool has records that were promised to be safe, and that this window lacks (Z3).
+		// With zero_loss, producers may have got acknowledgements for records beyond this window's end. The spool may have the only copy,
+		// so the window is read from there instead (Z3).
+		p.setWindow(nil)
 	}
 	restore = restore && p.txns.window == nil
 	p.mu.Unlock()

@@ -100,7 +100,8 @@ func (k laneKey) firstLane() laneKey {
 	return k
 }
 
-// combine leaves the work of all lanes to the first, where that is idle and has work anyway.
+// combine saves requests. A broker has several writers, each with a connection and a number, its lane. Where the writer of lane 0 is idle
+// and is about to be woken anyway, it becomes the host: it takes the others' partitions along as guests, and they are not woken.
 func (w *wakeUps) combine(ws *Workers, all []fed) {
 	if len(w.writers) < 2 {
 		return
@@ -110,10 +111,12 @@ func (w *wakeUps) combine(ws *Workers, all []fed) {
 	for _, first := range slices.Clone(w.writers) {
 		host := ws.writers[first]
 		if first.lane != 0 || first.level != priority.Ordinary {
-			continue // Only a broker's first writer of the ordinary priority takes other writers' batches along.
+			// Only lane 0 hosts. The other priorities are for topics that zero_loss protects, whose batches keep to their own writers.
+			// mayCarry relies on that: after a broken connection, only ordinary guests check whether the broker has lost their records.
+			continue
 		}
 		if host == nil || !host.idle.Load() {
-			continue // The other writers' batches would have to wait for it.
+			continue // It is gone, busy or not connected, so the other writers' batches would have to wait for it.
 		}
 		beside := func(k laneKey) bool { return k != first && k.firstLane() == first }
 		var guests []*Pipeline
