@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// A planned stop takes over the configs, quotas and ACLs that the source has at its end. It compares them with what the last
+// A planned failover, or stop, takes over the source's final configs, quotas and ACLs. It compares them with what the last
 // syncs applied, and only a difference costs another sync. That happens while the partitions are still mirrored,
 // because a topic that has become compacted must first write its live records again behind any dead ones (H1).
 
@@ -30,7 +30,8 @@ type fence struct {
 	changed bool // a sync has run, and the stop has not looked at its partitions since
 }
 
-// carry compares once. A further call waits for the first.
+// carry compares and syncs once, and stores in the ledger what it has missed, for the failover's report. A further call waits for
+// the first.
 func (c *catchUp) carry(ctx context.Context) {
 	c.fence.once.Do(ctx, func() {
 		limit, cancel := context.WithTimeout(ctx, fenceLimit)
@@ -58,7 +59,7 @@ func (c *catchUp) carry(ctx context.Context) {
 			}
 		}
 		if ctx.Err() != nil {
-			return
+			return // The caller has given up, so the errors may only come from that.
 		}
 		if len(missed.Topics)+len(kinds) == 0 && missed.ACLs == "" {
 			return // Everything was taken over, so there is nothing to report.

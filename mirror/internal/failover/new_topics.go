@@ -24,8 +24,8 @@ const (
 	stopNotesLife = 7 * 24 * time.Hour
 )
 
-// followOrders brings the source's new partitions into a stop. One instance
-// answers each order. All of them sync their topics when it has found something,
+// followOrders brings the source's new partitions into a failover, or stop. An order is the ledger entry that asks for that.
+// One instance carries each order out. All of them sync their topics when it has found something,
 // because each writes the first records of its own partitions.
 func (co *Coordinator) followOrders(ctx context.Context) {
 	var work jobs.Keyed
@@ -178,7 +178,7 @@ func (w *orderWork) isWrongCluster(id string) bool {
 	case id == "":
 		return false // The response names no cluster.
 	case id == w.co.ClusterID():
-		return true // It is the destination itself.
+		return true // source.bootstrap leads to the destination itself.
 	}
 	// Any other cluster is wrong only if the source's id is known.
 	return w.s.Topics.Cluster() != "" && id != w.s.Topics.Cluster()
@@ -274,7 +274,8 @@ func (w *orderWork) needed(ctx context.Context, began time.Time, topic string, n
 	return cs, whole, nil
 }
 
-// missed returns the records of a topic for which a view shows no stop.
+// missed returns the ledger's records of those of a topic's n partitions that still need a stop command. view is the ledger as it was
+// read. whole is as for needed.
 func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*ledger.Record, whole bool) {
 	o := w.order
 	whole = n > 0
@@ -290,11 +291,12 @@ func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*l
 		}
 		switch {
 		case o.LookOnly:
-			// The order has new partitions mirrored, but not stopped.
+			// The order asks only that new partitions are mirrored, and not that they are failed over.
 		case r.Desired == epoch.StateStopped:
-			// The partition has obeyed a stop already.
+			// The partition is failed over already, or on its way there.
 		case e.Pending(), c != nil && !c.At.Before(o.At):
-			// A stop would replace a command that is not obeyed yet, or that is no older than the order.
+			// The ledger keeps one command for each partition. A stop would replace one that the partition has yet to obey, or
+			// one that was given with this order or after it.
 		default:
 			parts = append(parts, r)
 		}

@@ -13,8 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// NoteProducers makes a note of what a partition's table knows, or returns nil if none is to be stored. b is the book
-// that is about to be written as STOPPED, and end is the first source offset that is not here.
+// NoteProducers makes the ledger entry, or note, by which the source's producers are recognised after a partition's failover, or stop.
+// It returns nil if none is to be stored. b is the partition's state that is about to be written as STOPPED, and end is the first
+// source offset that is not here.
 type NoteProducers func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error)
 
 // ProducerNotes returns the function for a mirror, which need not be configured here.
@@ -91,13 +92,15 @@ func (c *sourceTxns) describe(ctx context.Context, stop *producers.Stop, fence i
 	}
 }
 
+// since returns the source's transactions by producer id, for a partition that has stopped at a time. fence numbers the attempt of
+// a switch that makes the source's clients wait, and is 0 without one.
 func (c *sourceTxns) since(ctx context.Context, at time.Time, fence int64) map[int64]*producers.Coordinator {
 	if c.turn.Take(ctx) != nil {
 		return nil
 	}
 	defer c.turn.End()
-	// The coordinators are not asked again for a stop that their last response covers: one that is no later than c.good, or one
-	// behind the same fence of a switch.
+	// Asking for each partition would delay the failover. The last result serves all partitions that have stopped by c.good.
+	// It also serves all of one attempt of a switch, because the clients can't change their transactions while they wait.
 	sameFence := fence != 0 && fence == c.fence
 	if !at.After(c.good) || sameFence {
 		return c.found
@@ -168,9 +171,9 @@ func (co *Coordinator) expireStops(ctx context.Context, now time.Time) error {
 		case p == nil:
 			err = co.Writer.PutNotes(ctx, n.Tombstone())
 		case p.Record == nil:
-			// Without its record, it is not known whether the partition is being stopped.
+			// The ledger has no state of the partition, so another failover of it may be under way.
 		case p.Record.State == epoch.StateStopping || p.Pending():
-			// A new stop may be about to write its note, which must not be overwritten.
+			// The partition is STOPPING or has yet to obey a command. It may be about to write a new note, which must not be overwritten.
 		case co.View.Note(n.Subject, n.ID) != n:
 			// The note has changed since it was listed, and a new stop's note must not be overwritten.
 		case len(stop.Producers) > 0:

@@ -23,7 +23,8 @@ const (
 // SavedNote holds the source's producers between two owners.
 var SavedNote = ledger.Declare[savedTable]("producers-saved", ledger.PerPartition, "9fd705b")
 
-// savedTable is the value of such a note. It is valid until the log is cut.
+// savedTable is the value of such a note, which is an entry of the ledger. It is valid until the log is cut. Lineage names one
+// unbroken history of the log, and CutAt rises with each cut. Next is the source offset up to which the table has seen the batches.
 type savedTable struct {
 	At      time.Time `json:"at"`
 	Lineage string    `json:"lineage"`
@@ -36,9 +37,9 @@ type savedTable struct {
 // describes reports whether s is about the log that a partition has now. Either may be nil.
 func (s *savedTable) describes(p *ledger.Partition) bool {
 	if s == nil || !topics.Bound(p) {
-		return false
+		return false // Nothing is saved, or the log is no copy now: it is unknown, STOPPED, or not yet cut by its failback.
 	}
-	// The log must have been neither replaced nor cut since.
+	// After the log was replaced or cut, the table could name batches that the log lacks.
 	return s.Lineage == p.Record.Lineage && s.CutAt == p.Record.CutAt
 }
 
@@ -52,7 +53,8 @@ func (s *savedTable) overtakes(other *savedTable) bool {
 	case s.Next <= other.Next:
 		return false // It reaches no further.
 	}
-	// The times tell which owner was the later one, unless the other table was copied only after its partition had left.
+	// The later time shows the later owner. But if the other table was copied only after its instance had lost the partition, its
+	// time is too late, and so proves nothing.
 	return other.left || s.At.After(other.At)
 }
 

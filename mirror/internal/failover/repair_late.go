@@ -39,7 +39,7 @@ func (s *Mirror) watchStopped(ctx context.Context) {
 	}
 }
 
-// watched returns this instance's STOPPED partitions whose source is still watched.
+// watched returns this instance's STOPPED partitions whose former source is still watched for late records.
 func (s *Mirror) watched() (recs []*ledger.Record) {
 	if s.Topics.Deleted() {
 		return nil
@@ -51,11 +51,11 @@ func (s *Mirror) watched() (recs []*ledger.Record) {
 		case !mine[e.Home]:
 			// Another instance owns the partition.
 		case !latenote.Stopped(r):
-			// It is not STOPPED, or doesn't know where it has left its source.
+			// It is not STOPPED, or it is not known at which source offset its copy ends, from which late records are counted.
 		case view.Held(e):
 			// A switch still keeps clients from writing to it here.
 		case r.Mirror == s.Name && time.Since(r.Left.At) < s.WatchAfterStop:
-			// It belongs to this mirror, and has stopped recently enough.
+			// It belongs to this mirror, and its failover at Left.At is recent enough.
 			recs = append(recs, r)
 		}
 	})
@@ -106,7 +106,8 @@ func (w *lateWatch) look(ctx context.Context) error {
 	return nil
 }
 
-// markFailbacks ends the watch of partitions that the source now mirrors from here.
+// markFailbacks ends the watch of partitions that the source now mirrors from here, because the copies would count as late records.
+// moved holds the findings that are about to be stored, and one with Over set ends the watch.
 func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.Record, moved map[*ledger.Record]latenote.Seen) error {
 	var since time.Time
 	if len(moved) > 0 {
@@ -117,8 +118,8 @@ func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.Record, mo
 		return err
 	}
 	for _, r := range recs {
-		// The source's ledger shows a failback. Where the source's proxy is bypassed, it is only known that the topic is a mirror
-		// topic there, which counts as one too.
+		// theirs is the source's ledger, which shows a failback. It is nil if the source is reached without a Lockstep in front of it.
+		// Then bare names the topics that are copies there, and each of those counts as failed back.
 		if bare[r.Topic] || (theirs != nil && latenote.FailedBack(w.s.co.ClusterID(), r, theirs.Partition(r.Topic, r.Partition))) {
 			moved[r] = latenote.Seen{Stop: r.Left.At, Over: true}
 		}

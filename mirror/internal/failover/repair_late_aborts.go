@@ -13,13 +13,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// abortTails remembers, by record key, the ends of source logs that hold only abort markers behind the stop.
+// abortTails remembers, by partition, the tails that hold only abort markers. A tail is what the source has beyond the copy after a
+// failover: the offsets from From, the first that is not here, up to End, the source's high watermark.
 //
 // The source aborts the transactions that clients left open when they moved. That loses nothing and must raise no
 // alarm. A commit marker does count, because the records of its transaction are not here.
 type abortTails map[string]latenote.Seen
 
-// discount takes the tails that hold only abort markers out of moved. A tail that can't be read stays in it.
+// discount takes the tails that hold only abort markers out of moved, whose tails are about to be stored as late records.
+// A tail that can't be read stays in it.
 func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, moved map[*ledger.Record]latenote.Seen) {
 	if ends.Err != nil {
 		return
@@ -27,14 +29,14 @@ func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, mov
 	ctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	for r, seen := range moved {
-		was := latenote.SeenOf(s.co.View, r)
+		was := latenote.SeenOf(s.co.View, r) // the tail that the ledger has
 		switch {
 		case seen.From != was.From:
 			continue // The offset at which the logs part has changed, and that must be stored.
 		case was.End > was.From:
 			continue // Late records have been counted already.
 		case seen.End <= seen.From:
-			continue // The source has nothing behind the stop.
+			continue // The source has nothing beyond the copy.
 		case seen.End-seen.From > destlog.MaxMarkers:
 			continue // The tail is too long to be read for this.
 		}
@@ -50,7 +52,7 @@ func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Recor
 	next := tail.From
 	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, l.Of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
-			// A gap before a marker may have held a record.
+			// A gap before a marker may have held a late record, so the tail counts then.
 			follows := b.BaseOffset() == next
 			if !follows || !isAbortMarker(b) {
 				return errors.New("no abort marker")

@@ -15,9 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// A switch's decision needs a complete copy, not a stopped one. So an owner halts each partition that has reached the source's
-// end, syncs the groups and the configs, stores the checkpoints that have changed, and says so in one note. Any partition
-// about which there is a doubt stops before the decision, like those of a failover.
+// A switch's decision, the step that moves the clients to the destination, needs a complete copy, not a STOPPED one. So an instance
+// halts each partition that has reached the source's end, syncs the groups and the configs, stores the positions that have changed,
+// and says so in one ledger entry, its note. Any partition about which there is a doubt stops before the decision, as in a failover.
 
 // Standing says how far a partition is on its way to a stop after the decision.
 type Standing uint8
@@ -37,7 +37,8 @@ const (
 	checkpointPace = 50 * time.Millisecond
 )
 
-// awaitDrained waits until the attempt of a prepared stop has drained its fronts. It returns false if that ends first.
+// awaitDrained waits until an attempt of a switch says in the ledger that its fronts have no more requests under way to the source.
+// It returns false if the attempt ends first. at is the time of its stop commands, and mark is the number of its FENCED state.
 func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, mark int64) (drained bool) {
 	view := s.co.View
 	view.Until(ctx, func() bool {
@@ -47,7 +48,8 @@ func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, mark int64) (dr
 		if drained {
 			return true
 		}
-		// An unknown role doesn't show that the attempt has ended.
+		// The attempt has ended if it is Completing no more, that is, no longer waits for the copies. But the role is Unknown if this
+		// instance has read the commands and not yet that state of the switch, and then the wait goes on.
 		return role.Role() != sites.Unknown && !role.Completing()
 	})
 	return drained
@@ -104,7 +106,8 @@ func (s *Mirror) shapers() func(topic string) bool {
 	}
 }
 
-// vouch does the rest for complete partitions, and writes the note.
+// vouch stores the positions of complete partitions, syncs the groups and the configs, and writes the note. It also covers the quiet
+// topics, which were found idle and fully copied before the clients had to wait. synced is nil if no groups were synced.
 func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	var beside sync.WaitGroup
 	beside.Go(func() { c.store(ctx, slices.Clone(parts)) })
@@ -120,12 +123,12 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 		case p.Standing() != Stored:
 			c.stopFirst(p) // It is complete no more, or the ledger lacks its position or its log start.
 		case err != nil, synced != nil && synced.Behind[p.Key()]:
-			c.stopFirst(p) // A group's offset may not be in step, which only the report of a stop can say.
+			c.stopFirst(p) // A group's offset may differ from the source's, and only a stop stores a report that names the group.
 		case shapes(p.Key().Topic):
-			c.stopFirst(p) // Its topic needs the source's configs back before clients write, and gets them only once it is STOPPED.
+			c.stopFirst(p) // The source's timestamp type or compression must apply before clients write, and is set only once STOPPED.
 		}
 	}
-	// A topic is quiet no more if its groups may not be in step, or if it needs those configs back first.
+	// For the last two reasons a topic also ceases to count as quiet, so that its partitions stop before the decision too.
 	c.rouse(func(topic string) bool {
 		groupsInDoubt := err != nil || (synced != nil && !synced.Quiet[topic])
 		return groupsInDoubt || shapes(topic)

@@ -75,7 +75,8 @@ func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
 	_ = g.Wait()
 }
 
-// settle sorts groups after a comparison: it keeps those open that need another, and notes those that are ahead.
+// settle sorts groups after a comparison with the destination. Those that need another one go into s.open, and those that would skip
+// records after a failover go into s.ahead.
 func (s *Sync) settle(names []string, x pass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,7 +91,8 @@ func (s *Sync) settle(names []string, x pass) {
 			}
 			switch e.reason {
 			case Synced, Moved, Null, Garbled:
-				// Nothing is left to write until one of the two offsets changes.
+				// The offset is copied, or a client's commit here stays (Moved), or the source has none (Null) or an invalid one (Garbled).
+				// So nothing is left to write until the offset changes on either cluster.
 			default:
 				if !e.part.stopped {
 					s.open[name] = true
@@ -109,7 +111,10 @@ func (g *group) each(scope func(*Part) bool, f func(*entry)) {
 	}
 }
 
-// decide compares a group with what stands on the destination. mu is held.
+// decide compares a group with its offsets on the destination, ts, and returns what to commit and to delete. mu is held.
+//
+// An entry is the group's offset of one partition: src on the source and dst here, with At -1 for none. It follows the source while
+// dst counts as Lockstep's copy, which may be set back or deleted. claim sets whether it does.
 func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) job {
 	now := s.now()
 	type standing struct {
@@ -143,7 +148,7 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		e.unsure = at.code != 0
 		if !e.unsure {
 			e.see(at.Offset, g.members)
-			committedHere := !e.follows && e.dst.At >= 0 && e.dst.At != e.src.At // The offset is a client's, and no copy.
+			committedHere := !e.follows && e.dst.At >= 0 && e.dst.At != e.src.At // A client has committed it here, so it is no copy.
 			own = own || committedHere
 		}
 	})
@@ -160,7 +165,7 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			continue
 		}
 
-		goneOnSource := e.src.At == -1 && !e.untold()
+		goneOnSource := e.src.At == -1 && !e.untold() // untold means that the source's offset is just not known yet.
 		usedHere := own || g.members
 		if goneOnSource && (usedHere || e.dst.At < 0) {
 			// The source has deleted the offset, but nothing is deleted here. Either clients use the group here, and then it keeps
@@ -169,11 +174,13 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		}
 
 		d := s.decideEntry(g, e, x)
+		// Local says that the partition is failed over, so that its clients commit here.
 		if !p.bounds.Local {
 			e.skips = 0
 			blockedByMembers := d.Reason == Active && e.src.At >= 0
 			if d.Reason == Moved || blockedByMembers {
-				// The offset here stays although it differs from the source's, so the group may skip records after a failover.
+				// The offset here stays, because a client has committed it (Moved), or because members here prevent a commit (Active).
+				// If it is above the source's, the group would skip records after a failover, and status must warn of that.
 				e.skips = p.bounds.skips(e.src, e.dst)
 			}
 		}
@@ -183,11 +190,12 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			text = at.meta
 		}
 
-		// An offset that is in step is committed again if its metadata differs, or before the brokers let it expire. A share
+		// An offset that matches the source's is committed again if its metadata differs, or before the brokers let it expire. A share
 		// group's offsets don't expire. After a failover, or while the group has members here, the clients commit themselves.
 		inStep := d.Reason == Synced && !d.Commit
 		rewritable := !g.share && !p.bounds.Local && !g.members
 		if inStep && rewritable {
+			// ours says that Lockstep has written the offset or has found it matching, and written says when.
 			mayExpire := e.ours && now.Unix()-e.written >= int64(groupRewrite/time.Second)
 			metadataDiffers := metaHash(at.meta) != e.meta && e.text != nil
 			d.Commit = metadataDiffers || mayExpire
@@ -229,9 +237,10 @@ func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
 	p := e.part
 	k := e.known(g.members, x.Order)
 	copyable := e.src.At >= 0 && !g.members // The source has an offset, and no member here is in the way of a commit.
-	if x.fenced && copyable && p.copies.Has(g.name) {
-		// The ledger calls this offset a copy. The gates of a switch go by the ledger, and the groups that they have let pass
-		// must not skip records.
+	lastSyncOfSwitch := x.fenced
+	if lastSyncOfSwitch && copyable && p.copies.Has(g.name) {
+		// The ledger lists this offset as a copy, so the checks before the switch have relied on its being overwritten. With the claim
+		// Sources it is, even if it is above the source's. Otherwise the group would skip records.
 		k.Claim = Sources
 	}
 	cut := p.Cut(e.looked, e.dst)
@@ -240,10 +249,11 @@ func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
 	}
 	d := Decide(e.src, e.dst, k, &p.bounds, cut)
 
-	end, told := s.gate.ends[p.Key]
+	end, told := s.gate.ends[p.Key] // the source's high watermark and its leader epoch, if the source has told them
 	beyondSourceEnd := end.epoch >= 0 && e.src.Epoch > end.epoch && e.src.At > end.offset
 	if told && d.Reason == EpochUnknown && beyondSourceEnd {
-		// The source's log has neither the offset nor the leader epoch, so waiting for the epoch would not help.
+		// A commit normally waits until its leader epoch is mirrored (EpochUnknown). But the source's log has neither this offset nor
+		// this epoch, so the wait might never end. The commit is treated as one without an epoch.
 		d = Decide(Offset{e.src.At, -1}, e.dst, k, &p.bounds, cut)
 	}
 

@@ -58,7 +58,8 @@ type Part struct {
 // local reports whether the partition is STOPPED and takes local writes.
 func (p *Part) local() bool { return p.stopped && p.reason == Stopped && p.bounds.Local }
 
-// Look takes in a partition's bounds.
+// Look takes in a partition's bounds, which say where its log starts and ends, and notes any cut since the last call. why is 0 if
+// its groups can be synced now. A cycle is one turn of the loop that syncs the groups.
 func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 	p.unsettle()
 	p.reason = why
@@ -78,9 +79,11 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 
 	at := cutSince(p.seen, b.Log, p.end, b.Rebuild)
 	upTo := int64(-1)
-	resumed := p.stopped && !b.Exact // The partition was failed over, and is mirrored again.
+	// Exact bounds are the final ones of a failover. Any others show that a partition which was failed over is mirrored again.
+	resumed := p.stopped && !b.Exact
 	if p.seen == nil || (at < 0 && resumed) {
-		// No earlier look shows a cut, but the ledger tells whether a failback has cut what clients wrote here.
+		// This is the first call, or the log shows no cut (at < 0) since before the failover. A failback may have cut what clients
+		// wrote here all the same, and groups above that cut would skip records. nativeCutOf finds it in the ledger.
 		at, upTo = nativeCutOf(b.Log)
 	}
 	if resumed {
@@ -94,8 +97,8 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 
 	inRefill := b.Refill.From <= at && at < b.Refill.To
 	if at >= 0 && b.Refill != p.refill && inRefill {
-		// A failback has cut records that both clusters have. They are mirrored again at the same offsets, so only the groups
-		// beyond them are set back (R7).
+		// Refill holds the records that a failback has cut although both clusters have them. They are mirrored again at the same
+		// offsets, so only the groups beyond them are set back (R7). A Refill that was seen before (p.refill) belongs to an earlier cut.
 		at = b.Refill.To
 	}
 	p.refill = b.Refill
@@ -112,7 +115,8 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 	p.end = b.Position
 }
 
-// Cut returns the lowest cut found after the cycle looked that can affect dst, or -1.
+// Cut returns the lowest cut that can affect dst, a group's offset on the destination, or -1. looked is the cycle in which dst was last
+// compared with the log.
 func (p *Part) Cut(looked int32, dst Offset) int64 {
 	cut := int64(-1)
 	for _, c := range p.cuts {

@@ -119,7 +119,7 @@ type standing struct {
 func (st *standing) givenUp(now time.Time) bool {
 	switch {
 	case st.stuck.IsZero():
-		return false // It is not stuck.
+		return false // It has caught up, or makes progress.
 	case now.Sub(st.stuck) >= StuckLimit:
 		return true
 	}
@@ -127,8 +127,8 @@ func (st *standing) givenUp(now time.Time) bool {
 	return st.failed && now.Sub(st.stuck) >= stallLimit
 }
 
-// track notes a partition's progress towards the source's end. A retry that fails
-// again is no progress.
+// track notes a partition's progress towards end, the source's high watermark, and so whether the groups' offsets wait for it.
+// A retry that fails again is no progress.
 func (st *standing) track(r Reach, end int64, now time.Time) {
 	if r.Motion == Paused && end != unknownEnd { // the source may have deleted a topic whose end it doesn't tell
 		*st = standing{paused: true, target: unknownEnd, inHand: r.InHand}
@@ -137,7 +137,7 @@ func (st *standing) track(r Reach, end int64, now time.Time) {
 
 	progressed := r.InHand != st.inHand && r.Motion == Moving
 	if r.InHand >= end || progressed {
-		// The partition has caught up or is being copied again, so a stop waits for it again.
+		// The partition has caught up or is being copied again, so the offsets of a failover wait for it again.
 		st.lost = false
 	}
 	if r.InHand != st.inHand || r.InHand >= end || r.Motion >= Ending {
@@ -237,8 +237,8 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 	for k, r := range reach {
 		st := t.standings[k]
 		if st == nil {
-			// A partition is in its first copy if it has appeared since the first look, or has no position in the ledger. One
-			// whose clients a switch has moved is not.
+			// A first copy may take hours, so no offsets wait for it. A partition is in it if it has appeared since the first call, or has
+			// no position in the ledger. But one whose clients a switch has moved had its records before.
 			firstCopy := !r.Switched && (!first || r.Stored < 0)
 			st = &standing{excused: firstCopy, target: unknownEnd}
 			t.standings[k] = st
@@ -246,12 +246,13 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 		st.paused = r.Motion == Paused
 		failedOver := r.Motion == Ended && !r.Switched
 		if r.Motion == Resting || failedOver {
-			// A partition that is rebuilt, or stopped without a switch, won't catch up soon, and must not hold all groups back.
+			// A partition that is being rebuilt, or was failed over without a switch, won't catch up soon. It must not hold groups back.
 			st.excused = true
 			st.target = unknownEnd
 		}
 
-		// The source's ends could end the excuse of a partition that is catching up, or begin that of a stalled one.
+		// recovering has the source's high watermarks asked for even while no offset waits. They can show that an excused partition has
+		// caught up, or that a stalled one has lagged for long enough to be excused.
 		catchingUp := st.excused && r.Motion == Moving
 		stalled := !st.lost && r.Motion == Stalled
 		t.recovering = t.recovering || catchingUp || stalled
@@ -259,10 +260,11 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 	}
 }
 
-// askEnds asks the source for its ends and sets what the newest round needs.
+// askEnds asks the source for its ends, the high watermarks, and sets what the newest round needs. x says which partitions' offsets
+// the caller is about to write.
 func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass) {
 	t := &s.gate
-	// A stopped partition counts only for the partitions that are stopped with it.
+	// Offsets wait for a STOPPED partition only if they belong to the same failover, or stop. stops has the failovers that still count.
 	stops := map[int64]bool{}
 	for k, r := range reach {
 		p := s.find(k.Topic, k.Partition)
@@ -272,13 +274,14 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 		case r.Motion != Ended:
 			stops[r.Stop] = true // The stop is still under way.
 		case p != nil && x.scope(p):
-			stops[r.Stop] = true // The partition is STOPPED, but this pass writes its offsets.
+			stops[r.Stop] = true // The partition is STOPPED, but the caller is about to write its offsets.
 		}
 	}
-	keys := slices.DeleteFunc(slices.Collect(maps.Keys(reach)), func(k partkey.Key) bool {
+	keys := slices.DeleteFunc(slices.Collect(maps.Keys(reach)), func(k partkey.Key) (leftOut bool) {
 		if reach[k].Quiet {
-			return true // A switch has found its copy at the source's end already.
+			return true // No offset has to wait for it: a switch makes its producers wait, and has found it fully copied.
 		}
+		// A partition of an earlier failover is left out, because it will never reach the source's end.
 		return reach[k].Motion == Ended && !stops[reach[k].Stop]
 	})
 
@@ -312,7 +315,7 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 		case r.InHand >= end:
 			// The partition has all that the source has.
 		case st.excused && (r.Stop == 0 || st.lost):
-			// An excused partition holds no offsets back. A stop waits for it all the same, unless it was given up.
+			// An excused partition holds no offsets back. In its own failover it does all the same, unless it was given up (lost).
 			t.passedOver = append(t.passedOver, k)
 		default:
 			need[k] = end
@@ -361,7 +364,7 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 		case len(t.rounds) == 0:
 			return // All rounds have passed.
 		case worst >= Ending:
-			return // The newest round needs a partition that is STOPPING or STOPPED, and so mirrors nothing more.
+			return // The newest round needs a partition that is STOPPING or STOPPED. That mirrors nothing more, so waiting is useless.
 		case ctx.Err() != nil, !time.Now().Before(until):
 			return
 		}
@@ -384,13 +387,14 @@ func (s *Sync) passRounds(reach map[partkey.Key]Reach, x pass) (worst Motion) {
 		}
 	}
 	for i, r := range s.gate.rounds {
-		s.passStarts(r, func(p *Part, start int64) bool {
+		// A round also holds the source's new log starts, and the copy's log start follows only when one passes.
+		s.passStarts(r, func(p *Part, start int64) (passes bool) {
 			if i < passed {
 				return true // The whole round passes.
 			}
-			// A round may need only partitions that stand still until their own log starts pass. They would wait for each other,
-			// so those starts pass ahead of the round's offsets.
-			// A partition that stops mirrors nothing more, so its start has no reason to pass before its groups do.
+			// A start overtakes a partition if it lies above all that is mirrored. Mirroring then stands still until the start passes.
+			// The rounds below jumps need only such partitions, and would wait for ever. So those starts pass ahead of the offsets.
+			// A partition that is failed over mirrors nothing more, so its start has no reason to pass early.
 			jumpsAhead := i < jumps && overtakes(p, start)
 			return jumpsAhead && !p.stopped
 		})

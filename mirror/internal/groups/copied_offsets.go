@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The ledger names the groups whose offsets here are copies of the source's. So a process that was away still follows a
-// group that was set back or deleted meanwhile, and leaves clients' own offsets alone.
+// For each partition a note, which is an entry of the ledger, names the groups whose offsets here are copies of the source's. So a
+// process that was away still follows a group that was set back or deleted meanwhile, and leaves clients' own offsets alone.
 
 // copiesRate bounds the bytes a second that these notes add to the ledger.
 const copiesRate = 100 << 10
@@ -90,6 +90,8 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 	}
 }
 
+// adopt marks the offsets that the notes name as copies. It finds the groups by their hashes among those of the destination, s.here.
+// s.plan.watched has the groups that are known on the source.
 func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	names := map[groupreport.Hash]string{}
 	for name, l := range s.here.groups {
@@ -98,7 +100,7 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 			// The mirror selects the group, although the source may no longer list it.
 			names[groupreport.HashOf(name)] = name
 		case w != nil && w.share == l.share:
-			// Both clusters have the same kind of group under that name.
+			// Both are share groups, or neither is. A group of the other kind only has the same name, and is no copy.
 			names[groupreport.HashOf(name)] = name
 		}
 	}
@@ -162,10 +164,11 @@ func (s *Sync) keptCopies(p *Part) map[groupreport.Hash]int64 {
 	return map[groupreport.Hash]int64{}
 }
 
-// changedCopies returns what the notes that are to be written will say.
+// changedCopies returns what the notes that are to be written will say. stopping is as for copiesNoteDue.
 func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	groups := map[*Part]map[groupreport.Hash]int64{}
 	for _, p := range s.unsettled() {
+		// unsaved says that the note may be out of date. A drill's stand-in topic needs none.
 		if s.copiesNoteDue(p, stopping) && p.unsaved && !ledger.DrillTopic(p.Topic) {
 			if kept := s.keptCopies(p); kept != nil {
 				groups[p] = kept
@@ -194,11 +197,14 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	for p, of := range groups {
 		var stop *groupreport.Stop
 		if p.local() || (stopping[p] && p.report.Stop != nil) {
-			// The note names the partition's stop. A partition that is complete and waits for a switch's decision has none yet.
+			// The partition is STOPPED (local) or about to be, so the note names that failover, for the failback. In a switch,
+			// report.Stop is still nil for a fully copied partition that stops only after the clients have moved.
 			stop = groupreport.StopOf(p.bounds.Log)
 		}
 		c := groupreport.NewCopies(of, stop)
-		needless := p.copies == nil && len(of) == 0 && !p.inherits // It names no group, and has no earlier note to replace.
+		// p.copies is the note that the ledger has. An empty note is needed only to replace that, or one that was taken up from either
+		// cluster's ledger (inherits).
+		needless := p.copies == nil && len(of) == 0 && !p.inherits
 		if reflect.DeepEqual(c, p.copies) || needless {
 			p.unsaved = false
 			continue
@@ -210,14 +216,14 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	return changed
 }
 
-// copiesNoteDue reports whether a change of a partition's note is to be written now. stopping holds the partitions of a
-// last sync or a stop, and is nil otherwise.
+// copiesNoteDue reports whether a change of a partition's note is to be written now. stopping holds the partitions that are being
+// failed over, and is nil at other times.
 func (s *Sync) copiesNoteDue(p *Part, stopping partSet) bool {
 	switch {
 	case stopping[p]:
-		return true // A failback may read the note right after the stop.
+		return true // A failback may read the note right after the failover.
 	case stopping != nil:
-		return false // Only the notes of the stopping partitions are written now.
+		return false // The failover must not wait for other partitions' notes.
 	case p.local():
 		return true // The partition is STOPPED, so a failback may read the note at any time.
 	}

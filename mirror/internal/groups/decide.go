@@ -163,8 +163,8 @@ func (b *Bounds) clamp(c Offset) Offset {
 	return Offset{off, e}
 }
 
-// above tells whether a commit found here stands on records that were cut: cut
-// is the lowest cut since the group was looked at, -1: none.
+// above reports whether a commit on the destination stands on records that were cut, so that its group would skip those that replace
+// them. cut is the lowest cut since the group was looked at, or -1.
 func (b *Bounds) above(c Offset, cut int64) bool {
 	if b.Exact && c.At > b.End {
 		return true
@@ -177,7 +177,8 @@ func (b *Bounds) above(c Offset, cut int64) bool {
 	}
 	e, end := b.Log.EndOffsetFrom(c.Epoch, b.Start, b.Position)
 	if e < 0 {
-		// The log lacks the commit's leader epoch. If it has had that epoch before, then its records were cut.
+		// The log has no end for the commit's leader epoch. MaxEpoch is the highest that it has ever had. So an epoch up to that one was
+		// cut, and a higher one has yet to be mirrored.
 		return c.Epoch <= b.Log.MaxEpoch
 	}
 	// A commit beyond the end of its leader epoch stands on records that were cut. In the newest epoch it may be valid all the
@@ -222,7 +223,8 @@ func Decide(src, dst Offset, k *Known, b *Bounds, cut int64) Decision {
 	}
 	movedAfterStop := why == Moved && b.Local
 	if why == Synced || movedAfterStop {
-		// Nothing is committed, but the caller learns where the source's offset lies in this log.
+		// Nothing is committed: the offsets match (Synced), or a client's commit here stays after the failover. To still says where the
+		// source's offset lies in this log, so that the caller can remember a matching offset as its copy.
 		return Decision{To: to, Reason: why}
 	}
 	return Decision{Reason: why}

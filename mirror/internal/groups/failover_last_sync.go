@@ -15,10 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// lastSync is a request for the last sync of some partitions.
+// lastSync is a request to copy the groups' offsets of some partitions a last time, before their failover, or stop. The outcome is each
+// partition's report, which lists the offsets that are not in step with the source.
 type lastSync struct {
 	bounds map[partkey.Key]Bounds
-	quiet  map[string]bool // see switch_quiet_topics.go
+	quiet  map[string]bool // topics that a switch has found idle and fully copied; they are synced without being halted
 	due    bool            // see [Bounds].Due
 	result *Completion     // nil unless the stops are to follow a switch's decision
 	notes  []*ledger.Note  // for a stop that is due
@@ -137,13 +138,14 @@ func (s *Sync) finish(ctx context.Context) {
 	s.mu.Unlock()
 
 	asked := s.syncNow(ctx, parts, last, true)
-	// Behind the fence of a switch the sync is tried again, because an offset that comes later is of no use to the clients.
+	// While a switch is FENCED, the sync is tried again. Its clients join their groups here right afterwards, so an offset that comes
+	// later is of no use to them.
 	for try := 1; last.fenced && try < fencedTries; try++ {
 		if asked && !parts.unfinished() {
-			break // The source has responded for all groups, and another try would improve no report.
+			break // The source has responded for all groups, and no offset is left that another try could write.
 		}
 		if !s.fenced() {
-			break // The fence has ended, so no client waits for this sync any more.
+			break // The switch is FENCED no more, so no client waits for this sync.
 		}
 		backoff.Sleep(ctx, time.Duration(try)*fencedPace)
 		asked = s.syncNow(ctx, parts, last, true)
@@ -188,11 +190,14 @@ func (ps partSet) markStopped() {
 
 func (ps partSet) has(p *Part) bool { return ps[p] }
 
-// syncNow reads all groups if the source answers, commits the newest offsets that
-// the gate allows, and brings the partitions' reports up to date. It reports whether the source has answered for all.
+// syncNow reads all groups if the source responds, commits the newest offsets that s.gate allows, and brings the partitions' reports up
+// to date. It reports whether the source has responded for all groups.
+//
+// s.gate holds offsets back until the records that their groups may have written are mirrored. Each of its rounds holds some offsets,
+// and needs the partitions to reach the high watermarks that the source had when it was asked.
 func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool) bool {
 	x.scope = func(p *Part) bool {
-		// A switch's last sync also covers its quiet topics, whose partitions are still mirrored.
+		// The partitions of a switch's idle topics are not among parts, because they are still mirrored. Their groups move too.
 		return parts[p] || (x.quiet[p.Topic] && mirrored(p))
 	}
 
@@ -245,11 +250,11 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	}
 	waiting := false
 	rounds := len(s.gate.rounds)
-	// The source responds, no operator has forced the offsets past the gate, and the pass covers all groups.
+	// The source responds, no operator has forced the offsets past s.gate, and the sync is not limited to some groups.
 	wholeSync := err == nil && !x.Force && len(x.only) == 0
 	if rounds > 0 && wholeSync && !s.gate.rounds[rounds-1].asked.IsZero() {
-		// Some offsets still wait for their groups' output. They are written later, if the partitions reach the ends that the
-		// source has told for the newest round.
+		// Some offsets are still held back. s.late has them written after the failover, if the partitions reach the high watermarks of
+		// the newest round. A round whose asked is zero has none yet.
 		waiting = true
 		s.late = append(s.late, lateRound{maps.Clone(parts), maps.Clone(s.gate.rounds[rounds-1].needs)})
 	}
@@ -259,11 +264,12 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 		r.Asked = asked
 		r.Waiting = waiting && p.stopped
 		r.unsaved = true
-		followed := stopping || !p.stopped // The cycles have followed the source's commits for the partition until now.
+		followed := stopping || !p.stopped // The regular syncs have read the source's commits for the partition until now.
 		if asked {
 			r.Heard = s.now().UTC()
 		} else if followed && p.began <= s.plan.done {
-			// The time up to which the cycles have read the commits counts, because a whole sweep has covered the partition.
+			// The source has not responded for all groups, so the report says up to when the regular syncs had read its commits. That
+			// holds for the partition only if a read of all groups has begun (plan.done) and ended since its mirroring began.
 			r.Heard = s.contact.heard.UTC()
 		}
 	}
@@ -310,7 +316,7 @@ func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
 func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 	limit := lastSource
 	if s.contact.down || (s.o.Gone != nil && s.o.Gone()) {
-		// The source was silent before, or an operator has declared it lost, so the stop hardly waits for it.
+		// The source was silent before, or an operator has declared it lost. A longer wait would only delay the failover.
 		limit = lastDown
 	}
 	var there listed

@@ -158,8 +158,9 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 	return row, true
 }
 
-// restore sets the offsets of a stopped partition to what its report lists,
-// which may come from an earlier owner.
+// restore sets the offsets of a STOPPED partition to those that the report of its failover lists as not copied. The report may come
+// from an earlier owner. In an entry, dst is the offset here, and read is the source's newest. src is the source's newest that need
+// not wait for records to be mirrored. At is -1 for none.
 func (s *Sync) restore(p *Part) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -182,8 +183,9 @@ func (s *Sync) restore(p *Part) {
 		e.compared = row.Here != groupreport.Unknown
 		e.skips = row.Skips
 
-		// The offset in the report counts as the one that the stop has left here, if it is known and may be a copy. It is no
-		// copy if the gate has released no offset of the source, and it lies above any offset that still waits there.
+		// ours lets the source's offset replace the one here, for as long as no client changes that. So the one here must be known, and
+		// may be Lockstep's copy. It is a client's if no offset of the source is due to be written (Owed, src), and it lies above the
+		// source's newest.
 		mayBeCopy := row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At
 		e.ours = e.compared && mayBeCopy
 		e.last.dst = e.dst

@@ -24,18 +24,21 @@ func (p *Part) unsettle() {
 	}
 }
 
-// needsWork reports whether a step of a cycle would find anything in a partition, now or later.
+// needsWork reports whether the loop that syncs the groups must keep looking at a partition, in each of its turns, or cycles.
+// r is the partition's report, the ledger entry that lists the offsets which a failover or an operator's sync has not copied.
 func (s *Sync) needsWork(p *Part) bool {
 	r := p.report
 	switch {
 	case p.unsaved:
-		return true // Its note about copied offsets may have to be written.
+		return true // The ledger's list of the groups whose offsets here are copies may have to be written.
 	case mirrored(p) && (p.began > s.plan.done || p.bounds.NextStart+p.heldStart > 0):
-		return true // No whole sweep has covered it yet, or a log start has yet to pass the gate.
+		// Not all groups have been read since its mirroring began. Or the source has a new log start, which the copy follows only
+		// when the records that were written before it are mirrored.
+		return true
 	case p.bounds.Omitted > 0 && !p.stopped:
-		return true // Groups may stand below the start of its copy, which status has to tell.
+		return true // The copy begins above the source's log start. Status must warn of groups that stand in between.
 	case p.local() && (r == nil || r.Stop == nil):
-		return true // The report of its stop has yet to be loaded.
+		return true // It is STOPPED, and the report of that failover has yet to be loaded.
 	}
 	// Its report has yet to be stored, or lists offsets that have yet to be written.
 	return r != nil && (r.unsaved || slices.ContainsFunc(r.Behind, func(o groupreport.Offset) bool { return o.Owed }))
@@ -96,8 +99,9 @@ func (s *Sync) lasts(r rest) bool {
 	return entries == r.entries && (r.anyMove || moves == r.moves)
 }
 
-// observe lets a gate at which nothing waits see the partitions' states, at most once in retryPause. It returns the
-// reach if the source's ends could change who is excused, and otherwise nil.
+// observe shows the partitions' states to s.gate while no offset waits there, at most once in retryPause. s.gate holds offsets back
+// until all partitions have caught up, but excuses some, such as stuck ones. observe returns the reach, which says how far each partition
+// is mirrored, if the source's high watermarks could change which are excused (recovering). Otherwise it returns nil.
 func (s *Sync) observe() map[partkey.Key]Reach {
 	t := &s.gate
 	now := s.now()
@@ -105,8 +109,8 @@ func (s *Sync) observe() map[partkey.Key]Reach {
 		return nil
 	}
 	if s.lasts(t.rest) && (!t.recovering || !s.busy.Load()) {
-		// No partition's state has changed, and the source's ends are of no use: they could change no partition's excuse, or the
-		// source has no group to hold back.
+		// No partition's state has changed since the last look (lasts), so a look at all of them is spared. The high watermarks are not
+		// needed either: they could change no excuse, or the source has no selected group (busy).
 		return nil
 	}
 

@@ -10,7 +10,8 @@ import (
 )
 
 // An application that deletes its input, as Kafka Streams does, has written the output first. So a new log start says
-// the same as a commit, and an offset that is held would be raised to it. It therefore waits in the gate's rounds.
+// the same as a commit, and an offset that is held would be raised to it. It therefore waits in s.gate, which holds commits back until
+// that output is mirrored. A round holds the commits and log starts that wait together.
 
 // holdStarts adds the log starts that the partitions have newly heard to the newest round.
 func (s *Sync) holdStarts(x pass) {
@@ -46,19 +47,19 @@ func (s *Sync) passStarts(r *round, keep func(p *Part, start int64) bool) {
 }
 
 // passUnread lets a log start through at once if no group has an offset in its partition. That is known when all commits
-// from before the start was heard have been read.
+// from before the start was heard have been read. A round's unscreened is when it got its newest start that has yet to be checked here.
 func (s *Sync) passUnread() {
 	var read partSet
 	for _, r := range s.gate.rounds {
 		switch {
 		case r.unscreened.IsZero():
-			continue // All log starts of this round have been looked at.
+			continue // All log starts of this round have been checked.
 		case s.contact.heard.Before(r.unscreened):
-			continue // A commit from before the round's newest log start may still be unread.
+			continue // The source's commits have been read only up to a time before that start.
 		case s.plan.done != s.plan.cycle:
-			continue // A sweep over all groups is under way, and may find an offset.
+			continue // A read of all the source's groups is under way, and may find an offset.
 		case s.plan.misses(), s.feed.gap.Load():
-			continue // Commits may have been missed, which only a sweep will find.
+			continue // Commits may have been missed, which only the next read of all groups will find.
 		}
 
 		if read == nil {

@@ -223,9 +223,9 @@ func (s *Sync) heed(records []*kgo.Record, open openCommits) {
 		}
 		switch g := s.groups[name]; {
 		case g == nil && !hinted && !s.o.Match(name):
-			continue // The group is new, and the mirror doesn't select it.
+			continue // Nothing is known of the group so far, and the mirror's configuration doesn't select it.
 		case g != nil && g.reason == Denied:
-			continue // The source's user may not describe the group, so a read would fail.
+			continue // Lockstep's user may not describe the group on the source, so the OffsetFetch that follows a hint would fail.
 		}
 		switch {
 		case !r.Attrs.IsTransactional():

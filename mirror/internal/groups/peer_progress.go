@@ -51,15 +51,17 @@ func (s *Sync) withPeers(reach map[partkey.Key]Reach) map[partkey.Key]Reach {
 	return reach
 }
 
+// publishReach keeps writing this instance's reach into the ledger, which says how far it has mirrored each partition. The other
+// instances hold their groups' offsets back until that shows the groups' output here.
 func (s *Sync) publishReach(ctx context.Context) {
 	var idle rest
 	var reach map[partkey.Key]Reach
 	for next := pace; ctx.Err() == nil; s.restPublisher(ctx, next) {
 		switch {
 		case !s.busy.Load() && !s.fenced():
-			continue // The source has no selected group and no switch waits, so nobody needs the reach.
+			continue // The source has no selected group (busy) and no switch is FENCED, so nobody needs the reach.
 		case s.lasts(idle):
-			continue // Nothing has changed since the last turn.
+			continue // Nothing that the others need to know has changed since the last turn.
 		case s.ownsAll():
 			continue // No other instance has a partition.
 		}

@@ -134,7 +134,9 @@ func (s *Sync) watchListed(l listed, err error) (added []string, _ error) {
 	return added, nil
 }
 
-// readDue reads the hinted groups, the polled ones and a slice of the sweep.
+// readDue reads the offsets of the source's groups that are due, or of all if whole is set. A group is due for one of three reasons.
+// It is hinted if the feed, which follows the source's offsets topic, has shown a commit. It is polled in turn where the feed can't
+// tell. And the sweep reads all groups once in each interval, some in each call.
 func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	now := s.now()
 	p := &s.plan
@@ -145,12 +147,14 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	}
 	fed := s.feed.live.Load()
 	p.again = s.feed.gap.Swap(false) || p.again
-	// The next sweep begins when the last one has ended, and commits may have been missed or the interval has passed.
+	// The next sweep begins only when the last one has no group left. It doesn't wait for the interval if commits may have been
+	// missed (again).
 	sweepDue := p.again || now.Sub(p.began) >= s.o.Interval
 	begin := whole || (len(p.sweep) == 0 && sweepDue)
 	picked := map[string]bool{} // true for the sweep's groups
 	if begin || (!fed && p.stale(now)) {
-		// A sweep needs a fresh list of the groups. Without the offsets topic, only such a list shows new groups in between.
+		// A sweep needs a fresh list of the groups. Without the feed, only such a list shows new groups between two sweeps, so it is
+		// renewed whenever it is stale.
 		added, err := s.watchListed(s.listOn(ctx, s.src, askLimit, s.acceptedSince(whole, time.Nanosecond)))
 		if err != nil {
 			return err
@@ -198,7 +202,7 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		p.done = p.cycle
 		s.swept(p.began)
 	}
-	// The verdict vouches for this time, so it passes no commit that a listing, a sweep, a hint or a poll has yet to find.
+	// contact.heard tells the verdict that all earlier commits have been read. So it advances to known only if none can be missing.
 	known = earlier(known, p.lastLap)
 	switch {
 	case !answered || !p.whole:

@@ -33,7 +33,9 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 			continue
 		}
 		age := now.Sub(g.rechecked)
-		// A share group's offsets have to be looked up in the log, so it gets a turn only once in an interval.
+		// A share group's offsets are the broker's own, and translating them takes reads of the log. So it gets a turn only once in an
+		// interval. budget bounds the offsets that one call takes in turn. A group that was deleted here, or has got or lost its members,
+		// doesn't wait for either.
 		itsTurn := age >= turn && (!g.share || age >= s.o.Interval)
 		due := budget > 0 && itsTurn
 		if due || s.here.groups[name].active != g.members || s.vanished(g) {

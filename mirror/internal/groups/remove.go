@@ -98,11 +98,14 @@ func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Part) (
 	return nil, errors.Join(errSourceAway, failed[group])
 }
 
-// forgetGone forgets the offsets of a group that neither follow the source any more nor wait for anything. mu is held.
+// forgetGone frees the memory of a group's offsets that the source no longer has, once nothing is left to do for them. mu is held.
 func (s *Sync) forgetGone(g *group) {
-	g.entries = slices.DeleteFunc(g.entries, func(e entry) bool {
-		gone := e.absent && e.reason == Null && !e.follows // The source has no such offset, and none here counts as its copy.
-		waits := e.held || e.owed                          // It has yet to pass the gate, or to be written after a stop.
+	g.entries = slices.DeleteFunc(g.entries, func(e entry) (forget bool) {
+		// The source's last response left the offset out (absent), a comparison has taken that in (Null), and no copy is left here to
+		// be deleted (follows).
+		gone := e.absent && e.reason == Null && !e.follows
+		// A change still waits for records to be mirrored (held), or a failover has left the offset to be written later (owed).
+		waits := e.held || e.owed
 		return gone && !waits
 	})
 	if len(g.entries) == 0 && g.reason == 0 {

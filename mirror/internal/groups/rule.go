@@ -114,7 +114,8 @@ func whileMirrored(s situation) (action, Reason) {
 	return follow, Synced
 }
 
-// afterStop lets a commit made here win. If it is not known what the stop left here, a group only moves forward.
+// afterStop is the rule after the partition's failover, or stop. A commit that a client has made here wins, and has the state Moved.
+// If it is not known what the stop left here, a group only moves forward, because its offset may be a client's.
 func afterStop(s situation) (action, Reason) {
 	forward := s.here == missing || s.here == behind
 	switch {
@@ -126,7 +127,7 @@ func afterStop(s situation) (action, Reason) {
 			return follow, Synced
 		}
 	case s.there == unchanged:
-		return leave, Synced // The source has nothing newer than what the stop has carried over.
+		return leave, Synced // The source has no news since the stop, so its offset would only undo the clients' commits here.
 	case s.claim == Sources:
 		return follow, Synced // No client has changed what the stop has left here.
 	case forward && (s.claim != Clients || s.Force):

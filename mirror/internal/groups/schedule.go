@@ -91,8 +91,8 @@ func (p *schedule) slice(picked map[string]bool, budget int) {
 	}
 }
 
-// poll returns the groups whose turn it is. The feed leaves only share groups,
-// whose state is in another topic, and groups that could not be read.
+// poll returns the groups whose turn it is to be read. fed says that the source's offsets topic is followed. That leaves only share
+// groups, whose state is in another topic, and groups that could not be read.
 func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 	budget := pollBudget * 3 / 4
 	take := func(next *int, want func(*watched) bool) (wrapped bool) {
@@ -107,7 +107,7 @@ func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 			case w == nil:
 				// The group has been forgotten since the names were sorted.
 			case fed && !w.share && !w.failed:
-				// The offsets topic tells when this group commits.
+				// The offsets topic tells when this group commits, so polling it would find nothing more.
 			case want(w):
 				names = append(names, p.names[*next])
 				budget -= max(w.offsets, groupCost)

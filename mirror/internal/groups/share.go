@@ -92,14 +92,15 @@ func (s *Sync) applyShares(ctx context.Context, names []string, x pass) (jobs []
 	return jobs
 }
 
-// translate makes a share group's offsets on the destination virtual.
+// translate turns a share group's start offsets in ts from physical ones, which the destination's broker counts, into virtual ones,
+// which are the source's. Only then can they be compared. scope selects the partitions.
 func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*Part) bool) error {
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
 			p := s.find(ts[i].Topic, a.Partition)
 			if p == nil || !scope(p) {
-				continue // This pass doesn't cover the partition.
+				continue // This instance doesn't own the partition, or doesn't sync it now.
 			}
 			if a.ErrorCode != 0 || a.Offset < 0 {
 				continue // The destination has told no start offset.

@@ -44,22 +44,25 @@ func (g *group) assumes(e *entry) bool {
 // resetLife is how long a group is taken not to begin at the end, before the source is asked again.
 const resetLife = 10 * time.Second
 
-// fillStarts replaces the starts of -1 in the source's answer, and returns those that it has assumed.
+// fillStarts replaces the start offsets of -1 in the source's response, and returns those for which it has assumed the log's end.
 func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) map[*Part]int64 {
 	blank := s.keepStarts(name, ts, x)
 	topics := []string{}
 	w := s.plan.watch(name)
 	switch {
 	case len(blank) == 0:
-		return nil
+		return nil // Every partition has a start.
 	case s.now().Before(w.notAtEnd) && !x.fenced:
-		return nil // The group was lately found not to begin at the end. Only a switch's last sync asks again so soon.
+		// The group's config has lately said that it doesn't begin at the end. The last sync of a switch (fenced) asks again all the
+		// same, because no later one can correct it.
+		return nil
 	}
 
 	atEnd, err := sharereset.AtEnd(ctx, s.src.cl, name)
 	beginsElsewhere := err == nil && !atEnd
 	if beginsElsewhere || errors.Is(err, kerr.GroupAuthorizationFailed) {
-		// No start is assumed. If the user may not read the group's config, the gates of a switch name the missing right.
+		// The log's end is the right start only if share.auto.offset.reset is known to say so, and would otherwise skip records.
+		// If the user may not read that config, the checks before a switch name the missing right.
 		w.notAtEnd = s.now().Add(resetLife)
 		return nil
 	}
@@ -83,7 +86,8 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 	return assumed
 }
 
-// keepStarts puts the known starts in the place of -1, and returns the partitions that have none.
+// keepStarts puts the known starts in the place of -1, and returns the partitions that have none. In an entry, read is the newest start
+// from the source, and is outdated if a failover came after it. It becomes src, which is copied, when the group's output is mirrored.
 func (s *Sync) keepStarts(
 	name string,
 	ts []kmsg.OffsetFetchResponseGroupTopic,
@@ -112,9 +116,9 @@ func (s *Sync) keepStarts(
 			case a.Offset == -1:
 				blank[p] = a
 			case e == nil || g.starts == nil:
-				// No start has been assumed.
+				// The source tells a start, and no assumed one has to be forgotten.
 			case g.assumes(e) && a.Offset != e.src.At:
-				// The source tells a real start now, but the assumed one counts until the gate has released that.
+				// The source tells a real start now. But src still is the assumed one, and must not pass for real until it is replaced.
 			default:
 				delete(g.starts.assumed, p)
 			}

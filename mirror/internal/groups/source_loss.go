@@ -45,7 +45,7 @@ func (s *Sync) spare(ctx context.Context, jobs []job) {
 }
 
 // lostGroups returns the groups that have copies here and no offset on the source, if they are many. It asks for the
-// source's list, because reading all groups takes several cycles.
+// source's list, because reading all groups' offsets takes too long. A loss is stored in the ledger, where an operator can accept it.
 func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	copies := map[string][]*entry{}
 	for name, g := range s.groups {
@@ -55,7 +55,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 			}
 		}
 	}
-	// The groups that were let go earlier are no longer counted, so the rest of one loss may look small.
+	// The groups of a recent loss count as copies no more, so the rest of that loss may look small. While it goes on, any number counts.
 	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
 	goesOn := known != nil && !known.Accepted && s.now().Sub(known.At) < lossnote.Window
 	if !goesOn && !lossnote.Several(len(copies), len(copies)) {
@@ -73,6 +73,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	for name, entries := range copies {
 		_, exists := listed[name]
 		deleted := !exists && missing == nil // Every broker has listed its groups, and none has this one.
+		// A group that is still listed is gone too, if the source has responded (told) for each of its offsets, and has none.
 		mayHaveOffset := func(e *entry) bool { return !e.told || e.read.At >= 0 }
 		if deleted || !slices.ContainsFunc(entries, mayHaveOffset) {
 			gone[name] = true
@@ -84,7 +85,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	if !goesOn && !lossnote.Several(len(gone), len(copies)) {
 		return nil, nil
 	}
-	// A topic takes its groups' offsets with it, and has a note of its own.
+	// Deleting a topic deletes its groups' offsets too. So only the groups count that read a topic which the source still has.
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
 	same, err := sameTopics(ctx, s.src.cl, slices.Collect(maps.Keys(parts)))
@@ -95,7 +96,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 		return nil, err
 	}
 	if !goesOn && !lossnote.Several(len(gone), len(copies)) {
-		return nil, nil // Without the groups of deleted topics, too few are gone to count as a loss.
+		return nil, nil // Without the groups of deleted topics, so few are gone that they count as ordinary deletions.
 	}
 	return gone, nil
 }

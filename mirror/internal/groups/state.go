@@ -26,6 +26,8 @@ func (c commit) same(o commit) bool { return c.Offset == o.Offset && c.meta == o
 type syncedOffset struct{ src, dst Offset }
 
 // entry is a group's offset of one partition. There may be a million of them.
+//
+// A commit of the source first waits at the gate, which releases it when the records that its group may have written are mirrored.
 type entry struct {
 	part *Part
 	read commit // the newest one that was read from the source
@@ -46,7 +48,7 @@ type entry struct {
 	unsure   bool // the newest try to read dst has failed
 	held     bool // read waits at the gate
 	compared bool // dst has been read
-	ours     bool
+	ours     bool // dst has been in step with the source, or a failover has left it here and it may be a copy
 	owed     bool // the partition's report lists src as still to be written
 	reason   Reason
 	unread   Reason // why the source left it out of its newest answer
@@ -143,9 +145,9 @@ func (e *entry) untold() bool {
 	case !e.told:
 		return true // The source has not responded for it yet.
 	case e.outdated:
-		return true // Its response dates from before the partition's last stop.
+		return true // Its response dates from before the partition's last failover, and the group may have moved since.
 	}
-	return e.held && e.src.At == -1 // Its first commit still waits at the gate.
+	return e.held && e.src.At == -1 // Its first commit still waits at the gate, so the -1 in src is no deletion.
 }
 
 // known is what the rule needs to know of an offset.
@@ -168,12 +170,11 @@ func (e *entry) known(members bool, order Order) *Known {
 	return k
 }
 
-// settled tells whether only Sync.recheck has to look at it: the source's offset is what
-// was synced, whole, and nothing was cut since.
+// settled reports whether the destination has exactly the source's offset, so that only the periodic [Sync.recheck] has to compare it.
 func (e *entry) settled() bool {
 	switch {
 	case e.reason != Synced || !e.ours:
-		return false // The last comparison has not left it in step.
+		return false // The last comparison has not left the two offsets matching.
 	case e.last.src != e.src:
 		return false // The gate has released a newer offset since.
 	case e.dst.At != e.src.At || e.text != nil:
@@ -181,6 +182,7 @@ func (e *entry) settled() bool {
 	case e.looked < e.part.began:
 		return false // It has not been compared since the partition began to be mirrored, or began again.
 	}
+	// After a cut of the log since the last comparison, the offset may stand on records that are gone.
 	return e.part.Cut(e.looked, e.dst) < 0
 }
 
@@ -218,11 +220,12 @@ func (g *group) add(p *Part, cycle int32, now time.Time) *entry {
 	return &g.entries[i]
 }
 
-// echo reports whether the source's offset only repeats the one here, because the way back copies it. It would make a
-// group that skips records look as if it were in step, so the offset that the stop has found counts instead.
+// echo reports whether the source's offset only repeats the one here, because a failback copies it there. It would make a
+// group that skips records look as if it were in step, so the offset that the failover has found counts instead.
 func (e *entry) echo() bool {
-	mirroredBack := e.part.local() && e.part.echoes
-	// The way back can only copy an offset that exists here. One that could not be read on the source is read again.
+	mirroredBack := e.part.local() && e.part.echoes // The partition is STOPPED here, and the source mirrors it from here.
+	// A failback can only copy an offset that exists here. One that could not be read on the source (unread) is read again, because
+	// nothing is known that could count instead.
 	return mirroredBack && e.dst.At >= 0 && e.unread == 0
 }
 

@@ -86,6 +86,9 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 }
 
 // shown is the state that operators see of an offset. mu is held.
+//
+// A new commit of the source is held until the records that its group may have written are mirrored, and then becomes e.src.
+// Operators see that wait as OutputBehind.
 func (s *Sync) shown(e *entry) Reason {
 	switch {
 	case e.owed && e.part.stopped:
@@ -97,9 +100,9 @@ func (s *Sync) shown(e *entry) Reason {
 	case e.reason == Synced && s.health.blind:
 		return NoAnswerHere
 	case e.held && e.src.At == -1:
-		return OutputBehind // The group's first offset waits at the gate, so none has been copied yet.
+		return OutputBehind // The group's first offset is held, so none has been copied yet.
 	case e.held && e.reason == Synced && s.health.held >= heldShown:
-		return OutputBehind // An older offset is in step, but the gate has been holding newer ones back for a while.
+		return OutputBehind // An older offset is copied. A short wait of the newer one is normal, so only a long one is shown.
 	case e.reason == Synced && e.missed() > 0:
 		return BeforeBegin
 	}

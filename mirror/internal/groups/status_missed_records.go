@@ -23,7 +23,8 @@ func (e *entry) missed() int64 {
 func (s *Sync) findMisses() []verdict.Trouble {
 	omits := false
 	for _, p := range s.unsettled() {
-		// The source may still have records below the start of a copy that is being mirrored.
+		// Omitted counts the offsets that the source still has below the copy's start. Only then can a group miss records, and all
+		// groups must be searched. After a partition's failover (stopped), the source's groups no longer count.
 		omits = omits || (p.bounds.Omitted > 0 && !p.stopped)
 	}
 	if !omits {

@@ -21,7 +21,8 @@ func (s *Sync) Carried() verdict.Groups {
 	return s.health.carried
 }
 
-// vouch advances that time after a cycle. before is up to when commits had been read when the cycle began.
+// vouch advances that time, Safe, after a cycle, which is one turn of reading and copying offsets. A zero Safe promises nothing.
+// before is up to when commits had been read when the cycle began.
 func (s *Sync) vouch(before time.Time, cycleErr error) {
 	unwritten := s.gate.rounds
 	if s.gate.early != nil {
@@ -46,8 +47,9 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	if cycleErr != nil && !s.contact.down {
 		c.Why = cycleErr.Error()
 	}
-	// Only a whole sweep finds every commit of a new partition. In a recopy, a cycle may find no partition at all, and the verdict
-	// would take its time for that of the new copies.
+	// No time is promised while a new partition may have commits that are not copied. Only a sweep, which reads all groups, finds them.
+	// The same holds if the source has groups (watched) and this instance has no partition. That happens while topics are copied anew,
+	// and the verdict would apply the time to the new copies.
 	unread := s.uncopied() || (len(s.topics) == 0 && len(s.plan.watched) > 0)
 	if unread {
 		c.Safe = time.Time{}
@@ -105,7 +107,7 @@ func (s *Sync) uncopied() bool {
 	return false
 }
 
-// stuck names a group that has a released offset or deletion which is not on the destination. lost reports that an offset
+// stuck names a group with an offset or a deletion that is due on the destination, and is not there. lost reports that an offset
 // has vanished there, so that no time bounds how far its group goes back. mu is held.
 func (s *Sync) stuck() (why string, lost bool) {
 	first := ""
@@ -117,7 +119,7 @@ func (s *Sync) stuck() (why string, lost bool) {
 				continue
 			}
 			if e.dst.At < 0 && e.ours {
-				lost = true // The destination has had a copy of this offset, and has none now.
+				lost = true // The destination has had a copy of this offset (ours), and has none now.
 			}
 			if why != "" && name >= first {
 				continue

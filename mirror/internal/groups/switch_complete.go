@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A switch stops most partitions only after its decision. Their last sync is the same, and comes before the decision. But it
-// stores only which offsets have become copies. The stop stores the rest, and asks no cluster.
+// A switch fails over, or stops, most partitions only after its decision to move the clients. Their groups' offsets are synced a last
+// time before the decision. But that sync stores only which offsets have become copies. The stop stores the rest, and asks no cluster.
 
 // Completion is the outcome of such a sync.
 type Completion struct {
@@ -45,10 +45,12 @@ func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 		names.Merge(r.Names)
 		r.unsaved = false
 
+		// The partition's report lists the offsets that differ from the source's, and counts those that did not fit as Unlisted.
 		behind := len(r.Behind)+r.Unlisted > 0
-		unconfirmed := last.fenced && !r.Asked // Behind the fence, the source has not responded for all groups.
+		unconfirmed := last.fenced && !r.Asked // The switch is FENCED, so the source is alive, but it has not responded for all groups.
 		if behind || r.Heard.IsZero() || unconfirmed {
-			// An offset is not in step, or may not be. Heard is zero if it is not known up to when the source's commits were read.
+			// An offset differs, or may differ. So the partition must stop before the decision, which stores its own report. Heard is zero
+			// if it is not known up to when the source's commits were read.
 			x.result.Behind[p.Key] = true
 			continue
 		}

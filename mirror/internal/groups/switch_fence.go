@@ -16,12 +16,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Behind the fence of a switch, clients wait for the last sync and join their
-// groups right after it. An offset that comes later is of no use to them. So that
-// sync waits for conditions instead of fixed times, and leaves as little as it can
-// for later.
+// While a switch is FENCED, clients wait for the last sync of their offsets, and join their groups right after it. An offset that comes
+// later is of no use to them. So that sync waits for conditions instead of fixed times, and leaves as little as it can for later.
 //
-// Offsets still pass the gate (R9), because the source may die during the switch.
+// s.gate still holds offsets back until their groups' output is mirrored, because the source may die during the switch (R9). Each of
+// its rounds holds some offsets, and needs the partitions to reach the source's high watermarks, or ends. A reach says how far one is.
 
 const (
 	// fencedPoll is the time between two looks at a condition.
@@ -49,8 +48,8 @@ func (s *Sync) fencedReach() map[partkey.Key]Reach {
 	return s.o.FencedReach()
 }
 
-// gather lets the partitions of one stop come together. A switch stops all of
-// them, so it is known when the last one has come.
+// gather waits until the partitions of one failover have asked for their last sync, so that one sync serves them all. A switch
+// fails all partitions over, so it counts those that have yet to ask.
 func (s *Sync) gather(ctx context.Context, x pass) {
 	if !x.fenced {
 		backoff.Sleep(ctx, lastGather)
@@ -65,7 +64,7 @@ func (s *Sync) gather(ctx context.Context, x pass) {
 		case r.Motion == Ended:
 			// It is STOPPED already.
 		case p != nil && p.stopped:
-			// It has had its last sync.
+			// It has had its last sync, and won't ask again.
 		default:
 			expected++
 		}
@@ -175,7 +174,7 @@ func (s *Sync) releaseFenced(ctx context.Context, x pass) {
 		case last.needs.hopeless(reach):
 			return // The output that they wait for will never arrive.
 		case ctx.Err() != nil, !s.fenced(), time.Now().After(until):
-			return // The fence has ended, or the time is over.
+			return // The switch is FENCED no more, or the time is over. The offsets stay held.
 		}
 	}
 }
@@ -187,10 +186,10 @@ func (n needs) hopeless(reach map[partkey.Key]Reach) bool {
 		case end == unknownEnd:
 			// The source has not told its end, so the partition may have all that is needed.
 		case r.Motion == Ended:
-			return true
+			return true // It is STOPPED, and mirrors nothing more.
 		case r.Motion == Ending && r.Mine:
-			// It is STOPPING, and mirrors nothing more. That proves nothing for a partition of another instance, which may not
-			// have told yet how far it has got.
+			// It is STOPPING in this instance, and mirrors nothing more. Another instance's partition might have reached the end, and not
+			// have told so yet.
 			return true
 		}
 	}

@@ -6,8 +6,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 )
 
-// The partitions of a quiet topic still run during a switch's last sync, which treats their offsets as a cycle does. That is
-// enough if both clusters have the same offsets afterwards. Any other outcome needs the bounds and the report of a stop.
+// A topic is quiet if a switch has found it idle and fully copied. Its partitions still run during the switch's last sync of the groups,
+// which treats their offsets as any regular sync does. That is enough if both clusters have the same offsets afterwards. Any other
+// outcome needs the final log end and the report of a failover.
 
 // Unsynced returns the topics for which it would not be enough.
 func (s *Sync) Unsynced() map[string]bool {
@@ -64,15 +65,16 @@ func (s *Sync) inStep(topics map[string]bool) map[string]bool {
 	if len(topics) == 0 {
 		return nil
 	}
+	// Where zero_loss protects transactions, outcomes has their committed offsets, which the groups must have after the switch.
 	if s.outcomes != nil {
 		for _, o := range s.outcomes.Committed() {
 			g := s.groups[o.Group]
 			p := s.find(o.Topic, o.Partition)
 			if p == nil || !s.o.Match(o.Group) {
-				continue // This instance doesn't sync that offset.
+				continue // This instance doesn't own the partition, or the mirror doesn't select the group.
 			}
 			if g == nil || g.entry(p) == nil || g.entry(p).src.At < o.Offset {
-				// By the journal of zero_loss, a transaction has committed an offset that the gate has not released yet.
+				// src, the newest offset that is ready to be copied, is missing or lower. The group would process the same input again.
 				delete(topics, o.Topic)
 			}
 		}

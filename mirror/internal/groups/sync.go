@@ -240,8 +240,8 @@ func (x pass) follows(p *Part) bool { return !p.bounds.Replaced && (!p.stopped |
 
 func mirrored(p *Part) bool { return p.reason == 0 }
 
-// cycle reads the groups that are due, or all if whole is set, and commits what
-// the gate lets through.
+// cycle reads the source's groups that are due, or all if whole is set. It commits the offsets that s.gate lets through, which holds
+// each back until the records that its group may have written are mirrored.
 func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.cycles++
 	x := pass{scope: mirrored}
@@ -275,15 +275,15 @@ func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	return srcErr
 }
 
-// needsListing reports whether a cycle must list the destination's groups before it commits.
+// needsListing reports whether a cycle must list the destination's groups before it commits. cut says that a log has just been cut.
 func (s *Sync) needsListing(cut, whole bool) bool {
 	switch {
 	case cut:
-		return true // Groups that only the destination has may stand above the cut (H13).
+		return true // Groups that only the destination has may stand above the cut, and would skip the new records there (H13).
 	case len(s.open) == 0:
 		return false // No group has anything to commit.
 	}
-	// The listing tells which groups have members here, and those are left alone.
+	// The listing, s.here, tells which groups have members here, and those are left alone. A cycle for all groups takes a fresh one.
 	return whole || s.here.stale(s.now())
 }
 
@@ -491,9 +491,10 @@ func (s *Sync) due() (todo []string) {
 }
 
 // onlyHere returns the groups without members that only the destination has.
-// After a cut their commits may stand above it (H13).
+// After a cut their commits may stand above it, and are lowered so that they skip none of the new records there (H13).
 func (s *Sync) onlyHere() (out []string) {
 	for name, l := range s.here.groups {
+		// A coordinator refuses commits for a group with members (active). s.groups has the groups that are synced from the source.
 		emptyConsumerGroup := !l.share && !l.active
 		if s.groups[name] == nil && emptyConsumerGroup && s.o.Match(name) {
 			out = append(out, name)

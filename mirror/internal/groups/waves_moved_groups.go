@@ -25,7 +25,8 @@ func among(sorted []string, name string) bool {
 	return found
 }
 
-// letLeave forgets the groups that have left, and looks for those that are back.
+// letLeave forgets the groups that have left, that is, moved with another mirror, and looks for those that are back. departed has those
+// of the last call, and is nil until any has left. Only a change is acted on, because it has all the source's groups read again.
 func (s *Sync) letLeave() {
 	now := s.left()
 	was := s.departed.Load()

@@ -295,7 +295,8 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 
 	static := w.o.InstanceID != "" && member != ""
 	if static && !again && !w.stay.Load() {
-		// Neither this Owner nor the next one will use the static membership again, so other instances must not wait for it.
+		// The instance neither joins again nor was told to [Owner.Stay] for a successor. Unless it leaves, other instances get its
+		// partitions only when its session has expired.
 		w.leave(ctx, member)
 	}
 	w.mu.Lock()

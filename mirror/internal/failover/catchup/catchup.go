@@ -132,7 +132,8 @@ func (p *Plan[K]) see(now time.Time, k K, s Sight) *partition {
 		x.progressed = x.progressed.Add(min(max(s.Carrying-x.carrying, 0), now.Sub(x.progressed)))
 	}
 	x.carrying = s.Carrying
-	// A partition is not stalled while its position moves, while it has an excuse, or while it has nothing left to copy.
+	// The failover gives up waiting for a partition that makes no progress. Moving counts as progress, and so does having nothing
+	// left to copy. So does a wait for the fill or for the destination (Excused), during which it could not stop either.
 	caughtUp := s.Agreed && x.Behind == 0
 	if s.Position != x.position || s.Excused || caughtUp {
 		x.position = s.Position

@@ -49,7 +49,7 @@ func (n Names) Excluded(list []*regexp.Regexp, principal string) bool {
 	if topicrules.Matches(list, principal) {
 		return true
 	}
-	hasOtherName := ok && renamed != principal
+	hasOtherName := ok && renamed != principal // ok is false if the principal has no name at the destination.
 	return hasOtherName && topicrules.Matches(list, renamed)
 }
 
