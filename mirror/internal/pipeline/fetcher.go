@@ -116,8 +116,8 @@ func (f *fetcher) run(ctx context.Context) {
 		turn++
 		// A broker fills a response in the order of the request, so the partitions at its end could starve. Those after the last one
 		// that got records (last, or -1) therefore go first next time. A request for only some partitions must not change that order.
-		// Such a request is for partitions that are suspected of breaking requests (kind), for those that are read with READ_UNCOMMITTED while
-		// others wait (levels), or for those that lag under a rate limit (pace).
+		// Such a request is for partitions that are suspected of breaking requests (kind), for those that are read with
+		// READ_UNCOMMITTED while others wait (levels), or for those that lag under a rate limit (pace).
 		mayBeFull := kind == fetchAll && last >= 0
 		if mayBeFull && !levels.uncommitted && !f.pace.forBacklog() {
 			turn = asked[last].at + 1
