@@ -70,30 +70,33 @@ func (p *Pipeline) owes(at int64) bool {
 	return at < p.protection.promised
 }
 
-// Reach is how far a partition would survive, provided that its leader still has the epoch and the offset P. A broker that
-// was elected again confirms batches which are dead (H31).
+// Reach is how far a partition would survive the loss of the source and of this instance. It holds only while the destination's leader
+// still has the epoch and the offset P. A broker that was elected again goes on acknowledging batches, but those are hidden records,
+// because Lockstep shows only the batches of the leader epoch that it expects (H31).
 type Reach struct {
-	Safe, Stable int64 // as in a zeroloss.Mark
+	Safe, Stable int64 // All below Safe is in the log or the spool. Below Stable, each transaction has its marker too.
 	Leader       conns.Leader
-	P            int64
+	P            int64 // the end of the last acknowledged batch, as the destination's brokers count offsets
 }
 
-// Reach returns false unless the pipeline flows into the log that readers see. cp may be nil.
+// Reach returns false while no record may be called safe. Fronts release their clients' responses by its result. cp is the ledger's entry
+// about where the log ended a few seconds ago, and may be nil.
 func (p *Pipeline) Reach(cp *ledger.Checkpoint) (r Reach, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case !p.flowing || p.shadowing():
-		return r, false // The pipeline is halted, or writes a rebuilt copy that readers don't see yet.
+		return r, false // The pipeline is halted, or writes a compacted partition anew, and readers don't see that copy yet.
 	case p.suspect != nil:
-		return r, false // The cleaner might keep another writer's records in place of mirrored ones (H1).
+		return r, false // Somebody else has written to the log, and compaction might keep those records in place of mirrored ones (H1).
 	case p.dst.Epoch != p.log.Open().PEpoch:
-		return r, false // The destination has had an election, and batches of its new leader epoch are dead (H31).
+		return r, false // The destination has had an election, so the batches that it acknowledges now are hidden records (H31).
 	}
-	// Offsets without a record count only if a new owner would know of them, or it would give them to other records.
+	// Holes at the end count only if an instance that takes the partition over would know of them. It would otherwise give their offsets to
+	// other records. V marks offsets as the source counts them, and P as the destination's brokers do.
 	t := p.tail
 	stored := max(t.VEnd, p.log.Open().VStart, p.log.Start)
-	// A new owner learns of such offsets from the checkpoint, if that is from after the last cut and names the same last batch.
+	// That instance learns of the holes from the checkpoint, if that is from after the last cut and names the same last batch.
 	sinceCut := cp != nil && cp.StateEpoch >= p.rec.CutAt
 	if sinceCut && cp.V == t.VEnd && cp.P == t.P {
 		stored = max(stored, cp.Position)

@@ -50,9 +50,10 @@ func (p *Pipeline) Priority() priority.Level { return priority.Level(p.standing.
 // clients that wait for it bound its lag. mu is held.
 func (p *Pipeline) copiesOld() bool {
 	if p.shadowing() {
-		return true // A compacted partition is being rebuilt.
+		return true // A compacted partition is being written anew, which is a backlog like a first copy.
 	}
-	// A first copy, or a repeated one, counts until it has reached the source's end or is close to it.
+	// A first copy, or a repeated one, counts until it has reached the source's end once, or is within liveLag offsets of it. With the
+	// priority of protected partitions, its backlog would delay the records that clients wait for.
 	neverCaughtUp := p.reached.IsZero() || p.standing.recopies
 	return neverCaughtUp && p.stats.SourceEnd-p.fetchOffset() > liveLag
 }

@@ -20,8 +20,8 @@ type Log struct {
 	Timeout   time.Duration
 }
 
-// Extend appends a stamped batch to a log that ends at a physical offset, and returns where it has landed. After an error
-// the batch's generation must be given up. The caller must not hold a connection.
+// Extend appends a batch that is ready for the destination, and returns where it has landed. end is the offset at which the broker's log
+// should end. After an error the batch's generation must be given up. The caller must not hold a connection.
 func (l Log) Extend(ctx context.Context, end int64, raw protocol.Batch) (base int64, err error) {
 	var unsure error
 	err = l.Pool.With(ctx, l.Leader.Addr, func(c *kconn.Conn) error {
@@ -32,10 +32,10 @@ func (l Log) Extend(ctx context.Context, end int64, raw protocol.Batch) (base in
 	})
 	// A lower offset means that the destination has lost the end of its log.
 	lostEnd := base < end
-	// A batch that lands in between is dead, which matters only on a compacted topic, whose cleaner could keep it in
-	// place of a live one (H1).
-	deadBetween := base > end && l.Compacted
-	if err == nil && (lostEnd || deadBetween) {
+	// A higher offset means that another batch has landed in between, whose records Lockstep hides from clients. That matters only on a
+	// compacted topic, whose cleaner could keep a hidden record and remove the visible one with the same key (H1).
+	hiddenBetween := base > end && l.Compacted
+	if err == nil && (lostEnd || hiddenBetween) {
 		err = fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, end)
 	}
 	return base, err

@@ -56,14 +56,15 @@ func (p *Plan) Reach(position int64) float64 {
 	return p.Bytes(p.list[len(p.list)-1].From - position)
 }
 
-// Next proposes the range to ask for, or returns nil. Gaps come first. Behind the last range, it proposes none that reaches past end.
+// Next proposes the range to ask for, or returns nil. position is the next offset that the mirror needs. Gaps come first. After the last
+// range, it proposes none that reaches past end.
 func (p *Plan) Next(position, end int64) *Range {
-	sure := true // that the ranges so far end at position
+	sure := true // position is known, and is not the guessed end of a range without a response.
 	for _, r := range p.list {
 		gap := r.From - position
 		certain := sure && r.answered // Neither end of the gap is a guess.
-		// Any other gap counts only if it is wide. A response begins with the whole batch that has its offset, so a narrow gap
-		// may close by itself.
+		// A guessed gap gets a Fetch only if it is wider than two of the longest recent batches. A response begins with the whole batch
+		// that has its offset, so a narrow gap may close by itself, and the Fetch would be wasted.
 		if gap > 0 && (certain || float64(gap) > 2*p.shape.longest) {
 			filler, _ := p.shape.cut(position, r.From)
 			return &filler

@@ -1,9 +1,10 @@
 // Package stranded keeps the batches that the destination has confirmed under a leader epoch that nobody had seen yet.
 //
-// A Produce names no leader epoch, so a broker that is elected again goes on appending. A span accepts only the epoch
-// that it was opened under, because a new leader may lack the batches before (F4a), and a generation serves only one
-// span. So those batches are dead, although the verdict has counted them and the source may be gone by now. A recovery
-// and a stop therefore write them once more, from the destination's own log, in a new generation (H31).
+// A Produce names no leader epoch, so a broker that is elected again goes on appending. But Lockstep shows clients only the live batches,
+// and hides the others as dead. A log consists of spans, of which the last one is open for writes. A batch is live only if it has its
+// span's generation, which is a counter in each mirrored batch, and the leader epoch that the span was opened under. A new leader may lack
+// the batches before (F4a). So the batches of the new epoch are dead, although the verdict has counted them and the source may be gone by
+// now. A recovery and a stop therefore write them once more, from the destination's own log, in a new generation (H31).
 //
 // find.go proves which batches continue the live log, and keep.go copies them.
 package stranded
@@ -16,14 +17,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// confirmed names a batch that the destination has confirmed to an owner, by its physical end and its chain end.
+// confirmed names a batch that the destination has acknowledged to the mirror. pEnd is its end in the offsets of the destination's brokers,
+// which are called physical (P). chainEnd is its end in the source's offsets (V), as its header tells it.
 type confirmed struct{ pEnd, chainEnd int64 }
 
-// run follows the open generation past the end of its leader epoch.
+// run is the unbroken series of stranded batches that continues the live ones.
 //
-// A stamp's hole proves that no batch is missing before it, unless it says only "255 or more". That proves nothing for
-// the first batch of a leader, which may have lost its predecessor. Such a batch counts only if nothing lies between the
-// two, and an owner has had it or a later one confirmed. An owner accepts no offset below the one that it expects.
+// Each mirrored batch has a stamp in its header, whose hole is the number of source offsets between the previous batch and this one. That
+// proves that no batch is missing before it, unless it says only "255 or more". That proves nothing for the first batch of a leader, which
+// may have lost its predecessor. Such a batch counts only if nothing lies between the two, and it or a later one was acknowledged to the
+// mirror. The mirror accepts no offset below the one that it expects.
 type run struct {
 	log       *epoch.Log
 	confirmed []confirmed
@@ -35,15 +38,15 @@ type run struct {
 	proven         int64 // the physical end of the batches that count, or 0
 }
 
-// newRun returns the run that begins at the end of the live log, or nil if that end is not where the open generation
-// has left it.
+// newRun returns the run that begins after the last live batch. It returns nil if batches may be missing before that, because clients would
+// then get a log with a gap. got is the result of reading the log's end again.
 func newRun(l *epoch.Log, got *epoch.Recovered, known []confirmed) *run {
 	o := l.Open()
 	if got.Gap {
-		return nil // The recovery has read a batch whose predecessor is missing.
+		return nil // A batch was read whose predecessor is missing.
 	}
 	if got.Position < o.VStart && !endsAsNoted(l, got.LivePEnd) {
-		return nil // The live log ends before the open span, and no longer where it did when that was opened.
+		return nil // The open span has no live batch, and the destination has lost the last ones before it.
 	}
 	return &run{log: l, confirmed: known, chainEnd: got.ChainEnd, pEnd: max(got.LivePEnd, o.PStart), pEpoch: o.PEpoch}
 }
@@ -69,9 +72,9 @@ func (r *run) takes(raw protocol.Batch) bool {
 	case r.ended:
 		return false // An earlier batch has ended the run.
 	case v != epoch.Live:
-		return false // The batch would be dead even if it had been written under the span's own leader epoch.
+		return false // The batch would be hidden under the expected leader epoch too, for example because it is another writer's.
 	case b.P < r.pEnd:
-		return false // It lies physically before the run's end.
+		return false // The run is already past this place in the broker's log.
 	case b.PEpoch <= o.PEpoch:
 		return false // It was not written under a later leader epoch, so it is not stranded.
 	case b.V < r.chainEnd:
@@ -99,7 +102,7 @@ func (r *run) takes(raw protocol.Batch) bool {
 func (r *run) endsBefore(raw protocol.Batch, b *epoch.Batch, vague bool) bool {
 	switch {
 	case raw.NumRecords() == 0 || raw.HasHoles() || raw.LogAppendTime():
-		return true // The cleaner has removed records from it, or the broker has replaced its timestamps.
+		return true // The cleaner or the broker has changed its records or timestamps, so it is no longer what the source had.
 	case min(b.V-r.chainEnd, int64(epoch.HoleMore)) != int64(b.Hole):
 		return true // The hole in its stamp doesn't match the distance to the run's end, so it followed on another batch.
 	}

@@ -52,13 +52,14 @@ type Kept struct {
 type Rewriter struct {
 	unmerged bool // the destination has rejected a merged batch
 	givenUp  bool // and a single one
-	// unused is a generation that is reserved, and of which no batch can land. While the destination refuses all writes,
-	// each try would otherwise use one up.
+	// unused is a generation that is reserved, and of which no batch can land. A generation is a 16-bit counter in each mirrored batch,
+	// which tells one try's batches from another's. While the destination refuses all writes, each try would otherwise use one up.
 	unused *int16
 }
 
-// Keep copies the stranded batches to the end of the log. It returns nil if there are none. After an error the log must be
-// read again. The caller must not hold a connection.
+// Keep copies the stranded batches to the end of the log. The destination has acknowledged those under a leader epoch that the mirror did
+// not expect, so they are hidden from clients. It returns nil if there are none. After an error the log must be read again. The caller must
+// not hold a connection.
 func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) {
 	switch open := r.Log.Open(); {
 	case k.givenUp:
@@ -90,7 +91,8 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 	code, ok := errors.AsType[*kerr.Error](err)
 	refused := ok && produce.OutcomeOf(code.Code) == produce.Refused
 	if refused && x.sent == 1 && x.at == r.Ends.End {
-		// The destination has refused the very first batch, so none of this generation can land, and the next try may use it.
+		// The only batch that was sent was refused, and the log still ends where it did. So no batch of this generation can land, and the
+		// next try may use the number again.
 		k.unused = &x.log.Open().Gen
 	}
 	if f, ok := errors.AsType[*fault.Error](err); ok && (f.Kind == fault.Rejected || f.Kind == fault.SourceData) {

@@ -13,11 +13,12 @@ type Facts struct {
 	Destination
 	Rules    Rules
 	Replicas Replicas
-	// Room is what dead batches add to retention.bytes, in whole segments (hazard M6).
+	// Room is what hidden records add to retention.bytes, in whole segments. The brokers count them too, and would otherwise delete visible
+	// records too early (hazard M6).
 	Room int64
 	// Held says that a partition keeps the cleaner off. It restores the [HoldKeys] itself.
 	Held bool
-	// Filling says that a partition has yet to delete its filler.
+	// Filling says that a partition has yet to delete the empty records of its fill.
 	Filling bool
 	// FailedOver says that nothing is mirrored into the topic any more. The rules, the replicas and the room don't count
 	// then, because a failover must work with nothing but the ledger.
@@ -63,12 +64,12 @@ func (f Facts) Plan() Plan {
 // fillPolicy lets a compacted topic take DeleteRecords.
 const fillPolicy = "delete,compact"
 
-// ForFill reports whether the topic has the policy that only its fill needs.
+// ForFill reports whether the topic has the policy that only its fill needs, to remove its empty records by DeleteRecords.
 func (f Facts) ForFill() bool {
 	if !f.Source.onlyCompacted() {
 		return false // Only a topic whose policy lacks delete needs another one for its fill.
 	}
-	// Lockstep has set that policy, and it is still in force.
+	// f.Set has the values that Lockstep has set, and f.Topic those in force. A policy that somebody else has set is not the fill's.
 	return f.Set["cleanup.policy"] == fillPolicy && f.Topic["cleanup.policy"].Value == fillPolicy
 }
 
@@ -82,7 +83,7 @@ func (f Facts) allowFill(want map[string]string) {
 	case !f.Source.onlyCompacted():
 		return // The topic takes DeleteRecords as it is.
 	case !f.Filling && !f.ForFill():
-		return // No filler is left to delete, and the topic has its own policy.
+		return // The fill has nothing left to delete, and delete is out of the policy again, so retention can do no harm.
 	}
 
 	want["retention.ms"] = "-1"
@@ -130,7 +131,8 @@ func (f Facts) Implied() []string {
 func (f Facts) needs(key string) bool {
 	switch key {
 	case "retention.ms", "retention.bytes":
-		// While a compacted topic has the policy for its fill, a limit would delete its records: see together.
+		// A compacted topic has delete in its policy while it is filled. Unless retention is off then, the brokers delete records that the
+		// source keeps. Rules.Fills says that a fill may come, and f.Set shows whether one has changed the policy.
 		mayHaveFillPolicy := f.Rules.Fills || f.Set["cleanup.policy"] == fillPolicy
 		return f.Source.onlyCompacted() && mayHaveFillPolicy
 	case formerBound:
@@ -147,7 +149,7 @@ func overridden() []string {
 	}
 }
 
-// restore undoes what mirroring chose. It leaves each value alone that somebody has set since.
+// restore undoes what mirroring chose, after a failover. It leaves each value alone that somebody has set since.
 func (f Facts) restore() Plan {
 	p := Plan{Alter: map[string]string{}}
 	for _, k := range overridden() {
@@ -157,7 +159,7 @@ func (f Facts) restore() Plan {
 		}
 		hidden := k == formerBound && have.Value == "" // Kafka 4 doesn't show this value.
 		if have.Dynamic && have.Value != f.Set[k] && !hidden {
-			continue // Somebody else has set this value.
+			continue // The topic's own (Dynamic) value is not the one that Lockstep has set (f.Set), so an operator has chosen it.
 		}
 
 		want, wanted := f.afterFailover(k, have)
@@ -188,14 +190,15 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 		}
 	case "retention.bytes":
 		keep := number(src.Value)
+		// While mirroring, the limit is the source's plus room for hidden records. A value that can't have come about so stays as it is.
 		room := number(have.Value) - number(src.Value)
 		switch {
 		case !have.Dynamic || room < 0:
-			return have, true // Mirroring has added no room for dead batches to the source's limit.
+			return have, true // The limit is inherited, or is below the source's.
 		case room > 0 && keep <= 0:
 			return have, true // Mirroring adds room only to a positive limit, so this value has another origin.
 		}
-		// The room was rounded up. Whole segments of dead batches go on counting, so their room stays.
+		// The room was rounded up by at most a segment. The hidden records go on counting after the failover, so the rest stays.
 		room -= max(f.Source.Int("segment.bytes"), 1)
 		if room > 0 {
 			return Entry{strconv.FormatInt(keep+room, 10), true}, true
@@ -248,8 +251,9 @@ func Join(own, inherited map[string]string) Configs {
 	return c
 }
 
-// Returned lists the configs of a former source that its mirror had copied. theirs is what that mirror has set. After
-// a failback they follow the source like those that Lockstep has set here, so that a removal comes back too.
+// Returned is for a failback, in which this cluster, the former source, becomes the copy. It lists the configs that the earlier mirror had
+// copied from here. have is the topic's configs here, and theirs is what that mirror has set on the other cluster. The listed ones count as
+// set by Lockstep, so that they are removed here if somebody has removed them there.
 func Returned(have Configs, theirs map[string]string, f ConfigFilter) map[string]string {
 	out := map[string]string{}
 	for k, v := range theirs {
@@ -259,7 +263,7 @@ func Returned(have Configs, theirs map[string]string, f ConfigFilter) map[string
 		case f.follows(k):
 			out[k] = v
 		case k == minInSync || slices.Contains(tierConfigs(), k):
-			// These keys follow by rules of their own, if the expressions select them.
+			// f.follows leaves these keys out, because rules of their own copy them. configs.include and configs.exclude still apply.
 			if f.Selects(k) {
 				out[k] = v
 			}

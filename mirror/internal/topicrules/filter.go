@@ -61,7 +61,8 @@ func (f *TopicFilter) Match(topic string) bool {
 		return f.drills != nil && f.drills(topic)
 	}
 	selected := Matches(f.include, topic) && !Matches(f.exclude, topic)
-	// Lockstep's own topics are never mirrored, and a filter from [Within] knows only some topics.
+	// Lockstep's own topics, such as the ledger, are never mirrored. If the mirror has waves, each takes only its own topics (see
+	// [Within]), or several would copy the same one.
 	return selected && !ledger.OwnTopic(topic) && f.has(topic)
 }
 
@@ -86,7 +87,8 @@ func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
 	return &with
 }
 
-// Within returns a filter that knows only the topics for which has reports true. Others don't count as excluded.
+// Within returns the filter for one wave of a mirror, or for what the waves leave of it. has reports which topics belong to that part. The
+// others don't count as excluded, because an excluded topic would be failed over.
 func Within(f *TopicFilter, has func(name string) bool) *TopicFilter {
 	part := *f
 	part.within = has

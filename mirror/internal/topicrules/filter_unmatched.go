@@ -25,9 +25,10 @@ func IdleIncludes(f *TopicFilter, names []string) (idle []Idle) {
 		found := Idle{Expression: x}
 		word := longestWord(x)
 		for _, name := range names {
-			left := !systopic.Is(name, false) && !Matches(f.include, name) && !f.Excluded(name)
-			first := found.Like == "" || name < found.Like // Of several such topics, the first by name is told.
-			if left && first && nearlyIn(word, name) {
+			// A typing error can explain only an application's topic that no expression includes or excludes.
+			overlooked := !systopic.Is(name, false) && !Matches(f.include, name) && !f.Excluded(name)
+			first := found.Like == "" || name < found.Like // Of several candidates, the first by name is suggested.
+			if overlooked && first && nearlyIn(word, name) {
 				found.Like = name
 			}
 		}

@@ -94,15 +94,14 @@ func (d Destination) Trim(want map[string]string, src Configs) {
 	}
 }
 
-// Excluded describes each governing config that the filter holds back although
-// its value on the destination differs from the source's. dst is nil if the
-// destination's values are unknown.
+// Excluded returns a warning for each governing config that configs.include or configs.exclude keeps from being copied, although its value
+// on the destination differs from the source's. dst is nil if the destination's values are unknown.
 func Excluded(src, dst Configs, f ConfigFilter) (texts []string) {
 	for _, g := range governingConfigs(src) {
 		there, here := src[g.key].Value, dst[g.key].Value
 		switch {
 		case f.follows(g.key):
-			continue // The filter doesn't hold the key back.
+			continue // The key is copied, so no difference will last.
 		case there == "" || there == here:
 			continue // The source has no such config, or both clusters have the same value.
 		case dst != nil && here == "":

@@ -31,9 +31,11 @@ func (f Facts) minInSync() int64 {
 	if f.Replicas.Here == 0 || !f.Rules.Filter.Selects(minInSync) {
 		return 0
 	}
+	// Dynamic means set on the topic itself, and f.Set has the values that Lockstep has set there.
 	setByOperator := have.Dynamic && have.Value != f.Set[minInSync]
 	if setByOperator && (!src.Dynamic || number(have.Value) != n) {
-		// The operator's value wins. It counts as Lockstep's only if the source's topic sets the key, and it equals the wanted one.
+		// The operator's value wins. The exception is a value that equals n while the source's topic sets the key too. Lockstep then treats
+		// it as its own, so that it follows the source's later changes.
 		return 0
 	}
 
@@ -45,7 +47,7 @@ func (f Facts) minInSync() int64 {
 	case src.Dynamic:
 		return n // The source's topic has the key set, so the copy gets it too.
 	case n == 1:
-		return 0 // No default is lower.
+		return 0 // The destination's default can't be below 1, so it is high enough.
 	case !inherited.Dynamic && number(inherited.Value) >= n:
 		return 0 // The destination's default is known, and is high enough.
 	}

@@ -23,7 +23,8 @@ func (c Configs) Tiered() bool { return c[RemoteStorage].Value == "true" }
 
 func (f Facts) tiers() bool { return f.Source.Tiered() && f.Rules.Filter.Selects(RemoteStorage) }
 
-// tierKeys returns those of the tierConfigs that both clusters know and the filter selects.
+// tierKeys returns those of the tierConfigs that both clusters know, and that configs.include and configs.exclude let be copied. The
+// destination would refuse a key that it doesn't know. f.Defaults has the configs of another topic there, and so all its keys.
 func (f Facts) tierKeys() (keys []string) {
 	if !f.tiers() || len(f.Untiered()) > 0 {
 		return nil
@@ -57,13 +58,13 @@ func (f Facts) tier(want, set map[string]string) {
 		}
 		want[k] = src.Value
 	}
-	// Brokers refuse a retention below the local one.
+	// Brokers refuse a retention below the local one. So if the wanted retention is below the copy's local one, that is reset too.
 	for _, whole := range []string{"retention.bytes", "retention.ms"} {
 		local := f.Topic["local."+whole].Value
 		_, follows := want["local."+whole]
 		switch {
 		case follows:
-			// The local retention follows the source's, which fits the source's retention.
+			// The source's local retention is copied too, and that fits the source's retention.
 		case !f.Topic.Tiered() || local == "" || local == sameAsWhole:
 			// The topic has no local retention of its own.
 		case limit(want[whole]) < limit(local):

@@ -43,7 +43,8 @@ func (d Destination) replaceFormerBound(want, set map[string]string) {
 	}
 }
 
-// sourceBound returns the value of a newer key that does here what the source does.
+// sourceBound returns the value for boundBefore or boundAfter with which the copy accepts the same timestamps as the source. It returns
+// false if the source has no such config. math.MaxInt64 means no bound.
 func (f Facts) sourceBound(key string) (Entry, bool) {
 	src, ok := f.Source[key]
 	switch old := f.Source[formerBound]; {

@@ -17,9 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// A mirror may begin at the source's end or at a time. The offsets are decided once, by one instance, for the topics that
-// exist when the mirror first selects them. Everything that appears later is copied whole, and so is every topic about
-// which there is a doubt.
+// With topics.begin_at, a mirror begins at the source's end or at a time. A topic's point is the offsets at which its copy begins. One
+// instance stores the points in the ledger, once, for the topics that exist when the mirror first selects them. Everything that appears
+// later is copied whole, and so is every topic about which there is a doubt.
 
 // Begin says where a mirror's copies begin.
 type Begin struct {
@@ -37,9 +37,9 @@ type beginning struct {
 func (s *Syncer) mayBeginLate(name string, configs topicrules.Configs) bool {
 	switch {
 	case s.o.Begin == nil:
-		return false // The mirror begins at the source's log start.
+		return false // topics.begin_at is not set, so every topic is copied whole.
 	case ledger.DrillTopic(name), !s.o.Begin.Topics.Match(name):
-		return false // The setting doesn't apply to this topic.
+		return false // topics.begin_at never applies to a drill's topic, and may be limited to some of the others.
 	}
 	// A topic whose configs are unknown may be compacted.
 	return configs != nil && !configs.Compacted()
@@ -84,7 +84,8 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 	return ErrPending
 }
 
-// newlySelected returns the topics that get a point.
+// newlySelected returns the topics that get a point. l has the source's topics, and was has the expressions of topics.include and
+// topics.exclude for which points were last stored.
 func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.Selection) (names []string, _ error) {
 	before, err := topicrules.NewTopicFilter(was.Include, was.Exclude)
 	if err != nil {
@@ -92,6 +93,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 	}
 	view := s.local.View
 	self := s.local.Instance.ClusterID()
+	// theirs is the source's own ledger, if it has one. It shows which topics the source has mirrored from this cluster.
 	returned := map[string]bool{}
 	failedOver := false
 	if followed, _ := s.theirs.Followed(); followed != nil {
@@ -106,7 +108,8 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 			}
 		})
 	}
-	if failedOver { // its new topics hold what clients have written since
+	if failedOver {
+		// The clients have failed over to the source. Its new topics hold what they have written since, and none of that may be left out.
 		s.log.Info("topics.begin_at does not apply, because this mirror is the way back after a failover")
 		return nil, nil
 	}
@@ -114,17 +117,18 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 		t := l.Found[name]
 		switch p, err := beginnote.Here.Get(view, name); {
 		case err != nil:
-			// An earlier try may have stored a point, which can't be read.
+			// An earlier try may have stored a point that can't be read, and that must not be replaced.
 		case p != nil && p.Cluster == l.Cluster && p.TopicID == ledger.ID(t.ID):
-			// An earlier try has stored a point for this very topic.
+			// An earlier try has stored a point for this very topic, and its copy may have begun there.
 		case t.Err != nil, !s.mayBeginLate(name, l.Configs[name]):
 			// The source reports an error for the topic, or topics.begin_at can't apply to it. So it is copied whole.
 		case before.Match(name), view.Topic(name):
 			// The mirror has selected the topic before, or the ledger has it already, so its beginning is decided.
 		case returned[name]:
-			// The source has mirrored the topic from here, so this is its way back.
+			// The source has mirrored the topic from here, so this is a failback, which must leave no record out.
 		case l.Bare[name]:
-			// The source's topic is itself a copy, and is read past its proxy, so its offsets are not those that clients see (H18).
+			// The source's topic is itself a copy, and is read directly from the brokers. Their offsets are not those that clients see
+			// through Lockstep (H18).
 		default:
 			names = append(names, name)
 		}
@@ -177,6 +181,8 @@ func (s *Syncer) notePoints(ctx context.Context, l *Snapshot, names []string) er
 }
 
 // placeBeginning has the ledger say where a topic's logs begin, before a partition is cut or copied.
+// began says that the topic's copy has begun. t.taken has the partitions that held records here before that, and is nil if the destination
+// had no such topic.
 func (s *Syncer) placeBeginning(ctx context.Context, t *Topic, began bool) error {
 	name, view := t.Source.Topic, s.local.View
 	if err := s.awaitHome(ctx, t); err != nil {
@@ -185,10 +191,11 @@ func (s *Syncer) placeBeginning(ctx context.Context, t *Topic, began bool) error
 
 	isNew := !began && len(t.taken) == 0 // No copy has begun, and the destination has no records under this name.
 	if isNew && s.begin.err != nil && s.mayBeginLate(name, t.Configs) {
-		return s.begin.err // The topic may get a point, and this instance doesn't know all points yet.
+		return s.begin.err // The points are not all stored and read yet, so the copy waits. It might otherwise begin at the wrong offsets.
 	}
 
-	// A failback must know where the source's copy has begun, or it would take that for a deletion and follow it.
+	// A failback must know the point at which the source's copy has begun. It would otherwise take the missing records for deleted, and
+	// delete them here too. It may be a failback if the topic exists here already, or a partition has yet to be cut.
 	returns := t.taken != nil
 	view.EachOf(name, func(e *ledger.Partition) {
 		returns = returns || awaitsCut(e)
@@ -221,10 +228,10 @@ func (s *Syncer) lacksKeys(t *Topic) (warnings []string) {
 	}
 	s.local.View.EachOf(t.Source.Topic, func(e *ledger.Partition) {
 		if warnings != nil || !Bound(e) {
-			return // One warning is enough, and only a partition that follows the source counts.
+			return // One warning is enough. A partition that is failed over, or has yet to be aligned with the source, doesn't count.
 		}
 		if e.Log.Start > 0 && e.Log.Start == beginnote.Of(s.local.View, e.Record) {
-			// The log still starts at its point, so the records below that were left out and not deleted.
+			// The log still starts where topics.begin_at has put it, so the records below were left out, and not deleted on the source.
 			warnings = []string{
 				`the topic is compacted now, and its copy lacks the keys that were last written before topics.begin_at: see "Start a topic anew" in docs/troubleshooting.md`,
 			}

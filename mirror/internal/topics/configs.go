@@ -169,8 +169,9 @@ func (s *Syncer) noteRefused(ctx context.Context, topic string, note *confignote
 	return s.local.Writer.PutNotes(ctx, confignote.TopicNote.New(topic, *note))
 }
 
-// filling reports whether a partition of a topic has filler to delete, or is about to. Only a first note shows that the
-// topic is filled at all, because a destination may not allow that.
+// filling reports whether a partition of a topic has the empty records of its fill to delete, or is about to. A compacted topic needs
+// delete in its policy for that. Only the ledger's first entry about a fill shows that the topic is filled at all, because a destination
+// may not allow that.
 func (s *Syncer) filling(topic string) bool {
 	view := s.local.View
 	var noted, due bool
@@ -182,13 +183,13 @@ func (s *Syncer) filling(topic string) bool {
 	return noted && due
 }
 
-// fillDue reports whether a partition has filler to delete, or is about to. f is its note about the fill, or nil.
+// fillDue is that question for one partition. f is the ledger's entry about its fill, or nil.
 func (s *Syncer) fillDue(p *ledger.Partition, f *ledger.Fill) bool {
-	beforeFirstSpan := p.Record != nil && p.Log.Open() == nil
-	if beforeFirstSpan && (s.o.Rules.Fills || f != nil) {
-		return true // Nothing is mirrored into it yet, and its fill is to come or has begun.
+	neverMirrored := p.Record != nil && p.Log.Open() == nil
+	if neverMirrored && (s.o.Rules.Fills || f != nil) {
+		return true // Its fill is to come, because the mirror fills new partitions, or it has begun.
 	}
-	// A broker's crash can bring deleted filler back (H29).
+	// A broker's crash can move the log start back, and the empty records must then be deleted again (H29).
 	return f != nil && f.At == ledger.FillerIsBack
 }
 
@@ -220,8 +221,9 @@ func (s *Syncer) ownAtStart(topic string, have topicrules.Configs, stored map[st
 	return set
 }
 
-// compare notes which of Lockstep's values are in force, and which were so at the last sync and are gone. unbroken
-// says that the topic has been mirrored ever since.
+// compare finds out whether somebody else has taken back configs that Lockstep had set, so that the operator can be warned. last is from
+// the previous sync, now has the topic's present configs, and p the changes that are planned. unbroken says that the topic has been
+// mirrored ever since, so that no failover has restored its configs.
 func (f *configFit) compare(last configFit, now topicrules.Configs, p topicrules.Plan, unbroken bool) {
 	f.found = maps.Clone(p.Set)
 	f.altered = p.Alter
@@ -234,7 +236,8 @@ func (f *configFit) compare(last configFit, now topicrules.Configs, p topicrules
 		}
 		setAgain := ok && unbroken && was == p.Alter[k] // The plan sets a value that the topic had after the last sync.
 		if setAgain && now[k].Value != was {
-			// Somebody has taken the value back. The plan alone doesn't show that, because for a fill it repeats values in force.
+			// The value is gone, so somebody has taken it back. The plan alone doesn't show that, because during a fill it also repeats
+			// values that are in force.
 			gone = append(gone, fmt.Sprintf("%s=%s", k, was))
 		}
 	}

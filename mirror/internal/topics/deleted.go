@@ -18,12 +18,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// review is one search for topics that the source has deleted.
+// review is one search for topics that the source has deleted. For each, the ledger gets a note (deletenote.Fate), which says when the
+// deletion was noticed and how far the removal of the copy has come.
 type review struct {
 	found  map[string]kadm.TopicDetail // the source's selected topics
 	listed time.Time
-	means  func(topic string) bool
-	fenced bool // a switch holds the clients back, so their own deletions follow without the delay
+	means  func(topic string) bool // the topics that this search is responsible for
+	fenced bool                    // a switch holds the clients back, so their own deletions follow without the delay
 }
 
 // deletion is a topic that the source may have deleted.
@@ -104,11 +105,11 @@ func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID)
 	if err != nil {
 		return err
 	}
-	switch c := deletenote.CopyOf(now.View(), topic); {
+	switch c := deletenote.CopyOf(now.View(), topic); { // c.Records counts the topic's partitions in the ledger.
 	case c.Begun:
-		return nil // A copy has begun in the topic.
+		return nil // Mirroring into the topic has begun, so it may no longer be empty.
 	case c.Records > 0 && c.Source != source:
-		return nil // The ledger has announced a copy of a later topic of that name.
+		return nil // The ledger has entered a later source topic of that name, which is about to be mirrored into this one.
 	}
 	if err := s.local.deleteByID(ctx, topic, ledger.ID(have.ID)); err != nil {
 		s.log.Warn("an empty topic stays, although the source has deleted it", "topic", topic, "err", err)
@@ -134,7 +135,7 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 	for name := range names {
 		switch {
 		case ledger.DrillTopic(name), !r.means(name):
-			continue // This review is not about the topic.
+			continue // A drill removes its own topic, and other topics are left to the search that is responsible for them.
 		case !s.o.Filter.Match(name), s.Deleted():
 			continue // The mirror doesn't select the topic, or mirrors nothing any more, so its absence from the list proves nothing.
 		}
@@ -172,11 +173,11 @@ func (s *Syncer) answersFor(l life) bool {
 	return l.Mirror == s.o.Name && l.Cluster == s.State().Cluster && !l.Unreadable
 }
 
-// due reports whether a deletion of the topic on the source is to follow now.
+// due reports whether the copy of a topic that the source has deleted is to be deleted now. l is what the ledger says about it.
 func (s *Syncer) due(l life, cause deletenote.Cause, r review) bool {
 	switch {
 	case s.o.DeleteAfter <= 0:
-		return false // No deletion follows without topics.delete_after.
+		return false // Without topics.delete_after, every copy is kept.
 	case cause == deletenote.Disaster:
 		return false // The source has lost much at once, so this copy may be the last one (M27).
 	case !l.Stop.IsZero():
@@ -184,7 +185,7 @@ func (s *Syncer) due(l life, cause deletenote.Cause, r review) bool {
 	case r.fenced && cause == deletenote.ByClient:
 		return true // The clients are about to move here, and must not find a topic again that they have deleted.
 	}
-	// Any other deletion follows when it has been noted for topics.delete_after.
+	// Any other copy goes when topics.delete_after has passed since the ledger noted the deletion of this very topic.
 	return l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
 }
 
@@ -196,7 +197,8 @@ func (l life) sourceID() ledger.ID {
 	return l.Source
 }
 
-// sourceSide says what a topic that the source lists is to the one that the ledger names.
+// sourceSide compares a topic that the source lists with the one that the ledger names. Doubtful means that it may be either the same or
+// another one, and never leads to the deletion of the copy.
 func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, listed time.Time) Side {
 	was := l.sourceID()
 	is := ledger.ID(t.ID)
@@ -220,7 +222,8 @@ func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, lis
 		return Other // The ids differ, and no copy here follows the source.
 	}
 
-	// A Lockstep in front of the source may have begun to show another id for the same topic.
+	// The ids differ. But if the source is read through a Lockstep, that may have begun to show another id for the same topic. r is the
+	// topic's entry in that Lockstep's ledger, and OwnTopicID is the id that its brokers have.
 	r := s.theirs.Record(ctx, l.Topic, 0, listed)
 	switch {
 	case r.Reading != epoch.Absent && r.Reading != epoch.Present:
@@ -231,13 +234,13 @@ func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, lis
 	return Other
 }
 
-// restarting reports whether the operator has started a topic with leave to replace it by the source's present one.
+// restarting reports whether an operator's failback allows the copy to be replaced by the source's present topic of that name.
 func (s *Syncer) restarting(topic string, present ledger.ID) bool {
 	tied := false
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if r := e.Record; r != nil && r.SourceTopicID != present {
-			// The partition is of an earlier topic. It must not be replaced while it is still bound to that topic, or if it was
-			// started without --discard-local.
+			// The partition is a copy of an earlier topic. It must not be replaced while it still mirrors that topic (Bound), or if its
+			// failback lacked --discard-local, because nobody has agreed to lose its records.
 			keepsRecords := r.State != epoch.StateStopped && !r.DiscardLocal
 			tied = tied || Bound(e) || keepsRecords
 		}
@@ -297,8 +300,10 @@ func (s *Syncer) Notice(source Listing) {
 		return
 	}
 	for name, t := range st.Topics {
+		// side compares the source's present topic with the one that the last sync found. It counts only if the metadata is sure.
 		shape, sure := source(name)
 		side := compare(shape, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
+		// The last sync refused the topic because the ledger had lost its entries, and those are back.
 		restored := Reason(t.Err) == ledgerLost && !s.local.View.Lost(name)
 		deleted := side == Absent || side == Other // The source has deleted the topic, and may have created it again.
 		grown := side == Grown && t.Err == nil     // A topic that is mirrored has new partitions.
@@ -336,7 +341,7 @@ func (s *Syncer) NoticeNew(all kadm.TopicDetails) {
 func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
 	n := len(listed.Partitions)
 	t := s.State().Topics[listed.Topic]
-	found := t != nil && t.missed.IsZero()
+	found := t != nil && t.missed.IsZero() // missed is set once the source's list has lacked the topic.
 	if found && t.Source.ID == listed.ID && len(t.Source.Partitions) >= n {
 		return false // The newest sync has found the same topic.
 	}
@@ -344,7 +349,7 @@ func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
 	side, partitions := askAll(ctx, s.o.Client, []string{listed.Topic}).of(listed.Topic, ledger.ID(listed.ID), 0)
 	switch side {
 	case Absent, Other:
-		return true
+		return true // The source has no topic of that name, or one with another id.
 	case Unknown:
 		return false // The brokers' responses prove nothing.
 	}
@@ -352,9 +357,9 @@ func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
 	return int(partitions) < n
 }
 
-// CarryDeletions notes the source's deletions for an order, given the selected topics that the source has just listed.
-// At a fence it lets those follow that are due, and waits for that for at most patience. kept says why such a copy is
-// still here.
+// CarryDeletions notes the source's deletions for the failover or switch that o orders, given the selected topics that the source has just
+// listed. While a switch holds the clients back (AtFence), it also deletes the copies that are due, and waits for that for at most
+// patience. kept says why such a copy is still here.
 func (s *Syncer) CarryDeletions(
 	ctx context.Context,
 	o *ledger.StopOrder,
@@ -394,6 +399,7 @@ func (s *Syncer) CarryDeletions(
 		s.log.Warn("the source has deleted a topic, and topics.delete_after is set: its copy is deleted", "topic", f.Topic, "by", o.By)
 	}
 	// A regular sync may just have begun to delete a copy. The switch must see that end, or it would miss a new topic of that name.
+	// Dropping means that the copy is to be deleted, and Ending that its ledger entries are being removed. Error is set if that has failed.
 	for _, f := range deletenote.All(s.local.View) {
 		underWay := (f.Step == deletenote.Dropping || f.Step == deletenote.Ending) && f.Error == ""
 		if underWay && f.Mirror == s.o.Name && match(f.Topic) {

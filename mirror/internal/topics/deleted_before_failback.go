@@ -15,22 +15,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// Clients may delete a topic so soon after a switch that this mirror has not yet taken its original over. The ledger here
-// doesn't know such a topic, but the source's names its id.
+// After a switch, this cluster is the former source, and its topics are the originals of those that the clients now use. The mirror takes
+// each original over, by writing ledger records for its partitions, and then mirrors into it. Clients may delete a topic on the new source
+// before that. The ledger here doesn't know such a topic, but the source's (theirs) has a note about the deletion, whose Source is the
+// original's id.
 
 // originals returns the source's notes about those deletions.
 func (s *Syncer) originals(theirs *ledger.View) []*deletenote.Fate {
-	return slices.DeleteFunc(deletenote.All(theirs), func(f *deletenote.Fate) bool {
+	ignored := func(f *deletenote.Fate) bool {
 		switch {
 		case !f.Switched || !f.Barred(theirs) || !theirs.Clients(f.Mirror).Here:
-			// Only a switch proves that no client uses the topic here any more. So a note counts only if the clients have deleted
-			// the topic after their switch to the source, are still there, and no failback has asked for the topic since.
+			// The note is ignored, because clients may still need the original. It counts only if they have deleted the topic after a
+			// switch to the source (Switched), no failback has asked for it since (Barred), and they are still there. Here means the source
+			// in its own ledger.
 			return true
 		case f.Source.IsZero():
 			return true // Without an id, the original can't be told from another topic of its name.
 		}
 		return !s.o.Filter.Match(f.Topic)
-	})
+	}
+	return slices.DeleteFunc(deletenote.All(theirs), ignored)
 }
 
 // originalsDue says for each of those originals whether topics.delete_after has passed. No look at the source's topics
@@ -47,10 +51,11 @@ func (s *Syncer) originalsDue() map[ledger.ID]bool {
 	return due
 }
 
-// follows reports whether the deletion of an original is one that follows, because a client has made it through a front.
+// follows reports whether the original is to be deleted too. That needs a front's record that a client has asked for the deletion
+// (Witnessed), because the source might otherwise just have lost the topic.
 func (s *Syncer) follows(theirs *ledger.View, f *deletenote.Fate) bool {
 	if s.o.DeleteAfter <= 0 {
-		return false // No deletion follows without topics.delete_after.
+		return false // Without topics.delete_after, every original is kept.
 	}
 	// The front may have noted the deletion under the topic's id on either cluster.
 	return !deletenote.Witnessed(theirs, f.Topic, f.Source).IsZero() || !deletenote.Witnessed(theirs, f.Topic, f.Here).IsZero()
@@ -79,13 +84,14 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 	}
 	for _, f := range s.originals(theirs) {
 		l := lifeOf(s.local.View, f.Topic)
-		unrecorded := l.stage == None || l.stage == Ended
-		takenOver := l.stage == Following && l.Here == f.Source // Some partitions of the original may still lack a ledger record.
+		unrecorded := l.stage == None || l.stage == Ended // The ledger here has no records under this name.
+		// The take-over has begun, but some partitions may still lack their ledger record.
+		takenOver := l.stage == Following && l.Here == f.Source
 		if !unrecorded && !takenOver {
-			continue // The ledger has another topic under this name, or the original is past its take-over.
+			continue // The ledger has another topic under this name, or the original has since been stopped or is being deleted.
 		}
 		if s.follows(theirs, f) && !s.local.View.Topic(f.Topic) && !s.inTheWay(f.Topic, r) {
-			continue // The deletion is to follow, and dropOriginals deletes only an original without ledger records.
+			continue // The original is to be deleted, and ledger records would keep dropOriginals from that.
 		}
 
 		have, err := s.destination(ctx, f.Topic)
@@ -118,11 +124,13 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 	for _, f := range s.originals(theirs) {
 		switch {
 		case !r.means(f.Topic):
-			continue // This review is not about the topic.
+			continue // Another instance is responsible for the topic, or the failover or switch at hand leaves it out.
 		case s.local.View.Topic(f.Topic):
 			continue // The original has got ledger records, so it is treated like any copy.
 		case !s.follows(theirs, f), s.inTheWay(f.Topic, r):
-			continue // The original stays for now, and keepOriginals gives it ledger records.
+			// The original is to stay, or a new topic of its name waits for it to go. keepOriginals gives it ledger records, so that the
+			// operator is warned.
+			continue
 		}
 
 		here := func() Side {

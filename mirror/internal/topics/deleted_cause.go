@@ -77,19 +77,20 @@ func (s *Syncer) disaster(ctx context.Context, r review) bool {
 	return s.lostMuch(r)
 }
 
-// lostMuch counts all topics of the mirror, whoever owns their notes, so that every instance comes to the same result.
-// Topics that went earlier, or at a client's request, count on neither side.
+// lostMuch reports whether so many of the mirrored topics are missing on the source that it looks like a disaster. It counts all topics of
+// the mirror, whichever instance looks after them, so that every instance comes to the same result. Topics that went earlier, or at a
+// client's request, count neither as lost nor as present.
 func (s *Syncer) lostMuch(r review) bool {
 	lost, all := 0, 0
 	for name := range s.local.View.Topics() {
 		l := lifeOf(s.local.View, name)
 		switch {
 		case l.stage != Following && l.stage != Held:
-			continue // A copy counts only if it follows the source, or is to follow it again.
+			continue // Only a copy that is mirrored (Following), or that a switch has stopped for a while (Held), needs its source.
 		case ledger.DrillTopic(name), !s.o.Filter.Match(name):
 			continue // It is not among the topics that the mirror is configured for.
 		case !s.answersFor(l):
-			continue // This source can't tell whether it was deleted, as when the copy is of another cluster.
+			continue // This source's list says nothing about it, as when the copy is another mirror's or of another cluster.
 		}
 
 		t, listed := r.found[name]

@@ -104,7 +104,9 @@ func (lc *Local) followTopics(ctx context.Context) {
 	}
 }
 
-// suspects returns the topics about which something may have to be done. polled may be nil.
+// suspects returns the topics about which something may have to be done. notes are the ledger's entries about deleted topics. Their Step is
+// Orphaned while a copy is kept although the source has deleted its topic, and Ended when nothing is left to do. polled is the
+// destination's newest metadata, and may be nil.
 func (lc *Local) suspects(notes []*deletenote.Fate, polled *Listing) map[string]life {
 	out := map[string]life{}
 	for _, f := range notes {
@@ -114,9 +116,11 @@ func (lc *Local) suspects(notes []*deletenote.Fate, polled *Listing) map[string]
 		l := lifeOf(lc.View, f.Topic)
 		switch {
 		case f.Step != deletenote.Orphaned:
-			out[f.Topic] = l // The copy is to be deleted, or its records are to be removed.
+			out[f.Topic] = l // The copy is to be deleted, or it is gone and its ledger records are to be removed.
 		case l.stage == Own && lc.Owned.Has(deletenote.Home(f.Topic)):
-			out[f.Topic] = l // An operator has kept the copy by a failover, so the note's owner removes the note.
+			// An operator has kept the copy by a failover (Own), so the note is obsolete. This instance looks after the note (Home), and so
+			// has to remove it.
+			out[f.Topic] = l
 		}
 	}
 	if polled == nil {
@@ -173,11 +177,11 @@ func (lc *Local) settle(ctx context.Context, work map[string]life) error {
 	g.SetLimit(atOnce)
 	for _, l := range work {
 		g.Go(func() error {
-			home := lc.Owned.Has(deletenote.Home(l.Topic))
+			home := lc.Owned.Has(deletenote.Home(l.Topic)) // This instance looks after the topic's deletion note.
 			f := Facts{Source: l.unasked(), Ledger: l.stage}
 			var partitions int32
-			// Every instance asks the destination about a failed-over topic, because it may have to record new partitions. About
-			// any other topic only the note's owner asks, and only while the copy is not known to be gone.
+			// Every instance asks the destination about a failed-over topic (Own), because clients may have added partitions that it has to
+			// enter in the ledger. About any other topic one instance is enough, and none asks once the copy is gone (Ending).
 			if l.stage == Own || (home && l.stage != Ending) {
 				said, err := asked.Get(ctx, func() (witnesses, error) { return askAll(ctx, lc.Client, sortedKeys(work)), nil })
 				if err != nil {
@@ -271,8 +275,8 @@ func (lc *Local) deleteByID(ctx context.Context, topic string, id ledger.ID) err
 	return fmt.Errorf("the destination did not delete it (Lockstep's user needs Delete on the topic): %w", err)
 }
 
-// forget removes this instance's share of a topic's records. The first partition's goes last, together with everything
-// else that is stored about the topic, so no instance takes the name for free too early.
+// forget removes this instance's share of the ledger records of a topic whose copy is gone. The first partition's goes last, together with
+// everything else that is stored about the topic, so no instance takes the name for free too early.
 func (lc *Local) forget(ctx context.Context, l life) error {
 	view, f := lc.View, *l.note
 	var old []*ledger.Partition
@@ -282,7 +286,7 @@ func (lc *Local) forget(ctx context.Context, l life) error {
 		}
 	})
 	if now := deletenote.Of(view, l.Topic); now == nil || *now != f {
-		return nil // The note has changed meanwhile, so the records may be those of a later topic.
+		return nil // The note about the deletion has changed meanwhile, so the ledger records may be those of a later topic.
 	}
 
 	onlyFirstLeft := len(old) == 1 && old[0].Partition == 0
@@ -307,8 +311,9 @@ func (lc *Local) forget(ctx context.Context, l life) error {
 	return lc.renote(ctx, l, &f)
 }
 
-// endsWith reports whether a partition's record is about the copy whose end f notes. A view that lags may show the note of an
-// earlier topic beside the records of a later one.
+// endsWith reports whether a partition's ledger record is about the deleted copy that the note f describes, and so must be removed. This
+// instance's reading of the ledger may lag, and show the note of an earlier topic beside the records of a later one. f.Here is the copy's
+// topic id, and the step Ending means that its ledger records are being removed.
 func endsWith(f *deletenote.Fate, e *ledger.Partition) bool {
 	switch {
 	case e.Record != nil && !f.Here.IsZero() && e.Record.TopicID == f.Here:

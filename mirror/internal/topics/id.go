@@ -26,6 +26,7 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	if began && (!all || !s.copies(name, want)) {
 		return nil
 	}
+	// noted is the id that the ledger tells the proxy to show. It is zero if clients see the brokers' own.
 	noted, err := ledger.TopicIDNote.Value(view, name)
 	if err != nil {
 		return err
@@ -34,6 +35,7 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	case !began && view.Topic(name):
 		return nil // the instance that wrote the first record has decided
 	case !ledger.AllServeMoves(view.Instances(), time.Now()):
+		// An instance of an earlier version would go on showing the brokers' id, so ids would differ between connections (W2).
 		if began {
 			return nil
 		}
@@ -41,14 +43,14 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 			"after the upgrade, set topics.source_ids to all", "topic", name)
 		want = ledger.ID{}
 	case !began && s.knownToClients(view, name, t.taken):
-		want = ledger.ID{} // The topic keeps the destination's own id.
+		want = ledger.ID{} // The zero id means that clients see the destination's own, which they may know already.
 	}
 
 	switch {
 	case want == noted:
 		return nil
 	case began && noted.IsZero() && want == view.TopicIDs(name).Own:
-		return nil // The wanted id is the one that the brokers here have, which clients see without a note.
+		return nil // The brokers here have the wanted id themselves (Own), so clients see it without an entry in the ledger.
 	}
 
 	n := ledger.TopicIDNote.New(name, want)
@@ -63,7 +65,7 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 }
 
 // knownToClients reports whether clients may know a topic under the destination's id, because it exists here before it is
-// mirrored. taken is as in [Topic].
+// mirrored. taken has its partitions that held records by then.
 func (s *Syncer) knownToClients(view *ledger.View, topic string, taken map[int32]bool) bool {
 	switch {
 	case taken == nil:

@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// announced reports whether this instance may write records for a topic. Only the owner of partition 0 decides that a copy begins,
-// of which of the source's topics it is, and which id it shows. The others follow its record, whatever their own look has found.
+// announced reports whether this instance may write a topic's first ledger records. Only the instance that mirrors partition 0, its owner,
+// decides that a copy begins, of which of the source's topics it is, and which id it shows. The others follow its record, whatever they
+// have found on the source. They might otherwise mix two topics that have had the same name.
 func (s *Syncer) announced(t *Topic) bool {
 	first := s.local.View.Partition(t.Source.Topic, 0)
 	switch {
@@ -23,7 +24,7 @@ func (s *Syncer) announced(t *Topic) bool {
 	case first.Record == nil || Begun(first):
 		return true // The copy has begun. A record that can't be read counts as begun.
 	}
-	// The announcement must be of the same topic as this instance has found, and not of another one of that name.
+	// The record of partition 0 must be of the topic that this instance has found, and not of another one of that name.
 	return first.Record.SourceTopicID == ledger.ID(t.Source.ID)
 }
 
@@ -90,9 +91,9 @@ func (s *Syncer) dropStrays(ctx context.Context, t *Topic) error {
 func (s *Syncer) overtaken(listed time.Time) bool {
 	c := s.local.View.Clients(s.o.Name)
 	if c.Lost {
-		return true // The switch expects no response from the source.
+		return true // A switch --lost is moving the clients, and expects no response from the source.
 	}
-	switchedHere := c.Here && !c.Moving
+	switchedHere := c.Here && !c.Moving // A switch has brought the clients to this cluster, and has ended at c.Since.
 	return switchedHere && listed.Before(c.Since)
 }
 
@@ -127,8 +128,8 @@ func Begun(e *ledger.Partition) bool {
 	return e.Record != nil && e.Record.Begun()
 }
 
-// Bound reports whether a record ties the topic to the source and the mirror that it names. It doesn't while it is
-// STOPPED, nor before a new start has cut the log.
+// Bound reports whether a partition's ledger record ties it to the source and the mirror that it names, so that no other may write into it.
+// It doesn't while it is STOPPED, nor after a new start until the log has been cut to what it shares with that source (BeforeCut).
 func Bound(e *ledger.Partition) bool {
 	if e == nil || e.Record == nil {
 		return false
@@ -153,7 +154,8 @@ func Discarded(view *ledger.View, topic string) bool {
 	return ledger.DrillTopic(topic) && view.RunningDrill(topic) == nil
 }
 
-// holdsCleaner reports whether a partition of the topic has suspended compaction.
+// holdsCleaner reports whether a partition of the topic has suspended compaction while its records are written anew. Record.Cleaner keeps
+// the topic's former configs for that time. A sync must not set those again meanwhile.
 func holdsCleaner(view *ledger.View, topic string) (holds bool) {
 	view.EachOf(topic, func(e *ledger.Partition) {
 		if e.Record != nil && e.Record.Cleaner != nil {

@@ -16,8 +16,9 @@ import (
 
 // life is what the ledger says about a topic.
 type life struct {
+	// Copy sums up the ledger records of its partitions. Here and Source in it are the topic's ids on both clusters.
 	deletenote.Copy
-	note  *deletenote.Fate // may be nil
+	note  *deletenote.Fate // the ledger's entry about the topic's deletion on either cluster, or nil
 	stage Ledger
 }
 
@@ -27,24 +28,26 @@ func lifeOf(view *ledger.View, topic string) life {
 	f := l.note
 	copyGone := f.Over()
 	switch {
-	case copyGone && f.Step == deletenote.Ending:
+	case copyGone && f.Step == deletenote.Ending: // The copy is deleted, and its ledger records are being removed.
 		l.stage = Ending
 	case copyGone && !l.Here.IsZero() && l.Here == f.Here:
-		l.stage = Ending // The note says that the records are removed, but the view still has records of that copy.
+		// The note says that the ledger records are removed, but this instance still sees some with that copy's id. They must not pass for
+		// a copy that exists.
+		l.stage = Ending
 	case f.About(l.Copy) && f.Step == deletenote.Dropping:
-		l.stage = Dropping
+		l.stage = Dropping // The source has deleted this very topic, and its copy is to be deleted too.
 	case l.Begun && !l.Follows:
-		l.stage = Own
+		l.stage = Own // It is failed over, and belongs to this cluster's clients.
 	case l.Begun && l.Stopped:
-		l.stage = Held
+		l.stage = Held // A switch has stopped it, and it is to be mirrored again.
 	case l.Begun:
-		l.stage = Following
+		l.stage = Following // It is mirrored.
 	case l.Records > 0:
-		l.stage = Announced
+		l.stage = Announced // It has ledger records, but no copy has begun.
 	case f.Barred(view):
-		l.stage = Retired
+		l.stage = Retired // Clients have deleted it here after a failover, so it must not be mirrored again.
 	case f != nil:
-		l.stage = Ended
+		l.stage = Ended // Only the note is left, and the source's topic of that name may be mirrored.
 	}
 	return l
 }
@@ -96,16 +99,17 @@ func (lc *Local) noteEnd(ctx context.Context, l life) error {
 	return lc.renote(ctx, l, &f)
 }
 
-// Leaving reports whether a topic's partitions must not run, because their records are being removed.
+// Leaving reports whether a topic's partitions must not run, because their ledger records are being removed.
 func (lc *Local) Leaving(topic string) bool {
 	f := deletenote.Of(lc.View, topic)
 	if Discarded(lc.View, topic) {
 		return true // Its drill has ended.
 	}
-	return f != nil && f.Step == deletenote.Ending
+	return f != nil && f.Step == deletenote.Ending // Its copy has been deleted.
 }
 
-// Outlived reports whether a sync's picture of a topic is of an earlier topic than the one that r is about.
+// Outlived reports whether t, which a sync has found, is an earlier topic of the same name than the one that the ledger record r is about.
+// The partition's copy must not begin with the ids and configs of that one.
 func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
 	if r == nil || r.Begun() {
 		return false
@@ -113,7 +117,7 @@ func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
 	f := deletenote.Of(lc.View, r.Topic)
 	switch {
 	case t.rested:
-		return true // The sync found a STOPPED topic, so a record that has not begun is about a later one.
+		return true // The sync found a STOPPED topic, so a record whose copy has not begun is about a later one.
 	case r.SourceTopicID != ledger.ID(t.Source.ID):
 		return true // The source's topic had another id at that sync.
 	}

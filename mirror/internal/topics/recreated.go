@@ -71,12 +71,13 @@ func (s *Syncer) continues(ctx context.Context, topic string) (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("list end offsets of topic %s on the source: %w", topic, err)
 	}
-	return !slices.ContainsFunc(active, func(e *ledger.Partition) bool {
+	mayBeReplaced := func(e *ledger.Partition) bool {
 		end := ends.Of(topic, e.Partition)
 		if e.Record.State == epoch.StateFailed {
 			return true // The partition may have failed because the source has another log now.
 		}
 		// A log that ends below what was mirrored from it can't continue the copy.
 		return end.Err == nil && end.Offset < mirrored[e.Partition]
-	}), nil
+	}
+	return !slices.ContainsFunc(active, mayBeReplaced), nil
 }

@@ -77,10 +77,12 @@ func (s *Syncer) Failed() (rows []Status) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}
 		c := s.local.View.Clients(s.o.Name)
+		// fault.Loop means that the topic was refused because the source mirrors it from here. Unfenced means that the clients have left
+		// this cluster in a failover, at c.Since.
 		loopAfterFailover := row.Reason == fault.Loop && c.Unfenced
 		if loopAfterFailover && (s.State().At.Before(c.Since) || !s.KnownEcho(name)) {
-			// The source has failed over since that sync, so it may no longer mirror the topic from here. Either the sync is older
-			// than the failover, or the source's ledger shows its copy as STOPPED.
+			// The refusal may be out of date, so it is not reported. Either the sync is older than the failover, or the source's ledger
+			// shows that it has stopped mirroring the topic.
 			continue
 		}
 		if Elsewhere(t.Err) {
@@ -135,7 +137,7 @@ func (s *Syncer) Unselected(r *ledger.Record) bool {
 	case ledger.DrillTopic(r.Topic):
 		return false // The expressions never apply to a drill's topic.
 	}
-	// A topic that topics.exclude matches may be failed over instead: see [Syncer.StopExcluded].
+	// The topic is no longer selected. It stands still unless topics.exclude has it failed over (Stops): see [Syncer.StopExcluded].
 	return !s.o.Filter.Match(r.Topic) && !s.o.Filter.Stops(r.Topic)
 }
 
@@ -158,6 +160,7 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 	mine := s.local.Owned.Mine()
 	s.local.View.Each(func(e *ledger.Partition) {
 		ofThisMirror := e.Record != nil && e.Record.Mirror == s.o.Name
+		// Each instance stops only the partitions that it mirrors itself: those whose ledger partition (Home) it owns.
 		if ofThisMirror && mine[e.Home] && s.o.Filter.Stops(e.Topic) {
 			excluded = append(excluded, e)
 		}
@@ -274,11 +277,12 @@ func (s *Syncer) Displaces(topic string) bool {
 	}
 	l := lifeOf(s.local.View, t.Source.Topic)
 	is := ledger.ID(t.Source.ID)
-	// A source that mirrors the topic from here shows it under an id of this cluster.
+	// The source's topic is no stranger if it has one of the ids that the ledger knows: that of the topic that was mirrored, that of the
+	// copy here, or the one that clients see. A source that mirrors the topic from here shows one of the latter two.
 	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
 	switch {
 	case l.stage != Own:
-		return false // The topic here is not failed over.
+		return false // The topic here is not failed over, which the stage Own stands for.
 	case is.IsZero() || l.Source.IsZero():
 		return false // Without topic ids, the two topics can't be told apart.
 	}

@@ -90,7 +90,9 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	g.SetLimit(atOnce)
 	for _, name := range names {
 		prev := old[name]
-		sameInputs := was.look == l && was.owned == owned // The last sync had the same look, and the same ledger partitions.
+		// The last sync went by the same snapshot of the source, and this instance had the same share of the partitions. A topic that
+		// would come out the same is skipped then, which saves its requests to the clusters.
+		sameInputs := was.look == l && was.owned == owned
 		if prev != nil && sameInputs && s.unchanged(prev) {
 			next[name] = prev
 			continue
@@ -98,6 +100,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 
 		t := &Topic{Source: found[name], Configs: src[name]}
 		next[name] = t
+		// The last sync left the destination's topic (Dest) ready for writes.
 		wasReady := prev != nil && prev.Err == nil && prev.Dest != nil
 		if wasReady && (prev.Source.ID == t.Source.ID || s.begun(name)) {
 			// The source's topic is the same, or its copy has begun. Its partitions keep running if this sync fails for it.
@@ -111,9 +114,8 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	}
 	_ = g.Wait()
 
-	// A topic can be missing from the list because the user may no longer describe it,
-	// or because a broker's metadata is stale. It counts as gone only after two looks
-	// in a row.
+	// A topic can be missing from the list because the user may no longer describe it, or because a broker's metadata is stale. It counts
+	// as gone only if two snapshots in a row lack it. missed is the time of the first.
 	if err := s.missing(ctx, old, next); err != nil {
 		return err
 	}
@@ -122,7 +124,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		case next[name] != nil:
 			// The source lists the topic, or refuses to describe it.
 		case !t.missed.IsZero() && !t.missed.Equal(l.Began):
-			// An earlier look has lacked it too, so it is gone.
+			// An earlier snapshot has lacked it too, so it is gone.
 		case s.Deleted() || !s.o.Filter.Match(name):
 			// The list lacks it because the mirror no longer selects it.
 		default:
@@ -218,7 +220,8 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	by := s.mirroredBy(name)
 	byAnother := by != "" && by != s.o.Name
 	if byAnother && (s.o.Kin == nil || !s.o.Kin(by)) {
-		// A topic may pass from one name in the ledger to another only if both are waves of one mirror.
+		// Two mirrors must not write into one topic. But each wave has a mirror's name of its own in the ledger, and a topic may pass
+		// between the waves of one mirror (Kin).
 		return refuse("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)
 	}
 
@@ -288,7 +291,9 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	return err
 }
 
-// factsOf gathers the facts about a topic that the source lists. have is nil if the destination lacks it.
+// factsOf gathers the facts about a topic that the source has listed at the time listed. have is nil if the destination lacks it. f.Source
+// compares the source's topic with the one that the ledger names. l.note is the ledger's entry about a deletion of the topic. The stage
+// Retired means that clients have deleted it here after a failover, which bars it from being mirrored again.
 func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.TopicDetail, listed time.Time) (Facts, error) {
 	f := Facts{Source: s.sourceSide(ctx, l, t.Source, listed), Destination: Absent, Ledger: l.stage}
 	if have != nil {
@@ -299,9 +304,9 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 	noCopy := !l.Begun && have == nil
 	switch {
 	case listedBeforeNote && f.Source == Same && l.stage != Retired:
-		f.Source = Unknown // The list may be older than the deletion that the ledger notes.
+		f.Source = Unknown // The list is older than the noted deletion, so it doesn't prove that the topic still exists.
 	case l.stage == Retired && l.note.Mirror != s.o.Name && f.Source == Other:
-		f.Ledger = Ended // The note is another mirror's and is about another topic, so it doesn't bar this one.
+		f.Ledger = Ended // The deleted topic was another mirror's and had another id, so this one may be mirrored.
 	case noCopy && l.stage != Retired && s.Echoes(ctx, l.Topic, listed):
 		f.Source = Echo // The source's topic is a copy of one that this cluster had, so it must not be mirrored back.
 	case l.stage == Following && f.Source == Same && t.grownWithoutID(l.Partitions):
@@ -338,15 +343,15 @@ func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm
 	return err
 }
 
-// closeNote removes the note about a deletion, once every partition belongs to a copy of the source's present topic.
+// closeNote removes the ledger's note about a topic's deletion, once every partition belongs to a copy of the source's present topic.
 func (s *Syncer) closeNote(ctx context.Context, l life) error {
 	switch {
 	case l.note == nil || l.note.Err() != nil:
 		return nil // There is no note, or one that can't be read and so must stay.
 	case !l.Begun:
-		return nil // No new copy has begun.
+		return nil // No new copy has begun, so the note is all that tells of the deletion.
 	case !s.local.Owned.Has(deletenote.Home(l.Topic)):
-		return nil // Another instance looks after the note.
+		return nil // Only the instance that mirrors partition 0 changes the note.
 	}
 
 	whole := true

@@ -41,8 +41,8 @@ func (s *Syncer) unchanged(t *Topic) bool {
 	return lacks && !lacksOwn
 }
 
-// refit syncs only the topics for which [Syncer.Unfit] has asked, with the newest look and the source's present configs. It reports
-// false at any doubt, and a sync of all must follow then.
+// refit syncs only the topics that wait for the configs that mirroring needs ([Syncer.Unfit]). It goes by l, which is the newest snapshot
+// of the source's topics, and by the source's present configs. It reports false at any doubt, and a sync of all must follow then.
 func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
 	was := s.State()
 	var names []string
@@ -64,7 +64,7 @@ func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
 	}
 	switch {
 	case was.Err != nil, !s.reusable(l):
-		return false // The last sync has failed, or its look is out of date.
+		return false // The last sync has failed, or the snapshot is out of date.
 	case s.Deleted():
 		return false // The mirror has been deleted, which concerns all its topics.
 	case slices.ContainsFunc(names, unready):

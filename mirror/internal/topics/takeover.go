@@ -155,6 +155,7 @@ func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 	if theirs == nil {
 		return false
 	}
+	// theirs is the source's own ledger. In it, Here means that the clients are on the source.
 	parts := []*ledger.Partition{theirs.Partition(topic, 0)}
 	if parts[0] == nil { // their copy may just have been deleted, so the other topics tell whose source this cluster is
 		parts = theirs.All()
@@ -171,7 +172,7 @@ func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 		if p.Record == nil || p.Record.SourceCluster != self {
 			return false // The source's partition is no copy of this cluster's.
 		}
-		// The source's mirror has a front, which still sends the clients to this cluster.
+		// The mirror from here to the source has a front, and its clients have not moved to the source. So they still write here.
 		return !theirs.Clients(p.Record.Mirror).Here && theirs.Fronted(p.Record.Mirror, now)
 	})
 }
@@ -180,8 +181,9 @@ func echoed() error {
 	return refuse(fault.Loop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
 }
 
-// Echoes reports whether a Lockstep in front of the source mirrors a topic from here. A copy that an operator has
-// stopped there counts too, while a front shows this cluster: its clients may have deleted the topic here.
+// Echoes reports whether the source's topic is a copy that a Lockstep there mirrors from this cluster. Mirroring it back would make a loop.
+// A copy that an operator has stopped there counts too, while a front still sends the clients to this cluster, because they may have
+// deleted the topic here.
 func (s *Syncer) Echoes(ctx context.Context, topic string, since time.Time) bool {
 	_, proxied := s.theirs.Followed()
 	if !proxied {

@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// A moved wave's reader may name a topic before its writer creates it on the source. The brokers here have then made an empty one
-// with their defaults, which must decide nothing about the copy.
+// With waves, clients are on both clusters. A consumer may ask for a topic on one of them before its producer creates it on the other. The
+// consumer's brokers then create an empty topic with their defaults, which must decide nothing about the copy.
 
 // unwritten reports whether a topic here was made in that way. No front lets a write into it while the source has the name.
 func (s *Syncer) unwritten(view *ledger.View, topic string) bool {
@@ -34,15 +34,16 @@ func neverWritten(ctx context.Context, cl *kgo.Client, t *kadm.TopicDetail) (boo
 	return true, nil
 }
 
-// awaitHome keeps the mirror of the other direction from copying such a topic. Its clients, who have stayed here, could not write the copy.
+// awaitHome refuses to mirror a topic that the source's brokers have created in that way. Its producers may be on this cluster, and could
+// not write to a copy. It returns nil if the topic may be mirrored.
 func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
 	name := t.Source.Topic
 	theirs, _ := s.theirs.Followed()
 	switch view := s.local.View; {
 	case theirs == nil:
-		return nil // No ledger of the source is being read, and only that could note such a topic.
+		return nil // The source's own ledger is not being read, and only that could tell of such a topic.
 	case view.Topic(name):
-		return nil // The topic is a mirror topic here already.
+		return nil // The ledger here has the topic already, so it is settled in which direction it is mirrored.
 	case !view.Clients(s.o.Name).Here:
 		return nil // This mirror's clients are on the source, so a copy here shuts none of them out.
 	case len(wavenote.WaveNote.All(theirs)) == 0:

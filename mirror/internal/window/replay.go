@@ -6,7 +6,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
-// Replay makes a window from the entries that earlier owners left in the spool. It keeps none of their batches in memory.
+// Replay makes a window from the entries that the partition's earlier owners, the instances that mirrored it, left in the spool. A window
+// is a stretch of the source's log that has been fetched and is not in the destination's log yet. Replay keeps none of the batches in
+// memory.
 //
 // What a front has released must be recoverable from the standby alone, whoever owns the partition then (Z3). So the result
 // reaches as far as any window whose owner could still call it safe. The entries of those windows don't simply follow each other.
@@ -20,7 +22,7 @@ type Replay struct {
 	Longest bool
 	Gated   bool // as in an [Answer]
 
-	w, longest *Window
+	w, longest *Window // the window that is being built, and the best one from before an owner began again
 	forks      []fork
 	forked     bool // forks has grown in this pass
 }
@@ -79,7 +81,9 @@ func (r *Replay) Window() *Window {
 		return r.w
 	}
 	if l.end > r.w.end && l.epoch >= r.w.epoch {
-		return l // The earlier window reaches further, and the later one has no newer leader epoch that would outdate it.
+		// The earlier window reaches further, and a front may have acknowledged those records. Only a newer leader epoch in the later
+		// window would show that the source has replaced them.
+		return l
 	}
 	return r.w
 }
@@ -119,7 +123,8 @@ func (e Entry) continues(w *Window) bool {
 	return w != nil && e.From <= w.end && e.passes(w.end, w.epoch)
 }
 
-// leaves reports whether the entry has a newer epoch than a window, at an offset that both have. It accepts nil.
+// leaves reports whether the entry has a newer leader epoch than a window, at an offset that both have. The source has then replaced the
+// window's last records in an unclean election. It accepts nil.
 func (e Entry) leaves(w *Window) bool {
 	if w == nil {
 		return false

@@ -84,7 +84,7 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 // othersOpen reports whether another producer than this one has an open transaction.
 func (x *txns) othersOpen(producer int64) bool {
 	_, own := x.open[producer]
-	// A producer has at most one open transaction, so only a single one can be its own.
+	// This producer has at most one open transaction. So of several, one is another's, and a single one is unless it is its own.
 	return len(x.open) > 1 || (len(x.open) == 1 && !own)
 }
 

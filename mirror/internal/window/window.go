@@ -296,7 +296,7 @@ const overlapLasts = 30 * time.Second
 // the whole transaction, and not once for each batch (T7).
 func (w *Window) Urgent(now time.Time) bool {
 	if now.Sub(w.crossed) < overlapLasts {
-		return true // Lately, a batch has come behind another producer's open transaction.
+		return true // Lately, a batch has followed another producer's open transaction. It could be committed while that one stays open.
 	}
 	// Without an overlap, it is urgent only once records below the high watermark have stayed unfetched for too long.
 	return w.end < w.high && now.Sub(w.grew) >= Patience
@@ -337,11 +337,13 @@ func (w *Window) AwaitsAny(producers map[int64]bool) bool {
 func (w *Window) Idle(since time.Time) bool {
 	switch {
 	case !w.whole || len(w.txns.open) > 0:
-		return false // A transaction is open, or one from before the window may be.
+		return false // A transaction is open, or one that began before the window's start may be (whole is false).
 	case w.stable < w.end:
-		return false // The source doesn't call all of the window stable yet.
+		return false // The source's last stable offset is below the window's end, so a transaction may be open there.
 	case w.lastTxn.next > w.start.Offset:
-		return false // The window still keeps the last transactional batch, whose copy may be missing or dead (R3).
+		// The window still keeps the last transactional batch. Its copy may not be acknowledged yet, or an election on the destination may
+		// make it necessary to write it again (R3).
+		return false
 	}
 	return w.lastTxn.at.Before(since)
 }
@@ -406,7 +408,7 @@ func (w *Window) Read(from, to int64, most int) (out []protocol.Batch, size int,
 				return false
 			}
 			if size > 0 && size+len(b) > most {
-				return false // Only the first batch may exceed the limit.
+				return false // The result is full. Only the first batch may exceed the limit, or a large one could never be read.
 			}
 			if w.txns.hides(b) {
 				b = holeFor(b)

@@ -40,10 +40,12 @@ func (m *Meter) Told(high int64, asked time.Time, position int64) {
 	n := len(m.marks)
 	m.furthest = max(m.furthest, position)
 	if high < max(position, 0) {
-		return // A high watermark below the position comes from a new leader that has not caught up, or from another history.
+		// A high watermark below what is mirrored comes from a new leader that has not caught up, or from a log that was truncated or
+		// replaced. It would make the copy look complete.
+		return
 	}
 	if n > 0 && !asked.After(m.marks[n-1].asked) {
-		return // The request is no newer than that of the last mark, and the marks' times must rise.
+		return // A response to a request that is at least as new is recorded already, and the times in marks must rise.
 	}
 
 	for n > 0 && m.marks[n-1].high >= high {

@@ -38,7 +38,8 @@ func (r *Reporter) dispatch(ctx context.Context, lanes *sync.WaitGroup) {
 	}
 }
 
-// markOf returns a partition's mark, and whether that says more than the journal does.
+// markOf returns a partition's mark, which says how far it would survive the loss of the source. Fronts read the marks from the journal, a
+// topic on the destination, and hold their clients' responses until then. news says that the mark is worth writing.
 func (r *Reporter) markOf(p *engine.Partition) (m zeroloss.Mark, reach engine.Reach, news bool) {
 	reach, ok := p.Reach()
 	k := p.Key()
@@ -51,7 +52,10 @@ func (r *Reporter) markOf(p *engine.Partition) (m zeroloss.Mark, reach engine.Re
 		Upto:      r.upto(k, reach),
 	}
 	was, _ := r.part(k)
-	counts := ok && was.Token == m.Token // The journal ignores a mark unless it has the token of the newest claim.
+	// An instance that takes a partition over writes a random token to the journal. Marks with another token are ignored, because
+	// they come from an instance that has lost the partition.
+	counts := ok && was.Token == m.Token
+	// More records are safe, more transactions are complete, or the copy has caught up with a newer reading of the source's end.
 	further := m.Safe > was.Safe || m.Stable > was.Stable || m.Upto > was.Upto
 	return m, reach, counts && further
 }

@@ -1,5 +1,6 @@
-// Package reporter tells the journal how far the protected partitions of one engine would survive the loss of their source. Fronts
-// hold their clients' answers until then, so nothing here waits for more than it must.
+// Package reporter tells the journal how far the protected partitions of one engine would survive the loss of their source. The journal is
+// a topic on the destination that fronts read and write too. Fronts hold their clients' responses until the records are safe, so nothing
+// here waits for more than it must.
 //
 // reporter.go has the claims, marks.go writes the marks, and source_ends.go compares partitions with the source when the journal asks.
 // txn_outcomes.go tells it how transactions have ended, and producer_headers.go who has written the last batches.
@@ -188,8 +189,9 @@ func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partit
 	return wanted
 }
 
-// lookForNew prompts the mirror if a front has asked, after a position, for a partition that the ledger lacks. It returns
-// the position up to which that is done.
+// lookForNew has the mirror look for new partitions if a front waits for one that the ledger lacks. Its clients would otherwise wait until
+// the next regular sync. It considers what fronts have asked for after the journal's position after, and returns the position up to which
+// that is done.
 func (r *Reporter) lookForNew(after int64) (at int64) {
 	found := false
 	r.o.Journal.Read(func(s *zeroloss.State) {
@@ -198,7 +200,7 @@ func (r *Reporter) lookForNew(after int64) (at int64) {
 			return
 		}
 		for k, p := range s.Each {
-			// A front has asked for the partition since the last look, and no owner has claimed it.
+			// A front has newly asked for the partition, and no instance has told the journal that it mirrors it, which would set Token.
 			awaitsOwner := p.Asked > after && p.Token == 0
 			found = found || (awaitsOwner && !r.o.Known(k))
 		}

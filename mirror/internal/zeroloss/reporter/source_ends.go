@@ -32,7 +32,8 @@ func (r *Reporter) upto(k partkey.Key, reach engine.Reach) int64 {
 	return 0
 }
 
-// probe asks the source for the ends of the partitions that are not on their way to one. It reports whether any flows.
+// probe asks the source for the ends of the partitions that are not on their way to one. A copy that reaches such an end in time counts as
+// caught up, and fronts may begin to hold its clients' responses. probe reports whether any of the partitions is being copied.
 func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows bool) {
 	r.mu.Lock()
 	maps.DeleteFunc(r.probes, func(_ partkey.Key, p probe) bool { return time.Now().After(p.until) })
@@ -70,7 +71,8 @@ func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows
 		case end.Err != nil:
 			continue
 		case end.Offset < reach.Safe:
-			continue // A source that has less than the copy says nothing about the copy.
+			// The source's end is below what is copied (Safe), as on a new leader that lags. The copy would wrongly count as caught up.
+			continue
 		case !reach.SourceID.IsZero() && [16]byte(reach.SourceID) != picture.Topic(k.Topic).ID:
 			continue // The source has another topic of that name, whose end says nothing about the copy.
 		}

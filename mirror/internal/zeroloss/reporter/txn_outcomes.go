@@ -48,7 +48,8 @@ func (r *Reporter) Keeps(k partkey.Key) func(zeroloss.Run, int64) bool {
 // waiting are the transactions that have their markers and are not released, by partition.
 type waiting map[partkey.Key][]zeroloss.Run
 
-// releaseEnded lets transactions into the logs once the journal has their outcome, until ctx ends.
+// releaseEnded lets transactions into the destination's logs once the journal has their outcome, until ctx ends. The journal is the topic
+// in which fronts record the transactions under zero_loss, so that a failover keeps each in all its partitions or in none.
 func (r *Reporter) releaseEnded(ctx context.Context) {
 	var left waiting
 	for ctx.Err() == nil {
@@ -103,7 +104,9 @@ func (r *Reporter) release(w waiting, fresh bool) (entries []zeroloss.Entry, use
 			w[k] = nil
 			for _, run := range runs {
 				ok, step := index.Release(k, run, fresh)
-				// No transaction waits for the journal while fronts record none in it, unless a failover has sealed it.
+				// ok means that the journal has the outcome, or is known to lack the transaction. While fronts record no transactions
+				// (decides is false), there is no outcome to wait for. But once a failover has closed the journal to new outcomes (Sealed),
+				// only those that it has may count.
 				if ok || (!decides && s.Sealed == 0) {
 					free[k] = append(free[k], run)
 					continue
