@@ -52,11 +52,11 @@ func (t *TailRewriter) Feed(chunk []byte) (pass int, tail []byte, err error) {
 			return 0, nil, err
 		}
 		if t.skim.skip > uint64(t.left) {
-			// A field claims more bytes than the body has left.
+			// The length of the field that is being skipped exceeds what is left of the body, so the response is garbled.
 			return 0, nil, ErrShort
 		}
 		if !t.inTail && t.left == 0 {
-			// The body has ended before its tail has begun.
+			// The body has ended in the middle of its topics, before the place of the node endpoints.
 			return 0, nil, ErrShort
 		}
 		if !t.inTail {

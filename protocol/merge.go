@@ -70,7 +70,8 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	first := list[0].headerAs(codec)
 	size, plain := 0, codec == CodecNone
 	for i, b := range list {
-		// Each batch must begin where the one before it ends, and must be fit for merging even if it is the only one.
+		// The records are numbered consecutively, so a gap between two batches would give them wrong offsets. Each batch must also be one
+		// that a broker accepts as it is, without a delete horizon (mergeable), even if it is the only one.
 		follows := i == 0 || list[i-1].Adjoins(b)
 		if !follows || !b.mergeable() {
 			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d",
@@ -223,18 +224,18 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 	return out, nil
 }
 
-// fitsSparse reports whether MergeSparseAs can take the batch at index i of a list.
+// fitsSparse reports whether MergeSparseAs, which merges batches despite gaps in their offsets, can take the one at index i of a list.
 func fitsSparse(list []Batch, i int) bool {
 	b := list[i]
 	switch {
 	case i > 0 && !list[i-1].Precedes(b) && !list[i-1].PrecedesAppended(b):
-		// It must lie after the batch before it, both must be rewritable, and either both have LogAppendTime or neither has.
+		// It can't follow the batch before it: their offsets overlap, only one of them has LogAppendTime, or one is not rewritable.
 		return false
 	case !b.rewritable():
-		// It is a control batch, is empty, or has a delete horizon.
+		// It is a control batch, is empty, or has a delete horizon. A merged batch could not preserve any of that.
 		return false
 	case b.LogAppendTime() && len(list) == 1:
-		// A single batch with LogAppendTime is converted by Densify.
+		// There is nothing to merge, and [Recoder.Densify] is what converts a single batch with LogAppendTime.
 		return false
 	}
 	return true

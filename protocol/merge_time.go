@@ -3,8 +3,8 @@ package protocol
 // A batch with LogAppendTime has one time for all its records, so a merged one can't be shown as it is stored. Its records keep
 // the times of their own batches, and readers get one batch for each time.
 
-// PrecedesAppended is [Batch.Precedes] for two batches with LogAppendTime. [Recoder.MergeSparseAs] takes those too, and its
-// result is then stamped log-append-time.
+// PrecedesAppended reports whether [Recoder.MergeSparseAs] can merge two batches that both have LogAppendTime. [Batch.Precedes] answers
+// that for batches without it. The mirror flags the merged batch as log-append-time, so that readers get that type back.
 func (b Batch) PrecedesAppended(next Batch) bool {
 	if !b.LogAppendTime() || !next.LogAppendTime() {
 		return false

@@ -18,21 +18,21 @@ type visitors struct {
 	left time.Time // when a connection last closed, or else when the proxy was first asked
 }
 
-// introduce counts a session at its first request that does more than ask for versions, which health checks do too.
-// start is the beginning of the request, with its size.
+// introduce counts a session at its first request that does more than ask for versions, which health checks do too. The count shows
+// operators which clients still come through Lockstep. start is the beginning of the request, with its size.
 func (s *session) introduce(head requestHead, start []byte) {
 	switch {
 	case s.visitor != nil:
 		// The session has been counted already.
 		return
 	case s.listener.inner != nil:
-		// The connection comes from within this process.
+		// The connection comes from within this process, and is no further client.
 		return
 	case head.key == protocol.KeyApiVersions:
 		// It may be a mere health check.
 		return
 	case head.verdict == reqToken:
-		// A bare SASL token has no header, and so no client id.
+		// The frame is a bare SASL token, as after SaslHandshake v0. It has no header, and so no client id.
 		return
 	}
 

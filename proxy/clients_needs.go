@@ -12,7 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/clients/sampler"
 )
 
-// hearing notes in Options.Needs what a session's client relies on. Requests and answers go their usual way meanwhile.
+// hearing records in Options.Needs which APIs, rights and logins a session's client relies on, so that the checks before a switch can tell
+// whether the other cluster offers them. Its Ear reads a sample of the requests. Requests and responses go their usual way meanwhile.
 type hearing struct {
 	sampler.Ear
 	s    *session
@@ -51,8 +52,8 @@ func (h *hearing) name() {
 	if s.cert == nil {
 		return
 	}
-	// The client's own certificate matters if the brokers are shown one in its name (Listener.Identity). It also matters if the
-	// proxy swaps logins and the client has not begun SASL, because the subject then selects the user.
+	// The subject of the client's certificate is part of its login if the brokers are shown a certificate in its name (Listener.Identity).
+	// It also is if the proxy swaps logins and the client has not begun SASL, because the subject then selects the user.
 	if s.listener.Identity != nil || (s.listener.swapsAnywhere() && h.Login.Mechanism == "") {
 		h.Login.Subject = tlsconf.Subject(s.cert)
 		h.SASLOutranks = s.listener.Identity == nil
@@ -112,7 +113,8 @@ func (h *hearing) TopicName(id [16]byte) string {
 	return ""
 }
 
-// inspectAndSample is inspect, but also waits for the bytes of a request that the ear wants.
+// inspectAndSample parses the header of the request at the start of b, like inspect. If the request is to be read for the sample, it also
+// waits for its body. need is the number of bytes that b must have first, or 0.
 func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err error) {
 	need, head, err = s.inspect(b)
 	h := s.visit.hearing
@@ -132,7 +134,8 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 
 	switch {
 	case head.verdict == reqToken || h.diverted != nil:
-		// A bare SASL token is always read, and so is each frame of a login that goes to the other cluster.
+		// A bare SASL token (after SaslHandshake v0) is always read, to follow the login. So is each frame of a login that is being tried
+		// at the other cluster, because it has to be sent there.
 		head.sampled = true
 	case head.verdict == reqLocal:
 		// The proxy responds to it itself, so it shows nothing that the client needs of a broker.
@@ -158,7 +161,8 @@ func (h *hearing) hearRequest(head *requestHead, start []byte) {
 		h.Begin(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noAnswer}, frame)
 	}
 
-	// Only a SASL message that has been read whole can go to the other cluster, for a trial of the client's login.
+	// To test whether the client could log in after a switch, its SASL messages may be sent to the other cluster in place of its broker
+	// (diverts). That needs the whole message, and the sample reads at most MostBytes.
 	readWhole := head.sampled && head.size > 0 && head.size <= sampler.MostBytes
 	if !readWhole {
 		return

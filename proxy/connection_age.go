@@ -25,7 +25,8 @@ func (s *session) nextAge(lim *Limits) time.Duration {
 	over, limited := s.overAge(lim, time.Now())
 	switch {
 	case !limited, s.aged && s.draining:
-		// Nothing is due, because the age has no limit or the old session already drains. watch runs this often anyway.
+		// Nothing is due, because the age has no limit, or the session is too old and already takes no further requests. The session's
+		// timer fires once in each IdleTimeout anyway, so this value adds no check.
 		return lim.IdleTimeout
 	case over < 0:
 		return -over

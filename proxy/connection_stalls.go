@@ -23,6 +23,7 @@ type stall struct {
 func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 	st := &s.stall
 	if !s.req.midFrame() || s.holdsClientUp() {
+		// No request is half received, or the delay is the proxy's own. The measurement begins anew later.
 		st.frame = 0
 		return false
 	}
@@ -46,7 +47,7 @@ func (s *session) holdsClientUp() bool {
 		// The broker is slow to read, or is not connected yet.
 		return true
 	case s.asked.claim != nil:
-		// The request waits for memory.
+		// The proxy has to buffer the request whole, and waits for room in its memory budget.
 		return true
 	}
 	// Bytes that the client has already sent are still waiting to be consumed.

@@ -102,7 +102,7 @@ func (p *Proxy) drainQuickly() {
 		<-tick.C
 	}
 	for closed := time.Now(); p.engine.Connections() > 0; <-tick.C {
-		held, _ := p.engine.Held()
+		held, _ := p.engine.Held() // the bytes that the proxy still buffers
 		waited := time.Since(closed)
 		if waited > drainLinger {
 			// The clients have had their time to notice the close.
@@ -124,7 +124,8 @@ func (l *loop) hurry(late bool) {
 		}
 		s.drain()
 		if s.closed || !s.onlyPolls() {
-			// A session that still awaits any other response closes by itself when it has got that.
+			// The session has closed, or awaits a response that its client must not lose, such as that to a Produce. It closes by itself
+			// when it has got that.
 			continue
 		}
 		if late || !s.req.midFrame() {

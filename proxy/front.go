@@ -242,7 +242,8 @@ func (f *Front) UseLedger(w *ledger.Writer) {
 	f.writer = w
 }
 
-// stayOn returns what the switch that brought the clients to a side has noted. An earlier release notes nothing.
+// stayOn returns the ledger's note about the transactional ids that a switch has brought to a side, or nil. Their producers need it to go
+// on without an error. moving says that the clients are coming to that side right now. An earlier release notes nothing.
 func (f *Front) stayOn(book txnnote.Book, side epoch.Side, moving bool) *txnnote.Stay {
 	if book.View == nil || book.Writer == nil {
 		return nil
@@ -256,9 +257,9 @@ func (f *Front) stayOn(book txnnote.Book, side epoch.Side, moving bool) *txnnote
 	if stay == nil || !moving {
 		return stay
 	}
-	newestSucceeded := !now.Moving && !now.GivenUp
+	newestSucceeded := !now.Moving && !now.GivenUp // The newest try of a switch has ended, and was not given up.
 	if newestSucceeded && stay.Attempt != now.Attempt {
-		// The newest attempt of a switch is the one that brings the clients here, and the note is from another attempt.
+		// That try is the one that brings the clients here. A note from another try describes the producers as they were at another time.
 		return nil
 	}
 	return stay

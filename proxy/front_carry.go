@@ -33,7 +33,8 @@ func (s *session) portable() bool {
 	return there.covers(s.visit.offered)
 }
 
-// onlyWaits reports whether the broker owes nothing but answers that the front can give in its place, and no frame is under way.
+// onlyWaits reports whether the session can leave its broker right now without the client losing anything. No frame may be under way, and
+// the broker may owe only responses that the front can give in its place, such as an empty one to a Fetch.
 func (s *session) onlyWaits() bool {
 	switch {
 	case s.writing():
@@ -43,7 +44,7 @@ func (s *session) onlyWaits() bool {
 		// The broker has sent only a part of a response.
 		return false
 	case s.asked.claim != nil || s.answers.claim != nil:
-		// A request or a response has begun to arrive, and waits for memory.
+		// A request or a response has begun to arrive, and waits for room in the proxy's memory budget.
 		return false
 	case len(s.held.list) > 0:
 		// Responses are held for zero_loss, and must reach the client before any later one.

@@ -29,7 +29,7 @@ type witness struct {
 	writer *ledger.Writer
 	side   epoch.Side // of that ledger's mirror
 
-	takings *takings // it also lets these see InitProducerId
+	takings *takings // records which transactional ids producers initialise after a switch; may be nil
 }
 
 var _ interface {
@@ -57,14 +57,15 @@ func (w *witness) Takes(hdr protocol.RequestHeader) bool {
 	return deletes(hdr.Key) || w.notesTaking(hdr.Key) || w.requestHandler.Takes(hdr)
 }
 
+// Concerns reports whether a request needs Handle. If not, it goes straight to the broker.
 func (w *witness) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	inner, ok := w.requestHandler.(framePeeker)
 	if !ok {
-		// The inner handler can't tell by the frame, so it gets every request that is taken.
+		// The wrapped handler can't rule a request out by its content, so it has to see them all.
 		return true
 	}
 	if deletes(hdr.Key) || w.notesTaking(hdr.Key) {
-		// The witness itself notes deletions, and who takes a transactional id.
+		// The witness must see each deletion and each InitProducerId, to record it in the ledger.
 		return true
 	}
 	return inner.Concerns(hdr, frame)
@@ -219,7 +220,8 @@ func (d *deletion) topicNotes(answer []byte) (notes []*ledger.Note) {
 	return notes
 }
 
-// recordNotes does the same for records. It spares the ledger the applications that delete some all the time.
+// recordNotes returns a note for each topic of which a client has deleted records. Without it, the mirror could take a large deletion for a
+// loss on the source, and keep the records in the copy. It spares the ledger the applications that delete some all the time.
 func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
 	resp := kmsg.DeleteRecordsResponse{Version: d.hdr.Version}
 	if resp.ReadFrom(answer) != nil {
@@ -235,7 +237,7 @@ func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
 		case lossnote.Transient(t.Topic):
 			// Kafka Streams deletes the records of a repartition topic all the time.
 		case time.Since(deletenote.Trimmed(d.w.view, t.Topic)) < lossnote.Window/2:
-			// The ledger has a recent note about this topic, which counts for at least another half of the window.
+			// A note counts for lossnote.Window. The ledger has one about this topic that is good for at least half of that time.
 		default:
 			notes = append(notes, deletenote.Trim(t.Topic, time.Now()))
 		}

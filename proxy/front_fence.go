@@ -13,7 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// level says how far a front is shut.
+// level says how far a front is shut. A switch shuts it, which is called the fence, so that the source takes no write that the copy would
+// miss.
 type level uint8
 
 const (
@@ -31,7 +32,7 @@ func (l level) passes(k switched.Kind) bool {
 		// Logins, Metadata and the like pass even a front that is shut.
 		return true
 	case l == levelClosing:
-		// Clients may still commit and ask for offsets, so that they can finish their work.
+		// Clients may still commit or leave their group (Finishing) and ask for offsets (Asking), so that they can finish their work.
 		return k == switched.Finishing || k == switched.Asking
 	}
 	return false
@@ -143,8 +144,8 @@ func (f *Front) unsettled(l *loop) (n int) {
 	return n
 }
 
-// prove follows a Produce without an answer with an ApiVersions. A broker handles a connection's requests one by one,
-// so that answer proves that the records were appended (W7).
+// prove sends an ApiVersions after a Produce with acks=0, which gets no response. A broker handles a connection's requests one by one, so
+// the response to the ApiVersions proves that the records were appended (W7). s.fifo lists the responses that the broker owes.
 func (s *session) prove() {
 	s.enter()
 	defer s.leave()
@@ -159,7 +160,7 @@ func (s *session) prove() {
 	case s.x != nil:
 		// The proxy is handling a request itself. A later call sends the proof, if that is still needed.
 	case s.awaitsLogin():
-		// The first response of the proxy's login is as good a proof.
+		// The proxy is logging in at the broker for this client, and the first response of that login is as good a proof.
 	default:
 		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32),
 			protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
@@ -250,14 +251,17 @@ func (s *session) fenced(b []byte) bool {
 	return true
 }
 
-// mustWaitAtFront reports whether a front whose routing is g has any reason to hold the frame at the start of b back.
+// mustWaitAtFront reports whether a front has any reason to hold the frame at the start of b back. g says which cluster the front shows now
+// (route), and how far it is shut.
 func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 	switch {
 	case g.route != s.route:
-		// The front has moved, and this connection has not yet followed. The request would reach the broker that it is leaving.
+		// The front has a new route, as after a switch, and this connection has not yet followed. The request would reach the broker that
+		// it is leaving.
 		return true
 	case s.visit.settling.paused:
-		// Front.Settle has yet to mark this connection's open writes, and a further request could keep it from doing so.
+		// Front.Settle waits for the writes that this connection has under way, and has yet to record which those are. A further request
+		// could keep it from doing so.
 		return true
 	case g.level != levelOpen && !g.level.admits(b) && !s.beatOverdue():
 		// The fence is up, and stops this kind of request. Only a heartbeat of the consumer protocol that has waited too long
@@ -267,8 +271,8 @@ func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 		// A switch waits for the open transactions to end, and this request may begin a new one (W18).
 		return true
 	case s.awaitsSeats(b):
-		// The request may name a group member, and the proxy has yet to read from the ledger which id that member has on this
-		// cluster. Under its old id, the member would be evicted.
+		// The request may name a group member that has moved to its seat. The proxy has yet to read from the ledger which member id the
+		// seat has on this cluster. Under its old id, the member would be evicted.
 		return true
 	case s.gathers(b):
 		// A Connect worker's SyncGroup waits for the other workers. If it formed the group alone, it would start all tasks a

@@ -82,7 +82,7 @@ const (
 	// carryWait replaces it for a connection that can stay open. It outlasts the usual long poll of 500 ms.
 	carryWait = time.Second
 	movePoll  = 5 * time.Millisecond
-	// newcomerWait is how long a new connection waits for the decision before it gets a broker of the old side.
+	// newcomerWait is how long a new connection waits for the end of a switch before it gets a broker of the cluster that is being left.
 	newcomerWait = 500 * time.Millisecond
 	// memberLag is how much later a connection closes that only keeps a membership, as a Connect worker's does. The worker
 	// logs in again on its other connection meanwhile, and so finds its new coordinator at once (W19).
@@ -91,10 +91,10 @@ const (
 	lastLag = 400 * time.Millisecond
 )
 
-// nextRoute returns the route for a session that wants a broker, or nil while its front is shut. Such a client waits
-// before its first answer, so it learns the API versions of the cluster that will serve it, and logs in there. But it
-// may be looking for its coordinator, and a Connect worker gives up its connectors if that takes 3 s (W19). So after
-// newcomerWait it gets a broker of the old side, which answers what the fence lets pass.
+// nextRoute returns the route, which is the way to one cluster, for a session that wants a broker. It returns nil while a switch holds the
+// front's requests back. Such a client waits before its first response, so it learns the API versions of the cluster that will serve it,
+// and logs in there. But it may be looking for its coordinator, and a Connect worker gives up its connectors if that takes 3 s (W19). So
+// after newcomerWait it gets a broker of the old side, the cluster that the clients are leaving.
 func (s *session) nextRoute() *route {
 	f := s.front
 	if in := s.listener.inner; in != nil {
@@ -105,7 +105,8 @@ func (s *session) nextRoute() *route {
 
 	g := f.routing.Load()
 	kind, _, known := peekKind(s.pending)
-	// The old side can serve a request that passes any fence, but only once the client has waited for newcomerWait.
+	// The old side may serve only a request that a switch never holds back, such as Metadata or FindCoordinator (Harmless). impatient says
+	// that the client has waited for newcomerWait.
 	oldSideCanServe := g.route != nil && known && kind == switched.Harmless
 	s.visit.held = g.level != levelOpen && (!oldSideCanServe || !s.visit.impatient)
 	if !s.visit.held {
@@ -132,13 +133,13 @@ func (s *session) outdated(r *route) bool {
 	return f != nil && f.routing.Load().route != r
 }
 
-// gateChanged makes a session follow its front.
+// gateChanged makes a session follow its front, after that has opened, shut or turned to another cluster.
 func (s *session) gateChanged() {
 	s.enter()
 	defer s.leave()
 	switch {
 	case s.keptRequestsBack() && s.client.HungUp():
-		// The client has given up waiting, and may have sent these requests elsewhere by now.
+		// The client has given up waiting, and may have sent these requests elsewhere by now. Passing them on could apply them twice.
 		s.close(ReasonClientEOF, nil)
 	case s.route == nil || !s.outdated(s.route):
 		// The session has no route yet, or is on the right one. The deferred s.leave passes on what no longer has to wait.
@@ -179,13 +180,13 @@ func (s *session) closesLast() bool {
 	brokers := s.route.topology.snap.Load().brokers
 	switch {
 	case !s.movesMembers():
-		// Consumers keep their place in their groups only if both clusters have a ledger. Otherwise the groups rebalance anyway.
+		// The source has no ledger, so consumers get no seats, and their groups rebalance anyway.
 		return false
 	case s.visit.produces:
 		// The client has produced on this connection, and the delay is meant for consumers.
 		return false
 	case s.portable():
-		// The connection can stay open through the move.
+		// The connection stays open and only gets another broker, so the client doesn't lose it.
 		return false
 	case len(brokers) < 2:
 		// There is no other broker that the client could dial meanwhile.
@@ -215,12 +216,13 @@ func (s *session) move() {
 		}
 	}
 
-	answers := s.resp.midFrame() || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless || k == switched.Asking }) > 0
+	briefResponseOwed := s.resp.midFrame() ||
+		s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless || k == switched.Asking }) > 0
 	writes := s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0
 	switch {
 	case s.loggingIn() && late < carryWait:
-		// A login is under way, and some clients take one that breaks off for a wrong password.
-	case answers && late < patience:
+		// The move waits for a login that is under way, because some clients take one that breaks off for a wrong password.
+	case briefResponseOwed && late < patience:
 		// A response is half read, or is owed to a request such as Metadata or ListOffsets. It gets a short time. A Fetch or a
 		// JoinGroup that the broker keeps waiting is no reason to stay.
 	case writes && late < s.p.limits().linger():

@@ -27,9 +27,9 @@ func (f *Front) sideOf(side epoch.Side) twin {
 // needsNoDestination reports whether the front has something to serve before the destination's ledger has been read.
 func (f *Front) needsNoDestination() bool {
 	if f.ServesSource() {
-		return true
+		return true // Its clients are on the source, and must not wait for a destination that may be down.
 	}
-	// A source with a ledger of its own can be served as soon as that ledger has been read.
+	// f.twin is set if the source has a ledger of its own. The front can go by that one as soon as it has been read.
 	return f.twin != nil && f.twin.view.Ready()
 }
 

@@ -13,9 +13,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// A broker that enforces a quota answers at once, names a time, and reads nothing from the connection for that long
-// (KIP-219). A write that lies in its socket meanwhile can't be taken back, so a fence would have to wait for it (W7). A
-// front therefore keeps a throttled client's requests itself, and passes each on only when the broker will read it.
+// A broker that enforces a quota responds at once, names a time, and reads nothing from the connection for that long (KIP-219). A write
+// that lies in its socket meanwhile can't be taken back. The fence of a switch, which holds new requests back until the brokers have
+// handled all writes, would have to wait for it (W7). A front therefore keeps a throttled client's requests itself, and passes each on only
+// when the broker will read it.
 
 const (
 	// throttleMemory is how long requests go one by one after a throttle. A client that stays at its quota is throttled
@@ -111,10 +112,10 @@ func (s *session) paced() bool {
 	case !s.throttled():
 		return false
 	case s.req.midFrame():
-		// The rest of a request that has begun is never kept back.
+		// The broker has a part of this request already, so keeping the rest back would only make a fence wait longer.
 		return false
 	case s.fifo.len() > 0:
-		// Requests go one by one, because the response to the open one may begin another throttle.
+		// The broker still owes a response, which may begin another throttle. So requests go one by one.
 		return true
 	}
 	// The broker reads nothing until the throttle time is over.
@@ -130,7 +131,7 @@ func (f *Front) Holdup() string {
 		return ""
 	}
 	if g.level == levelOpen && time.Now().UnixNano() > f.root().throttled.Load() {
-		// Before a fence, only a throttle tells that writes will take long, and no client has been throttled lately.
+		// The front is open, so no fence is waiting. Only a throttle could foretell slow writes, and no client has been throttled lately.
 		return ""
 	}
 
@@ -163,7 +164,7 @@ func (f *Front) Holdup() string {
 func (s *session) holdup(g *routing) string {
 	switch {
 	case s.route != g.route || s.upstream == nil:
-		// The session has no broker on the route that the front has now.
+		// The session has no connection to a broker of the cluster that the front shows now.
 		return ""
 	case s.visit.client == nil:
 		// The client has sent no request yet.

@@ -27,9 +27,11 @@ func (s *session) beginScreening() {
 // screened reports whether the client's next frame belongs to screen.
 func (s *session) screened() bool {
 	if s.swap == nil || !s.swap.screening {
+		// The listener swaps no logins, or this session has no login that the proxy might have to take over.
 		return false
 	}
-	// Screening needs a broker, and must not block the frame that passOpening is passing on to it.
+	// screen passes frames on, so it needs a broker (upstream). passing is set while passOpening does that, and that frame must not be
+	// screened a second time.
 	return s.upstream != nil && !s.swap.passing
 }
 
@@ -117,18 +119,19 @@ func (s *session) leaveHalfLogin() {
 	s.brokerID = s.visit.wanted
 }
 
-// followPassed drains a session whose login has passed before its user got a second password. The client would otherwise renew its
-// session with a password that the brokers may no longer take (KIP-368), and such a refusal is fatal to it.
+// followPassed closes a session gracefully if the brokers have verified its login, and its user has got a second password since. The client
+// would otherwise renew its session with a password that the brokers may no longer take (KIP-368), and such a refusal is fatal to it. On
+// its new connection, the proxy takes the login over.
 func (s *session) followPassed() {
 	w := s.swap
-	h := s.visit.hearing
-	table := s.p.users.Table()
+	h := s.visit.hearing       // what the proxy has seen of the client's login
+	table := s.p.users.Table() // the present content of the users file
 	switch {
 	case !table.ChangesPasswords():
 		// No user has two passwords.
 		return
 	case table == w.table:
-		// The session has been checked against this table already.
+		// The session has been checked since the users file last changed.
 		return
 	case h == nil || !h.Admitted():
 		// The proxy has not seen the broker accept a login, so it doesn't know the user.

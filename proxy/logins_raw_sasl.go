@@ -107,7 +107,7 @@ func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, e
 func readsAsRequest(frame []byte) bool {
 	api, ok := protocol.LookupAPI(int16(binary.BigEndian.Uint16(frame)))
 	version := int16(binary.BigEndian.Uint16(frame[2:]))
-	knownKey := ok && api.Advertised()
+	knownKey := ok && api.Advertised() // Advertised means that the proxy offers this API to clients.
 	return knownKey && version >= api.Min && version <= api.Max
 }
 

@@ -36,7 +36,8 @@ func (s *session) usersChanged() {
 	s.followUser()
 }
 
-// followUser drains a session whose credential is gone, or whose user is somebody else at this cluster now.
+// followUser checks a session with a swapped login against the users file. It closes the session gracefully if its credential is gone, or
+// if the proxy would now log in at this cluster as somebody else for it.
 func (s *session) followUser() {
 	w := s.swap
 	switch {
@@ -44,10 +45,10 @@ func (s *session) followUser() {
 		// The listener swaps no logins, or the session is over.
 		return
 	case s.listener.inner != nil:
-		// This session only serves another one of this proxy, which has the client and follows its user.
+		// The connection comes from within this process. It only carries another session's requests, and that one checks the user.
 		return
 	case w.left != nil:
-		// The credential is known to be gone, and the session already drains.
+		// An earlier call has found the credential gone (left is its error), and the session is closing already.
 		return
 	}
 

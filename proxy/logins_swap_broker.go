@@ -48,7 +48,8 @@ func (s *session) waits(b []byte) bool {
 // awaitsLogin begins a login if one is due, and reports whether one is under way. No request may be half written.
 func (s *session) awaitsLogin() bool { return s.swaps() && s.logsIn(s.swap.broker.soon) }
 
-// logsIn is awaitsLogin for a login that must be renewed from the given time on, or never if that is zero.
+// logsIn begins the proxy's login at the broker if one is due, and reports whether one is under way. An earlier login must be renewed from
+// the given time on, or never if that is zero.
 func (s *session) logsIn(from time.Time) bool {
 	b := &s.swap.broker
 	switch {
@@ -178,17 +179,19 @@ func (s *session) loggedIn(life time.Duration) {
 var errNoCredentials = errors.New("a switch can't wait any longer for this login, which lacks its token or ticket, " +
 	"or waits for the user's other logins")
 
-// yieldToFence closes a session whose requests have passed the front, and whose login waits for something other than the broker. One
-// user's token endpoint would otherwise hold all clients back. The broker has answered the login's handshake, so it has handled all
-// earlier requests, and it will never see the later ones.
+// yieldToFence is called while a switch waits for the brokers to handle all requests that have passed the front f. It closes a session
+// whose requests have passed, and whose login waits for something other than the broker. One user's token endpoint would otherwise hold all
+// clients back. The broker has responded to the login's handshake, so it has handled all earlier requests, and it will never see the later
+// ones.
 func (s *session) yieldToFence(f *Front) {
 	if !s.swaps() || s.swap.front.Load() != f {
 		// The proxy makes no login for this client, or the client is another front's.
 		return
 	}
 	if s.listener.inner == nil && !s.hasQueued() {
-		// No request that has passed the front is waiting for the login. A second session (dialThrough) gets only requests that
-		// have passed the front in the first one, so it counts even with an empty queue.
+		// No request that has passed the front is queued for the login, so the switch doesn't wait for this session. That doesn't hold for
+		// a second session (inner), which this process puts between a client's session and the broker. All its requests have passed the
+		// front in the first one, so it counts even with an empty queue.
 		return
 	}
 	if heard := s.swap.broker.heard; !heard.IsZero() && time.Since(heard) > fenceStall {

@@ -35,7 +35,8 @@ type swap struct {
 	broker brokerLogin
 }
 
-// swapClient is the part that a second session shares with the first, which may run on another loop (dialThrough).
+// swapClient is the part that a second session shares with the first, which may run on another loop. A front may put such a second session
+// between a client's own and the broker (dialThrough). Its listener has inner set.
 type swapClient struct {
 	user  atomic.Pointer[users.Client] // nil until the client has proven who it is
 	front atomic.Pointer[Front]        // that of the first session
@@ -58,9 +59,11 @@ func (s *session) newSwap() *swap {
 // swaps reports whether the session has a broker at which it must log in for its client.
 func (s *session) swaps() bool {
 	if s.swap == nil || s.upstream == nil {
+		// The listener swaps logins at neither cluster, or the session has no broker yet.
 		return false
 	}
-	// Either the listener swaps all logins at this cluster, or the proxy has taken this one over while its password changes.
+	// Either the listener swaps all logins at this cluster, or the proxy has taken this one over. It does that while the user has two
+	// passwords, because the brokers know only one.
 	return s.listener.At[s.route.side].Swap || s.swap.takenOver.Load()
 }
 
@@ -71,13 +74,13 @@ func (s *session) unproven() bool {
 		// The proxy does not verify this client.
 		return false
 	case s.listener.inner != nil:
-		// This is a second session (dialThrough), and the first one verifies the client.
+		// This is a second session within this process, and the client's own session verifies it.
 		return false
 	case s.swap.user.Load() != nil:
 		// The client has proven who it is.
 		return false
 	}
-	// The ApiVersions that takeUnproven is passing on must not be blocked.
+	// The client is unproven. But passing is set while takeUnproven hands an ApiVersions to the broker, and that must not be blocked.
 	return !s.swap.passing
 }
 
@@ -101,7 +104,8 @@ func (s *session) takeUnproven() bool {
 		// The previous frame of the login is still being verified.
 		return false
 	case s.fifo.len() > 0 || s.x != nil || s.waiting != nil:
-		// An earlier request has no response yet.
+		// An earlier request still awaits its response, from the broker (fifo) or from the proxy itself (x, waiting). Responses must keep
+		// their order.
 		return false
 	case s.draining:
 		// The session is closing, and takes no further request.
@@ -213,7 +217,8 @@ func survive(work func() error) (err error) {
 	return work()
 }
 
-// hearLogin shows the ear a frame of the login, and returns the function that shows it the answer.
+// hearLogin shows a frame of the login to the session's hearing, which records what the client needs of a cluster, for the checks before a
+// switch. It returns the function that shows it the response.
 func (s *session) hearLogin(key int16, frame []byte) func(saslserver.Result) {
 	h := s.visit.hearing
 	if h != nil && s.swap.sasl.Bare() {

@@ -20,8 +20,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// A front tries its clients' logins at the cluster that it does not show. Package trylogin has the rules, and this file
-// the part that needs a session.
+// A front tries its clients' logins at the cluster that it does not show, so that the checks before a switch can tell whether they would
+// work there. Package trylogin has the rules, and this file the part that needs a session. A hearing is what the proxy has seen of one
+// session's client.
 
 // trial describes one for a need of the session's client.
 func (h *hearing) trial(n needs.Need) trylogin.Trial {
@@ -69,7 +70,8 @@ func (h *hearing) Repeats() bool {
 	return h.triesTokens() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.protected()
 }
 
-// LetIn implements [sampler.Listener].
+// LetIn implements [sampler.Listener]. It is called when the broker has accepted the client. token is the client's SASL message if that is
+// to be repeated at the other cluster, and otherwise nil.
 func (h *hearing) LetIn(token []byte) {
 	h.tryEntrance()
 	trials := h.s.p.trials
@@ -77,7 +79,7 @@ func (h *hearing) LetIn(token []byte) {
 	case token != nil:
 		trials.Repeat(h.trial(h.LogsIn()), token)
 	case !h.triesTokens():
-		// The other cluster is not kept ready for the clients, or the listener swaps logins.
+		// No trial is needed: the clients will never return to the other cluster, or the listener swaps logins.
 	case !h.Login.SCRAM() && !h.Login.Repeatable():
 		// Only logins with SCRAM, PLAIN or OAUTHBEARER can be tried.
 	case !h.protected():
@@ -86,7 +88,8 @@ func (h *hearing) LetIn(token []byte) {
 	}
 }
 
-// tryEntrance tries the client's mechanism and certificate, if that is due. h may be nil.
+// tryEntrance tries, if that is due, the part of a login that needs no secret: whether the other cluster has the port, and accepts the
+// client's TLS certificate and SASL mechanism. h may be nil.
 func (h *hearing) tryEntrance() {
 	if h == nil || !h.Admitted() || !h.tries() {
 		return
@@ -95,7 +98,7 @@ func (h *hearing) tryEntrance() {
 	n := h.Login.Entrance()
 	at := s.listener.At[h.side.Other()]
 	if at.Swap {
-		// The proxy logs in there for its clients, so the users file is tried instead.
+		// The proxy logs in there for its clients, so the accounts in its users file are tried instead.
 		return
 	}
 
@@ -113,6 +116,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 	defer p.trials.Close()
 	// A switch often follows at once, and nobody has asked to disturb the clients on their new side.
 	var sides sync.Map
+	// stays reports whether a client is on the cluster that its front showed first during this call.
 	stays := func(h *hearing) bool {
 		first, _ := sides.LoadOrStore(h.s.front.mirror, h.side)
 		return first == h.side
@@ -120,6 +124,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 	// A client need not replace a connection that it has no use for, so each round closes another.
 	const round = 4 * time.Second
 	for ; ctx.Err() == nil; backoff.Sleep(ctx, round) {
+		// Connections in use come first, because their clients reconnect soon. Those with a group member's heartbeats come after them.
 		for _, fits := range []func(*session) bool{
 			func(s *session) bool { return !s.visit.beats && (s.fifo.len() > 0 || time.Since(s.active) < round/2) },
 			func(s *session) bool { return time.Since(s.active) < round },
@@ -130,7 +135,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 					h := s.visit.hearing
 					switch {
 					case h == nil || !h.Admitted():
-						// The proxy has not seen the broker let this client in.
+						// The proxy has not seen the broker accept this client, so it has no login to try.
 					case cmp.Or(mirror, s.front.mirror) != s.front.mirror:
 						// The client belongs to another front than the one that was asked for.
 					case s.staleness.never:
@@ -169,7 +174,8 @@ func (s *session) idleReason() CloseReason {
 	return ReasonMaxAge
 }
 
-// diverted is a SCRAM login that the other cluster challenges.
+// diverted is a SCRAM login that is sent to the other cluster in place of the client's broker. SCRAM can't be replayed, so the client
+// itself has to respond to that cluster's challenge.
 type diverted struct {
 	bare   bool // its tokens have no headers
 	first  requestHead
@@ -207,7 +213,7 @@ func (h *hearing) mayDivert() bool {
 	s := h.s
 	switch {
 	case !h.triesTokens():
-		// The other cluster is not kept ready for the clients, or the listener swaps logins.
+		// No trial is needed: the clients will never return to the other cluster, or the listener swaps logins.
 		return false
 	case !h.Challengeable():
 		// Only a SCRAM login is diverted, and only from its first message on.
