@@ -28,14 +28,15 @@ func certificatesOf(tc *tls.Conn, settings *tls.Config) certificates {
 	return certificates{chain: state.PeerCertificates, authorities: settings.ClientCAs}
 }
 
-// subjectsShown returns those of the listener's broker_certificate at a cluster, or "".
+// subjectsShown returns the subjects of the listener's broker_certificate, which the proxy shows to a cluster's brokers. It returns ""
+// if the session doesn't use that certificate, and so need not end when the subject changes.
 func (s *session) subjectsShown(to *cluster) string {
 	if s.own != nil {
 		// The client is Lockstep itself, which does not come through a configured listener.
 		return ""
 	}
 	if s.cert != nil && s.listener.Identity != nil {
-		// The brokers are shown a certificate in the client's own name instead.
+		// The client has a verified certificate, and the listener issues one with the same subject for the brokers.
 		return ""
 	}
 	settings := to.tlsFor(s.listener)

@@ -23,7 +23,9 @@ func (c *cluster) Issued(group, member string) bool {
 	return c.roll.Has(group, member) || c.seats.Chart(group).Seat(member) != nil
 }
 
-// Seated implements [moved.Members].
+// Seated implements [moved.Members]. It reports whether the group has brought its members along at the last switch, so that this
+// cluster has none left from an earlier time. Each try of a switch is a numbered attempt, and g.Number is the one that has made the
+// group's seats.
 func (c *cluster) Seated(group string) bool {
 	g := c.seats.Group(group)
 	if g == nil {
@@ -35,7 +37,7 @@ func (c *cluster) Seated(group string) bool {
 		// The newest attempt of a switch has made the seats.
 		return true
 	case g.Number + 1:
-		// One more attempt has followed. The seats still count while it is under way, and if it has been given up.
+		// One more attempt has followed. It has moved no client while it is under way, or if it has been given up.
 		return clients.Moving || clients.GivenUp
 	}
 	return false

@@ -55,12 +55,13 @@ func (s *session) spareEvicted(x *exchange, q *seats.Request, body []byte) {
 	})
 }
 
-// expectsEvictedStreams is for groups with group.protocol=streams, whose members a planned switch evicts too.
+// expectsEvictedStreams reports whether members with group.protocol=streams may still arrive from the other cluster. This cluster's
+// coordinator doesn't know them, so they are evicted and must join again.
 func (s *session) expectsEvictedStreams() bool {
 	if s.expectsEvicted() {
 		return true
 	}
-	// There was no recent failover, but a planned switch may have moved the front's clients here lately.
+	// Unlike other members, they are evicted by a planned switch too. route.moved is when the front's clients were sent here.
 	return s.front != nil && time.Since(s.route.moved) < evictedFor
 }
 

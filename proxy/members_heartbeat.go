@@ -57,7 +57,8 @@ func (s *session) beatOverdue() bool {
 	return !s.visit.beatHeld.IsZero() && time.Since(s.visit.beatHeld) >= beatLimit
 }
 
-// makeWay answers the held requests in front of a heartbeat, as far as they have an answer that means "later".
+// makeWay responds itself to the requests that wait for a switch in front of a heartbeat, so that the member keeps its group. It can do
+// that only for requests that have a response which means "try again".
 func (s *session) makeWay() {
 	s.enter()
 	defer s.leave()
@@ -67,13 +68,13 @@ func (s *session) makeWay() {
 	case s.closed:
 		return
 	case s.blocked():
-		// The heartbeat could not go on even if no held request were in its way.
+		// The session takes no request at all for now, so the heartbeat would gain nothing.
 		return
 	case s.fifo.len() > 0 || s.req.midFrame() || s.resp.midFrame():
 		// An earlier request or response is still under way, and the front's own response must not overtake it.
 		return
 	case s.outdated(s.route):
-		// The front has moved, so the heartbeat too must wait until this connection has followed.
+		// The front now sends its clients to the other cluster. The heartbeat must wait until this connection leads there too.
 		return
 	}
 

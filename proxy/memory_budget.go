@@ -222,13 +222,14 @@ func (s *session) starving(h *holding, c *claim) {
 	s.l.AfterFunc(b.patience/8, func() { s.starving(h, c) })
 }
 
-// relieve closes connections of a loop that hold room for too long, the oldest
-// first, until need is free.
+// relieve closes a loop's connections that have held room, which is memory granted for whole frames, for too long. Otherwise a few
+// stalled clients could starve all others. It closes the oldest first, until need bytes are free.
 func (p *Proxy) relieve(l *loop, need int64) {
 	var old []*session
 	for s := range l.sessions {
+		// s.asked has the room for the session's requests, and s.answers that for its responses.
 		holdsRoom := s.asked.room+s.answers.room > 0
-		// A session is spared while the proxy itself handles one of its requests.
+		// While the proxy itself handles a request or is about to (an exchange), the client is not to blame for the delay.
 		inExchange := s.x != nil || s.waiting != nil
 		if holdsRoom && !inExchange && time.Since(s.heldSince()) >= p.budget.patience {
 			old = append(old, s)

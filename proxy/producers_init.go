@@ -24,15 +24,16 @@ type takings struct {
 	stay   time.Time
 }
 
-// takingsOn returns nil if clients can't fail over from a side. stay may be nil.
+// takingsOn returns what records the InitProducerIds of one cluster's clients in the other cluster's ledger. It returns nil if clients
+// can't fail over from that side. stay describes the clients' arrival there, and may be nil.
 func (f *Front) takingsOn(side epoch.Side, stay *txnnote.Stay) *takings {
 	other := f.sideOf(side.Other())
 	if f.twin == nil && side != epoch.SideSource {
-		// The clients are on the destination, and can't fail over to a source that has no ledger.
+		// A nil twin means that the source has no ledger. Clients on the destination can't fail over to such a source.
 		return nil
 	}
 	if other.view == nil || other.writer == nil {
-		// The proxy has no access to the other cluster's ledger, where the notes would go.
+		// The proxy can't read or can't write the other cluster's ledger, so it has nowhere to record them.
 		return nil
 	}
 

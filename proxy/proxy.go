@@ -161,7 +161,8 @@ type Proxy struct {
 
 // New binds all ports. The caller must then call Run to serve clients, or Close to free the ports.
 func New(opts Options) (_ *Proxy, err error) {
-	// With a View, the proxy needs no listener, because Lockstep's own clients can reach it through Dialer.
+	// A proxy that serves mirror topics (it has a View of the ledger) is of use without a listener, because Lockstep's own clients can
+	// reach it through Dialer.
 	unreachable := len(opts.Listeners) == 0 && opts.View == nil
 	if unreachable || len(opts.Bootstrap) == 0 {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")

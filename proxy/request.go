@@ -284,8 +284,8 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		return 0, h, fmt.Errorf("%w: %s version %d, offered are %d to %d", errUnknownAPI, api.Name, h.version, api.Min, api.Max)
 	}
 
-	// Two kinds of SASL requests are buffered. A further login of a client whose login the proxy has swapped gets its response
-	// here. SaslHandshake v0 is read, because its mechanism tells how many tokens without headers follow.
+	// Two kinds of SASL requests are buffered. If the proxy logs in at the broker on the client's behalf, it responds to a further
+	// login itself. After SaslHandshake v0, bare tokens follow that would be taken for requests. The mechanism tells how many.
 	loginAfterSwap := saslserver.IsSASL(h.key) && s.swaps()
 	rawHandshake := h.key == protocol.KeySaslHandshake && h.version == 0
 	if loginAfterSwap || rawHandshake {
@@ -338,23 +338,25 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	return 0, h, nil
 }
 
-// needsWholeRequest reports whether a request must be buffered, whatever the guard says of it.
+// needsWholeRequest reports whether a request must be buffered whole, instead of streaming to the broker. The caller asks separately
+// whether package guard, which protects Lockstep's own topics, must see it.
 func (s *session) needsWholeRequest(h *requestHead) bool {
 	switch {
 	case h.taken:
-		// The route's handler may have to change it, for example because it names a mirror topic.
+		// The handler for this cluster may have to change the request, for example to translate a mirror topic's offsets.
 		return true
 	case h.looked:
-		// The front notes which topics and groups its clients use, and may have to refuse those that live on the other cluster.
+		// With waves, the front records which topics and groups each client uses, and refuses those that live on the other cluster.
 		return true
 	case s.decider(h.key) != nil:
-		// With zero_loss.transactions, a transaction's offsets and its end are recorded in the journal (Z10).
+		// With zero_loss.transactions, the other cluster must learn a transaction's offsets and outcome before the client does (Z10).
 		return true
 	case s.wantedByGate(h.key):
 		// With zero_loss, the hold of the response depends on what the request says, or the request may have to be refused.
 		return true
 	}
-	// The front notes a group's members for a later switch, and translates the ids of those that have come with an earlier one.
+	// The front records a group's members, to create their seats at a later switch. It also replaces the member id of a consumer that
+	// has moved with that of its seat, or the coordinator would not know it.
 	return s.needsMember(*h)
 }
 
@@ -372,10 +374,12 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	if h.verdict == reqDivert {
 		err = s.visit.hearing.diverted.take(h, frame)
 	}
-	// An ApiVersions of an unknown version gets its response even if the rest of its header can't be read.
+	// reqLocal without SASL is an ApiVersions of a version that the proxy doesn't know. Its header may be unreadable, but the client
+	// needs the response to fall back to an older version.
 	malformed := err != nil && (h.verdict != reqLocal || saslserver.IsSASL(h.key))
 	if malformed || h.verdict == reqDivert {
-		// The frame does not go to this broker. A diverted SASL message has been copied for its trial at the other cluster.
+		// The frame does not go to this broker. reqDivert marks a SASL message with which the proxy tests the client's login at the
+		// other cluster, and take has copied it for that.
 		s.l.holdFrame(-len(frame), len(frame))
 		s.l.putFrame(frame)
 		if err != nil {
@@ -418,9 +422,11 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	s.seatMember(x)
 	x.watchEnding()
 
+	// The decider is not nil if zero_loss.transactions must record the request on the other cluster.
 	x.decider = s.decider(h.key)
 	if x.local == nil && !x.guarded {
-		// The proxy has no response of its own, and the guard need not see the request. So only the route's handler may want it.
+		// The proxy has no ready response (local), and need not check whether the request must be refused (guarded). So the request can
+		// go to the broker at once (plain), unless the handler for this cluster wants to see it.
 		x.plain = !h.taken || !s.concerns(x)
 	}
 	if x.plain && x.decider == nil {

@@ -146,10 +146,11 @@ func (s *session) consumeAnswers(b []byte) {
 			return
 		}
 		a := s.fifo.head()
-		forwardedFetch := bringsRecords(a.key) && a.kind != respAsk
+		forwardedFetch := bringsRecords(a.key) && a.kind != respAsk // respAsk marks a request that the proxy has made itself
 		if forwardedFetch && r.headN < tailHead && a.topics != s.route.topicsVersion() {
-			// The set of mirror topics has changed while the Fetch waited, and its response has not begun to stream. It is
-			// buffered, so that the handler can refuse it if it names a mirror topic. Its offsets would be physical ones (M3).
+			// The set of mirror topics has changed while the Fetch waited, and its response has not begun to stream. It is buffered, so
+			// that the handler can refuse it if it names a mirror topic. The client would otherwise see the broker's own offsets
+			// instead of the source's (M3).
 			a.kind = respRewrite
 		}
 		if r.headN == 0 && a.kind != respAsk && s.withholds(a.key) {
@@ -200,6 +201,7 @@ func (s *session) consumeAnswers(b []byte) {
 			// The front samples what its clients need, and must read this response whole for that.
 			kind = respRewrite
 		}
+		// These kinds pass on as their bytes come: unchanged, with new broker addresses at the end, or as a bare SASL token.
 		streams := kind == respStream || kind == respTail || kind == respToken
 		if !streams && int(size) > s.p.limits().MaxFrameBytes {
 			// The limit bounds the proxy's memory, so it applies only to a response that must be buffered whole.
@@ -261,7 +263,8 @@ const (
 	directMax = 1 << 20
 )
 
-// Target returns the unfilled part of the answer that is being buffered.
+// Target returns the unfilled part of the response that is being buffered, so that the event loop can read straight into it. After nil,
+// the loop reads into its own buffer as usual.
 func (s *session) Target(c eventloop.Conn) []byte {
 	r := &s.resp
 	switch {
@@ -274,7 +277,7 @@ func (s *session) Target(c eventloop.Conn) []byte {
 		// The buffer has no room for the rest.
 		return nil
 	case s.answers.claim != nil || len(r.stash) > 0:
-		// A response waits for memory, and new bytes must go behind those that are stashed for it.
+		// A response waits for memory, and stash has the bytes that were read meanwhile. A direct read would overtake them.
 		return nil
 	}
 	return r.frame[len(r.frame):min(r.size, len(r.frame)+directMax)]

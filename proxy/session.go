@@ -175,7 +175,8 @@ func (s *session) fault(r any) {
 	s.close(ReasonInternal, fmt.Errorf("panic: %v", r))
 }
 
-// pump starts waiting exchanges and consumes pending bytes until the session is blocked.
+// pump starts waiting exchanges and consumes the client's pending bytes until the session is blocked. An exchange is a request that the
+// proxy handles itself, instead of streaming it to the broker.
 func (s *session) pump() {
 	for !s.closed {
 		s.trim()
@@ -201,7 +202,7 @@ func (s *session) pump() {
 func (s *session) mayStartExchange() bool {
 	switch {
 	case s.x != nil || s.fifo.len() != 0:
-		// An earlier request is still open, and the client must get its responses in the order of its requests.
+		// An earlier request is open, in the proxy (x) or at the broker (fifo). The client must get its responses in order.
 		return false
 	case s.overMark(&s.clientFull, s.client):
 		// The client is slow to read, and a further response would add to what is buffered for it.
@@ -217,9 +218,10 @@ func (s *session) mayStartExchange() bool {
 func (s *session) mayConsumePending() bool {
 	switch {
 	case s.upstream == nil || s.blocked():
+		// No broker is connected yet, or the session takes no request for now.
 		return false
 	case s.req.midFrame():
-		// The bytes continue a request that has been let in. The front and a login hold back only the start of a request.
+		// The bytes continue a request that has begun to pass. A switch or a login makes only the start of a request wait.
 		return true
 	}
 	return !s.waits(s.pending)
@@ -263,13 +265,15 @@ func (s *session) blocked() bool {
 		// The client has yet to log in at the proxy. Until then, only takeUnproven takes its frames (W14).
 		return true
 	case s.screened():
-		// The proxy may have to take this login over, because some user's password is changing. Only screen takes its frames.
+		// Some user's password is changing, so the proxy may have to verify this login itself. Until it knows, only screen takes the
+		// client's frames.
 		return true
 	case s.muted():
 		// A response has long been held for zero_loss. Each further write would be appended, and might time out and be sent again.
 		return true
 	case s.paced():
-		// The broker throttles this client. A write that lay unread in the broker's socket would hold a fence up (W7).
+		// The broker throttles this client, and reads nothing meanwhile. A switch would have to wait for a write that lay unread in the
+		// broker's socket (W7).
 		return true
 	}
 	return false
@@ -287,7 +291,8 @@ func (s *session) settle() {
 	}
 
 	if s.clientEOF {
-		// The client has gone. What it has sent is still passed on, unless that takes so long that it would arrive late (W21).
+		// The client has gone. What it has sent is still passed on, because a Produce with acks=0 counts as written. The session gives
+		// up if that takes too long (stuck), because a late request could undo what the client has done elsewhere since (W21).
 		finished := quiet && s.nothingToPassOn()
 		if finished || s.stuck() {
 			s.close(ReasonClientEOF, nil)
@@ -371,8 +376,8 @@ func (s *session) updateReading() {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
 		if !clientOn {
-			// A fence looks at what comes behind the request that it holds, and a login is taken from pending. So for those,
-			// reading goes on although bytes are waiting.
+			// Reading normally pauses while bytes wait. But while a switch holds a request back, the front must see whether a heartbeat
+			// follows it. And a login that the proxy reads itself (unproven, screened) must arrive whole in pending.
 			readsAhead := s.visit.held || s.unproven() || s.screened()
 			clientOn = readsAhead && len(s.pending) < prebufferBytes
 		}
@@ -505,7 +510,8 @@ func (s *session) look() {
 	now := time.Now()
 	quiet := now.Sub(s.active)
 
-	// A client that waits for a response, for the connection to its broker or for the front is not idle.
+	// A client is not idle while it waits for a response. Nor is it while the proxy dials its broker, or while the front holds its next
+	// request back (visit.held), as during a switch.
 	awaitsResponse := s.fifo.len()+len(s.held.list) > 0 || s.x != nil || s.waiting != nil
 	awaitsProxy := s.dialing != nil || s.visit.held
 	waits := awaitsResponse || awaitsProxy
@@ -603,7 +609,8 @@ func (s *session) openRequests(yield func(requestHead) bool) {
 	}
 	for a := range s.fifo.all {
 		if a.kind == respAsk || a.kind == respProof || a.kind == respLogin {
-			// The proxy has sent this request itself: for an exchange, for a fence or to log in.
+			// The client expects no response to this request. The proxy has sent it itself: to serve another request (respAsk), to
+			// learn that the broker has handled a Produce with acks=0 (respProof), or to log in (respLogin).
 			continue
 		}
 		if !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {

@@ -58,8 +58,8 @@ func (s *session) stale(key int16) bool {
 	return st.is && !st.never
 }
 
-// grace returns how much longer the requests that the broker has not answered may be on their way, once the client has gone. It
-// returns false if there are none, or if they must get there however long that takes.
+// grace returns how much longer the requests that await a response (s.fifo) may be on their way to the broker, once the client has
+// gone. bounded is false if there are none, or if they must get there however long that takes.
 func (s *session) grace() (left time.Duration, bounded bool) {
 	switch {
 	case s.fifo.len() == 0:

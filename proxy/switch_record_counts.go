@@ -154,7 +154,8 @@ func (s *session) handled(w *awaitedWrites) bool {
 	return w.queued && s.fifo.popped >= w.answers
 }
 
-// queue reports whether each of the session's first requests is answered, or has an entry in the fifo that stands for it.
+// queue reports whether each of the session's first requests has had its response, or has an entry in the fifo, which lists the
+// responses that the broker owes. The caller can then tell by those responses when the broker has handled the requests.
 func (s *session) queue(requests int64) bool {
 	if s.upstream == nil {
 		return false
@@ -176,11 +177,12 @@ func (s *session) queue(requests int64) bool {
 	case s.closed:
 		return false
 	case s.fifo.unproven:
-		// The newest request is a Produce with acks=0, and no entry in the fifo stands for it yet.
+		// The newest request is a Produce with acks=0, which gets no response. prove has yet to send a request after it, whose response
+		// would show that the broker has handled the Produce.
 		return false
 	case exchanging:
-		// A request that the proxy handles itself has no entry that stands for it. So it must have come after the requests
-		// that the caller asks about.
+		// A request that the proxy handles itself may not have reached the broker. That is harmless only if it is not among the first
+		// requests, and later is negative if it is.
 		return later >= 0
 	}
 	return true

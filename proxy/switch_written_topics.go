@@ -56,11 +56,14 @@ func (p *Proxy) WatchWrites(side epoch.Side) (end func() ledger.Touched) {
 	}
 }
 
-// beginTouching is called for each request, before the session awaits its answer.
+// beginTouching is called for each request, before the session awaits its response. It keeps s.touched, the topics of the writes that
+// the broker may not have handled yet.
 func (s *session) beginTouching(h requestHead) {
+	// The fifo lists the responses that the broker owes. unproven stands for a Produce with acks=0, which gets none.
 	brokerDone := s.fifo.len() == 0 && !s.fifo.unproven
 	if brokerDone && s.x == nil && s.waiting == nil {
-		// The broker has handled all earlier requests, and the proxy has none in hand. So their topics can be forgotten.
+		// The broker has handled all earlier requests, and the proxy is not handling one itself (x, waiting). If their topics were
+		// kept, a switch would read their log ends again for nothing, while clients wait.
 		s.touched = ledger.Touched{Topics: s.touched.Topics[:0]}
 	}
 	switch kmsg.Key(h.key) {

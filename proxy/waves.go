@@ -70,7 +70,8 @@ func (f *Front) frontFor(c clients.Client) *Front {
 	return f
 }
 
-// sortSessions gives each session of a root's listeners its front. If that has another route, the session follows as after a switch.
+// sortSessions gives each session of f's listeners the front of its client's wave, or else f, the mirror's own front. If that front
+// leads to another cluster, the session follows as after a switch.
 func (f *Front) sortSessions() {
 	for _, l := range f.p.engine.loops {
 		l.Post(func() {
@@ -83,8 +84,8 @@ func (f *Front) sortSessions() {
 					continue
 				}
 				if s.route != nil && to.routing.Load().route == nil && s.front == f {
-					// The mirror's own front is serving the session, and the wave's front has never been open. That one takes
-					// the session over at its first Open.
+					// The wave's front has no route to a cluster yet, so it would stall a client that f is serving. It takes the
+					// session over at its first Open.
 					continue
 				}
 				s.join(to)
@@ -94,15 +95,15 @@ func (f *Front) sortSessions() {
 	}
 }
 
-// shared returns the route of a wave's mirror in place of the wave's first one, if the two are alike. The wave's
-// connections then stay as they are.
+// shared chooses a wave's first route, which is a cluster and the handler through which clients see it. It prefers the route of the
+// mirror's front (f.whole) to own if the two are alike, because a new route would make the wave's connections move as in a switch.
 func (f *Front) shared(own *route) *route {
 	r := f.whole.routing.Load().route
 	if r == nil {
-		// The mirror's front has never been open.
+		// The mirror's front has never been open, so it has no route to share.
 		return own
 	}
-	// Two routes are alike if they lead to the same cluster, and neither has a handler that is specific to its front.
+	// A plain route's handler knows nothing of its front, so it can serve the wave's clients too.
 	if r.plain && own.plain && r.cluster == own.cluster {
 		return r
 	}

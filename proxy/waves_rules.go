@@ -12,8 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// SetRules says what the front refuses on the source, from the next request on. While it has rules, it also notes what its
-// clients do in [Proxy.Uses]. r may be nil. SetRules does not block.
+// SetRules says what the front refuses on the source, from the next request on. The rules close the topics and groups that another
+// mirror or wave has moved to the destination, or is moving. While the front has rules, it also notes what its clients do in
+// [Proxy.Uses]. r may be nil. SetRules does not block.
 func (f *Front) SetRules(r *waves.Rules) {
 	if !reflect.DeepEqual(r, f.rules.Load()) {
 		f.rules.Store(r)
@@ -62,7 +63,8 @@ func (f *Front) Settle(ctx context.Context) error {
 	}
 }
 
-// unsettledSince reports whether the broker may still handle a write that the session had let in when it first heard of a round.
+// unsettledSince reports whether the broker may still handle a write that the session had let in when it first heard of a round, which
+// is one call of Settle. over says that this call has run out of time.
 func (s *session) unsettledSince(round int64, over bool) bool {
 	s.enter()
 	defer s.leave()
@@ -77,7 +79,8 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 		sending := s.req.midFrame() || s.fifo.unproven
 		r := &s.req
 		if aside {
-			// The rules apply to all that is still to be read of a Produce, so only half a request of another API counts.
+			// The session writes no topic that is leaving, and the rules will refuse one that the rest of a Produce names. So Settle
+			// waits only for a half-read request of another API. r.watched marks a Produce that streams.
 			streamsOther := r.left > 0 && !r.watched
 			buffersOther := r.size > 0 && r.head.key != protocol.KeyProduce
 			sending = streamsOther || buffersOther
@@ -96,7 +99,8 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 		}
 		st.round = round
 		for a := range s.fifo.all {
-			// Settle waits for the response to a write, and for one that proves an earlier Produce with acks=0 to be handled.
+			// Settle waits for the response to each write. A Produce with acks=0 gets none, so the response to the next request
+			// (a.proves) stands in for it.
 			provesProduce := a.proves && !aside
 			a.settles = provesProduce || counts(a.key)
 		}
@@ -115,14 +119,16 @@ func (s *session) producesAside() bool {
 	r := s.rules()
 	w := &s.visit.watch
 	if r == nil || w.missed {
-		// The front notes a Produce's topics only while it has rules, so some may be unknown.
+		// The front notes a Produce's topics only while it has rules. It has none, or a Produce has passed without any (missed), so the
+		// session may have written any topic.
 		return false
 	}
-	// The writes that the broker has allowed count, and so do those that it has yet to allow.
+	// facts has what the broker has allowed the client to do, and asked has the writes that it has yet to allow.
 	return stayPut(r, w.facts) && stayPut(r, w.asked)
 }
 
-// stayPut reports whether the facts are all that there were, and name no write to a topic that is leaving the source.
+// stayPut reports whether the facts, which say what a client has done, name no write to a topic that is leaving the source. A session
+// keeps only sessionFacts of them, so a full set proves nothing.
 func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 	if len(facts) >= sessionFacts {
 		return false
@@ -138,19 +144,20 @@ func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 			id = [16]byte([]byte(f.Name))
 		}
 		if _, _, closed := r.Topic(name, id); closed {
-			// The rules close the topic on the source.
+			// The topic has moved to the destination or is moving, so a write that lands late on the source would be lost.
 			return false
 		}
 		if r.Homes != nil && r.Homes.Topic(name, id).Moving {
-			// A switch is moving the topic. Only Homes knows that of a topic that is too new for the ledger.
+			// A switch is moving the topic. r.Topic misses one that is too new for the ledger, but Homes knows which wave selects it.
 			return false
 		}
 	}
 	return true
 }
 
-// withholds reports whether the client must not get the records in an answer. Other mirrors' topics go on growing behind
-// the fence, and a long poll would carry their reader past the ends that the switch waits for (W31).
+// withholds reports whether the client must not get the records in a response. While a switch makes this front's requests wait, other
+// mirrors' topics go on growing. A long poll would carry their reader past the offsets that the switch copies, and the reader would be
+// out of range on the destination (W31).
 func (s *session) withholds(key int16) bool {
 	f := s.front
 	if f == nil || key != protocol.KeyFetch {
@@ -166,7 +173,7 @@ func (s *session) withholds(key int16) bool {
 		// The records come from the destination, so they are not ahead of the copy.
 		return false
 	}
-	// The fence is up, or the front has moved and this connection has not yet followed.
+	// The front makes requests wait for a switch (levelShut), or it has moved to the other cluster before this connection.
 	return g.level == levelShut || g.route != s.route
 }
 

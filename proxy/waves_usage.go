@@ -225,7 +225,9 @@ func (s *session) lookInto(x *exchange, h requestHead) {
 		return
 	}
 	group, transaction := guard.Names(x.hdr, body)
-	// The guard must see a request that may touch a topic or a group which is closed on the source, or lives on the other cluster.
+	// closed has the topics and groups that other mirrors or waves have moved off the source, or are moving. It is nil on the
+	// destination. Package guard must refuse a change to those, or to anything else that lives on the other cluster, because the broker
+	// would accept it and it would be lost.
 	mayTouchClosed := closed != nil && (guard.ChangesTopics(h.key) || closed.Groups[string(group)] != "")
 	if mayTouchClosed || s.needsHomes(h.key, string(group)) {
 		x.guarded = true

@@ -69,10 +69,11 @@ func (s *session) position() int64 {
 	return s.route.gate.Position()
 }
 
-// gated reports whether the answer to a request must be shown to a gate. That is decided when the answer begins, so that
-// a gate which has just become active misses none.
+// gated reports whether the response to a request must be shown to the route's gate, which decides for zero_loss whether the other
+// cluster has its records yet. That is asked when the response begins, so that a gate which has just become active misses none.
 func (s *session) gated(key int16) bool {
 	if s.route == nil || s.route.gate == nil {
+		// The session has no cluster yet, or zero_loss doesn't protect the clients of its cluster.
 		return false
 	}
 	// Only responses that acknowledge or show offsets can be held, and only while zero_loss is turned on.
@@ -97,8 +98,9 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 		return
 	}
 
-	// A response that needs nothing more of the other cluster is not held. The exception is one to a Produce with producer ids
-	// (q.Headers) behind a held response. Its client may give up on it too, so noteOverdue must find it in the queue (Z16).
+	// A response passes if the other cluster has all its records. But one to an idempotent Produce (it has q.Headers) joins the queue
+	// if an earlier response is held. Its producer may time out on it and reuse the sequence numbers, so noteOverdue must find its
+	// batches there. Otherwise new records would be acknowledged that the broker drops as duplicates (Z16).
 	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) {
 		pieces = s.safe(&a, pieces[0], body)
 		if pieces != nil {

@@ -16,9 +16,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Where zero_loss protects transactions, the journal gets their offsets and outcomes before the client does, and an intent
-// before the coordinator gets an EndTxn (Z10). That happens as the request leaves for the broker, when the handlers have put the
-// brokers' producer id into it.
+// Where zero_loss protects transactions, a failover learns their outcomes from the journal, a topic on the other cluster. The journal
+// gets their offsets and outcomes before the client does, and the intent to end one before the coordinator gets the EndTxn (Z10). That
+// happens as the request leaves for the broker, when the handlers have put the brokers' producer id into it.
 
 // decider returns nil unless a request must be recorded.
 func (s *session) decider(key int16) zeroloss.Decider {
@@ -184,7 +184,8 @@ func (r *recording) send() {
 			}
 		}
 
-		// The journal has nothing to record if the broker has neither ended the transaction nor accepted an offset.
+		// If the broker has neither ended the transaction nor accepted an offset, a failover has nothing to preserve. The client then
+		// need not wait for the journal.
 		nothingAccepted := step.Outcome == zeroloss.Undecided && len(step.Offsets) == 0
 		if err != nil || nothingAccepted {
 			r.done(answer, err)

@@ -18,7 +18,8 @@ import (
 //
 // It reads whatever Kafka reads. Of a request that Kafka refuses as malformed, it may make anything.
 type Produce struct {
-	// Door is asked about each topic that is not Closed. Either may be nil.
+	// Door is the connection, which records the topics that its client writes. It is asked about each topic that is not Closed. Closed
+	// has the topics that take no writes on the source, because they have moved or are moving. Either may be nil.
 	Door   Door
 	Closed *waves.Rules
 	// Writer, which may be nil, is told each topic that is not refused and its records, before the broker can act on them.
@@ -360,7 +361,8 @@ func (p *Produce) judge(text []byte, last *byte) {
 		p.current = ofTopic(string(text))
 	}
 	if p.current == nil && p.Door != nil {
-		// Most requests repeat the last topic that was admitted. It is judged again only if the rules have changed since.
+		// Nothing has refused the topic so far (current is nil), but it may be closed, or new to the Door. Most requests repeat the
+		// last topic that was admitted. That one needs no second look-up while Closed is the same as it was then (under).
 		justAdmitted := p.under == p.Closed && string(p.admitted) == string(text)
 		if !justAdmitted {
 			p.current = p.atDoor(byID, text)

@@ -81,7 +81,7 @@ func (h *Headers) readHeader(b []byte) {
 	case h.missing != 0:
 		// More of the header is still to come.
 	case batch.Magic() != 2 || batch.ProducerID() < 0:
-		// The batch has no producer id. Formats before version 2 never have one.
+		// The batch has no producer id, so it has no sequence numbers to keep track of. Formats before version 2 never have one.
 	case batch.Size() > h.size:
 		// The batch is malformed, because it claims more bytes than the partition's records have.
 	case len(h.found) < maxHeaders:

@@ -26,7 +26,7 @@ func (t described) denies(op kmsg.ACLOperation) bool {
 		// The client may not even describe the topic.
 		return true
 	case t.name == "" || t.may == untold:
-		// The broker has not named the topic, or has not told which operations are allowed.
+		// The broker has not named the topic, or has not told which operations are allowed. That proves no lack of the right.
 		return false
 	}
 	return t.may&(1<<op) == 0

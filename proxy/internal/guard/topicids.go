@@ -42,7 +42,7 @@ func (s *IDs) LearnFrom(key, version int16, body []byte) {
 	case !protocol.HasTopicIDs(key, version):
 		return
 	case !marked(body):
-		// None of Lockstep's names occurs in the response, so it need not be parsed.
+		// marked has found none of Lockstep's own names in the bytes, so parsing them would teach nothing.
 		return
 	}
 

@@ -68,6 +68,7 @@ func (l *located) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 		var there kmsg.Response
 		var err error
 		l.Aside(func(ctx context.Context) { there, err = l.homes.Ask(ctx, l.side.Other(), &afar) }, func() {
+			// truth has the other cluster's response for each resource that lives there, or an error if none has come.
 			truth := map[resource]kmsg.DescribeConfigsResponseResource{}
 			for _, r := range afar.Resources {
 				truth[resource{r.ResourceType, r.ResourceName}] = kmsg.DescribeConfigsResponseResource{
@@ -82,7 +83,8 @@ func (l *located) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 			}
 			for i, r := range own.Resources {
 				t, livesAfar := truth[resource{r.ResourceType, r.ResourceName}]
-				// A broker checks the right before it looks for the topic, so both codes show that the client may see the configs.
+				// The other cluster was asked with Lockstep's login, so only a client that may see the configs here gets them. A broker
+				// checks the right before it looks for the topic, so both codes prove that right.
 				if livesAfar && (r.ErrorCode == 0 || r.ErrorCode == kerr.UnknownTopicOrPartition.Code) {
 					own.Resources[i] = t
 				}

@@ -145,13 +145,15 @@ func judgedGroups(req kmsg.Request) (groups []string) {
 
 func subjectGroup(req kmsg.Request) string { return groupOf(reflect.ValueOf(req).Elem()) }
 
+// ofHome returns the refusal for a topic or a group, or nil if the request may pass. home says on which cluster it lives, and whether a
+// switch is moving it. The other cluster has at most a copy, whose changes would be lost.
 func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
 	if !home.Away(l.side) {
 		// It is on the client's cluster, and no other mirror's switch is taking it away.
 		return nil
 	}
 	if l.asks && !home.Elsewhere(l.side) {
-		// It is being moved, but still lives here. So a request that changes nothing gets a true response.
+		// It is being moved, but still lives here. The request only asks, so the broker's response is still true.
 		return nil
 	}
 

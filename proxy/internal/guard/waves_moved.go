@@ -73,7 +73,8 @@ func movedAway(code int16, kind, name, mirror string) *refusal {
 	}
 }
 
-// ofClosed judges a topic in a request of an API. Until the switch is decided, the client is to try again.
+// ofClosed returns the refusal for a topic in a request of an API, or nil. A topic is closed on the source if another mirror or wave
+// has moved it to the destination (Moved), or is moving it. Until it has moved, the client is to try again.
 func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 	name, c, closed := r.Topic(name, id)
 	switch {
@@ -83,7 +84,7 @@ func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 		// Some clients fail as a whole if any topic in a Metadata response has an error.
 		return nil
 	case key == protocol.KeyFetch && !c.Moved:
-		// The topic can still be read while its switch may be given up, and while a failover brings it back.
+		// Consumers may stay, because the topic's switch may yet be given up, or a failover is bringing the topic back to the source.
 		return nil
 	}
 
@@ -207,7 +208,8 @@ func answerShareFetch(x Exchange, q *kmsg.ShareFetchRequest, found []*refusal, v
 
 func ofNone(string, [16]byte) *refusal { return nil }
 
-// Allowed returns those of a request's facts that the answer does not deny, or leave undecided.
+// Allowed returns those of a request's facts that the response does not deny, or leave undecided. A fact says that the client uses a
+// topic, a group or a transactional id. Without this check, a client could hold up a switch by naming what it may not use.
 func Allowed(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
 	answer := kmsg.ResponseForKey(key)
 	answer.SetVersion(version)
@@ -228,12 +230,12 @@ func Allowed(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
 	whole := denies(a, kerr.GroupAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed, kerr.CoordinatorLoadInProgress)
 	code := a.FieldByName("ErrorCode")
 	unread := code.IsValid() && code.Int() != 0 // the broker has not looked at the topics
-	return slices.DeleteFunc(facts, func(f waves.Fact) bool {
+	return slices.DeleteFunc(facts, func(f waves.Fact) (drop bool) {
 		if whole {
-			// The broker has denied the whole request, or has left it undecided.
+			// The broker has denied the whole request, or its coordinator is still loading, so every fact is dropped.
 			return true
 		}
-		// A fact about a topic also needs the broker to have looked at that topic, and to have allowed it.
+		// A fact about a topic is also dropped if the broker has not looked at that topic, or has denied it.
 		return f.Kind.OfTopic() && (unread || denied[f.Name])
 	})
 }

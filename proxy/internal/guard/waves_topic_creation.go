@@ -29,7 +29,7 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 	}
 	forbidsCreation := q.Version >= createsOnRequest && !q.AllowAutoTopicCreation
 	if len(look.Topics) == 0 || forbidsCreation {
-		// The request names no such topic, or can't create any.
+		// The request names no topic that must not be created here, or can't create any. So it passes unchanged.
 		x.Admit(nil, nil)
 		return
 	}
@@ -59,7 +59,8 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 	})
 }
 
-// mayLiveAfar reports whether a topic without a copy is to live on the other cluster, or has yet to be claimed.
+// mayLiveAfar reports whether a topic without a copy may belong on the other cluster, so that this one must not create it. While
+// clients use both clusters, the creator of a new topic first claims its name, so that only one cluster gets the topic (W40).
 func (l *located) mayLiveAfar(name string) bool {
 	if l == nil {
 		return false
@@ -69,9 +70,10 @@ func (l *located) mayLiveAfar(name string) bool {
 	}
 	home, sure := l.homes.Birthplace(name)
 	if !sure {
-		// The topic has no home until its creator has claimed the name.
+		// Nobody has claimed the name yet, so a client of the other cluster may be creating the topic right now.
 		return true
 	}
+	// Away means that the topic belongs on the other cluster, or is being moved. Copied means that both clusters have it already.
 	return home.Away(l.side) && !home.Copied
 }
 

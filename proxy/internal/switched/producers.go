@@ -13,9 +13,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Carried lets transactional producers go on after a switch under the identity that they have (W5). It puts the one
-// that this cluster has given into their requests, and moves their sequences to begin at 0. The broker still authorises
-// and fences each request. Producers whose transaction was left open go to the embedded handler, and abort.
+// Carried lets transactional producers go on after a switch under the identity (producer id and epoch) that they have (W5). Lockstep
+// adopts such a producer: it gets an identity from this cluster, and stores the pair in the ledger. Carried puts that one into the
+// producer's requests, and moves their sequences to begin at 0. The broker still authorises and fences each request. Producers whose
+// transaction was left open go to the embedded handler, and abort.
 type Carried struct {
 	*Transactions
 	// Recall is [virtual.Handlers.Recall]. Adopted hears of each adoption, and must not block. Either may be nil, and neither may
@@ -24,7 +25,7 @@ type Carried struct {
 	Adopted func(txnnote.Taking)
 
 	book txnnote.Book
-	stay *txnnote.Stay
+	stay *txnnote.Stay // what the switch has found out about the transactional ids
 	// These hold the ids that this instance is taking, and those about which it is storing a note.
 	taking, storing sync.Map
 }
@@ -54,13 +55,14 @@ func (c *Carried) Takes(hdr protocol.RequestHeader) bool {
 // Concerns reports whether a frame needs Handle.
 func (c *Carried) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	if c.carries(hdr, frame) && !c.isOwn(hdr, frame) {
-		// The request may be that of a producer that has come from the other cluster, whose identity must be replaced.
+		// The producer may have come from the other cluster. The broker here would refuse its identity, or take it for another's.
 		return true
 	}
 	return c.Transactions.Concerns(hdr, frame)
 }
 
-// isOwn reports whether a frame is a Produce under an identity that this cluster has given, which stays pipelined.
+// isOwn reports whether a frame is a Produce under an identity that this cluster has given. Such a request needs no change, so it stays
+// pipelined.
 func (c *Carried) isOwn(hdr protocol.RequestHeader, frame []byte) bool {
 	if hdr.Key != protocol.KeyProduce {
 		return false
@@ -76,16 +78,16 @@ func (c *Carried) isOwn(hdr protocol.RequestHeader, frame []byte) bool {
 	who := q.identity()
 	switch {
 	case err != nil || p.Client == nil:
-		// The id's adoption can't be read, or no producer is known to have come with this id.
+		// The ledger's entry can't be read, or no producer is known to have moved with this id (p.Client). So Handle must decide.
 		return false
 	case who == *p.Client:
-		// This is the producer that has come, under the identity that it has brought along.
+		// This is the producer that has moved, and it still uses the other cluster's identity.
 		return false
 	case who != who.Real():
-		// The proxy has shown the producer an alias of its producer id, and the broker must get the real one.
+		// The proxy has given the producer an alias of its producer id, to tell it from the moved one. The broker must get the real id.
 		return false
 	}
-	// A predecessor of the producer that has come must be fenced. Any other identity is this cluster's.
+	// An Outdated identity belongs to a predecessor of the moved producer, and must be fenced. Any other is this cluster's.
 	return !p.Outdated(who)
 }
 
@@ -102,10 +104,10 @@ func (c *Carried) carries(hdr protocol.RequestHeader, frame []byte) bool {
 		// The switch has noted a producer that comes with this id.
 		return true
 	case c.expectsStranger(hdr, id):
-		// The cluster that clients have left did not describe its ids, so an unknown producer may still come with this one.
+		// The cluster that clients have left did not describe its ids (stay.Blind), so an unknown producer may come with this one.
 		return true
 	}
-	// Such an unknown producer may have come already, and have been given an identity here.
+	// Such an unknown producer may have been adopted already, and its identity must then be replaced in every request.
 	return c.stay.Blind && c.mayBeAdopted(id)
 }
 
@@ -140,6 +142,8 @@ func (c *Carried) Handle(x virtual.Exchange) {
 	c.serve(x, q)
 }
 
+// passage returns what is known of a transactional id. Its field Client is the identity that the moved producer uses, or nil if none is
+// known. Its field There is the coordinator's entry on the other cluster. The adoption is nil until the producer has been adopted.
 func (c *Carried) passage(id string) (txnnote.Passage, *txnnote.Adoption, error) {
 	p := c.stay.IDs[id]
 	a, err := c.book.Adoption(c.stay, id)
@@ -172,7 +176,8 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 			c.Handler.Handle(x)
 		}
 	case adopted == nil && unknownProducer(&p, who) && c.expectsStranger(x.Header(), q.TransactionalID):
-		// The producer may have come from the lost cluster with an open transaction. If it has, it must abort.
+		// Nothing is known of this producer (a stranger). It may have come from the lost cluster with an open transaction, whose
+		// records may be missing here. Broken makes it abort, unless arrive finds that it has started on this cluster.
 		p.Client = &who
 		p.Broken = true
 		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, stranger: true})
@@ -199,9 +204,9 @@ func unknownProducer(p *txnnote.Passage, who txnnote.Identity) bool {
 	return !expected && !p.Outdated(who)
 }
 
-// behindItsCoordinator reports whether the end of the producer's last transaction has raised its epoch without its
-// knowledge. The transaction has timed out, or the answer to the commit was lost. Only a successor can have written under the
-// raised epoch.
+// behindItsCoordinator reports whether a request with an old epoch comes from the moved producer itself, and must not be fenced as a
+// predecessor's. That is so if the end of its last transaction has raised its epoch without its knowledge, because the transaction has
+// timed out or the response to the commit was lost.
 func behindItsCoordinator(q *request, p txnnote.Passage) bool {
 	t := q.Txn
 	t.ProducerID = q.identity().Real().ID
@@ -210,16 +215,16 @@ func behindItsCoordinator(q *request, p txnnote.Passage) bool {
 	}
 	switch {
 	case len(p.Next) > 0:
-		// Records were written under the raised epoch, so it is a successor's.
+		// Next has the sequence numbers that were written under the raised epoch. Only a successor can have used that epoch.
 		return false
 	case q.ProducerID != p.Client.ID:
-		// The request differs from the expected producer in more than its epoch.
+		// The request has another producer id than the moved producer, so a raised epoch doesn't explain it.
 		return false
 	case p.Client.Real() != txnnote.Of(p.There):
-		// The expected producer doesn't call itself by the identity that its last coordinator has for it.
+		// The moved producer uses another identity than the other cluster's coordinator has, so their epochs can't be compared.
 		return false
 	}
-	// The state of its last transaction must explain why the coordinator's epoch is higher.
+	// Judge says Moves if the coordinator's entry is this producer's, and the state of its last transaction explains the higher epoch.
 	return producers.Handover{There: p.There}.Judge(t) == producers.Moves
 }
 

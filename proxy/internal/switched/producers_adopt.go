@@ -51,7 +51,8 @@ func startedHere(client txnnote.Identity, now *producers.Holder) bool {
 	return txnnote.Of(now) == client.Real() && !takenByLockstep(now)
 }
 
-// arrival serves a request of a producer that has come from the other cluster and has no identity here yet.
+// arrival serves a request of a producer that has come from the other cluster and has no identity (producer id and epoch) here yet.
+// Lockstep adopts the producer: it takes the transactional id with an InitProducerId, and stores both identities in the ledger.
 type arrival struct {
 	*Carried
 	x virtual.Exchange
@@ -97,7 +98,8 @@ func (a *arrival) look() {
 	a.off(func(ctx context.Context) func() {
 		all, err := a.here.of.describe(ctx, id)
 		now := all[id]
-		// Asking again won't help if Lockstep may not describe the id, or if the brokers lack DescribeTransactions.
+		// The coordinator's entry stays hidden if Lockstep may not describe the id, or if the brokers lack DescribeTransactions. Asking
+		// again would then only stall the producer.
 		hidden := errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || (err != nil && !describes)
 		if a.stay.HeldBefore(now) {
 			a.p.Here = now
@@ -111,10 +113,12 @@ func (a *arrival) look() {
 				a.x.After(arrivalPoll, a.look)
 			case a.adopted():
 			case a.stranger && hidden:
-				// Nothing can be learnt about this unknown producer, so it is served like one that has started here.
+				// The switch has not noted this producer, and the coordinator won't tell about it. It may have started here, so its
+				// request passes with its identity unchanged.
 				a.pass()
 			case a.stranger && taken && startedHere(*a.p.Client, now):
-				// The unknown producer has got its identity from this cluster's coordinator, so it has not moved at all.
+				// The switch has not noted this producer, and this cluster's coordinator has given it its identity since. It has not
+				// moved at all, and needs no adoption.
 				a.pass()
 			case history.Fenced, a.stranger && !taken && a.p.Superseded(*a.p.Client):
 				a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
@@ -203,7 +207,8 @@ func (a *arrival) settle(current ledger.Current, now *producers.Holder) {
 	}
 }
 
-// unused reports whether no transaction has begun here since the switch.
+// unused reports whether no transaction has begun under the id on this cluster since the switch. now is the coordinator's present entry
+// for the id, and a.p.Here is its entry from before the switch, or nil.
 func (a *arrival) unused(now *producers.Holder) bool {
 	if now.StartMillis <= 0 {
 		// No transaction has begun since the id's last InitProducerId.
@@ -315,6 +320,7 @@ func (a *arrival) again(done, refused func()) func() {
 				case a.mayBeAdopted(id):
 					done()
 				case a.takenBySuccessor(now):
+					// Taking the id back would fence the newer producer in favour of the one that it has replaced.
 					refused()
 				default:
 					a.take(now, done, refused)
@@ -331,7 +337,7 @@ func (a *arrival) takenBySuccessor(now *producers.Holder) bool {
 	case !taken:
 		return false
 	case a.abandoned(now):
-		// Lockstep itself has taken the id, and no producer has used it since (W23).
+		// Lockstep itself has taken the id, and no producer has used it since. An instance may have died in mid-adoption (W23).
 		return false
 	case a.resumed && takenByLockstep(now):
 		// Lockstep has taken the id for this very producer, and the ledger has lost that adoption (W33).

@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// This file serves a producer that can't go on with its transaction. Whichever request then takes the id for it, the adoption is
-// stored before the answer. Otherwise a producer that misses that answer would be taken for its own predecessor (W33).
+// This file serves a producer that has moved here and can't go on with its transaction. To adopt it, Lockstep takes its transactional
+// id on this cluster, and stores the new producer id and epoch in the ledger. Whichever request does that, the adoption is stored
+// before the response. Otherwise a producer that misses that response would be taken for its own predecessor (W33).
 
 // abort makes the producer give its transaction up. Without KIP-890, clients differ in the errors after which they ask
 // for a new identity, and some never do. So if the front can adopt the producer, it does that when the producer aborts.
@@ -29,7 +30,8 @@ func (a *arrival) abort(adopt bool) {
 		a.q.answer(x, kerr.TransactionAbortable.Code) // clients that don't know this code abort too
 		return
 	case end != nil && !end.Commit && a.givesUpItsCommit():
-		// The producer has given its commit up, but the commit took place. After a successful abort, it would repeat the transaction.
+		// The producer aborts (end is its EndTxn), but the lost cluster has committed the transaction already. If the abort succeeded,
+		// the application would write the same records again.
 		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
 		return
 	case key == protocol.KeyInitProducerID, end != nil && !end.Commit && a.q.OwnEpoch:
@@ -53,16 +55,18 @@ func (a *arrival) abort(adopt bool) {
 	case key == protocol.KeyProduce:
 		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
 	case !adopt && a.p.Here != nil && initsOrEnds:
-		// The coordinator still knows the id's holder of an earlier stay, and may fence this producer for it. If it does, the
-		// producer is moved instead.
+		// The switch has not noted this producer (a stranger). The coordinator has an entry for the id from an earlier time that
+		// clients spent here (p.Here), and may take that for a successor and fence the producer. succeeding catches that error, and
+		// treats the producer as one that has moved.
 		a.Handler.Handle(&succeeding{Exchange: x, Poster: x.(virtual.Poster), a: a})
 	default: // the mirror may know more of it
 		a.Handler.Handle(x)
 	}
 }
 
-// givesUpItsCommit reports whether a producer that aborts has KIP-890, and the mirror has seen the lost cluster commit its transaction.
-// That says nothing about a resumed producer, which has worked here since.
+// givesUpItsCommit reports whether a producer aborts a transaction that the mirror has seen the lost cluster commit. Only with KIP-890
+// (OwnEpoch) does the epoch tell which transaction that was. A resumed producer has worked here since, so its abort is about a later
+// transaction.
 func (a *arrival) givesUpItsCommit() bool {
 	return a.q.OwnEpoch && a.history.Outcome == producers.Committed && !a.resumed
 }

@@ -46,7 +46,8 @@ func (t *Transactions) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	return t.undecided(hdr, frame) || t.Handler.Concerns(hdr, frame)
 }
 
-// undecided reports whether a request names a transactional id that may still have to be handed over.
+// undecided reports whether a request names a transactional id whose producer may have moved, and has yet to get a producer id here.
+// t.here and t.there list the coordinators' entries at the switch, on this cluster and on the one that the clients have left.
 func (t *Transactions) undecided(hdr protocol.RequestHeader, frame []byte) bool {
 	if !t.watches(hdr) {
 		return false
@@ -59,13 +60,13 @@ func (t *Transactions) undecided(hdr protocol.RequestHeader, frame []byte) bool 
 	o := t.handover(id)
 	switch {
 	case taken:
-		// The id needs no more help, for example because a producer has taken it here.
+		// A producer has taken the id here since the switch, or Lockstep may not describe it. The coordinator alone serves it now.
 		return false
 	case !t.here.known():
 		// This cluster has not described its ids, so there is nothing to judge a producer by.
 		return false
 	}
-	// An id that neither cluster knew at the switch has nothing to hand over.
+	// If neither cluster knew the id at the switch, no producer is known to have moved with it.
 	return o.Here != nil || o.There != nil
 }
 

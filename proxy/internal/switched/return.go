@@ -54,10 +54,12 @@ func (r *Return) StoppedWithin(d time.Duration) bool { return time.Since(r.at) <
 // Takes chooses the requests that Outgoing changes.
 func (r *Return) Takes(hdr protocol.RequestHeader) bool {
 	if r.raise > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) {
-		// A Produce may have to be renumbered, and the raised leader epochs in other requests must be lowered again (W11).
+		// Clients see leader epochs that are higher by raise. The broker would refuse those as unknown, so they must be lowered again
+		// (W11). An idempotent producer needs a new producer id, because the broker still expects the sequence numbers from before it
+		// left.
 		return true
 	}
-	// The response may have an error that is fatal to a client which has moved, and that must be replaced.
+	// A coordinator that doesn't know a client which has moved may give a fatal error. Outgoing replaces it with a recoverable one.
 	return moved.Concerns(r, hdr.Key, hdr.Version)
 }
 

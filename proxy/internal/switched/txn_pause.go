@@ -64,6 +64,8 @@ const (
 // can't end without it. Only the coordinators know that, as the producer's other connections may lead through other
 // instances. If they don't tell, the request may pass too. Await returns false when ctx ends.
 func (h *Hold) Await(ctx context.Context, id string) bool {
+	// Each subtask of a Flink sink has its own transactions. They are committed only when all subtasks have written their records for a
+	// checkpoint, so one transaction may have to begin before another can end.
 	sink, isSink := producers.SinkOf(id)
 	unneeded := time.Now()
 	for pauses := backoff.New(10*time.Millisecond, 500*time.Millisecond); ; {
@@ -81,14 +83,14 @@ func (h *Hold) Await(ctx context.Context, id string) bool {
 			// The request belongs to a transaction that is open, and that must be able to end.
 			return ctx.Err() == nil
 		case need == producers.Needed:
-			// A sink's open transaction can't end before this one has begun (W18).
+			// A sink's open transaction can't end before this one has begun, so the switch would wait for it in vain (W18).
 			return ctx.Err() == nil
 		case time.Since(unneeded) > commitSkew:
-			// An open transaction has seemed to wait for this one (producers.Likely) for longer than the sink's subtasks take
-			// to commit one checkpoint, so it counts as waiting.
+			// Other subtasks of the sink have open transactions, and this one has none. That has lasted longer than they take to commit
+			// one checkpoint, so they are taken to wait for this one.
 			return ctx.Err() == nil
 		case err != nil && (!ok || !refused.Retriable):
-			// The coordinator doesn't tell, and has given no error that is worth a retry.
+			// The coordinator can't be asked, and a retry won't help. The request passes, because its transaction may be open.
 			return ctx.Err() == nil
 		}
 		if !pauses.Sleep(ctx) {

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// idempotentBatch returns the batch of a producer that has an id and no
-// transaction, or nil. Brokers refuse more than one batch for a partition.
+// idempotentBatch returns the partition's batch if its producer has an id and no transaction, or else nil. Only such a batch is checked
+// for being a retry of one that the source had written. Brokers refuse more than one batch for a partition.
 func (s *stoppedPart) idempotentBatch() protocol.Batch {
 	b, rest, err := protocol.NextBatch(s.p.Records)
 	switch {
@@ -49,21 +49,23 @@ func (f *produce) admit(s *stoppedPart) {
 	}
 }
 
-// mirrored returns the offset of a batch that must not be written again. An owner that was killed has taken along what it knew
-// of earlier batches. If one of those is written again, the later ones must be too, or the broker would refuse the gap for good.
+// mirrored reports whether a batch is the retry of one that was mirrored, and returns its offset v. The proxy then acknowledges it
+// without writing it twice. stop lists each producer's last mirrored batches at the failover. It lacks earlier ones if the instance
+// that mirrored them was killed.
 func (f *produce) mirrored(s *stoppedPart, stop *producers.Stop, b protocol.Batch) (v int64, ok bool) {
 	v, ok = stop.Written(b)
 	switch {
 	case !ok:
-		return v, false // The stop doesn't know the batch as one that was mirrored.
+		return v, false // The batch is not on that list, so it must be written.
 	case f.q.Acks == 0:
 		return v, false // The producer gets no response, and so sends no batch again.
 	case !stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())):
-		return v, false // The destination has lost the batch since the stop (H4).
+		return v, false // The destination has lost the batch since the failover, so it must be written again (H4).
 	case stop.Whole(b):
-		return v, true // The stop knows every batch that the producer may send again.
+		return v, true // The list has every batch that the producer may send again.
 	}
-	// If an earlier batch that the stop had forgotten has come, this one must be written again behind it.
+	// If the producer has just retried an earlier batch that the list lacks, that one is written again. This one must then be written
+	// too, or the broker would refuse the gap in the sequence numbers for good.
 	return v, !f.h.order.Follows(f.arrivalOf(s, stop, b), b)
 }
 

@@ -44,8 +44,8 @@ type fetch struct {
 // owner has not judged, or has an epoch that this instance has not read from the ledger.
 const heldPause = 100 * time.Millisecond
 
-// maxFetchRead bounds the bytes that one Fetch reads while it searches for a live batch. The next Fetch continues where
-// it stopped.
+// maxFetchRead bounds the bytes that one Fetch reads while it searches for a live batch, which is one that is not hidden. The next
+// Fetch continues where it stopped.
 const maxFetchRead = 16 << 20
 
 func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
@@ -232,28 +232,31 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 			a.CurrentLeaderEpoch = pe
 		}
 	}
+	// Clients see leader epochs that are higher than the broker's by Bump.
 	if p.brokerChecksLastEpoch() {
 		a.LastFetchedEpoch = p.lastEpoch - p.log.Log.Open().Bump
 	}
 	return a
 }
 
-// brokerChecksLastEpoch reports whether the Fetch to the broker must carry the client's last fetched epoch.
+// brokerChecksLastEpoch reports whether the Fetch to the broker must carry the client's last fetched epoch, so that the broker can tell
+// the client that its log has diverged.
 func (p *fetchPart) brokerChecksLastEpoch() bool {
 	switch {
 	case p.log == nil || p.decided():
-		return false // The proxy already has its response for the partition.
+		return false // The proxy responds with its own error or diverging epoch, whatever the broker finds.
 	case p.tried:
-		// The joined chain has already judged the epoch. The broker would judge wrongly: unlike the ledger, it forgets an
-		// epoch that has no records left.
+		// The broker has refused this position once, and the proxy has since checked it against the ledger's epochs too. The broker
+		// would refuse it again wrongly: unlike the ledger, it forgets an epoch that has no records left.
 		return false
 	}
-	// Only the broker knows where the epochs of the open native span end, and it can judge only a read within that span.
+	// Only the broker knows where the epochs end that clients have written here since the failover (asksBroker). Those records begin at
+	// the broker's offset PStart, and it can judge only a read (at p.p) from there on.
 	return asksBroker(p.log.Log, p.lastEpoch) && p.p >= p.log.Log.Open().PStart
 }
 
-// answered decides, when every partition has been judged, between an answer and
-// another round.
+// answered decides, when every partition has been judged, between a response to the client and another round, which is one more Fetch
+// to the broker.
 func (f *fetch) answered() {
 	held := false
 	moved := false
@@ -275,19 +278,20 @@ func (f *fetch) answered() {
 	left := f.deadline.Sub(f.h.now())
 	switch {
 	case again:
-		f.again() // A partition causes this at most once for each reason.
+		f.again() // A partition needs a different request to the broker. That happens at most once for each reason.
 	case left <= 0:
 		f.reply() // The client's wait is over.
 	case f.spent > maxFetchRead:
-		f.reply() // This Fetch has read enough, and the next one goes on with the search for a live batch.
+		f.reply() // This Fetch has read too many hidden batches. The client's next one goes on from there.
 	case f.throttle > 0:
 		f.reply() // The client is over its quota, and must learn how long to wait.
 	case !held && !moved && !f.hurried:
-		f.reply() // The broker was given all the client's time, and had nothing to show.
+		f.reply() // No batch was hidden or held back, and the broker has waited as long as the client allows.
 	case moved:
-		f.again() // All batches of a partition were hidden, and live ones may follow at once.
+		f.again() // All batches of a partition were hidden, and visible ones may follow at once.
 	default:
-		// A batch may not be shown yet, or this round has cut the broker's wait short.
+		// A batch may not be shown yet (held), or the broker was given less time than the client allows (hurried). An empty response
+		// now would make the client poll in a tight loop.
 		f.x.After(min(left, heldPause), f.again)
 	}
 }

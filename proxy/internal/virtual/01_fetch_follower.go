@@ -122,7 +122,7 @@ func (f *fetch) referBack(done func()) {
 	_, hi, ok := f.x.UpstreamVersion(protocol.KeyMetadata)
 	harmless := ok && hi >= 4 // Below version 4, a Metadata request may create topics.
 	if len(stuck) == 0 || !harmless || muted(f.x) {
-		// No partition needs its leader, or the broker can't be asked who that is.
+		// No partition needs its leader, or the broker can't be asked who that is. A muted broker is throttling this connection.
 		done()
 		return
 	}
@@ -153,20 +153,21 @@ func (f *fetch) referBack(done func()) {
 	})
 }
 
-// stuckParts returns the partitions that the proxy itself refuses for now, on a
-// broker that may be their follower.
+// stuckParts returns the partitions that the proxy itself refuses for now, on a broker that may be their follower. Their client would
+// retry there in vain, because a follower refuses the proxy's look-ups.
 func (f *fetch) stuckParts() (stuck map[partkey.Key]*fetchPart) {
 	for _, p := range f.parts {
 		switch {
 		case p.log == nil || p.absent:
-			continue // The proxy doesn't serve it as a mirror partition, or the response leaves it out.
+			continue // The proxy has no usable ledger entry for it (log), or the response leaves it out.
 		case p.passed:
-			continue // The error is the broker's own.
+			continue // The error is the broker's own, so the client gets it unchanged.
 		case p.outcome != outAnswer || p.answer.ErrorCode != retryLater:
-			continue // The client is not told to try again.
+			continue // The partition doesn't get NOT_LEADER_OR_FOLLOWER (retryLater), so its client is not stuck.
 		}
 
-		// The broker may be a follower if the client names its rack, or if a look-up has found that it doesn't lead.
+		// The broker may be a follower if the client names its rack, or if the broker has refused a look-up on this connection as not
+		// the leader. The partition's cursor remembers that.
 		c := f.x.State().cursors[p.partKey]
 		if f.q.Rack != "" || (c != nil && c.referral.follower) {
 			if stuck == nil {

@@ -9,12 +9,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A stopped partition can end in offsets that hold no record. The source's log may
-// have ended in a transaction marker or in aborted records, which leaves a hole in
-// front of the open native span. A late write of an old owner leaves one inside
-// that span. After a failback the first hole lies in front of a mirrored span that
-// may still be empty. A reader that polls until it reaches the end offset must get
-// over all these, so the proxy sends it a marker at the hole's last offset.
+// A partition that has failed over can end in offsets that hold no record. Its log is a list of spans, of which the last is open. A
+// mirrored span holds the source's records, and a native span those that clients have written here since a failover. A span begins at
+// VStart in clients' (virtual) offsets, and at PStart in the broker's (physical) ones.
+//
+// The source's log may have ended in a transaction marker or in aborted records, which leaves a hole in front of the open native
+// span. A late write of an instance that used to mirror the partition is hidden (dead), and leaves a hole inside that span. After a
+// failback the first hole lies in front of a mirrored span that may still be empty. A reader that polls until it reaches the end
+// offset must get over all these, so the proxy sends it a marker at the hole's last offset.
 //
 // An empty batch would not do. librdkafka and kafkajs move their positions only by
 // records, which includes markers, and kafka-go's Reader goes back to offset 1.
@@ -31,7 +33,8 @@ func (f *fetch) brokerWait() time.Duration {
 		}
 		switch s := nativeSpan(p.log.Log); {
 		case s != nil && p.standsBeforeHole(s):
-			// The reader gets a marker at once, unless its client would hand that to the application.
+			// The partition has failed over (s is its native span), and the broker's wait would only delay the marker. A client that
+			// would hand the marker to its application gets none, and waits for records as usual.
 			if !f.deliversMarkers() {
 				wait = min(wait, 0)
 			}
@@ -50,9 +53,9 @@ func (f *fetch) brokerWait() time.Duration {
 // standsBeforeHole reports whether the reader must get over a hole before the open native span s, or inside it.
 func (p *fetchPart) standsBeforeHole(s *epoch.Span) bool {
 	if p.offset < s.VStart && p.p >= s.PStart {
-		return true // Its offset lies below the span, but no record is left to read there.
+		return true // The client's offset lies below the span, but the broker's offset for it (p.p) is in the span already.
 	}
-	// It has passed over dead batches inside the span.
+	// The read has skipped hidden batches inside the span, and the client's offset has yet to follow.
 	return p.astray(p.p)
 }
 
@@ -69,9 +72,9 @@ func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out p
 	s := p.log.Log.Open()
 	switch {
 	case p.otherLeader:
-		return -1 // The broker may lead in a later epoch, under which records may have been written where this view has a hole.
+		return -1 // The leader may have changed, and the hole may have records that this instance has yet to learn of from the ledger.
 	case out.held || out.full:
-		return -1 // A batch may still follow, which can't be shown yet or has no room in the response.
+		return -1 // The broker has sent a batch that can't be shown yet (held) or has no room (full). A marker could skip it.
 	case out.next < s.PStart || raw.HighWatermark < s.PStart:
 		return -1 // The read, or the broker's high watermark, has not reached the open span, so records may lie before it.
 	}
@@ -196,16 +199,17 @@ func (p *fetchPart) sendOver(c *cursor, out pick, v int64) protocol.Batch {
 	return protocol.MarkerBatch(v-1, e)
 }
 
-// onlyEmptied reports whether the cleaner has emptied all that the reader would get. At a broker, the next records or the
-// last marker would follow in the same answer. Here they may lie in another span, or be missing.
+// onlyEmptied reports whether the log cleaner has removed all records from the batches that the reader would get. At a broker, the next
+// records or the last marker would follow in the same response. Here they may lie in another span, or be missing, so the reader needs a
+// marker to get on.
 func (p *fetchPart) onlyEmptied(out pick) bool {
 	native := nativeSpan(p.log.Log)
 	for i := range out.batches {
 		switch s := &out.batches[i]; {
 		case s.at.VEnd > p.offset && s.batch.NumRecords() > 0:
-			return false // The reader gets records.
+			return false // The batch reaches beyond the client's offset, and still has records.
 		case native != nil && s.at.P >= native.PStart:
-			return false // In the open native span, the broker itself sends what follows an emptied batch.
+			return false // Clients have written the batch since the failover, so the broker itself sends what follows it.
 		}
 	}
 	return true

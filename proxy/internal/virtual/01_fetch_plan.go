@@ -131,13 +131,15 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 		return sessionPlan{full: true, wants: parts}
 	}
 
-	fs := st.sessions[q.SessionID]
+	fs := st.sessions[q.SessionID] // nil unless the proxy keeps the session itself
 	switch {
 	case fs == nil && mirrored:
-		// The session is not the proxy's, and only the proxy may keep one with a mirror partition (M3).
+		// A broker's session would return hidden batches again and again, so only the proxy may keep one with a mirror partition. The
+		// error makes the client open a new session (M3).
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	case fs == nil && !st.hasPassed:
-		// The broker has opened no session on this connection, so this may be one of the proxy's that ended with its connection.
+		// No request to open a session has passed to the broker on this connection. So this may be a session of the proxy that has
+		// ended with an earlier connection, and the client must open a new one.
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	case fs == nil && st.passedVersion != version:
 		// The mirror topics have changed since the broker opened its session, which may now hold a mirror partition.
@@ -222,7 +224,8 @@ func (f *fetch) inTime(p *fetchPart, lookup func(p *fetchPart, done func()), don
 	f.time.run(&p.code, func(done func()) { lookup(p, done) }, done)
 }
 
-// blind counts readers above a cut that send no epochs. Neither the proxy nor Kafka itself can tell them of the cut.
+// blind counts, for a metric, the readers above a cut that send no epochs. Neither the proxy nor Kafka itself can tell them of the cut,
+// so they miss the records that replace the cut ones. The cursor c has what this connection has last read of the partition.
 func (f *fetch) blind(p *fetchPart) {
 	c := f.x.State().cursors[p.partKey]
 	l := p.log.Log
@@ -232,9 +235,11 @@ func (f *fetch) blind(p *fetchPart) {
 	case p.currentEpoch >= 0 || p.lastEpoch >= 0:
 		return // The reader sends an epoch, by which it learns of a cut.
 	case c.bump >= l.Bump:
-		return // No cut has raised the epoch shown since its last Fetch.
+		// A cut of visible records raises Bump, which is added to the leader epochs that clients see. It has not risen since the last
+		// Fetch.
+		return
 	case c.next.v != p.offset:
-		return // It doesn't go on where its last Fetch ended.
+		return // The client has chosen a new offset, so its position is not left over from before the cut.
 	}
 
 	if s := l.Open(); s.Kind == epoch.Mirrored && s.VStart < p.offset && f.h.count.Blind != nil {
@@ -258,7 +263,8 @@ func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) 
 	})
 }
 
-// resume reads on where the connection's last answer ended, or else seeks.
+// resume reads on where the connection's last response ended, or else looks the offset up. The cursor remembers the broker's (physical)
+// offset m.p for the offset that the client was to ask for next.
 func (f *fetch) resume(p *fetchPart, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	if m, ok := c.find(p.offset); ok && f.mayResumeAt(p, c, m.p) {
@@ -270,16 +276,17 @@ func (f *fetch) resume(p *fetchPart, done func()) {
 	f.inTime(p, f.seek, done)
 }
 
-// mayResumeAt reports whether the read may begin at physical offset at, which the cursor has kept for the client's offset.
+// mayResumeAt reports whether the read may begin at physical offset at, which the cursor has kept for the client's offset. The doubt is
+// about an offset that lies beyond hidden batches which an earlier read has skipped.
 func (f *fetch) mayResumeAt(p *fetchPart, c *cursor, at int64) bool {
 	switch {
 	case f.rounds > 0:
-		return true // A later round of the same request goes on behind the dead batches that it has passed over.
+		return true // The same request asks the broker again, and would otherwise read the same hidden batches for ever.
 	case at == c.far:
-		return true // The last request could not read past all the dead batches, so this one must not begin before them again.
+		return true // The last request gave up here, among too many hidden batches. Beginning before them again would never end.
 	}
-	// An offset behind dead batches in the open native span holds for one request only. After an unclean election,
-	// clients' records may lie in their place.
+	// An offset is astray if it skips hidden batches among the records that clients have written since the failover. It holds for one
+	// request only, because an unclean election may put clients' records in their place.
 	return !p.astray(at)
 }
 

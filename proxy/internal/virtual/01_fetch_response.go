@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Of a broker's answer, the client gets the live batches of one span, restored to their form on the source. The ledger
-// at the time of the answer decides which batches are live.
+// Of a broker's response, the client gets the live batches of one span, restored to their form on the source. A span is a stretch of
+// the log that was either mirrored or written by clients (native). The ledger at the time of the response decides which batches are
+// live, and which are hidden (dead).
 
 // judge sets the outcome of each partition for this round.
 func (f *fetch) judge() {
@@ -30,6 +31,7 @@ func (f *fetch) judge() {
 				// The topic has just become a mirror topic, so the response has physical offsets (M3).
 				p.fail(retryLater)
 			} else if endsWait(&p.answer) {
+				// This ordinary partition ends the long poll, so the proxy must not ask the broker again.
 				p.outcome = outAnswer
 			}
 			f.count(p)
@@ -122,10 +124,11 @@ func (f *fetch) judgePart(p *fetchPart, done func()) {
 // passError hands on an error of the broker: authorisation, unknown topic, not
 // leader, fenced.
 func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger.Partition) {
+	// unfenced says that the broker was not given the client's leader epoch to check.
 	epochRefused := raw.ErrorCode == kerr.UnknownLeaderEpoch.Code && !p.unfenced
 	if epochRefused && p.chainReachesEpoch(now) {
-		// The proxy shows the chain's newest epoch even while that is ahead of the broker's own plus the bump. So the client's
-		// epoch is right, and the next round doesn't let the broker check it.
+		// Metadata shows the newest epoch of the mirrored records even while that translates to a higher one than the broker has. So
+		// the client's epoch is right, and the error would stall it. The proxy asks again, without the epoch.
 		p.unfenced = true
 		p.failAgain()
 		return
@@ -140,8 +143,8 @@ func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger
 	}
 }
 
-// chainReachesEpoch reports whether the client has sent a current leader epoch that is not above the newest one in the
-// ledger's chain. now is nil if the partition can't be served.
+// chainReachesEpoch reports whether the client has sent a current leader epoch that is not above the newest one in the chain, the
+// ledger's list of the log's epochs. now is nil if the partition can't be served.
 func (p *fetchPart) chainReachesEpoch(now *ledger.Partition) bool {
 	return now != nil && p.currentEpoch >= 0 && p.currentEpoch <= now.Log.Chain.Newest()
 }
@@ -410,7 +413,8 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		// The reader stands in a hole, and a marker takes it to the hole's end.
 		pieces = append(pieces, p.sendOver(c, out, to))
 	case noBatches && p.behindLastRecord(raw.HighWatermark) >= 0:
-		// The reader has had all records, but the source's log ends in markers or aborted records, which are not copied (H11).
+		// The reader has had all records, but the source's log ends in markers or aborted records, which are not copied. A marker takes
+		// the reader to the source's end offset, which it would otherwise never reach (H11).
 		end = p.behindLastRecord(raw.HighWatermark)
 		pieces = append(pieces, p.overMarkers(c, out, end))
 	case len(pieces) > 0:

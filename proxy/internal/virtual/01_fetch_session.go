@@ -137,6 +137,7 @@ func (fs *fetchSession) record(a answered) bool {
 	if sp == nil {
 		return true
 	}
+	// A client hears of a new high watermark or log start only in a response that carries the partition.
 	offsetsChanged := sp.hw != a.hw || sp.logStart != a.logStart
 	must := a.data || a.always || offsetsChanged
 	sp.hw = a.hw

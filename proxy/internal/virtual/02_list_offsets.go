@@ -176,6 +176,7 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		return
 	}
 	if fencedSince(l.log, p, l.current) {
+		// The client may have missed a cut or a failover, and must refresh its metadata first.
 		l.fail(kerr.FencedLeaderEpoch.Code)
 		next()
 		return
@@ -207,13 +208,14 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	}, next)
 }
 
-// fencedSince reports whether a client's current leader epoch is outdated. was is the partition's snapshot from when the
-// broker was asked, and now is the present one.
+// fencedSince reports whether a client's current leader epoch, which is -1 if it sends none, is outdated. was is the partition's ledger
+// entry from when the broker was asked, and now is the present one. Clients see the broker's epoch plus Bump, which a cut or a failover
+// raises.
 func fencedSince(was, now *ledger.Partition, current int32) bool {
 	if _, ok := physicalEpoch(now, current); !ok {
-		return true // The epoch lies below all that were shown under the present bump.
+		return true // The epoch is lower than Bump, so the client has it from before Bump was raised.
 	}
-	// The epoch shown has risen meanwhile, so the broker's check of the client's epoch no longer holds.
+	// Bump has risen meanwhile, so the broker has checked the client's epoch against an outdated value.
 	return now.Log.Bump != was.Log.Bump && current >= 0
 }
 
@@ -275,8 +277,9 @@ func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next 
 	})
 }
 
-// untrimmedStart returns the log's start if that is asked for, and the ledger alone tells it and its epoch. Some clients
-// ask for each partition's start in a request of its own.
+// untrimmedStart returns the log's start v as clients see it, if that is asked for, and the ledger alone tells it and its epoch.
+// physical is the broker's log start. This saves reading the log, which matters because some clients ask for each partition's start in
+// a request of its own.
 func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, ok bool) {
 	if l.timestamp != protocol.TimestampEarliest {
 		return 0, false
@@ -286,9 +289,10 @@ func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, 
 	s := nativeSpan(l.log.Log)
 	v, known := f.h.startKnown(l.key, l.log, physical)
 	if !known || physical > first.PStart {
-		return v, false // The start needs a look-up, or batches have been deleted from the front of the log.
+		return v, false // Only a read can tell the start, or the broker has deleted batches from the log's first stretch (span) on.
 	}
-	// Within the open native span, only the broker knows the start's epoch.
+	// s is nil unless the partition has failed over. Clients have written the records from s.VStart on, and only the broker knows their
+	// epochs.
 	return v, s == nil || v < s.VStart
 }
 

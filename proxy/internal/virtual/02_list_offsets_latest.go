@@ -17,10 +17,13 @@ type progress struct {
 // latest answers with the virtual end below the broker's high watermark hw. A mirrored span has no open transactions,
 // so both isolation levels get the same end there, unless the source has told a moved client more.
 func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) {
+	// A detach levels a log: from some offset on, clients see the broker's own offsets. s is the stretch before that offset which
+	// clients have written since the failover, or nil without a level. PStart and PEnd are its bounds at the broker.
 	s := l.log.Log.Continued()
 	belowLevel := s != nil && s.PStart <= hw && hw < s.PEnd
 	if belowLevel && l.isolation != 0 {
-		// A transaction is open since before the log was levelled, so the last stable offset lies in the span before the level.
+		// For read_committed, hw is the last stable offset. A transaction from before the levelling keeps it within s, so it must be
+		// translated as in s. The code below would take it for a sign of lost records, and refuse the request.
 		v := l.log.Log.NativeAt(hw)
 		l.answer(v, -1, l.log.Log.Chain.At(v))
 		next()

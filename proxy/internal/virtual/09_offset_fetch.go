@@ -22,18 +22,18 @@ func (h *Handlers) handleOffsetFetch(x Exchange, version int16, body []byte) {
 	h.fetchOffsets(x, q, h.now().Add(arrivalWait))
 }
 
-// fetchOffsets asks again if a detach may have changed the answer's meaning meanwhile. Only the answer tells which topics
-// a request for all of them is about.
+// fetchOffsets asks again if a detach may have changed the response's meaning meanwhile. A detach changes the offsets that groups store
+// from the source's numbering to the brokers'. Only the response tells which topics a request for all of them is about.
 func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline time.Time) {
 	version := h.detach.DetachVersion()
 	ask(x, q, func(r *kmsg.OffsetFetchResponse) {
 		g := h.fetchedOffsets(q, r)
 		switch {
 		case len(g.all) == 0:
-			// The response names no mirror partition.
+			// The response names no mirror partition, so no detach can concern it.
 			g.convert(x, false, func() { replyKmsg(x, r) })
 		case !g.unsure() && h.detach.DetachVersion() == version:
-			// It is known whose offsets the groups store, and no detach has changed that since the broker was asked.
+			// It is known which numbering the groups store, and no detach has changed that since the broker was asked.
 			g.convert(x, false, func() { replyKmsg(x, r) })
 		case h.now().Before(deadline):
 			x.After(rereadPoll, func() { h.fetchOffsets(x, q, deadline) })

@@ -99,7 +99,9 @@ func (f *deleteRecords) look(d *deletion, next func()) {
 			v, _ = f.h.shownStart(d.key, r.chart(d.log), d.log.Record, p, v) // code tells of an error
 			d.start = start
 			d.code = code
-			// If the start moves to an offset that the remaining records wouldn't tell, it must be stored in the ledger.
+			// The client asks for the log start d.v, and v is the start that the remaining records would show. They differ, for
+			// example, if d.v lies in a hole. putTrim, if there is one, must then store d.v in the ledger, or clients would see another
+			// start.
 			movesStart := code == 0 && d.v > start
 			d.inHole = movesStart && v != d.v && f.h.putTrim != nil
 			next()

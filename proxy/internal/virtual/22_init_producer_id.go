@@ -112,7 +112,8 @@ const maxEpochSteps = 8
 // id and epoch on the other cluster (W5). librdkafka restarts a partition's sequence only if they differ from the ones
 // that it last used there (rd_kafka_toppar_producer_serve), and dies of the broker's refusal otherwise.
 func ReplyWithUnusedID(x Exchange, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) {
-	// An epoch of the same id, up to the producer's own, may have been in use on the other cluster.
+	// Both clusters count producer ids from 0, so this one may give the id that the producer had on the other. The producer may have
+	// used every epoch up to its own there, and each further InitProducerId raises the epoch here by one.
 	behind := q.ProducerEpoch - r.ProducerEpoch
 	maybeUsed := r.ErrorCode == 0 && r.ProducerID == q.ProducerID && behind >= 0
 	if !maybeUsed || behind >= maxEpochSteps {

@@ -55,7 +55,7 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 	h.awaitComplete(x, q, 0)
 }
 
-// completeWait bounds the wait for a view that has just read a switch's decision, and is reading the rest of the ledger.
+// completeWait bounds the wait for this instance to read the rest of the ledger, after it has read that a switch is decided.
 const completeWait = time.Second
 
 // awaitComplete starts the look-ups once [Handlers.aboutToEnd] can tell.
@@ -64,6 +64,7 @@ func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest
 		for _, asked := range t.Partitions {
 			p := h.partition(partkey.Of(t.Topic, asked.Partition), [16]byte{})
 			if waited < completeWait && h.awaitsLastCheckpoint(p) {
+				// A response now could call the epoch unknown, and franz-go would pay seconds for the retry.
 				x.After(rereadPoll, func() { h.awaitComplete(x, q, waited+rereadPoll) })
 				return
 			}
@@ -72,14 +73,15 @@ func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest
 	h.lookUpEpochs(x, q)
 }
 
-// awaitsLastCheckpoint reports whether a switch has been decided for a partition, which may be nil, while the view can't tell yet
-// where its copy ends.
+// awaitsLastCheckpoint reports whether a switch has irrevocably moved a partition's clients here, while this instance can't tell yet
+// where the copy ends. A checkpoint is the ledger entry that tells that. p may be nil.
 func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
 	if !p.Prepared() || p.Record.State != epoch.StateMirroring {
-		return false // No switch has prepared a stop for it, or it is no longer being mirrored.
+		return false // No switch is about to fail the partition over, or it is no longer being mirrored.
 	}
-	// The last checkpoint lies in another ledger partition than the decision, so the view may read it later. If the source
-	// is lost, only the stop tells where the copy ends (W35).
+	// Due means that the switch is decided, and only the partition's failover is left to do. Complete means that this instance has also
+	// read the last checkpoint, which lies in another ledger partition. If the source is lost, only the failover tells where the copy
+	// ends (W35).
 	return h.clientsOf(p).Of(p).Due() && !h.switches.Complete(p)
 }
 
@@ -129,7 +131,7 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 	})
 }
 
-// validating is how long after a stop its consumers may take to validate their positions.
+// validating is how long after a stop, which is a partition's failover, its consumers may take to validate their positions.
 const validating = time.Minute
 
 // justEnded reports whether a client asks for the epoch that a stop has just ended. The ledger alone then answers, which saves two
@@ -140,6 +142,8 @@ func (h *Handlers) justEnded(l *epochLookup) bool {
 	native := nativeSpan(l.log.Log)
 	left := l.log.Record.Left
 
+	// native holds what clients have written since the stop, and is nil without one. The epoch must end just where that begins. left is
+	// the stop's result, with its time.
 	endedByStop := native != nil && found == l.asked && end == native.VStart
 	return endedByStop && left != nil && h.now().Sub(left.At) < validating
 }
@@ -149,9 +153,11 @@ func (h *Handlers) justEnded(l *epochLookup) bool {
 func (h *Handlers) aboutToEnd(l *epochLookup) bool {
 	log := l.log.Log
 	if h.switches == nil {
+		// These handlers know of no switches.
 		return false
 	}
-	// The stop will end the chain's newest epoch, and all that lie between it and the epoch shown.
+	// The stop will end the newest mirrored epoch (Chain.Newest), and all epochs between it and the one that Metadata shows now.
+	// Complete says that the switch is decided and the copy's end is known, so the response can't change any more.
 	endedByStop := l.asked >= max(log.Chain.Newest(), 0) && l.asked < log.Shown(log.Open().PEpoch)
 	return endedByStop && h.switches.Complete(l.log)
 }
@@ -239,6 +245,7 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		return
 	}
 	if fencedSince(l.log, now, l.current) {
+		// A cut or a failover has outdated the client's current leader epoch, so it must refresh its metadata first.
 		l.code = kerr.FencedLeaderEpoch.Code
 		next()
 		return

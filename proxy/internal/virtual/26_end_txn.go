@@ -27,19 +27,21 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 			replyKmsg(x, r)
 			return
 		}
+		// The coordinator doesn't know the producer. there is what the mirror has seen of its transaction on the source. fate is what
+		// zero_loss has recorded of it, if that protects transactions.
 		there, fate := h.recall(producers.Txn{
 			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
 		})
-		_, sink := producers.SinkOf(q.TransactionalID)
+		_, sink := producers.SinkOf(q.TransactionalID) // the id has the form of a Flink sink's
 		sinkCommits := q.Commit && sink
-		// The transaction's records are here, but the journal of zero loss doesn't vouch for it.
+		// The transaction's records are here, but zero_loss doesn't confirm the transaction as whole.
 		onlyMirrored := there.Outcome == producers.Committed && fate != zeroloss.FateWhole
 		switch {
 		case fate == zeroloss.FateUnread:
 			r.ErrorCode = kerr.CoordinatorLoadInProgress.Code
 		case sinkCommits && onlyMirrored && h.outranMirror(x, q.TransactionalID, there):
-			// The sink's job may have read records that were never mirrored, and would skip the new records at their offsets.
-			// So the coordinator's refusal stands (W5).
+			// The Flink job may have read input that was never mirrored. After a successful commit, it would read on from there, and
+			// skip the new records at those offsets. So the coordinator's refusal stands (W5).
 		case q.Commit && there.Outcome == producers.Committed:
 			// This is the source's answer. The next transaction is the one to be aborted.
 			r.ErrorCode = 0

@@ -32,9 +32,9 @@ func shortOf(view View, commit time.Time) (near, far *shortfall) {
 		r := p.Record
 		switch {
 		case r == nil || r.State != epoch.StateStopped || r.Left == nil:
-			return // The partition has not been failed over.
+			return // The partition has not been failed over, so no failover has left a result (Left) that tells of a loss.
 		case ledger.DrillTopic(p.Topic):
-			return // A drill's stand-in topic is stopped on purpose, so it doesn't count.
+			return // A drill has failed its stand-in topic over. No job reads that, so it is no reason to refuse one.
 		}
 
 		since, may := r.Left.MayLack()

@@ -92,7 +92,8 @@ func (f *shareFetch) update() {
 	}
 }
 
-// rebuilt reports whether the mirror may be writing batches that are dead now and will be live.
+// rebuilt reports whether the mirror may be writing batches that are hidden now and will be shown. It does so during a failover, and
+// while it writes a compacted log anew (Shadow).
 func rebuilt(p *ledger.Partition) bool {
 	return p.Record.Shadow != nil || p.Record.State == epoch.StateStopping
 }
@@ -107,14 +108,14 @@ func (f *shareFetch) servable(p *sharePart) bool {
 	now := f.h.shareLog(p)
 	switch {
 	case now == nil:
-		return false // The ledger is not known for sure, so no batch can be judged.
+		return false // This instance has no fresh, usable ledger entry, so it can't tell which batches are hidden.
 	case len(p.parked) > 0:
-		return false // The member has locked batches of which the ledger has yet to tell whether they are live.
+		return false // The member still locks batches (parked) of which the ledger has yet to tell whether they are shown or hidden.
 	case rebuilt(now) || f.h.rewriting(p.topic):
-		return false // A rebuild, a stop or a detach may be writing batches that are dead now and will be live (M12).
+		return false // The mirror or a detach may be writing batches that are hidden only for now. The group must not pass them (M12).
 	}
-	// A switch that may still be given up could take the newest records back (W15), and readers from a lost source
-	// must wait for the stop (W35).
+	// A partition is Provisional in two cases. A switch that may still be given up could take its newest records back (W15). Or its
+	// readers come from a lost source, and must wait until the failover has fixed the log's end (W35).
 	return f.h.switches == nil || !f.h.switches.Provisional(now)
 }
 
@@ -149,7 +150,8 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 			}
 		}
 
-		// A request names a partition to acknowledge its records, or to add it to the broker's session.
+		// A request names a partition to acknowledge its records, or to add it to the broker's session. wanted says that the client's
+		// session has the partition, and fetched that the broker's has it. A sated member still has records waiting in the proxy.
 		due := p.wanted && !sated && f.servable(p)
 		joins := due && fetches && !p.fetched
 		if len(entry.AcknowledgementBatches) > 0 || joins {
@@ -283,12 +285,13 @@ func (f *shareFetch) reply() {
 			tell(p, p.emptyAnswer(0))
 		}
 	}
-	for _, p := range f.left {
+	for _, p := range f.left { // the client wants these partitions, but the broker was not asked for them
 		if told[p] || f.acks[p] != nil {
 			continue // The partition is in the response already, or the client has acknowledged records of it.
 		}
 		if p.topic != "" && f.h.shareLog(p) == nil {
-			// The ledger is not known for sure for this mirror partition, so the client must try again.
+			// The broker was not asked for this mirror partition, because this instance has no fresh, usable ledger entry for it.
+			// Without the retriable error, the client would take the partition for idle.
 			tell(p, p.emptyAnswer(retryLater))
 		}
 	}

@@ -88,7 +88,8 @@ func (f *shareFetch) answerOf(p *sharePart) *kmsg.ShareFetchResponseTopicPartiti
 	return &t.Partitions[0]
 }
 
-// giveBack returns the acknowledgements that release a surplus which the member no longer wants, or may no longer get.
+// giveBack returns the acknowledgements that release a surplus which the member no longer wants, or may no longer get. Other members
+// would otherwise have to wait until its locks run out.
 func (f *shareFetch) giveBack(p *sharePart) []acknowledgement {
 	s := p.surplus
 	if s == nil {
@@ -99,7 +100,8 @@ func (f *shareFetch) giveBack(p *sharePart) []acknowledgement {
 	case !p.wanted:
 		// The member has taken the partition out of its session.
 	case now == nil || spansOf(now) != s.spans:
-		// The ledger is not known for sure, or its spans have changed, so the records may no longer be live.
+		// This instance has no fresh ledger entry, or the entry's spans, which say what is hidden, have changed. So the records may
+		// have been cut since the broker handed them out.
 	case f.servable(p):
 		return nil // The member will get the surplus with its next requests.
 	}

@@ -219,7 +219,8 @@ func (s *sorter) show(run translate.Run) (some bool) {
 		v := run.V + r.FirstOffset - run.P
 		n := r.LastOffset - r.FirstOffset + 1
 
-		// A range joins the last one if it continues that in both logs, and its records were delivered as often.
+		// A range joins the last one if it continues that in the client's offsets (V) and in the broker's (P). Both must have the same
+		// delivery count, because a range has only one.
 		i := len(s.runs) - 1
 		continues := i >= 0 && s.runs[i].V+s.runs[i].N == v && s.runs[i].P+s.runs[i].N == p
 		if continues && s.shown[i].DeliveryCount == r.DeliveryCount {

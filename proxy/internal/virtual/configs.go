@@ -26,9 +26,9 @@ var guarded = map[string]bool{
 
 const maxMessageBytes = "max.message.bytes"
 
-// deadBehindLive reports whether compaction could keep a dead record of a topic and drop a live one (H1, M17). That is so
-// if dead records follow the live end of a closed span that clients still see. A partition that
-// has always been compacted is safe, because its owner has written the live records again after any dead ones.
+// deadBehindLive reports whether compaction could keep a hidden (dead) record of a topic and drop a visible (live) one with the same
+// key (H1, M17). That is so if dead records follow the live end of a closed span that clients still see. A partition that has always
+// been compacted is safe, because its owner has written the live records again after any dead ones.
 func (h *Handlers) deadBehindLive(topic string) bool {
 	for _, p := range h.mirrored(topic) {
 		if p.Log == nil || p.Err != nil {
@@ -48,7 +48,8 @@ func (h *Handlers) deadBehindLive(topic string) bool {
 // refuseConfig returns the error for one change of a topic's config, or code 0. If lowers is set, the change may lower
 // max.message.bytes.
 func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code int16, message string) {
-	// A running mirror relies on the guarded configs, and its batches must still fit into max.message.bytes.
+	// The mirror relies on the guarded configs, and its batches must still fit into max.message.bytes. So notStopped refuses these
+	// changes until the topic has failed over.
 	if guarded[name] || (name == maxMessageBytes && lowers) {
 		code, message = h.notStopped(topic, "changing "+name)
 		if code != 0 {
@@ -58,6 +59,7 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 
 	compacts := name == "cleanup.policy" && strings.Contains(value, "compact")
 	if compacts && h.view.Topic(topic) && h.deadBehindLive(topic) {
+		// The log cleaner would keep a mirror topic's hidden record as the newest of its key, so clients would lose that key.
 		return kerr.PolicyViolation.Code,
 			problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, "+
 				"and compaction would keep the wrong ones: "+

@@ -111,6 +111,8 @@ func (h *Handlers) Takes(hdr protocol.RequestHeader) bool {
 	case !h.view.Any() && hdr.Key != protocol.KeyInitProducerID:
 		return false // Without a mirror topic, only producer ids need a change.
 	}
+	// A request without a handler may still need edits for a client that has moved. It may name a topic by the source's id, or its
+	// response may have an error that would be fatal to such a client.
 	return h.handlerOf(hdr.Key) != nil || h.edits(hdr)
 }
 

@@ -23,10 +23,9 @@ const (
 	maxSamples = 1024
 )
 
-// chart is the cache of one partition. It holds for one set of spans and one
-// leader epoch of the destination; when either changes, the atlas replaces the
-// chart. A look-up that began earlier writes to the old chart, so it can't mislead
-// later ones.
+// chart is the cache of one partition. It holds for one set of spans, which map the broker's offsets to those that clients see, and for
+// one leader epoch of the destination. When either changes, the atlas replaces the chart. A look-up that began earlier writes to the
+// old chart, so it can't mislead later ones.
 type chart struct {
 	spans  spanSet
 	leader int32 // newest physical leader epoch that a reader met; -1: none so far
@@ -64,7 +63,7 @@ func (a *atlas) chartUnder(k partkey.Key, p *ledger.Partition, pe int32) *chart 
 	current := known && c.spans == set
 	switch {
 	case current && pe >= 0 && pe < c.leader:
-		return newChart(set, pe) // What an earlier leader tells must not mislead the reads from the later one.
+		return newChart(set, pe) // The read is from a former leader, whose log may differ. It must not spoil the stored chart.
 	case current && pe <= c.leader:
 		return c
 	}
@@ -72,7 +71,7 @@ func (a *atlas) chartUnder(k partkey.Key, p *ledger.Partition, pe int32) *chart 
 	c = newChart(set, pe)
 	full := !known && len(a.charts) >= maxCharts
 	if a.charts == nil || full {
-		// A full atlas starts afresh, which costs only reads.
+		// The first chart creates the map. A full map is dropped to bound its memory, which only makes look-ups read again.
 		a.charts = map[partkey.Key]*chart{}
 	}
 	a.charts[k] = c

@@ -267,8 +267,8 @@ func (r *reader) derivedStart(p *ledger.Partition, cb func(v int64, code int16))
 	})
 }
 
-// startAt is virtualStart for a Fetch at offset v. Retention moves the start over a hole to the next record. A
-// reader in that hole has missed nothing, and must not be reset. The first batch's stamp tells the hole.
+// startAt is virtualStart for a Fetch at offset v. Retention moves the start over a hole to the next record. A reader in that hole has
+// missed nothing, and must not be reset, so it gets v as the start.
 func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	r.virtualStart(p, func(start int64, code int16) {
 		if code != 0 {
@@ -276,12 +276,15 @@ func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code
 			return
 		}
 
+		// A detach may have made clients' offsets jump forward to the broker's own. The offsets from Skipped up to the open span, which
+		// is the log's newest stretch, have then never had a record.
 		belowOpenSpan := v < start && start == p.Log.Open().VStart
 		if belowOpenSpan && v >= max(p.Log.Skipped(), p.Log.Start) {
-			start = v // The reader stands in the hole that a levelling has left before that span.
+			start = v // The reader stands among those skipped offsets.
 		}
 
-		// Offsets below the source's log start are really gone, and a stamp proves no hole that is larger than HoleMore.
+		// Offsets below the source's log start (p.Log.Start) are really gone. A mirrored batch's header has a stamp with the size of
+		// the hole before it, but only up to HoleMore. So no larger hole can be proved.
 		mayBeInHole := v < start && v >= p.Log.Start && start-v <= int64(epoch.HoleMore)
 		if !mayBeInHole {
 			cb(start, code)
@@ -291,16 +294,15 @@ func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code
 		r.firstLive(p, r.start, r.end, func(h hit, ok bool, code int16) {
 			stampedAtStart := ok && h.head.Stamped && h.at.V == start
 			if stampedAtStart && v >= start-int64(h.head.Hole) {
-				start = v // The reader stands in the hole before the first batch.
+				start = v // The stamp of the first visible batch proves that no record lay between the reader and that batch.
 			}
 			cb(start, code)
 		})
 	})
 }
 
-// startFor is startAt for a reader at offset v. If retention has certainly
-// not reached v, a lower bound will do: a reader of new records must not depend
-// on the remote storage that holds the oldest ones.
+// startFor is startAt for a reader at offset v. If retention has certainly not reached v, the look-up is optional, and the source's log
+// start will do as a lower bound. A reader of new records must not depend on the remote storage that holds the oldest ones.
 func (r *reader) startFor(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	kept := r.retains(p, v)
 	r.optional = kept
@@ -313,18 +315,19 @@ func (r *reader) startFor(p *ledger.Partition, v int64, cb func(start int64, cod
 	})
 }
 
-// retains reports whether it is known, without a read, that retention has not reached virtual offset v.
+// retains reports whether it is known, without a read, that retention has not reached v, an offset as clients see it. It looks for a
+// place at or below v whose offset at the broker (p, PStart, P) is not below the broker's log start, r.start.
 func (r *reader) retains(p *ledger.Partition, v int64) bool {
 	end := endBelow(p, maxOffset)
 	span := p.Log.SpanAtV(v)
 	sample, sampled := r.chart(p).floor(v)
 	switch {
 	case end.ok && end.p >= r.start && v >= end.v:
-		return true // The offset lies at or behind a known end of the log, which the log start has not passed.
+		return true // The offset is at or above an end that the log is known to have had, and the broker still has that end.
 	case span >= 0 && p.Log.Spans[span].PStart >= r.start:
-		return true // The broker still has the whole span that holds the offset.
+		return true // The broker still has the start of the stretch of the log (span) that holds the offset.
 	}
-	// The broker still has a live batch that begins at or below the offset.
+	// An earlier read has found a visible batch that begins at or below the offset, and the broker still has it.
 	return sampled && sample.P >= r.start
 }
 

@@ -8,8 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// hit is a live batch: a copy when a look-up found it, a piece of the answer in
-// a Fetch.
+// hit is a live batch, which is one that is not hidden: a copy when a look-up found it, a piece of the response in a Fetch.
 type hit struct {
 	batch protocol.Batch
 	head  epoch.Batch
@@ -58,8 +57,9 @@ type search struct {
 // maxGuesses steps may be guesses; then every other step halves the range.
 const maxGuesses = 4
 
-// locate finds a physical offset from which to read virtual offset v. No live batch before that offset ends above v. It
-// lies close to the batch that contains v, or to the next batch if v is in a hole.
+// locate finds a physical offset (the broker's) from which to read virtual offset v (the client's). No live batch before that offset
+// ends above v. It lies close to the batch that contains v, or to the next batch if v is in a hole. The search covers [lo, hi), within
+// the span s, the stretch of the log that holds v.
 func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int16)) {
 	l := p.Log
 	i := max(l.SpanAtV(v), 0)
@@ -86,7 +86,9 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 			return
 		}
 
-		// Most readers that a switch brings stand at the end, and a search for each would keep the others waiting.
+		// Most readers that a switch brings stand at the end, and a search for each would keep the others waiting. end is the last
+		// batch's end as far as it is known without a read: end.v for clients, and end.p at the broker. The offsets from there up to
+		// end.position have no records, so a reader at any of them goes on at end.p.
 		end := endBelow(p, hi)
 		endsInSpan := end.ok && i+1 == len(l.Spans) && end.p >= lo
 		if endsInSpan && end.v <= v && v <= end.position {
@@ -99,7 +101,8 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 		known, ok := f.chart.floor(v)
 		inSpan := ok && known.V >= s.VStart
 		if inSpan && known.P > lo && known.P < hi {
-			// An earlier read has found a live batch at or below v within the range, so the search begins there.
+			// The chart caches the offsets of batches that earlier reads have found. This one begins at or below v, and lies in the
+			// range, so starting there saves reads.
 			f.lo = known.P
 			f.loEnd = known.P
 			f.guess = known.P + v - known.V

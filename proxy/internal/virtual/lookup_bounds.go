@@ -14,8 +14,8 @@ import (
 // Handlers work through a request's partitions one after the other. A consumer that connects names hundreds of them, and
 // would wait for several round trips for each. So the handlers first ask for what most of them need, all at once.
 
-// survey bounds readers of one exchange with two requests. A reader that it leaves unbounded asks by itself later, and
-// then learns the reason. Each reader must call stillSurveyed when its turn comes.
+// survey finds the log start and end (the bounds) for all readers of one client request, with two ListOffsets. A reader that it leaves
+// unbounded asks by itself later, and then learns the reason. Each reader must call stillSurveyed when its turn comes.
 func survey(readers []*reader, done func()) {
 	if len(readers) < 2 {
 		done()
@@ -54,17 +54,19 @@ func survey(readers []*reader, done func()) {
 	})
 }
 
-// stillSurveyed drops the bounds from a survey if the partition's record has changed since, unless a stop has only ended the log
-// where the survey saw it end. After a switch, hundreds of stops land during one request.
+// stillSurveyed drops the bounds from a survey if the partition's ledger entry has changed since, because they may be outdated.
 func (r *reader) stillSurveyed(now *ledger.Partition) {
 	if was := r.surveyed; was != nil && (was.Record != now.Record || was.Log != now.Log) {
 		s := nativeSpan(now.Log)
+		// The bounds still hold if the change is the failover that a switch had prepared, and the log has not grown before it. After a
+		// switch, hundreds of those land during one request, and asking again for each would be slow.
 		r.bounded = r.bounded && was.Prepared() && r.endsAt(s, now.Log)
 	}
 	r.surveyed = nil
 }
 
-// endsAt reports whether s, the open native span of l or nil, begins where the reader saw the log end, and under the same leader.
+// endsAt reports whether a failover has happened just where the reader saw the log end, and under the same leader. s is the stretch of
+// l that clients write since the failover, or nil without one.
 func (r *reader) endsAt(s *epoch.Span, l *epoch.Log) bool {
 	return s != nil && s.PStart == r.end && l.NativeEpoch() == r.leader
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// In the open native span of a STOPPED partition, virtual and physical offsets differ by a constant, and epochs by the
-// span's bump. So the proxy only shifts the broker's answers. This is right as long as the span is sound, which means
-// that the broker still has everything below its start. After an unclean election, new records could take the offsets
-// of lost ones (H4, F5). The span is sound while the broker says that the epoch of the batch before it ends at or after
-// its start.
+// The open native span of a STOPPED partition holds the records that clients have written since the failover. It begins at VStart in
+// clients' (virtual) offsets, and at PStart in the broker's (physical) ones. Within it, the offsets differ by a constant, and leader
+// epochs by the span's Bump. So the proxy only shifts the broker's responses. This is right as long as the span is sound, which means
+// that the broker still has everything below its start. After an unclean election, new records could take the offsets of lost ones (H4,
+// F5). The span is sound while the broker says that the epoch of the batch before it ends at or after its start.
 
 // nativeSpan returns the open span if it is native, or nil.
 func nativeSpan(l *epoch.Log) *epoch.Span {
@@ -84,9 +84,9 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 		s := nativeSpan(c.log.Log)
 		switch {
 		case s == nil || s.PStart == 0:
-			return // No native span is open, or nothing lies below it that could be lost.
+			return // The partition is not failed over, or nothing lies below its native span that could be lost.
 		case !anew && recent(x.State().cursor(c.key, c.log).sound, now):
-			return // The broker has just confirmed the span on this connection.
+			return // The broker has just confirmed the span on this connection, so another round trip is not worth it.
 		}
 
 		c.code = kerr.UnknownServerError.Code
@@ -246,8 +246,9 @@ func answeredEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicParti
 	return a.LeaderEpoch
 }
 
-// nativeEpoch returns the epoch that ListOffsets shows for physical offset p. In the open native span it is the
-// broker's epoch plus the bump. Elsewhere it comes from the chain.
+// nativeEpoch returns the epoch that ListOffsets shows for physical offset p, which is virtual offset v. pe is the broker's epoch
+// there, or -1 if it has told none. In the open native span, the result is pe plus Bump. Elsewhere it comes from the chain, the
+// ledger's list of the log's epochs.
 func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
 	s := nativeSpan(l)
 	inNativeSpan := s != nil && p >= s.PStart && v >= s.VStart
@@ -257,7 +258,8 @@ func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
 	return l.Chain.At(v)
 }
 
-// nativeOffset is the virtual offset of a physical one in a native span.
+// nativeOffset returns the virtual offset of a physical one in a native span. It returns false if clients don't see a record of theirs
+// at that offset. A failback closes a native span, and sets PEnd to the end of its visible batches.
 func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 	i := p.Log.SpanAtP(at)
 	if i < 0 || p.Log.Spans[i].Kind != epoch.Native {
@@ -267,7 +269,7 @@ func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 	v := at - s.PStart + s.VStart
 	switch {
 	case s.PEnd >= 0 && at >= s.PEnd:
-		return -1, false // The offset lies behind the live batches of a closed span.
+		return -1, false // The record lies at or above that end, so it is hidden.
 	case i+1 < len(p.Log.Spans) && v >= p.Log.Spans[i+1].VStart:
 		return -1, false // The next span has taken over that virtual offset, so the record was cut.
 	}

@@ -131,11 +131,12 @@ func (c *shareCall) begin() {
 
 // outdated reports whether a partition's topic has become a mirror topic, has ceased to be one, or has got another id.
 func (c *shareCall) outdated(p *sharePart) bool {
+	// Both names are empty for an ordinary topic. The session would translate offsets wrongly if it went on after a change.
 	topic, _ := c.h.mirrorTopic("", p.shown)
 	if topic != p.topic {
 		return true // The topic has become a mirror topic, or has ceased to be one.
 	}
-	// The id that the client uses for a mirror topic now stands for another id at the brokers.
+	// Clients may know a mirror topic by the source's id (shown). Own gives the brokers' id for it, which is no longer the session's.
 	return topic != "" && (topicIDs{c.h}).Own(p.shown) != p.id
 }
 

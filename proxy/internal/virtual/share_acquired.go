@@ -85,7 +85,7 @@ func (h held) physical(acks []acknowledgement) (out []acknowledgement, code int1
 		case a.FirstOffset <= last || a.LastOffset < a.FirstOffset:
 			return nil, kerr.InvalidRequest.Code // The ranges must ascend, and must not overlap.
 		case a.LastOffset > epoch.MaxVirtualOffset:
-			return nil, kerr.InvalidRequest.Code // No record can have such an offset.
+			return nil, kerr.InvalidRequest.Code // No record can have such an offset, and the sums below could overflow.
 		case n != 1 && n != a.LastOffset-a.FirstOffset+1:
 			return nil, kerr.InvalidRequest.Code // A range has one type for all its offsets, or one for each.
 		}

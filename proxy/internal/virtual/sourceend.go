@@ -9,17 +9,19 @@ import (
 
 // A mirrored partition ends where its source does, although the markers and aborted records there are not copied (H11).
 
-// sourceEnd returns the offset up to which a mirrored log has all records, if that lies behind the last one. It goes by the
-// checkpoint even on the owner, because all instances and any later stop know that. hw is the broker's high watermark, and reached an offset
-// up to which the caller has seen the log's records.
+// sourceEnd returns the end of a mirrored log's last record, and the end offset that the mirror has reached on the source. Both are -1
+// if that is not known. It goes by the checkpoint, the ledger entry with the mirror's progress, even on the instance that mirrors the
+// partition, because all instances and any later failover know that. hw is the broker's high watermark, and reached an offset up to
+// which the caller has seen the log's records.
 func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
 	switch cp := p.Checkpoint; {
 	case cp == nil || p.Record == nil:
 		// No checkpoint tells how far the mirror has come.
 	case cp.P > hw:
-		// The checkpoint counts batches that readers can't get from this broker yet.
+		// The checkpoint's end at the broker (P) is above the high watermark. A reader that was sent to the end would skip records.
 	case p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored:
-		// The log shown doesn't follow the source now, because it is being rebuilt or has been failed over.
+		// The log that clients see doesn't follow the source now. A new copy (Shadow) is being built to replace it, or it has failed
+		// over.
 	case cp.V <= reached && cp.Stands(p.Record): // a new generation must not lower the end until its first checkpoint (H31)
 		return cp.V, cp.Position
 	case checkpointOf(p) != nil:

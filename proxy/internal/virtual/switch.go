@@ -36,9 +36,10 @@ func (h *Handlers) writable(p *ledger.Partition) bool {
 	return p.Record.State.Writable() && (h.switches == nil || !h.switches.Held(p))
 }
 
-// mayOpen reports whether a partition that was not writable may be so in a moment, because of a switch. Its clients
-// must then not get the fatal read-only error. The decision and the partition's record lie in different parts of the
-// ledger, so a view that has the decision must read to the end once more. asked is when the caller first saw it.
+// mayOpen reports whether a partition that was not writable may be so in a moment, because of a switch. Its clients must then not get
+// the fatal read-only error. The switch's outcome and the partition's state lie in different ledger partitions. So once this instance
+// has read that the clients are on this cluster (Here), it must read the ledger to its end once more. asked is when the caller first
+// saw them here.
 func (h *Handlers) mayOpen(p *ledger.Partition, asked time.Time) bool {
 	c := h.clientsOf(p)
 	role := c.Of(p)
@@ -46,11 +47,11 @@ func (h *Handlers) mayOpen(p *ledger.Partition, asked time.Time) bool {
 		h.switches.Want(p)
 	}
 	if role.Opening() {
-		// A fence is up, a switch that the view has yet to read has marked the partition, or it is being stopped for clients
-		// that are here.
+		// Opening covers three cases. A switch is making requests wait, and may end at any moment. Or a switch that this instance has
+		// yet to read has asked for the partition's failover. Or the clients are here, and that failover is under way.
 		return true
 	}
-	// The clients are here, and the view may lack the partition's newest record, or has got one since p was taken.
+	// The clients are here, and p may be outdated: the ledger has not been read to its end, or has a newer entry already.
 	return c.Here && (!h.readSince(asked) || h.view.Partition(p.Topic, p.Partition) != p)
 }
 
@@ -86,8 +87,8 @@ const (
 	latePoll    = 100 * time.Millisecond // after arrivalWait
 )
 
-// awaitSwitch starts the request once none of its partitions is about to open. It does not wait while clients are
-// leaving this cluster, because their fence waits for the answer.
+// awaitSwitch starts the request once none of its partitions is about to become writable. It does not wait while clients are leaving
+// this cluster, because that switch waits for the response.
 func (f *produce) awaitSwitch(waited time.Duration) {
 	waits := false
 	var due []partkey.Key // only at the first look
@@ -96,7 +97,9 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 		for i := 0; ok && i < len(t.Partitions); i++ {
 			p := f.h.snapshot(partkey.Of(name, t.Partitions[i].Partition), t.ID)
 			if !waits && p != nil && f.h.levelling(p) {
-				waits = true // A detach holds the writes until every instance knows the partition's level.
+				// A detach is changing clients' offsets to the broker's own. Until all instances know that, they could report different
+				// offsets for the same write.
+				waits = true
 			}
 			if p == nil || f.h.writable(p) {
 				continue
@@ -104,7 +107,7 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 
 			role := f.h.clientsOf(p).Of(p)
 			if f.mayOpen(p) && !role.Leaving() {
-				waits = true // A switch is about to open the partition, and no fence waits for this response.
+				waits = true // A switch is about to make the partition writable, so a short wait spares the producer an error.
 			}
 			if waited == 0 && role.Due() && !f.h.switches.Provisional(p) {
 				due = append(due, partkey.Of(name, p.Partition))
@@ -158,11 +161,13 @@ func ledElsewhere(t kmsg.OffsetForLeaderEpochResponseTopic) bool {
 	})
 }
 
-// aheadOfFence reports whether the request passed the mirror's front just before it was shut for the way back. That
-// fence waits for the answer before the logs' ends are read, so the write is safe. A refusal would cost some clients
-// seconds.
+// aheadOfFence reports whether the request passed the mirror's front just before a switch back to the source began to make requests
+// wait (the fence). That switch waits for the response before it reads the logs' ends, so the write is safe. A refusal would cost some
+// clients seconds.
 func (f *produce) aheadOfFence(p *ledger.Partition) bool {
 	x, ok := f.x.(Fronter)
+	// Front names the mirror whose front the request came through. The switch waits for no other listener's requests. Draining says
+	// that it is still waiting for responses, and that the partition is writable.
 	throughFront := ok && x.Front() != "" && x.Front() == p.Record.Mirror
 	return throughFront && f.h.clientsOf(p).Of(p).Draining()
 }
@@ -173,8 +178,8 @@ func (f *produce) mayOpen(p *ledger.Partition) bool {
 	x, ok := f.x.(Fronter)
 	throughFront := ok && x.Front() == p.Record.Mirror
 	if throughFront && c.Unfenced && !c.Here {
-		// The clients have left this cluster without a fence. The front is about to hear that, and the client must live to
-		// follow it.
+		// The clients were moved off this cluster without waiting for its fronts (Unfenced), as when it counted as lost. This front is
+		// about to hear of that and send the client on, so the client must not get a fatal error first.
 		return true
 	}
 
@@ -211,13 +216,14 @@ func sequenceOf(s *stoppedPart) (sequence, bool) {
 	return sequence{b.ProducerID(), b.ProducerEpoch(), b.BaseSequence()}, true
 }
 
+// expect notes a batch that is refused for now, so that no later batch of its producer is written before the retry.
 func (r *retries) expect(s *stoppedPart) {
 	now, ok := sequenceOf(s)
 	switch was, waits := (*r)[s.key]; {
 	case !ok:
 		return // The batch has no sequence number, so the broker can't reject its retry.
 	case waits && now.behind(was):
-		return // An earlier batch of the producer was refused too, and must come first.
+		return // An earlier batch of the producer (was) has been refused too. That one must come first, so it stays noted.
 	}
 
 	if *r == nil {

@@ -25,7 +25,8 @@ func usable(p *ledger.Partition) bool {
 	return p != nil && p.Err == nil && p.Log != nil && len(p.Log.Spans) > 0
 }
 
-// checkpointOf returns the partition's checkpoint, or nil if it has another lineage or a later cut has outdated it.
+// checkpointOf returns the partition's checkpoint, the ledger entry that says where the log ended a few seconds ago. It returns nil if
+// that is about another history of the log (lineage), or if a later cut has outdated it.
 func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	cp := p.Checkpoint
 	if cp == nil || p.Record == nil || cp.Lineage != p.Record.Lineage {
@@ -39,11 +40,13 @@ func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	if of < 0 {
 		of = cp.Under
 	}
+	// Each cut begins a new generation, which is a counter in the mirrored batches. limit is the offset up to which clients still see
+	// the checkpoint's generation. A checkpoint whose end (V) was cut off would show records that are gone.
 	switch limit, ok := cutAt(p.Log, of); {
 	case ok && cp.V > limit:
-		return nil // A cut has closed its generation below the checkpoint.
+		return nil // The log was cut below the checkpoint's end.
 	case !ok && cp.V > last.VStart:
-		return nil // Its generation is gone, and the open span begins below the checkpoint.
+		return nil // None of its generation is left, and the log's newest stretch begins below the checkpoint's end.
 	}
 	return cp
 }

@@ -22,7 +22,8 @@ type Withholder interface {
 	OnWithheld(f func(hold.Withheld)) bool
 }
 
-// shareGate is the gate of the front that shows the handlers' cluster. Its zero value has none.
+// shareGate has the gate, which decides for zero_loss which records the front of the handlers' cluster may pass on. Records are safe
+// once the other cluster has them. The zero value has no gate.
 type shareGate struct {
 	gate zeroloss.Gate
 	seen atomic.Bool // it has been active
@@ -86,8 +87,9 @@ func (f *shareFetch) watchGate() {
 	})
 }
 
-// keptOut reports whether a partition must leave the broker's session. A group that is behind gets the safe records for as long as
-// a lock lasts. After that, each front would use up one more delivery of those that the first one has withheld.
+// keptOut reports whether a partition must leave the broker's share session, so that withheld records use up no more deliveries. A
+// group that is behind gets the safe records for as long as a lock lasts (parkedFor). After that, each front would use up one more
+// delivery of those that the first one has withheld.
 func (f *shareFetch) keptOut(p *sharePart) bool {
 	s := &f.h.shareGate
 	if !s.seen.Load() {
@@ -97,11 +99,12 @@ func (f *shareFetch) keptOut(p *sharePart) bool {
 	n := zeroloss.Need{Key: partkey.Of("", p.partition), ID: p.shown}
 	switch lag := s.gate.Lag(&n); {
 	case p.withheld != nil:
-		return true // The member has already locked records that the front has withheld.
+		return true // The member already locks withheld records, and any further ones would be withheld too.
 	case lag >= parkedFor:
 		return true // The copy has stood still for as long as a lock lasts, so withheld records would be handed out again.
 	case lag >= zeroloss.LagsAfter && (!f.told || !s.gate.End(&n).Known):
-		// The copy lags, and the proxy would not hear what the front withholds, or it is unknown where the safe records end.
+		// The copy lags, so records may be withheld. That is too risky if this request won't report them (told), because nobody would
+		// release them. It is also too risky if it is unknown where the safe records end.
 		return true
 	}
 

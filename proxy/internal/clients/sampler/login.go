@@ -23,7 +23,7 @@ type sasl struct {
 	answers int    // to other requests
 	library string // as known before the login; Java's client names itself only afterwards
 	nonce   string // the client's, for SCRAM
-	oddity  int64  // see needs.LogsIn
+	oddity  int64  // what is unusual about a SCRAM login: needs.Delegated, needs.Fragile or needs.WrongNonce; else 0
 	token   []byte // a secret, which is kept only until the broker has answered it
 }
 
@@ -55,10 +55,11 @@ func (e *Ear) LogsIn() needs.Need {
 	return needs.Need{Kind: needs.LogsIn, Login: e.Login, Library: e.sasl.library, Value: e.sasl.oddity}
 }
 
-// Challengeable reports whether the client has just sent the first message of a SCRAM login.
+// Challengeable reports whether the client has just sent the first message of a SCRAM login that may be diverted. The proxy then lets
+// the other cluster challenge the client, to test whether the login would work after a switch, and breaks the login off.
 func (e *Ear) Challengeable() bool {
 	firstMessage := e.Login.SCRAM() && e.sasl.tokens == 1 && !e.sasl.done
-	// A login with a delegation token doesn't count, nor does one whose library would not survive being diverted.
+	// A delegation token is valid only on the cluster that has issued it, and a fragile library would not survive the test.
 	return firstMessage && e.sasl.oddity == 0
 }
 
@@ -66,7 +67,7 @@ func (e *Ear) Challengeable() bool {
 // which ends its consumer for good (authenticate in saslAuthenticator/scram.js). kafka-python forgets the request for which it has
 // connected, so its transaction hangs (_maybe_send_pending_request in producer/sender.py).
 func (s *sasl) fragile() bool {
-	const kafkajsNonce = 22 // kafkajs does not name itself
+	const kafkajsNonce = 22 // kafkajs does not name itself, so only the length of its nonce gives it away
 	kafkajs := s.library == "" && len(s.nonce) == kafkajsNonce
 	return kafkajs || strings.HasPrefix(s.library, "kafka-python ")
 }
@@ -90,6 +91,8 @@ func (e *Ear) Token(token []byte) {
 		}
 	case s.tokens == 2 && e.Login.SCRAM():
 		if rest, ok := strings.CutPrefix(attribute(token, "r="), s.nonce); s.oddity == 0 && s.wrongNonce(rest, ok) {
+			// librdkafka before 2.6.1 sends a wrong nonce, which older brokers accept and Kafka 4 refuses. So this client could fail to
+			// log in after a switch.
 			s.oddity = needs.WrongNonce
 		}
 		s.nonce = ""
@@ -163,7 +166,8 @@ func (e *Ear) loginAnswered(key, version int16, body []byte) {
 	}
 }
 
-// TokenAnswered takes the size of the broker's answer to a token that it has not refused. OAUTHBEARER refuses with a text.
+// TokenAnswered takes the size of the broker's response to a SASL message that it has not refused with an error code, and notes when
+// the login has succeeded. OAUTHBEARER refuses with a text instead.
 func (e *Ear) TokenAnswered(size int) {
 	s := &e.sasl
 	// The answers are counted, because a client could send its second token before the first is answered.
@@ -171,7 +175,7 @@ func (e *Ear) TokenAnswered(size int) {
 	switch {
 	case s.done:
 	case e.Login.Repeatable() && s.replies == 1 && size == 0:
-		// The broker accepts the only token of PLAIN or OAUTHBEARER with an empty response.
+		// PLAIN and OAUTHBEARER (the Repeatable mechanisms) have a single message, which the broker accepts with an empty response.
 		e.admit()
 	case e.Login.SCRAM() && s.replies == 2:
 		// SCRAM ends with the broker's second message.
