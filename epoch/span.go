@@ -34,7 +34,7 @@ const (
 	FlagRenumbered   uint8 = 1 << 0 // holes inside were closed; true deltas are in the records
 	FlagLogAppend    uint8 = 1 << 1 // the source batch had timestamp type LogAppendTime
 	FlagOpen         uint8 = 1 << 2 // a source transaction is open at this batch's end (M11)
-	FlagHidden       uint8 = 1 << 3 // a span-opening record, never shown
+	FlagHidden       uint8 = 1 << 3 // never shown: a rewrite's padding, or an earlier release's span-opening record
 	FlagTransaction  uint8 = 1 << 4 // reserved
 	KnownFlags             = FlagRenumbered | FlagLogAppend | FlagOpen | FlagHidden
 	HoleMore         uint8 = 255 // hole: 255 or more offsets

@@ -88,12 +88,14 @@ func (w *sweeps) shown() map[string][]shownRange {
 	out := map[string][]shownRange{}
 	view := s.m.opts.View
 	view.Each(func(e *ledger.Partition) {
-		// The partitions of one failback don't start at the same moment, so those count too that are about to be mirrored. These have been
-		// told to mirror, or are STOPPED while a switch keeps clients from writing to them (Held).
+		// The partitions of one failback don't start at the same moment, and the first few must not stand for all. So those that are about
+		// to be mirrored are returned too. They have been told to mirror, or they are STOPPED while a switch keeps clients from writing to
+		// them (Held), as it does when the clients have moved to the other cluster.
 		starts := e.Record != nil && (view.Held(e) || toldToMirror(e))
 		switch {
 		case !topics.Bound(e) && !starts:
-			return // The partition is not mirrored, and is not about to be.
+			// No ledger entry ties the partition to a source: it has none, has failed over, or has yet to cut its log for a failback.
+			return
 		case e.Record.Mirror != s.o.Name:
 			return // It belongs to another mirror.
 		case ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic):

@@ -151,7 +151,7 @@ type copier struct {
 	Reading
 	log      *epoch.Log // as it will be; nil before the first batch
 	at       int64      // the physical end
-	unused   *int16     // see Keeper
+	unused   *int16     // see Rewriter
 	sent     int        // batches
 	tail     destlog.Tail
 	gathered chunks.Run

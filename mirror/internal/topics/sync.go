@@ -345,8 +345,9 @@ func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm
 
 // closeNote removes the ledger's note about a topic's deletion, once every partition belongs to a copy of the source's present topic.
 func (s *Syncer) closeNote(ctx context.Context, l life) error {
+	readable := l.note != nil && l.note.Err() == nil
 	switch {
-	case l.note == nil || l.note.Err() != nil:
+	case !readable:
 		return nil // There is no note, or one that can't be read and so must stay.
 	case !l.Begun:
 		return nil // No new copy has begun, so the note is all that tells of the deletion.

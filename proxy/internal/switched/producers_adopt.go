@@ -44,9 +44,12 @@ func takenByLockstep(h *producers.Holder) bool {
 	return h.TimeoutMillis == signed(h.TimeoutMillis) && h.TimeoutMillis >= minSigned
 }
 
-// startedHere reports whether a producer has got its identity from this cluster's coordinator. Both clusters count ids from 0, so
-// an adoption that this instance has not read yet may have the same one. Its sequences would then be passed on unlowered, and the
-// broker would take a later batch for a duplicate.
+// startedHere reports whether a producer has got its identity from this cluster's coordinator. The proxy may have shown the producer
+// an alias of its id, which Real undoes.
+//
+// An equal identity proves nothing by itself, because both clusters count ids from 0. Another instance may just have adopted the
+// producer, and got that very identity for it. The proxy must lower an adopted producer's sequence numbers, so that they begin at 0.
+// If it passed them on unchanged, the broker would take a later batch for a duplicate.
 func startedHere(client txnnote.Identity, now *producers.Holder) bool {
 	return txnnote.Of(now) == client.Real() && !takenByLockstep(now)
 }
