@@ -11,9 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// boundNote is the entry in the source's ledger with a front's bound. The journal is a topic on the destination whose marks say how far
-// each partition is copied. A bound is a position in it, and promises that the front shows clients nothing by later marks. Fronts that
-// can't read the journal need each other's bounds to agree on where a log ends.
+// boundNote holds the position in the journal beyond which a front shows nothing. The journal is a topic on the destination whose marks
+// say how far each partition is copied. Fronts that can't read it need each other's bounds, in the source's ledger, to agree on where a
+// log ends.
 var boundNote = ledger.Declare[zeroloss.Bound]("zero-loss-bound", ledger.PerInstance, "5678b828")
 
 // idleAfter is how long a front has had no protected answer when it stores a bound. One at the destination's site can store none
